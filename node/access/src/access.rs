@@ -1,7 +1,7 @@
-//! How a mount or a tool reaches the cluster: from inside a node, or from a process that is none.
+//! Routes the requests of a mount or a tool to the cluster, from inside a node's process or from outside.
 //!
-//! Owns the search for the master, the addresses of all nodes as they change, and the way back to the mounts of this
-//! process. Deliberately knows nothing of what is asked.
+//! Finds the master, keeps the nodes' addresses current, and delivers the nodes' messages to the mounts of this
+//! process.
 //!
 //! ```text
 //!  inside:   client ─▶ this node, in-process │ other nodes over its links
@@ -32,16 +32,16 @@ use polyfs_schema::time::Instant;
 
 use crate::local_node::LocalNode;
 
-/// A process outside asks for the members this often ...
+/// How often a process that is not a node refreshes the member list.
 const RENEW_EVERY: Duration = Duration::from_secs(3);
-/// ... and this often while the master does not answer.
+/// The same while the master does not respond.
 const RENEW_SOON: Duration = Duration::from_millis(500);
-/// The pause before a node that knows no master is asked again.
+/// The pause before a retry when no node knows the master.
 const PAUSE: Duration = Duration::from_millis(50);
 /// How long a new mount waits to learn the feature level: several heartbeats.
 const LEVEL_WAIT: Duration = Duration::from_secs(3);
 
-/// One process's way to the cluster. Cheap to clone.
+/// One process's access to the cluster. Cheap to clone.
 pub struct Access<R: Runtime> {
     inner: Arc<Inner<R>>,
 }
@@ -59,7 +59,7 @@ struct Inner<R: Runtime> {
     links: Links<R>,
     sessions: Arc<Sessions>,
     stand: Stand<R>,
-    /// Who answered as the master last.
+    /// The node that last responded as the master.
     master: Mutex<Option<NodeId>>,
     renewed: Mutex<Instant>,
 }
@@ -70,7 +70,7 @@ enum Stand<R: Runtime> {
 }
 
 impl<R: Runtime> Access<R> {
-    /// From inside a node.
+    /// Access through a node in this process.
     #[must_use]
     pub fn inside(node: impl LocalNode<R>) -> Self {
         let (runtime, links) = (node.runtime().clone(), node.links().clone());
@@ -78,11 +78,11 @@ impl<R: Runtime> Access<R> {
         Self::with(runtime, links, sessions, Stand::Inside(Box::new(node)))
     }
 
-    /// From a process that is no node: finds the cluster, and learns where its nodes are. A node that has just founded it
-    /// may be named before it answers: for [`FIND_DEADLINE`] it is tried again.
+    /// Finds the cluster and its members from a process that is not a node. Retries for [`FIND_DEADLINE`], because a
+    /// node that has just bootstrapped may be registered before it serves.
     ///
     /// # Errors
-    /// When the cluster is not found; the error says what to do.
+    /// When the cluster is not found. The error suggests a fix.
     pub async fn outside(runtime: R, finder: Finder<R>) -> Result<Self, FindError> {
         let give_up = runtime.now().mono + FIND_DEADLINE;
         loop {
@@ -130,13 +130,13 @@ impl<R: Runtime> Access<R> {
         }
     }
 
-    /// The world.
+    /// The runtime.
     #[must_use]
     pub fn runtime(&self) -> &R {
         &self.inner.runtime
     }
 
-    /// Which cluster.
+    /// The cluster's ID.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.inner.links.cluster()
@@ -148,7 +148,7 @@ impl<R: Runtime> Access<R> {
         &self.inner.links
     }
 
-    /// The ways to mounts, of which those of this process are told what nodes say.
+    /// The routes to mounts.
     #[must_use]
     pub fn sessions(&self) -> &Arc<Sessions> {
         &self.inner.sessions
@@ -174,7 +174,7 @@ impl<R: Runtime> Access<R> {
         }
     }
 
-    /// Puts a request to a node; `answer` is called once, with a refusal when the node can't be reached.
+    /// Sends a request to a node. `answer` is called once, with a refusal if the node is unreachable.
     pub fn request(&self, node: NodeId, request: Request, payload: Bytes, answer: Answerer) {
         match self.here(node) {
             Some(here) => here.request(request, payload, answer),
@@ -182,7 +182,7 @@ impl<R: Runtime> Access<R> {
         }
     }
 
-    /// A mount's lease frame for a node; `answer` is called once.
+    /// Sends a mount's lease frame to a node. `answer` is called once.
     pub fn renew_leases(&self, node: NodeId, frame: LeaseFrame, answer: Answerer) {
         match self.here(node) {
             Some(here) => here.renew_leases(&frame, answer),
@@ -205,7 +205,7 @@ impl<R: Runtime> Access<R> {
         });
     }
 
-    /// One question to another node; `None` without an answer in time.
+    /// Sends a call to another node; `None` if there is no response in time.
     pub async fn call(
         &self,
         node: NodeId,
@@ -220,7 +220,7 @@ impl<R: Runtime> Access<R> {
         R::Async::timeout(within, asked).await.ok().flatten()
     }
 
-    /// Asks a region's request of a node and waits; `None` without an answer in time.
+    /// Sends a region request to a node and waits; `None` if there is no response in time.
     pub async fn request_once(
         &self,
         node: NodeId,
@@ -233,8 +233,8 @@ impl<R: Runtime> Access<R> {
         R::Async::timeout(within, wait).await.ok()?.ok()
     }
 
-    /// Asks the master, wherever it is: who was it last, whom others name, then everybody (P, preamble: another replica
-    /// after 500 ms). `None` when none answers within a request's time; the question may have been carried out.
+    /// Sends a request to the master. Tries the last known master, then redirects, then all nodes, for 500 ms each.
+    /// `None` if none responds before the request's deadline; the request may still have been executed.
     pub async fn ask_master(&self, request: MasterRequest) -> Option<MasterReply> {
         let give_up = self.inner.runtime.now().mono + self.links().deadline(REQUEST_DEADLINE);
         let mut others = self.everybody();
@@ -265,7 +265,7 @@ impl<R: Runtime> Access<R> {
                 Some(Reply::NotMaster { leader }) => {
                     next = leader.filter(|leader| *leader != asked);
                     if next.is_some() {
-                        // Two that name each other get no answer sooner by being asked faster.
+                        // Two nodes may redirect to each other.
                         self.inner.runtime.sleep(PAUSE / 10).await;
                     }
                 }
@@ -295,7 +295,7 @@ impl<R: Runtime> Access<R> {
         R::Async::timeout(within, wait).await.ok()?.ok()
     }
 
-    /// All nodes in an order of chance, the node of this process to be asked first (from the end).
+    /// All nodes in random order. They are tried from the end, where the node of this process is.
     fn everybody(&self) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = self.inner.links.addresses().into_keys().collect();
         let mut random = self.inner.runtime.random();
@@ -312,7 +312,7 @@ impl<R: Runtime> Access<R> {
         nodes
     }
 
-    /// What a node knows of the others.
+    /// Requests a node's member list.
     pub async fn members_of(&self, node: NodeId) -> Option<Members> {
         let within = self.links().deadline(CLIENT_RETRY);
         let members = match self.here(node) {
@@ -363,7 +363,7 @@ impl<R: Runtime> Access<R> {
 
     fn learn(&self, members: &Members) {
         for (node, address) in &members.addresses {
-            // Who listens everywhere says nothing of where to dial.
+            // A wildcard address cannot be dialled.
             if is_dialable(address) {
                 self.inner.links.set_address(*node, address);
             }
@@ -391,12 +391,12 @@ impl<R: Runtime> Access<R> {
         denied.map_or(Ok(false), Err)
     }
 
-    /// The members are asked for within [`RENEW_SOON`].
+    /// Schedules a refresh of the member list within [`RENEW_SOON`].
     fn renew_soon(&self) {
         *self.inner.renewed.lock() = Instant::default();
     }
 
-    /// Keeps the addresses, as long as anybody stands on them.
+    /// Refreshes the member list until the last handle is dropped.
     async fn keep_members(inner: Weak<Inner<R>>) {
         while let Some(inner) = inner.upgrade() {
             let runtime = inner.runtime.clone();
@@ -460,7 +460,7 @@ fn is_dialable(address: &str) -> bool {
     !["", "0.0.0.0", "[::]", "::"].contains(&host)
 }
 
-/// What nodes say unasked to a process that is none: it is for one of its mounts.
+/// Delivers unsolicited messages from nodes to the mounts of a process that is not a node.
 struct Mailbox(Arc<Sessions>);
 
 impl Incoming for Mailbox {

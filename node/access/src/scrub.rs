@@ -1,6 +1,6 @@
-//! A scrub of the whole cluster, asked for from outside: every node reads all that it holds.
+//! Starts a scrub on each node of a cluster, and polls its progress.
 //!
-//! Owns the asking and the waiting. What a node reads, and what it does about damage, is the node's.
+//! Each node reads all its data and handles any damage itself.
 
 mod compare;
 
@@ -17,15 +17,15 @@ use polyfs_schema::scrub::ScrubStatus;
 pub use self::compare::{Comparison, Divergence, compare, compare_with_progress};
 use crate::Access;
 
-/// Between two looks.
+/// The pause between two polls.
 const PAUSE: Duration = Duration::from_millis(250);
-/// A node that has not answered so often in a row is given up.
+/// A node is given up after this many consecutive failures.
 const TRIES: u32 = 10;
 
-/// How far each node is; `None` of one that does not answer.
+/// Each node's progress; `None` for an unreachable node.
 pub type Scrubs = BTreeMap<NodeId, Option<ScrubStatus>>;
 
-/// Has these nodes scrub, and waits until they have; `told` hears how far they are.
+/// Scrubs these nodes and waits until they have finished. `on_progress` receives their progress.
 pub async fn run<R: Runtime>(
     access: &Access<R>,
     nodes: &[NodeId],
@@ -55,7 +55,7 @@ async fn follow<R: Runtime>(access: &Access<R>, node: NodeId, note: impl Fn(Opti
         {
             Some((Reply::Scrub(status), _)) => {
                 let is_over = status.is_complete;
-                // A node that was started again meanwhile has forgotten it.
+                // A node that has restarted has forgotten the request.
                 (begin, silent) = (!status.is_running && !is_over, 0);
                 note(Some(status));
                 if is_over {

@@ -1,6 +1,6 @@
-//! How a cluster is doing, asked from outside: of its master, or of whoever is left; and an operator's requests.
+//! Requests a cluster's status, and sends admin commands.
 //!
-//! Owns what is said when no master answers. Deliberately judges nothing that the master can judge.
+//! If no master responds, the status is built from the nodes that do.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,38 +15,38 @@ use polyfs_schema::messages::{HealthReason, List};
 
 use crate::Access;
 
-/// A cluster that elects a master is given this long.
+/// How long to wait for the election of a master.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// An operator waits for an election, and for the new master to hear all nodes.
+/// An admin command waits for an election, and for the new master to receive all heartbeats.
 const OPERATOR_PATIENCE: Duration = Duration::from_secs(12);
 
-/// A new master hears of all that lives within this: before that it may take what lives for gone.
+/// A new master receives all heartbeats within this time. Before that, it may report live nodes as down.
 const UNHEARD: Duration = Duration::from_millis(1500);
-/// The pause before it is asked again.
+/// The pause before a retry.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What is known of a cluster.
+/// A cluster's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Known {
-    /// The master answered.
+    /// The master's report.
     Cluster(ClusterStatus),
-    /// No master answers: these nodes do, and those don't.
+    /// No master responds.
     Headless(Headless),
 }
 
-/// What is left of a cluster without a master.
+/// The status of a cluster without a master.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Headless {
-    /// Which.
+    /// The cluster's ID.
     pub cluster: ClusterId,
-    /// Nodes that answer, and where.
+    /// The nodes that respond, with their addresses.
     pub reachable: BTreeMap<NodeId, String>,
-    /// Nodes that don't.
+    /// The nodes that do not respond, with their addresses.
     pub unreachable: BTreeMap<NodeId, String>,
-    /// Where the waypoints say that members are, when nobody answers who could say which.
+    /// The members' addresses according to the waypoints, if no node responds to identify them.
     pub nobody_at: Vec<String>,
-    /// Groups of which no node that answers knows a leader.
+    /// The groups for which no responding node knows a leader.
     pub unled: BTreeSet<GroupId>,
 }
 
@@ -95,7 +95,7 @@ impl Headless {
     }
 }
 
-/// Puts an operator's request to the master. `None` when none answers: an order may have been carried out all the same.
+/// Sends an admin request to the master. `None` if none responds; a command may still have been executed.
 pub async fn operate<R: Runtime>(access: &Access<R>, request: &Request) -> Option<Answer> {
     let now = || access.runtime().now().mono;
     let give_up = now() + OPERATOR_PATIENCE;
@@ -108,11 +108,11 @@ pub async fn operate<R: Runtime>(access: &Access<R>, request: &Request) -> Optio
     None
 }
 
-/// Asks how the cluster is doing.
+/// Requests the cluster's status.
 pub async fn look<R: Runtime>(access: &Access<R>) -> Known {
     let now = || access.runtime().now().mono;
     let mut give_up = now() + access.links().deadline(PATIENCE);
-    // What the master said last, and since when one answers.
+    // When a master first responded, and its latest report.
     let mut said = None;
     while now() < give_up {
         let Some(MasterReply::Status(status)) = access.ask_master(MasterRequest::Status).await

@@ -8,7 +8,7 @@ pub enum OpenClientError {
     /// The cluster has no such volume.
     #[error("the cluster has no volume {0}; check the name with polyfs volume list")]
     NoVolume(String),
-    /// The node stopped meanwhile.
+    /// The node stopped during the mount.
     #[error("the node stopped before the mount was ready")]
     Stopped,
     /// The snapshot cannot be mounted.

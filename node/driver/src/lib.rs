@@ -1,8 +1,8 @@
-//! A mount's client at work: the machine, driven by whoever calls it and by what comes back.
+//! Drives a mount's client state machine with calls, responses and timers.
 //!
-//! Owns the driving: calls go into [`polyfs_client::Client`] on the caller's own thread and often come back on it;
-//! what the machine wants sent leaves through [`Access`]: to the node of this process, or over connections. No lock is
-//! held while anything is answered or sent. Deliberately knows no rule of the protocol.
+//! A call enters [`polyfs_client::Client`] on the caller's thread, and often completes there. The client's requests
+//! leave through [`Access`], to the node of this process or over connections. No lock is held while a call is completed
+//! or a request is sent.
 
 #![warn(missing_docs)]
 
@@ -53,12 +53,12 @@ use self::sealed_reads::SealedReads;
 pub use self::snapshot::open_snapshot;
 use self::statfs::Statfs;
 
-/// A machine that wants nothing is asked again after this.
+/// The interval between ticks while the client has no timer.
 const IDLE: Duration = Duration::from_secs(1);
 /// The client receives measurements of the connections at most this often.
 const LINK_SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Takes the outcome of a call.
+/// Receives the outcome of a call.
 pub type Done = Box<dyn FnOnce(Outcome) + Send>;
 
 /// Takes the result of [`ClientHandle::suspend`].
@@ -67,11 +67,11 @@ pub type Suspended = Box<dyn FnOnce(Result<Vec<u8>, SuspendError>) + Send>;
 /// See [`ClientHandle::on_unsaved`].
 pub type OnUnsaved = Box<dyn Fn(Ino, bool) + Send + Sync>;
 
-/// What a mount's users hold: calls go in, outcomes come out. Cheap to clone; no type parameter.
+/// The handle through which a mount calls its client. It is cheap to clone, and independent of the runtime's type.
 #[derive(Clone)]
 pub struct ClientHandle(Arc<dyn Calls>);
 
-/// What a handle stands for.
+/// The driver, without its runtime's type.
 trait Calls: Send + Sync {
     fn call(&self, context: CallContext, call: Call, done: Done) -> CallId;
     fn feed(&self, input: Input);
@@ -117,7 +117,7 @@ impl ClientHandle {
         self.0.inner().lock().client.spans_regions(dir)
     }
 
-    /// The caller of a waiting call has died or was interrupted.
+    /// Cancels a waiting call whose caller has exited or was interrupted.
     pub fn cancel(&self, call: CallId) {
         self.0.feed(Input::Cancel { id: call });
     }
@@ -179,7 +179,7 @@ impl ClientHandle {
         *self.0.losses().on_late.lock() = Some(Arc::from(callback));
     }
 
-    /// Whether the kernel may keep what it caches of the file that was just opened by this handle.
+    /// Whether the kernel may keep its cached pages of the file that this handle has just opened.
     #[must_use]
     pub fn keeps_pages(&self, handle: Handle) -> bool {
         self.0.keeps_pages(handle)
@@ -208,34 +208,35 @@ impl ClientHandle {
         self.0.set_sync_on_close(enabled);
     }
 
-    /// How long the kernel may keep these attributes, if it is told them now.
+    /// How long from now the kernel may cache these attributes.
     #[must_use]
     pub fn keep_attr(&self, attr: &Attr) -> Duration {
         self.0.keep_attr(attr)
     }
 
-    /// Who makes the kernel drop the attributes of an inode. It is told so under a lock, so it must wait for nothing;
-    /// without it the kernel must keep none.
+    /// Sets the callback that invalidates an inode's attributes in the kernel. It runs under a lock and must not block.
+    /// Without it, the kernel must cache no attributes.
     pub fn on_drop_attr(&self, told: Box<dyn Fn(Ino) + Send + Sync>) {
         self.0.on_drop_attr(told);
     }
 
-    /// The kernel has dropped what it cached of an inode.
+    /// Reports that the kernel has invalidated an inode.
     pub fn invalidated(&self, ino: Ino) {
         self.0.feed(Input::Invalidated { ino });
     }
 
-    /// Says who is told to make the kernel drop an inode; [`Self::invalidated`] must follow each. It must not wait.
+    /// Sets the callback that invalidates an inode in the kernel. It must not block, and [`Self::invalidated`] must
+    /// follow each call.
     pub fn on_invalidate(&self, told: Box<dyn Fn(Ino) + Send + Sync>) {
         self.0.on_invalidate(told);
     }
 
-    /// Says who is told of an inode whose uncommitted changes can't be saved any more (P8). It must not wait.
+    /// Sets the callback for inodes whose uncommitted changes are lost (P8). It must not block.
     pub fn on_lost(&self, told: Box<dyn Fn(Ino) + Send + Sync>) {
         self.0.on_lost(told);
     }
 
-    /// Writes everything back and gives everything back; `done` is called when nothing is left to do.
+    /// Flushes all writes and returns all leases, then calls `done`.
     pub fn unmount(&self, done: Box<dyn FnOnce() + Send>) {
         self.0.unmount(done);
     }
@@ -291,7 +292,7 @@ pub async fn open<R: Runtime>(
     open_through(Access::inside(node), config).await
 }
 
-/// Opens a client that reaches the cluster as `access` does; completes once the master has given it a session.
+/// Opens a client that reaches the cluster through `access`. Completes once the master has opened its session.
 ///
 /// # Errors
 /// When there is no such volume, or the process stops.
@@ -387,7 +388,7 @@ struct Inner {
     waiting: BTreeMap<CallId, (Done, Option<meter::Started>)>,
     meter: meter::Meter,
     next_call: u64,
-    /// When the timer's task wakes.
+    /// When the timer task wakes.
     armed: Option<Instant>,
     mounted: Option<oneshot::Sender<Result<Ino, Name>>>,
     gone: Vec<Box<dyn FnOnce() + Send>>,
@@ -395,7 +396,7 @@ struct Inner {
     suspended: Option<Suspended>,
     on_unsaved: Option<OnUnsaved>,
     disk_cache: Option<disk_cache::Submit>,
-    /// Makes the kernel drop attributes: in the order of what the machine wants.
+    /// Invalidates attributes in the kernel. It is called in the order of the client's outputs.
     drop_attr: Option<Told>,
 }
 
@@ -410,13 +411,13 @@ struct Driver<R: Runtime> {
     losses: Losses,
     statfs: Statfs,
     bell: Bell,
-    /// The session that nodes know this mount by.
+    /// The mount's current session.
     session: AtomicU64,
     /// The node has stopped and the client has no user. Retries would keep both alive forever.
     is_abandoned: AtomicBool,
 }
 
-/// What is to be done once the machine's lock is free.
+/// An action to perform after the client's lock is released.
 enum Deed {
     Finish(Done, Outcome),
     Mounted(oneshot::Sender<Result<Ino, Name>>, Result<Ino, Name>),
@@ -427,7 +428,7 @@ enum Deed {
 }
 
 impl<R: Runtime> Driver<R> {
-    /// Gives the machine an input and does what it wants.
+    /// Gives the client an input, and performs its outputs.
     fn drive(self: &Arc<Self>, give: impl FnOnce(&mut Inner) -> Input) {
         let now = self.access.runtime().now();
         let level = Calls::level(self);
@@ -449,8 +450,8 @@ impl<R: Runtime> Driver<R> {
             }
             deeds
         };
-        // Nodes have longer to work than callers: they hear first. What gives something back keeps its place: behind the reads
-        // that were made under it, and the lease frame that names it.
+        // Requests go first, since nodes have more work to do than callers. A request that returns a lease keeps its
+        // position, after the reads made under the lease and the lease frame that names it.
         deeds.sort_by_key(|deed| {
             !matches!(deed, Deed::Do(Output::Send { request, .. }) if !request.body.gives_back())
         });
@@ -521,7 +522,7 @@ impl<R: Runtime> Driver<R> {
         }
     }
 
-    /// What nodes say to a session reaches this mount.
+    /// Routes the nodes' messages for a session to this mount.
     fn listen_as(self: &Arc<Self>, session: SessionId) {
         let before = SessionId(self.session.swap(session.0, Ordering::AcqRel));
         if before == session {
@@ -594,7 +595,7 @@ impl<R: Runtime> Driver<R> {
         let mount = Arc::clone(self);
         let confirmed = move |reply, _: Bytes| match reply {
             Reply::LeasesRenewed(by) => mount.feed(Input::LeasesRenewed { message, node, by }),
-            // Its leaders are perhaps gone: the others are asked at once.
+            // The node's leaders may be gone, so the client tries the other nodes at once.
             _ => mount.feed(Input::Undelivered { message }),
         };
         self.access.renew_leases(node, frame, Box::new(confirmed));
@@ -609,7 +610,7 @@ impl<R: Runtime> Driver<R> {
         }
     }
 
-    /// Ticks the machine when it wants to be.
+    /// Ticks the client when its timers are due.
     async fn keep_time(self: Arc<Self>, handles: Weak<dyn Calls>) {
         let mut sample_at = Instant::default();
         loop {
@@ -642,7 +643,7 @@ impl<R: Runtime> Driver<R> {
 }
 
 impl Inner {
-    /// Takes out what the machine wants.
+    /// Collects the client's outputs.
     fn drain(&mut self) -> Vec<Deed> {
         if let Some(on_unsaved) = &self.on_unsaved {
             while let Some((ino, unsaved)) = self.client.poll_unsaved() {

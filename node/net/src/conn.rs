@@ -1,4 +1,4 @@
-//! One connection, shared by everything two machines say to each other.
+//! One connection, which carries all traffic between two processes.
 //!
 //! Matches responses to requests, runs the tasks that move frames, and detects a peer that has gone silent. Control frames
 //! overtake bulk data. A thread outside the executor writes to an idle socket itself: waking the task would cost more than
@@ -40,27 +40,27 @@ use crate::wire::{AppendStop, Call, Message, NodeIdentity, Refused, Reply};
 
 /// How often a connection that awaits a response checks on its peer.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
-/// Frames handed to the network at once.
+/// The most frames in one call to the network.
 const FRAMES_AT_ONCE: usize = 64;
 
-/// Who is at the other end.
+/// The kind of process at the other end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Peer {
     /// A node.
     Node(NodeIdentity),
-    /// A mount.
+    /// A mount or a tool.
     Mount,
 }
 
-/// What arrives and is no answer goes here; must not block.
+/// Handles incoming messages other than responses. It must not block.
 pub trait Incoming: Send + Sync + 'static {
-    /// A frame has arrived.
+    /// Handles a message.
     fn incoming(&self, from: &Arc<Conn>, message: Message, payload: Bytes);
-    /// The connection is over.
+    /// Called once when the connection has closed.
     fn closed(&self, conn: &Arc<Conn>);
 }
 
-/// How one append of a stream ended.
+/// The result of one append in a stream.
 pub type Appended = Result<Option<LogId>, AppendStop>;
 
 type Waiting = BTreeMap<u64, Answerer>;
@@ -119,7 +119,7 @@ impl Out {
     }
 }
 
-/// A living or dead connection.
+/// A connection, open or closed.
 pub struct Conn {
     peer: Peer,
     principal: Principal,
@@ -136,7 +136,7 @@ pub struct Conn {
     watchdog: Bell,
     next: AtomicU64,
     closing: Bell,
-    /// Whoever takes what arrives has heard that the connection is over.
+    /// [`Incoming::closed`] has been called.
     told_closed: AtomicBool,
     calls: Mutex<Option<Waiting>>,
     streams: Mutex<Option<BTreeMap<u64, mpsc::UnboundedSender<Appended>>>>,
@@ -152,7 +152,7 @@ impl std::fmt::Debug for Conn {
 }
 
 impl Conn {
-    /// Starts the tasks of a connection whose greetings are over. `number` is its name in this process.
+    /// Starts the tasks of a connection after its handshake. `number` identifies it in this process.
     pub fn start<R: Runtime>(
         runtime: &R,
         halves: (impl FrameSender, impl FrameReceiver),
@@ -217,7 +217,7 @@ impl Conn {
         conn
     }
 
-    /// Who is at the other end.
+    /// The process at the other end.
     #[must_use]
     pub fn peer(&self) -> Peer {
         self.peer
@@ -239,13 +239,13 @@ impl Conn {
         &self.path
     }
 
-    /// The connection's name in this process.
+    /// The connection's ID in this process.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.number
     }
 
-    /// Whether frames may still go out.
+    /// Whether frames can still be sent.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.out.lock().is_some()
@@ -305,10 +305,10 @@ impl Conn {
         }
     }
 
-    /// Queues a frame. That it was queued says nothing of its arrival.
+    /// Queues a frame. Success does not mean that it will arrive.
     ///
     /// # Errors
-    /// `Stopping` on a dead connection, `Overloaded` when too much waits.
+    /// `Stopping` if the connection is closed, `Overloaded` if the queue is full.
     pub fn send(&self, message: &Message, payload: Vec<Bytes>) -> Result<(), Refused> {
         let frame = message.frame(payload);
         let mut guard = self.out.lock();
@@ -375,8 +375,8 @@ impl Conn {
         Some(frame)
     }
 
-    /// Asks; `answer` is called once, with a refusal when the connection ends first. It is called before anything that
-    /// arrives after the answer is looked at: a recall must not overtake its grant. It must not wait.
+    /// Sends a request. `answer` is called once, with a refusal if the connection closes first, and must not block. It
+    /// is called before any later message is handled, so that a recall cannot overtake its grant.
     pub fn ask(&self, body: Call, payload: Vec<Bytes>, answer: Answerer) {
         if let Some(id) = self.register(answer)
             && let Err(refused) = self.send(&Message::Call { id, body }, payload)
@@ -444,14 +444,14 @@ impl Conn {
         }
     }
 
-    /// Asks; the answer, or nothing when the connection ends first. Drop it to stop waiting.
+    /// Sends a request and waits for the response. Dropping the future ends the wait.
     ///
     /// # Errors
     /// As [`Self::send`].
     pub async fn call(&self, body: Call, payload: Vec<Bytes>) -> Result<(Reply, Bytes), Refused> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, answer) = oneshot::channel();
-        // Whoever asked may have given up.
+        // The caller may have stopped waiting.
         let tell = move |reply, payload| drop(sender.send((reply, payload)));
         self.calls
             .lock()
@@ -466,7 +466,7 @@ impl Conn {
         }
     }
 
-    /// Answers a question.
+    /// Sends the response to a request.
     pub fn reply(&self, id: u64, body: Reply, payload: Bytes) {
         let (body, payload) = large_map::pack(body, payload, || self.peer_knows(Level::ERASURE));
         let payload = if payload.is_empty() {
@@ -482,7 +482,7 @@ impl Conn {
         }
     }
 
-    /// Opens a stream of appends: its name, and what becomes of each.
+    /// Opens a stream of appends. Returns its ID and the receiver of their results.
     pub fn open_stream(&self) -> Result<(u64, mpsc::UnboundedReceiver<Appended>), Refused> {
         let stream = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, results) = mpsc::unbounded();
@@ -494,7 +494,7 @@ impl Conn {
         Ok((stream, results))
     }
 
-    /// Closes it.
+    /// Closes a stream of appends.
     pub fn close_stream(&self, stream: u64) {
         if let Some(streams) = self.streams.lock().as_mut() {
             streams.remove(&stream);
@@ -502,11 +502,11 @@ impl Conn {
         if let Some(out) = self.out.lock().as_mut() {
             out.outbox.cancel(Channel::Stream(stream));
         }
-        // A dead connection has no streams to end.
+        // A closed connection has no streams.
         let _ = self.send(&Message::AppendEnd { stream }, vec![]);
     }
 
-    /// Ends the connection: everything that waits for it learns so.
+    /// Closes the connection, and fails all pending requests and streams.
     pub fn close(&self) {
         if let Some(out) = self.out.lock().take().filter(|out| !out.is_lent) {
             *self.unsent.lock() = Some(out.outbox);
@@ -694,7 +694,7 @@ impl Conn {
 
     fn end(self: &Arc<Self>, incoming: &dyn Incoming) {
         self.close();
-        // Also after somebody else has closed it: what was kept for it goes now.
+        // The handler must release its state for the connection, whichever side closed it.
         if !self.told_closed.swap(true, Ordering::AcqRel) {
             incoming.closed(self);
         }
@@ -758,7 +758,7 @@ pub struct OutgoingRequest {
     pub answer: Answerer,
 }
 
-/// Stops waiting for an answer.
+/// Unregisters a pending request when dropped.
 struct Forget<'a> {
     conn: &'a Conn,
     id: u64,
@@ -772,5 +772,5 @@ impl Drop for Forget<'_> {
     }
 }
 
-/// Takes an answer to whoever asked.
+/// Receives the response to a request.
 pub type Answerer = Box<dyn FnOnce(Reply, Bytes) + Send>;

@@ -1,6 +1,6 @@
-//! Finding a cluster from outside: who is there, and where.
+//! Finds a cluster and the addresses of its members.
 //!
-//! Owns the round over waypoints and what an operator is told when it leads nowhere. Deliberately joins nothing.
+//! Queries the waypoints or the given nodes in rounds, and explains a failure to the operator.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,9 +16,9 @@ use crate::links::cluster_at;
 use crate::runtime::{NetError, Runtime, with_handshake};
 use crate::waypoint::{AskError, ask};
 
-/// A cluster that is not found by then is not found.
+/// The time limit for finding a cluster.
 pub const FIND_DEADLINE: Duration = Duration::from_secs(4);
-/// One waypoint has this long to answer.
+/// The timeout for one waypoint.
 const ASK_DEADLINE: Duration = Duration::from_secs(1);
 /// The pause between two rounds.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -26,34 +26,34 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// A cluster, and some of its members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// Which.
+    /// The cluster's ID.
     pub cluster: ClusterId,
-    /// Where members listen; the master's first, when it is known.
+    /// The members' addresses, the master's first if it is known.
     pub addresses: Vec<String>,
 }
 
 /// Why no cluster was found.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum FindError {
-    /// Nobody was named to ask.
+    /// Neither a waypoint nor a node was given.
     #[error("no waypoint is configured; pass --waypoint HOST:PORT, or set POLYFS_WAYPOINT")]
     NobodyToAsk,
-    /// None of the nodes named answers.
+    /// None of the given nodes responds.
     #[error("cannot reach a node at {0}; check the address, and that polyfs node runs there")]
     NoNode(String),
-    /// None of the waypoints answers.
+    /// No waypoint responds.
     #[error(
         "cannot reach any waypoint: {}; check the address, the firewall, and that polyfs waypoint runs there",
         list(.0)
     )]
     NoWaypoint(Vec<(String, String)>),
-    /// All that answer know of nobody.
+    /// The waypoints that respond know no cluster.
     #[error("the waypoints {} know of no cluster; start a node: polyfs node --waypoint ...", .0.join(", "))]
     NoCluster(Vec<String>),
-    /// A cluster is being made, or a waypoint has just started.
+    /// A cluster is bootstrapping, or a waypoint has just started.
     #[error("the waypoints {} know of no cluster yet; try again in a few seconds", .0.join(", "))]
     NotYet(Vec<String>),
-    /// A cluster was there, and no node of it is heard any more.
+    /// A cluster existed, but none of its nodes registers any more.
     #[error("cluster {0} is registered, but all its nodes are unreachable; start its nodes again")]
     Lost(ClusterId),
     /// Members of several clusters register at the same waypoints.
@@ -62,18 +62,18 @@ pub enum FindError {
         .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     )]
     Conflict(Vec<ClusterId>),
-    /// The cluster is at a feature level that the asker does not know.
+    /// This process does not know the cluster's feature level.
     #[error(transparent)]
     Level(UnknownLevel),
-    /// Members were named and none can be reached.
+    /// The waypoints name members, but none is reachable.
     #[error(
         "found cluster {cluster}, but all its members are unreachable: {}; check that this machine can reach them",
         .addresses.join(", ")
     )]
     NoMember {
-        /// Which cluster.
+        /// The cluster's ID.
         cluster: ClusterId,
-        /// Where its members should be.
+        /// The members' registered addresses.
         addresses: Vec<String>,
     },
     /// The waypoints or nodes reject this process's credentials.
@@ -109,10 +109,10 @@ fn list(failures: &[(String, String)]) -> String {
     each.join(", ")
 }
 
-/// What one waypoint said, or why it said nothing.
+/// One waypoint's response or error.
 type Said = (String, Result<Answer, String>);
 
-/// What all waypoints' answers come to: masters before other members before anything that is no cluster.
+/// Combines the waypoints' responses. A master takes precedence over other members, and those over all other responses.
 fn judge(said: Vec<Said>) -> Result<Found, FindError> {
     let mut members: Option<Found> = None;
     let mut masters = 0;
@@ -137,7 +137,7 @@ fn judge(said: Vec<Said>) -> Result<Found, FindError> {
                     cluster,
                     addresses: Vec::new(),
                 });
-                // Another waypoint may know a later master: both are members. All of them may have died.
+                // Another waypoint may know a later master. Both are members, and either may be down.
                 found.addresses.insert(masters, address);
                 found.addresses.extend(others);
                 masters += 1;
@@ -170,18 +170,18 @@ fn judge(said: Vec<Said>) -> Result<Found, FindError> {
     }
 }
 
-/// Whom to ask for the cluster. Cheap to clone.
+/// Finds a cluster through waypoints or nodes. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Finder<R> {
     runtime: R,
     waypoints: Vec<String>,
     nodes: Vec<String>,
-    /// The feature levels of who asks.
+    /// The feature levels that this process supports.
     pub known: Levels,
 }
 
 impl<R: Runtime> Finder<R> {
-    /// Asks waypoints.
+    /// A finder that queries waypoints.
     #[must_use]
     pub fn waypoints(runtime: R, waypoints: Vec<String>) -> Self {
         let nodes = Vec::new();
@@ -193,7 +193,7 @@ impl<R: Runtime> Finder<R> {
         }
     }
 
-    /// Asks nodes whose addresses are known.
+    /// A finder that queries nodes at known addresses.
     #[must_use]
     pub fn nodes(runtime: R, nodes: Vec<String>) -> Self {
         let waypoints = Vec::new();
@@ -205,16 +205,16 @@ impl<R: Runtime> Finder<R> {
         }
     }
 
-    /// For one who knows these feature levels instead of the build's.
+    /// Uses these feature levels instead of the build's.
     #[must_use]
     pub fn knowing(self, known: Levels) -> Self {
         Self { known, ..self }
     }
 
-    /// Asks until somebody knows, at most [`FIND_DEADLINE`].
+    /// Retries until the cluster is found, for at most [`FIND_DEADLINE`].
     ///
     /// # Errors
-    /// What the last round came to.
+    /// The error of the last round.
     pub async fn find(&self) -> Result<Found, FindError> {
         let give_up = self.runtime.now().mono + FIND_DEADLINE;
         let mut previous: Option<FindError> = None;

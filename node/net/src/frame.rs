@@ -1,12 +1,11 @@
-//! One frame as bytes on a connection, the same on every network.
+//! The encoding of frames, which is the same on every network.
 //!
 //! ```text
 //! magic u32 | header length u32 | payload length u32 | header CRC u32 | payload CRC u32 | header | payload
 //! ```
-//! All integers are little endian; the CRCs are CRC32C. The header's CRC also covers the lengths and the payload's CRC,
-//! so that a damaged length is found as soon as the header is there instead of after a long wait for bytes that never
-//! come. Pure functions over bytes; deliberately knows no socket and not what headers say. Lengths are checked against
-//! `core::limits` before anything is allocated for them.
+//! Integers are little endian, and the checksums are CRC32C. The header's checksum also covers the lengths and the
+//! payload's checksum, so a corrupt length is detected with the header and not after waiting for a payload that never
+//! arrives. Lengths are checked against [`polyfs_schema::limits`] before any allocation. This module does no I/O.
 
 use bytes::{Buf, Bytes, BytesMut};
 use crc_fast::{CrcAlgorithm, Digest};
@@ -15,24 +14,24 @@ use thiserror::Error;
 
 use crate::runtime::{Frame, NetError};
 
-/// What every frame begins with: "PFS1" when read as bytes.
+/// The first four bytes of every frame: "PFS1".
 pub const MAGIC: u32 = u32::from_le_bytes(*b"PFS1");
-/// The fixed part before header and payload, in bytes.
+/// The length of the fixed prefix, in bytes.
 pub const PREFIX_BYTES: usize = 20;
 
-/// Why bytes are no frame, or a frame can't become bytes.
+/// Why a frame cannot be decoded or encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum FrameError {
-    /// It does not begin with [`MAGIC`]: another program speaks.
+    /// The frame does not begin with [`MAGIC`]: the peer is another program.
     #[error("it does not begin with the magic number")]
     Magic,
-    /// The header is, or claims to be, longer than `FRAME_HEADER_BYTES_MAX`.
+    /// The header's length exceeds `FRAME_HEADER_BYTES_MAX`.
     #[error("its header is too long")]
     HeaderLength,
-    /// The payload is, or claims to be, longer than `FRAME_PAYLOAD_BYTES_MAX`.
+    /// The payload's length exceeds `FRAME_PAYLOAD_BYTES_MAX`.
     #[error("its payload is too long")]
     PayloadLength,
-    /// It is longer than a greeting may be.
+    /// The frame exceeds the limit for a handshake.
     #[error("it is too long for a handshake")]
     TooLarge,
     /// Header or lengths do not match their checksum.
@@ -66,7 +65,7 @@ pub struct Prefix {
 }
 
 impl Prefix {
-    /// The prefix that belongs before `frame`; reads all of its bytes once.
+    /// Computes the prefix of `frame`, which reads all of its bytes.
     ///
     /// # Errors
     /// When the header or the payload exceeds its limit.
@@ -100,7 +99,7 @@ impl Prefix {
         Ok((header_bytes, payload_bytes))
     }
 
-    /// As it goes onto the wire.
+    /// The prefix as it is sent.
     #[must_use]
     pub fn encode(&self) -> [u8; PREFIX_BYTES] {
         let words = [
@@ -120,7 +119,7 @@ impl Prefix {
     /// Reads a prefix and checks its lengths.
     ///
     /// # Errors
-    /// When it begins with something else than [`MAGIC`], or claims more than the limits allow.
+    /// When it does not begin with [`MAGIC`], or a length exceeds its limit.
     pub fn decode(bytes: &[u8; PREFIX_BYTES]) -> Result<Self, FrameError> {
         let word = |at: usize| {
             u32::from_le_bytes(
@@ -195,7 +194,7 @@ fn crc<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> u32 {
     u32::try_from(digest.finalize()).expect("a CRC32C has 32 bits")
 }
 
-/// A whole frame as one piece of bytes (copies the payload; the simulated network sends this).
+/// Encodes a frame into one buffer, copying the payload. The simulated network uses this.
 ///
 /// # Errors
 /// As [`Prefix::of`].
@@ -210,12 +209,12 @@ pub fn encode(frame: &Frame) -> Result<Bytes, FrameError> {
     Ok(bytes.freeze())
 }
 
-/// Headers and payloads up to so many bytes are copied out of the buffer they were received into. It can be used again then,
-/// while its pages are in the processor's cache; one that a frame still holds costs the next read 64 KiB of fresh pages,
-/// and a small payload that is kept for long keeps no more than itself.
+/// Headers and payloads up to this size are copied out of the receive buffer, so that the buffer can be reused while it
+/// is in the CPU cache. A frame that shared the buffer would cost the next read 64 KiB of fresh pages, and would keep
+/// the whole buffer alive.
 const COPIED_BYTES_MAX: usize = 16 << 10;
 
-/// Takes what a frame holds off the front of a buffer.
+/// Removes a frame's header or payload from the front of a buffer.
 fn take(bytes: &mut BytesMut, count: usize) -> Bytes {
     if count > COPIED_BYTES_MAX {
         return bytes.split_to(count).freeze();
@@ -225,12 +224,12 @@ fn take(bytes: &mut BytesMut, count: usize) -> Bytes {
     taken
 }
 
-/// Cuts a stream of bytes into frames; what is large is not copied. After an error the stream is of no more use.
+/// Splits a byte stream into frames, without copying large ones. The stream is unusable after an error.
 #[derive(Debug, Default)]
 pub struct Decoder {
     prefix: Option<Prefix>,
     header: Option<Bytes>,
-    /// The next frame may have so many bytes, if it comes from a stranger.
+    /// The size limit of the next frame, if the peer has not completed its handshake.
     small: Option<usize>,
 }
 
@@ -240,17 +239,17 @@ impl Decoder {
         self.small = Some(bytes);
     }
 
-    /// Whether the next frame comes from a stranger.
+    /// Whether the next frame has the size limit of a handshake.
     #[must_use]
     pub fn expects_small(&self) -> bool {
         self.small.is_some()
     }
 
-    /// Takes the next frame from the front of `bytes`, or `None` when it is not all there yet. What it took apart
-    /// already (prefix, header) is gone from `bytes` and kept here.
+    /// Takes the next frame from the front of `bytes`; `None` if it is incomplete. A prefix or header that is already
+    /// decoded is removed from `bytes` and kept in the decoder.
     ///
     /// # Errors
-    /// When the bytes are no frame.
+    /// When the bytes are not a valid frame.
     pub fn next(&mut self, bytes: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         let prefix = match self.prefix {
             Some(prefix) => prefix,
@@ -294,7 +293,7 @@ impl Decoder {
         Ok(Some(Frame { header, payload }))
     }
 
-    /// How many bytes the buffer must hold in all before [`Decoder::next`] can get further.
+    /// The buffer length that [`Decoder::next`] needs to make progress.
     #[must_use]
     pub fn wants(&self) -> usize {
         match (&self.prefix, &self.header) {
@@ -350,7 +349,7 @@ mod tests {
         Ok(frames)
     }
 
-    /// A small generator with a fixed seed: tests here need neither quality nor a dependency.
+    /// A small generator with a fixed seed, which avoids a dependency.
     fn random(state: &mut u64) -> usize {
         *state = state
             .wrapping_mul(6_364_136_223_846_793_005)
@@ -451,12 +450,12 @@ mod tests {
         assert!(decoder.next(&mut buffer).unwrap().is_some());
         let mut decoder = Decoder::default();
         decoder.expect_small(bytes.len() - 1);
-        // Found with the prefix: nothing is awaited.
+        // The prefix alone reveals the error.
         let mut buffer = BytesMut::from(&bytes[..PREFIX_BYTES]);
         assert_eq!(decoder.next(&mut buffer), Err(FrameError::TooLarge));
     }
 
-    /// The receiver's memory for each small message is what it holds, and its buffer is touched again and again.
+    /// A small message holds only its own bytes, and the receive buffer is reused.
     #[test]
     fn a_small_frame_that_is_kept_leaves_its_buffer_to_the_next() {
         let bytes = encode(&sample()).unwrap();

@@ -1,7 +1,6 @@
-//! Connections to nodes: one for each pair, whoever dialled it. Whose they are is a node, or a process that is none.
+//! A process's connections to nodes. Each pair of nodes shares one connection, whichever side dialled it.
 //!
-//! Owns greetings, addresses, dialling with backoff, and which node holds which replica. Deliberately knows nothing of
-//! what is said over a connection.
+//! This module handles handshakes, addresses, dialling with backoff, and the locations of replicas.
 
 mod gate;
 mod plaintext;
@@ -37,10 +36,10 @@ use crate::wire::{Dialler, Hello, HelloRefusal, Message, NodeIdentity, WIRE_VERS
 /// The pause after the first failed dial; it doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// The greetings of a connection take no longer.
+/// The timeout of a handshake.
 const GREETING: Duration = Duration::from_secs(2);
 
-/// All links of a node, or of a process that is none: such a one dials and is never dialled. Cheap to clone.
+/// The connections of one process. A process that is not a node dials but never accepts. Cheap to clone.
 pub struct Links<R: Runtime> {
     inner: Arc<Inner<R>>,
 }
@@ -72,7 +71,7 @@ struct Inner<R: Runtime> {
     listeners: Mutex<Vec<AbortHandle>>,
     next_number: AtomicU64,
     stopped: AtomicBool,
-    /// The highest node id that anybody of the cluster has come with, or has refused this node with.
+    /// The highest ID of a node that has connected, or has refused this node.
     highest_met: AtomicU64,
     /// The cluster that `polyfs recover` made of this one, once it is known.
     successor: std::sync::OnceLock<ClusterId>,
@@ -84,7 +83,7 @@ struct PeerLink {
     identity: Option<NodeIdentity>,
     /// The machine ID in its last handshake.
     machine: Option<u128>,
-    /// When both dialled at once both stay, and this side speaks over the one it had first.
+    /// If both sides dialled at once, both connections stay open and this side uses its first.
     conns: Vec<Arc<Conn>>,
     dialling: bool,
     failures: u32,
@@ -99,7 +98,7 @@ impl PeerLink {
         self.conns.iter().find(|conn| conn.is_open()).cloned()
     }
 
-    /// Takes a connection in, and gives up all that are not with the latest start (P1): that may be even this one.
+    /// Adds a connection, and returns those to earlier starts of the peer (P1), possibly including the new one.
     fn take_in(&mut self, conn: Arc<Conn>) -> Vec<Arc<Conn>> {
         self.conns.retain(|conn| conn.is_open());
         self.conns.push(conn);
@@ -111,13 +110,13 @@ impl PeerLink {
 }
 
 impl<R: Runtime> Links<R> {
-    /// The links of the node `me`, which knows these feature levels.
+    /// The links of the node `me`, which supports the feature levels `known`.
     #[must_use]
     pub fn new(runtime: R, me: NodeIdentity, known: Levels) -> Self {
         Self::with(runtime, me.cluster, Some(me), known)
     }
 
-    /// The links of a process that is no node of `cluster`: a mount, or a tool.
+    /// The links of a mount or a tool, which is not a node of `cluster`.
     #[must_use]
     pub fn outside(runtime: R, cluster: ClusterId, known: Levels) -> Self {
         Self::with(runtime, cluster, None, known)
@@ -147,27 +146,27 @@ impl<R: Runtime> Links<R> {
         }
     }
 
-    /// Says who takes what arrives. Before that, nothing is dialled or accepted.
+    /// Sets the handler of incoming messages. No connection is established before that.
     pub fn set_incoming(&self, incoming: Arc<dyn Incoming>) {
         *self.inner.incoming.lock() = Some(incoming);
     }
 
-    /// This node.
+    /// This node's identity.
     ///
     /// # Panics
-    /// On the links of a process that is none.
+    /// If this process is not a node.
     #[must_use]
     pub fn me(&self) -> NodeIdentity {
         self.inner.me.expect("a node's links know their node")
     }
 
-    /// The cluster they belong to.
+    /// The cluster's ID.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.inner.cluster
     }
 
-    /// Who may be talked to, by feature levels.
+    /// Admits peers by their feature levels.
     #[must_use]
     pub fn gate(&self) -> &Gate {
         &self.inner.gate
@@ -246,7 +245,7 @@ impl<R: Runtime> Links<R> {
         self.inner.me.is_some_and(|me| me.node == node)
     }
 
-    /// Where a node can be dialled.
+    /// Sets a node's address.
     pub fn set_address(&self, node: NodeId, address: &str) {
         let mut peers = self.inner.peers.lock();
         let peer = peers.entry(node).or_default();
@@ -256,13 +255,13 @@ impl<R: Runtime> Links<R> {
         }
     }
 
-    /// The highest node id that anybody of the cluster has come with, or has refused this node with; 0 for nobody.
+    /// The highest ID of a node that has connected, or has refused this node; 0 if there is none.
     #[must_use]
     pub fn highest_met(&self) -> NodeId {
         NodeId(self.inner.highest_met.load(Ordering::Acquire))
     }
 
-    /// Where nodes can be dialled, as far as known.
+    /// The known addresses of nodes.
     #[must_use]
     pub fn addresses(&self) -> BTreeMap<NodeId, String> {
         let peers = self.inner.peers.lock();
@@ -270,7 +269,7 @@ impl<R: Runtime> Links<R> {
         peers.iter().filter_map(known).collect()
     }
 
-    /// The addresses of nodes that a connection leads to.
+    /// The addresses of connected nodes.
     #[must_use]
     pub fn reached(&self) -> BTreeSet<String> {
         let peers = self.inner.peers.lock();
@@ -278,7 +277,7 @@ impl<R: Runtime> Links<R> {
         reached.filter_map(|peer| peer.address.clone()).collect()
     }
 
-    /// Whether a connection leads to a node.
+    /// Whether a node is connected.
     #[must_use]
     pub fn reaches(&self, node: NodeId) -> bool {
         let peers = self.inner.peers.lock();
@@ -343,7 +342,7 @@ impl<R: Runtime> Links<R> {
         base + self.round_trip() * 4
     }
 
-    /// On which node a replica is.
+    /// Records the node of a replica.
     pub fn set_replica(&self, group: GroupId, replica: ReplicaId, node: NodeId) {
         self.inner.replicas.lock().insert((group, replica), node);
     }
@@ -354,7 +353,7 @@ impl<R: Runtime> Links<R> {
         self.inner.replicas.lock().get(&(group, replica)).copied()
     }
 
-    /// The replicas of a group, as far as known.
+    /// The known replicas of a group.
     #[must_use]
     pub fn replicas_of(&self, group: GroupId) -> Vec<(ReplicaId, NodeId)> {
         let replicas = self.inner.replicas.lock();
@@ -362,7 +361,7 @@ impl<R: Runtime> Links<R> {
         all.map(|((_, replica), node)| (*replica, *node)).collect()
     }
 
-    /// The living connection to a node; when there is none one is dialled, for the next to ask.
+    /// The open connection to a node. If there is none, starts dialling for a later call.
     #[must_use]
     pub fn to(&self, node: NodeId) -> Option<Arc<Conn>> {
         let mut peers = self.inner.peers.lock();
@@ -374,18 +373,18 @@ impl<R: Runtime> Links<R> {
         live
     }
 
-    /// Says something to every node that a connection leads to; nobody is dialled.
+    /// Sends a message to every connected node, without dialling.
     pub fn tell_all(&self, message: &Message) {
         let peers = self.inner.peers.lock();
         let live: Vec<_> = peers.values().filter_map(PeerLink::live).collect();
         drop(peers);
         for conn in live {
-            // Who does not hear it now hears the next.
+            // The message is sent periodically, so a failure is harmless.
             let _ = conn.send(message, vec![]);
         }
     }
 
-    /// A living connection to a node, waiting up to [`REQUEST_DEADLINE`] for one.
+    /// An open connection to a node. Waits up to [`REQUEST_DEADLINE`] for one.
     pub async fn reach(&self, node: NodeId) -> Option<Arc<Conn>> {
         let waiting = {
             let mut peers = self.inner.peers.lock();
@@ -401,7 +400,7 @@ impl<R: Runtime> Links<R> {
             }
             waiting
         };
-        // Whoever dials tells how it ended; then there is a connection, or there is none.
+        // The dialling task signals both success and failure.
         let _ = R::Async::timeout(self.deadline(REQUEST_DEADLINE), waiting).await;
         self.inner.peers.lock().get(&node).and_then(PeerLink::live)
     }
@@ -447,7 +446,7 @@ impl<R: Runtime> Links<R> {
                 peer.not_before = self.inner.runtime.now().mono + pause.min(BACKOFF_MAX);
             }
         }
-        // Those that wait look for themselves.
+        // The waiters check the result themselves.
         peer.waiting.drain(..).for_each(|waiting| {
             let _ = waiting.send(());
         });
@@ -457,10 +456,10 @@ impl<R: Runtime> Links<R> {
         self.greet_at(address, Some(node)).await.map(|_| ())
     }
 
-    /// Dials an address of which is not known whose it is; the node that answers there can be reached from then on.
+    /// Dials an address whose node is unknown, and records the node that responds.
     ///
     /// # Errors
-    /// When nobody answers there in time, or somebody of another cluster.
+    /// When no node responds in time, or the node belongs to another cluster.
     pub async fn introduce(&self, address: &str) -> Result<NodeId, NetError> {
         let greeted =
             R::Async::timeout(self.handshake_timeout(), self.greet_at(address, None)).await;
@@ -519,7 +518,7 @@ impl<R: Runtime> Links<R> {
         Some(theirs.min(self.gate().known().newest)).filter(|level| *level >= Level::RESILIENCE)
     }
 
-    /// Accepts connections until the listener fails or the links are stopped.
+    /// Accepts connections until the links are stopped.
     pub fn serve(&self, mut listener: <R::Net as Net>::Listener) {
         let links = self.clone();
         let (accepting, handle) = abortable(async move {
@@ -600,7 +599,7 @@ impl<R: Runtime> Links<R> {
                     self.track(&conn, from, info);
                 }
             }
-            // They are told ours; what is logged here is theirs.
+            // The peer receives our version, and the log shows the peer's.
             Err(HelloRefusal::Version(_)) => {
                 let theirs = HelloRefusal::Version(hello.version);
                 return Err(NetError::Failed(theirs.to_string()));
@@ -625,7 +624,7 @@ impl<R: Runtime> Links<R> {
             Dialler::Node(identity) if identity.node == me.node => Err(HelloRefusal::Myself),
             Dialler::Node(identity) => {
                 self.admit(identity)?;
-                // Its word may be old: only a level beyond those known here is sure to stay unknown.
+                // The peer's level may be outdated, so only a level above those known here is conclusive.
                 if let Some(level) = hello
                     .level
                     .filter(|level| *level > self.gate().known().newest)
@@ -637,7 +636,7 @@ impl<R: Runtime> Links<R> {
         }
     }
 
-    /// P1: one store goes by a node id, and its boot number never goes back.
+    /// P1: a node ID belongs to one store, whose boot number never decreases.
     fn admit(&self, identity: NodeIdentity) -> Result<(), HelloRefusal> {
         let mut peers = self.inner.peers.lock();
         let peer = peers.entry(identity.node).or_default();
@@ -678,7 +677,7 @@ impl<R: Runtime> Links<R> {
             mounts.push(Arc::downgrade(&conn));
             return Some(conn);
         };
-        // Closed only when nothing is locked: whoever waits for an answer over it hears at once, and asks for another way.
+        // Closed after the lock is released: pending requests fail at once, and their callers may redial.
 
         let mut peers = self.inner.peers.lock();
         let link = peers.entry(identity.node).or_default();
@@ -721,16 +720,16 @@ impl<R: Runtime> Links<R> {
     }
 }
 
-/// Asks whose cluster the node at `address` belongs to.
+/// Requests the cluster ID of the node at `address`.
 ///
 /// # Errors
-/// When no node answers there in time.
+/// When no node responds in time.
 pub async fn cluster_at<R: Runtime>(runtime: &R, address: &str) -> Result<ClusterId, NetError> {
     let asked = async {
         let (mut sender, mut receiver) = runtime.net().dial(address).await?;
         let hello = Hello {
             version: WIRE_VERSION,
-            // Nobody's: the refusal names the node's own.
+            // No cluster has this ID, so the refusal names the node's cluster.
             cluster: ClusterId::default(),
             expects: None,
             from: Dialler::Mount,

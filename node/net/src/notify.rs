@@ -1,13 +1,13 @@
-//! A bell: tasks wait for it, anybody rings it.
+//! Wakes a task, on any executor.
 //!
-//! Owns wake-ups without data, over no particular executor. A ring with nobody waiting is remembered, once.
+//! A notification without a waiter is stored for the next wait. Several such notifications count as one.
 
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
 
 use parking_lot::Mutex;
 
-/// A bell for one waiting task at a time.
+/// Notifies one waiting task at a time.
 #[derive(Debug, Default)]
 pub struct Bell(Mutex<State>);
 
@@ -30,7 +30,7 @@ impl Bell {
         }
     }
 
-    /// Waits until it was rung since the last wait. May be dropped and asked again.
+    /// Waits for a notification since the last wait. Cancel-safe.
     pub async fn rung(&self) {
         poll_fn(|context| {
             let mut state = self.0.lock();

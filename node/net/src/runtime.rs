@@ -1,7 +1,7 @@
-//! What a node needs of the world: clock, randomness, tasks, network, disk.
+//! The interface to a node's environment: clock, randomness, tasks, network and disk.
 //!
-//! Owns the traits; runtime-tokio and runtime-sim implement them. openraft's own `AsyncRuntime` is part of a runtime,
-//! because consensus, glue and simulator must agree on one executor and one clock.
+//! runtime-tokio and runtime-sim implement these traits. A runtime includes openraft's `AsyncRuntime`, because Raft,
+//! the node and the simulator must share one executor and one clock.
 
 use std::future::Future;
 use std::time::Duration;
@@ -13,59 +13,59 @@ pub use polyfs_schema::wire::Frame;
 use polyfs_store::disk::Dir;
 use thiserror::Error;
 
-/// One machine, as a node sees it. Cheap to clone.
+/// The environment of one machine. Cheap to clone.
 pub trait Runtime: Clone + Send + Sync + 'static {
-    /// Tasks, timers and channels, as openraft wants them.
+    /// Tasks, timers and channels, in the form that openraft requires.
     type Async: AsyncRuntime;
     /// The network.
     type Net: Net;
     /// The data directory.
     type Dir: Dir;
 
-    /// Both clocks of this machine.
+    /// The monotonic clock and the wall clock.
     fn now(&self) -> Now;
-    /// 64 random bits; in simulation drawn from the seed.
+    /// 64 random bits. In simulation they derive from the seed.
     fn random(&self) -> u64;
     /// The network of this machine.
     fn net(&self) -> &Self::Net;
-    /// Runs blocking work (reading and writing the disk) off the executor: on a thread in production (the log of a
-    /// quick disk: on the executor, when what is ready has had its turn), inline in simulation. The work is queued by the call itself and runs even if the future is dropped; work given to
-    /// [`Lane::Log`] or [`Lane::Checkpoint`] runs in the order of the calls, one piece after the other. Work that
-    /// panics ends the process: a broken law must not turn into an answer.
+    /// Runs blocking disk I/O off the executor. Production uses a thread, except that it writes the log of a fast disk
+    /// on the executor after the ready tasks; simulation runs the work inline. The call itself queues the work, which
+    /// runs even if the future is dropped. Work on [`Lane::Log`] or [`Lane::Checkpoint`] runs serially in the order of
+    /// the calls. A panic in the work ends the process, so that a violated invariant cannot produce a response.
     fn blocking<T, F>(&self, lane: Lane, work: F) -> impl Future<Output = T> + Send
     where
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static;
-    /// Starts a task that lives as long as the machine or until it ends.
+    /// Starts a detached task.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         drop(<Self::Async as AsyncRuntime>::spawn(task));
     }
     /// Completes after `span`.
     fn sleep(&self, span: Duration) -> impl Future<Output = ()> + Send;
-    /// Completes after `span` or somewhat later: when the process wakes for others too. For what is done now and then.
+    /// Completes after `span` or somewhat later, so that periodic tasks can share a wake-up.
     fn rest(&self, span: Duration) -> impl Future<Output = ()> + Send {
         self.sleep(span)
     }
-    /// Lets go first what is ready on this thread, and what that makes ready, within bounds. For work that nobody waits for;
-    /// where computing takes no time there is nothing to gain by it.
+    /// Yields to the ready tasks of this thread, and to those that they wake, within a bound. For background work. A
+    /// runtime in which computation takes no time need not yield.
     fn give_way(&self) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
 }
 
-/// A thread of its own for blocking work, in production.
+/// A queue for blocking work. In production each has its own threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// The log's writes and syncs, in order, one after the other.
+    /// The log's writes and syncs, run serially.
     Log,
-    /// Checkpoints of region state: long syncs that must not hold up the log.
+    /// Checkpoints, whose long syncs must not delay the log.
     Checkpoint,
-    /// Reads of file data, its writes and new segments of the log: any number side by side, in no order.
+    /// Reads and writes of file data, and the creation of log segments. These run concurrently, in any order.
     Read,
 }
 
-/// Connections that carry whole frames, in order, until they break. A frame that was sent may or may not have arrived
-/// when a connection breaks; nothing arrives twice or altered without an error.
+/// Connections that deliver whole frames in order. When a connection breaks, a sent frame may or may not have arrived.
+/// No frame arrives twice, or altered without an error.
 pub trait Net: Clone + Send + Sync + 'static {
     /// An open listener.
     type Listener: Listener<Sender = Self::Sender, Receiver = Self::Receiver>;
@@ -79,7 +79,7 @@ pub trait Net: Clone + Send + Sync + 'static {
         &self,
         address: &str,
     ) -> impl Future<Output = Result<Self::Listener, NetError>> + Send;
-    /// Connects to `address`, whose name is resolved anew each time.
+    /// Connects to `address`, resolving its name on each call.
     fn dial(
         &self,
         address: &str,
@@ -114,28 +114,29 @@ pub trait Net: Clone + Send + Sync + 'static {
     }
 }
 
-/// A listener that hands out connections.
+/// A listening socket.
 pub trait Listener: Send + 'static {
     /// The sending half of a connection.
     type Sender: FrameSender;
     /// The receiving half of a connection.
     type Receiver: FrameReceiver;
-    /// Waits for the next connection; the string says from where, for logs.
+    /// Waits for the next connection. The string is the peer's address, for logs.
     fn accept(
         &mut self,
     ) -> impl Future<Output = Result<(Self::Sender, Self::Receiver, String), NetError>> + Send;
-    /// The address it really listens at.
+    /// The bound address.
     fn address(&self) -> String;
 }
 
 /// The sending half of a connection. Dropping both halves closes it.
 pub trait FrameSender: Send + 'static {
-    /// Sends some frames, in order, in as few system calls as it takes; completes when the network has taken them,
-    /// which says nothing of their arrival. A future dropped before it completes breaks the connection, since half a
-    /// frame may be on its way.
+    /// Sends frames in order, in as few system calls as possible. Completes when the network has accepted them, which
+    /// does not mean that they have arrived. Dropping the future early breaks the connection, since a frame may be
+    /// partly sent.
     ///
     /// # Errors
-    /// When the connection is broken, or a frame exceeds the limits of `core::limits` (then nothing was sent).
+    /// When the connection is broken, or a frame exceeds [`polyfs_schema::limits`]. In the second case nothing was
+    /// sent.
     fn send(&mut self, frames: Vec<Frame>) -> impl Future<Output = Result<(), NetError>> + Send;
 
     /// Whether frames are copied straight to a process of this machine, with no link in between that could be slow.
@@ -143,41 +144,40 @@ pub trait FrameSender: Send + 'static {
         false
     }
 
-    /// A way past the executor for threads that are not its own, if this network has one.
+    /// A sender for threads outside the executor, if this network has one.
     fn shortcut(&self) -> Option<Box<dyn Shortcut>> {
         None
     }
 }
 
-/// Sends on the caller's own thread, without waiting. Only for while no [`FrameSender::send`] is under way and nobody else
-/// calls.
+/// Sends on the caller's thread without blocking. It must not be used concurrently with itself or with
+/// [`FrameSender::send`].
 pub trait Shortcut: Send + Sync {
-    /// Tries to send a frame. What is wrong with the connection or the frame is for the next [`FrameSender::send`] to say.
+    /// Tries to send a frame. The next [`FrameSender::send`] reports any error.
     fn try_send(&self, frame: &Frame) -> Tried;
 }
 
-/// What became of a frame that was to be sent at once.
+/// The result of [`Shortcut::try_send`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tried {
-    /// The network has taken it.
+    /// The whole frame was sent.
     Sent,
-    /// The network has taken a part: the next [`FrameSender::send`], even of no frames, begins with the rest.
+    /// Part of the frame was sent. The next [`FrameSender::send`], even of no frames, sends the rest first.
     Begun,
-    /// Nothing was done: it is to be sent by [`FrameSender::send`].
+    /// Nothing was sent. The caller must use [`FrameSender::send`].
     Refused,
 }
 
 /// The receiving half of a connection.
 pub trait FrameReceiver: Send + 'static {
-    /// The next frame; its payload is one piece (or none when empty). An error ends the connection. The future may be
-    /// dropped and asked for again without losing anything.
+    /// Receives the next frame, whose payload has at most one piece. An error ends the connection. Cancel-safe.
     ///
     /// # Errors
-    /// `Closed` after the last frame when the other side closed it in order; anything else otherwise.
+    /// `Closed` after the last frame if the peer closed the connection gracefully; otherwise another error.
     fn receive(&mut self) -> impl Future<Output = Result<Frame, NetError>> + Send;
 
-    /// The next frame may have at most `bytes`, and no more memory is held for it: it comes from a stranger. The frames
-    /// after it are as large as others. A network that holds no memory for what strangers send may ignore it.
+    /// Limits the next frame, and the memory reserved for it, to `bytes`, because the peer has not completed its
+    /// handshake. A network that reserves no memory may ignore this.
     fn expect_small(&mut self, bytes: usize) {
         let _ = bytes;
     }
@@ -194,10 +194,10 @@ pub enum NetError {
     /// The other side closed it.
     #[error("the connection was closed")]
     Closed,
-    /// What arrived is no frame of ours: another program, or damaged on the way.
+    /// The data is not a valid frame: the peer is another program, or the data was corrupted.
     #[error("received data is not a PolyFS frame: {0}")]
     Garbage(&'static str),
-    /// In the host's words: refused, unreachable, in use, no such name.
+    /// An error of the host, such as a refused connection, an address in use or an unknown name.
     #[error("{0}")]
     Failed(String),
     /// The two ends have different credentials, or only one has any. Retrying will not help.

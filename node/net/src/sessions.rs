@@ -1,7 +1,7 @@
-//! Over which way a mount is reached that has not asked anything just now.
+//! Routes a node's unsolicited messages to mounts.
 //!
-//! Owns the last way on which each session was heard at this node. Deliberately knows nothing of a session's life: a
-//! way that is gone is forgotten, and whoever recalls waits for the lease's end.
+//! Each session's route is the one on which it last sent a request. A closed route is forgotten; a recall then waits
+//! for the lease to expire.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,56 +12,56 @@ use polyfs_schema::ids::{NodeId, SessionId};
 use crate::conn::Conn;
 use crate::wire::Message;
 
-/// A way to a mount.
+/// A route to a mount.
 #[derive(Clone)]
 pub enum Way {
     /// Over a connection.
     Conn(Arc<Conn>),
-    /// In this process: takes what a node says.
+    /// To a mount in this process, through a callback.
     Local(Arc<dyn Fn(NodeId, Message) + Send + Sync>),
 }
 
-/// All ways to mounts.
+/// The routes to all mounts.
 #[derive(Default)]
 pub struct Sessions(Mutex<BTreeMap<SessionId, Way>>);
 
 impl Sessions {
-    /// A session was heard.
+    /// Records the route on which a session sent a request.
     pub fn heard(&self, session: SessionId, way: &Way) {
         if session != SessionId::CLUSTER {
             self.0.lock().insert(session, way.clone());
         }
     }
 
-    /// A connection is over.
+    /// Forgets the routes over a closed connection.
     pub fn closed(&self, conn: &Conn) {
         let here = |way: &Way| matches!(way, Way::Conn(of) if of.number() == conn.number());
         self.0.lock().retain(|_, way| !here(way));
     }
 
-    /// A mount in this process is over.
+    /// Forgets the route to an ended mount in this process.
     pub fn forget(&self, session: SessionId) {
         self.0.lock().remove(&session);
     }
 
-    /// Another node tells a mount in this process something.
+    /// Delivers another node's message to a mount in this process.
     pub fn deliver(&self, session: SessionId, from: NodeId, message: Message) {
         let way = self.0.lock().get(&session).cloned();
         match way {
             Some(Way::Local(deliver)) => deliver(from, message),
-            // What is not for this process is not passed on: it could go round for ever.
+            // A message for another process is not forwarded, since it could loop.
             Some(Way::Conn(_)) | None => {
                 tracing::info!(%session, "dropped a message for an unknown mount");
             }
         }
     }
 
-    /// The node `from`, this one, tells a mount something, if there is a way to it.
+    /// Sends a message from this node, `from`, to a mount, if there is a route.
     pub fn tell(&self, session: SessionId, from: NodeId, message: Message) {
-        // Delivered without the lock: a mount in this process may ask something at once.
+        // Delivered without the lock, because a local mount may send a request at once.
         let way = self.0.lock().get(&session).cloned();
         match way {
-            // A way that broke meanwhile: the lease's end covers it.
+            // If the connection has closed, the expiry of the lease covers the loss.
             Some(Way::Conn(conn)) => drop(conn.send(&message, vec![]).ok()),
             Some(Way::Local(deliver)) => deliver(from, message),
             None => tracing::info!(%session, "no connection to the mount"),

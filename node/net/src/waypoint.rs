@@ -1,4 +1,4 @@
-//! Asking a waypoint.
+//! The client of a waypoint.
 
 use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
@@ -12,21 +12,21 @@ use crate::handshake::{self, PeerInfo};
 use crate::runtime::{Frame, FrameReceiver, FrameSender, Net, NetError, Runtime, with_handshake};
 use crate::wire::{HelloRefusal, Message, WIRE_VERSION};
 
-/// Why a waypoint has not answered.
+/// Why a request to a waypoint failed.
 #[derive(Debug, Error)]
 pub enum AskError {
-    /// It can't be reached, or nothing came in time.
+    /// The waypoint is unreachable, or timed out.
     #[error(transparent)]
     Net(#[from] NetError),
-    /// What answers there is no waypoint, or one of another version.
+    /// The peer is not a waypoint, or has an incompatible version.
     #[error(transparent)]
     Refused(#[from] HelloRefusal),
 }
 
-/// Asks the waypoint at `address`, whose name is resolved anew; it has [`REQUEST_DEADLINE`] to answer.
+/// Sends a request to the waypoint at `address`, resolving its name. The timeout is [`REQUEST_DEADLINE`].
 ///
 /// # Errors
-/// When it can't be reached, does not answer in time, or is no waypoint.
+/// When the peer is unreachable, times out, or is not a waypoint.
 pub async fn ask<R: Runtime>(
     runtime: &R,
     address: &str,

@@ -1,7 +1,7 @@
-//! A timer that stays set while later times are asked for.
+//! A timer that stays armed while its deadline moves later.
 //!
-//! Owns when it is set anew. A timer that comes before all others costs tokio a system call and a turn of its loop, and one
-//! that is given up just before it ends comes before all others: for each entry of a busy log that was one.
+//! In tokio, arming the earliest timer costs a system call and a turn of the event loop. A busy log would pay that for
+//! each entry.
 
 use std::pin::Pin;
 
@@ -22,7 +22,7 @@ impl<A: AsyncRuntime> Default for Alarm<A> {
 }
 
 impl<A: AsyncRuntime> Alarm<A> {
-    /// Waits until then. May be dropped and asked again, for any time.
+    /// Waits until `time`. Cancel-safe, and the next call may use any time.
     pub(crate) async fn until(&mut self, time: A::Instant) {
         loop {
             let sooner = self.0.take().filter(|set| set.at <= time);

@@ -1,8 +1,8 @@
-//! What is still taken when the disk is full (P10).
+//! The requests that are still accepted when the disk is full (P10).
 //!
-//! Owns the list: below the reserve only what frees space, and what others' waiting depends on. Checked where requests
-//! arrive, by the leader: what was ordered before is applied everywhere, from the reserve if need be. Owns, too, what the
-//! other nodes say of their disks. Deliberately looks at none.
+//! Below the reserve, a leader accepts only requests that free space or that other requests wait for. Entries already
+//! in the log are applied everywhere, from the reserve if necessary. This module also tracks which peers report a full
+//! disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,20 +13,20 @@ use polyfs_schema::ids::NodeId;
 use polyfs_schema::request::{DataOp, RequestBody};
 use polyfs_schema::time::Instant;
 
-/// Who has not said again for so long that its disk is full has room, or is gone.
+/// A node that has not repeated its report for this long has space again, or is down.
 const FULL_FOR: Duration = Duration::from_secs(2);
 
-/// Nodes whose disks are full but for the reserve, as they say themselves.
+/// The nodes that report a disk that is full except for the reserve.
 #[derive(Debug, Default)]
 pub struct FullNodes(Mutex<BTreeMap<NodeId, Instant>>);
 
 impl FullNodes {
-    /// One has said so.
+    /// Records a node's report.
     pub fn note(&self, node: NodeId, now: Instant) {
         self.0.lock().insert(node, now);
     }
 
-    /// All that have, lately.
+    /// The nodes with a recent report.
     pub fn all(&self, now: Instant) -> BTreeSet<NodeId> {
         let mut full = self.0.lock();
         full.retain(|_, said| now.since(*said) < FULL_FOR);
@@ -34,8 +34,9 @@ impl FullNodes {
     }
 }
 
-/// Whether a request is taken below the reserve: deletes, truncates, aborts, ends of sessions, and what they need. Locks
-/// are: they take next to nothing, and a delete may wait for one. So is the size of data that was written before.
+/// Whether a request is accepted below the reserve: deletes, truncates, aborts, the ends of sessions, and what these
+/// need. Locks are accepted because they are tiny and a delete may wait for one. So are size updates for data that is
+/// already written.
 #[must_use]
 pub fn is_taken(body: &RequestBody) -> bool {
     match body {

@@ -1,7 +1,7 @@
-//! What the disk has done to this node, as it is noticed.
+//! Collects a node's disk faults (P10).
 //!
-//! Owns the reports: replicas whose bytes are damaged, and what ends the node as a whole (P10). Whoever meets damage
-//! reports it here and fails; what follows is the node's. Deliberately decides nothing.
+//! Code that meets a fault reports it here and fails. A fault concerns either one replica or the whole node. The
+//! server's disk fault handler acts on the reports.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,18 +15,18 @@ use polyfs_store::state::StoreError;
 use polyfs_store::wal::LogError;
 use thiserror::Error;
 
-/// Why a node ends by itself: it answers nothing more, and its process has to exit.
+/// Why a node stops by itself. It serves nothing more, and its process must exit.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum NodeEnd {
-    /// A failed write or sync: nobody knows what is stored (P10).
+    /// A write or sync failed, so the stored state is unknown (P10).
     #[error("the disk failed: {0}. Check the disk; the next start verifies the stored data")]
     Poisoned(String),
-    /// What belongs to no single replica is damaged.
+    /// Data that belongs to no single replica is damaged.
     #[error(
         "stored data is damaged: {0}; keep the directory, and restart with an empty one to rebuild from the other nodes, or restore a backup if there are none"
     )]
     Corrupt(String),
-    /// The group's only voter is damaged: nobody else can serve.
+    /// A group's only voter is damaged.
     #[error(
         "stored data of {group} is damaged: {what}. This node is the group's only voter; keep the directory, and restore it from a backup or use polyfs salvage"
     )]
@@ -38,7 +38,7 @@ pub enum NodeEnd {
     },
 }
 
-/// Where damage is reported. Cheap to clone.
+/// A node's fault reports. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Health {
     inner: Arc<Inner>,
@@ -51,21 +51,21 @@ struct Inner {
     over: Bell,
 }
 
-/// Why a group's replica is to go.
+/// Why a replica must be retired.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
-    /// Whose.
+    /// The replica's group.
     pub group: GroupId,
     /// What was found.
     pub what: String,
-    /// Which replica a leader found wanting; none for damage that was met here.
+    /// The replica that a leader found to have lost entries; `None` for damage that was found locally.
     pub told_of: Option<ReplicaId>,
 }
 
 #[derive(Default)]
 struct State {
     damage: BTreeMap<(GroupId, Option<ReplicaId>), String>,
-    /// What was met by nobody who needs these very bytes from this replica.
+    /// Damage that was found while reading a snapshot. No client needs those bytes from this replica.
     flaws: BTreeMap<GroupId, String>,
     diverged: BTreeMap<(GroupId, Option<ReplicaId>), String>,
     leader_refused: Option<Instant>,
@@ -73,7 +73,7 @@ struct State {
     silent: bool,
 }
 
-/// Whether it concerns the replica that has met it, and no other.
+/// Whether the error concerns only the replica that met it.
 fn is_damage(error: &StoreError) -> bool {
     matches!(
         error,
@@ -82,12 +82,12 @@ fn is_damage(error: &StoreError) -> bool {
 }
 
 impl Health {
-    /// Bytes of a group's replica here are not what was written.
+    /// Reports that a group's replica here has corrupt data.
     pub fn corrupt(&self, group: GroupId, what: &str) {
         self.damaged((group, None), what.to_owned());
     }
 
-    /// A group's leader knows that a replica here has acknowledged an entry that it does not have.
+    /// Reports that a replica here lacks an entry that it has acknowledged, according to its leader.
     pub(crate) fn promise_broken(&self, group: GroupId, replica: ReplicaId, index: u64) {
         let what = format!("the log: acknowledged entry {index} is missing");
         self.damaged((group, Some(replica)), what);
@@ -124,7 +124,7 @@ impl Health {
         self.inner.news.ring();
     }
 
-    /// The node ends; the first reason stands.
+    /// Reports that the node must stop. The first reason is kept.
     pub fn end(&self, why: NodeEnd) {
         let mut state = self.inner.state.lock();
         if state.end.is_none() {
@@ -135,13 +135,13 @@ impl Health {
         self.inner.news.ring();
     }
 
-    /// The node that ends answers nothing any more, and has written what it could.
+    /// Reports that the failed node has stopped and has recorded what it could.
     pub fn silent(&self) {
         self.inner.state.lock().silent = true;
         self.inner.over.ring();
     }
 
-    /// Files a failure of state or data files, met on behalf of a group.
+    /// Reports a failure of the state database or data files during a group's work.
     pub fn store_failed(&self, group: GroupId, error: &StoreError) {
         match is_damage(error) {
             true => self.corrupt(group, &error.to_string()),
@@ -149,7 +149,7 @@ impl Health {
         }
     }
 
-    /// Files a failure to read a snapshot. Its group lacks a copy already, and may need this one's vote.
+    /// Reports a failure to read a snapshot. The group already lacks a replica, and may need this one's vote.
     pub(crate) fn source_failed(&self, group: GroupId, error: &StoreError) {
         if !is_damage(error) {
             return self.node_failed(error);
@@ -166,7 +166,7 @@ impl Health {
         std::mem::take(&mut self.inner.state.lock().flaws)
     }
 
-    /// Files a failure of state or data files that concerns the node.
+    /// Reports a failure of the state database or data files that concerns the whole node.
     pub fn node_failed(&self, error: &StoreError) {
         match error {
             StoreError::CorruptDatabase(what) => {
@@ -187,11 +187,11 @@ impl Health {
         }
     }
 
-    /// Files a failure of the log, met on behalf of a group.
+    /// Reports a failure of the log during a group's work.
     pub fn log_failed(&self, group: GroupId, error: &LogError) {
         match error {
             LogError::Damaged { .. } => self.corrupt(group, &format!("the log: {error}")),
-            // A replica that can't read its log has ended, and would hold up the log for all the others.
+            // A replica that cannot read its log has stopped, and would keep the log from being purged for all others.
             LogError::Disk(_) => self.end(NodeEnd::Poisoned(format!("the log: {error}"))),
             LogError::Poisoned
             | LogError::Full
@@ -204,7 +204,7 @@ impl Health {
         }
     }
 
-    /// Why the node ends, if it does.
+    /// Why the node is stopping, if it is.
     #[must_use]
     pub fn ended(&self) -> Option<NodeEnd> {
         self.inner.state.lock().end.clone()
@@ -212,7 +212,7 @@ impl Health {
 
     pub fn take_damage(&self) -> Vec<Damage> {
         let damage = std::mem::take(&mut self.inner.state.lock().damage);
-        // What a leader says first: it knows better than what is left here.
+        // A leader's reports come first, since they are more reliable than the local state.
         let reports = damage.into_iter().rev();
         reports
             .map(|((group, told_of), what)| Damage {
@@ -223,17 +223,17 @@ impl Health {
             .collect()
     }
 
-    /// What was met of a group whose replica did not open, which is told no more.
+    /// Removes and returns the damage of a group whose replica could not be opened.
     pub fn take_damage_of(&self, group: GroupId) -> Option<String> {
         self.inner.state.lock().damage.remove(&(group, None))
     }
 
-    /// Waits for reports; for one task.
+    /// Waits for new reports. Only one task may wait.
     pub async fn news(&self) {
         self.inner.news.rung().await;
     }
 
-    /// Waits until the node has ended and its process may exit; for one task.
+    /// Waits until the node has stopped after a fault and its process may exit. Only one task may wait.
     pub async fn over(&self) -> NodeEnd {
         loop {
             let end = {

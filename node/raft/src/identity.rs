@@ -1,7 +1,7 @@
-//! Who a store is: the one file that is written before a node says anything (P1).
+//! The identity file, which is written before a node sends anything (P1).
 //!
-//! Owns the store id, the boot number and, once joined, the cluster and node id. Each start raises the boot number and
-//! syncs it. Deliberately knows nothing of what else a data directory holds.
+//! It holds the store ID, the boot number and, after a join, the cluster and node IDs. Each start increments the boot
+//! number and syncs it.
 
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::ids::{BootNumber, ClusterId, StoreId};
@@ -14,14 +14,14 @@ use crate::sealed_file;
 
 /// Written before any other file of a data directory.
 pub(crate) const FILE: &str = "identity";
-/// There when the cluster has refused this store as one of before.
+/// Exists if the cluster has refused this store as a copy or a restored backup.
 const DISOWNED: &str = "disowned";
 /// Present when the cluster was recovered without this node.
 const FENCED: &str = "fenced";
 /// Present while `polyfs recover` changes the directory.
 pub const RECOVERY_PLAN: &str = "recovery-plan";
 
-/// Why a store does not say who it is.
+/// Why a store's identity cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum IdentityError {
     /// The disk failed.
@@ -32,10 +32,11 @@ pub enum IdentityError {
         "the file identity is damaged ({0}); keep the directory, and restart with an empty one to rebuild from the other nodes, or restore a backup if there are none"
     )]
     Damaged(DecodeError),
-    /// The file is sound, and not for this version.
+    /// A newer release wrote the file.
     #[error("the data directory was written by a newer polyfs ({0})")]
     Newer(DecodeError),
-    /// An earlier start was refused for what this store has lost. Each start counts, so a later one would look new (P1).
+    /// An earlier start was refused because the store has lost data. Each start increments the boot number, so a later
+    /// one would appear current (P1).
     #[error(
         "an earlier start found that this data directory is a copy or a restored backup; move it away and start with an empty one"
     )]
@@ -59,7 +60,7 @@ impl From<DecodeError> for IdentityError {
     }
 }
 
-/// Reads the identity, or draws one for an empty directory; raises the boot number, synced.
+/// Reads the identity, or creates one in an empty directory. Increments the boot number durably.
 ///
 /// # Errors
 /// When the file is damaged, the disk fails, or the cluster has refused this store before.
@@ -115,16 +116,16 @@ pub fn read(dir: &impl Dir) -> Result<Option<StoreIdentity>, IdentityError> {
     Ok(Some(Stored::from_stored(&bytes?)?))
 }
 
-/// Writes the identity; durable when this returns.
+/// Writes the identity durably.
 ///
 /// # Errors
-/// When the disk fails: the old one then still stands.
+/// When the disk fails. The old identity then remains.
 pub fn write(dir: &impl Dir, identity: &StoreIdentity) -> Result<(), IdentityError> {
     sealed_file::write(dir, FILE, &identity.to_stored())?;
     Ok(())
 }
 
-/// This store never speaks again, however often it is started; durable when this returns.
+/// Durably marks the store as refused, so that no later start uses it.
 ///
 /// # Errors
 /// When the disk fails.
@@ -137,7 +138,7 @@ mod tests {
     use super::*;
     use polyfs_store::memory::MemoryDir;
 
-    /// P1: each start has a higher number, so that after some of them a store of before would be taken for the true one.
+    /// P1: each start has a higher boot number, so after enough starts a restored store would pass for the current one.
     #[test]
     fn a_store_that_was_refused_never_starts_again() {
         let dir = MemoryDir::new(1);

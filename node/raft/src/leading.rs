@@ -14,7 +14,7 @@ pub trait Leading: Send {
     /// Takes one input, with the replica's applied state.
     ///
     /// # Errors
-    /// When the state can't be read: the replica stops.
+    /// When the state cannot be read. The replica then stops.
     fn handle_input(&mut self, now: Now, state: &dyn KvRead, input: Input) -> Result<(), KvError>;
     /// Sets the longest round trip to another replica.
     fn set_round_trip(&mut self, _round_trip: core::time::Duration) {}
@@ -28,15 +28,15 @@ pub trait Leading: Send {
     fn set_disk_full(&mut self, _is_full: bool) {}
     /// Sets where quotas are looked up.
     fn set_quotas(&mut self, _source: Arc<dyn polyfs_schema::volume::QuotaSource>) {}
-    /// Whether the group's state is no longer one that it may be given: another takes its place then.
+    /// Whether the group's state has changed so that a new state machine must replace this one.
     ///
     /// # Errors
-    /// When the state can't be read.
+    /// When the state cannot be read.
     fn is_outlived(&self, state: &dyn KvRead) -> Result<bool, KvError> {
         let _ = state;
         Ok(false)
     }
-    /// The next thing to do, until none is left.
+    /// The next output, if any.
     fn poll_output(&mut self) -> Option<Output>;
     /// The next read for a server-side copy.
     fn poll_source_read(&mut self) -> Option<(Token, DataQuery)> {
@@ -46,6 +46,6 @@ pub trait Leading: Send {
     fn deletion_eras(&self) -> &[VolumeEra] {
         &[]
     }
-    /// When to tick, and why.
+    /// When the next tick is due, and why.
     fn poll_timeout(&self) -> Option<(Instant, &'static str)>;
 }

@@ -1,7 +1,6 @@
-//! What the groups' entries do, bound to core: regions, and the master's group.
+//! Binds the groups' logs to their state machines: those of regions and of the master.
 //!
-//! Owns the choice of the machine for a group and the master's state as stored: one key for each piece. Deliberately
-//! holds no rule: core does.
+//! The master's state is stored with one key for each piece.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,10 +26,10 @@ use crate::leading::Leading;
 use crate::state::Machine;
 use crate::types::{GroupApplied, GroupCommand};
 
-/// Requests a region's leader takes on at a time.
+/// The most requests that a region's leader handles at a time.
 const REQUESTS_MAX: usize = 4096;
 
-/// The machine of a group.
+/// The state machine of a group.
 #[must_use]
 pub fn of_group(group: GroupId) -> Arc<dyn Machine> {
     if group == GroupId::MASTER {
@@ -119,7 +118,7 @@ impl Leading for Leader {
     }
 }
 
-/// Group 0. Its entries are rare: the state is read for each and only what changed is written.
+/// Group 0. Its entries are rare, so each one reads the whole state and writes the changes.
 struct Master;
 
 impl Machine for Master {
@@ -147,7 +146,7 @@ impl Machine for Master {
 /// The master's state, as stored.
 ///
 /// # Errors
-/// When it can't be read, or is not there.
+/// When it cannot be read or is missing.
 pub fn master_state(kv: &dyn KvRead) -> Result<MasterState, KvError> {
     let mut pieces = Vec::new();
     for (_, value) in kv.scan(&[0], &[u8::MAX], usize::MAX)? {
@@ -158,7 +157,7 @@ pub fn master_state(kv: &dyn KvRead) -> Result<MasterState, KvError> {
         .ok_or_else(|| KvError::Corrupt("the master's state has no header".into()))
 }
 
-/// Writes the master's first state.
+/// Writes the master's initial state.
 ///
 /// # Errors
 /// As [`KvError`].

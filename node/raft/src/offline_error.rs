@@ -46,7 +46,7 @@ pub enum OfflineError {
     /// The disk.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The log.
+    /// The log failed.
     #[error(transparent)]
     Log(#[from] LogError),
     /// The state database or a data file.

@@ -1,9 +1,8 @@
-//! What a node must not forget of its disk's failures: replicas that never speak again, suspect ones, and poison.
+//! The files in which a node records the failures of its disk.
 //!
-//! Owns the four marks in the data directory. `retired` names replicas whose bytes were found damaged: an id that has
-//! lost anything it promised never speaks again (P1). `POISON` says that a sync failed: nothing is believed until it
-//! was verified; `suspect` names the replicas that were, and are to be replaced all the same (P10). `torn` says that the log
-//! may have lost its tail, which was cut since. Deliberately decides nothing.
+//! `retired` names damaged replicas, whose IDs must never be used again (P1). `POISON` records a failed sync: nothing
+//! is trusted until it is verified. `suspect` names the replicas that were then verified, but must still be replaced
+//! (P10). `torn` records that the log may have lost its tail, which has since been truncated.
 
 use polyfs_schema::codec::DecodeError;
 pub use polyfs_schema::node::Marked;
@@ -18,12 +17,12 @@ const SUSPECT: &str = "suspect";
 const POISON: &str = "POISON";
 const TORN: &str = "torn";
 
-/// What is known of some replicas.
+/// A mark on replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mark {
-    /// They never speak again.
+    /// They never serve again.
     Retired,
-    /// A sync failed under them: they were verified, and serve until they are replaced.
+    /// A sync failed under them. They were verified, and serve until they are replaced.
     Suspect,
 }
 
@@ -36,18 +35,18 @@ impl Mark {
     }
 }
 
-/// Why a mark can't be read.
+/// Why a mark cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum MarkError {
     /// The disk failed.
     #[error("the file {RETIRED}, {SUSPECT} or {POISON}: {0}")]
     Disk(#[from] DiskError),
-    /// The file is damaged: which replicas may speak is unknown.
+    /// The file is damaged, so it is unknown which replicas may serve.
     #[error(
         "the file {RETIRED} is damaged ({0}); keep the directory, and restart with an empty one to rebuild from the other nodes"
     )]
     Damaged(DecodeError),
-    /// The file is sound, and not for this version.
+    /// A newer release wrote the file.
     #[error("the data directory was used by a newer polyfs ({0})")]
     Newer(DecodeError),
 }
@@ -61,7 +60,7 @@ impl From<DecodeError> for MarkError {
     }
 }
 
-/// Reads who is retired; nobody where there is no file.
+/// Reads the retired replicas. A missing file means none.
 ///
 /// # Errors
 /// As [`MarkError`].
@@ -69,10 +68,11 @@ pub fn retired(dir: &impl Dir) -> Result<Marked, MarkError> {
     read(dir, Mark::Retired)
 }
 
-/// Reads who is suspect, and why the store is poisoned, if it is: a damaged list may have named anybody.
+/// Reads the suspect replicas, and why the store is poisoned, if it is. A damaged list poisons the store, since it may
+/// have named any replica.
 ///
 /// # Errors
-/// As [`MarkError`], but for a damaged list.
+/// As [`MarkError`], except for a damaged list.
 pub(crate) fn doubts(dir: &impl Dir) -> Result<(Marked, Option<String>), MarkError> {
     let poison = poison(dir)?;
     match read(dir, Mark::Suspect) {
@@ -91,7 +91,7 @@ fn read(dir: &impl Dir, mark: Mark) -> Result<Marked, MarkError> {
     Ok(Stored::from_stored(&bytes?)?)
 }
 
-/// Writes who has a mark; durable when this returns.
+/// Durably writes the replicas that have a mark.
 ///
 /// # Errors
 /// When the disk fails.
@@ -100,7 +100,7 @@ pub fn write(dir: &impl Dir, mark: Mark, marked: &Marked) -> Result<(), DiskErro
     sealed_file::write(dir, mark.file(), &bytes)
 }
 
-/// Why the store is poisoned, if it is. A mark that was written by a failing disk may be damaged: it counts.
+/// Why the store is poisoned, if it is. A damaged POISON file counts, since a failing disk wrote it.
 ///
 /// # Errors
 /// When the disk fails.
@@ -117,15 +117,15 @@ fn poison(dir: &impl Dir) -> Result<Option<String>, DiskError> {
     Ok(Some(why.unwrap_or_else(|| "a sync failed".into())))
 }
 
-/// Tries to leave the mark of a failed sync.
+/// Tries to record a failed sync.
 ///
 /// # Errors
-/// When the disk fails even at that.
+/// When the disk fails.
 pub fn write_poison(dir: &impl Dir, why: &str) -> Result<(), DiskError> {
     sealed_file::write(dir, POISON, why.as_bytes())
 }
 
-/// Everything was verified in place: the mark goes.
+/// Removes the POISON file after everything was verified.
 ///
 /// # Errors
 /// When the disk fails.
@@ -134,8 +134,8 @@ pub fn clear_poison(dir: &impl Dir) -> Result<(), DiskError> {
     sealed_file::remove(dir, POISON)
 }
 
-/// Whether an earlier start has cut a torn tail off the log, and ended before its replicas had again what they may have
-/// acknowledged.
+/// Whether an earlier start truncated a torn log tail, and ended before its replicas had recovered the entries that
+/// they may have acknowledged.
 ///
 /// # Errors
 /// When the disk fails.
@@ -143,7 +143,7 @@ pub(crate) fn is_torn(dir: &impl Dir) -> Result<bool, DiskError> {
     Ok(dir.list()?.iter().any(|name| name == TORN))
 }
 
-/// Leaves that mark, before the tail is cut.
+/// Records a torn tail, before it is truncated.
 ///
 /// # Errors
 /// When the disk fails.
@@ -151,7 +151,7 @@ pub(crate) fn write_torn(dir: &impl Dir) -> Result<(), DiskError> {
     sealed_file::write(dir, TORN, b"the log's torn tail was truncated")
 }
 
-/// Removes it.
+/// Removes the mark of a torn tail.
 ///
 /// # Errors
 /// When the disk fails.

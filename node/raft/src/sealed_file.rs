@@ -1,7 +1,7 @@
-//! Small files that a data directory keeps beside log and state: replaced whole, and never believed when damaged.
+//! Small checksummed files in a data directory, which are replaced atomically.
 //!
-//! Owns their form: the record, then its CRC32C. The form is for ever; what the record says has a version of its own,
-//! so that a newer file is told from a damaged one. Deliberately knows no record.
+//! A file holds a record and then its CRC32C. This format never changes. The record has its own version, so that a
+//! newer file can be distinguished from a damaged one.
 
 use crc_fast::crc32_iscsi;
 use polyfs_schema::codec::DecodeError;
@@ -10,13 +10,13 @@ use polyfs_store::state::Reserve;
 
 /// The length of the checksum at the end of a file.
 pub const SUM_BYTES: usize = 4;
-/// None of them comes near.
+/// Far larger than any such file.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// What a file holds; `None` when there is none.
+/// Reads a file's record; `None` if the file does not exist.
 ///
 /// # Errors
-/// Failures of the disk; inside, what is wrong with the file.
+/// When the disk fails. The inner error describes a damaged file.
 pub fn read(dir: &impl Dir, name: &str) -> Result<Option<Result<Vec<u8>, DecodeError>>, DiskError> {
     let mode = OpenMode {
         create: false,
@@ -44,10 +44,10 @@ pub fn read(dir: &impl Dir, name: &str) -> Result<Option<Result<Vec<u8>, DecodeE
     }))
 }
 
-/// Replaces a file; durable when this returns.
+/// Replaces a file durably.
 ///
 /// # Errors
-/// When the disk fails: the old one then still stands.
+/// When the disk fails. The old identity then remains.
 pub fn write(dir: &impl Dir, name: &str, record: &[u8]) -> Result<(), DiskError> {
     let new = format!("{name}.new");
     let mode = OpenMode {
@@ -64,11 +64,11 @@ pub fn write(dir: &impl Dir, name: &str, record: &[u8]) -> Result<(), DiskError>
     dir.sync()
 }
 
-/// Writes such a file, again and again with a step less of the reserve while the disk is full: it is there for this, too
-/// (P10), and without it a full disk would keep a node from starting.
+/// Writes such a file. While the disk is full, releases the reserve step by step and retries (P10); otherwise a full
+/// disk would keep a node from starting.
 ///
 /// # Errors
-/// Those of `write`, which is full only when the reserve is used up; and failures of the disk.
+/// Those of `write`, which reports a full disk only when the reserve is used up, and failures of the disk.
 pub fn with_reserve<D: Dir, T, E: From<DiskError> + PartialEq>(
     reserve: &Reserve<D>,
     mut write: impl FnMut() -> Result<T, E>,
@@ -81,10 +81,10 @@ pub fn with_reserve<D: Dir, T, E: From<DiskError> + PartialEq>(
     }
 }
 
-/// Removes a file, durably, if it is there.
+/// Removes a file durably, if it exists.
 ///
 /// # Errors
-/// Failures of the disk.
+/// When the disk fails.
 pub fn remove(dir: &impl Dir, name: &str) -> Result<(), DiskError> {
     match dir.remove(name) {
         Ok(()) => dir.sync(),

@@ -1,7 +1,7 @@
-//! Opening what a node keeps on disk.
+//! Opens a node's data directory.
 //!
-//! Owns the order of a start: identity, log, state, and what recovery found. Deliberately starts no group: the
-//! node does, once it knows who it is.
+//! Opens the identity, the log and the state in that order, and collects the faults that recovery finds. The node
+//! starts the groups afterwards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,12 +26,12 @@ use crate::retired::{self, MarkError, Marked};
 use crate::sealed_file::with_reserve;
 use crate::state::ReplicaRecord;
 
-/// What the state database is called.
+/// The file name of the state database.
 pub const STATE_FILE: &str = "state.redb";
-/// What one of them is called in errors.
+/// How errors name a missing file.
 const LOG_FILE: &str = "a file of the log (log-*)";
 const DATA_FILE: &str = "a data file (data-*), or the end of one,";
-/// The name, among the node's records, of the number of the log's files.
+/// The name of the node record that counts the log's segments.
 pub(crate) const LOG_SEGMENTS: &str = "log segments";
 
 /// The node record with a copy of the log's watermark. Unlike the file, it is synced, by each checkpoint.
@@ -39,7 +39,7 @@ pub const WATERMARK: &str = "watermark";
 /// The lineage that holds the shards of sealed blocks. No replica owns it.
 pub const SHARD_LINEAGE: Lineage = Lineage(u64::from_be_bytes(*b"shards\0\0"));
 
-/// Sizes of what is on disk.
+/// The sizes of the store's files and caches.
 #[derive(Clone, Debug, Default)]
 pub struct StoreConfig {
     /// The log.
@@ -50,28 +50,29 @@ pub struct StoreConfig {
 
 /// An open store, not yet in use.
 pub struct Store<R: Runtime> {
-    /// Who it is; this start's boot number is synced.
+    /// Its identity. The boot number of this start is already durable.
     pub identity: StoreIdentity,
-    /// The feature levels that its node will know: those of this build, unless they are lowered before it joins or starts.
+    /// The feature levels that its node supports: those of this build, unless they are lowered before it joins or
+    /// starts.
     pub levels: Levels,
     pub dir: Arc<R::Dir>,
     pub log: Log<R::Dir>,
     pub db: StateDb<R::Dir>,
     pub pins: Vec<Pin>,
-    /// The last batch was cut, now or shortly before an earlier end: what it held may have been acknowledged (P10).
+    /// This start or a recent one truncated the last batch, which may have been acknowledged (P10).
     pub torn: bool,
     pub found: Found,
     pub watermark: Arc<Watermark<R::Dir>>,
     /// The last batch that recovery found in the log.
     pub recovered: u64,
-    /// When opening began: the directory was this process's alone by then.
+    /// When opening began. This process had exclusive use of the directory by then.
     pub taken: Instant,
 }
 
-/// What a start finds of the disk's failures.
+/// The disk faults that a start finds.
 #[derive(Clone, Debug, Default)]
 pub struct Found {
-    /// Replicas that never speak again.
+    /// The retired replicas.
     pub retired: Marked,
     /// Replicas under which a sync failed, before an earlier start.
     pub suspect: Marked,
@@ -79,49 +80,49 @@ pub struct Found {
     pub logs: BTreeMap<GroupId, String>,
     /// Lineages whose state or file data is damaged, and how.
     pub lineages: BTreeMap<Lineage, String>,
-    /// A sync failed before this start. What is here was verified all the same, past the page cache.
+    /// A sync failed before this start. The data was verified, bypassing the page cache.
     pub poisoned: Option<String>,
     /// The log ends before a batch that was synced.
     pub lost_tail: bool,
 }
 
-/// Why a store does not open.
+/// Why a store cannot be opened.
 #[derive(Clone, Debug, Error)]
 pub enum StoreOpenError {
-    /// Its identity.
+    /// The identity file cannot be used.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// Its log.
+    /// The log cannot be recovered.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// Its state.
+    /// The state database cannot be opened.
     #[error(transparent)]
     State(#[from] StoreError),
-    /// The marks of earlier failures.
+    /// The marks of earlier failures cannot be read.
     #[error(transparent)]
     Mark(#[from] MarkError),
     /// The disk.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The log has lost what it promised, and nobody can say whose.
+    /// The log has lost acknowledged records of unknown groups.
     #[error(
         "the log (log-*) is damaged: acknowledged records are lost from batch {0} on; keep the directory, and restart with an empty one to rebuild from the other nodes, or restore a backup if there are none"
     )]
     LogBroken(u64),
-    /// A member's file is not there: what it held was promised to others.
+    /// A file that held acknowledged data is missing.
     #[error(
         "{file} is missing from a data directory that was in use; put the file back, or keep the directory, and restart with an empty one to rebuild from the other nodes, or restore a backup if there are none"
     )]
     Missing {
-        /// Which file or files.
+        /// The missing file or files.
         file: &'static str,
     },
-    /// After a failed sync the page cache says what the disk does not hold.
+    /// After a failed sync, the page cache differs from the disk.
     #[error(
         "a sync failed before this start, and {file} reads differently from memory and from the disk: restart the machine, then start this node again"
     )]
     CacheLies {
-        /// Which file.
+        /// The file's name.
         file: String,
     },
     /// The end of the log is gone, and this node is the only voter of a group.
@@ -145,7 +146,7 @@ pub enum StoreOpenError {
 }
 
 impl<R: Runtime> Store<R> {
-    /// Opens the store in a directory, or makes one in an empty directory.
+    /// Opens the store in a directory, or creates one in an empty directory.
     ///
     /// # Errors
     /// When anything is damaged, or the disk fails.
@@ -221,7 +222,7 @@ impl<R: Runtime> Store<R> {
         if found.poisoned.is_some() {
             look_past_the_cache(&*dir)?;
         }
-        // Both are there before a node becomes a member: without them it would take itself for empty.
+        // Both files exist before a node becomes a member. Without them it would appear empty.
         let member = identity.member.is_some();
         if member && !dir.list()?.iter().any(|name| name == STATE_FILE) {
             return Err(StoreOpenError::Missing { file: STATE_FILE });
@@ -237,7 +238,7 @@ impl<R: Runtime> Store<R> {
             }
             None => wal::begin(&*dir, &config.log, life)?,
         };
-        // The first start of all has left its mark in the log, and only then a node becomes a member.
+        // The first start records its boot number in the log before the node becomes a member.
         if member && recovery.report.boot == 0 {
             return Err(StoreOpenError::Missing {
                 file: "what the log (log-*) held",
@@ -263,7 +264,7 @@ impl<R: Runtime> Store<R> {
             member && has_lost_tail(&*dir, &opened.db, &recovery.report, accept_loss)?;
         let (torn, recovered) = (torn || found.lost_tail, recovery.report.next_sequence - 1);
         if torn {
-            // Nothing else tells the next start, once the tail is cut.
+            // Once the tail is truncated, only this mark informs the next start.
             with_reserve(opened.db.reserve(), || retired::write_torn(&*dir))
                 .map_err(|error| tell_next_start(&*dir, error))?;
         }
@@ -349,7 +350,7 @@ fn has_lost_tail<D: Dir>(
     Ok(true)
 }
 
-/// Whether the log may have lost its tail, now or shortly before an earlier end. Notes which groups lost records before it.
+/// Whether this start or a recent one may have lost the log's tail. Records the groups that lost earlier records.
 fn is_torn(dir: &impl Dir, report: &Recovered, found: &mut Found) -> Result<bool, StoreOpenError> {
     let before = !planted!("torn_tail_forgotten") && retired::is_torn(dir)?;
     let Verdict::Corrupt { sequence, affected } = &report.verdict else {
@@ -363,12 +364,12 @@ fn is_torn(dir: &impl Dir, report: &Recovered, found: &mut Found) -> Result<bool
     };
     let what = format!("its records in the log (log-*), batch {sequence}");
     found.logs = groups.iter().map(|group| (*group, what.clone())).collect();
-    // Whether the tail is torn as well can't be told: it may be.
+    // The tail may be torn as well.
     Ok(true)
 }
 
-/// P10: a start makes durable what it found, and what fails then may be a sync. The next start would find the same bytes in
-/// a cache, and its own sync would succeed.
+/// P10: a start syncs what it recovered, and records a failure of that. Otherwise the next start would find the same
+/// bytes in the page cache, and its own sync would succeed.
 fn tell_next_start(dir: &impl Dir, error: DiskError) -> DiskError {
     if let DiskError::Failed(why) = &error
         && let Err(error) = retired::write_poison(dir, why)
@@ -378,7 +379,7 @@ fn tell_next_start(dir: &impl Dir, error: DiskError) -> DiskError {
     error
 }
 
-/// Whether a number is left out below the highest of the log's files.
+/// Whether the numbers of the log's segments have a gap.
 fn misses_a_file(names: &[String]) -> bool {
     let numbers = names.iter().filter_map(|name| name.strip_prefix("log-"));
     let numbers: Vec<u32> = numbers.filter_map(|number| number.parse().ok()).collect();
@@ -386,7 +387,7 @@ fn misses_a_file(names: &[String]) -> bool {
     usize::try_from(highest).is_ok_and(|highest| highest > numbers.len())
 }
 
-/// How many files the log had, as far as the state remembers: the last one is missed by nothing in the others.
+/// The number of log segments according to the state. The other segments cannot show that the last one is missing.
 fn log_segments<D: Dir>(db: &StateDb<D>) -> Result<usize, StoreError> {
     let noted = db.view()?.get_node(LOG_SEGMENTS)?;
     let bytes = noted.and_then(|bytes| <[u8; 8]>::try_from(bytes).ok());
@@ -394,9 +395,8 @@ fn log_segments<D: Dir>(db: &StateDb<D>) -> Result<usize, StoreError> {
     Ok(usize::try_from(count).unwrap_or(usize::MAX))
 }
 
-/// P10: nothing trusts the page cache after a failed sync. The log is read past it anyway, where the filesystem can; and
-/// what the cache says of a data file is believed only where it agrees with a checksum of what was to be stored: blocks
-/// that were not are nobody's, for nothing durable came to refer to them.
+/// P10: the page cache is not trusted after a failed sync. The log is read with direct I/O where the filesystem allows.
+/// A data file's cached blocks are trusted only if they match their checksums; nothing durable refers to the others.
 fn look_past_the_cache<D: Dir>(dir: &D) -> Result<(), StoreOpenError> {
     for file in dir.list()? {
         if file.starts_with("state.") && !cache_is_true(dir, &file)? {
@@ -406,11 +406,11 @@ fn look_past_the_cache<D: Dir>(dir: &D) -> Result<(), StoreOpenError> {
     Ok(())
 }
 
-/// Room for file data, in bytes.
+/// The space for file data, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
-    /// In all.
+    /// The total space.
     pub total: u64,
-    /// Free.
+    /// The free space.
     pub free: u64,
 }

@@ -11,43 +11,43 @@ use polyfs_store::state::StoreError;
 use polyfs_store::wal::LogError;
 use thiserror::Error;
 
-/// Why a node does not start or go on.
+/// Why a node cannot start, or an operation on it failed.
 #[derive(Clone, Debug, Error)]
 pub enum NodeError {
-    /// The state.
+    /// The state database failed.
     #[error(transparent)]
     State(#[from] StoreError),
-    /// The log.
+    /// The log failed.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// The network.
+    /// The network failed.
     #[error(transparent)]
     Net(#[from] NetError),
-    /// A replica.
+    /// A replica cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// A replica's first state.
+    /// A replica's initial state cannot be written.
     #[error(transparent)]
     Create(#[from] CreateError),
-    /// A checkpoint.
+    /// A checkpoint failed.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
-    /// The store is of a feature level that this node does not know.
+    /// The node does not know the store's feature level.
     #[error(transparent)]
     Level(#[from] UnknownLevel),
     /// The store has not joined a cluster.
     #[error("this store belongs to no cluster yet; join or bootstrap one")]
     NoMember,
-    /// Its disk has done what it can't go on with.
+    /// A disk fault has stopped the node.
     #[error(transparent)]
     End(#[from] NodeEnd),
-    /// The marks of damage could not be written.
+    /// A mark of damage could not be written.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// A replica id that never speaks again (P1).
+    /// The replica ID was retired, and must not be used again (P1).
     #[error("replica {1} of {0} was retired here and must be replaced")]
     Retired(GroupId, ReplicaId),
-    /// There is a replica of that group already.
+    /// The group already has a replica here.
     #[error("{0} has a replica here already")]
     Exists(GroupId),
     /// The group has no replica here.

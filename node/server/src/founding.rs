@@ -1,7 +1,7 @@
-//! Founding a cluster of one node (P3, step 4: everything is made before anything is served).
+//! Bootstraps a cluster of one node. Everything is created before anything is served (P3, step 4).
 //!
-//! Owns what the first node writes: the regions, then the master's group, whose presence says that the founding is
-//! complete. Each step is durable and found done when it is asked for again, so a founding that was cut off goes on.
+//! The first node writes the regions and then the master's group, whose presence shows that the bootstrap is complete.
+//! Each step is durable and idempotent, so an interrupted bootstrap resumes.
 
 use std::collections::BTreeMap;
 
@@ -16,29 +16,30 @@ use polyfs_schema::place::{Ino, Salt};
 
 use crate::node::{Node, NodeError};
 
-/// Who founds, and what for.
+/// The parameters of a bootstrap.
 #[derive(Clone, Debug)]
 pub struct Founding {
     /// The owner of the root directory.
     pub uid: u32,
-    /// Its group.
+    /// The group of the root directory.
     pub gid: u32,
-    /// The founder's failure domain.
+    /// The first node's failure domain.
     pub zone: String,
-    /// Bytes the founder offers.
+    /// The bytes that the first node offers.
     pub capacity: u64,
-    /// Drawn by the founder's process (P1).
+    /// The random ID of the first node's process (P1).
     pub process: u128,
 }
 
-/// The root directory of the first volume: the first number of a bucket that lies in the first meta region.
+/// The root directory of the default volume: the first inode number of a bucket in the first metadata region.
 pub(crate) const ROOT: Ino = VolumeId::DEFAULT.root();
 const ROOT_MODE: u16 = 0o755;
 
-/// A founder's store says here that the founding is through: it never makes a group 0 again, whatever became of its own.
+/// The record that marks the bootstrap as complete. The store never creates group 0 again, even if it loses its
+/// replica.
 pub(crate) const FOUNDED: &str = "founded";
 
-/// Founds unless this store has done so before.
+/// Bootstraps a cluster unless this store has done so before.
 ///
 /// # Errors
 /// As [`found`].
@@ -51,10 +52,10 @@ pub async fn found_once<R: Runtime>(node: &Node<R>, founding: &Founding) -> Resu
     node.checkpoint().await
 }
 
-/// Makes everything that a cluster of one node consists of, as far as it is not there yet.
+/// Creates the missing groups of a cluster of one node.
 ///
 /// # Errors
-/// Failures of log and state.
+/// When the log or the state database fails.
 pub async fn found<R: Runtime>(node: &Node<R>, founding: &Founding) -> Result<(), NodeError> {
     let me = node.identity();
     assert_eq!(me.node, NodeId(1), "the founder is node 1");
@@ -114,7 +115,7 @@ async fn make<R: Runtime>(
     };
     if !replica.raft().is_initialized().await.unwrap_or(false) {
         let members = BTreeMap::from([(id.0, ())]);
-        // Initialised meanwhile is as good.
+        // A concurrent initialisation has the same result.
         if let Err(error) = replica.raft().initialize(members).await {
             tracing::info!(%group, %error, "group is already initialised");
         }

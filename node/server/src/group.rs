@@ -1,8 +1,7 @@
-//! One group at work: its replica, and a leader's duties while this replica leads.
+//! A group on this node: its replica, and the task that drives the region's leader.
 //!
-//! Owns the life of the leader's machine and the driving of it: made when this leadership has committed its own first
-//! entry, dropped when it ends; proposals in batches, one read round for all that wait. Deliberately knows no rule of
-//! regions: those are core's.
+//! The leader's state machine is created once the first entry of its term is applied, and dropped when the leadership
+//! ends. Proposals are batched, and all waiting reads share one read round.
 //!
 //! ```text
 //!  request ─▶ inbox ─▶ leader machine ─Propose─▶ client_write_many ─▶ Applied ─▶ inbox
@@ -53,27 +52,26 @@ use crate::node_metrics::NodeMetrics;
 use crate::quotas::Quotas;
 use crate::router::Router;
 
-/// Requests of one group that wait for answers at a time; more are refused.
+/// The most pending requests of one group. Further ones are refused.
 const ASKERS_MAX: usize = 4096;
-/// Inputs handled on one view of the state.
+/// The most inputs handled on one view of the state.
 const TURN_INPUTS_MAX: usize = 64;
-/// A machine that wants nothing is asked again after this.
+/// The interval between ticks while the client has no timer.
 const IDLE: core::time::Duration = core::time::Duration::from_secs(1);
-/// A leader that was asked nothing and wanted nothing for so long goes quiet: longer than any pause of its machine in what
-/// it has begun.
+/// An idle leader becomes quiescent after this time, which exceeds any pause within an operation of its state machine.
 const QUIET_AFTER: core::time::Duration = core::time::Duration::from_secs(5);
 
-/// A request, and who asks.
+/// A request, with its sender's rights and callback.
 struct Asked {
     rights: Option<Rights>,
     request: Request,
     payload: Bytes,
     answer: Answerer,
-    /// What it reads.
+    /// The data that it reads, if that was prefetched.
     fetched: Option<Fetched>,
 }
 
-/// What reaches a group's task.
+/// An input of a group's task.
 enum Event {
     Request(Asked),
     Renew {
@@ -85,7 +83,7 @@ enum Event {
     SessionOver {
         session: SessionId,
     },
-    /// What the leadership of this number asked for has come about.
+    /// The result of work that this leadership started.
     Input {
         leadership: u64,
         input: Input,
@@ -95,7 +93,7 @@ enum Event {
         tokens: Vec<Token>,
         good: bool,
     },
-    /// The state has changed by something that the leader did not propose.
+    /// The state has changed without a proposal of the leader.
     Look,
     Stop,
 }
@@ -116,11 +114,11 @@ pub struct Group<R: Runtime> {
     runtime: R,
     replica: Arc<Replica<R>>,
     inbox: mpsc::UnboundedSender<Event>,
-    /// Requests that wait for the disk to read what they are about.
+    /// The number of requests that wait for the disk.
     fetching: Arc<AtomicUsize>,
     load: Arc<Mutex<Load>>,
     metrics: Arc<NodeMetrics>,
-    /// When a request came, or a leader's machine was made, last.
+    /// When the last request arrived, or the leader's state machine was created.
     stirred: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -191,13 +189,13 @@ impl<R: Runtime> Group<R> {
         }
     }
 
-    /// Its replica here.
+    /// The group's replica on this node.
     #[must_use]
     pub fn replica(&self) -> &Replica<R> {
         &self.replica
     }
 
-    /// Puts a request to the group; `answer` is called once.
+    /// Passes a request to the group. `answer` is called once.
     pub fn request(&self, request: Request, payload: Bytes, answer: Answerer) {
         self.request_as(None, request, payload, answer);
     }
@@ -223,7 +221,7 @@ impl<R: Runtime> Group<R> {
         chunk_reads::dispatch(self, asked);
     }
 
-    /// A mount's lease frame; `answer` is called once.
+    /// Passes a mount's lease renewal to the group. `answer` is called once.
     pub fn renew(
         &self,
         session: SessionId,
@@ -239,30 +237,31 @@ impl<R: Runtime> Group<R> {
         });
     }
 
-    /// Whether it needs lease frames that do not name it. A new leader waits for mounts to say what they hold; one that is asked
-    /// may wait for a silent holder, and counts that time only while it is confirmed itself (P8).
+    /// Whether the group needs lease frames that do not name it. A new leader waits for mounts to assert their leases.
+    /// A busy leader may wait for an unresponsive holder, and counts that time only while its leadership is confirmed
+    /// (P8).
     pub(crate) fn hears_all_frames(&self, now: Instant) -> bool {
         let stirred = *self.stirred.lock();
         stirred.is_some_and(|at| now.since(at) <= LEASE_TERM)
     }
 
-    /// The master says that a session is over.
+    /// Reports that the master has ended a session.
     pub fn session_over(&self, session: SessionId) {
         self.send(Event::SessionOver { session });
     }
 
-    /// How busy it is, and where.
+    /// The region's load.
     pub(crate) fn load(&self) -> MutexGuard<'_, Load> {
         self.load.lock()
     }
 
-    /// Its region has been cut: its leader begins anew.
+    /// Restarts the leader after the region has split.
     pub(crate) fn was_split(&self) {
         *self.load() = Load::default();
         self.send(Event::Look);
     }
 
-    /// Ends the task; whoever waits is refused.
+    /// Ends the task, and refuses the pending requests.
     pub fn stop(&self) {
         self.send(Event::Stop);
     }
@@ -274,7 +273,7 @@ impl<R: Runtime> Group<R> {
     }
 }
 
-/// Answers an event that nobody will handle.
+/// Refuses an event that will not be handled.
 fn refuse(event: Event, why: Refused) {
     match event {
         Event::Request(Asked { answer, .. }) | Event::Renew { answer, .. } => {
@@ -300,13 +299,13 @@ struct Driver<R: Runtime> {
     metrics: Arc<NodeMetrics>,
     inbox: mpsc::UnboundedSender<Event>,
     leading: Option<Box<dyn Leading>>,
-    /// Of which term `leading` is, and since when it is awake.
+    /// The term of `leading`. `led_since` is when it last started or woke.
     term: u64,
     led_since: Instant,
     stirred: Arc<Mutex<Option<Instant>>>,
-    /// When it was asked anything, or wanted anything, last.
+    /// The time of the last input or output.
     active_at: Instant,
-    /// Which leadership of this process `leading` is; results of earlier ones are dropped.
+    /// Counts the leaderships in this process. Results for earlier ones are dropped.
     leadership: u64,
     askers: BTreeMap<Asker, Answerer>,
     next_asker: u64,
@@ -314,13 +313,13 @@ struct Driver<R: Runtime> {
     reads: Reads,
 }
 
-/// What a group's task does when nothing else has happened.
+/// The timer that has expired.
 enum Due {
     Tick,
     Shelving,
 }
 
-/// Waits for the next tick, which a quiet replica gets when it is woken.
+/// Waits for the next tick. A quiescent replica gets one when it is woken.
 async fn due<R: Runtime>(
     replica: &Replica<R>,
     runtime: &R,
@@ -353,8 +352,8 @@ impl<R: Runtime> Driver<R> {
                 .as_ref()
                 .and_then(|leading| leading.poll_timeout());
             let pause = wants.map_or(IDLE, |(at, _)| at.since(now).min(IDLE));
-            // All metrics change several times with each entry, and only who begins to lead has to see it. A change of
-            // roles is told before the metrics have it.
+            // The full metrics change several times per entry, so they are watched only while a leadership begins. A
+            // change of roles is reported before the full metrics show it.
             let changed = async {
                 match &mut news {
                     Some((all, _)) if looks => all.changed().await,
@@ -409,7 +408,7 @@ impl<R: Runtime> Driver<R> {
         self.lose_leadership();
     }
 
-    /// All metrics, and roles alone, of the present consensus.
+    /// Watches the full metrics and the roles of the current Raft instance.
     fn news(&self) -> (Metrics<R>, Roles<R>) {
         let raft = self.replica.raft();
         (raft.metrics(), raft.server_metrics())
@@ -425,7 +424,7 @@ impl<R: Runtime> Driver<R> {
         }
     }
 
-    /// Who leads, as far as this replica knows.
+    /// A refusal that names the leader, if it is known and connected.
     fn not_leader(&self) -> Refusal {
         let leader = self.replica.metrics().borrow_watched().current_leader;
         let leader = leader
@@ -439,8 +438,8 @@ impl<R: Runtime> Driver<R> {
         }
     }
 
-    /// Makes or drops the leader's machine; false when it has yet to be made. A leadership counts once its own first entry
-    /// is applied here: then everything committed before it is, too.
+    /// Creates or drops the leader's state machine. Returns false if it has yet to be created. A leadership counts once
+    /// its first entry is applied here, because all earlier committed entries are then applied too.
     fn follow_leadership(&mut self) -> bool {
         let (leads, settled, term) = {
             let metrics = self.replica.metrics();
@@ -450,7 +449,7 @@ impl<R: Runtime> Driver<R> {
             let term = metrics.current_term;
             (leads, leads && applied == Some(term), term)
         };
-        // Between two terms of one leader another may have led.
+        // Another replica may have led between two terms of this one.
         if (!leads || term != self.term) && self.leading.is_some() {
             self.lose_leadership();
         }
@@ -458,7 +457,7 @@ impl<R: Runtime> Driver<R> {
             let (now, seed) = (self.runtime.now(), self.runtime.random());
             let group = self.replica.group();
             let leadership = Leadership { group, term };
-            // After a split it follows itself.
+            // After a split, the leader succeeds itself.
             let vacancy = match term == self.term {
                 true => core::time::Duration::ZERO,
                 false => self.replica.vacancy_before(term, now.mono),
@@ -488,7 +487,7 @@ impl<R: Runtime> Driver<R> {
     }
 
     fn lose_leadership(&mut self) {
-        // A late answer may depose one that has just gone quiet: no pulse must speak for it.
+        // A late response may depose a leader that has just become quiescent. No coalesced heartbeat may name it then.
         self.replica.wake(RAFT_ELECTION_MIN);
         self.end_leadership(&self.not_leader());
     }
@@ -499,7 +498,7 @@ impl<R: Runtime> Driver<R> {
         self.proposals.clear();
         self.reads = Reads::default();
         for (_, answer) in std::mem::take(&mut self.askers) {
-            // What was proposed may still happen: the client asks again under the same slot and sequence (P6).
+            // A proposal may still commit. The client retries with the same slot and sequence number (P6).
             answer(
                 Reply::Answer(Answer::Refused(refusal.clone())),
                 Bytes::new(),
@@ -507,7 +506,7 @@ impl<R: Runtime> Driver<R> {
         }
     }
 
-    /// Turns events into inputs; false when told to stop.
+    /// Turns events into inputs. Returns false if the task must stop.
     fn take(&mut self, events: Vec<Event>) -> Result<bool, KvError> {
         let mut inputs = Vec::with_capacity(events.len());
         let mut fetched = Vec::new();
@@ -561,7 +560,7 @@ impl<R: Runtime> Driver<R> {
         fed.map(|()| goes_on)
     }
 
-    /// Gives whoever asks a name, or refuses.
+    /// Registers a pending request, or refuses it.
     fn admit(&mut self, answer: Answerer) -> Option<Asker> {
         let refusal = if self.leading.is_none() {
             self.not_leader()
@@ -577,7 +576,7 @@ impl<R: Runtime> Driver<R> {
         None
     }
 
-    /// Gives the machine its inputs on one view of the state, and does what it wants.
+    /// Gives the state machine its inputs on one view of the state, and performs its outputs.
     fn feed(&mut self, inputs: Vec<Input>) -> Result<(), KvError> {
         let Some(mut leading) = self.leading.take() else {
             return Ok(());
@@ -600,7 +599,7 @@ impl<R: Runtime> Driver<R> {
             Ok(true)
         })?;
         if !goes_on {
-            // Who asks again hears of the split, from the next leader of this very term.
+            // A retry learns of the split from the next state machine, in the same term.
             self.end_leadership(&Refusal::Busy);
             self.follow_leadership();
             return Ok(());
@@ -682,7 +681,7 @@ impl<R: Runtime> Driver<R> {
         }
     }
 
-    /// What `work` yields reaches the machine of this leadership.
+    /// Runs `work`, and passes its result to the state machine of this leadership.
     fn in_time(&self, work: impl Future<Output = Input> + Send + 'static) {
         let (inbox, leadership) = (self.inbox.clone(), self.leadership);
         self.runtime.spawn(async move {
@@ -696,7 +695,7 @@ impl<R: Runtime> Driver<R> {
         answer.expect("a leader answers each asker once")(reply, payload);
     }
 
-    /// Orders everything that waits, at once.
+    /// Proposes all waiting commands as one batch.
     fn propose(&mut self) {
         if self.proposals.is_empty() {
             return;
@@ -727,7 +726,7 @@ impl<R: Runtime> Driver<R> {
     }
 }
 
-/// Calls `done` once all parts have answered; true when all said yes.
+/// Calls `done` once all parts have completed, with true if all succeeded.
 pub(crate) struct AllOf {
     left: usize,
     good: bool,
@@ -735,7 +734,7 @@ pub(crate) struct AllOf {
 }
 
 impl AllOf {
-    /// Waits for `parts` answers; with none, `done` is called at once.
+    /// Waits for `parts` results. With none, `done` is called at once.
     pub(crate) fn new(parts: usize, done: Box<dyn FnOnce(bool) + Send>) -> Arc<Mutex<Self>> {
         let mut all = Self {
             left: parts,
@@ -748,7 +747,7 @@ impl AllOf {
         Arc::new(Mutex::new(all))
     }
 
-    /// One part has answered.
+    /// Records the result of one part.
     pub(crate) fn part(&mut self, good: bool) {
         self.good &= good;
         self.left = self.left.saturating_sub(1);

@@ -22,7 +22,7 @@ use polyfs_schema::request::{Answer, Assertion, Refusal, Request, Space};
 use crate::context::Context;
 use crate::group::{AllOf, Group};
 
-/// What the leader of a group knows of it; `None` when this replica does not lead.
+/// The leader's report on its group; `None` if this replica does not lead.
 pub(crate) fn leader_report<R: Runtime>(replica: &Replica<R>) -> Option<LeaderReport> {
     let metrics = replica.metrics();
     let metrics = metrics.borrow_watched();
@@ -30,7 +30,8 @@ pub(crate) fn leader_report<R: Runtime>(replica: &Replica<R>) -> Option<LeaderRe
         return None;
     }
     let last_log = metrics.last_log_index.unwrap_or(0);
-    // A joint change is over when its end is committed: until then a crash brings it back, and with it the need for those who go.
+    // A joint change is over only when its end is committed. Until then a crash restores it, and the outgoing voters
+    // are needed.
     let committed = metrics.committed_membership_config.membership();
     let is_ending =
         committed.get_joint_config().len() > 1 && !planted!("change_over_when_appended");
@@ -39,7 +40,7 @@ pub(crate) fn leader_report<R: Runtime>(replica: &Replica<R>) -> Option<LeaderRe
         false => metrics.membership_config.membership(),
     };
     let configs = membership.get_joint_config();
-    // Of a joint change the wish counts: whoever finishes it goes there.
+    // During a joint change the target configuration counts, since any leader will complete it.
     let voters = configs.last()?;
     let matched = |id: u64| {
         if id == replica.id().0 {
@@ -98,7 +99,7 @@ impl<R: Runtime> Groups<R> {
         self.busy.lock().remove(&group);
     }
 
-    /// The replica of a group here.
+    /// A group's replica on this node.
     pub(crate) fn replica(&self, group: GroupId) -> Option<Replica<R>> {
         self.group(group).map(|group| group.replica().clone())
     }
@@ -113,7 +114,7 @@ impl<R: Runtime> Groups<R> {
         self.lock().values().cloned().collect()
     }
 
-    /// Puts a request to the region it names; `answer` is called once.
+    /// Passes a request to the region that it names. `answer` is called once.
     pub(crate) fn request(&self, request: Request, payload: Bytes, answer: Answerer) {
         match self.group(request.header.group) {
             Some(group) => group.request(request, payload, answer),
@@ -124,10 +125,10 @@ impl<R: Runtime> Groups<R> {
         }
     }
 
-    /// A mount's lease frame: the answer says which of the regions led here confirm it (P8).
+    /// Handles a mount's lease frame. The response names the regions led here that confirm it (P8).
     pub(crate) fn renew_leases(&self, frame: &LeaseFrame, answer: Answerer) {
         let now = self.context.runtime().now().mono;
-        // All others may stay quiet.
+        // The other groups may stay quiescent.
         let is_concerned = |group: &&Group<R>| {
             let replica = group.replica();
 
@@ -160,8 +161,8 @@ impl<R: Runtime> Groups<R> {
         }
     }
 
-    /// Sessions are over: a region led here hears it. Those that it holds to be over by now, and so every region that is
-    /// cut off it after `epoch`.
+    /// Reports ended sessions to a region led here. Returns those that the region has recorded as ended, which also
+    /// holds for every region that splits from it after `epoch`.
     pub(crate) fn end_sessions(
         &self,
         group: GroupId,
@@ -171,7 +172,7 @@ impl<R: Runtime> Groups<R> {
         let Some(group) = self.group(group) else {
             return Vec::new();
         };
-        // What is applied here is committed, whoever leads.
+        // Applied state is committed, whether or not this replica leads.
         let over = group.replica().state().read(|state| {
             let is_over = |session: &&SessionId| polyfs_region::is_over(state, **session);
             let mut over = Vec::new();
@@ -192,19 +193,20 @@ impl<R: Runtime> Groups<R> {
         over
     }
 
-    /// The node that leads a group which has a replica here, as far as that one knows.
+    /// The node that leads a group, according to the group's replica here.
     pub(crate) fn leader_of(&self, group: GroupId) -> Option<NodeId> {
         let replica = self.replica(group)?;
         let leader = replica.metrics().borrow_watched().current_leader?;
         if leader == replica.id().0 {
-            // The vote still names one that has been stopped, or has left the group.
+            // The vote may still name a replica that has stopped or left the group.
             return replica.is_leader().then(|| self.context.identity().node);
         }
         self.context.links().node_of(group, ReplicaId(leader))
     }
 
-    /// Whether others may elect a leader, and change the members, without this one hearing of it: on its word the master would
-    /// destroy the replicas that it does not know. A quiet leader asks nobody, so connections speak for it.
+    /// Whether the other voters could elect a leader and change the membership unnoticed. The master would then destroy
+    /// the replicas missing from this leader's report. A quiescent leader sends nothing, so its connections count
+    /// instead.
     pub(crate) fn is_partitioned(&self, leader: &Replica<R>) -> bool {
         if leader.hears_majority() || planted!("cut_off_leader_reports") {
             return false;
@@ -220,7 +222,8 @@ impl<R: Runtime> Groups<R> {
         members.voter_ids().filter(is_reached).count() * 2 <= members.voter_ids().count()
     }
 
-    /// P1: whether this node is master by its own vote alone, and a member has come whose id it never gave.
+    /// P1: whether this node is the master as the only voter, while a member has connected whose ID it never assigned.
+    /// Its data directory is then a restored backup.
     pub(crate) fn is_restored_sole_master(&self) -> bool {
         let highest = self.context.links().highest_met();
         let Some(replica) = self.replica(GroupId::MASTER) else {
@@ -230,7 +233,7 @@ impl<R: Runtime> Groups<R> {
             let metrics = replica.metrics();
             let metrics = metrics.borrow_watched();
             let mut voters = metrics.membership_config.voter_ids();
-            // All it ever ordered is applied: the first thing a leader orders comes after everything before it.
+            // An applied entry of the current term shows that all earlier entries are applied.
             replica.is_leader()
                 && voters.all(|voter| voter == replica.id().0)
                 && metrics

@@ -1,8 +1,7 @@
-//! Heartbeats: what every node tells the master twice a second, and what it hears back.
+//! The heartbeats that every node sends to the master twice a second, and their responses.
 //!
-//! Owns the frames, the finding of the master by a node that has no replica of group 0, and asking it on behalf of
-//! others. A lost heartbeat is not repeated: the next is soon. What all nodes must know of each other comes with the
-//! answers, only when it has changed. Deliberately decides nothing about nodes that fall silent: the controller does.
+//! A lost heartbeat is not repeated. A response carries the cluster's addresses only if they have changed. The master's
+//! controller decides when a node is down.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -26,9 +25,10 @@ use crate::master_client::{MasterClient, REDIRECTS_MAX};
 use crate::peers::PeerStore;
 use crate::replicas::marks::ReplicaMarks;
 
-/// Between two heartbeats.
+/// The interval between heartbeats.
 pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(500);
-/// ... of a node whose many replicas have no news; well within [`IN_TOUCH`].
+/// The interval for a node with many replicas, nearly all quiescent. It is well within the 2 s after which a node
+/// ignores directives.
 const QUIET_HEARTBEAT_EVERY: Duration = Duration::from_millis(1250);
 
 /// Sends a node's heartbeats, and handles those that it receives.
@@ -57,7 +57,7 @@ impl<R: Runtime> Heartbeats<R> {
         })
     }
 
-    /// What this node has to tell.
+    /// The node's current heartbeat.
     pub(crate) fn heartbeat(&self) -> Heartbeat {
         let groups = self.groups.all();
         let replicas = groups.iter().map(|group| self.report_of(group));
@@ -65,7 +65,7 @@ impl<R: Runtime> Heartbeats<R> {
         let led = led.filter(|replica| replica.is_leader());
         let inodes = led.filter_map(|replica| replica.state().inodes()).sum();
         let room = self.context.room();
-        // What its data files have free is no room as long as it takes nothing.
+        // Free space in the data files does not count while the node refuses writes.
         let free = if self.context.is_full() { 0 } else { room.free };
         Heartbeat {
             report: NodeReport {
@@ -137,7 +137,7 @@ impl<R: Runtime> Heartbeats<R> {
         }
     }
 
-    /// Takes in another node's heartbeat, or says who does.
+    /// Handles another node's heartbeat, or redirects it to the master.
     pub(crate) fn receive(
         &self,
         heartbeat: Heartbeat,
@@ -168,7 +168,7 @@ impl<R: Runtime> Heartbeats<R> {
         }
     }
 
-    /// Tells the master, at its own pace, for as long as the node runs.
+    /// Sends heartbeats until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         while !self.context.is_stopped() {
             self.send().await;
@@ -205,7 +205,7 @@ impl<R: Runtime> Heartbeats<R> {
                 }
             };
             let Some(heard) = heard else {
-                // Whoever was master is not there: ask somebody else next time.
+                // The last known master is unreachable, so the next attempt goes to another node.
                 self.master_client.contact().set_master(None);
                 if target.is_none() {
                     return;
@@ -219,7 +219,7 @@ impl<R: Runtime> Heartbeats<R> {
             }
             target = heard.master;
             if target.is_none() {
-                // Whoever was master is it no more, and knows of no other.
+                // That node is no longer the master, and knows no other.
                 self.master_client.contact().set_master(None);
                 target = self.master_client.guess_master();
             }

@@ -1,7 +1,7 @@
-//! How a process becomes a node of a cluster, and stays findable (P1, P3).
+//! Joins a process to a cluster, and keeps it registered at the waypoints (P1, P3).
 //!
-//! Owns the driving of core's join machine: questions to waypoints, the record on disk, the join request, and after that
-//! the registrations for as long as the node runs. Who may found, and when, is core's business.
+//! Drives the state machine of [`polyfs_master::join`]: requests to waypoints, the record on disk, the join request,
+//! and then the periodic registrations.
 //!
 //! ```text
 //!  store ─▶ join() ─▶ Joined ─▶ Node::start_on ─▶ found_once ─▶ Joined::stay(node)
@@ -37,47 +37,47 @@ use crate::groups::leader_report;
 use crate::node::Node;
 use crate::standing::Standing;
 
-/// A founder's claim lies here until the founding is through.
+/// The file that holds the claim to bootstrap until the bootstrap is complete.
 const FOUNDING: &str = "founding";
-/// A member looks at its own standing this often.
+/// How often a member checks its membership.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// How a node gets into its cluster.
+/// How a node joins its cluster.
 #[derive(Clone, Debug)]
 pub struct JoinConfig {
-    /// The waypoints, `host:port` each; names are resolved anew at each question.
+    /// The waypoints, as `host:port`. Names are resolved for each request.
     pub waypoints: Vec<String>,
-    /// Where others reach this node.
+    /// The address at which peers reach this node.
     pub address: String,
     /// Its failure domain; empty for none.
     pub zone: String,
-    /// Bytes it offers; 0: what its disk has.
+    /// The bytes that it offers; 0 for the whole disk.
     pub capacity: u64,
-    /// Founding waits for so many fresh nodes.
+    /// A bootstrap waits for this many empty nodes.
     pub expect: u32,
-    /// It never founds.
+    /// It never bootstraps a cluster.
     pub join_only: bool,
 }
 
-/// Why a process is no node.
+/// Why a process cannot be a node.
 #[derive(Clone, Debug, Error)]
 pub enum JoinError {
-    /// The identity.
+    /// The identity file cannot be used.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The founding record.
+    /// The bootstrap record cannot be read or written.
     #[error("the bootstrap record: {0}")]
     Disk(#[from] DiskError),
-    /// The founding record is damaged.
+    /// The bootstrap record is damaged.
     #[error("the bootstrap record is damaged ({0}); start with an empty data directory")]
     Damaged(DecodeError),
-    /// The founding record is sound, and not for this version.
+    /// A newer release wrote the bootstrap record.
     #[error("the bootstrap record was written by a newer polyfs ({0})")]
     Newer(DecodeError),
-    /// Nobody to ask, and no cluster known.
+    /// The store belongs to no cluster, and no waypoint was given.
     #[error("this data directory belongs to no cluster yet; pass --waypoint HOST:PORT")]
     NoWaypoint,
-    /// P1.
+    /// The data directory is a copy or a restored backup (P1).
     #[error(
         "this data directory is a copy or a restored backup; move it away and start with an empty one"
     )]
@@ -87,7 +87,7 @@ pub enum JoinError {
         "this node was removed from its cluster: to let the machine join again, start it with an empty data directory"
     )]
     Removed,
-    /// The cluster is at a feature level that this node does not know.
+    /// This node does not know the cluster's feature level.
     #[error(transparent)]
     Level(UnknownLevel),
 }
@@ -101,11 +101,11 @@ impl From<DecodeError> for JoinError {
     }
 }
 
-/// A store that has found its cluster.
+/// A store that has joined its cluster.
 pub struct Joined<R: Runtime> {
-    /// The cluster.
+    /// The cluster's ID.
     pub cluster: ClusterId,
-    /// Its node id there.
+    /// The store's node ID.
     pub node: NodeId,
     driver: Driver<R>,
     peers: Vec<String>,
@@ -124,11 +124,10 @@ struct Driver<R: Runtime> {
     inputs: mpsc::UnboundedReceiver<Input>,
 }
 
-/// Finds or founds a cluster for a store; says in the log what it waits for. For a store that is a member already it
-/// returns at once.
+/// Joins or bootstraps a cluster, and logs what it waits for. Returns at once if the store is already a member.
 ///
 /// # Errors
-/// Failures of the disk, and a fresh store without a waypoint.
+/// When the disk fails, or an empty store has no waypoint.
 pub async fn join<R: Runtime>(
     runtime: &R,
     store: &mut Store<R>,
@@ -182,8 +181,8 @@ pub async fn join<R: Runtime>(
 }
 
 impl<R: Runtime> Joined<R> {
-    /// Keeps the node findable for as long as it runs, and tells the master of this start. What comes back tells why
-    /// the node must not go on, if it must not.
+    /// Keeps the node registered while it runs, and reports this start to the master. The result signals when the node
+    /// must stop.
     #[must_use]
     pub fn stay(self, node: Node<R>) -> Broken {
         let (tell, told) = oneshot::channel();
@@ -199,15 +198,15 @@ impl<R: Runtime> Joined<R> {
     }
 }
 
-/// Tells when a node must not go on.
+/// Signals that a node must stop.
 pub struct Broken(oneshot::Receiver<JoinError>);
 
 impl Broken {
-    /// Completes with the reason, if there ever is one.
+    /// Waits for the reason. Never completes if there is none.
     pub async fn wait(&mut self) -> JoinError {
         match (&mut self.0).await {
             Ok(error) => error,
-            // All is well.
+            // The node has stopped without one.
             Err(oneshot::Canceled) => std::future::pending().await,
         }
     }
@@ -225,7 +224,7 @@ impl<R: Runtime> Driver<R> {
         }
     }
 
-    /// The next thing to do, once there is one.
+    /// Waits for the state machine's next output.
     async fn next(&mut self) -> Output {
         loop {
             if let Some(output) = self.machine.poll_output() {
@@ -274,8 +273,8 @@ impl<R: Runtime> Driver<R> {
                     self.persist(record).await?;
                     self.feed(Input::Persisted { op });
                 }
-                // Every claim is a registration by now; the groups are made when the node starts, and found made
-                // when it starts again.
+                // Every claim is a registration by now. The groups are created when the node starts, or found after a
+                // restart.
                 Output::Prepare(cluster) => self.feed(Input::Prepared(cluster)),
                 Output::JoinVia { address, cluster } => self.join_via(address, cluster),
                 Output::Serve {
@@ -325,7 +324,7 @@ impl<R: Runtime> Driver<R> {
         self.runtime.blocking(Lane::Checkpoint, write).await
     }
 
-    /// Registrations, and what comes back with them.
+    /// Registers periodically, and handles the responses.
     async fn stay(mut self, node: Node<R>, peers: Vec<String>) {
         let mut said = BTreeSet::new();
         introduce(&node, peers);
@@ -354,7 +353,7 @@ impl<R: Runtime> Driver<R> {
                     }
                 }
                 Output::Waiting(why) => tracing::info!("{why}"),
-                // Where others are is kept with the node's own state.
+                // Addresses are saved in the node's own state.
                 Output::Persist { op, .. } => self.feed(Input::Persisted { op }),
                 Output::Prepare(_) | Output::JoinVia { .. } | Output::Serve { .. } => {}
             }
@@ -376,8 +375,7 @@ fn log_waiting(why: &Waiting) {
     }
 }
 
-/// Who listens where is not known until they say so: members are dialled. What is known may be old: they may have exchanged
-/// their addresses.
+/// Dials addresses to learn their nodes. Saved addresses may be outdated: nodes may even have swapped them.
 fn introduce<R: Runtime>(node: &Node<R>, addresses: Vec<String>) {
     let reached = node.links().reached();
     let own = node.address();

@@ -1,7 +1,7 @@
-//! What a node keeps of its cluster's feature level.
+//! Saves the cluster's feature level in the node's state.
 //!
-//! Owns the record by which a release that does not know the level refuses the data directory, before it opens a replica
-//! and without anybody's help. Deliberately raises nothing: the master does.
+//! With this record, a release that does not know the level refuses the data directory before it opens a replica. Only
+//! the master raises the level.
 
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::level::Level;
@@ -11,7 +11,7 @@ use polyfs_store::state::StoreError;
 use crate::context::Context;
 use crate::error::NodeError;
 
-/// The name of the record. Its form is for ever: any release must be able to read it.
+/// The name of the record. Its format never changes, since every release must be able to read it.
 pub(crate) const LEVEL: &str = "level";
 
 /// Loads the saved level, and fails if this release does not know it.
@@ -26,7 +26,7 @@ pub(crate) fn load<R: Runtime>(context: &Context<R>) -> Result<(), NodeError> {
     Ok(())
 }
 
-/// The master names the level; durable with the next checkpoint.
+/// Records the level that the master reports. It is durable after the next checkpoint.
 pub(crate) async fn learn<R: Runtime>(context: &Context<R>, level: Level) {
     let gate = context.links().gate();
     if gate.check(level).is_err() || !gate.raise(level) {

@@ -23,13 +23,13 @@ use crate::context::Context;
 use crate::group::Group;
 use crate::groups::Groups;
 
-/// Redirects followed for one question to the master.
+/// The most redirects that one request follows.
 pub(crate) const REDIRECTS_MAX: usize = 4;
 
-/// A node whose heartbeats were not taken in for this long takes what comes from the master for old news.
+/// A node that has had no heartbeat accepted for this long treats the master's messages as stale.
 const IN_TOUCH: Duration = Duration::from_secs(2);
 
-/// What a node knows of the master and from it.
+/// The state of a node's contact with the master.
 #[derive(Default)]
 pub(crate) struct Known(Mutex<Facts>, Bell);
 
@@ -37,13 +37,13 @@ pub(crate) struct Known(Mutex<Facts>, Bell);
 struct Facts {
     master: Option<NodeId>,
     version: u64,
-    /// When the last heartbeat went out that the master took in.
+    /// When the last heartbeat that the master accepted was sent.
     taken: Option<Instant>,
     is_removed: bool,
 }
 
 impl Known {
-    /// There is news for the master: the next heartbeat does not wait.
+    /// Sends the next heartbeat without delay.
     pub(crate) fn hurry(&self) {
         self.1.ring();
     }
@@ -70,7 +70,7 @@ impl Known {
         known.version = known.version.max(version);
     }
 
-    /// Whether the master has said that this node is none any more.
+    /// Whether the master has reported this node as removed.
     pub(crate) fn is_removed(&self) -> bool {
         self.0.lock().is_removed
     }
@@ -131,9 +131,9 @@ impl<R: Runtime> MasterClient<R> {
         }
     }
 
-    /// The node that leads group 0, as far as this one knows: by its own replica, else by what it was told last.
+    /// The node that leads group 0, according to the local replica or else the last response.
     pub(crate) fn master_node(&self) -> Option<NodeId> {
-        // That it was master itself is old news when its replica does not say so.
+        // That this node is the master is outdated unless its replica says so.
         let told = || {
             self.contact()
                 .master()
@@ -142,13 +142,13 @@ impl<R: Runtime> MasterClient<R> {
         self.groups.leader_of(GroupId::MASTER).or_else(told)
     }
 
-    /// Some node that may know who the master is: a member of group 0 if any is known.
+    /// A random node that may know the master, preferably a member of group 0.
     pub(crate) fn guess_master(&self) -> Option<NodeId> {
         let me = self.context.identity().node;
         let members = self.context.links().replicas_of(GroupId::MASTER);
         let mut nodes: Vec<NodeId> = members.into_iter().map(|(_, node)| node).collect();
         let drawn = self.context.runtime().random();
-        // Now and then anybody: all members known here may be gone.
+        // Sometimes any node is tried, since all known members may be gone.
         if nodes.is_empty() || drawn.is_multiple_of(4) {
             nodes = self.context.links().addresses().into_keys().collect();
         }
@@ -158,7 +158,7 @@ impl<R: Runtime> MasterClient<R> {
         Some(nodes[pick])
     }
 
-    /// Asks another node; `None` when it does not answer in time.
+    /// Sends a call to another node; `None` if there is no response in time.
     pub(crate) async fn ask_node(&self, node: NodeId, call: Call) -> Option<Reply> {
         let asked = async {
             let conn = self.context.links().reach(node).await?;
@@ -170,7 +170,7 @@ impl<R: Runtime> MasterClient<R> {
             .ok()?
     }
 
-    /// Asks the master, wherever it is; `None` when it can't be found or does not answer in time.
+    /// Sends a request to the master; `None` if it cannot be found or does not respond in time.
     pub(crate) async fn ask_master(&self, request: MasterRequest) -> Option<MasterReply> {
         let me = self.context.identity().node;
         let mut target = self.master_node();
@@ -199,7 +199,7 @@ impl<R: Runtime> MasterClient<R> {
         None
     }
 
-    /// What is known here of the other nodes, and of who leads.
+    /// The members and leaders that this node knows.
     pub(crate) fn members(&self) -> Members {
         let mut addresses = self.context.links().addresses();
         let mine = self.context.address();
@@ -217,7 +217,7 @@ impl<R: Runtime> MasterClient<R> {
                 .node_of(replica.group(), ReplicaId(leader))
         };
         let groups = self.groups.all();
-        // A dead leader is named until there is another.
+        // A replica names a dead leader until another is elected.
         let is_led = |group: &Group<R>| match leader(group) {
             None => false,
             Some(node) if node == self.context.identity().node => {

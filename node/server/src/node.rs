@@ -53,10 +53,10 @@ pub struct Node<R: Runtime> {
 }
 
 impl<R: Runtime> Node<R> {
-    /// Takes a store into use: listens, and opens every replica it holds.
+    /// Starts a node on a store: listens, and opens all its replicas.
     ///
     /// # Errors
-    /// When the store has joined no cluster, the address can't be had, or a replica does not open.
+    /// When the store has joined no cluster, the address cannot be bound, or a replica cannot be opened.
     pub async fn start(
         runtime: R,
         store: Store<R>,
@@ -68,7 +68,7 @@ impl<R: Runtime> Node<R> {
         Self::start_on(runtime, store, (listener, address), machines).await
     }
 
-    /// The same with a listener that is there already, and the address at which others reach it.
+    /// As [`Self::start`], with an existing listener and the address at which peers reach it.
     ///
     /// # Errors
     /// As [`Self::start`].
@@ -140,13 +140,13 @@ impl<R: Runtime> Node<R> {
         Ok(node)
     }
 
-    /// The store's cluster and node id, to be set once before [`Self::start`].
+    /// The IDs of its cluster, node and store, and its boot number.
     #[must_use]
     pub fn identity(&self) -> NodeIdentity {
         self.parts.context.identity()
     }
 
-    /// Where it listens.
+    /// The address at which peers reach it.
     #[must_use]
     pub fn address(&self) -> String {
         self.parts.context.address()
@@ -158,13 +158,13 @@ impl<R: Runtime> Node<R> {
         self.parts.context.links()
     }
 
-    /// Who is told of the votes its replicas grant.
+    /// The observer of the votes that its replicas grant.
     #[must_use]
     pub fn witness(&self) -> &Witness {
         &self.parts.context.replica_context().witness
     }
 
-    /// The world.
+    /// The runtime.
     #[must_use]
     pub fn runtime(&self) -> &R {
         self.parts.context.runtime()
@@ -188,13 +188,13 @@ impl<R: Runtime> Node<R> {
         &self.parts.seal_exchange
     }
 
-    /// The ways to mounts.
+    /// Its routes to mounts.
     #[must_use]
     pub fn sessions(&self) -> &Arc<Sessions> {
         &self.parts.sessions
     }
 
-    /// Asks the master; `answer` is called once.
+    /// Passes a request to this node's master service. `answer` is called once.
     pub fn master(&self, request: MasterRequest, answer: Answerer) {
         self.parts.master.request(request, answer);
     }
@@ -207,18 +207,18 @@ impl<R: Runtime> Node<R> {
         self.parts.context.set_aside()
     }
 
-    /// Whether it was told to stop.
+    /// Whether its shutdown has begun.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.parts.context.is_stopped()
     }
 
-    /// Offers at most `bytes` for file data from now on, however large the disk is.
+    /// Limits the space for file data to `bytes`, however large the disk is.
     pub fn offer_at_most(&self, bytes: u64) {
         self.parts.context.state().offer_at_most(bytes);
     }
 
-    /// Room for file data.
+    /// The space for file data.
     #[must_use]
     pub fn room(&self) -> Room {
         self.parts.context.room()
@@ -227,12 +227,12 @@ impl<R: Runtime> Node<R> {
     /// Makes everything applied so far durable.
     ///
     /// # Errors
-    /// Failures of log and state.
+    /// When the log or the state database fails.
     pub async fn checkpoint(&self) -> Result<(), NodeError> {
         self.parts.context.checkpoint().await
     }
 
-    /// What its disk has done to it.
+    /// The disk faults that it has seen.
     #[must_use]
     pub fn health(&self) -> &Health {
         self.parts.context.health()
@@ -244,7 +244,7 @@ impl<R: Runtime> Node<R> {
         self.parts.context.is_log_stalled()
     }
 
-    /// The replica of a group here.
+    /// A group's replica on this node.
     #[must_use]
     pub fn replica(&self, group: GroupId) -> Option<Replica<R>> {
         self.parts.groups.replica(group)
@@ -262,18 +262,18 @@ impl<R: Runtime> Node<R> {
         self.parts.groups.all()
     }
 
-    /// Puts a request to the region it names; `answer` is called once.
+    /// Passes a request to the region that it names. `answer` is called once.
     pub fn request(&self, request: Request, payload: Bytes, answer: Answerer) {
         self.parts.groups.request(request, payload, answer);
     }
 
-    /// A mount's lease frame: the answer says which of the regions led here confirm it (P8).
+    /// Handles a mount's lease frame. The response names the regions led here that confirm it (P8).
     pub fn renew_leases(&self, frame: &LeaseFrame, answer: Answerer) {
         self.parts.groups.renew_leases(frame, answer);
     }
 
-    /// Sessions are over: a region led here hears it. Those that it holds to be over by now, and so every region that is
-    /// cut off it after `epoch`.
+    /// Reports ended sessions to a region led here. Returns those that the region has recorded as ended, which also
+    /// holds for every region that splits from it after `epoch`.
     pub fn end_sessions(
         &self,
         group: GroupId,
@@ -283,54 +283,54 @@ impl<R: Runtime> Node<R> {
         self.parts.groups.end_sessions(group, epoch, sessions)
     }
 
-    /// What it knows of the others.
+    /// The known addresses of nodes and locations of replicas.
     #[must_use]
     pub fn peers(&self) -> Peers {
         self.parts.peers.get()
     }
 
-    /// Takes note of where nodes and replicas are; durable with the next checkpoint.
+    /// Records addresses of nodes and locations of replicas. They are durable after the next checkpoint.
     ///
     /// # Errors
-    /// Failures of the store.
+    /// When the state database fails.
     pub async fn learn(&self, news: &Peers) -> Result<(), NodeError> {
         self.parts.peers.learn(news).await
     }
 
-    /// The node that leads group 0, as far as this one knows: by its own replica, else by what it was told last.
+    /// The node that leads group 0, according to the local replica or else the last response.
     #[must_use]
     pub fn master_node(&self) -> Option<NodeId> {
         self.parts.master_client.master_node()
     }
 
-    /// Asks the master, wherever it is; `None` when it can't be found or does not answer in time.
+    /// Sends a request to the master; `None` if it cannot be found or does not respond in time.
     pub async fn ask_master(&self, request: MasterRequest) -> Option<MasterReply> {
         self.parts.master_client.ask_master(request).await
     }
 
-    /// What is known here of the other nodes, and of who leads.
+    /// The members and leaders that this node knows.
     #[must_use]
     pub fn members(&self) -> Members {
         self.parts.master_client.members()
     }
 
-    /// Replicas here that never speak again, and why.
+    /// The retired replicas, each with the reason.
     #[must_use]
     pub fn lost(&self) -> BTreeMap<(GroupId, ReplicaId), String> {
         self.parts.marks.lost()
     }
 
-    /// Whether a sync failed under a replica: it serves, and is to be replaced.
+    /// Whether a replica is suspect: it serves, but must be replaced.
     #[must_use]
     pub fn is_suspect(&self, group: GroupId, id: ReplicaId) -> bool {
         self.parts.marks.is_suspect(group, id)
     }
 
-    /// Makes a replica here (P1: a founding, a split or the master's directive; never a Raft message). `fill` sets its
-    /// first state; every replica of a founding gets the same. Durable when this returns.
+    /// Creates a replica durably. Only a bootstrap, a split or a directive does that, never a Raft message (P1). `fill`
+    /// writes its initial state, which must be equal on all replicas of a bootstrap.
     ///
     /// # Errors
-    /// When there is one already; failures of log and state.
+    /// When the group already has a replica here, or the log or the state database fails.
     pub async fn create_replica(
         &self,
         group: GroupId,
@@ -340,11 +340,11 @@ impl<R: Runtime> Node<R> {
         self.parts.lifecycle.create_replica(group, id, fill).await
     }
 
-    /// Ends a replica for good: its state and log go, its id never comes back (P1). Whatever a crash leaves is cleared
-    /// away at the next start.
+    /// Destroys a replica: its state and log are deleted, and its ID is never used again (P1). After a crash, the next
+    /// start completes the deletion.
     ///
     /// # Errors
-    /// Failures of log and state.
+    /// When the log or the state database fails.
     pub async fn destroy_replica(
         &self,
         group: GroupId,
@@ -356,43 +356,44 @@ impl<R: Runtime> Node<R> {
     /// Whether a replica, or a later one of its group, was destroyed here.
     ///
     /// # Errors
-    /// When the state can't be read.
+    /// When the state cannot be read.
     pub fn was_destroyed(&self, group: GroupId, replica: ReplicaId) -> Result<bool, NodeError> {
         self.parts.lifecycle.was_destroyed(group, replica)
     }
 
-    /// Lineages that no replica here stands on: of snapshots on their way in, and what is being deleted.
+    /// The lineages that no replica here uses: those of incoming snapshots, and those being deleted.
     ///
     /// # Errors
-    /// When the state can't be read.
+    /// When the state cannot be read.
     pub fn unused_lineages(&self) -> Result<BTreeSet<Lineage>, NodeError> {
         self.parts.lifecycle.unused_lineages()
     }
 
-    /// Begins to carry out directives. A group that is still busy with an earlier one ignores the new one.
+    /// Starts executing directives. A directive is ignored while an earlier one for its group is running.
     pub fn obey(&self, directives: Vec<Directive>) {
         self.parts.directives.start(directives);
     }
 
-    /// How far the scrub is; if `begin`, a pass over everything begins now, as fast as the disk reads.
+    /// The progress of the scrub. With `begin`, a complete pass starts now, at full speed.
     #[must_use]
     pub fn scrub(&self, begin: bool) -> ScrubStatus {
         self.parts.scrubber.request(begin)
     }
 
-    /// What this node has to tell.
+    /// The node's current heartbeat.
     #[must_use]
     pub fn heartbeat(&self) -> Heartbeat {
         self.parts.heartbeats.heartbeat()
     }
 
-    /// P1: whether this node is master by its own vote alone, and a member has come whose id it never gave.
+    /// P1: whether this node is the master as the only voter, while a member has connected whose ID it never assigned.
+    /// Its data directory is then a restored backup.
     #[must_use]
     pub fn is_of_before(&self) -> bool {
         self.parts.groups.is_restored_sole_master()
     }
 
-    /// How it is doing.
+    /// The status of the node and its replicas.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         NodeStatus {
@@ -424,7 +425,7 @@ impl<R: Runtime> Node<R> {
         shutdown::stop(&self.parts.context, &self.parts.groups).await;
     }
 
-    /// The store this node stands on.
+    /// The ID of its store.
     #[must_use]
     pub fn store_id(&self) -> StoreId {
         self.identity().store

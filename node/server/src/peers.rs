@@ -11,7 +11,7 @@ use polyfs_store::state::StoreError;
 use crate::context::Context;
 use crate::error::NodeError;
 
-/// The name of the record that keeps what is known of the others.
+/// The name of the node record that holds [`Peers`].
 pub(crate) const PEERS: &str = "peers";
 
 /// The addresses of nodes and the locations of replicas, as last saved.
@@ -28,12 +28,12 @@ impl<R: Runtime> PeerStore<R> {
         })
     }
 
-    /// What it knows of the others.
+    /// The known addresses of nodes and locations of replicas.
     pub(crate) fn get(&self) -> Peers {
         self.known.lock().clone()
     }
 
-    /// Takes note of where nodes and replicas are; durable with the next checkpoint.
+    /// Records addresses of nodes and locations of replicas. They are durable after the next checkpoint.
     pub(crate) async fn learn(&self, news: &Peers) -> Result<(), NodeError> {
         {
             let mut peers = self.known.lock();
@@ -47,7 +47,7 @@ impl<R: Runtime> PeerStore<R> {
                 return Ok(());
             }
         }
-        // As they are when it is their turn: an older list must not come last.
+        // Encoded when the write runs, so that an older list cannot overwrite a newer one.
         let latest = |_| Ok(self.known.lock().to_stored());
         self.context.state().update_node(PEERS, latest).await?;
         Ok(())

@@ -1,7 +1,6 @@
-//! Questions of one region to others: which regions hold the places, who leads them, and asking until answered.
+//! Routes the requests of a region's leader, or of the master, to other regions.
 //!
-//! Owns the node's copy of the region map, read from the master's group, and the retries. What is asked, and what
-//! follows from an answer or from none, is the asking leader's business.
+//! Keeps the node's copy of the region map, finds the leaders, and retries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,15 +31,15 @@ use crate::context::Context;
 use crate::groups::Groups;
 use crate::master_client::MasterClient;
 
-/// How often a region is asked before the question is given up.
+/// The attempts for one request.
 const TRIES: u32 = 4;
-/// The pause before another try.
+/// The pause before a retry.
 const PAUSE: core::time::Duration = core::time::Duration::from_millis(100);
 
 /// The deadline of one try to read a chunk, which may share a slow link with others.
 const READ_DEADLINE: core::time::Duration = core::time::Duration::from_secs(4);
 
-/// What a node knows of where regions are. Cheap to clone.
+/// A node's router. Cheap to clone.
 #[derive(Clone)]
 pub struct Router<R: Runtime> {
     context: Arc<Context<R>>,
@@ -71,8 +70,8 @@ impl<R: Runtime> Router<R> {
         &self.shards
     }
 
-    /// Puts a transaction request to every meta region that holds some of `places`; the worst answer, or none when one
-    /// of them can't be had.
+    /// Sends a transaction request to every metadata region that holds some of `places`. Returns the worst response, or
+    /// `None` if a region is unavailable.
     pub async fn txn(&self, places: Places, request: TxnRequest) -> Option<TxnReply> {
         let (mut parts, mut start) = (Vec::new(), places.start);
         while start < places.end {
@@ -81,12 +80,12 @@ impl<R: Runtime> Router<R> {
             parts.push(self.txn_of_part(Places { start, end }, &request));
             start = end;
         }
-        // Side by side: intents wait meanwhile, and others' transactions for them.
+        // Concurrently, because intents block other transactions meanwhile.
         let replies: Option<Vec<_>> = join_all(parts).await.into_iter().collect();
         replies?.into_iter().flatten().max_by_key(badness)
     }
 
-    /// ... which were one region's when they were looked up.
+    /// Handles the part that belonged to one region when it was looked up.
     async fn txn_of_part(&self, places: Places, request: &TxnRequest) -> Option<Vec<TxnReply>> {
         let (mut replies, mut at) = (Vec::new(), places.start);
         while at < places.end {
@@ -95,13 +94,13 @@ impl<R: Runtime> Router<R> {
                 return None;
             };
             replies.push(reply);
-            // By the epoch that has answered: the region may have been cut meanwhile.
+            // The region may have split, so this uses the places of the epoch that responded.
             at = held.end;
         }
         Some(replies)
     }
 
-    /// Puts a query to the meta region that holds a place.
+    /// Sends a query to the metadata region that holds a place.
     pub async fn query(&self, place: Place, query: MetaQuery) -> Option<Answer> {
         let body = |_| RequestBody::MetaQuery(query.clone());
         Some(self.ask(Space::Meta, place, body).await?.0)
@@ -183,7 +182,7 @@ impl<R: Runtime> Router<R> {
             .then_some(TxnReply::Finished)
     }
 
-    /// ... which were one region's when they were looked up.
+    /// Handles the part that belonged to one region when it was looked up.
     async fn delete_together(&self, mut left: Vec<ChunkName>, eras: &[VolumeEra]) -> Option<()> {
         while let Some(first) = left.first() {
             let body = |held: Places| {
@@ -199,8 +198,8 @@ impl<R: Runtime> Router<R> {
         Some(())
     }
 
-    /// Asks the leader of a region until it answers with more than a refusal; with what it held then, on which what
-    /// it is asked may depend.
+    /// Sends a request to a region's leader, retrying after refusals. The request may depend on the region's places,
+    /// which are also returned.
     pub(crate) async fn ask(
         &self,
         space: Space,
@@ -241,7 +240,7 @@ impl<R: Runtime> Router<R> {
                 }
                 Some(Answer::Refused(Refusal::Busy)) => self.context.runtime().sleep(PAUSE).await,
                 Some(Answer::Refused(_)) | None => {
-                    // Meanwhile: the master may be gone with that leader.
+                    // In the background, since the master may have failed with that leader.
                     let router = self.clone();
                     self.context
                         .runtime()
@@ -254,7 +253,7 @@ impl<R: Runtime> Router<R> {
         None
     }
 
-    /// The answer of who was the leader, or of its successor if that comes first. Whatever is asked here may be asked twice.
+    /// The response of the last known leader, or of its successor if that comes first. The request must be idempotent.
     async fn put_to_leader(
         &self,
         last: NodeId,
@@ -292,7 +291,7 @@ impl<R: Runtime> Router<R> {
         select_all(asked).await.0
     }
 
-    /// One request to a node; `None` when there is no way to it.
+    /// Sends one request to a node; `None` if it is unreachable.
     async fn put(
         &self,
         target: NodeId,
@@ -327,7 +326,7 @@ impl<R: Runtime> Router<R> {
         }
     }
 
-    /// The line of the region that holds a place; the map is fetched when it is not known.
+    /// The map entry of the region that holds a place. Fetches the map if there is none.
     pub(crate) async fn line(&self, space: Space, place: Place) -> Option<RegionLine> {
         if let Some(line) = self.known(space, place) {
             return Some(line);
@@ -350,7 +349,7 @@ impl<R: Runtime> Router<R> {
         }
     }
 
-    /// Asks the master for the map; without an answer the old one stays.
+    /// Fetches the region map from the master. On failure the old map stays.
     pub(crate) async fn fetch(&self) {
         if let Some(MasterReply::Map { lines, .. }) =
             self.master_client.ask_master(MasterRequest::Map).await
@@ -360,12 +359,12 @@ impl<R: Runtime> Router<R> {
     }
 }
 
-/// Which of several regions' answers decides.
+/// Ranks the responses of several regions. The highest decides.
 fn badness(reply: &TxnReply) -> u8 {
     match reply {
         TxnReply::Prepared | TxnReply::Finished | TxnReply::Decided(Decision::Commit(_)) => 0,
         TxnReply::Decided(Decision::Abort) | TxnReply::Undecided => 1,
-        // An error counts only when nobody else is unsure of what it was asked.
+        // An error counts only if no other region reports a conflict or a change.
         TxnReply::Failed(_) => 2,
         TxnReply::Conflict(_) | TxnReply::LaterEra(_) => 3,
         TxnReply::Changed => 4,

@@ -1,7 +1,6 @@
-//! What arrives over connections, and who answers it.
+//! Dispatches incoming messages to the components of a node.
 //!
-//! Owns the dispatch of frames and the checks at receipt: both ends of every Raft frame are exactly who they say (P1).
-//! Deliberately decides nothing else.
+//! It checks both ends of every Raft message against the connection's peer and the local replica (P1).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +31,7 @@ use crate::rollback::quarantine;
 /// From its first forwarded append on, a stream passes through a fetcher.
 type AppendStream<R> = (AppendSender<R>, Replica<R>, Option<Fetcher<R>>);
 
-/// Takes what arrives at a node.
+/// The handler of a node's incoming messages.
 pub struct Server<R: Runtime> {
     node: Node<R>,
     gateway: Arc<Gateway<R>>,
@@ -51,7 +50,7 @@ impl<R: Runtime> Server<R> {
         }
     }
 
-    /// The replica a Raft frame is meant for, if both ends are who they say.
+    /// The replica that a Raft message is for, if both of its ends are valid.
     fn replica(&self, from: &Conn, ends: &Ends) -> Result<Replica<R>, Refused> {
         let Peer::Node(peer) = from.peer() else {
             return Err(Refused::NotYours);
@@ -80,7 +79,7 @@ impl<R: Runtime> Server<R> {
         if let Err(refused) = self.try_append(from, ends, stream, head, payloads) {
             self.streams.lock().remove(&(from.number(), stream));
             let result = Err(AppendStop::Refused(refused));
-            // The sender's deadline covers a connection that is gone.
+            // If the connection has closed, the sender times out.
             let _ = from.send(&Message::Appended { stream, result }, vec![]);
         }
     }
@@ -266,8 +265,9 @@ impl<R: Runtime> Server<R> {
 }
 
 impl<R: Runtime> Server<R> {
-    /// Whether a node tells of its own start, and the master is said to be that very node. It may be a second process on a
-    /// copy of the same store, which the master has to refuse (P1); and no node dials its own id. So we ask in its place.
+    /// Whether a node announces its own start while it is believed to be the master. It may be a second process on a
+    /// copy of the store, which the master must refuse (P1). No node dials its own ID, so this node forwards the
+    /// request.
     fn goes_by_masters_id(&self, from: &Conn, joiner: &Joiner) -> bool {
         matches!(from.peer(), Peer::Node(peer) if peer.store == joiner.store && self.node.master_node() == Some(peer.node))
             && !planted!("copy_asks_itself")
@@ -296,7 +296,7 @@ impl<R: Runtime> Server<R> {
         }
     }
 
-    /// What only nodes say to each other.
+    /// Serves the calls that only nodes may make.
     fn cluster_call(&self, from: &Arc<Conn>, id: u64, body: Call) {
         let Peer::Node(peer) = from.peer() else {
             return from.reply(id, Reply::Refused(Refused::NotYours), Bytes::new());

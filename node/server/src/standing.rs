@@ -1,10 +1,11 @@
-//! Whether a node is still who it was: the master hears of each start of its store, and a store of before is noticed (P1).
+//! Checks that a node is still a valid member. Each start is reported to the master, which detects a restored store
+//! (P1).
 //!
-//! Owns the watch and the evidence. Deliberately ends nothing: whoever started the node is told why it must not go on.
+//! The node's owner receives the reason if it must stop.
 //!
-//! A data directory of a time when the cluster was one node elects itself and asks nobody, so the master's answer is no
-//! evidence: it is the master. Then others are: one whose id this master never gave was let in by a later self. That such
-//! a node refuses it is none: the one of before refuses the true ones as well.
+//! A data directory from the time when the cluster had one node elects itself as the master, so the master's response
+//! proves nothing. A peer with an ID that this master never assigned does prove it: a later state of the store admitted
+//! that peer. A refusal by a peer is no proof, since the restored node also refuses the real ones.
 
 use futures::channel::oneshot;
 use polyfs_net::runtime::{Lane, Runtime};
@@ -14,14 +15,14 @@ use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest};
 use crate::join::{JoinError, LOOK_EVERY};
 use crate::node::Node;
 
-/// A node, and how it introduces itself.
+/// A node and its join request.
 pub(crate) struct Standing<R: Runtime> {
     pub(crate) node: Node<R>,
     pub(crate) joiner: Joiner,
 }
 
 impl<R: Runtime> Standing<R> {
-    /// Watches for as long as the node runs; tells why it must not go on, if it must not.
+    /// Runs until the node stops, and sends the reason if it must stop.
     pub(crate) async fn watch(self, tell: oneshot::Sender<JoinError>) {
         let mut announced = false;
         while !self.node.is_stopped() {
@@ -53,7 +54,7 @@ impl<R: Runtime> Standing<R> {
                 if matches!(refusal, JoinError::ComeBackEmpty) {
                     self.disown().await;
                 }
-                // Whoever started this node may have gone.
+                // The node's owner may have dropped the receiver.
                 let _ = tell.send(refusal);
                 return;
             }
@@ -61,7 +62,7 @@ impl<R: Runtime> Standing<R> {
         }
     }
 
-    /// The master hears of this start of the store; why it refuses it, if it does.
+    /// Reports this start to the master. Returns the reason if the master refuses it.
     async fn announce(&self, announced: &mut bool) -> Option<JoinError> {
         self.greet_partners();
         let request = MasterRequest::Join(self.joiner.clone());
@@ -78,8 +79,8 @@ impl<R: Runtime> Standing<R> {
         }
     }
 
-    /// Whoever shares a group with this node hears of this start, and from then on not of an earlier one. If this is a copy
-    /// whose original still runs, that one must not go on committing with one voter while this one elects with another.
+    /// Connects to every node that shares a group with this one, so that they refuse earlier starts of the store. If
+    /// this is a copy, the original must not keep committing with one voter while the copy is elected by another.
     fn greet_partners(&self) {
         for group in self.node.groups() {
             let members = self.node.links().replicas_of(group.replica().group());
@@ -90,7 +91,7 @@ impl<R: Runtime> Standing<R> {
         }
     }
 
-    /// Each start has a higher boot number: without a mark a later one would pass.
+    /// Marks the store as refused. Each start has a higher boot number, so a later one would otherwise be accepted.
     async fn disown(&self) {
         let dir = self.node.parts.context.dir();
         let written = self

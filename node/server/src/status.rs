@@ -8,7 +8,7 @@ use polyfs_net::wire::NodeIdentity;
 use polyfs_raft::replica::Replica;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 
-/// How a replica is doing.
+/// The status of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaStatus {
     /// The group.
@@ -17,36 +17,36 @@ pub struct ReplicaStatus {
     pub replica: ReplicaId,
     /// Its term.
     pub term: u64,
-    /// Who leads, as far as it knows.
+    /// The leader, if known.
     pub leader: Option<ReplicaId>,
-    /// Its last entry.
+    /// The index of its last entry.
     pub last: Option<u64>,
-    /// What it has applied.
+    /// The index of its last applied entry.
     pub applied: Option<u64>,
-    /// Who votes.
+    /// The voters.
     pub voters: BTreeSet<ReplicaId>,
-    /// False when it has failed.
+    /// False if its Raft instance has failed.
     pub running: bool,
 }
 
-/// How a node is doing.
+/// The status of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// Who it is.
+    /// Its identity.
     pub identity: NodeIdentity,
-    /// Where it listens.
+    /// The address at which peers reach it.
     pub address: String,
     /// Its replicas.
     pub replicas: Vec<ReplicaStatus>,
-    /// Whether the disk keeps the log waiting (P2).
+    /// Whether a write to the log is overdue (P2).
     pub log_stalled: bool,
-    /// Whether the log needs room (P10).
+    /// Whether the log is short of space (P10).
     pub log_tight: bool,
-    /// Whether the disk is full but for the reserve (P10).
+    /// Whether the disk is full except for the reserve (P10).
     pub reserve_only: bool,
-    /// Why it answers nothing more.
+    /// The fault that has stopped it, if any.
     pub failure: Option<String>,
-    /// Replicas whose bytes here are damaged or not to be trusted: they never speak again, and wait to be replaced.
+    /// The retired replicas, which wait to be replaced, each with the reason.
     pub lost: BTreeMap<(GroupId, ReplicaId), String>,
 }
 

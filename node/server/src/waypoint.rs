@@ -1,7 +1,7 @@
-//! Serving a waypoint.
+//! The waypoint server.
 //!
-//! Owns its connections, its clock and its state file. A connection that says anything but a request ends, and
-//! nothing else does.
+//! Drives the waypoint's state machine with connections, a clock and a state file. A connection that sends anything but
+//! a request is closed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,23 +27,23 @@ use polyfs_schema::waypoint::{Reply, Request, WaypointId};
 use polyfs_store::disk::{Dir, Disk as _, DiskError, OpenMode};
 use thiserror::Error;
 
-/// A question must be there within this.
+/// The time limit for receiving a request.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// After this many, a node reconnects, and so resolves the waypoint's name again.
 const REQUESTS_PER_CONNECTION: usize = 20;
-/// The machine is ticked this often: it only forgets.
+/// How often old registrations are expired.
 const TICK: Duration = Duration::from_secs(1);
 
-/// The directory and the name of the file in which a waypoint remembers that a cluster exists.
+/// The directory and name of the file in which a waypoint records that a cluster exists.
 pub type StateFile<R> = (Arc<<R as Runtime>::Dir>, String);
 
-/// Why a waypoint does not start.
+/// Why a waypoint cannot start.
 #[derive(Debug, Error)]
 pub enum WaypointError {
-    /// The address can't be had.
+    /// The address cannot be bound.
     #[error(transparent)]
     Net(#[from] NetError),
-    /// The state file can't be read.
+    /// The state file cannot be read.
     #[error("the state file: {0}")]
     Disk(#[from] DiskError),
     /// The state file is damaged.
@@ -51,7 +51,7 @@ pub enum WaypointError {
         "the state file is damaged ({0}); remove it, and the waypoint relearns the cluster when a member registers"
     )]
     Damaged(DecodeError),
-    /// The state file is sound, and not for this version.
+    /// A newer release wrote the state file.
     #[error(
         "the state file was written by a newer polyfs ({0}); keep the file and use that version"
     )]
@@ -79,11 +79,10 @@ struct Inner {
     next: Token,
 }
 
-/// Serves a waypoint at `listen` for as long as the process runs, with or without a memory of its own; returns where it
-/// really listens.
+/// Serves a waypoint at `listen` until the process exits, optionally with a state file. Returns the bound address.
 ///
 /// # Errors
-/// When the address can't be had or the state file can't be read.
+/// When the address cannot be bound or the state file cannot be read.
 pub async fn serve<R: Runtime>(
     runtime: &R,
     listen: &str,
@@ -232,7 +231,7 @@ impl<R: Runtime> Service<R> {
             .await
     }
 
-    /// `None` when the state file can't be written: an answer that might be forgotten is none.
+    /// `None` if the state file cannot be written, since the response would not be durable.
     async fn answer(self: &Arc<Self>, body: Request) -> Option<Reply> {
         let (told, wait) = oneshot::channel();
         let from = {
@@ -257,7 +256,7 @@ impl<R: Runtime> Service<R> {
             match output {
                 Output::Reply { to, reply } => {
                     if let Some(told) = inner.waiting.remove(&to) {
-                        // Who asked may have gone.
+                        // The client may have disconnected.
                         let _ = told.send(reply);
                     }
                 }
@@ -279,7 +278,8 @@ impl<R: Runtime> Service<R> {
                     .blocking(Lane::Checkpoint, move || write(&*dir, &name, cluster));
                 match written.await {
                     Ok(()) => return service.feed(Input::Remembered),
-                    // Those that wait get no answer and ask again, or another waypoint; until the disk works again.
+                    // Until the disk works again, the waiting clients get no response, and retry here or at another
+                    // waypoint.
                     Err(error) => tracing::error!(%error, "cannot write the state file"),
                 }
                 service.runtime.sleep(TICK).await;

@@ -1,15 +1,15 @@
-//! fsck: everything a cluster holds, read through its leaders and held against each other.
+//! fsck: reads all regions through their leaders, and checks them against each other.
 //!
-//! Owns the order of reading that keeps a living cluster from looking damaged. What is damage, core's audit says.
+//! The order of the reads keeps a live cluster from appearing damaged. The invariants are in `polyfs_region`'s audit.
 //!
 //! ```text
 //!  chunks' names ─▶ all meta records ─▶ census ─▶ suspects ─▶ read again, twice the same ─▶ findings
 //!                                          └─▶ chunks written ─▶ verified ─▶ suspects ──┘
 //! ```
-//! A suspect's own records are read before and after the names that concern it. When both readings agree and no
-//! transaction concerns it, all of them were true at one moment: every change of an inode raises its change number, every
-//! change of a directory's names its fragment's times. P9: a chunk is judged by a reading of the map that is *later*
-//! than the chunk's.
+//! A suspect inode's own records are read before and after the entries that refer to it. If both reads agree and no
+//! transaction involves it, the records were all true at one moment: each change of an inode raises its change number,
+//! and each change of a directory's entries updates its fragment's times. A chunk is checked against a map that was
+//! read *after* the chunk (P9).
 
 mod reader;
 mod shards;
@@ -32,44 +32,44 @@ use thiserror::Error;
 use crate::Access;
 use reader::{Reader, Record};
 
-/// A suspect is read again this often at most.
+/// The most times that a suspect inode is read again.
 const ROUNDS: u32 = 8;
-/// How often in a row it must look the same.
+/// The consecutive reads that must agree.
 const CONFIRMATIONS: u32 = 2;
-/// The pause before a round; what is under way ends meanwhile.
+/// The pause before a round, which lets running operations finish.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// Why an audit could not be made.
+/// Why an audit failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum FsckError {
-    /// Nobody knows the regions.
+    /// The region map is unavailable.
     #[error("cannot reach the master to list the regions; see polyfs status")]
     NoMaster,
-    /// A region is not served.
+    /// A region is unavailable.
     #[error("the {space:?} region that holds {place:?} is unavailable; see polyfs status")]
     NoAnswer {
-        /// Of which kind.
+        /// The region's space.
         space: Space,
-        /// What it holds.
+        /// A place in the region.
         place: Place,
     },
-    /// A node of another version.
+    /// A node sent an unexpected response, probably because it runs another version.
     #[error("unexpected response from a node, possibly of another version: {0}")]
     Unexpected(String),
 }
 
-/// How far an audit is.
+/// The progress of an audit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// What it does.
+    /// The current stage.
     pub stage: &'static str,
-    /// How much of that is done.
+    /// The completed work of the stage.
     pub done: u64,
-    /// Of how much, when that is known.
+    /// The total work of the stage, if known.
     pub total: Option<u64>,
 }
 
-/// What an audit came to.
+/// The result of an audit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// Regions read.
@@ -80,16 +80,16 @@ pub struct Report {
     pub chunks: u64,
     /// Chunks that were read whole.
     pub verified: u64,
-    /// What is wrong.
+    /// The inconsistencies found.
     pub findings: Vec<Finding>,
-    /// What changed so fast that it could not be judged: run it again.
+    /// Items that changed too fast to be checked. Another run may check them.
     pub unsettled: u64,
 }
 
-/// Audits a cluster, living or at rest.
+/// Audits a cluster, which may be in use.
 ///
 /// # Errors
-/// When a region can't be read.
+/// When a region cannot be read.
 pub async fn run<R: Runtime>(
     access: Access<R>,
     told: &(dyn Fn(Progress) + Sync),
@@ -306,7 +306,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
             .collect())
     }
 
-    /// Reads what looked wrong again until it is seen to be right, or wrong twice in readings of one moment.
+    /// Reads suspects again until they are consistent, or inconsistent in two stable reads.
     async fn settle(
         &mut self,
         suspects: Vec<Finding>,
@@ -347,7 +347,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         Ok(())
     }
 
-    /// What is wrong with these inodes now, and of which of them that can't be said.
+    /// Returns the current findings for these inodes, and the inodes that changed during the read.
     async fn read_again(
         &mut self,
         subjects: BTreeSet<Ino>,
@@ -361,8 +361,8 @@ impl<'a, R: Runtime> Auditor<'a, R> {
             }
             before.insert(*subject, records);
         }
-        // Intents around the names: one that ends before the first reading has left what the names show, one that
-        // begins after it changes the subject, or is seen by the second.
+        // Intents are read before and after the entries. One that ends before the first read is reflected in the
+        // entries; one that begins later changes the inode or appears in the second read.
         for kind in [Kind::Intent, Kind::Entry, Kind::Intent] {
             let mut take = |record: &Record| census.take(&record.0, &record.1);
             self.reader.scan(kind, &mut take).await?;
@@ -421,7 +421,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         Ok(())
     }
 
-    /// A written chunk that is not whole: its name must be in the map before and after it is looked at.
+    /// Checks a written chunk that is incomplete. It counts only if the map names it both before and after the probe.
     async fn judge_broken(
         &mut self,
         suspects: &[ChunkName],
@@ -448,8 +448,8 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         Ok(())
     }
 
-    /// P9: a chunk that a later reading of the map does not name. One that is being freed is gone when its garbage
-    /// record is, so it is looked at once more after that.
+    /// P9: checks a chunk that a later read of the map does not name. A chunk that is being freed is deleted before its
+    /// garbage record, so it is probed again after that record is read.
     async fn judge_unclaimed(
         &mut self,
         suspects: &[ChunkName],

@@ -1,6 +1,6 @@
-//! Reading all regions through their leaders, page by page.
+//! Reads all regions through their leaders, page by page, with retries.
 //!
-//! Owns the walk over places, so that a split on the way loses nothing, and the retries. Deliberately judges nothing.
+//! It iterates over places and not regions, so a concurrent split skips nothing.
 
 use std::time::Duration;
 
@@ -25,15 +25,15 @@ use super::FsckError;
 use super::volumes::Volumes;
 use crate::Access;
 
-/// Records of one page.
+/// The records in one page.
 const PAGE: u32 = 2048;
-/// Names of one page of chunks.
+/// The chunk names in one page.
 const NAMES: u32 = 8192;
 /// Sealed blocks of one page.
 const BLOCKS: u32 = 256;
-/// One page takes no longer: chunks are read whole.
+/// The timeout of one page, which may read whole chunks.
 const PAGE_DEADLINE: Duration = Duration::from_secs(5);
-/// The pause before a region is asked again.
+/// The pause before a retry.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// When unavailable regions are skipped, the first one gets this long for a failover ...
@@ -133,7 +133,7 @@ impl<R: Runtime> Reader<R> {
         }
     }
 
-    /// Asks the leader of the region that holds a place; what is asked may depend on what the region holds.
+    /// Sends a request to the leader of the region that holds a place. The request may depend on the region's places.
     async fn ask(
         &mut self,
         space: Space,
@@ -275,7 +275,7 @@ impl<R: Runtime> Reader<R> {
         Ok(())
     }
 
-    /// Everything that is kept under an inode's number, entries aside.
+    /// All records under an inode's number, except directory entries.
     pub(super) async fn records_of(&mut self, ino: Ino) -> Result<Vec<Record>, FsckError> {
         let mut found = Vec::new();
         let mut take = |record: &Record| {
@@ -303,7 +303,7 @@ impl<R: Runtime> Reader<R> {
         Ok(found)
     }
 
-    /// The names of all chunks there are.
+    /// The names of all chunks.
     pub(super) async fn chunks(&mut self) -> Result<Vec<ChunkName>, FsckError> {
         let mut all = Vec::new();
         let (mut place, mut after) = (Place(0), None);
@@ -418,7 +418,7 @@ impl<R: Runtime> Reader<R> {
         Ok(answer.map(|it| matches!(it, Answer::Data(Ok(_)))))
     }
 
-    /// How the first of these chunks are: of as many as one answer covers, at least of one. They are sorted by place.
+    /// The states of the first chunks, which are sorted by place: as many as one response covers, and at least one.
     /// `None` for a chunk in a skipped region.
     pub(super) async fn verify(
         &mut self,

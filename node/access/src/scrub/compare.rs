@@ -1,6 +1,6 @@
 //! Compares the replicas of every group at one log index, from outside the cluster.
 //!
-//! Owns the retries and the result. A group counts as compared only if every member has returned a digest.
+//! A group counts as compared only if every member has returned a digest. Failed attempts are retried.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! Who may be talked to, by feature levels.
+//! Admits peers by their feature levels.
 //!
-//! Owns what this process knows, what it has heard of the cluster's level, and the connections that a raise will end.
-//! Deliberately ends no process: whoever started it asks [`Gate::left_out`].
+//! Tracks the supported levels, the cluster's level, and the connections that a raise must close. The process's owner
+//! polls [`Gate::left_out`] to decide whether to exit.
 
 use std::sync::{Arc, Weak};
 
@@ -11,7 +11,7 @@ use polyfs_schema::level::{Level, Levels, UnknownLevel};
 
 use crate::conn::Conn;
 
-/// The levels of one process's links.
+/// The feature levels of one process's links.
 pub struct Gate {
     known: Levels,
     heard: Mutex<Heard>,
@@ -21,7 +21,7 @@ pub struct Gate {
 struct Heard {
     level: Option<Level>,
     left_out: Option<UnknownLevel>,
-    /// Accepted from those who know less than this process.
+    /// Accepted connections from peers that support fewer levels than this process.
     older: Vec<(Levels, Weak<Conn>)>,
 }
 
@@ -31,25 +31,25 @@ impl Gate {
         Self { known, heard }
     }
 
-    /// The levels that this process can work at.
+    /// The levels that this process supports.
     #[must_use]
     pub const fn known(&self) -> Levels {
         self.known
     }
 
-    /// The cluster's level as a master has told this node: it is at least that. What a level allows is asked here.
+    /// A lower bound of the cluster's level, as reported by a master. Features are enabled by this value.
     #[must_use]
     pub fn level(&self) -> Option<Level> {
         self.heard.lock().level
     }
 
-    /// Why this process can't take part in its cluster, once it has heard so.
+    /// Why this process cannot take part in its cluster, if that is known.
     #[must_use]
     pub fn left_out(&self) -> Option<UnknownLevel> {
         self.heard.lock().left_out
     }
 
-    /// Somebody of the cluster names its level: whether this process knows it.
+    /// Checks that this process supports a level that a member has reported.
     pub fn check(&self, level: Level) -> Result<(), UnknownLevel> {
         self.known.check(level).inspect_err(|unknown| {
             if self.heard.lock().left_out.replace(*unknown).is_none() {
@@ -58,21 +58,21 @@ impl Gate {
         })
     }
 
-    /// Whether a peer that knows these may take part.
+    /// Checks that a peer with these levels supports the cluster's level.
     pub(super) fn admit(&self, theirs: Levels) -> Result<(), UnknownLevel> {
         self.level().map_or(Ok(()), |level| theirs.check(level))
     }
 
-    /// A connection lasts for as long as its peer knows the level.
+    /// Arranges to close a connection when the level rises above what its peer supports.
     pub(super) fn watch(&self, conn: &Arc<Conn>, theirs: Levels) {
         if theirs.newest < self.known.newest {
             self.heard.lock().older.push((theirs, Arc::downgrade(conn)));
-            // It may have been raised during the greeting.
+            // The level may have risen during the handshake.
             self.close_outgrown();
         }
     }
 
-    /// The cluster is at this level or above; whether that is news.
+    /// Records that the cluster has reached this level. Returns whether the known level rose.
     pub fn raise(&self, level: Level) -> bool {
         {
             let mut heard = self.heard.lock();
@@ -109,7 +109,7 @@ impl Gate {
             };
             heard.older.extract_if(.., is_over).collect()
         };
-        // Only when nothing is locked. They dial again, and are told why.
+        // Closed after the lock is released. The peers redial, and the handshake gives them the reason.
         for conn in outgrown.iter().filter_map(|(_, conn)| conn.upgrade()) {
             conn.close();
         }

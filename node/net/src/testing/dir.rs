@@ -1,4 +1,4 @@
-//! What a directory and its files promise, but for what a power cut does: only a simulated disk can show that.
+//! The contract of a directory and its files, except for power failures, which only a simulated disk can test.
 
 use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode};
 
@@ -14,7 +14,7 @@ const DIRECT: OpenMode = OpenMode {
 /// Runs the suite in an empty directory and leaves it empty.
 ///
 /// # Panics
-/// With the promise that is not kept.
+/// When the contract is violated.
 pub fn dir<D: Dir>(dir: &D) {
     assert_eq!(
         dir.list(),
@@ -96,7 +96,7 @@ fn reading_and_writing<D: Dir>(dir: &D) {
     );
     assert_eq!(file.write_at(100, &[]), Ok(()));
     assert_eq!(file.len(), Ok(10), "writing nothing extends nothing");
-    // Across many pages, at offsets that are multiples of nothing.
+    // Across many pages, at unaligned offsets.
     let pattern: Vec<u8> = (0..50_000_u32)
         .map(|n| n.to_le_bytes()[0] ^ n.to_le_bytes()[1])
         .collect();
@@ -166,7 +166,7 @@ fn allocating_and_punching<D: Dir>(dir: &D) {
     assert_eq!(dir.remove("file"), Ok(()));
 }
 
-/// Bytes that begin at a multiple of 4096 in memory.
+/// A buffer that is aligned to 4096 bytes.
 struct Aligned(Vec<u8>, usize);
 
 impl Aligned {

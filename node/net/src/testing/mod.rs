@@ -1,7 +1,7 @@
-//! Conformance: what every runtime promises, as suites that each implementation runs in its tests.
+//! Conformance suites that each runtime runs in its tests.
 //!
-//! The simulated and the production runtime must be indistinguishable to a node, else a simulation proves nothing. The
-//! suites panic with the promise that was broken. Feature `testing`; never part of a product.
+//! A node must not be able to distinguish the simulated runtime from the production one. A suite panics when the
+//! contract is violated. Only built with the feature `testing`.
 
 mod dir;
 mod net;

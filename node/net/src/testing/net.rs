@@ -1,4 +1,4 @@
-//! What a network promises.
+//! The contract of a network.
 
 use bytes::Bytes;
 use futures::future::{FutureExt, join, join_all};
@@ -9,7 +9,7 @@ use crate::runtime::{Frame, FrameReceiver, FrameSender, Listener, Net, NetError}
 /// Runs the suite with connections from one machine to itself at `host` (a name or an address, no port).
 ///
 /// # Panics
-/// With the promise that is not kept.
+/// When the contract is violated.
 pub async fn net<N: Net>(net: &N, host: &str) {
     frames_arrive_in_order(net, host).await;
     all_sizes_arrive(net, host).await;
@@ -115,7 +115,7 @@ async fn all_sizes_arrive<N: Net>(net: &N, host: &str) {
 async fn both_ways_at_once<N: Net>(net: &N, host: &str) {
     let ((mut a_sends, mut a_receives), (mut b_sends, mut b_receives)) = pair(net, host).await;
     let frames: Vec<Frame> = (0..50).map(|n| frame(n, &[100_000])).collect();
-    // Neither side reads before it has sent all, except that both directions run side by side.
+    // Each direction sends everything before it is read, and both directions run concurrently.
     let a_to_b = async { a_sends.send(frames.clone()).await.expect("sending works") };
     let b_to_a = async { b_sends.send(frames.clone()).await.expect("sending works") };
     let at_a = async {
@@ -211,7 +211,7 @@ async fn an_abandoned_receive_loses_nothing<N: Net>(net: &N, host: &str) {
         {
             let waiting = std::pin::pin!(receiver.receive());
             let sending = std::pin::pin!(sender.send(vec![frame(n, &[70_000])]));
-            // Polls the receiver once or more beside the send, and drops it wherever it then is.
+            // Polls the receiver during the send, and then cancels it.
             let raced = futures::future::select(sending, waiting);
             if let futures::future::Either::Right((got, sending)) = raced.await {
                 assert_same(&got.expect("it arrives"), &frame(n, &[70_000]));
@@ -228,7 +228,7 @@ async fn an_abandoned_receive_loses_nothing<N: Net>(net: &N, host: &str) {
 
 async fn an_abandoned_send_breaks_the_connection<N: Net>(net: &N, host: &str) {
     let ((mut sender, _keep), (_keep_too, mut receiver)) = pair(net, host).await;
-    // Far more than any buffer between the two takes while nobody reads.
+    // Far more than the socket buffers can hold.
     let frames: Vec<Frame> = (0..20)
         .map(|n| frame(n, &[FRAME_PAYLOAD_BYTES_MAX]))
         .collect();

@@ -1,4 +1,4 @@
-//! What clocks, randomness and blocking lanes promise.
+//! The contract of clocks, randomness and blocking lanes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::runtime::{Lane, Runtime};
 /// Runs the suite on one machine's runtime.
 ///
 /// # Panics
-/// With the promise that is not kept.
+/// When the contract is violated.
 pub async fn runtime<R: Runtime>(runtime: &R) {
     clocks_move_on(runtime).await;
     assert_ne!(
@@ -50,7 +50,7 @@ async fn lanes_keep_order<R: Runtime>(runtime: &R) {
                 })
             })
             .collect();
-        // Awaited backwards: the order is that of the calls, not of the waiting.
+        // Awaited in reverse: the work runs in the order of the calls.
         for (job, number) in jobs.into_iter().zip(0..50).rev() {
             assert_eq!(job.await, number, "each caller gets its own answer");
         }

@@ -1,6 +1,6 @@
-//! How busy a region is, and where.
+//! Measures a region's load.
 //!
-//! Owns the count of requests and a sample of their places. Deliberately decides nothing: the master does.
+//! Counts requests and samples their places. The master uses this to decide on splits.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,18 +10,18 @@ use polyfs_schema::place::Place;
 use polyfs_schema::request::{DataOp, MetaQuery, RequestBody};
 use polyfs_schema::time::Instant;
 
-/// Requests are counted over so long: a burst is no reason to split.
+/// Requests are counted over this time, so that a burst causes no split.
 const WINDOW: Duration = Duration::from_secs(10);
-/// The place of one request in so many is kept; a prime, so as not to fall in step with a program's loop.
+/// One request in this many is sampled. It is prime, to avoid aliasing with a program's loop.
 const SAMPLE_EVERY: u64 = 7;
 const SAMPLES_MAX: usize = 512;
 
-/// See the module.
+/// The load of one region.
 #[derive(Debug, Default)]
 pub(crate) struct Load {
     since: Option<Instant>,
     requests: u64,
-    /// A second, in the last whole window.
+    /// Requests per second in the last complete window.
     rate: u32,
     sample: VecDeque<Place>,
 }
@@ -37,7 +37,7 @@ impl Load {
         }
     }
 
-    /// Requests a second; 0 when they are for one place, which no split would help. To be asked every second or so.
+    /// Requests per second; 0 if they all go to one place, where a split would not help. Call it about once a second.
     pub(crate) fn rate(&mut self, now: Instant) -> u32 {
         let span = now.since(*self.since.get_or_insert(now));
         if span >= WINDOW {
@@ -49,7 +49,7 @@ impl Load {
         self.rate
     }
 
-    /// Where the latest requests went.
+    /// The distribution of recent requests.
     pub(crate) fn shares(&self) -> Shares {
         let mut shares = Shares::default();
         for place in &self.sample {
@@ -59,7 +59,7 @@ impl Load {
     }
 }
 
-/// Of what programs ask for most.
+/// The place of a request, for the common kinds.
 fn place_of(body: &RequestBody) -> Option<Place> {
     match body {
         RequestBody::MetaOp(op) => Some(op.first_place()),

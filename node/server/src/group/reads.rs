@@ -1,7 +1,7 @@
-//! How a leader makes sure that it leads before it answers a query (P2).
+//! Confirms a leadership before queries are answered (P2).
 //!
-//! Owns the queries that wait for that, and when a majority's recent answers will do instead of a round of heartbeats: a
-//! leader that commits all the time has them anyway. Deliberately knows no query.
+//! Recent acknowledgements from a quorum can replace a round of heartbeats. A leader that commits continuously always
+//! has them.
 
 use core::time::Duration;
 
@@ -18,7 +18,7 @@ use super::{Driver, Event};
 /// Rounds in flight in a group with distant replicas.
 const ROUNDS_MAX: u32 = 64;
 
-/// The queries of one leadership that have yet to be confirmed.
+/// The queries of one leadership that await confirmation.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     pub(super) waiting: Vec<Token>,
@@ -26,13 +26,13 @@ pub(super) struct Reads {
     rounds: u32,
     /// Completes when the latest round has reported, so that rounds end in order.
     latest: Option<oneshot::Receiver<()>>,
-    /// When the last round began that took no earlier answer, unless one has failed since.
+    /// When the last round that used no earlier acknowledgement began; `None` if a round has failed since.
     thorough: Option<Instant>,
 }
 
 impl Reads {
-    /// How old an answer may be for the round that begins now. openraft's clock stands still while the machine is suspended,
-    /// and `now` does not: by that a thorough round must be recent too.
+    /// The maximum age of the acknowledgements for a round that begins now. openraft's clock stops while the machine is
+    /// suspended and `now` does not, so a full round must also be recent by `now`.
     fn begin(&mut self, now: Instant) -> Duration {
         self.rounds += 1;
         if planted!("old_answers_confirm") {
@@ -45,7 +45,7 @@ impl Reads {
         Duration::ZERO
     }
 
-    /// The round of these has ended: what the leader's machine is told.
+    /// Ends the round of these tokens, and returns the inputs for the state machine.
     pub(super) fn end(&mut self, tokens: Vec<Token>, good: bool) -> impl Iterator<Item = Input> {
         self.rounds = self.rounds.saturating_sub(1);
         self.thorough = self.thorough.filter(|_| good);
@@ -64,7 +64,7 @@ impl<R: Runtime> Driver<R> {
         if self.reads.waiting.is_empty() || (self.reads.rounds > 0 && !overlaps()) {
             return;
         }
-        // Who is left as the only voter stands by nobody: it elects itself as soon as it knows that.
+        // A replica that is left as the only voter honours no lease: it elects itself as soon as it learns that.
         if !self.replica.is_settled_voter(self.replica.id()) && !planted!("outgoing_leader_trusts")
         {
             self.reads.thorough = None;

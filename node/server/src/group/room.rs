@@ -1,6 +1,7 @@
-//! What a leader takes on when disks are full (P10).
+//! Admits requests when disks are full (P10).
 //!
-//! Owns the count of voters with room, and the handing over to one of them. Which requests need room is [`polyfs_raft::full`]'s.
+//! Counts the voters with free space, and transfers leadership to one of them. [`polyfs_raft::full`] defines which
+//! requests need space.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +17,11 @@ use polyfs_schema::request::{DataOp, Refusal, Request, RequestBody};
 
 use super::Driver;
 
-/// A voter that its leader has not heard of for longer counts as gone when disks are full.
+/// A voter that has not responded for this long does not count as having space.
 const HEARD: core::time::Duration = core::time::Duration::from_secs(2);
 
 impl<R: Runtime> Driver<R> {
-    /// P10: what a leader does not take whose disk or log is full, or the disks of too many voters.
+    /// P10: refuses a request if the leader's disk or log is full, or the disks of too many voters are.
     pub(super) fn no_room_for(&self, request: &Request) -> Option<Refusal> {
         if self.leading.is_none()
             || full::is_taken(&request.body) && !self.zeroing_allocates(request)
@@ -33,7 +34,7 @@ impl<R: Runtime> Driver<R> {
             let with_room = self.voters_with_room();
             if 2 * with_room.len() <= state.voters().len() {
                 return Some(match now.since(self.led_since) < HEARD {
-                    // Not everybody has been heard by this leader yet.
+                    // Not all voters have responded to this leader yet.
                     true => Refusal::Busy,
                     false => Refusal::ReserveOnly,
                 });
@@ -42,7 +43,7 @@ impl<R: Runtime> Driver<R> {
                 return Some(self.hand_over(&with_room));
             }
         }
-        // New work would only wait in memory: whoever asks waits instead, and asks again.
+        // New work would only queue in memory, so the client waits and retries instead.
         state.log_is_full().then_some(Refusal::Busy)
     }
 
@@ -62,10 +63,10 @@ impl<R: Runtime> Driver<R> {
         }) == Ok(true)
     }
 
-    /// Who can take payloads: voters that are heard and whose disks have room, each with how much of the log it has.
+    /// The responsive voters with free space, each with its matched index.
     ///
-    /// Without a majority of them payloads would wait for room on the voters' disks, and behind them, in the same log, whatever
-    /// frees space: nobody could ever make room. One full disk of three stops nothing: the others are the majority.
+    /// Without a quorum of them, payloads would wait for space, and so would the later entries that free it. One full
+    /// disk of three stops nothing, since the others form a quorum.
     fn voters_with_room(&self) -> BTreeMap<ReplicaId, u64> {
         let full = self.full_nodes.all(self.runtime.now().mono);
         let (group, own) = (self.replica.group(), self.replica.id());
@@ -94,10 +95,10 @@ impl<R: Runtime> Driver<R> {
             .collect()
     }
 
-    /// Somebody whose disk has room is to lead, if anybody has all of the log but for its last entries: until the next
-    /// leadership begins this one answers nothing. Whoever asks waits meanwhile.
+    /// Transfers leadership to a voter with free space that is nearly caught up. Clients wait meanwhile, because this
+    /// leader serves nothing until the next one starts.
     fn hand_over(&self, to: &BTreeMap<ReplicaId, u64>) -> Refusal {
-        // What is applied may name as voters who are learners by now, and would never campaign.
+        // The applied membership may name voters that are now learners, and would never campaign.
         if !to.keys().all(|heir| self.replica.is_settled_voter(*heir)) {
             return Refusal::Busy;
         }

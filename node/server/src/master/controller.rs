@@ -1,8 +1,6 @@
-//! The master's controller at work: heartbeats in, proposals and directives out.
+//! Drives the master's controller: passes heartbeats in, and carries out its proposals and directives.
 //!
-//! Owns what one leadership of group 0 knows of the nodes (nothing of it replicated: each master rebuilds it from
-//! heartbeats) and the spreading of the ends of sessions. Deliberately knows no rule of placement: core's controller
-//! does.
+//! The placement rules are in [`polyfs_master::controller`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -69,7 +67,7 @@ impl<R: Runtime> ControllerDriver<R> {
         *self.raising.lock()
     }
 
-    /// A node's heartbeat; `None` when this node does not lead group 0.
+    /// Handles a node's heartbeat; `None` if this node does not lead group 0.
     pub(super) fn on_heartbeat(
         &self,
         heartbeat: Heartbeat,
@@ -127,7 +125,7 @@ impl<R: Runtime> ControllerDriver<R> {
             .and_then(|status| shards::annotate(&self.leader, status))
     }
 
-    /// Carries out an operator's order, or says why not. `None` also while this master is too new to judge it.
+    /// Executes or refuses an admin command. Also returns `None` while this master is too new to decide.
     pub(super) async fn admin_command(&self, order: &Order) -> Option<Answer> {
         let state = self.leader.state()?;
         let judged = self.leader.steering(|Steering { controller, .. }, now| {
@@ -155,7 +153,7 @@ impl<R: Runtime> ControllerDriver<R> {
         })
     }
 
-    /// Does what the controller wants, for as long as the node runs.
+    /// Carries out the controller's outputs until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         while !self.context.is_stopped() {
             self.context.runtime().rest(STEER_EVERY).await;
@@ -194,7 +192,7 @@ impl<R: Runtime> ControllerDriver<R> {
         })
     }
 
-    /// What is lost on the way comes again.
+    /// The controller repeats a lost directive.
     fn send_directives(self: &Arc<Self>, node: NodeId, directives: Vec<Directive>) {
         tracing::info!(%node, ?directives, "directing");
         if node == self.context.identity().node {
@@ -209,7 +207,7 @@ impl<R: Runtime> ControllerDriver<R> {
         });
     }
 
-    /// As one entry, and no more before these are through: without a majority they wait for one.
+    /// Proposes the entries as one. Only one proposal is outstanding, since it may wait long for a quorum.
     fn propose_all(self: &Arc<Self>, mut entries: Vec<Entry>) {
         if !self.begin_proposing() {
             return;
@@ -230,7 +228,7 @@ impl<R: Runtime> ControllerDriver<R> {
         });
     }
 
-    /// Whether the caller may propose for the controller; then it says when it is through.
+    /// Returns whether the caller may propose. If so, it must call [`Self::end_proposing`].
     fn begin_proposing(&self) -> bool {
         !self.proposing.swap(true, Ordering::AcqRel)
     }

@@ -27,13 +27,14 @@ use crate::master::steering::Steering;
 use crate::master_client::MasterClient;
 use crate::router::Router;
 
-/// A commit that takes longer, when somebody asks how the cluster is, is none. Well below the asker's own patience.
+/// A status request reports group 0 as not committing after this time, which is well below the client's timeout.
 const COMMIT_PATIENCE: core::time::Duration = core::time::Duration::from_millis(600);
 
-/// The lives are looked at several times a second. Who has not done so for this long was away: asleep, stopped or cut off.
+/// Sessions are checked several times a second. A gap this long means that the master was suspended, paused or
+/// partitioned.
 const AWAY: core::time::Duration = core::time::Duration::from_secs(3);
 
-/// The lives of sessions under one leadership of group 0.
+/// The volatile state of one leadership of group 0.
 struct Term {
     term: u64,
     seen: Instant,
@@ -87,7 +88,7 @@ impl<R: Runtime> MasterLeader<R> {
 
     pub(crate) fn state(&self) -> Option<Arc<MasterState>> {
         let replica = self.replica()?;
-        // Read before the state: that may only be newer.
+        // Read first, so that the state is at least as new as this entry.
         let applied = replica.state().record().applied?;
         if let Some((of, state)) = &*self.decoded.lock()
             && *of == applied
@@ -99,7 +100,7 @@ impl<R: Runtime> MasterLeader<R> {
         Some(state)
     }
 
-    /// What this leadership knows of the nodes; `None` when this node does not lead.
+    /// Runs a closure on this term's volatile state; `None` if this node does not lead.
     pub(crate) fn steering<T>(&self, use_it: impl FnOnce(&mut Steering, Now) -> T) -> Option<T> {
         self.under_term(|term, now| use_it(&mut term.steering, now))
     }
@@ -116,7 +117,7 @@ impl<R: Runtime> MasterLeader<R> {
         }
     }
 
-    /// Proposes entries together, with the time that their events get; the answer is that of the last.
+    /// Proposes entries together, with the time for their events. Returns the result of the last.
     pub(super) async fn propose_dated(&self, entries: &[Entry]) -> Option<Applied> {
         let mut applied = None;
         for all in Entry::pack(self.context.runtime().now().wall, entries) {
@@ -125,8 +126,7 @@ impl<R: Runtime> MasterLeader<R> {
         applied
     }
 
-    /// Whether group 0 commits an entry, one that changes nothing, in time. That the others hear this leader does not say
-    /// that they can write.
+    /// Whether group 0 commits a no-op in time. Followers that acknowledge heartbeats may still be unable to write.
     pub(super) async fn commits(&self) -> bool {
         let nobody = Entry::ForgetSession {
             session: SessionId::CLUSTER,
@@ -141,12 +141,12 @@ impl<R: Runtime> MasterLeader<R> {
         read_index(&self.replica()?, core::time::Duration::ZERO).await
     }
 
-    /// `None` when this node does not lead.
+    /// Whether a mount has missed its renewals; `None` if this node does not lead.
     pub(super) fn is_any_mount_overdue(&self) -> Option<bool> {
         self.with_sessions(|sessions, now, _| sessions.is_any_overdue(now.mono))
     }
 
-    /// The lives of the present leadership; a new one gives everybody a whole new life.
+    /// Runs a closure on this term's session timers. A new term gives every session a full lifetime.
     pub(super) fn with_sessions<T>(
         &self,
         use_them: impl FnOnce(&mut Sessions, Now, u64) -> T,
@@ -172,7 +172,7 @@ impl<R: Runtime> MasterLeader<R> {
             *held = None;
             return None;
         }
-        // Who hears nobody holds that against nobody. It is as if it had been away.
+        // A partitioned master must not expire sessions or nodes. The partition counts as a pause of the master.
         if !replica.hears_majority() && !planted!("cut_off_master_judges") {
             return None;
         }
@@ -192,7 +192,7 @@ impl<R: Runtime> MasterLeader<R> {
         let term = held.as_mut()?;
         if now.mono.since(term.seen) >= AWAY {
             term.sessions.handle_input(now, Input::WasAway);
-            // The nodes' silence counts from now on, too: else all others would be dead until they are heard.
+            // The nodes' timers restart too, or all nodes would count as dead until their next heartbeat.
             term.steering = Steering::new(now);
         }
         term.seen = now.mono;
@@ -210,7 +210,7 @@ impl<R: Runtime> MasterLeader<R> {
         self.steering(|steering, now| steering.controller.handle_input(now, &state, input))
     }
 
-    /// The node that leads a group, by heartbeats.
+    /// The node that leads a group, according to heartbeats.
     pub(super) fn reported_leader(&self, group: GroupId) -> Option<NodeId> {
         self.steering(|steering, now| {
             let leader = steering.controller.leader(now.mono, group);
@@ -223,7 +223,7 @@ impl<R: Runtime> MasterLeader<R> {
         self.steering(|steering, now| steering.stats(now, &state))?
     }
 
-    /// Whether what mounts have not saved yet may find no room.
+    /// Whether the mounts' buffered writes may not fit.
     pub(super) fn is_low_on_space(&self) -> Option<bool> {
         let replicas = self.state()?.chosen().replicas;
         self.steering(|steering, now| steering.is_low_on_space(now, replicas))

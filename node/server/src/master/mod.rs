@@ -1,7 +1,7 @@
-//! The master at work: what mounts ask of the leader of group 0.
+//! The master service: the requests that the leader of group 0 serves.
 //!
-//! Owns the service: sessions opened, renewed and closed, the region map, the room in the cluster. A renewal is answered
-//! only after a read index of group 0 (P8). Deliberately knows no rule of placement or of lives: core does.
+//! It opens, renews and closes sessions, and serves the region map, the cluster's space and admin requests. A renewal
+//! is confirmed only after a read index of group 0 (P8). The rules are in [`polyfs_master`].
 
 mod clone_copier;
 pub(crate) mod controller;
@@ -45,7 +45,7 @@ use crate::master::leader::MasterLeader;
 use crate::master::session_ends::SessionEnds;
 use crate::master_client::LocalMaster;
 
-/// How often lives are looked at.
+/// How often sessions are checked for expiry.
 const LOOK_EVERY: core::time::Duration = core::time::Duration::from_millis(500);
 
 /// The master service of one node. It serves requests while the node leads group 0.
@@ -87,7 +87,7 @@ impl<R: Runtime> Master<R> {
         &self.leader
     }
 
-    /// Answers a request, or says who leads.
+    /// Serves a request, or names the leader.
     pub fn request(self: &Arc<Self>, request: MasterRequest, answer: Answerer) {
         // A mount inside a node's process needs no limit of its own: the node holds the level back.
         let (newest, address) = (Levels::BUILD.newest, String::new());
@@ -114,7 +114,7 @@ impl<R: Runtime> Master<R> {
         });
     }
 
-    /// `None` when this node does not lead.
+    /// Whether a mount has missed its renewals; `None` if this node does not lead.
     async fn reply(
         self: &Arc<Self>,
         token: Option<PublicKey>,
@@ -254,7 +254,7 @@ impl<R: Runtime> Master<R> {
         }
     }
 
-    /// A store joins, or has started again (P1); asked twice, it is told the same.
+    /// Admits a store, or records its restart (P1). Idempotent.
     async fn join(&self, joiner: Joiner) -> Option<MasterReply> {
         let Joiner {
             store,
@@ -288,7 +288,7 @@ impl<R: Runtime> Master<R> {
         line.leader = reported.or_else(|| self.groups.leader_of(line.group));
     }
 
-    /// A renewal's number once leadership is confirmed; the inner `None` when the session is over.
+    /// Returns a renewal's number once leadership is confirmed. The inner `None` means that the session has ended.
     async fn renew(self: &Arc<Self>, session: SessionId) -> Option<Option<Renewal>> {
         let renewed = self.leader.with_sessions(|sessions, now, token| {
             sessions.handle_input(now, Input::Renew { session, token });

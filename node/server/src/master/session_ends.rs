@@ -13,7 +13,7 @@ use crate::master::leader::MasterLeader;
 use crate::master::steering::Steering;
 use crate::master_client::MasterClient;
 
-/// How many ended sessions a region is told of at a time.
+/// The most ended sessions in one message to a region.
 const ENDS_AT_ONCE: usize = 256;
 
 /// Notifies the regions of ended sessions.
@@ -39,7 +39,7 @@ impl<R: Runtime> SessionEnds<R> {
         })
     }
 
-    /// Tells every region of the sessions that are over until it holds that they are, then lets group 0 forget them.
+    /// Notifies every region of the ended sessions, and lets group 0 forget those that all regions have recorded.
     pub(super) async fn propagate(self: &Arc<Self>) {
         let Some(state) = self.leader.state() else {
             return;
@@ -81,7 +81,7 @@ impl<R: Runtime> SessionEnds<R> {
                 at.is_some_and(|at| at.contains(&group))
             };
             let left = ended.iter().filter(|session| !is_over(session));
-            // Those that another region has yet to hear of don't keep this one from hearing of later ones.
+            // Sessions that another region has yet to record do not delay later ones here.
             left.copied().take(ENDS_AT_ONCE).collect::<Vec<_>>()
         };
         let Some(sessions) = self

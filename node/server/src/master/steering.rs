@@ -17,20 +17,20 @@ use polyfs_schema::vfs::FsStats;
 use crate::master::cuts::Cuts;
 use crate::master::volume_view::VolumeView;
 
-/// How often the controller is asked what is to be done.
+/// How often the controller is polled.
 pub(super) const STEER_EVERY: Duration = Duration::from_millis(250);
 
 /// Above this many nodes, session renewals share one check of free space per [`STEER_EVERY`].
 const SPACE_CHECK_NODES_MAX: usize = 64;
 
-/// What one leadership knows of the nodes.
+/// The volatile state of one master's term.
 pub(crate) struct Steering {
     pub(crate) mirrors: MirrorLocks,
     pub(crate) controller: Controller,
     pub(crate) volumes: VolumeView,
     pub(crate) shards: ShardLedger,
     pub(crate) cuts: Cuts,
-    /// Which regions hold an ended session to be over.
+    /// The regions that have recorded the end of each session.
     pub(super) over_at: BTreeMap<SessionId, BTreeSet<GroupId>>,
     pub(super) peers: PeerIndex,
     /// The time and result of the last check of free space.
@@ -63,7 +63,7 @@ impl Steering {
         is_low
     }
 
-    /// The vitals of all nodes that live.
+    /// The vitals of all live nodes.
     fn heard(&self, now: Now) -> impl Iterator<Item = &Vitals> {
         let alive =
             move |node: &NodeId| self.controller.liveness(now.mono, *node) == Liveness::Alive;
@@ -75,7 +75,7 @@ impl Steering {
         heard.map(|(_, vitals)| vitals)
     }
 
-    /// Space for file data: that of all nodes heard, divided by the copies each byte has.
+    /// The space for file data: that of all live nodes, divided by the number of replicas.
     pub(super) fn stats(&self, now: Now, state: &MasterState) -> Option<FsStats> {
         let (mut total, mut used, mut inodes) = (0, 0, 0);
         for vitals in self.heard(now) {

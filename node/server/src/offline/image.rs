@@ -35,7 +35,7 @@ use crate::peers::PEERS;
 /// Missing data files are padded up to about this file number.
 const DATA_FILES_MAX: usize = 20_000;
 
-/// See the module.
+/// A stopped node's data directory, opened without changing it.
 pub struct Image<K: Disk> {
     /// `None` if the identity file is lost.
     pub(super) identity: Option<StoreIdentity>,

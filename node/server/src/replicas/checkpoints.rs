@@ -1,6 +1,6 @@
-//! What a node does again and again for its disk's sake: checkpoints, and the watch whether it is stalled or full.
+//! Makes a node's periodic checkpoints.
 //!
-//! Owns the pace of both.
+//! After each one it compacts the logs, returns spare space and defragments chunks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +14,11 @@ use crate::context::Context;
 use crate::error::NodeError;
 use crate::replicas::log_compaction::LogCompactor;
 
-/// A checkpoint is due this often (P10).
+/// The interval between checkpoints (P10).
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(1);
-/// ... one of a few rows in a large database only every so many times: more rows share more pages.
+/// A checkpoint of few rows in a large database waits up to this many intervals, so that more rows share pages.
 const SPARSE_EVERY: u32 = 8;
-/// ... or when the log needs room, but at most this often.
+/// The shortest pause between checkpoints, which applies when the log needs space.
 const CHECKPOINT_PAUSE: Duration = Duration::from_millis(20);
 
 /// Makes a node's periodic checkpoints.
@@ -37,7 +37,7 @@ impl<R: Runtime> Checkpointer<R> {
         let mut spare = Spare::default();
         let mut defrag = DefragPacer::default();
         while !self.context.is_stopped() {
-            // P10: every second, or when log or memory need room; then not faster than it can help.
+            // P10: every second, or sooner when the log or memory is short of space.
             if self
                 .context
                 .until_stopped(self.wait_until_due())
@@ -77,7 +77,7 @@ impl<R: Runtime> Checkpointer<R> {
         }
     }
 
-    /// Any failure of a checkpoint but a full disk ends the node, sooner or later by itself: then now.
+    /// Any failure but a full disk would stop the node eventually, so it stops now.
     fn checkpoint_failed(&self, error: &NodeError) {
         tracing::warn!(%error, "checkpoint failed");
         if let NodeError::State(error) | NodeError::Checkpoint(CheckpointError::Store(error)) =

@@ -1,7 +1,7 @@
-//! What the master tells a node to do with its replicas.
+//! Executes the master's directives on this node's replicas.
 //!
-//! Owns the carrying out of directives, each idempotent and one at a time for a group, and the end of a replica.
-//! Deliberately decides nothing: one that no longer fits is ignored, and comes again while it is needed.
+//! Directives are idempotent, and run one at a time for each group. One that no longer applies is ignored; the master
+//! repeats it while it is needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::peers::PeerStore;
 use crate::replicas::lifecycle::Lifecycle;
 use crate::replicas::splits::Splits;
 
-/// How often it is looked whether a log has been shortened, and how long at most.
+/// The interval and the number of the checks for a completed purge.
 const SHORTEN_LOOK: Duration = Duration::from_millis(20);
 const SHORTEN_LOOKS: u32 = 100;
 
@@ -45,8 +45,8 @@ const fn group_of(directive: &Directive) -> GroupId {
     }
 }
 
-/// A leader that has handed over answers nothing any more, and the master hears of a death a second or two later than the
-/// leader: just when that node seems to lead too little.
+/// Transfers leadership if the target is ready. A leader serves nothing after a transfer, and the master learns of a
+/// failure a second or two later than the leader, just when the failed node seems to lead too few groups.
 async fn hand_over<R: Runtime>(links: &Links<R>, leader: &Replica<R>, to: ReplicaId) {
     if leader.misses(to).await && !planted!("dead_heir") {
         tracing::info!(group = %leader.group(), %to, "leadership transfer skipped: the target is unreachable");
@@ -56,11 +56,11 @@ async fn hand_over<R: Runtime>(links: &Links<R>, leader: &Replica<R>, to: Replic
         tracing::info!(group = %leader.group(), %to, "leadership transfer postponed: the link to the target is backlogged");
         return;
     }
-    // The word may be late. A learner never campaigns, and where this is the only voter nobody would.
+    // The directive may be late. A learner never campaigns, so with a single voter the group would have no leader.
     if !leader.is_settled_voter(to) && !planted!("learner_heir") {
         return;
     }
-    // It comes again while it is needed.
+    // The master repeats the directive while it is needed.
     let _ = leader.raft().trigger().transfer_leader(to.0).await;
 }
 
@@ -105,8 +105,8 @@ impl<R: Runtime> Directives<R> {
         })
     }
 
-    /// Carries out what the master says, if it is news: a node that stood still finds what was said to it before, and not
-    /// all of that is harmless by now. What is still wanted comes again.
+    /// Starts directives unless they may be stale. A node that was paused finds old directives in its socket, and not
+    /// all are still harmless. The master repeats those that are needed.
     pub(crate) fn receive(self: &Arc<Self>, directives: Vec<Directive>) {
         let now = self.context.runtime().now().mono;
         if self.master_client.contact().in_touch(now) {
@@ -116,7 +116,7 @@ impl<R: Runtime> Directives<R> {
         }
     }
 
-    /// Begins to carry out directives. A group that is still busy with an earlier one ignores the new one.
+    /// Starts executing directives. A directive is ignored while an earlier one for its group is running.
     pub(crate) fn start(self: &Arc<Self>, directives: Vec<Directive>) {
         for directive in directives {
             let group = group_of(&directive);
@@ -163,7 +163,7 @@ impl<R: Runtime> Directives<R> {
                     let gone = BTreeSet::from([replica.0]);
                     let change = ChangeMembers::RemoveNodes(gone);
                     let changed = leader.raft().change_membership(change, false).await;
-                    // It comes again while it is needed.
+                    // The master repeats the directive while it is needed.
                     drop(
                         changed.inspect_err(
                             |error| tracing::info!(%group, %error, "directive deferred"),
@@ -219,13 +219,13 @@ impl<R: Runtime> Directives<R> {
             return Ok(());
         }
         let added = leader.raft().add_learner(replica.0, (), false).await;
-        // It comes again while it is needed.
+        // The master repeats the directive while it is needed.
         drop(added.inspect_err(|error| tracing::info!(%group, %error, "directive deferred")));
         Ok(())
     }
 
-    /// What a founding wrote is in no log: a blank replica must begin with a snapshot, so the log's first entries go
-    /// before one is added. Whether they are gone.
+    /// Purges the log's first entries, and returns whether that is done. A bootstrap's state is in no log, so an empty
+    /// replica must begin with a snapshot.
     async fn purge_first_entries(&self, leader: &Replica<R>) -> Result<bool, NodeError> {
         let is_purged = || {
             let metrics = leader.metrics();
@@ -239,7 +239,7 @@ impl<R: Runtime> Directives<R> {
         let Some(applied) = applied.map(|id| id.index()) else {
             return Ok(false);
         };
-        // A replica that is stopping needs no shorter log.
+        // A replica that is stopping needs no purge.
         let _ = leader.raft().trigger().snapshot().await;
         for _ in 0..SHORTEN_LOOKS {
             if is_purged() {
@@ -255,7 +255,7 @@ impl<R: Runtime> Directives<R> {
         Ok(is_purged())
     }
 
-    /// One joint change, if it still fits; a joint change left behind is finished.
+    /// Makes one joint change if it still applies, or completes an unfinished one.
     async fn change_voters(
         &self,
         group: GroupId,
@@ -269,7 +269,7 @@ impl<R: Runtime> Directives<R> {
             return;
         }
         let goal: BTreeSet<u64> = voters.iter().map(|replica| replica.0).collect();
-        // The master's news are seconds old, and a change that can't be finished stops the group.
+        // The master's information is seconds old, and a change that cannot complete stops the group.
         if 2 * goal.intersection(&leader.answering()).count() <= goal.len() {
             return;
         }

@@ -1,9 +1,9 @@
-//! What a node does about a disk that lies or fails (P1, P10).
+//! Responds to corruption and to failures of the disk (P1, P10).
 //!
-//! Owns the answers: a damaged replica is retired, durably and for good, its bytes kept, while everything else goes on;
-//! where nobody else could serve the node ends instead, as it does after a failed sync. What was verified after one is
-//! suspect: it serves, and leaves the votes to others for a while. Deliberately rebuilds nothing: a retired or suspect
-//! replica is replaced by another id, on the master's word.
+//! A damaged replica is retired permanently and its data is kept, while the other replicas keep running. The node stops
+//! instead if the replica is its group's only voter, or if a sync has failed. Replicas that pass verification after a
+//! failed sync are suspect: they serve, but abstain from elections for a while. The master replaces retired and suspect
+//! replicas under new IDs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,11 +27,10 @@ use crate::replicas::replica_gc::ReplicaGc;
 use crate::replicas::shutdown;
 use crate::rollback::{Monitor, quarantine};
 
-/// A mark that found no room is written again after this.
+/// The pause before a mark is written again on a full disk.
 const FULL_PAUSE: Duration = Duration::from_millis(500);
 
-/// Whether a group can decide nothing without this replica: in one of its memberships, or in a half of a change from one
-/// to the next, it votes alone.
+/// Whether the replica is the only voter in one of these memberships, or in one half of a joint membership.
 fn needs(memberships: &[Membership], id: ReplicaId) -> bool {
     let mut halves = memberships.iter().flat_map(Membership::get_joint_config);
     halves.any(|voters| voters.iter().eq([&id.0]))
@@ -63,7 +62,7 @@ impl<R: Runtime> DiskFaults<R> {
         })
     }
 
-    /// Retires what this start found damaged; an error where nobody else could serve.
+    /// Retires the replicas that this start found damaged. Fails if one is its group's only voter.
     pub(super) async fn retire_found(&self, found: &Found) -> Result<(), NodeError> {
         for (group, record) in self.context.state().records()? {
             if self.marks.is_retired(group, record.replica) {
@@ -80,7 +79,7 @@ impl<R: Runtime> DiskFaults<R> {
         Ok(())
     }
 
-    /// Retires a replica before it is in use; an error where nobody else could serve.
+    /// Retires a replica that is not open. Fails if it is its group's only voter.
     async fn retire_unopened(
         &self,
         group: GroupId,
@@ -96,7 +95,7 @@ impl<R: Runtime> DiskFaults<R> {
         self.marks.retire(group, record.replica, what).await
     }
 
-    /// The memberships of a group that may be in force. The applied state may be older than its log.
+    /// The memberships that may be in effect. The applied state may lag the log.
     async fn possible_memberships(
         &self,
         group: GroupId,
@@ -113,8 +112,8 @@ impl<R: Runtime> DiskFaults<R> {
         }
     }
 
-    /// A replica does not open. Where that is for damage which was met only now, it is retired like others, and the node
-    /// goes on without it.
+    /// Handles a replica that cannot be opened. If newly found damage is the cause, the replica is retired and the node
+    /// continues.
     pub(super) async fn on_open_failure(
         &self,
         group: GroupId,
@@ -122,7 +121,7 @@ impl<R: Runtime> DiskFaults<R> {
     ) -> Result<(), NodeError> {
         let damage = self.context.health().take_damage_of(group);
         let state = self.context.state();
-        // Some of its log may have been applied before.
+        // Part of its log may have been applied during the attempt.
         let (Some(what), Some(record)) = (damage, state.record(group)?) else {
             return Err(error.into());
         };
@@ -135,7 +134,7 @@ impl<R: Runtime> DiskFaults<R> {
         Ok(())
     }
 
-    /// Waits for what groups report of the disk, and acts on it.
+    /// Handles the faults that replicas report, until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         while !self.context.is_stopped() {
             if self
@@ -166,7 +165,8 @@ impl<R: Runtime> DiskFaults<R> {
         }
     }
 
-    /// A leader has met damage in its snapshot. It is suspect, as after a scrub: the master moves leadership, and then replaces it.
+    /// Marks a leader as suspect that found damage in its snapshot. The master transfers the leadership, and then
+    /// replaces it.
     async fn on_snapshot_damage(&self, group: GroupId, what: String) {
         let held = self.groups.replica(group).map(|held| held.id());
         let Some(replica) = held.filter(|id| !self.marks.is_suspect(group, *id)) else {
@@ -178,7 +178,7 @@ impl<R: Runtime> DiskFaults<R> {
         }
     }
 
-    /// A replica has met damage: it goes, unless nobody else could serve.
+    /// Retires a damaged replica, or stops the node if the replica is its group's only voter.
     async fn on_damage(self: &Arc<Self>, damage: Damage) {
         let Damage {
             group,
@@ -190,10 +190,10 @@ impl<R: Runtime> DiskFaults<R> {
         };
         let replica = ailing.replica();
         if told_of.is_some_and(|id| id != replica.id()) {
-            // Another has taken its place meanwhile.
+            // The replica has been replaced meanwhile.
             return;
         }
-        // Where somebody else leads it is not alone, whatever is left of its log says.
+        // A replica with another leader is not the only voter, whatever the rest of its log says.
         let takes_itself_for_alone = planted!("broken_takes_itself_for_alone");
         if told_of.is_none() || takes_itself_for_alone {
             let applied = replica.state().record().membership.membership().clone();
@@ -212,7 +212,7 @@ impl<R: Runtime> DiskFaults<R> {
                     .end(NodeEnd::OnlyVoter { group, what });
             }
         }
-        // Silent first: the mark may take long on such a disk.
+        // Stop responding first, since writing the mark may take long on a failing disk.
         replica.fall_silent();
         if planted!("ailing_leaves_early") {
             self.groups.lock().remove(&group);
@@ -236,13 +236,13 @@ impl<R: Runtime> DiskFaults<R> {
         }
     }
 
-    /// Only one that has ended leaves its place to another, and only when it is known that its id never comes back (P1).
+    /// Frees the group's slot for a successor. The replica must be closed, and is marked as retired first (P1).
     fn remove_retired(&self, ended: &Replica<R>, what: &str) {
         let (group, id) = (ended.group(), ended.id());
         self.marks.add_retired([((group, id), what.into())]);
         let mut groups = self.groups.lock();
         let held = groups.get(&group).map(|held| held.replica().id());
-        // Else it was destroyed meanwhile, and what is here of the group is another's.
+        // Otherwise it was destroyed meanwhile, and the group's data belongs to its successor.
         if held == Some(id) {
             let record = ended.state().record();
             self.context.state().keep_as_is(group, &record);
@@ -252,8 +252,8 @@ impl<R: Runtime> DiskFaults<R> {
         }
     }
 
-    /// A full disk is no failed one. Until the mark is written the replica is silent in this process; the next finds out
-    /// again what this one did.
+    /// A full disk is not a failure. Until the mark is written the replica stays closed, and a restart finds the damage
+    /// again.
     async fn retry_write_retired(self: Arc<Self>) {
         while !self.context.is_stopped() {
             self.context.runtime().sleep(FULL_PAUSE).await;
@@ -277,7 +277,7 @@ mod tests {
 
     use super::*;
 
-    /// While a change is under way a majority of both halves decides.
+    /// A joint membership needs a quorum of both halves.
     #[test]
     fn a_group_needs_who_votes_alone_in_a_half_of_a_change() {
         let all = || BTreeSet::from([1, 2, 3]);

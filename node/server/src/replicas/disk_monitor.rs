@@ -28,7 +28,7 @@ impl<R: Runtime> DiskMonitor<R> {
         })
     }
 
-    /// P2: openraft's heartbeats need no disk, so a stalled one must be noticed here.
+    /// P2: openraft's heartbeats need no disk, so a stalled disk must be detected here.
     pub(crate) async fn watch_stalls(self: Arc<Self>) {
         let mut silent = BTreeSet::new();
         while !self.context.is_stopped() {
@@ -43,7 +43,7 @@ impl<R: Runtime> DiskMonitor<R> {
         }
     }
 
-    /// P10: the leaders of this node's groups take no more payloads then.
+    /// P10: reports a full disk to all peers, whose leaders then stop counting on this node for payloads.
     pub(crate) async fn announce_full(self: Arc<Self>) {
         while !self.context.is_stopped() {
             self.context.runtime().rest(RAFT_HEARTBEAT).await;
@@ -53,7 +53,7 @@ impl<R: Runtime> DiskMonitor<R> {
         }
     }
 
-    /// Heartbeats of groups that the disk keeps from going on stop, and begin again afterwards.
+    /// Suspends the heartbeats of groups that the disk has stalled, and resumes them afterwards.
     fn update_heartbeats(&self, silent: &mut BTreeSet<(GroupId, ReplicaId)>) {
         let failed = self.context.failure().is_some();
         if silent.is_empty() && !failed && !self.context.log().anything_stands_still() {

@@ -23,7 +23,7 @@ use crate::groups::Groups;
 use crate::replicas::marks::ReplicaMarks;
 use crate::rollback::{Monitor, quarantine};
 
-/// Says what the entries of a group do.
+/// Selects the state machine of a group.
 pub type Machines = Arc<dyn Fn(GroupId) -> Arc<dyn Machine> + Send + Sync>;
 
 /// Creates and destroys the replicas of a node.
@@ -81,8 +81,8 @@ impl<R: Runtime> Lifecycle<R> {
         }
     }
 
-    /// Makes a replica here (P1: a founding, a split or the master's directive; never a Raft message). `fill` sets its
-    /// first state; every replica of a founding gets the same. Durable when this returns.
+    /// Creates a replica durably. Only a bootstrap, a split or a directive does that, never a Raft message (P1). `fill`
+    /// writes its initial state, which must be equal on all replicas of a bootstrap.
     pub(crate) async fn create_replica(
         &self,
         group: GroupId,
@@ -108,7 +108,7 @@ impl<R: Runtime> Lifecycle<R> {
         Ok(replica)
     }
 
-    /// A replica that waits for its leader, unless it was destroyed here before (P1): the directive may be late.
+    /// Creates an empty replica, unless that ID was destroyed here (P1): the directive may be late.
     pub(super) async fn create_blank(
         self: &Arc<Self>,
         group: GroupId,
@@ -127,7 +127,7 @@ impl<R: Runtime> Lifecycle<R> {
         Ok(())
     }
 
-    /// P10: a suspect replica ends when another is to take its place here.
+    /// P10: destroys a suspect replica whose successor is to be created here.
     async fn replace_suspect(
         self: &Arc<Self>,
         group: GroupId,
@@ -143,8 +143,8 @@ impl<R: Runtime> Lifecycle<R> {
         self.marks.clear_suspect(group, held).await
     }
 
-    /// Ends a replica for good: its state and log go, its id never comes back (P1). Whatever a crash leaves is cleared
-    /// away at the next start.
+    /// Destroys a replica: its state and log are deleted, and its ID is never used again (P1). After a crash, the next
+    /// start completes the deletion.
     pub(crate) async fn destroy_replica(
         self: &Arc<Self>,
         group: GroupId,
@@ -159,7 +159,7 @@ impl<R: Runtime> Lifecycle<R> {
         };
         let Some(held) = held else { return Ok(()) };
         held.stop();
-        // A leader may still be feeding it: what consensus has taken in it answers first, or it logs errors.
+        // A leader may still be sending to it. openraft must first respond to what it has received, or it logs errors.
         held.replica().fall_silent();
         self.context.runtime().sleep(RAFT_HEARTBEAT).await;
         held.replica().state().end();
@@ -169,7 +169,7 @@ impl<R: Runtime> Lifecycle<R> {
         self.erase(group, &held.replica().state().record()).await
     }
 
-    /// Deletes state and log of a replica that has ended.
+    /// Deletes the state and the log of a closed replica.
     pub(super) async fn erase(
         self: &Arc<Self>,
         group: GroupId,
@@ -185,8 +185,8 @@ impl<R: Runtime> Lifecycle<R> {
             .state
             .remove(group, Gone::NAME, gone::changed(note))
             .await?;
-        // The state first: a state without its log would have forgotten its vote.
-        // Nobody takes up again what was given up here.
+        // The state goes first, because a state without its log would have forgotten its vote. Nothing retries an
+        // abandoned deletion, so this waits for space.
         let wanted = || !self.context.is_stopped();
         ground.state.checkpoint_in_time(&ground.log, wanted).await?;
         ground.log.forget_group_durably(group).await?;
@@ -228,17 +228,17 @@ impl<R: Runtime> Lifecycle<R> {
         }
     }
 
-    /// Lineages that no replica here stands on: of snapshots on their way in, and what is being deleted.
+    /// The lineages that no replica here uses: those of incoming snapshots, and those being deleted.
     pub(crate) fn unused_lineages(&self) -> Result<BTreeSet<Lineage>, NodeError> {
         Ok(self.context.state().unused_lineages()?)
     }
 
-    /// Goes on with what a crash interrupted.
+    /// Resumes the deletions that a crash interrupted.
     pub(super) fn resume_deletions(self: &Arc<Self>, found: &Found) -> Result<(), NodeError> {
         let gone = self.tombstones()?;
         let state = self.context.state();
         for lineage in self.unused_lineages()? {
-            // Of a damaged one it can't be told what it refers to: its bytes are kept.
+            // A damaged lineage is kept, since the extents that it refers to are unknown.
             if !gone.lineages.contains(&lineage) && !found.lineages.contains_key(&lineage) {
                 tracing::info!(%lineage, "removing state left by a crash");
                 state.sweep_later(lineage);
@@ -250,7 +250,7 @@ impl<R: Runtime> Lifecycle<R> {
         }
         let lost = self.marks.lost();
         for group in gone.replicas.keys() {
-            // What a retired replica has is kept, an earlier one's end or not.
+            // A retired replica's log is kept, even if an earlier replica of the group was destroyed.
             let keeps = lost.keys().any(|(of, _)| of == group);
             if self.groups.replica(*group).is_none() && !keeps {
                 self.context.log().forget_group(*group)?;

@@ -1,6 +1,6 @@
-//! How much of their logs a node's groups keep after a checkpoint.
+//! Decides how much of its log each group keeps after a checkpoint.
 //!
-//! Owns the decision. openraft purges, of what is durable in the state; the log itself drops files.
+//! openraft purges entries that are durable in the state, and the log then drops their segments.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,25 +23,25 @@ use crate::context::Context;
 use crate::groups::Groups;
 use crate::replicas::marks::ReplicaMarks;
 
-/// A group's log is shortened when it is longer than this.
+/// A group's log is purged when it has more entries than this.
 const LOG_ENTRIES_MAX: u64 = 8192;
-/// When a log is shortened, so many of its last entries stay for members that lack a little.
+/// A purge keeps this many entries for members that lag slightly.
 const LOG_ENTRIES_KEPT: u64 = 1000;
-/// File data that only the log still refers to may take so many bytes; then the log is purged of what all members have.
+/// When file data that only the log refers to exceeds this size, the entries that all members have are purged.
 const KEPT_BYTES_MAX: u64 = 16 << 20;
-/// As [`KEPT_BYTES_MAX`], whatever a member lacks: it is brought up to date by a snapshot when it comes back.
+/// Above this size entries are purged even if a member lacks them. That member then needs a snapshot.
 const KEPT_BYTES_AT_ALL: u64 = 4 << 30;
-/// A member that its leader has heard of so recently gets what it lacks from the log. One that a snapshot is on its way to
-/// needs what was written meanwhile: without it the snapshot would have to be sent again, and again.
+/// A member that has responded this recently catches up from the log. One that is receiving a snapshot needs the
+/// entries written meanwhile, or the snapshot would have to be sent again indefinitely.
 const HEARD: Duration = Duration::from_secs(5);
 
 /// The entries of a group's log, by index.
 struct Span {
     applied: u64,
     purged: u64,
-    /// What the slowest member has, as far as its leader knows; nothing where this replica does not lead.
+    /// The lowest matched index of the members; `None` unless this replica leads.
     slowest: Option<u64>,
-    /// ... of those it has heard of lately.
+    /// The same for the members that have responded recently.
     slowest_heard: Option<u64>,
 }
 
@@ -62,15 +62,16 @@ impl Span {
         }
     }
 
-    /// Up to where it may go while the log has room; up to `wanted` its entries take space that is better used anew.
+    /// The index up to which the log may be purged while it has space. `wanted` is the index up to which a purge would
+    /// free useful space.
     fn spare(&self, wanted: u64) -> u64 {
-        // What a member lacks stays in its leader's log: a snapshot would cost far more.
+        // The leader keeps what a member lacks, because a snapshot would cost far more.
         let all_have = self.slowest.unwrap_or(u64::MAX).min(self.applied);
         let old = self.is_long().then(|| self.applied - LOG_ENTRIES_KEPT);
         old.unwrap_or(0).max(wanted.min(all_have))
     }
 
-    /// Whether it is to go, but for its last entries, which nobody who was heard of lacks more of.
+    /// Whether the log is too long, and no responsive member lags by more than the entries that a purge keeps.
     fn is_long(&self) -> bool {
         let lacks_no_more = |matched| matched + LOG_ENTRIES_KEPT >= self.applied;
         self.applied.saturating_sub(self.purged) > LOG_ENTRIES_MAX
@@ -78,8 +79,8 @@ impl Span {
     }
 }
 
-/// How far the groups had applied at the last checkpoints. A follower does not know what the others lack, but it may be the
-/// next to lead: then whoever its leader had spared needs its latest entries, or a snapshot before anything is committed again.
+/// The groups' applied indexes at recent checkpoints. A follower does not know what the other members lack, but may
+/// become the leader. A lagging member then needs its recent entries, or a snapshot before anything can commit.
 #[derive(Default)]
 struct Trail(VecDeque<(Instant, BTreeMap<GroupId, u64>)>);
 
@@ -121,8 +122,8 @@ impl<R: Runtime> LogCompactor<R> {
         }
     }
 
-    /// Lets openraft purge what a checkpoint has made unnecessary: of long logs, of those that would make the node's log
-    /// grow, and of all when it needs room or holds file data that nothing else refers to any more.
+    /// Purges entries that a checkpoint has made unnecessary: those of long logs, those that would make the node's log
+    /// grow, and all of them if the log is short of space or holds much dead file data.
     pub(super) async fn compact(&mut self) {
         let kept = self.context.state().kept_by_log();
         let tight = self.context.log().pressure() > Pressure::None
@@ -131,14 +132,14 @@ impl<R: Runtime> LogCompactor<R> {
         if tight {
             self.marks.drop_lost_logs().await;
         }
-        // Before the disk is full: by then writers would be told so.
+        // Purge before the disk is full, since writers would then get ENOSPC.
         let can_keep = kept < self.context.room().free && !planted!("follower_purges_at_once");
         let (now, mut reached) = (self.context.runtime().now().mono, BTreeMap::new());
         let keep = match self.context.links().uplink().is_forwarding(now) {
             true => LOG_RETENTION,
             false => FOLLOWER_KEEPS_LOG,
         };
-        // A segment that is made costs the disk as much as one that is written, and every start reads it.
+        // Creating a segment costs as much I/O as writing one, and every start reads it.
         let in_the_way = self.context.log().in_the_way();
         for group in self.groups.all() {
             let (id, replica) = (group.replica().group(), group.replica());
@@ -154,11 +155,11 @@ impl<R: Runtime> LogCompactor<R> {
                 None | Some(_) => spare,
             };
             if spare > span.purged && replica.is_shelved() {
-                // Its turn comes after the next checkpoint.
+                // It is purged after the next checkpoint.
                 replica.wake(RAFT_ELECTION_MIN);
             } else if spare > span.purged {
                 let raft = replica.raft();
-                // A replica that is stopping needs no shorter log.
+                // A replica that is stopping needs no purge.
                 let _ = raft.trigger().snapshot().await;
                 let _ = raft.trigger().purge_log(spare).await;
             }

@@ -64,7 +64,7 @@ impl<R: Runtime> ReplicaMarks<R> {
         self.write_suspects(left).await
     }
 
-    /// Replicas here that never speak again, and why.
+    /// The retired replicas, each with the reason.
     pub(crate) fn lost(&self) -> BTreeMap<(GroupId, ReplicaId), String> {
         self.retired.lock().clone()
     }
@@ -73,12 +73,12 @@ impl<R: Runtime> ReplicaMarks<R> {
         self.retired.lock().contains_key(&(group, id)) && !planted!("retired_speaks")
     }
 
-    /// Whether a sync failed under a replica: it serves, and is to be replaced.
+    /// Whether a replica is suspect: it serves, but must be replaced.
     pub(crate) fn is_suspect(&self, group: GroupId, id: ReplicaId) -> bool {
         self.suspect.lock().contains_key(&(group, id))
     }
 
-    /// Writes down, for good, that a replica never speaks again.
+    /// Retires a replica durably and permanently.
     pub(super) async fn retire(
         self: &Arc<Self>,
         group: GroupId,
@@ -94,7 +94,7 @@ impl<R: Runtime> ReplicaMarks<R> {
     pub(super) async fn write_retired(self: &Arc<Self>) -> Result<(), NodeError> {
         let node = Arc::clone(self);
         let written = self.context.runtime().blocking(Lane::Checkpoint, move || {
-            // Looked at in the lane's order: an older list must not come last.
+            // Read on the lane, so that an older list cannot overwrite a newer one.
             let mark = node.retired.lock().clone();
             let reserve = node.context.state().reserve();
             let write = || retired::write(&*node.context.dir(), Mark::Retired, &mark);
@@ -103,7 +103,7 @@ impl<R: Runtime> ReplicaMarks<R> {
         Ok(written.await?)
     }
 
-    /// Whether a replica that was opened is suspect: a sync failed under it.
+    /// Marks an opened replica as suspect if a sync failed before this start. Returns whether it is suspect.
     pub(super) fn check_suspect(&self, opened: &Replica<R>, found: &Found) -> bool {
         let (group, replica) = (opened.group(), opened.id());
         let mut suspect = self.suspect.lock();
@@ -116,7 +116,7 @@ impl<R: Runtime> ReplicaMarks<R> {
         suspect.contains_key(&(group, replica))
     }
 
-    /// Everything was verified: who is suspect is written down, and then the poison is forgotten.
+    /// Saves the suspect replicas after verification, and then removes the POISON file.
     pub(super) async fn save_suspects(self: &Arc<Self>, found: &Found) -> Result<(), NodeError> {
         let held: BTreeSet<_> = {
             let records = self.context.state().records()?;
@@ -129,7 +129,7 @@ impl<R: Runtime> ReplicaMarks<R> {
             suspect.retain(|id, _| held.contains(id));
             suspect.clone()
         };
-        // After poison in any case: the list may have been damaged.
+        // Always written after a failed sync, since the list may be damaged.
         if found.poisoned.is_some() || suspect != found.suspect {
             self.write_suspects(suspect).await?;
         }
@@ -143,7 +143,7 @@ impl<R: Runtime> ReplicaMarks<R> {
         Ok(())
     }
 
-    /// What a split gives birth to stands on the same bytes as its parent.
+    /// The child of a split shares its parent's data, so it is suspect if the parent is.
     pub(super) async fn inherit_suspicion(
         self: &Arc<Self>,
         parent: GroupId,
@@ -159,7 +159,7 @@ impl<R: Runtime> ReplicaMarks<R> {
         }
     }
 
-    /// A replica serves on, and is to be replaced.
+    /// Marks a replica as suspect: it serves, but must be replaced.
     pub(super) async fn mark_suspect(
         self: &Arc<Self>,
         who: (GroupId, ReplicaId),
@@ -183,7 +183,7 @@ impl<R: Runtime> ReplicaMarks<R> {
         Ok(written.await?)
     }
 
-    /// P1: a retired id is not made again; what the log still says of its group goes before another comes.
+    /// P1: refuses a retired ID, and drops the group's old log records before a new replica is created.
     pub(super) async fn prepare_to_create(
         self: &Arc<Self>,
         group: GroupId,
@@ -196,24 +196,23 @@ impl<R: Runtime> ReplicaMarks<R> {
         if lost.keys().any(|(of, _)| *of == group) {
             self.write_retired().await?;
         }
-        // Also of one whose destruction was broken off: no replica, so nothing in the log counts.
+        // This also covers an interrupted destruction: without a replica, the group's records are void.
         self.context.log().forget_group(group)?;
         Ok(())
     }
 
-    /// A replica that never speaks again keeps its bytes, but not at the price of a log without room: its state stays,
-    /// its records go.
+    /// Drops the log records of retired replicas when the log is short of space. Their state is kept.
     pub(super) async fn drop_lost_logs(self: &Arc<Self>) {
         let lost = |group: &GroupId| {
             self.groups.group(*group).is_none() && self.lost().keys().any(|(of, _)| of == group)
         };
         let holders = self.context.log().holders().into_iter();
         let lost: Vec<_> = holders.filter(lost).collect();
-        // A start that finds no records and no mark would take the rest for a sound replica (P1).
+        // The mark comes first: a start that found neither records nor a mark would treat the state as sound (P1).
         if !lost.is_empty() && self.write_retired().await.is_ok() {
             for group in lost {
                 tracing::warn!(%group, "log is short of space; dropping a lost replica's records and keeping its state");
-                // A log that has failed needs no room.
+                // A failed log needs no space.
                 let _ = self.context.log().forget_group(group);
             }
         }

@@ -1,6 +1,6 @@
-//! One frame for all quiet groups of a pair of nodes, in the place of their heartbeats.
+//! Coalesced heartbeats: one message for all quiescent groups of a pair of nodes.
 //!
-//! Owns its sending, and what follows when it comes or stays away. Who is quiet is [`polyfs_raft::quiet`]'s to say.
+//! Sends them, and wakes groups when they are missing. [`polyfs_raft`] decides which groups are quiescent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,13 +30,13 @@ impl<R: Runtime> Pulses<R> {
         })
     }
 
-    /// For as long as the node runs; it waits for no disk.
+    /// Runs until the node stops, and never waits for the disk.
     pub(crate) async fn run(self: Arc<Self>) {
         while !self.context.is_stopped() {
             let before = self.context.runtime().now().mono;
             self.context.runtime().rest(RAFT_HEARTBEAT).await;
             if self.context.runtime().now().mono.since(before) > RAFT_ELECTION_MAX {
-                // It has stood still, and others may lead by now: only who is awake finds that out.
+                // The process was paused, and other replicas may lead by now. Only an awake leader finds that out.
                 let led = self
                     .context
                     .replica_context()
@@ -55,11 +55,11 @@ impl<R: Runtime> Pulses<R> {
             self.context.runtime().now().mono,
         );
         ground.lull.set_replica_count(self.groups.lock().len());
-        // P2: a node whose disk stands still is to lose its leaders.
+        // P2: a node with a stalled disk must lose its leaderships.
         if !ground.log.anything_stands_still() {
             for (node, pulse) in ground.lull.heartbeats() {
                 if let Some(conn) = self.context.links().to(node) {
-                    // Who does not hear it now hears the next, or wakes.
+                    // A follower that misses this one receives the next, or wakes.
                     let _ = conn.send(&Message::Pulse(pulse), vec![]);
                 } else if !planted!("cut_off_leader_sleeps_on") {
                     let led = pulse
@@ -78,13 +78,13 @@ impl<R: Runtime> Pulses<R> {
         }
     }
 
-    /// A node says which quiet groups it leads.
+    /// Handles a node's list of the quiescent groups that it leads.
     pub(crate) fn receive(&self, from: NodeId, pulse: Pulse) {
         let (lull, now) = (
             &self.context.replica_context().lull,
             self.context.runtime().now().mono,
         );
-        // Their leaders are awake, and will be heard; or they are gone.
+        // Groups missing from the list have a leader that is either awake or gone.
         self.wake(lull.receive(from, &pulse, now), RAFT_ELECTION_MIN);
         for (group, last) in lull.still_awake(from, pulse) {
             if let Some(replica) = self.groups.replica(group) {

@@ -1,7 +1,7 @@
-//! The bytes of retired replicas: kept until their groups are whole, and no longer (P10).
+//! Deletes the data of retired replicas once their groups are fully replicated (P10).
 //!
-//! Owns the wait for that, which a successor on this node or the master's status tells. Deliberately leaves alone what a start has found damaged in its
-//! records: it can't be told what those refer to.
+//! A successor on this node, or the master's status, shows when that is. Replicas whose records a start found damaged
+//! are kept, since the extents that they refer to are unknown.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ impl<R: Runtime> ReplicaGc<R> {
         })
     }
 
-    /// Deletes what a retired replica has left, once nobody can need it.
+    /// Schedules the deletion of a retired replica's data.
     pub(super) fn schedule(self: &Arc<Self>, group: GroupId, retired: ReplicaRecord) {
         let mut remains = self.remains.lock();
         if remains.is_empty() && !planted!("retired_bytes_stay") {
@@ -55,10 +55,10 @@ impl<R: Runtime> ReplicaGc<R> {
         remains.insert((group, retired.replica), retired);
     }
 
-    /// One task for all of them, for as long as there are any.
+    /// One task serves all retired replicas, and ends when none is left.
     pub(crate) async fn run(self: Arc<Self>) {
         while !self.context.is_stopped() {
-            // After this pause the master counts none of them as a copy.
+            // After this pause the master counts none of them as a replica.
             let due = self.remains.lock().clone();
             let pause = self.context.runtime().sleep(LOST_AFTER);
             if self.context.until_stopped(pause).await.is_none() {
@@ -66,7 +66,7 @@ impl<R: Runtime> ReplicaGc<R> {
             }
             let is_all_whole = self.is_fully_replicated().await;
             for ((group, id), retired) in due {
-                // Without room for all successors at once, those that have come make it for the others.
+                // If not all successors fit at once, those that have arrived free the space for the others.
                 let is_needless = is_all_whole || self.has_voting_successor(group);
                 if !is_needless || self.context.is_stopped() || !self.groups.reserve(group) {
                     continue;
@@ -86,7 +86,7 @@ impl<R: Runtime> ReplicaGc<R> {
         }
     }
 
-    /// Whether another replica of the group here has caught up, and got its vote.
+    /// Whether the group has a new replica here that has caught up and become a voter.
     fn has_voting_successor(&self, group: GroupId) -> bool {
         self.groups
             .replica(group)
@@ -111,7 +111,7 @@ impl<R: Runtime> ReplicaGc<R> {
         {
             return self.lifecycle.erase(group, retired).await;
         }
-        // Its successor has come here, and has the group's record and log.
+        // A successor on this node owns the group's record and log.
         for lineage in retired.holding().lineages() {
             state.sweep_later(lineage);
         }

@@ -1,8 +1,8 @@
-//! The scrub: everything that this node's replicas hold is read, and held against its checksums.
+//! The scrub: reads all data on this node and verifies its checksums.
 //!
-//! Owns when that is done, how fast, and what follows: a damaged replica becomes suspect, so that it is replaced from its peers
-//! as soon as they can do without it (P10). It is not retired: nobody has asked for the damaged bytes, and its vote may be
-//! needed. Deliberately compares no replica with another.
+//! A damaged replica becomes suspect, and is replaced as soon as its peers can do without it (P10). It is not retired,
+//! because no read has needed the damaged bytes and its vote may be needed. [`crate::compare`] compares replicas with
+//! each other.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,13 +25,13 @@ use crate::replicas::marks::ReplicaMarks;
 use crate::shard::ShardStore;
 use crate::shard_health::SealExchange;
 
-/// From the end of one pass to the beginning of the next.
+/// The time from the end of one pass to the start of the next.
 const EVERY: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Whether one is due is looked at this often.
+/// How often the scrub checks whether a pass is due.
 const LOOK: Duration = Duration::from_secs(60);
-/// What a pass reads that nobody waits for: 2.7 TB a day.
+/// The rate of a scheduled pass: 2.7 TB a day.
 const BYTES_PER_SECOND: u64 = 32_000_000;
-/// The name of the record that keeps [`Bookmark`].
+/// The name of the node record that holds the [`Bookmark`].
 const NOTE: &str = "scrub";
 
 /// The scrub of one node.
@@ -67,7 +67,7 @@ impl<R: Runtime> Scrubber<R> {
         })
     }
 
-    /// How far the scrub is; if `begin`, a pass over everything begins now, as fast as the disk reads.
+    /// The progress of the scrub. With `begin`, a complete pass starts now, at full speed.
     pub(crate) fn request(&self, begin: bool) -> ScrubStatus {
         let mut is_wanted = self.is_wanted.lock();
         if begin {
@@ -84,7 +84,7 @@ impl<R: Runtime> Scrubber<R> {
         }
     }
 
-    /// Scrubs when it is due or wanted, for as long as the node runs.
+    /// Runs scheduled and requested passes until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         while !self.context.is_stopped() {
             let _ = R::Async::timeout(LOOK, self.bell.rung()).await;
@@ -118,7 +118,7 @@ impl<R: Runtime> Scrubber<R> {
             replicas: groups.iter().filter(|id| **id >= mark.next).count() as u64,
             ..ScrubStatus::default()
         };
-        // Ids rise: what a split cuts off meanwhile is still to come.
+        // Group IDs increase, so the pass also covers the children of concurrent splits.
         while let Some(replica) = self.groups.first_replica_from(mark.next) {
             if !self.scrub_replica(&replica, is_wanted).await? {
                 return Ok(());
@@ -141,7 +141,7 @@ impl<R: Runtime> Scrubber<R> {
         self.context.write_record(NOTE, &mark.to_stored()).await
     }
 
-    /// False when the pass is to end here.
+    /// Verifies a replica. Returns false if the pass was interrupted.
     async fn scrub_replica(&self, replica: &Replica<R>, hurries: bool) -> Result<bool, NodeError> {
         let mut next = Some(Checked::default());
         while let Some(so_far) = next {

@@ -1,6 +1,7 @@
-//! What a node does for its groups before it ends in order: others lead them at once, instead of after an election's timeout.
+//! Shuts a node down, gracefully or after a disk fault.
 //!
-//! Owns who takes over, and how long that is waited for. Nothing rests on it: whatever is left is elected as after a crash.
+//! A graceful shutdown first transfers the node's leaderships, so that groups need not wait for an election timeout.
+//! That is only an optimisation: the remaining groups elect leaders as after a crash.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use polyfs_raft::retired;
 use crate::context::Context;
 use crate::groups::{Groups, leader_report};
 
-/// By then an election would have begun anyway.
+/// After this time an election would have begun anyway.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Hands every group that is led here to another voter; it takes at most a second and a few round trips.
@@ -30,7 +31,7 @@ pub(crate) async fn transfer_leaderships<R: Runtime>(context: &Context<R>, group
     let _ = R::Async::timeout(context.links().deadline(PATIENCE), all).await;
 }
 
-/// To the voter that answers and has most of the log; until that one is heard as the leader.
+/// Transfers to the responsive voter with the longest log, and waits until another replica leads.
 async fn transfer_leadership<R: Runtime>(replica: &Replica<R>) -> Option<()> {
     leader_report(replica)?;
     replica.rouse().await;
@@ -50,8 +51,7 @@ async fn transfer_leadership<R: Runtime>(replica: &Replica<R>) -> Option<()> {
     }
 }
 
-/// Ends replicas, connections and tasks, in order. The store stays; what no checkpoint made durable is replayed
-/// from the log.
+/// Closes the connections, the replicas and the log, and cancels the background tasks.
 pub(crate) async fn stop<R: Runtime>(context: &Context<R>, groups: &Groups<R>) {
     context.set_stopped();
     context.links().stop();
@@ -66,7 +66,7 @@ pub(crate) async fn stop<R: Runtime>(context: &Context<R>, groups: &Groups<R>) {
     context.cancel_tasks();
 }
 
-/// P10: a failed sync poisons the node: it answers nothing more, and says so to the next start.
+/// P10: stops the node after a fault. A failed sync is also recorded for the next start.
 pub(crate) async fn halt<R: Runtime>(context: &Context<R>, groups: &Groups<R>, end: &NodeEnd) {
     context.links().stop();
     context.log().leave();

@@ -1,7 +1,7 @@
-//! A node's part in splits: it cuts the regions that it leads, and opens the replicas that splits give birth to (P5).
+//! A node's part in splits (P5): it proposes those of the regions that it leads, and opens the child replicas.
 //!
-//! Owns the order of a birth: durable first, then it answers. Deliberately decides nothing: the master says when, the region's
-//! own log whether.
+//! A child replica is durable before it responds. The master decides when to split, and the region's log whether the
+//! split applies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,11 +34,11 @@ use crate::replicas::disk_faults::DiskFaults;
 use crate::replicas::lifecycle::Lifecycle;
 use crate::replicas::marks::ReplicaMarks;
 
-/// A birth that has to wait is tried again after this.
+/// The pause before a child that could not be opened is tried again.
 const AGAIN: Duration = Duration::from_millis(50);
-/// Whether the node has stopped is looked at this often.
+/// The longest wait while no child is pending.
 const LOOK: Duration = Duration::from_secs(5);
-/// The first candidate of a new group asks so often, after such pauses: the others are born a checkpoint later.
+/// The number and the interval of a new group's first campaigns. The other replicas are opened a checkpoint later.
 const CAMPAIGNS: u32 = 40;
 const CAMPAIGN_PAUSE: Duration = Duration::from_millis(25);
 
@@ -94,13 +94,13 @@ impl<R: Runtime> Splits<R> {
             let command = GroupCommand::of_split(&Split { epoch, cuts });
             let raft = group.replica().raft();
             let written = raft.client_write(command);
-            // What became of it the master hears with the next heartbeat.
+            // The next heartbeat reports the result to the master.
             let _ =
                 R::Async::timeout(self.context.links().deadline(REQUEST_DEADLINE), written).await;
         }
     }
 
-    /// A member that a split has not given birth to here, and never will: it is made blank, and filled by a snapshot.
+    /// Creates an empty replica for a split that this node has missed and will never apply. A snapshot fills it.
     pub(super) async fn create_missed_child(
         &self,
         group: GroupId,
@@ -112,7 +112,7 @@ impl<R: Runtime> Splits<R> {
             .iter()
             .filter_map(|it| it.replica().state().descriptor());
         let is_covered = regions.any(|it| it.space == space && it.places.overlap(places).is_some());
-        // With a record it has been here, open or not; but for one of an earlier attempt that found no room.
+        // A record shows that the replica has existed here, unless it is from an earlier attempt that found no space.
         let record = self.context.state().record(group)?;
         let is_attempt = |it: &ReplicaRecord| it.replica == replica && it.applied.is_none();
         let has_been = self.groups.replica(group).is_some()
@@ -125,7 +125,7 @@ impl<R: Runtime> Splits<R> {
         self.lifecycle.create_blank(group, replica).await
     }
 
-    /// Opens what splits give birth to, for as long as the node runs.
+    /// Opens the children of splits until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         let pending_children = self.context.state().pending_children();
         while !self.context.is_stopped() {
@@ -141,7 +141,7 @@ impl<R: Runtime> Splits<R> {
             if news.is_ok() {
                 self.master_client.contact().hurry();
             }
-            // Not while a directive is carried out for the group: that one may clear its log.
+            // Not while a directive for the group is running, since that may clear its log.
             let mut born = pending_children.waiting();
             born.retain(|born| self.groups.reserve(born.birth.group));
             if let Err(error) = self.open_children(&born).await {
@@ -224,7 +224,7 @@ impl<R: Runtime> Splits<R> {
         Ok(())
     }
 
-    /// The parent's leader leads the new group too, long before anybody's election timeout.
+    /// Makes the parent's leader lead the child too, long before any election timeout.
     async fn campaign(self: Arc<Self>, replica: Replica<R>) {
         for _ in 0..CAMPAIGNS {
             let (leader, state) = {

@@ -1,6 +1,6 @@
-//! Opening the replicas that a start finds.
+//! Opens the replicas that a starting node finds in its store.
 //!
-//! Owns which of them are held back at first, and for how long (P10).
+//! Those that may have lost acknowledged writes are held back from elections for a while (P10).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,9 +19,9 @@ use crate::replicas::marks::ReplicaMarks;
 use crate::replicas::replica_gc::ReplicaGc;
 use crate::rollback::{Monitor, quarantine};
 
-/// After a torn tail nothing is promised for this long, unless a leader brings the replica level first (P10).
+/// P10: after a torn log tail, a replica abstains for this long unless a leader brings it up to date first.
 const TORN_SILENCE: Duration = Duration::from_secs(5);
-/// P10: so long a suspect one leaves the votes to healthy ones, if no leader has brought it level before.
+/// P10: the same for a suspect replica, which leaves elections to the healthy ones.
 const SUSPECT_SILENCE: Duration = Duration::from_secs(60);
 
 /// Opens the replicas that a starting node finds in its store.
@@ -70,7 +70,7 @@ impl<R: Runtime> Startup<R> {
         self.rollback.start(found.lost_tail)
     }
 
-    /// No replica is held back for it any more: nor need the next start's be.
+    /// Removes the mark of a torn tail once the hold has ended, so that the next start holds nothing back.
     async fn forget_torn_tail(self: Arc<Self>) {
         self.context.runtime().sleep(TORN_SILENCE).await;
         if self.context.is_stopped() {
@@ -121,7 +121,7 @@ impl<R: Runtime> Startup<R> {
                 .check_suspect(&opened, found)
                 .then_some(SUSPECT_SILENCE);
             let silence = suspect.or(torn.then_some(TORN_SILENCE));
-            // Nobody else has what its group's only voter has.
+            // A group's only voter has no peer to catch up from.
             if let Some(silence) = silence.filter(|_| !opened.was_alone()) {
                 self.hold_back(&opened, silence);
             }
@@ -130,7 +130,7 @@ impl<R: Runtime> Startup<R> {
         self.marks.save_suspects(found).await
     }
 
-    /// P10: a replica that may have lost what it acknowledged grants no vote and starts no election for a while.
+    /// P10: a replica that may have lost acknowledged entries neither votes nor campaigns for a while.
     fn hold_back(&self, replica: &Replica<R>, silence: Duration) {
         replica.hold_back();
         let (replica, runtime) = (replica.clone(), self.context.runtime().clone());
