@@ -10,7 +10,9 @@ pub use polyfs_net::testing;
 pub use polyfs_net::{Runtime, conn, find, frame, links, log_event, runtime, sessions, wire};
 pub use polyfs_raft as raft;
 pub use polyfs_raft::{full, health, identity, machines, retired, store, zone};
-pub use polyfs_server::{founding, heartbeat, join, master, offline, router, server};
+pub use polyfs_server::{
+    bootstrap, bootstrap as founding, heartbeat, join, master, offline, router, server,
+};
 
 /// How a mount or a tool reaches the cluster.
 pub mod access {
@@ -32,7 +34,7 @@ pub mod metrics {
 
 /// A running node.
 pub mod node {
-    pub use polyfs_raft::store::Room;
+    pub use polyfs_raft::store::{DiskSpace, Room};
     pub use polyfs_server::node::*;
 }
 

@@ -58,13 +58,13 @@ struct Inner<R: Runtime> {
     runtime: R,
     links: Links<R>,
     sessions: Arc<Sessions>,
-    stand: Stand<R>,
+    position: Position<R>,
     /// The node that last responded as the master.
     master: Mutex<Option<NodeId>>,
     renewed: Mutex<Instant>,
 }
 
-enum Stand<R: Runtime> {
+enum Position<R: Runtime> {
     Inside(Box<dyn LocalNode<R>>),
     Outside(Finder<R>),
 }
@@ -75,7 +75,7 @@ impl<R: Runtime> Access<R> {
     pub fn inside(node: impl LocalNode<R>) -> Self {
         let (runtime, links) = (node.runtime().clone(), node.links().clone());
         let sessions = Arc::clone(node.sessions());
-        Self::with(runtime, links, sessions, Stand::Inside(Box::new(node)))
+        Self::with(runtime, links, sessions, Position::Inside(Box::new(node)))
     }
 
     /// Finds the cluster and its members from a process that is not a node. Retries for [`FIND_DEADLINE`], because a
@@ -86,43 +86,43 @@ impl<R: Runtime> Access<R> {
     pub async fn outside(runtime: R, finder: Finder<R>) -> Result<Self, FindError> {
         let give_up = runtime.now().mono + FIND_DEADLINE;
         loop {
-            match Self::met(runtime.clone(), finder.clone()).await {
+            match Self::try_connect(runtime.clone(), finder.clone()).await {
                 Err(FindError::NoMember { .. }) if runtime.now().mono + PAUSE < give_up => {
                     runtime.sleep(PAUSE).await;
                 }
-                met => return met,
+                try_connect => return try_connect,
             }
         }
     }
 
-    async fn met(runtime: R, finder: Finder<R>) -> Result<Self, FindError> {
+    async fn try_connect(runtime: R, finder: Finder<R>) -> Result<Self, FindError> {
         let found = finder.find().await?;
         let links = Links::outside(runtime.clone(), found.cluster, finder.known);
         let sessions: Arc<Sessions> = Arc::default();
         links.set_incoming(Arc::new(Mailbox(Arc::clone(&sessions))));
-        let access = Self::with(runtime, links, sessions, Stand::Outside(finder));
-        let is_met = access.meet(&found.addresses).await?;
+        let access = Self::with(runtime, links, sessions, Position::Outside(finder));
+        let is_connected = access.connect_any(&found.addresses).await?;
         if let Some(unknown) = access.links().gate().left_out() {
             return Err(FindError::Level(unknown));
         }
-        if !is_met {
+        if !is_connected {
             return Err(FindError::NoMember {
                 cluster: found.cluster,
                 addresses: found.addresses,
             });
         }
-        let task = Self::keep_members(Arc::downgrade(&access.inner));
+        let task = Self::refresh_loop(Arc::downgrade(&access.inner));
         access.inner.runtime.spawn(task);
         Ok(access)
     }
 
-    fn with(runtime: R, links: Links<R>, sessions: Arc<Sessions>, stand: Stand<R>) -> Self {
+    fn with(runtime: R, links: Links<R>, sessions: Arc<Sessions>, position: Position<R>) -> Self {
         let inner = Inner {
             renewed: Mutex::new(runtime.now().mono),
             runtime,
             links,
             sessions,
-            stand,
+            position,
             master: Mutex::new(None),
         };
         Self {
@@ -157,20 +157,20 @@ impl<R: Runtime> Access<R> {
     /// The ID of the node in this process, if there is one.
     #[must_use]
     pub fn local_node(&self) -> Option<NodeId> {
-        matches!(self.inner.stand, Stand::Inside(_)).then(|| self.links().me().node)
+        matches!(self.inner.position, Position::Inside(_)).then(|| self.links().me().node)
     }
 
     /// Whether the node of this process was stopped, so that no request can succeed any more.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
-        matches!(&self.inner.stand, Stand::Inside(node) if node.is_stopped())
+        matches!(&self.inner.position, Position::Inside(node) if node.is_stopped())
     }
 
     /// The node of this process, if it is `node`.
     pub(crate) fn here(&self, node: NodeId) -> Option<&dyn LocalNode<R>> {
-        match &self.inner.stand {
-            Stand::Inside(here) if self.links().me().node == node => Some(&**here),
-            Stand::Inside(_) | Stand::Outside(_) => None,
+        match &self.inner.position {
+            Position::Inside(here) if self.links().me().node == node => Some(&**here),
+            Position::Inside(_) | Position::Outside(_) => None,
         }
     }
 
@@ -237,7 +237,7 @@ impl<R: Runtime> Access<R> {
     /// `None` if none responds before the request's deadline; the request may still have been executed.
     pub async fn ask_master(&self, request: MasterRequest) -> Option<MasterReply> {
         let give_up = self.inner.runtime.now().mono + self.links().deadline(REQUEST_DEADLINE);
-        let mut others = self.everybody();
+        let mut others = self.shuffled_nodes();
         let mut next = *self.inner.master.lock();
         loop {
             let left = give_up.since(self.inner.runtime.now().mono);
@@ -252,7 +252,7 @@ impl<R: Runtime> Access<R> {
                     None => {
                         self.renew_soon();
                         self.inner.runtime.sleep(PAUSE.min(left)).await;
-                        others = self.everybody();
+                        others = self.shuffled_nodes();
                         continue;
                     }
                 },
@@ -296,7 +296,7 @@ impl<R: Runtime> Access<R> {
     }
 
     /// All nodes in random order. They are tried from the end, where the node of this process is.
-    fn everybody(&self) -> Vec<NodeId> {
+    fn shuffled_nodes(&self) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = self.inner.links.addresses().into_keys().collect();
         let mut random = self.inner.runtime.random();
         for at in (1..nodes.len()).rev() {
@@ -320,7 +320,7 @@ impl<R: Runtime> Access<R> {
             None => match self.call(node, Call::Members, vec![], within).await {
                 Some((Reply::Members(members), level)) => {
                     // A node learns the level from the master, and records it.
-                    if matches!(self.inner.stand, Stand::Outside(_)) {
+                    if matches!(self.inner.position, Position::Outside(_)) {
                         self.links().gate().learn(&level);
                     }
                     Some(members)
@@ -329,7 +329,7 @@ impl<R: Runtime> Access<R> {
             },
         };
         // A node takes addresses only from the master, since a peer's may be older than its own.
-        if let (Some(members), Stand::Outside(_)) = (&members, &self.inner.stand) {
+        if let (Some(members), Position::Outside(_)) = (&members, &self.inner.position) {
             self.learn(members);
         }
         members
@@ -340,11 +340,11 @@ impl<R: Runtime> Access<R> {
     pub async fn await_level(&self) {
         let learnt = async {
             while self.links().gate().level().is_none() {
-                match &self.inner.stand {
-                    Stand::Inside(node) => node.heartbeat_now(),
-                    Stand::Outside(_) => {
+                match &self.inner.position {
+                    Position::Inside(node) => node.heartbeat_now(),
+                    Position::Outside(_) => {
                         let mut conns = self
-                            .everybody()
+                            .shuffled_nodes()
                             .into_iter()
                             .filter_map(|node| self.links().to(node));
                         // An older node announces no level, and keeps the cluster below 3.
@@ -373,7 +373,7 @@ impl<R: Runtime> Access<R> {
     }
 
     /// Dials addresses until one answers and says who the others are. Fails if none does and one rejects the credentials.
-    async fn meet(&self, addresses: &[String]) -> Result<bool, FindError> {
+    async fn connect_any(&self, addresses: &[String]) -> Result<bool, FindError> {
         let mut denied = None;
         for address in addresses {
             match self.inner.links.introduce(address).await {
@@ -397,7 +397,7 @@ impl<R: Runtime> Access<R> {
     }
 
     /// Refreshes the member list until the last handle is dropped.
-    async fn keep_members(inner: Weak<Inner<R>>) {
+    async fn refresh_loop(inner: Weak<Inner<R>>) {
         while let Some(inner) = inner.upgrade() {
             let runtime = inner.runtime.clone();
             let access = Self { inner };
@@ -412,17 +412,17 @@ impl<R: Runtime> Access<R> {
     }
 
     async fn renew_members(&self) {
-        for node in self.everybody() {
+        for node in self.shuffled_nodes() {
             if self.members_of(node).await.is_some() {
                 return;
             }
         }
-        let Stand::Outside(finder) = &self.inner.stand else {
+        let Position::Outside(finder) = &self.inner.position else {
             return;
         };
         match finder.find().await {
             Ok(found) if found.cluster == self.cluster() => {
-                if let Err(denied) = self.meet(&found.addresses).await {
+                if let Err(denied) = self.connect_any(&found.addresses).await {
                     tracing::warn!("{denied}");
                 }
             }
@@ -449,7 +449,7 @@ impl<R: Runtime> Access<R> {
 
 impl<R: Runtime> Drop for Inner<R> {
     fn drop(&mut self) {
-        if let Stand::Outside(_) = self.stand {
+        if let Position::Outside(_) = self.position {
             self.links.stop();
         }
     }
@@ -490,7 +490,7 @@ mod tests {
     use super::is_dialable;
 
     #[test]
-    fn who_listens_everywhere_is_dialled_nowhere() {
+    fn a_wildcard_address_is_not_dialable() {
         assert!(is_dialable("10.1.2.3:7791"));
         assert!(is_dialable("node-a:7791"));
         assert!(!is_dialable("0.0.0.0:7791"));

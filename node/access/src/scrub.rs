@@ -29,13 +29,13 @@ pub type Scrubs = BTreeMap<NodeId, Option<ScrubStatus>>;
 pub async fn run<R: Runtime>(
     access: &Access<R>,
     nodes: &[NodeId],
-    told: &(dyn Fn(&Scrubs) + Sync),
+    on_progress: &(dyn Fn(&Scrubs) + Sync),
 ) -> Scrubs {
     let all = parking_lot::Mutex::new(nodes.iter().map(|node| (*node, None)).collect::<Scrubs>());
     let note = |node, status| {
         let mut all = all.lock();
         all.insert(node, status);
-        told(&all);
+        on_progress(&all);
     };
     join_all(
         nodes
@@ -47,8 +47,8 @@ pub async fn run<R: Runtime>(
 }
 
 async fn follow<R: Runtime>(access: &Access<R>, node: NodeId, note: impl Fn(Option<ScrubStatus>)) {
-    let (mut begin, mut silent) = (true, 0);
-    while silent < TRIES {
+    let (mut begin, mut failures) = (true, 0);
+    while failures < TRIES {
         match access
             .call(node, Call::Scrub { begin }, vec![], REQUEST_DEADLINE)
             .await
@@ -56,13 +56,13 @@ async fn follow<R: Runtime>(access: &Access<R>, node: NodeId, note: impl Fn(Opti
             Some((Reply::Scrub(status), _)) => {
                 let is_over = status.is_complete;
                 // A node that has restarted has forgotten the request.
-                (begin, silent) = (!status.is_running && !is_over, 0);
+                (begin, failures) = (!status.is_running && !is_over, 0);
                 note(Some(status));
                 if is_over {
                     return;
                 }
             }
-            _ => silent += 1,
+            _ => failures += 1,
         }
         access.runtime().sleep(PAUSE).await;
     }

@@ -16,19 +16,19 @@ use polyfs_schema::messages::{HealthReason, List};
 use crate::Access;
 
 /// How long to wait for the election of a master.
-const PATIENCE: Duration = Duration::from_secs(4);
+const ELECTION_WAIT: Duration = Duration::from_secs(4);
 
 /// An admin command waits for an election, and for the new master to receive all heartbeats.
-const OPERATOR_PATIENCE: Duration = Duration::from_secs(12);
+const COMMAND_WAIT: Duration = Duration::from_secs(12);
 
 /// A new master receives all heartbeats within this time. Before that, it may report live nodes as down.
-const UNHEARD: Duration = Duration::from_millis(1500);
+const HEARTBEAT_WAIT: Duration = Duration::from_millis(1500);
 /// The pause before a retry.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A cluster's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Known {
+pub enum ClusterView {
     /// The master's report.
     Cluster(ClusterStatus),
     /// No master responds.
@@ -50,7 +50,7 @@ pub struct Headless {
     pub unled: BTreeSet<GroupId>,
 }
 
-impl Known {
+impl ClusterView {
     /// The reasons for the cluster's health.
     #[must_use]
     pub fn reasons(&self) -> Vec<HealthReason> {
@@ -98,7 +98,7 @@ impl Headless {
 /// Sends an admin request to the master. `None` if none responds; a command may still have been executed.
 pub async fn operate<R: Runtime>(access: &Access<R>, request: &Request) -> Option<Answer> {
     let now = || access.runtime().now().mono;
-    let give_up = now() + OPERATOR_PATIENCE;
+    let give_up = now() + COMMAND_WAIT;
     while now() < give_up {
         let asked = access.ask_master(MasterRequest::Operator(request.clone()));
         if let Some(MasterReply::Operator(answer)) = asked.await {
@@ -109,27 +109,27 @@ pub async fn operate<R: Runtime>(access: &Access<R>, request: &Request) -> Optio
 }
 
 /// Requests the cluster's status.
-pub async fn look<R: Runtime>(access: &Access<R>) -> Known {
+pub async fn look<R: Runtime>(access: &Access<R>) -> ClusterView {
     let now = || access.runtime().now().mono;
-    let mut give_up = now() + access.links().deadline(PATIENCE);
+    let mut give_up = now() + access.links().deadline(ELECTION_WAIT);
     // When a master first responded, and its latest report.
-    let mut said = None;
+    let mut latest = None;
     while now() < give_up {
         let Some(MasterReply::Status(status)) = access.ask_master(MasterRequest::Status).await
         else {
             continue;
         };
-        let since = said.as_ref().map_or_else(now, |(since, _)| *since);
-        let settled = now() >= since + UNHEARD;
+        let since = latest.as_ref().map_or_else(now, |(since, _)| *since);
+        let settled = now() >= since + HEARTBEAT_WAIT;
         if settled || status.health != Verdict::Unavailable {
-            return Known::Cluster(status);
+            return ClusterView::Cluster(status);
         }
-        give_up = give_up.max(since + 2 * UNHEARD);
-        said = Some((since, status));
+        give_up = give_up.max(since + 2 * HEARTBEAT_WAIT);
+        latest = Some((since, status));
         access.runtime().sleep(PAUSE).await;
     }
-    if let Some((_, status)) = said {
-        return Known::Cluster(status);
+    if let Some((_, status)) = latest {
+        return ClusterView::Cluster(status);
     }
     let mut headless = Headless {
         cluster: access.cluster(),
@@ -147,5 +147,8 @@ pub async fn look<R: Runtime>(access: &Access<R>) -> Known {
             None => drop(headless.unreachable.insert(node, address)),
         }
     }
-    Known::Headless(headless)
+    ClusterView::Headless(headless)
 }
+
+/// The former name of [`ClusterView`].
+pub use self::ClusterView as Known;

@@ -30,9 +30,9 @@ use polyfs_access::{Access, LocalNode};
 use polyfs_client::port::{CallId, Input, MessageId, Output, Signal};
 use polyfs_client::{Client, ClientConfig, Notice};
 pub use polyfs_client::{ImportError, SuspendError};
-use polyfs_net::notify::Bell;
+use polyfs_net::notify::Notify;
 use polyfs_net::runtime::Runtime;
-use polyfs_net::sessions::Way;
+use polyfs_net::sessions::Route;
 use polyfs_net::wire::{Message, Reply};
 use polyfs_schema::attr::{Attr, Name};
 use polyfs_schema::ids::{NodeId, SessionId};
@@ -88,9 +88,9 @@ trait Calls: Send + Sync {
     fn write_losses(&self) -> u64;
     fn set_sync_on_close(&self, enabled: bool);
     fn keep_attr(&self, attr: &Attr) -> Duration;
-    fn on_drop_attr(&self, told: Box<dyn Fn(Ino) + Send + Sync>);
-    fn on_invalidate(&self, told: Box<dyn Fn(Ino) + Send + Sync>);
-    fn on_lost(&self, told: Box<dyn Fn(Ino) + Send + Sync>);
+    fn on_drop_attr(&self, callback: Box<dyn Fn(Ino) + Send + Sync>);
+    fn on_invalidate(&self, callback: Box<dyn Fn(Ino) + Send + Sync>);
+    fn on_lost(&self, callback: Box<dyn Fn(Ino) + Send + Sync>);
     fn unmount(&self, done: Box<dyn FnOnce() + Send>);
 }
 
@@ -216,8 +216,8 @@ impl ClientHandle {
 
     /// Sets the callback that invalidates an inode's attributes in the kernel. It runs under a lock and must not block.
     /// Without it, the kernel must cache no attributes.
-    pub fn on_drop_attr(&self, told: Box<dyn Fn(Ino) + Send + Sync>) {
-        self.0.on_drop_attr(told);
+    pub fn on_drop_attr(&self, callback: Box<dyn Fn(Ino) + Send + Sync>) {
+        self.0.on_drop_attr(callback);
     }
 
     /// Reports that the kernel has invalidated an inode.
@@ -227,13 +227,13 @@ impl ClientHandle {
 
     /// Sets the callback that invalidates an inode in the kernel. It must not block, and [`Self::invalidated`] must
     /// follow each call.
-    pub fn on_invalidate(&self, told: Box<dyn Fn(Ino) + Send + Sync>) {
-        self.0.on_invalidate(told);
+    pub fn on_invalidate(&self, callback: Box<dyn Fn(Ino) + Send + Sync>) {
+        self.0.on_invalidate(callback);
     }
 
     /// Sets the callback for inodes whose uncommitted changes are lost (P8). It must not block.
-    pub fn on_lost(&self, told: Box<dyn Fn(Ino) + Send + Sync>) {
-        self.0.on_lost(told);
+    pub fn on_lost(&self, callback: Box<dyn Fn(Ino) + Send + Sync>) {
+        self.0.on_lost(callback);
     }
 
     /// Flushes all writes and returns all leases, then calls `done`.
@@ -370,7 +370,7 @@ fn start<R: Runtime>(
         lost: Mutex::new(None),
         losses: Losses::default(),
         statfs: Statfs::default(),
-        bell: Bell::default(),
+        wakeup: Notify::default(),
         session: AtomicU64::new(SessionId::CLUSTER.0),
         is_abandoned: AtomicBool::new(false),
     });
@@ -378,7 +378,7 @@ fn start<R: Runtime>(
     let handles = Arc::downgrade(&handle.0);
     access
         .runtime()
-        .spawn(Arc::clone(&driver).keep_time(handles));
+        .spawn(Arc::clone(&driver).run_timers(handles));
     driver.feed(Input::Tick);
     handle
 }
@@ -397,20 +397,20 @@ struct Inner {
     on_unsaved: Option<OnUnsaved>,
     disk_cache: Option<disk_cache::Submit>,
     /// Invalidates attributes in the kernel. It is called in the order of the client's outputs.
-    drop_attr: Option<Told>,
+    drop_attr: Option<InodeCallback>,
 }
 
-type Told = Arc<dyn Fn(Ino) + Send + Sync>;
+type InodeCallback = Arc<dyn Fn(Ino) + Send + Sync>;
 
 struct Driver<R: Runtime> {
     access: Access<R>,
     sealed: Arc<SealedReads<R>>,
     inner: Mutex<Inner>,
-    invalidate: Mutex<Option<Told>>,
-    lost: Mutex<Option<Told>>,
+    invalidate: Mutex<Option<InodeCallback>>,
+    lost: Mutex<Option<InodeCallback>>,
     losses: Losses,
     statfs: Statfs,
-    bell: Bell,
+    wakeup: Notify,
     /// The mount's current session.
     session: AtomicU64,
     /// The node has stopped and the client has no user. Retries would keep both alive forever.
@@ -418,7 +418,7 @@ struct Driver<R: Runtime> {
 }
 
 /// An action to perform after the client's lock is released.
-enum Deed {
+enum Effect {
     Finish(Done, Outcome),
     Mounted(oneshot::Sender<Result<Ino, Name>>, Result<Ino, Name>),
     Gone(Vec<Box<dyn FnOnce() + Send>>),
@@ -432,51 +432,51 @@ impl<R: Runtime> Driver<R> {
     fn drive(self: &Arc<Self>, give: impl FnOnce(&mut Inner) -> Input) {
         let now = self.access.runtime().now();
         let level = Calls::level(self);
-        let mut deeds = {
+        let mut effects = {
             let mut inner = self.inner.lock();
             inner.client.set_level(level);
             let input = give(&mut inner);
             tracing::trace!(?input, "client");
             inner.client.handle_input(now, input);
-            let mut deeds = inner.drain();
+            let mut effects = inner.drain();
             // Notices go first: the process may exit as soon as it learns that the unmount is over.
             let notices = std::iter::from_fn(|| inner.client.poll_notice());
             let notices = notices.inspect(|notice| self.losses.record(notice));
-            deeds.splice(..0, notices.map(Deed::Report));
-            let wants = inner.client.poll_timeout().map(|(at, _)| at);
-            if wants.is_some_and(|at| inner.armed.is_none_or(|armed| at < armed)) {
-                inner.armed = wants;
-                self.bell.ring();
+            effects.splice(..0, notices.map(Effect::Report));
+            let next_timeout = inner.client.poll_timeout().map(|(at, _)| at);
+            if next_timeout.is_some_and(|at| inner.armed.is_none_or(|armed| at < armed)) {
+                inner.armed = next_timeout;
+                self.wakeup.notify();
             }
-            deeds
+            effects
         };
         // Requests go first, since nodes have more work to do than callers. A request that returns a lease keeps its
         // position, after the reads made under the lease and the lease frame that names it.
-        deeds.sort_by_key(|deed| {
-            !matches!(deed, Deed::Do(Output::Send { request, .. }) if !request.body.gives_back())
+        effects.sort_by_key(|effect| {
+            !matches!(effect, Effect::Do(Output::Send { request, .. }) if !request.body.gives_back())
         });
-        for deed in deeds {
-            self.act(deed);
+        for effect in effects {
+            self.perform(effect);
         }
     }
 
-    fn act(self: &Arc<Self>, deed: Deed) {
-        match deed {
-            Deed::Finish(done, outcome) => done(outcome),
-            Deed::Mounted(mounted, result) => drop(mounted.send(result)),
-            Deed::Gone(gone) => {
+    fn perform(self: &Arc<Self>, effect: Effect) {
+        match effect {
+            Effect::Finish(done, outcome) => done(outcome),
+            Effect::Mounted(mounted, result) => drop(mounted.send(result)),
+            Effect::Gone(gone) => {
                 let session = SessionId(self.session.load(Ordering::Acquire));
                 self.access.sessions().forget(session);
                 gone.into_iter().for_each(|gone| gone());
             }
-            Deed::Suspended(done, result) => done(result),
-            Deed::Report(notice) => self.losses.report(&notice),
-            Deed::Do(_) if self.is_abandoned.load(Ordering::Acquire) => {}
-            Deed::Do(output) => self.carry_out(output),
+            Effect::Suspended(done, result) => done(result),
+            Effect::Report(notice) => self.losses.report(&notice),
+            Effect::Do(_) if self.is_abandoned.load(Ordering::Acquire) => {}
+            Effect::Do(output) => self.perform_output(output),
         }
     }
 
-    fn carry_out(self: &Arc<Self>, output: Output) {
+    fn perform_output(self: &Arc<Self>, output: Output) {
         tracing::trace!(?output, "client");
         match output {
             Output::Send {
@@ -494,16 +494,16 @@ impl<R: Runtime> Driver<R> {
                 frame,
             } => self.renew_leases(message, node, frame),
             Output::Invalidate { ino } => {
-                let told = self.invalidate.lock().clone();
-                match told {
-                    Some(told) => told(ino),
+                let callback = self.invalidate.lock().clone();
+                match callback {
+                    Some(callback) => callback(ino),
                     None => self.feed(Input::Invalidated { ino }),
                 }
             }
             Output::Lost { ino } => {
-                let told = self.lost.lock().clone();
-                if let Some(told) = told {
-                    told(ino);
+                let callback = self.lost.lock().clone();
+                if let Some(callback) = callback {
+                    callback(ino);
                 }
             }
             Output::LocksLost { ino } => {
@@ -517,7 +517,7 @@ impl<R: Runtime> Driver<R> {
             | Output::Refused { .. }
             | Output::Gone
             | Output::DropAttr { .. } => {
-                unreachable!("taken out when drained")
+                unreachable!("drain handles these outputs")
             }
         }
     }
@@ -530,7 +530,7 @@ impl<R: Runtime> Driver<R> {
         }
         self.access.sessions().forget(before);
         let mount = Arc::downgrade(self);
-        let way = Way::Local(Arc::new(move |node, message| {
+        let route = Route::Local(Arc::new(move |node, message| {
             let Some(mount) = mount.upgrade() else { return };
             match message {
                 Message::Recall { recall, .. } => mount.feed(Input::Recall { node, recall }),
@@ -539,7 +539,7 @@ impl<R: Runtime> Driver<R> {
                 _ => {}
             }
         }));
-        self.access.sessions().heard(session, &way);
+        self.access.sessions().heard(session, &route);
     }
 
     fn send(self: &Arc<Self>, message: MessageId, node: NodeId, request: Request, payload: Bytes) {
@@ -611,7 +611,7 @@ impl<R: Runtime> Driver<R> {
     }
 
     /// Ticks the client when its timers are due.
-    async fn keep_time(self: Arc<Self>, handles: Weak<dyn Calls>) {
+    async fn run_timers(self: Arc<Self>, handles: Weak<dyn Calls>) {
         let mut sample_at = Instant::default();
         loop {
             let now = self.access.runtime().now().mono;
@@ -634,7 +634,7 @@ impl<R: Runtime> Driver<R> {
                 inner.armed.map_or(IDLE, |at| at.since(now).min(IDLE))
             };
             let slept =
-                R::Async::select2(self.bell.rung(), self.access.runtime().sleep(pause)).await;
+                R::Async::select2(self.wakeup.notified(), self.access.runtime().sleep(pause)).await;
             if let Select2::Second(()) = slept {
                 self.feed(Input::Tick);
             }
@@ -644,25 +644,25 @@ impl<R: Runtime> Driver<R> {
 
 impl Inner {
     /// Collects the client's outputs.
-    fn drain(&mut self) -> Vec<Deed> {
+    fn drain(&mut self) -> Vec<Effect> {
         if let Some(on_unsaved) = &self.on_unsaved {
             while let Some((ino, unsaved)) = self.client.poll_unsaved() {
                 on_unsaved(ino, unsaved);
             }
         }
-        let mut deeds = Vec::new();
+        let mut effects = Vec::new();
         while let Some(output) = self.client.poll_output() {
             match output {
                 Output::Reply { id, outcome } => {
                     let (done, started) = self.waiting.remove(&id).expect("a call has one outcome");
                     self.meter.end(started, &outcome);
-                    deeds.push(Deed::Finish(done, outcome));
+                    effects.push(Effect::Finish(done, outcome));
                 }
                 Output::Mounted { root } => {
-                    deeds.extend(
+                    effects.extend(
                         self.mounted
                             .take()
-                            .map(|told| Deed::Mounted(told, Ok(root))),
+                            .map(|callback| Effect::Mounted(callback, Ok(root))),
                     );
                 }
                 Output::Refused { volume } if self.mounted.is_none() => {
@@ -670,22 +670,22 @@ impl Inner {
                     tracing::warn!(%volume, "the volume was removed or the token was revoked; all calls fail until it is mounted again");
                 }
                 Output::Refused { volume } => {
-                    deeds.extend(
+                    effects.extend(
                         self.mounted
                             .take()
-                            .map(|told| Deed::Mounted(told, Err(volume))),
+                            .map(|callback| Effect::Mounted(callback, Err(volume))),
                     );
                 }
                 Output::DropAttr { ino } => {
-                    if let Some(told) = &self.drop_attr {
-                        told(ino);
+                    if let Some(callback) = &self.drop_attr {
+                        callback(ino);
                     }
                 }
                 Output::Gone => {
                     self.over = true;
-                    deeds.push(Deed::Gone(std::mem::take(&mut self.gone)));
+                    effects.push(Effect::Gone(std::mem::take(&mut self.gone)));
                 }
-                output => deeds.push(Deed::Do(output)),
+                output => effects.push(Effect::Do(output)),
             }
         }
         if let Some(submit) = &self.disk_cache {
@@ -696,9 +696,9 @@ impl Inner {
         if let Some(result) = self.client.poll_suspended()
             && let Some(done) = self.suspended.take()
         {
-            deeds.push(Deed::Suspended(done, result));
+            effects.push(Effect::Suspended(done, result));
         }
-        deeds
+        effects
     }
 }
 
@@ -781,16 +781,16 @@ impl<R: Runtime> Calls for Arc<Driver<R>> {
         inner.client.keep_attr(now, attr)
     }
 
-    fn on_drop_attr(&self, told: Box<dyn Fn(Ino) + Send + Sync>) {
-        self.inner.lock().drop_attr = Some(Arc::from(told));
+    fn on_drop_attr(&self, callback: Box<dyn Fn(Ino) + Send + Sync>) {
+        self.inner.lock().drop_attr = Some(Arc::from(callback));
     }
 
-    fn on_lost(&self, told: Box<dyn Fn(Ino) + Send + Sync>) {
-        *self.lost.lock() = Some(Arc::from(told));
+    fn on_lost(&self, callback: Box<dyn Fn(Ino) + Send + Sync>) {
+        *self.lost.lock() = Some(Arc::from(callback));
     }
 
-    fn on_invalidate(&self, told: Box<dyn Fn(Ino) + Send + Sync>) {
-        *self.invalidate.lock() = Some(Arc::from(told));
+    fn on_invalidate(&self, callback: Box<dyn Fn(Ino) + Send + Sync>) {
+        *self.invalidate.lock() = Some(Arc::from(callback));
     }
 
     fn unmount(&self, done: Box<dyn FnOnce() + Send>) {

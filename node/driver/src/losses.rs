@@ -8,7 +8,7 @@ use polyfs_client::{LossCause, Notice};
 use polyfs_net::log_event::LogEvent;
 use polyfs_schema::escape::escaped;
 
-use super::Told;
+use super::InodeCallback;
 
 /// The log target of these messages. Each names a different file, so a rate limiter must let all of them through.
 pub const LOSS_LOG_TARGET: &str = "polyfs_node::client::losses";
@@ -17,7 +17,7 @@ pub const LOSS_LOG_TARGET: &str = "polyfs_node::client::losses";
 pub(super) struct Losses {
     /// Prefixed to paths in the log.
     pub(super) mount_point: Mutex<Vec<u8>>,
-    pub(super) on_late: Mutex<Option<Told>>,
+    pub(super) on_late: Mutex<Option<InodeCallback>>,
     /// Losses of data that a program still relied on.
     pub(super) count: Mutex<u64>,
     /// `Some` once the unmount has begun.

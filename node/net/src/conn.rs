@@ -32,7 +32,7 @@ pub use self::fragment::Reassembler;
 use self::fragment::frame_bytes;
 pub use self::outbox::Channel;
 use self::outbox::Outbox;
-use crate::notify::Bell;
+use crate::notify::Notify;
 use crate::replica::LogId;
 use crate::runtime::{Frame, FrameReceiver, FrameSender, NetError, Runtime, Shortcut, Tried};
 use crate::uplink::PeerPath;
@@ -132,12 +132,12 @@ pub struct Conn {
     level: Option<Level>,
     clock: Box<dyn Fn() -> Instant + Send + Sync>,
     transferred: AtomicU64,
-    writer: Bell,
-    watchdog: Bell,
+    writer: Notify,
+    watchdog: Notify,
     next: AtomicU64,
-    closing: Bell,
+    closing: Notify,
     /// [`Incoming::closed`] has been called.
-    told_closed: AtomicBool,
+    is_close_reported: AtomicBool,
     calls: Mutex<Option<Waiting>>,
     streams: Mutex<Option<BTreeMap<u64, mpsc::UnboundedSender<Appended>>>>,
 }
@@ -201,11 +201,11 @@ impl Conn {
             level,
             clock: Box::new(move || clock.now().mono),
             transferred: AtomicU64::new(0),
-            writer: Bell::default(),
-            watchdog: Bell::default(),
+            writer: Notify::default(),
+            watchdog: Notify::default(),
             next: AtomicU64::new(1),
-            closing: Bell::default(),
-            told_closed: AtomicBool::new(false),
+            closing: Notify::default(),
+            is_close_reported: AtomicBool::new(false),
             calls: Mutex::new(Some(BTreeMap::new())),
             streams: Mutex::new(Some(BTreeMap::new())),
         });
@@ -354,7 +354,7 @@ impl Conn {
 
     fn wake_writer(&self, out: &mut Out) {
         if !std::mem::replace(&mut out.is_writing, true) {
-            self.writer.ring();
+            self.writer.notify();
         }
     }
 
@@ -362,7 +362,7 @@ impl Conn {
     fn begin_waiting(&self, out: &mut Out) {
         out.silent_since = (self.clock)();
         if !std::mem::replace(&mut out.is_watched, true) {
-            self.watchdog.ring();
+            self.watchdog.notify();
         }
     }
 
@@ -452,13 +452,13 @@ impl Conn {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, answer) = oneshot::channel();
         // The caller may have stopped waiting.
-        let tell = move |reply, payload| drop(sender.send((reply, payload)));
+        let respond = move |reply, payload| drop(sender.send((reply, payload)));
         self.calls
             .lock()
             .as_mut()
             .ok_or(Refused::Stopping)?
-            .insert(id, Box::new(tell));
-        let _forget = Forget { conn: self, id };
+            .insert(id, Box::new(respond));
+        let _pending = PendingCall { conn: self, id };
         self.send(&Message::Call { id, body }, payload)?;
         match answer.await {
             Ok((Reply::Refused(Refused::Stopping), _)) | Err(_) => Err(Refused::Stopping),
@@ -511,11 +511,11 @@ impl Conn {
         if let Some(out) = self.out.lock().take().filter(|out| !out.is_lent) {
             *self.unsent.lock() = Some(out.outbox);
         }
-        self.writer.ring();
-        self.watchdog.ring();
+        self.writer.notify();
+        self.watchdog.notify();
         let unanswered = self.calls.lock().take();
         drop(self.streams.lock().take());
-        self.closing.ring();
+        self.closing.notify();
         for (_, answer) in unanswered.into_iter().flatten() {
             answer(Reply::Refused(Refused::Stopping), Bytes::new());
         }
@@ -541,7 +541,7 @@ impl Conn {
 
     async fn write_until_closed(&self, mut sender: impl FrameSender) -> Result<(), NetError> {
         while self.is_open() {
-            self.writer.rung().await;
+            self.writer.notified().await;
             while let Some(frames) = self.next_batch() {
                 let whole = frames
                     .iter()
@@ -570,7 +570,7 @@ impl Conn {
     /// behind a proxy.
     async fn watch_peer<R: Runtime>(self: Arc<Self>, runtime: R) {
         while self.is_open() {
-            self.watchdog.rung().await;
+            self.watchdog.notified().await;
             // Counted in checks, so that a pause of this process is not blamed on the peer.
             let mut observed = Duration::ZERO;
             loop {
@@ -608,7 +608,7 @@ impl Conn {
         let mut fragments = Reassembler::default();
         while self.is_open() {
             let received = {
-                let closing = std::pin::pin!(self.closing.rung());
+                let closing = std::pin::pin!(self.closing.notified());
                 match select(closing, std::pin::pin!(receiver.receive())).await {
                     Either::Left(_) => break,
                     Either::Right((received, _)) => received,
@@ -623,7 +623,7 @@ impl Conn {
             };
             match message {
                 Ok(Some((message, payload))) => self.arrived(message, payload, &*incoming),
-                Ok(None) => self.heard(),
+                Ok(None) => self.record_activity(),
                 Err(error) => {
                     tracing::warn!(%error, "invalid message from a peer; closing the connection");
                     break;
@@ -681,7 +681,7 @@ impl Conn {
     }
 
     /// Records a sign of life.
-    fn heard(&self) {
+    fn record_activity(&self) {
         if let Some(out) = self.out.lock().as_mut() {
             out.silent_since = (self.clock)();
             out.has_calls &= self
@@ -695,7 +695,7 @@ impl Conn {
     fn end(self: &Arc<Self>, incoming: &dyn Incoming) {
         self.close();
         // The handler must release its state for the connection, whichever side closed it.
-        if !self.told_closed.swap(true, Ordering::AcqRel) {
+        if !self.is_close_reported.swap(true, Ordering::AcqRel) {
             incoming.closed(self);
         }
     }
@@ -708,7 +708,7 @@ impl Conn {
                     .lock()
                     .as_mut()
                     .and_then(|calls| calls.remove(&id));
-                self.heard();
+                self.record_activity();
                 if let Some(answer) = waiting {
                     let (body, payload) = large_map::unpack(body, payload);
                     answer(body, payload);
@@ -716,7 +716,7 @@ impl Conn {
             }
             // Each request takes the path of a single call, including its authorisation.
             Message::Batch(requests) => {
-                self.heard();
+                self.record_activity();
                 let Ok(requests) = batch::unpack(requests, payload) else {
                     tracing::warn!("received an invalid request batch; closing the connection");
                     return self.close();
@@ -732,14 +732,14 @@ impl Conn {
                 }
             }
             Message::Appended { stream, result } => {
-                self.heard();
+                self.record_activity();
                 let streams = self.streams.lock();
                 if let Some(results) = streams.as_ref().and_then(|all| all.get(&stream)) {
                     let _ = results.unbounded_send(result);
                 }
             }
             other => {
-                self.heard();
+                self.record_activity();
                 incoming.incoming(self, other, payload);
             }
         }
@@ -759,12 +759,12 @@ pub struct OutgoingRequest {
 }
 
 /// Unregisters a pending request when dropped.
-struct Forget<'a> {
+struct PendingCall<'a> {
     conn: &'a Conn,
     id: u64,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for PendingCall<'_> {
     fn drop(&mut self) {
         if let Some(calls) = self.conn.calls.lock().as_mut() {
             calls.remove(&self.id);

@@ -19,7 +19,7 @@ use crate::waypoint::{AskError, ask};
 /// The time limit for finding a cluster.
 pub const FIND_DEADLINE: Duration = Duration::from_secs(4);
 /// The timeout for one waypoint.
-const ASK_DEADLINE: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two rounds.
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -110,15 +110,15 @@ fn list(failures: &[(String, String)]) -> String {
 }
 
 /// One waypoint's response or error.
-type Said = (String, Result<Answer, String>);
+type Outcome = (String, Result<Answer, String>);
 
 /// Combines the waypoints' responses. A master takes precedence over other members, and those over all other responses.
-fn judge(said: Vec<Said>) -> Result<Found, FindError> {
+fn combine(outcomes: Vec<Outcome>) -> Result<Found, FindError> {
     let mut members: Option<Found> = None;
     let mut masters = 0;
     let mut bad = None;
     let (mut silent, mut nobody, mut pending) = (Vec::new(), Vec::new(), false);
-    for (waypoint, answer) in said {
+    for (waypoint, answer) in outcomes {
         let answer = match answer {
             Ok(answer) => answer,
             Err(why) => {
@@ -226,7 +226,7 @@ impl<R: Runtime> Finder<R> {
                     return Err(error);
                 }
                 // A round that the deadline cut short does not show that the waypoints are down.
-                Err(error @ FindError::NoWaypoint(_)) if left < ASK_DEADLINE => {
+                Err(error @ FindError::NoWaypoint(_)) if left < REQUEST_TIMEOUT => {
                     previous.take().unwrap_or(error)
                 }
                 Err(error) => error,
@@ -255,23 +255,23 @@ impl<R: Runtime> Finder<R> {
         if self.waypoints.is_empty() {
             return Err(FindError::NoNode(self.nodes.join(", ")));
         }
-        let within = with_handshake(self.runtime.net(), ASK_DEADLINE).min(left);
+        let within = with_handshake(self.runtime.net(), REQUEST_TIMEOUT).min(left);
         let asked = self.in_some_order().into_iter().map(|waypoint| async move {
             let reply = R::Async::timeout(within, ask(&self.runtime, &waypoint, Request::Where));
             let reply = reply.await.unwrap_or_else(|_| Err(timed_out().into()));
             (waypoint, reply)
         });
-        let (mut said, mut denials) = (Vec::new(), Vec::new());
+        let (mut outcomes, mut denials) = (Vec::new(), Vec::new());
         for (waypoint, reply) in join_all(asked).await {
             if let Err(AskError::Net(error)) = &reply {
                 denials.extend(FindError::denied(&waypoint, error));
             }
             let answer = reply.map(|reply| reply.answer);
-            said.push((waypoint, answer.map_err(|error| error.to_string())));
+            outcomes.push((waypoint, answer.map_err(|error| error.to_string())));
         }
-        match denials.len() == said.len() {
+        match denials.len() == outcomes.len() {
             true => Err(denials.swap_remove(0)),
-            false => judge(said),
+            false => combine(outcomes),
         }
     }
 
@@ -317,9 +317,10 @@ mod tests {
     const ONE: ClusterId = ClusterId(1);
 
     fn say(answers: Vec<Result<Answer, &str>>) -> Result<Found, FindError> {
-        let said = answers.into_iter().enumerate();
-        let said = said.map(|(at, answer)| (format!("w{at}:1"), answer.map_err(str::to_owned)));
-        judge(said.collect())
+        let outcomes = answers.into_iter().enumerate();
+        let outcomes =
+            outcomes.map(|(at, answer)| (format!("w{at}:1"), answer.map_err(str::to_owned)));
+        combine(outcomes.collect())
     }
 
     fn master(address: &str) -> Result<Answer, &'static str> {
@@ -344,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_waypoints_that_do_not_answer_and_what_to_do() {
+    fn an_error_names_the_unreachable_waypoints_and_the_fix() {
         let error = say(vec![Err("refused"), Err("timed out")]).expect_err("nobody");
         let text = error.to_string();
         assert!(

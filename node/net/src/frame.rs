@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_back_whole_whatever_the_pieces_they_arrive_in() {
+    fn frames_are_decoded_from_pieces_of_any_size() {
         let frames = [sample(), Frame::default(), sample()];
         let bytes: Vec<u8> = frames
             .iter()
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_cut_at_any_byte_is_no_frame() {
+    fn a_truncated_frame_is_never_returned() {
         let bytes = encode(&sample()).unwrap();
         for end in 0..bytes.len() {
             assert_eq!(decode_all(&bytes[..end]), Ok(vec![]), "cut at {end}");
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_frame_is_never_taken_for_a_frame() {
+    fn a_corrupt_frame_is_never_returned() {
         let bytes = encode(&sample()).unwrap();
         let mut state = 7;
         for round in 0..10_000 {
@@ -406,14 +406,14 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_length_is_found_with_the_header_and_not_awaited() {
+    fn a_corrupt_length_is_detected_before_the_payload() {
         let mut bytes = encode(&sample()).unwrap().to_vec();
         bytes[9] ^= 0x40; // the payload now claims 16 KiB more
         assert_eq!(decode_all(&bytes), Err(FrameError::HeaderChecksum));
     }
 
     #[test]
-    fn lengths_beyond_the_limits_are_refused_before_they_are_believed() {
+    fn lengths_beyond_the_limits_are_refused_before_allocation() {
         let refused = |header: u32, payload: u32| {
             let mut bytes = [0; PREFIX_BYTES];
             bytes[..4].copy_from_slice(&MAGIC.to_le_bytes());
@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn a_strangers_first_frame_is_small_and_later_ones_need_not_be() {
+    fn the_handshake_limit_applies_only_to_the_first_frame() {
         let bytes = encode(&sample()).unwrap();
         let mut decoder = Decoder::default();
         decoder.expect_small(bytes.len());
@@ -457,7 +457,7 @@ mod tests {
 
     /// A small message holds only its own bytes, and the receive buffer is reused.
     #[test]
-    fn a_small_frame_that_is_kept_leaves_its_buffer_to_the_next() {
+    fn a_small_frame_does_not_hold_the_receive_buffer() {
         let bytes = encode(&sample()).unwrap();
         let (mut decoder, mut buffer) = (Decoder::default(), BytesMut::with_capacity(1 << 12));
         let (begin, mut kept) = (buffer.as_ptr(), Vec::new());
@@ -471,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_on_the_wire_stay_what_they_are() {
+    fn the_wire_format_is_stable() {
         let frame = Frame {
             header: Bytes::from_static(b"h"),
             payload: vec![Bytes::from_static(b"123456789")],

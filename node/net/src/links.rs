@@ -37,7 +37,7 @@ use crate::wire::{Dialler, Hello, HelloRefusal, Message, NodeIdentity, WIRE_VERS
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// The timeout of a handshake.
-const GREETING: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The connections of one process. A process that is not a node dials but never accepts. Cheap to clone.
 pub struct Links<R: Runtime> {
@@ -99,7 +99,7 @@ impl PeerLink {
     }
 
     /// Adds a connection, and returns those to earlier starts of the peer (P1), possibly including the new one.
-    fn take_in(&mut self, conn: Arc<Conn>) -> Vec<Arc<Conn>> {
+    fn add(&mut self, conn: Arc<Conn>) -> Vec<Arc<Conn>> {
         self.conns.retain(|conn| conn.is_open());
         self.conns.push(conn);
         self.redial_failed = false;
@@ -157,7 +157,7 @@ impl<R: Runtime> Links<R> {
     /// If this process is not a node.
     #[must_use]
     pub fn me(&self) -> NodeIdentity {
-        self.inner.me.expect("a node's links know their node")
+        self.inner.me.expect("only a node has an identity")
     }
 
     /// The cluster's ID.
@@ -204,7 +204,7 @@ impl<R: Runtime> Links<R> {
     }
 
     fn handshake_timeout(&self) -> Duration {
-        with_handshake(self.inner.runtime.net(), GREETING)
+        with_handshake(self.inner.runtime.net(), HANDSHAKE_TIMEOUT)
     }
 
     /// Records a new connection's machine, and whether `polyfs secure` would close it.
@@ -453,7 +453,7 @@ impl<R: Runtime> Links<R> {
     }
 
     async fn dial(&self, node: NodeId, address: &str) -> Result<(), NetError> {
-        self.greet_at(address, Some(node)).await.map(|_| ())
+        self.dial_handshake(address, Some(node)).await.map(|_| ())
     }
 
     /// Dials an address whose node is unknown, and records the node that responds.
@@ -461,14 +461,19 @@ impl<R: Runtime> Links<R> {
     /// # Errors
     /// When no node responds in time, or the node belongs to another cluster.
     pub async fn introduce(&self, address: &str) -> Result<NodeId, NetError> {
-        let greeted =
-            R::Async::timeout(self.handshake_timeout(), self.greet_at(address, None)).await;
-        let node = greeted.unwrap_or(Err(NetError::Failed("handshake timed out".into())))?;
+        let handshake_result =
+            R::Async::timeout(self.handshake_timeout(), self.dial_handshake(address, None)).await;
+        let node =
+            handshake_result.unwrap_or(Err(NetError::Failed("handshake timed out".into())))?;
         self.set_address(node, address);
         Ok(node)
     }
 
-    async fn greet_at(&self, address: &str, expects: Option<NodeId>) -> Result<NodeId, NetError> {
+    async fn dial_handshake(
+        &self,
+        address: &str,
+        expects: Option<NodeId>,
+    ) -> Result<NodeId, NetError> {
         let (mut sender, mut receiver) = self.inner.runtime.net().dial(address).await?;
         let hello = Hello {
             version: WIRE_VERSION,
@@ -532,8 +537,10 @@ impl<R: Runtime> Links<R> {
                         let (links, waiting) = (links.clone(), Arc::clone(&waiting));
                         let runtime = links.inner.runtime.clone();
                         runtime.spawn(async move {
-                            let greeted = links.greet(sender, receiver, &from);
-                            match R::Async::timeout(links.handshake_timeout(), greeted).await {
+                            let handshake_result = links.accept_handshake(sender, receiver, &from);
+                            match R::Async::timeout(links.handshake_timeout(), handshake_result)
+                                .await
+                            {
                                 Ok(Ok(())) => {}
                                 Ok(Err(error)) => {
                                     handshake::warn_if_denied(&from, &error);
@@ -557,7 +564,7 @@ impl<R: Runtime> Links<R> {
             .spawn(async move { accepting.await.unwrap_or_default() });
     }
 
-    async fn greet(
+    async fn accept_handshake(
         &self,
         mut sender: impl FrameSender,
         mut receiver: impl FrameReceiver,
@@ -576,20 +583,20 @@ impl<R: Runtime> Links<R> {
         if matches!(principal, Principal::Token(_)) && hello.from != Dialler::Mount {
             return Err(NetError::Denied("a token cannot act as a node"));
         }
-        let judged = self.judge(&hello);
-        let welcome = Message::Welcome(judged.clone().map(|_| self.me()));
+        let verdict = self.check_hello(&hello);
+        let welcome = Message::Welcome(verdict.clone().map(|_| self.me()));
         let negotiated = Negotiated {
             level: self.common_level(hello.levels.newest),
             round_trip: None,
         };
-        let level = negotiated.level.filter(|_| judged.is_ok());
+        let level = negotiated.level.filter(|_| verdict.is_ok());
         let mut payload = Vec::from_iter(level.map(|level| codec::encode(&level).into()));
         if level.is_some() && info.is_some() {
             handshake::adopt(&self.inner.runtime, principal, info.as_ref()).await;
             payload.push(PeerInfo::own(self.inner.runtime.net()).encode());
         }
         sender.send(vec![welcome.frame(payload)]).await?;
-        match judged {
+        match verdict {
             Ok(peer) => {
                 if let Some(conn) = self.begin((sender, receiver), peer, negotiated) {
                     let (newest, address) = (hello.levels.newest, from.to_owned());
@@ -609,7 +616,7 @@ impl<R: Runtime> Links<R> {
         Ok(())
     }
 
-    fn judge(&self, hello: &Hello) -> Result<Peer, HelloRefusal> {
+    fn check_hello(&self, hello: &Hello) -> Result<Peer, HelloRefusal> {
         let me = self.me();
         HelloRefusal::check(self.gate().known(), hello.version, hello.levels)?;
         if hello.cluster != me.cluster {
@@ -681,7 +688,7 @@ impl<R: Runtime> Links<R> {
 
         let mut peers = self.inner.peers.lock();
         let link = peers.entry(identity.node).or_default();
-        let stale = link.take_in(Arc::clone(&conn));
+        let stale = link.add(Arc::clone(&conn));
         link.waiting.drain(..).for_each(|waiting| {
             let _ = waiting.send(());
         });
@@ -744,7 +751,7 @@ pub async fn cluster_at<R: Runtime>(runtime: &R, address: &str) -> Result<Cluste
             Err(refusal) => Err(refused(refusal)),
         }
     };
-    let asked = R::Async::timeout(with_handshake(runtime.net(), GREETING), asked).await;
+    let asked = R::Async::timeout(with_handshake(runtime.net(), HANDSHAKE_TIMEOUT), asked).await;
     asked.unwrap_or(Err(NetError::Failed("handshake timed out".into())))
 }
 

@@ -9,20 +9,20 @@ use parking_lot::Mutex;
 
 /// Notifies one waiting task at a time.
 #[derive(Debug, Default)]
-pub struct Bell(Mutex<State>);
+pub struct Notify(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    rung: bool,
+    is_pending: bool,
     waiting: Option<Waker>,
 }
 
-impl Bell {
+impl Notify {
     /// Wakes the waiting task, or the next one that waits.
-    pub fn ring(&self) {
+    pub fn notify(&self) {
         let waiting = {
             let mut state = self.0.lock();
-            state.rung = true;
+            state.is_pending = true;
             state.waiting.take()
         };
         if let Some(waker) = waiting {
@@ -31,10 +31,10 @@ impl Bell {
     }
 
     /// Waits for a notification since the last wait. Cancel-safe.
-    pub async fn rung(&self) {
+    pub async fn notified(&self) {
         poll_fn(|context| {
             let mut state = self.0.lock();
-            if std::mem::take(&mut state.rung) {
+            if std::mem::take(&mut state.is_pending) {
                 state.waiting = None;
                 return Poll::Ready(());
             }

@@ -14,7 +14,7 @@ use crate::wire::Message;
 
 /// A route to a mount.
 #[derive(Clone)]
-pub enum Way {
+pub enum Route {
     /// Over a connection.
     Conn(Arc<Conn>),
     /// To a mount in this process, through a callback.
@@ -23,20 +23,20 @@ pub enum Way {
 
 /// The routes to all mounts.
 #[derive(Default)]
-pub struct Sessions(Mutex<BTreeMap<SessionId, Way>>);
+pub struct Sessions(Mutex<BTreeMap<SessionId, Route>>);
 
 impl Sessions {
     /// Records the route on which a session sent a request.
-    pub fn heard(&self, session: SessionId, way: &Way) {
+    pub fn heard(&self, session: SessionId, route: &Route) {
         if session != SessionId::CLUSTER {
-            self.0.lock().insert(session, way.clone());
+            self.0.lock().insert(session, route.clone());
         }
     }
 
     /// Forgets the routes over a closed connection.
     pub fn closed(&self, conn: &Conn) {
-        let here = |way: &Way| matches!(way, Way::Conn(of) if of.number() == conn.number());
-        self.0.lock().retain(|_, way| !here(way));
+        let here = |route: &Route| matches!(route, Route::Conn(of) if of.number() == conn.number());
+        self.0.lock().retain(|_, route| !here(route));
     }
 
     /// Forgets the route to an ended mount in this process.
@@ -46,11 +46,11 @@ impl Sessions {
 
     /// Delivers another node's message to a mount in this process.
     pub fn deliver(&self, session: SessionId, from: NodeId, message: Message) {
-        let way = self.0.lock().get(&session).cloned();
-        match way {
-            Some(Way::Local(deliver)) => deliver(from, message),
+        let route = self.0.lock().get(&session).cloned();
+        match route {
+            Some(Route::Local(deliver)) => deliver(from, message),
             // A message for another process is not forwarded, since it could loop.
-            Some(Way::Conn(_)) | None => {
+            Some(Route::Conn(_)) | None => {
                 tracing::info!(%session, "dropped a message for an unknown mount");
             }
         }
@@ -59,12 +59,15 @@ impl Sessions {
     /// Sends a message from this node, `from`, to a mount, if there is a route.
     pub fn tell(&self, session: SessionId, from: NodeId, message: Message) {
         // Delivered without the lock, because a local mount may send a request at once.
-        let way = self.0.lock().get(&session).cloned();
-        match way {
+        let route = self.0.lock().get(&session).cloned();
+        match route {
             // If the connection has closed, the expiry of the lease covers the loss.
-            Some(Way::Conn(conn)) => drop(conn.send(&message, vec![]).ok()),
-            Some(Way::Local(deliver)) => deliver(from, message),
+            Some(Route::Conn(conn)) => drop(conn.send(&message, vec![]).ok()),
+            Some(Route::Local(deliver)) => deliver(from, message),
             None => tracing::info!(%session, "no connection to the mount"),
         }
     }
 }
+
+/// The former name of [`Route`].
+pub use self::Route as Way;

@@ -38,13 +38,13 @@ impl FullNodes {
 /// need. Locks are accepted because they are tiny and a delete may wait for one. So are size updates for data that is
 /// already written.
 #[must_use]
-pub fn is_taken(body: &RequestBody) -> bool {
+pub fn is_accepted(body: &RequestBody) -> bool {
     match body {
         RequestBody::MetaQuery(_)
         | RequestBody::DataQuery(_)
         | RequestBody::LeaseDone(_)
         | RequestBody::Txn(_) => true,
-        RequestBody::InEra(_, body) | RequestBody::AtSnapshot(_, body) => is_taken(body),
+        RequestBody::InEra(_, body) | RequestBody::AtSnapshot(_, body) => is_accepted(body),
         RequestBody::MetaOp(op) => !op.footprint().needs_space,
         RequestBody::DataOp(op) => match op {
             DataOp::Write { .. }
@@ -59,3 +59,6 @@ pub fn is_taken(body: &RequestBody) -> bool {
         },
     }
 }
+
+/// The former name of [`is_accepted`].
+pub use self::is_accepted as is_taken;

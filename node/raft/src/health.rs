@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use polyfs_net::notify::Bell;
+use polyfs_net::notify::Notify;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::time::Instant;
 use polyfs_store::disk::DiskError;
@@ -17,7 +17,7 @@ use thiserror::Error;
 
 /// Why a node stops by itself. It serves nothing more, and its process must exit.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum NodeEnd {
+pub enum NodeFailure {
     /// A write or sync failed, so the stored state is unknown (P10).
     #[error("the disk failed: {0}. Check the disk; the next start verifies the stored data")]
     Poisoned(String),
@@ -47,8 +47,8 @@ pub struct Health {
 #[derive(Default)]
 struct Inner {
     state: Mutex<State>,
-    news: Bell,
-    over: Bell,
+    news: Notify,
+    over: Notify,
 }
 
 /// Why a replica must be retired.
@@ -59,17 +59,17 @@ pub struct Damage {
     /// What was found.
     pub what: String,
     /// The replica that a leader found to have lost entries; `None` for damage that was found locally.
-    pub told_of: Option<ReplicaId>,
+    pub reported_by_leader: Option<ReplicaId>,
 }
 
 #[derive(Default)]
 struct State {
     damage: BTreeMap<(GroupId, Option<ReplicaId>), String>,
     /// Damage that was found while reading a snapshot. No client needs those bytes from this replica.
-    flaws: BTreeMap<GroupId, String>,
+    snapshot_damage: BTreeMap<GroupId, String>,
     diverged: BTreeMap<(GroupId, Option<ReplicaId>), String>,
     leader_refused: Option<Instant>,
-    end: Option<NodeEnd>,
+    end: Option<NodeFailure>,
     silent: bool,
 }
 
@@ -100,7 +100,7 @@ impl Health {
             .lock()
             .diverged
             .insert((group, replica), reason);
-        self.inner.news.ring();
+        self.inner.news.notify();
     }
 
     pub fn take_diverged(&self) -> BTreeMap<(GroupId, Option<ReplicaId>), String> {
@@ -121,24 +121,24 @@ impl Health {
         let mut state = self.inner.state.lock();
         state.damage.entry(who).or_insert(what);
         drop(state);
-        self.inner.news.ring();
+        self.inner.news.notify();
     }
 
     /// Reports that the node must stop. The first reason is kept.
-    pub fn end(&self, why: NodeEnd) {
+    pub fn end(&self, why: NodeFailure) {
         let mut state = self.inner.state.lock();
         if state.end.is_none() {
             tracing::warn!(%why, "node is stopping");
             state.end = Some(why);
         }
         drop(state);
-        self.inner.news.ring();
+        self.inner.news.notify();
     }
 
     /// Reports that the failed node has stopped and has recorded what it could.
     pub fn silent(&self) {
         self.inner.state.lock().silent = true;
-        self.inner.over.ring();
+        self.inner.over.notify();
     }
 
     /// Reports a failure of the state database or data files during a group's work.
@@ -157,28 +157,28 @@ impl Health {
         self.inner
             .state
             .lock()
-            .flaws
+            .snapshot_damage
             .insert(group, error.to_string());
-        self.inner.news.ring();
+        self.inner.news.notify();
     }
 
-    pub fn take_flaws(&self) -> BTreeMap<GroupId, String> {
-        std::mem::take(&mut self.inner.state.lock().flaws)
+    pub fn take_snapshot_damage(&self) -> BTreeMap<GroupId, String> {
+        std::mem::take(&mut self.inner.state.lock().snapshot_damage)
     }
 
     /// Reports a failure of the state database or data files that concerns the whole node.
     pub fn node_failed(&self, error: &StoreError) {
         match error {
             StoreError::CorruptDatabase(what) => {
-                self.end(NodeEnd::Corrupt(format!("the state database: {what}")));
+                self.end(NodeFailure::Corrupt(format!("the state database: {what}")));
             }
             StoreError::Corrupt { .. }
             | StoreError::CorruptExtent(_)
             | StoreError::ExtentGone(_)
-            | StoreError::CorruptRecord(_) => self.end(NodeEnd::Corrupt(error.to_string())),
-            StoreError::Poisoned(why) => self.end(NodeEnd::Poisoned(why.clone())),
+            | StoreError::CorruptRecord(_) => self.end(NodeFailure::Corrupt(error.to_string())),
+            StoreError::Poisoned(why) => self.end(NodeFailure::Poisoned(why.clone())),
             StoreError::Disk(DiskError::Full) => {}
-            StoreError::Disk(error) => self.end(NodeEnd::Poisoned(error.to_string())),
+            StoreError::Disk(error) => self.end(NodeFailure::Poisoned(error.to_string())),
             StoreError::CheckpointAheadOfLog { .. }
             | StoreError::BatchFailed
             | StoreError::DataShort
@@ -192,7 +192,7 @@ impl Health {
         match error {
             LogError::Damaged { .. } => self.corrupt(group, &format!("the log: {error}")),
             // A replica that cannot read its log has stopped, and would keep the log from being purged for all others.
-            LogError::Disk(_) => self.end(NodeEnd::Poisoned(format!("the log: {error}"))),
+            LogError::Disk(_) => self.end(NodeFailure::Poisoned(format!("the log: {error}"))),
             LogError::Poisoned
             | LogError::Full
             | LogError::TooLarge { .. }
@@ -206,7 +206,7 @@ impl Health {
 
     /// Why the node is stopping, if it is.
     #[must_use]
-    pub fn ended(&self) -> Option<NodeEnd> {
+    pub fn ended(&self) -> Option<NodeFailure> {
         self.inner.state.lock().end.clone()
     }
 
@@ -215,10 +215,10 @@ impl Health {
         // A leader's reports come first, since they are more reliable than the local state.
         let reports = damage.into_iter().rev();
         reports
-            .map(|((group, told_of), what)| Damage {
+            .map(|((group, reported_by_leader), what)| Damage {
                 group,
                 what,
-                told_of,
+                reported_by_leader,
             })
             .collect()
     }
@@ -230,11 +230,11 @@ impl Health {
 
     /// Waits for new reports. Only one task may wait.
     pub async fn news(&self) {
-        self.inner.news.rung().await;
+        self.inner.news.notified().await;
     }
 
     /// Waits until the node has stopped after a fault and its process may exit. Only one task may wait.
-    pub async fn over(&self) -> NodeEnd {
+    pub async fn over(&self) -> NodeFailure {
         loop {
             let end = {
                 let state = self.inner.state.lock();
@@ -243,7 +243,10 @@ impl Health {
             if let Some(end) = end {
                 return end;
             }
-            self.inner.over.rung().await;
+            self.inner.over.notified().await;
         }
     }
 }
+
+/// The former name of [`NodeFailure`].
+pub use self::NodeFailure as NodeEnd;

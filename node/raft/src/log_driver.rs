@@ -27,7 +27,7 @@ use futures::channel::oneshot;
 use openraft_rt::{AsyncRuntime, Instant as _, Select2};
 use parking_lot::{Mutex, MutexGuard};
 use polyfs_net::log_event::LogEvent;
-use polyfs_net::notify::Bell;
+use polyfs_net::notify::Notify;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::limits::{EXTENT_PAYLOAD_BYTES_MIN, STALLED_DISK};
@@ -45,7 +45,7 @@ use self::appends::{Pins, Staged, Stored};
 use self::bulk::{in_log, write_extents};
 use self::stalls::SpaceFor;
 use crate::alarm::Alarm;
-use crate::health::{Health, NodeEnd};
+use crate::health::{Health, NodeFailure};
 
 /// When the log falls idle the mark is written alone after this (P10).
 const MARK_AFTER: Duration = Duration::from_millis(10);
@@ -76,10 +76,10 @@ struct Inner<R: Runtime> {
     log_state: Mutex<LogState<R>>,
     writer: Mutex<LogWriter<R::Dir>>,
     reader: LogReader<R::Dir>,
-    work: Bell,
-    bulk_work: Bell,
+    work: Notify,
+    bulk_work: Notify,
     health: Health,
-    short_of_space: Bell,
+    short_of_space: Notify,
     /// A segment is being created.
     growing: AtomicBool,
     stopped: AtomicBool,
@@ -220,10 +220,10 @@ impl<R: Runtime> SharedLog<R> {
             log_state: Mutex::new(log_state),
             writer: Mutex::new(log.writer),
             reader: log.reader,
-            work: Bell::default(),
-            bulk_work: Bell::default(),
+            work: Notify::default(),
+            bulk_work: Notify::default(),
             health: Health::default(),
-            short_of_space: Bell::default(),
+            short_of_space: Notify::default(),
             growing: AtomicBool::new(false),
             stopped: AtomicBool::new(false),
             leaving: AtomicBool::new(false),
@@ -273,7 +273,7 @@ impl<R: Runtime> SharedLog<R> {
         if large || log_state.staged_entries.contains_key(&group) {
             log_state.stage(group, entries, waiter);
             drop(log_state);
-            self.inner.bulk_work.ring();
+            self.inner.bulk_work.notify();
             return Ok(());
         }
         let mut ticket = log_state.last_ticket;
@@ -284,8 +284,8 @@ impl<R: Runtime> SharedLog<R> {
                 let rest = std::iter::once(entry).chain(entries);
                 log_state.stage(group, rest.collect(), waiter);
                 drop(log_state);
-                self.inner.work.ring();
-                self.inner.bulk_work.ring();
+                self.inner.work.notify();
+                self.inner.bulk_work.notify();
                 return Ok(());
             }
             let entry = LogEntry {
@@ -298,14 +298,14 @@ impl<R: Runtime> SharedLog<R> {
         }
         log_state.wait(ticket, waiter);
         drop(log_state);
-        self.inner.work.ring();
+        self.inner.work.notify();
         Ok(())
     }
 
     /// Queues a record without waiting for it.
     pub(super) fn push(&self, record: Record) -> Result<(), LogError> {
         self.log_state().push(record)?;
-        self.inner.work.ring();
+        self.inner.work.notify();
         Ok(())
     }
 
@@ -317,7 +317,7 @@ impl<R: Runtime> SharedLog<R> {
             let ticket = log_state.push(record)?;
             log_state.wait(ticket, Waiter::Oneshot(sender));
         }
-        self.inner.work.ring();
+        self.inner.work.notify();
         completion.await.unwrap_or(Err(LogError::Poisoned))
     }
 
@@ -330,7 +330,7 @@ impl<R: Runtime> SharedLog<R> {
         log_state.unstage(group, 0);
         if log_state.index.group(group).is_some() {
             log_state.push(Record::Destroy { group })?;
-            self.inner.work.ring();
+            self.inner.work.notify();
         }
         Ok(())
     }
@@ -374,7 +374,7 @@ impl<R: Runtime> SharedLog<R> {
 
     /// Waits until the log is short of space, so a checkpoint is due. Only one task may wait.
     pub async fn needs_room(&self) {
-        self.inner.short_of_space.rung().await;
+        self.inner.short_of_space.notified().await;
     }
 
     /// How full the log is.
@@ -405,8 +405,8 @@ impl<R: Runtime> SharedLog<R> {
     pub fn stop(&self) {
         self.inner.stopped.store(true, Ordering::Release);
         self.log_state().drop_waiters();
-        self.inner.work.ring();
-        self.inner.bulk_work.ring();
+        self.inner.work.notify();
+        self.inner.bulk_work.notify();
     }
 }
 
@@ -607,12 +607,12 @@ impl<R: Runtime> Inner<R> {
                     idle = false;
                 }
                 Ok(None) if idle => {
-                    self.work.rung().await;
+                    self.work.notified().await;
                     self.carry_forward().await;
                     idle = false;
                 }
                 Ok(None) => {
-                    let work = self.work.rung();
+                    let work = self.work.notified();
                     let waited = R::Async::select2(work, alarm.until(mark_at)).await;
                     idle = matches!(waited, Select2::Second(()));
                 }
@@ -620,7 +620,7 @@ impl<R: Runtime> Inner<R> {
                     self.log_state.lock().fail(&error);
                     return self
                         .health
-                        .end(NodeEnd::Poisoned(format!("the log: {error}")));
+                        .end(NodeFailure::Poisoned(format!("the log: {error}")));
                 }
             }
         }
@@ -646,14 +646,14 @@ impl<R: Runtime> Inner<R> {
                     log_state.end_writing(self.runtime.now().mono);
                     log_state.written(batch, written);
                     if log_state.index.pressure() > Pressure::None {
-                        self.short_of_space.ring();
+                        self.short_of_space.notify();
                     }
                 }
                 Outcome::Full(batch) => log_state.index.put_back(batch),
                 Outcome::Failed(error) => {
                     log_state.fail(&error);
                     self.health
-                        .end(NodeEnd::Poisoned(format!("the log: {error}")));
+                        .end(NodeFailure::Poisoned(format!("the log: {error}")));
                     return false;
                 }
             }
@@ -668,7 +668,7 @@ impl<R: Runtime> Inner<R> {
     /// Writes payloads to extents, and passes their appends on once they are synced (rule 1).
     async fn write_payloads(self: Arc<Self>) {
         loop {
-            self.bulk_work.rung().await;
+            self.bulk_work.notified().await;
             loop {
                 if self.stopped.load(Ordering::Acquire) {
                     return;
@@ -690,7 +690,7 @@ impl<R: Runtime> Inner<R> {
                         log_state.staged = staged;
                         log_state.fail(&error);
                         let why = format!("a payload could not be stored: {error}");
-                        self.health.end(NodeEnd::Poisoned(why));
+                        self.health.end(NodeFailure::Poisoned(why));
                         return;
                     }
                 }
@@ -735,7 +735,7 @@ impl<R: Runtime> Inner<R> {
             log_state.refuse_barriers();
         }
         tracing::warn!(name: LogEvent::DiskFull.name(), ?groups, "disk is full; writes are waiting for free space");
-        self.short_of_space.ring();
+        self.short_of_space.notify();
         self.runtime.sleep(DISK_FULL_PAUSE).await;
     }
 
@@ -749,12 +749,12 @@ impl<R: Runtime> Inner<R> {
                     log_state.refuse_barriers();
                 }
                 // The writer also carries forward, and frees what was purged.
-                self.work.ring();
+                self.work.notify();
                 if !log_state.is_out_of_space || self.stopped.load(Ordering::Acquire) {
                     return;
                 }
             }
-            self.short_of_space.ring();
+            self.short_of_space.notify();
             self.runtime.sleep(FULL_PAUSE).await;
         }
     }

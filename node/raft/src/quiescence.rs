@@ -13,7 +13,7 @@ use openraft_rt::watch::WatchReceiver as _;
 use openraft_rt::{AsyncRuntime as _, Instant as _};
 use parking_lot::Mutex;
 use polyfs_net::log_event::LogEvent;
-use polyfs_net::notify::Bell;
+use polyfs_net::notify::Notify;
 use polyfs_net::runtime::Runtime;
 pub use polyfs_replication::quiescence::HIBERNATE_AFTER;
 use polyfs_replication::quiescence::{MemberProgress, Quiescence, ReplicaStatus};
@@ -86,7 +86,7 @@ pub(super) struct Quiescent {
     is_on: AtomicBool,
     /// When it last became quiescent.
     since: Mutex<Instant>,
-    woken: Bell,
+    woken: Notify,
 }
 
 impl Quiescent {
@@ -95,7 +95,7 @@ impl Quiescent {
             groups,
             is_on: AtomicBool::new(false),
             since: Mutex::default(),
-            woken: Bell::default(),
+            woken: Notify::default(),
         }
     }
 }
@@ -109,7 +109,7 @@ impl<R: Runtime> Replica<R> {
 
     /// Waits until it wakes. Only one task may wait.
     pub async fn woken(&self) {
-        self.quiet.woken.rung().await;
+        self.quiet.woken.notified().await;
     }
 
     /// Quiesces a leader, if every member has its whole log and has responded recently. `node_of` locates a member.
@@ -231,7 +231,7 @@ impl<R: Runtime> Replica<R> {
         self.quiet.groups.0.lock().woke(self.group());
         self.campaign_delay.delay_by(patience);
         self.raft().runtime_config().tick(true);
-        self.quiet.woken.ring();
+        self.quiet.woken.notify();
         true
     }
 

@@ -73,7 +73,7 @@ pub fn retired(dir: &impl Dir) -> Result<Marked, MarkError> {
 ///
 /// # Errors
 /// As [`MarkError`], except for a damaged list.
-pub(crate) fn doubts(dir: &impl Dir) -> Result<(Marked, Option<String>), MarkError> {
+pub(crate) fn read_suspects(dir: &impl Dir) -> Result<(Marked, Option<String>), MarkError> {
     let poison = poison(dir)?;
     match read(dir, Mark::Suspect) {
         Err(MarkError::Damaged(error)) => {

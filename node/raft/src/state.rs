@@ -28,7 +28,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use polyfs_net::log_event::{LogEvent, REPLICA_DESTROYED};
-use polyfs_net::notify::Bell;
+use polyfs_net::notify::Notify;
 pub use polyfs_net::replica::ReplicaRecord;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_region::split::Pieces;
@@ -53,7 +53,7 @@ use super::types::{
     GroupApplied, GroupCommand, LogId, SnapshotMeta, StoredMembership, TypeConfig, entry_bytes,
 };
 use crate::leading::Leading;
-use crate::store::Room;
+use crate::store::DiskSpace;
 pub use check::Checked;
 pub use checkpoint::CheckpointError;
 pub use children::PendingChild;
@@ -122,7 +122,7 @@ struct Inner<R: Runtime> {
     /// Serialises commits with each other and with the start of a checkpoint, without blocking a thread.
     turn: futures::lock::Mutex<()>,
     /// Notified when much state is only in memory.
-    crowded: Bell,
+    crowded: Notify,
     /// A task waits for `crowded` and makes checkpoints.
     relieved: AtomicBool,
     /// One checkpoint runs at a time, so that a caller returns only when its changes are durable, not when another
@@ -166,7 +166,7 @@ impl<R: Runtime> SharedState<R> {
             runtime,
             db,
             turn: futures::lock::Mutex::new(()),
-            crowded: Bell::default(),
+            crowded: Notify::default(),
             relieved: AtomicBool::new(false),
             checkpointing: futures::lock::Mutex::new(()),
             changed: AtomicBool::new(false),
@@ -196,14 +196,14 @@ impl<R: Runtime> SharedState<R> {
         self.inner.changed.store(true, Ordering::Release);
         let db = &self.inner.db;
         if db.pending_bytes() > PENDING_BYTES_ASK || db.pages_crowd() {
-            self.inner.crowded.ring();
+            self.inner.crowded.notify();
         }
     }
 
     /// Waits until so much state is only in memory that a checkpoint is due. Only one task may wait.
     pub async fn crowded(&self) {
         self.inner.relieved.store(true, Ordering::Release);
-        self.inner.crowded.rung().await;
+        self.inner.crowded.notified().await;
     }
 
     /// Takes the commit lock, which also excludes the start of a checkpoint. If far too much state is in memory, it
@@ -214,7 +214,7 @@ impl<R: Runtime> SharedState<R> {
             if !relieved || self.inner.db.pending_bytes() <= PENDING_BYTES_MAX {
                 break;
             }
-            self.inner.crowded.ring();
+            self.inner.crowded.notify();
             self.inner.runtime.sleep(PENDING_PAUSE).await;
         }
         self.inner.turn.lock().await
@@ -233,12 +233,12 @@ impl<R: Runtime> SharedState<R> {
     /// The space for file data: free space in the data files and on the disk, without the reserve, up to the node's
     /// capacity.
     #[must_use]
-    pub fn room(&self) -> Room {
+    pub fn room(&self) -> DiskSpace {
         let usage = self.inner.db.data().usage();
         let disk = self.inner.db.reserve().free_beyond().unwrap_or(0);
         let capacity = self.inner.capacity.load(Ordering::Acquire);
         let free = usage.free - usage.holes + disk;
-        Room {
+        DiskSpace {
             total: (usage.used + free).min(capacity),
             free: free.min(capacity.saturating_sub(usage.used)),
         }

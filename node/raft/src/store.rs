@@ -212,7 +212,7 @@ impl<R: Runtime> Store<R> {
             }
             started => started?,
         };
-        let (suspect, poisoned) = retired::doubts(&*dir)?;
+        let (suspect, poisoned) = retired::read_suspects(&*dir)?;
         let mut found = Found {
             retired: retired::retired(&*dir)?,
             suspect,
@@ -220,7 +220,7 @@ impl<R: Runtime> Store<R> {
             ..Found::default()
         };
         if found.poisoned.is_some() {
-            look_past_the_cache(&*dir)?;
+            verify_page_cache(&*dir)?;
         }
         // Both files exist before a node becomes a member. Without them it would appear empty.
         let member = identity.member.is_some();
@@ -248,7 +248,7 @@ impl<R: Runtime> Store<R> {
         let extents = &recovery.report.extents;
         let opened = StateDb::open_checked(Arc::clone(&dir), config.state, extents, sums);
         let opened = opened.map_err(|error| match error {
-            StoreError::Disk(error) => tell_next_start(&*dir, error).into(),
+            StoreError::Disk(error) => record_failure(&*dir, error).into(),
             StoreError::DataShort => StoreOpenError::Missing { file: DATA_FILE },
             error => error.into(),
         })?;
@@ -266,11 +266,11 @@ impl<R: Runtime> Store<R> {
         if torn {
             // Once the tail is truncated, only this mark informs the next start.
             with_reserve(opened.db.reserve(), || retired::write_torn(&*dir))
-                .map_err(|error| tell_next_start(&*dir, error))?;
+                .map_err(|error| record_failure(&*dir, error))?;
         }
         let log = recovery.start(&*dir, identity.boot.0);
         let mut log = log.map_err(|error| match error {
-            LogError::Disk(error) => tell_next_start(&*dir, error).into(),
+            LogError::Disk(error) => record_failure(&*dir, error).into(),
             error => StoreOpenError::from(error),
         })?;
         Ok(Self {
@@ -357,7 +357,7 @@ fn is_torn(dir: &impl Dir, report: &Recovered, found: &mut Found) -> Result<bool
         return Ok(before || report.verdict == Verdict::TornTail);
     };
     let Affected::Groups(groups) = affected else {
-        if misses_a_file(&dir.list()?) {
+        if has_segment_gap(&dir.list()?) {
             return Err(StoreOpenError::Missing { file: LOG_FILE });
         }
         return Err(StoreOpenError::LogBroken(*sequence));
@@ -370,7 +370,7 @@ fn is_torn(dir: &impl Dir, report: &Recovered, found: &mut Found) -> Result<bool
 
 /// P10: a start syncs what it recovered, and records a failure of that. Otherwise the next start would find the same
 /// bytes in the page cache, and its own sync would succeed.
-fn tell_next_start(dir: &impl Dir, error: DiskError) -> DiskError {
+fn record_failure(dir: &impl Dir, error: DiskError) -> DiskError {
     if let DiskError::Failed(why) = &error
         && let Err(error) = retired::write_poison(dir, why)
     {
@@ -380,7 +380,7 @@ fn tell_next_start(dir: &impl Dir, error: DiskError) -> DiskError {
 }
 
 /// Whether the numbers of the log's segments have a gap.
-fn misses_a_file(names: &[String]) -> bool {
+fn has_segment_gap(names: &[String]) -> bool {
     let numbers = names.iter().filter_map(|name| name.strip_prefix("log-"));
     let numbers: Vec<u32> = numbers.filter_map(|number| number.parse().ok()).collect();
     let highest = numbers.iter().max().copied().unwrap_or(0);
@@ -397,7 +397,7 @@ fn log_segments<D: Dir>(db: &StateDb<D>) -> Result<usize, StoreError> {
 
 /// P10: the page cache is not trusted after a failed sync. The log is read with direct I/O where the filesystem allows.
 /// A data file's cached blocks are trusted only if they match their checksums; nothing durable refers to the others.
-fn look_past_the_cache<D: Dir>(dir: &D) -> Result<(), StoreOpenError> {
+fn verify_page_cache<D: Dir>(dir: &D) -> Result<(), StoreOpenError> {
     for file in dir.list()? {
         if file.starts_with("state.") && !cache_is_true(dir, &file)? {
             return Err(StoreOpenError::CacheLies { file });
@@ -408,9 +408,12 @@ fn look_past_the_cache<D: Dir>(dir: &D) -> Result<(), StoreOpenError> {
 
 /// The space for file data, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct DiskSpace {
     /// The total space.
     pub total: u64,
     /// The free space.
     pub free: u64,
 }
+
+/// The former name of [`DiskSpace`].
+pub use self::DiskSpace as Room;

@@ -15,16 +15,16 @@ use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::NodeIdentity;
 use polyfs_raft::health::Health;
 use polyfs_raft::log_driver::SharedLog;
-use polyfs_raft::pace::Pace;
-use polyfs_raft::replica::Ground;
+use polyfs_raft::rate_limit::RateLimiter;
+use polyfs_raft::replica::ReplicaContext;
 use polyfs_raft::state::{SetAside, SharedState};
-use polyfs_raft::store::Room;
+use polyfs_raft::store::DiskSpace;
 
 use crate::error::NodeError;
 
 /// The shared resources of one node.
 pub(crate) struct Context<R: Runtime> {
-    replicas: Ground<R>,
+    replicas: ReplicaContext<R>,
     dir: Arc<R::Dir>,
     address: String,
     is_stopped: AtomicBool,
@@ -34,7 +34,7 @@ pub(crate) struct Context<R: Runtime> {
 }
 
 impl<R: Runtime> Context<R> {
-    pub(crate) fn new(replicas: Ground<R>, dir: Arc<R::Dir>, address: String) -> Arc<Self> {
+    pub(crate) fn new(replicas: ReplicaContext<R>, dir: Arc<R::Dir>, address: String) -> Arc<Self> {
         let (cancel, cancelled) = oneshot::channel();
         Arc::new(Self {
             replicas,
@@ -46,7 +46,7 @@ impl<R: Runtime> Context<R> {
         })
     }
 
-    pub(crate) fn replica_context(&self) -> &Ground<R> {
+    pub(crate) fn replica_context(&self) -> &ReplicaContext<R> {
         &self.replicas
     }
 
@@ -71,7 +71,7 @@ impl<R: Runtime> Context<R> {
     }
 
     /// The rate limit for snapshots and shards.
-    pub(crate) fn pace(&self) -> &Pace {
+    pub(crate) fn pace(&self) -> &RateLimiter {
         &self.replicas.pace
     }
 
@@ -110,7 +110,7 @@ impl<R: Runtime> Context<R> {
     }
 
     /// The space for file data.
-    pub(crate) fn room(&self) -> Room {
+    pub(crate) fn room(&self) -> DiskSpace {
         self.state().room()
     }
 

@@ -62,9 +62,10 @@ async fn ping<R: Runtime>(context: &Context<R>, peer: NodeId) -> (NodeId, Option
 /// The quorums of all groups and stripes; `None` unless this node is the master.
 fn quorums<R: Runtime>(master: &MasterLeader<R>) -> Option<BTreeSet<Quorum>> {
     // Only the master decodes the state.
-    master.steering(|_, _| ())?;
+    master.with_term(|_, _| ())?;
     let state = master.state()?;
-    let mut all = master.steering(|steering, now| steering.controller.quorums(now.mono, &state))?;
+    let mut all =
+        master.with_term(|term_state, now| term_state.controller.quorums(now.mono, &state))?;
     all.extend(crate::master::shards::quorums(master)?);
     Some(all)
 }

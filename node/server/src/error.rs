@@ -1,7 +1,7 @@
 //! The errors of a node.
 
 use polyfs_net::runtime::NetError;
-use polyfs_raft::health::NodeEnd;
+use polyfs_raft::health::NodeFailure;
 use polyfs_raft::replica::OpenError;
 use polyfs_raft::state::{CheckpointError, CreateError};
 use polyfs_schema::ids::{GroupId, ReplicaId};
@@ -40,7 +40,7 @@ pub enum NodeError {
     NoMember,
     /// A disk fault has stopped the node.
     #[error(transparent)]
-    End(#[from] NodeEnd),
+    End(#[from] NodeFailure),
     /// A mark of damage could not be written.
     #[error(transparent)]
     Disk(#[from] DiskError),

@@ -8,8 +8,8 @@ use polyfs_master::session_owners::{Admission, SessionOwners};
 use polyfs_master::state::tokens;
 use polyfs_net::conn::{Answerer, Conn};
 use polyfs_net::runtime::Runtime;
+use polyfs_net::sessions::Route;
 use polyfs_net::sessions::Sessions;
-use polyfs_net::sessions::Way;
 use polyfs_net::wire::{Call, Refused, Reply};
 use polyfs_region::restrict_assertion;
 use polyfs_schema::admin;
@@ -166,7 +166,7 @@ impl<R: Runtime> Gateway<R> {
             }
             (Call::Request(request), Some(rights)) => {
                 self.sessions
-                    .heard(request.header.session, &Way::Conn(from));
+                    .heard(request.header.session, &Route::Conn(from));
                 match self.groups.group(request.header.group) {
                     Some(group) => group.request_as(Some(rights), request, payload, answer),
                     None => answer(
@@ -176,7 +176,7 @@ impl<R: Runtime> Gateway<R> {
                 }
             }
             (Call::RenewLeases(mut frame), Some(rights)) => {
-                self.sessions.heard(frame.session, &Way::Conn(from));
+                self.sessions.heard(frame.session, &Route::Conn(from));
                 frame.assertions.retain_mut(|assertion| {
                     self.groups
                         .replica(assertion.to.group)
@@ -193,7 +193,8 @@ impl<R: Runtime> Gateway<R> {
             (Call::Master(request), _) => {
                 // The master needs a route for its notices.
                 if let MasterRequest::Renew { session, .. } = request {
-                    self.sessions.heard(session, &Way::Conn(Arc::clone(&from)));
+                    self.sessions
+                        .heard(session, &Route::Conn(Arc::clone(&from)));
                 }
                 match from.mount_info().get() {
                     Some(mount) => {

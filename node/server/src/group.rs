@@ -10,9 +10,9 @@
 //! ```
 
 mod chunk_reads;
+mod disk_space;
 mod load;
 mod reads;
-mod room;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,16 +53,16 @@ use crate::quotas::Quotas;
 use crate::router::Router;
 
 /// The most pending requests of one group. Further ones are refused.
-const ASKERS_MAX: usize = 4096;
+const PENDING_REQUESTS_MAX: usize = 4096;
 /// The most inputs handled on one view of the state.
 const TURN_INPUTS_MAX: usize = 64;
 /// The interval between ticks while the client has no timer.
 const IDLE: core::time::Duration = core::time::Duration::from_secs(1);
 /// An idle leader becomes quiescent after this time, which exceeds any pause within an operation of its state machine.
-const QUIET_AFTER: core::time::Duration = core::time::Duration::from_secs(5);
+const QUIESCE_AFTER: core::time::Duration = core::time::Duration::from_secs(5);
 
 /// A request, with its sender's rights and callback.
-struct Asked {
+struct PendingRequest {
     rights: Option<Rights>,
     request: Request,
     payload: Bytes,
@@ -73,7 +73,7 @@ struct Asked {
 
 /// An input of a group's task.
 enum Event {
-    Request(Asked),
+    Request(PendingRequest),
     Renew {
         session: SessionId,
         renewal: Renewal,
@@ -94,7 +94,7 @@ enum Event {
         good: bool,
     },
     /// The state has changed without a proposal of the leader.
-    Look,
+    StateChanged,
     Stop,
 }
 
@@ -119,7 +119,7 @@ pub struct Group<R: Runtime> {
     load: Arc<Mutex<Load>>,
     metrics: Arc<NodeMetrics>,
     /// When the last request arrived, or the leader's state machine was created.
-    stirred: Arc<Mutex<Option<Instant>>>,
+    last_request: Arc<Mutex<Option<Instant>>>,
 }
 
 impl<R: Runtime> Clone for Group<R> {
@@ -131,7 +131,7 @@ impl<R: Runtime> Clone for Group<R> {
             fetching: Arc::clone(&self.fetching),
             load: Arc::clone(&self.load),
             metrics: Arc::clone(&self.metrics),
-            stirred: Arc::clone(&self.stirred),
+            last_request: Arc::clone(&self.last_request),
         }
     }
 }
@@ -154,7 +154,7 @@ impl<R: Runtime> Group<R> {
             metrics,
         } = services;
         let (inbox, events) = mpsc::unbounded();
-        let stirred = Arc::default();
+        let last_request = Arc::default();
         let driver = Driver {
             runtime: runtime.clone(),
             replica: replica.clone(),
@@ -169,7 +169,7 @@ impl<R: Runtime> Group<R> {
             leading: None,
             term: 0,
             led_since: Instant::default(),
-            stirred: Arc::clone(&stirred),
+            last_request: Arc::clone(&last_request),
             active_at: Instant::default(),
             leadership: 0,
             askers: BTreeMap::new(),
@@ -185,7 +185,7 @@ impl<R: Runtime> Group<R> {
             fetching: Arc::default(),
             load: Arc::default(),
             metrics,
-            stirred,
+            last_request,
         }
     }
 
@@ -210,15 +210,15 @@ impl<R: Runtime> Group<R> {
     ) {
         self.load().note(&request.body);
         let answer = self.metrics.timed(&request.body, &payload, answer);
-        *self.stirred.lock() = Some(self.runtime.now().mono);
-        let asked = Asked {
+        *self.last_request.lock() = Some(self.runtime.now().mono);
+        let pending = PendingRequest {
             rights,
             request,
             payload,
             answer,
             fetched: None,
         };
-        chunk_reads::dispatch(self, asked);
+        chunk_reads::dispatch(self, pending);
     }
 
     /// Passes a mount's lease renewal to the group. `answer` is called once.
@@ -240,9 +240,9 @@ impl<R: Runtime> Group<R> {
     /// Whether the group needs lease frames that do not name it. A new leader waits for mounts to assert their leases.
     /// A busy leader may wait for an unresponsive holder, and counts that time only while its leadership is confirmed
     /// (P8).
-    pub(crate) fn hears_all_frames(&self, now: Instant) -> bool {
-        let stirred = *self.stirred.lock();
-        stirred.is_some_and(|at| now.since(at) <= LEASE_TERM)
+    pub(crate) fn needs_all_lease_frames(&self, now: Instant) -> bool {
+        let last_request = *self.last_request.lock();
+        last_request.is_some_and(|at| now.since(at) <= LEASE_TERM)
     }
 
     /// Reports that the master has ended a session.
@@ -258,7 +258,7 @@ impl<R: Runtime> Group<R> {
     /// Restarts the leader after the region has split.
     pub(crate) fn was_split(&self) {
         *self.load() = Load::default();
-        self.send(Event::Look);
+        self.send(Event::StateChanged);
     }
 
     /// Ends the task, and refuses the pending requests.
@@ -276,13 +276,13 @@ impl<R: Runtime> Group<R> {
 /// Refuses an event that will not be handled.
 fn refuse(event: Event, why: Refused) {
     match event {
-        Event::Request(Asked { answer, .. }) | Event::Renew { answer, .. } => {
+        Event::Request(PendingRequest { answer, .. }) | Event::Renew { answer, .. } => {
             answer(Reply::Refused(why), Bytes::new());
         }
         Event::SessionOver { .. }
         | Event::Input { .. }
         | Event::ReadRound { .. }
-        | Event::Look
+        | Event::StateChanged
         | Event::Stop => {}
     }
 }
@@ -302,7 +302,7 @@ struct Driver<R: Runtime> {
     /// The term of `leading`. `led_since` is when it last started or woke.
     term: u64,
     led_since: Instant,
-    stirred: Arc<Mutex<Option<Instant>>>,
+    last_request: Arc<Mutex<Option<Instant>>>,
     /// The time of the last input or output.
     active_at: Instant,
     /// Counts the leaderships in this process. Results for earlier ones are dropped.
@@ -316,7 +316,7 @@ struct Driver<R: Runtime> {
 /// The timer that has expired.
 enum Due {
     Tick,
-    Shelving,
+    Hibernation,
 }
 
 /// Waits for the next tick. A quiescent replica gets one when it is woken.
@@ -334,7 +334,7 @@ async fn due<R: Runtime>(
         .await
         .is_err()
     {
-        return Due::Shelving;
+        return Due::Hibernation;
     }
     Due::Tick
 }
@@ -342,11 +342,11 @@ async fn due<R: Runtime>(
 impl<R: Runtime> Driver<R> {
     async fn run(mut self, events: mpsc::UnboundedReceiver<Event>) {
         let mut events = events.ready_chunks(TURN_INPUTS_MAX);
-        let mut news = Some(self.news());
-        let mut looks = true;
+        let mut watchers = Some(self.watchers());
+        let mut watches_all = true;
         loop {
             let now = self.runtime.now().mono;
-            self.lull_if_idle(now);
+            self.quiesce_if_idle(now);
             let wants = self
                 .leading
                 .as_ref()
@@ -355,40 +355,40 @@ impl<R: Runtime> Driver<R> {
             // The full metrics change several times per entry, so they are watched only while a leadership begins. A
             // change of roles is reported before the full metrics show it.
             let changed = async {
-                match &mut news {
-                    Some((all, _)) if looks => all.changed().await,
+                match &mut watchers {
+                    Some((all, _)) if watches_all => all.changed().await,
                     Some((_, roles)) => roles.changed().await,
                     None => std::future::pending().await,
                 }
             };
             let was_quiet = self.replica.is_quiet();
             let due = due(&self.replica, &self.runtime, was_quiet, pause);
-            let came = R::Async::select3(events.next(), changed, due).await;
-            if matches!(came, Select3::Third(Due::Shelving)) {
+            let woken_by = R::Async::select3(events.next(), changed, due).await;
+            if matches!(woken_by, Select3::Third(Due::Hibernation)) {
                 if self.replica.hibernate().await {
-                    news = None;
+                    watchers = None;
                 }
                 continue;
             }
-            if matches!(came, Select3::First(_)) && self.leading.is_some() {
+            if matches!(woken_by, Select3::First(_)) && self.leading.is_some() {
                 self.replica.rouse().await;
                 self.active_at = self.runtime.now().mono;
             }
-            if news.is_none() && !(self.replica.is_quiet() && self.replica.is_shelved()) {
+            if watchers.is_none() && !(self.replica.is_quiet() && self.replica.is_shelved()) {
                 self.replica.resumed_raft().await;
-                (news, looks) = (Some(self.news()), true);
+                (watchers, watches_all) = (Some(self.watchers()), true);
             }
             if was_quiet && !self.replica.is_quiet() {
                 self.led_since = self.runtime.now().mono;
                 self.active_at = self.led_since;
             }
             let began = self.follow_leadership();
-            looks = match came {
-                Select3::Second(_) if looks => !began,
+            watches_all = match woken_by {
+                Select3::Second(_) if watches_all => !began,
                 Select3::Second(_) => true,
-                Select3::First(_) | Select3::Third(_) => looks,
+                Select3::First(_) | Select3::Third(_) => watches_all,
             };
-            let handled = match came {
+            let handled = match woken_by {
                 Select3::First(None) | Select3::Second(Err(_)) => break,
                 Select3::First(Some(events)) => self.take(events),
                 Select3::Second(Ok(())) => Ok(true),
@@ -409,14 +409,14 @@ impl<R: Runtime> Driver<R> {
     }
 
     /// Watches the full metrics and the roles of the current Raft instance.
-    fn news(&self) -> (Metrics<R>, Roles<R>) {
+    fn watchers(&self) -> (Metrics<R>, Roles<R>) {
         let raft = self.replica.raft();
         (raft.metrics(), raft.server_metrics())
     }
 
-    fn lull_if_idle(&self, now: Instant) {
-        let is_idle =
-            self.askers.is_empty() && now.since(self.active_at.max(self.led_since)) >= QUIET_AFTER;
+    fn quiesce_if_idle(&self, now: Instant) {
+        let is_idle = self.askers.is_empty()
+            && now.since(self.active_at.max(self.led_since)) >= QUIESCE_AFTER;
         if is_idle && self.leading.is_some() {
             let group = self.replica.group();
             self.replica
@@ -478,7 +478,7 @@ impl<R: Runtime> Driver<R> {
                     }
                     self.term = term;
                     self.led_since = now.mono;
-                    *self.stirred.lock() = Some(now.mono);
+                    *self.last_request.lock() = Some(now.mono);
                 }
                 Err(error) => tracing::warn!(%group, %error, "cannot start the region leader"),
             }
@@ -513,15 +513,15 @@ impl<R: Runtime> Driver<R> {
         let mut goes_on = true;
         for event in events {
             match event {
-                Event::Request(asked) => {
-                    let (request, payload) = (asked.request, asked.payload);
-                    let answer = asked.answer;
-                    if let Some(refusal) = self.no_room_for(&request) {
+                Event::Request(pending) => {
+                    let (request, payload) = (pending.request, pending.payload);
+                    let answer = pending.answer;
+                    if let Some(refusal) = self.refusal_for_space(&request) {
                         let refusal = Answer::Refused(refusal);
                         answer(Reply::Answer(refusal), Bytes::new());
                     } else if let Some(asker) = self.admit(answer) {
-                        fetched.extend(asked.fetched);
-                        inputs.push(Input::request(asker, asked.rights, request, payload));
+                        fetched.extend(pending.fetched);
+                        inputs.push(Input::request(asker, pending.rights, request, payload));
                     }
                 }
                 Event::Renew {
@@ -550,7 +550,7 @@ impl<R: Runtime> Driver<R> {
                 } if leadership == self.leadership => {
                     inputs.extend(self.reads.end(tokens, good));
                 }
-                Event::Input { .. } | Event::ReadRound { .. } | Event::Look => {}
+                Event::Input { .. } | Event::ReadRound { .. } | Event::StateChanged => {}
                 Event::Stop => goes_on = false,
             }
         }
@@ -564,7 +564,7 @@ impl<R: Runtime> Driver<R> {
     fn admit(&mut self, answer: Answerer) -> Option<Asker> {
         let refusal = if self.leading.is_none() {
             self.not_leader()
-        } else if self.askers.len() >= ASKERS_MAX {
+        } else if self.askers.len() >= PENDING_REQUESTS_MAX {
             Refusal::Unavailable("request queue is full".into())
         } else {
             self.next_asker += 1;
@@ -605,19 +605,19 @@ impl<R: Runtime> Driver<R> {
             return Ok(());
         }
         while let Some((token, query)) = leading.poll_source_read() {
-            self.in_time(self.router.clone().read_source(token, query));
+            self.spawn_input(self.router.clone().read_source(token, query));
         }
         self.leading = Some(leading);
         for output in outputs {
             self.active_at = now.mono;
-            self.carry_out(output, level);
+            self.perform(output, level);
         }
         self.propose();
         self.read_round(now.mono);
         Ok(())
     }
 
-    fn carry_out(&mut self, output: Output, level: Level) {
+    fn perform(&mut self, output: Output, level: Level) {
         match output {
             Output::Propose {
                 token,
@@ -653,7 +653,7 @@ impl<R: Runtime> Driver<R> {
                 request,
             } => {
                 let router = self.router.clone();
-                self.in_time(async move {
+                self.spawn_input(async move {
                     let answer = router.txn(places, request).await;
                     Input::TxnAnswer { token, answer }
                 });
@@ -664,7 +664,7 @@ impl<R: Runtime> Driver<R> {
                 query,
             } => {
                 let router = self.router.clone();
-                self.in_time(async move {
+                self.spawn_input(async move {
                     let answer = router.query(place, query).await;
                     Input::QueryAnswer { token, answer }
                 });
@@ -673,7 +673,7 @@ impl<R: Runtime> Driver<R> {
                 let leading = self.leading.as_ref().expect("only a leader has outputs");
                 let eras = leading.deletion_eras().to_vec();
                 let router = self.router.clone();
-                self.in_time(async move {
+                self.spawn_input(async move {
                     let answer = router.delete_in_eras(chunks, &eras).await;
                     Input::TxnAnswer { token, answer }
                 });
@@ -682,7 +682,7 @@ impl<R: Runtime> Driver<R> {
     }
 
     /// Runs `work`, and passes its result to the state machine of this leadership.
-    fn in_time(&self, work: impl Future<Output = Input> + Send + 'static) {
+    fn spawn_input(&self, work: impl Future<Output = Input> + Send + 'static) {
         let (inbox, leadership) = (self.inbox.clone(), self.leadership);
         self.runtime.spawn(async move {
             let input = work.await;
@@ -692,7 +692,7 @@ impl<R: Runtime> Driver<R> {
 
     fn answer(&mut self, asker: Asker, reply: Reply, payload: Bytes) {
         let answer = self.askers.remove(&asker);
-        answer.expect("a leader answers each asker once")(reply, payload);
+        answer.expect("a leader responds to each request once")(reply, payload);
     }
 
     /// Proposes all waiting commands as one batch.

@@ -132,7 +132,7 @@ impl<R: Runtime> Groups<R> {
         let is_concerned = |group: &&Group<R>| {
             let replica = group.replica();
 
-            (frame.regions.contains(&replica.group()) || group.hears_all_frames(now))
+            (frame.regions.contains(&replica.group()) || group.needs_all_lease_frames(now))
                 && replica
                     .state()
                     .descriptor()

@@ -215,7 +215,7 @@ impl<R: Runtime> Heartbeats<R> {
             };
             self.apply_response(&heard).await;
             if heard.master == Some(node) {
-                return self.master_client.contact().note_taken(told);
+                return self.master_client.contact().record_accepted(told);
             }
             target = heard.master;
             if target.is_none() {
@@ -227,7 +227,7 @@ impl<R: Runtime> Heartbeats<R> {
     }
 
     async fn apply_response(&self, heard: &Heard) {
-        self.master_client.contact().note_orders(heard);
+        self.master_client.contact().record_removal(heard);
         if let Some(rate) = heard.move_rate {
             self.context.pace().set(rate);
         }

@@ -4,7 +4,7 @@
 //! and then the periodic registrations.
 //!
 //! ```text
-//!  store ─▶ join() ─▶ Joined ─▶ Node::start_on ─▶ found_once ─▶ Joined::stay(node)
+//!  store ─▶ join() ─▶ Joined ─▶ Node::start_on ─▶ bootstrap_once ─▶ Joined::stay(node)
 //! ```
 
 use std::collections::BTreeSet;
@@ -34,13 +34,13 @@ use polyfs_store::disk::{Dir, DiskError};
 use thiserror::Error;
 
 use crate::groups::leader_report;
+use crate::membership::MembershipCheck;
 use crate::node::Node;
-use crate::standing::Standing;
 
 /// The file that holds the claim to bootstrap until the bootstrap is complete.
-const FOUNDING: &str = "founding";
+const BOOTSTRAP_FILE: &str = "founding";
 /// How often a member checks its membership.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(500);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How a node joins its cluster.
 #[derive(Clone, Debug)]
@@ -184,24 +184,24 @@ impl<R: Runtime> Joined<R> {
     /// Keeps the node registered while it runs, and reports this start to the master. The result signals when the node
     /// must stop.
     #[must_use]
-    pub fn stay(self, node: Node<R>) -> Broken {
+    pub fn stay(self, node: Node<R>) -> StopSignal {
         let (tell, told) = oneshot::channel();
-        let standing = Standing {
+        let membership = MembershipCheck {
             node: node.clone(),
             joiner: self.driver.joiner(),
         };
         let runtime = self.driver.runtime.clone();
-        runtime.spawn(standing.watch(tell));
+        runtime.spawn(membership.watch(tell));
         let context = Arc::clone(&node.parts.context);
         context.spawn(self.driver.stay(node, self.peers));
-        Broken(told)
+        StopSignal(told)
     }
 }
 
 /// Signals that a node must stop.
-pub struct Broken(oneshot::Receiver<JoinError>);
+pub struct StopSignal(oneshot::Receiver<JoinError>);
 
-impl Broken {
+impl StopSignal {
     /// Waits for the reason. Never completes if there is none.
     pub async fn wait(&mut self) -> JoinError {
         match (&mut self.0).await {
@@ -232,7 +232,7 @@ impl<R: Runtime> Driver<R> {
             }
             let now = self.runtime.now();
             let wake = self.machine.poll_timeout();
-            let pause = wake.map_or(LOOK_EVERY, |(at, _)| at.since(now.mono));
+            let pause = wake.map_or(CHECK_INTERVAL, |(at, _)| at.since(now.mono));
             let came = R::Async::select2(self.inputs.next(), self.runtime.sleep(pause)).await;
             let input = match came {
                 Select2::First(Some(input)) => input,
@@ -336,7 +336,7 @@ impl<R: Runtime> Driver<R> {
                     .as_ref()
                     .and_then(leader_report);
                 let _ = inbox.unbounded_send(Input::Master(led.map(|report| report.term)));
-                runtime.rest(LOOK_EVERY).await;
+                runtime.rest(CHECK_INTERVAL).await;
             }
         });
         while !node.is_stopped() {
@@ -431,7 +431,7 @@ async fn join_at<R: Runtime>(
 }
 
 fn read(dir: &impl Dir) -> Result<Option<Claim>, JoinError> {
-    let Some(bytes) = sealed_file::read(dir, FOUNDING)? else {
+    let Some(bytes) = sealed_file::read(dir, BOOTSTRAP_FILE)? else {
         return Ok(None);
     };
     let claim = Stored::from_stored(&bytes?)?;
@@ -439,13 +439,15 @@ fn read(dir: &impl Dir) -> Result<Option<Claim>, JoinError> {
 }
 
 fn write(dir: &impl Dir, claim: &Claim) -> Result<(), DiskError> {
-    sealed_file::write(dir, FOUNDING, &claim.to_stored())
+    sealed_file::write(dir, BOOTSTRAP_FILE, &claim.to_stored())
 }
 
 fn remove(dir: &impl Dir) -> Result<(), JoinError> {
-    Ok(sealed_file::remove(dir, FOUNDING)?)
+    Ok(sealed_file::remove(dir, BOOTSTRAP_FILE)?)
 }
 
+/// The former name of [`StopSignal`].
+pub use self::StopSignal as Broken;
 #[cfg(test)]
 mod tests {
     use polyfs_schema::ids::ClusterId;
@@ -454,7 +456,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_founding_record_is_read_back_or_said_to_be_damaged() {
+    fn a_bootstrap_record_is_read_back_or_reported_as_damaged() {
         let claim = Claim {
             cluster: ClusterId(5),
             nonce: 77,
@@ -463,15 +465,15 @@ mod tests {
         let dir = MemoryDir::new(1);
         assert!(read(&dir).unwrap().is_none());
         write(&dir, &claim).unwrap();
-        let bytes = dir.image(FOUNDING).len();
+        let bytes = dir.image(BOOTSTRAP_FILE).len();
         for at in 0..bytes {
-            dir.flip(FOUNDING, at, 1 << (at % 8));
+            dir.flip(BOOTSTRAP_FILE, at, 1 << (at % 8));
             let read = read(&dir);
             assert!(
                 matches!(read, Err(JoinError::Damaged(_))),
                 "byte {at}: a flipped bit is noticed"
             );
-            dir.flip(FOUNDING, at, 1 << (at % 8));
+            dir.flip(BOOTSTRAP_FILE, at, 1 << (at % 8));
         }
         let dir = dir.restart(2);
         assert_eq!(read(&dir).unwrap(), Some(claim));

@@ -1,12 +1,12 @@
 //! A PolyFS node: its replicas, the master service and the background work, generic over the runtime.
 #![warn(missing_docs)]
 
+pub mod bootstrap;
 mod compare;
 mod context;
 mod diagnosis;
 mod erasure;
 mod error;
-pub mod founding;
 mod gateway;
 pub mod group;
 mod groups;
@@ -16,6 +16,7 @@ mod level;
 mod local_node;
 pub mod master;
 mod master_client;
+mod membership;
 pub mod metrics;
 pub mod node;
 mod node_metrics;
@@ -29,7 +30,6 @@ pub mod router;
 pub mod server;
 pub mod shard;
 pub mod shard_health;
-mod standing;
 mod status;
 mod token_eras;
 mod usage_reporter;

@@ -10,7 +10,7 @@ use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use polyfs_master::controller::ReplicaTerms;
 use polyfs_net::conn::Answerer;
-use polyfs_net::notify::Bell;
+use polyfs_net::notify::Notify;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Members, Reply};
 use polyfs_schema::heartbeat::{Heard, Heartbeat};
@@ -27,14 +27,14 @@ use crate::groups::Groups;
 pub(crate) const REDIRECTS_MAX: usize = 4;
 
 /// A node that has had no heartbeat accepted for this long treats the master's messages as stale.
-const IN_TOUCH: Duration = Duration::from_secs(2);
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state of a node's contact with the master.
 #[derive(Default)]
-pub(crate) struct Known(Mutex<Facts>, Bell);
+pub(crate) struct Contact(Mutex<ContactState>, Notify);
 
 #[derive(Default)]
-struct Facts {
+struct ContactState {
     master: Option<NodeId>,
     version: u64,
     /// When the last heartbeat that the master accepted was sent.
@@ -42,15 +42,15 @@ struct Facts {
     is_removed: bool,
 }
 
-impl Known {
+impl Contact {
     /// Sends the next heartbeat without delay.
     pub(crate) fn hurry(&self) {
-        self.1.ring();
+        self.1.notify();
     }
 
     /// Waits for [`Self::hurry`].
     pub(crate) async fn hurried(&self) {
-        self.1.rung().await;
+        self.1.notified().await;
     }
 
     fn master(&self) -> Option<NodeId> {
@@ -75,17 +75,17 @@ impl Known {
         self.0.lock().is_removed
     }
 
-    pub(crate) fn note_orders(&self, heard: &Heard) {
+    pub(crate) fn record_removal(&self, heard: &Heard) {
         self.0.lock().is_removed |= heard.is_removed;
     }
 
-    pub(crate) fn note_taken(&self, now: Instant) {
+    pub(crate) fn record_accepted(&self, now: Instant) {
         self.0.lock().taken = Some(now);
     }
 
-    pub(crate) fn in_touch(&self, now: Instant) -> bool {
+    pub(crate) fn is_recent(&self, now: Instant) -> bool {
         let taken = self.0.lock().taken;
-        taken.is_some_and(|taken| now.since(taken) <= IN_TOUCH)
+        taken.is_some_and(|taken| now.since(taken) <= CONTACT_TIMEOUT)
     }
 }
 
@@ -93,7 +93,7 @@ impl Known {
 pub(crate) struct MasterClient<R: Runtime> {
     context: Arc<Context<R>>,
     groups: Arc<Groups<R>>,
-    contact: Known,
+    contact: Contact,
     /// Weak, because the master service holds this client.
     local: OnceLock<Weak<dyn LocalMaster>>,
 }
@@ -103,13 +103,13 @@ impl<R: Runtime> MasterClient<R> {
         Arc::new(Self {
             context: Arc::clone(context),
             groups: Arc::clone(groups),
-            contact: Known::default(),
+            contact: Contact::default(),
             local: OnceLock::new(),
         })
     }
 
     /// The state of the node's contact with the master.
-    pub(crate) fn contact(&self) -> &Known {
+    pub(crate) fn contact(&self) -> &Contact {
         &self.contact
     }
 

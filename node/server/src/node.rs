@@ -15,12 +15,12 @@ use polyfs_net::wire::{Members, NodeIdentity};
 use polyfs_raft::health::Health;
 use polyfs_raft::log_driver::SharedLog;
 use polyfs_raft::network::Backlogs;
-use polyfs_raft::pace::Pace;
-use polyfs_raft::quiet::Lull;
-use polyfs_raft::replica::{Ground, Replica};
+use polyfs_raft::quiescence::QuiescentGroups;
+use polyfs_raft::rate_limit::RateLimiter;
+use polyfs_raft::replica::{Replica, ReplicaContext};
 use polyfs_raft::state::{SetAside, SharedState};
-use polyfs_raft::store::{Room, Store};
-use polyfs_raft::witness::Witness;
+use polyfs_raft::store::{DiskSpace, Store};
+use polyfs_raft::vote_observer::VoteObserver;
 use polyfs_schema::heartbeat::Heartbeat;
 use polyfs_schema::ids::{Epoch, GroupId, Lineage, NodeId, ReplicaId, SessionId, StoreId};
 use polyfs_schema::kv::{Kv, KvError};
@@ -97,19 +97,19 @@ impl<R: Runtime> Node<R> {
         let state = SharedState::new(runtime.clone(), store.db).inspect_err(|_| log.stop())?;
         let links = Links::new(runtime.clone(), me, store.levels);
         let full_nodes = Arc::default();
-        let ground = Ground {
+        let replicas = ReplicaContext {
             backlogs: Backlogs::new(Arc::clone(&full_nodes)),
             runtime: runtime.clone(),
             log,
             state,
             links,
-            witness: Witness::default(),
-            pace: Pace::default(),
-            lull: Lull::default(),
+            witness: VoteObserver::default(),
+            pace: RateLimiter::default(),
+            lull: QuiescentGroups::default(),
             started: store.taken,
         };
         let (listener, address) = listener;
-        let (context, sessions) = (Context::new(ground, store.dir, address), Arc::default());
+        let (context, sessions) = (Context::new(replicas, store.dir, address), Arc::default());
         let resources = Resources {
             context: Arc::clone(&context),
             sessions: Arc::clone(&sessions),
@@ -160,7 +160,7 @@ impl<R: Runtime> Node<R> {
 
     /// The observer of the votes that its replicas grant.
     #[must_use]
-    pub fn witness(&self) -> &Witness {
+    pub fn witness(&self) -> &VoteObserver {
         &self.parts.context.replica_context().witness
     }
 
@@ -220,7 +220,7 @@ impl<R: Runtime> Node<R> {
 
     /// The space for file data.
     #[must_use]
-    pub fn room(&self) -> Room {
+    pub fn room(&self) -> DiskSpace {
         self.parts.context.room()
     }
 

@@ -33,13 +33,13 @@ use crate::node_metrics::NodeMetrics;
 use crate::peers::PeerStore;
 use crate::quotas::Quotas;
 use crate::replicas::checkpoints::Checkpointer;
+use crate::replicas::coalesced_heartbeats::CoalescedHeartbeats;
 use crate::replicas::directives::Directives;
 use crate::replicas::disk_faults::DiskFaults;
 use crate::replicas::disk_monitor::DiskMonitor;
 use crate::replicas::lifecycle::{Lifecycle, Machines};
 use crate::replicas::log_compaction::LogCompactor;
 use crate::replicas::marks::ReplicaMarks;
-use crate::replicas::pulses::Pulses;
 use crate::replicas::replica_gc::ReplicaGc;
 use crate::replicas::scrub::Scrubber;
 use crate::replicas::shutdown;
@@ -74,7 +74,7 @@ pub(crate) struct Parts<R: Runtime> {
     pub(crate) seal_exchange: Arc<SealExchange>,
     pub(crate) shard_reporter: Arc<ShardReporter<R>>,
     pub(crate) shards: Arc<ShardService<R>>,
-    pub(crate) pulses: Arc<Pulses<R>>,
+    pub(crate) pulses: Arc<CoalescedHeartbeats<R>>,
     pub(crate) scrubber: Arc<Scrubber<R>>,
     pub(crate) heartbeats: Arc<Heartbeats<R>>,
     pub(crate) master: Arc<Master<R>>,
@@ -158,7 +158,7 @@ impl<R: Runtime> Parts<R> {
         let ends = SessionEnds::new(&context, &groups, &master_client, &leader);
         Self {
             shards: ShardService::new(&context, &groups, &router, &shard_store),
-            pulses: Pulses::new(&context, &groups),
+            pulses: CoalescedHeartbeats::new(&context, &groups),
             scrubber: Scrubber::new(&context, &groups, &marks, &shard_store, &seal_exchange),
             heartbeats: Heartbeats::new(&context, &groups, &peers, &master_client, &marks),
             master: Master::new(&context, &groups, &leader, &controller, &ends),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use polyfs_net::notify::Bell;
+use polyfs_net::notify::Notify;
 use polyfs_raft::inodes::Inodes;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::volume::{Allowance, QuotaSource, QuotaTable, RegionUsage, Usage};
@@ -21,7 +21,7 @@ pub(crate) struct LedRegion {
 pub(crate) struct Quotas {
     view: Mutex<(QuotaTable, Vec<LedRegion>)>,
     /// Rung when a leader meets a volume that is newer than the table.
-    pub(crate) outdated: Bell,
+    pub(crate) outdated: Notify,
 }
 
 impl Quotas {
@@ -44,7 +44,7 @@ impl QuotaSource for Quotas {
         };
         let allowance = table.allowance(volume, local);
         if allowance == Allowance::Unknown {
-            self.outdated.ring();
+            self.outdated.notify();
         }
         allowance
     }

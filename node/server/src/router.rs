@@ -82,7 +82,7 @@ impl<R: Runtime> Router<R> {
         }
         // Concurrently, because intents block other transactions meanwhile.
         let replies: Option<Vec<_>> = join_all(parts).await.into_iter().collect();
-        replies?.into_iter().flatten().max_by_key(badness)
+        replies?.into_iter().flatten().max_by_key(severity)
     }
 
     /// Handles the part that belonged to one region when it was looked up.
@@ -360,7 +360,7 @@ impl<R: Runtime> Router<R> {
 }
 
 /// Ranks the responses of several regions. The highest decides.
-fn badness(reply: &TxnReply) -> u8 {
+fn severity(reply: &TxnReply) -> u8 {
     match reply {
         TxnReply::Prepared | TxnReply::Finished | TxnReply::Decided(Decision::Commit(_)) => 0,
         TxnReply::Decided(Decision::Abort) | TxnReply::Undecided => 1,

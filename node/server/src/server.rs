@@ -12,7 +12,7 @@ use polyfs_net::conn::{Conn, Incoming, Peer};
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::replica::LogId;
 use polyfs_net::runtime::Runtime;
-use polyfs_net::sessions::Way;
+use polyfs_net::sessions::Route;
 use polyfs_net::wire::{AppendHead, AppendStop, Call, Ends, Message, Refused, Reply};
 use polyfs_raft::failover;
 use polyfs_raft::network::append_request;
@@ -184,7 +184,7 @@ impl<R: Runtime> Server<R> {
                 let session = request.header.session;
                 self.node
                     .sessions()
-                    .heard(session, &Way::Conn(Arc::clone(from)));
+                    .heard(session, &Route::Conn(Arc::clone(from)));
                 let from = Arc::clone(from);
                 let answer = move |reply, payload| from.reply(id, reply, payload);
                 self.node.request(request, payload, Box::new(answer));
@@ -192,12 +192,12 @@ impl<R: Runtime> Server<R> {
             Call::RenewLeases(frame) => {
                 self.node
                     .sessions()
-                    .heard(frame.session, &Way::Conn(Arc::clone(from)));
+                    .heard(frame.session, &Route::Conn(Arc::clone(from)));
                 let from = Arc::clone(from);
                 let answer = move |reply, payload| from.reply(id, reply, payload);
                 self.node.renew_leases(&frame, Box::new(answer));
             }
-            Call::Master(MasterRequest::Join(joiner)) if self.goes_by_masters_id(from, &joiner) => {
+            Call::Master(MasterRequest::Join(joiner)) if self.has_masters_id(from, &joiner) => {
                 let (node, from) = (self.node.clone(), Arc::clone(from));
                 self.node.runtime().spawn(async move {
                     let reply = node.ask_master(MasterRequest::Join(joiner)).await;
@@ -268,7 +268,7 @@ impl<R: Runtime> Server<R> {
     /// Whether a node announces its own start while it is believed to be the master. It may be a second process on a
     /// copy of the store, which the master must refuse (P1). No node dials its own ID, so this node forwards the
     /// request.
-    fn goes_by_masters_id(&self, from: &Conn, joiner: &Joiner) -> bool {
+    fn has_masters_id(&self, from: &Conn, joiner: &Joiner) -> bool {
         matches!(from.peer(), Peer::Node(peer) if peer.store == joiner.store && self.node.master_node() == Some(peer.node))
             && !planted!("copy_asks_itself")
     }
@@ -279,7 +279,7 @@ impl<R: Runtime> Server<R> {
         if let MasterRequest::Renew { session, .. } = request {
             self.node
                 .sessions()
-                .heard(session, &Way::Conn(Arc::clone(from)));
+                .heard(session, &Route::Conn(Arc::clone(from)));
         }
         let conn = Arc::clone(from);
         let answer = Box::new(move |reply, payload| conn.reply(id, reply, payload));
@@ -416,7 +416,7 @@ impl<R: Runtime> Incoming for Server<R> {
             | Message::Batch(_)
             | Message::Ping
             | Message::Ack { .. } => {
-                unreachable!("a connection keeps answers to itself")
+                unreachable!("the connection handles these messages")
             }
         }
     }

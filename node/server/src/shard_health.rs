@@ -91,7 +91,7 @@ impl<R: Runtime> ShardReporter<R> {
             }
         }
         // A process that was paused finds outdated plans in its socket.
-        let is_timely = self.master_client.contact().in_touch(now);
+        let is_timely = self.master_client.contact().is_recent(now);
         let state = &mut *self.seal_exchange.0.lock();
         if is_timely
             && state

@@ -53,8 +53,11 @@ impl<R: Runtime> UsageReporter<R> {
         let mut delivered = BTreeMap::new();
         let (mut due, mut master) = (Instant::default(), None);
         while !self.context.is_stopped() {
-            let woken =
-                R::Async::select2(self.quotas.outdated.rung(), runtime.rest(REPORT_INTERVAL)).await;
+            let woken = R::Async::select2(
+                self.quotas.outdated.notified(),
+                runtime.rest(REPORT_INTERVAL),
+            )
+            .await;
             if self.context.links().gate().level() < Some(Level::VOLUMES) {
                 continue;
             }

@@ -28,7 +28,7 @@ use polyfs_store::disk::{Dir, Disk as _, DiskError, OpenMode};
 use thiserror::Error;
 
 /// The time limit for receiving a request.
-const PATIENCE: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// After this many, a node reconnects, and so resolves the waypoint's name again.
 const REQUESTS_PER_CONNECTION: usize = 20;
 /// How often old registrations are expired.
@@ -173,7 +173,7 @@ impl<R: Runtime> Service<R> {
         pending: Arc<()>,
     ) {
         let mut pending = Some(pending);
-        let timeout = with_handshake(self.runtime.net(), PATIENCE);
+        let timeout = with_handshake(self.runtime.net(), REQUEST_TIMEOUT);
         for _ in 0..REQUESTS_PER_CONNECTION {
             let served =
                 R::Async::timeout(timeout, self.serve_one(&mut sender, &mut receiver)).await;
@@ -302,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_file_of_a_newer_version_is_not_to_be_removed() {
+    fn a_newer_state_file_is_not_reported_as_damaged() {
         let dir = MemoryDir::new(1);
         write(&dir, "state", Some(ClusterId(7))).expect("the disk works");
         assert_eq!(

@@ -92,9 +92,9 @@ pub struct Report {
 /// When a region cannot be read.
 pub async fn run<R: Runtime>(
     access: Access<R>,
-    told: &(dyn Fn(Progress) + Sync),
+    on_progress: &(dyn Fn(Progress) + Sync),
 ) -> Result<Report, FsckError> {
-    Auditor::new(access, told, false).await?.run().await
+    Auditor::new(access, on_progress, false).await?.run().await
 }
 
 /// Finds the shards that are missing, or that their holders know to be damaged. It reads no file data.
@@ -124,9 +124,9 @@ pub struct Coverage {
 /// When the master is unavailable.
 pub async fn run_available<R: Runtime>(
     access: Access<R>,
-    told: &(dyn Fn(Progress) + Sync),
+    on_progress: &(dyn Fn(Progress) + Sync),
 ) -> Result<(Report, Coverage), FsckError> {
-    let mut auditor = Auditor::new(access, told, true).await?;
+    let mut auditor = Auditor::new(access, on_progress, true).await?;
     let report = auditor.run().await?;
     let coverage = auditor.coverage(&report).await?;
     Ok((report, coverage))
@@ -143,7 +143,7 @@ fn depends_on(regions: &[RegionLine], ino: Ino, kind: FileKind) -> bool {
 
 struct Auditor<'a, R: Runtime> {
     reader: Reader<R>,
-    told: &'a (dyn Fn(Progress) + Sync),
+    on_progress: &'a (dyn Fn(Progress) + Sync),
     /// Files with chunks in skipped regions.
     unchecked: BTreeSet<Ino>,
 }
@@ -151,13 +151,13 @@ struct Auditor<'a, R: Runtime> {
 impl<'a, R: Runtime> Auditor<'a, R> {
     async fn new(
         access: Access<R>,
-        told: &'a (dyn Fn(Progress) + Sync),
+        on_progress: &'a (dyn Fn(Progress) + Sync),
         skips: bool,
     ) -> Result<Self, FsckError> {
         let (reader, unchecked) = (Reader::new(access, skips).await?, BTreeSet::new());
         Ok(Self {
             reader,
-            told,
+            on_progress,
             unchecked,
         })
     }
@@ -207,7 +207,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
 
     fn tell(&self, stage: &'static str, done: usize, total: Option<usize>) {
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-        (self.told)(Progress {
+        (self.on_progress)(Progress {
             stage,
             done: count(done),
             total: total.map(count),
@@ -234,7 +234,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         let mut unclaimed: Vec<ChunkName> = unclaimed.collect();
         unclaimed.retain(|chunk| self.reader.gap(Space::Meta, chunk.ino.place()).is_none());
         let mut written: Vec<ChunkName> = census.written().collect();
-        self.judge_borrowed(&census, &mut report).await?;
+        self.check_borrowed(&census, &mut report).await?;
         drop(census);
         written.sort_by_key(|chunk| (chunk.place(), *chunk));
         unclaimed.sort_by_key(|chunk| (chunk.place(), *chunk));
@@ -244,12 +244,12 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         let broken = broken.filter(|(_, state)| *state != ChunkState::Whole);
         let broken: Vec<ChunkName> = broken.map(|(chunk, _)| chunk).collect();
         self.settle(suspects, &mut report).await?;
-        self.judge_broken(&broken, &mut report).await?;
-        self.judge_unclaimed(&unclaimed, &mut report).await?;
-        shards::check(&mut self.reader, true, self.told, &mut report).await?;
-        let (told, stage) = (self.told, "verifying snapshot data");
+        self.check_incomplete(&broken, &mut report).await?;
+        self.check_unclaimed(&unclaimed, &mut report).await?;
+        shards::check(&mut self.reader, true, self.on_progress, &mut report).await?;
+        let (on_progress, stage) = (self.on_progress, "verifying snapshot data");
         let progress = |done: usize| {
-            told(Progress {
+            on_progress(Progress {
                 stage,
                 done: done as u64,
                 total: None,
@@ -385,7 +385,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
     }
 
     /// A missing origin is damage if the file still borrows the chunk afterwards.
-    async fn judge_borrowed(
+    async fn check_borrowed(
         &mut self,
         census: &Census,
         report: &mut Report,
@@ -422,7 +422,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
     }
 
     /// Checks a written chunk that is incomplete. It counts only if the map names it both before and after the probe.
-    async fn judge_broken(
+    async fn check_incomplete(
         &mut self,
         suspects: &[ChunkName],
         report: &mut Report,
@@ -450,7 +450,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
 
     /// P9: checks a chunk that a later read of the map does not name. A chunk that is being freed is deleted before its
     /// garbage record, so it is probed again after that record is read.
-    async fn judge_unclaimed(
+    async fn check_unclaimed(
         &mut self,
         suspects: &[ChunkName],
         report: &mut Report,

@@ -14,7 +14,7 @@ use thiserror::Error;
 
 use super::admin;
 use crate::Access;
-use crate::status::{Known, look};
+use crate::status::{ClusterView, look};
 
 /// Why a volume's erasure policy cannot be set.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -65,7 +65,7 @@ pub async fn status<R: Runtime>(access: &Access<R>) -> Result<Option<ErasureStat
 /// # Errors
 /// As [`ErasureError`].
 pub async fn check_cluster<R: Runtime>(access: &Access<R>) -> Result<(), ErasureError> {
-    let Known::Cluster(status) = look(access).await else {
+    let ClusterView::Cluster(status) = look(access).await else {
         return Err(VolumeError::Unavailable.into());
     };
     if status.level.current < Level::ERASURE {

@@ -14,11 +14,11 @@ use crate::conn::Conn;
 /// The feature levels of one process's links.
 pub struct Gate {
     known: Levels,
-    heard: Mutex<Heard>,
+    state: Mutex<State>,
 }
 
 #[derive(Default)]
-struct Heard {
+struct State {
     level: Option<Level>,
     left_out: Option<UnknownLevel>,
     /// Accepted connections from peers that support fewer levels than this process.
@@ -27,8 +27,8 @@ struct Heard {
 
 impl Gate {
     pub(super) fn new(known: Levels) -> Self {
-        let heard = Mutex::default();
-        Self { known, heard }
+        let state = Mutex::default();
+        Self { known, state }
     }
 
     /// The levels that this process supports.
@@ -40,19 +40,19 @@ impl Gate {
     /// A lower bound of the cluster's level, as reported by a master. Features are enabled by this value.
     #[must_use]
     pub fn level(&self) -> Option<Level> {
-        self.heard.lock().level
+        self.state.lock().level
     }
 
     /// Why this process cannot take part in its cluster, if that is known.
     #[must_use]
     pub fn left_out(&self) -> Option<UnknownLevel> {
-        self.heard.lock().left_out
+        self.state.lock().left_out
     }
 
     /// Checks that this process supports a level that a member has reported.
     pub fn check(&self, level: Level) -> Result<(), UnknownLevel> {
         self.known.check(level).inspect_err(|unknown| {
-            if self.heard.lock().left_out.replace(*unknown).is_none() {
+            if self.state.lock().left_out.replace(*unknown).is_none() {
                 tracing::warn!("{unknown}");
             }
         })
@@ -66,22 +66,22 @@ impl Gate {
     /// Arranges to close a connection when the level rises above what its peer supports.
     pub(super) fn watch(&self, conn: &Arc<Conn>, theirs: Levels) {
         if theirs.newest < self.known.newest {
-            self.heard.lock().older.push((theirs, Arc::downgrade(conn)));
+            self.state.lock().older.push((theirs, Arc::downgrade(conn)));
             // The level may have risen during the handshake.
-            self.close_outgrown();
+            self.close_outdated();
         }
     }
 
     /// Records that the cluster has reached this level. Returns whether the known level rose.
     pub fn raise(&self, level: Level) -> bool {
         {
-            let mut heard = self.heard.lock();
-            if heard.level >= Some(level) {
+            let mut state = self.state.lock();
+            if state.level >= Some(level) {
                 return false;
             }
-            heard.level = Some(level);
+            state.level = Some(level);
         }
-        self.close_outgrown();
+        self.close_outdated();
         true
     }
 
@@ -100,17 +100,17 @@ impl Gate {
         }
     }
 
-    fn close_outgrown(&self) {
-        let outgrown: Vec<_> = {
-            let mut heard = self.heard.lock();
-            let level = heard.level;
-            let is_over = |(theirs, conn): &mut (Levels, Weak<Conn>)| {
+    fn close_outdated(&self) {
+        let outdated: Vec<_> = {
+            let mut state = self.state.lock();
+            let level = state.level;
+            let is_outdated = |(theirs, conn): &mut (Levels, Weak<Conn>)| {
                 Some(theirs.newest) < level || conn.strong_count() == 0
             };
-            heard.older.extract_if(.., is_over).collect()
+            state.older.extract_if(.., is_outdated).collect()
         };
         // Closed after the lock is released. The peers redial, and the handshake gives them the reason.
-        for conn in outgrown.iter().filter_map(|(_, conn)| conn.upgrade()) {
+        for conn in outdated.iter().filter_map(|(_, conn)| conn.upgrade()) {
             conn.close();
         }
     }

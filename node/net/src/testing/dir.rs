@@ -87,7 +87,7 @@ fn reading_and_writing<D: Dir>(dir: &D) {
     assert_eq!(
         file.read_at(5, &mut more),
         Err(DiskError::UnexpectedEnd(5)),
-        "a short file says so"
+        "a read beyond the end is short"
     );
     assert_eq!(
         file.read_at(10, &mut []),
@@ -119,7 +119,7 @@ fn lengths<D: Dir>(dir: &D) {
     assert!(back[..5000].iter().all(|byte| *byte == 7));
     assert!(
         back[5000..].iter().all(|byte| *byte == 0),
-        "old bytes never come back after a cut"
+        "truncated bytes never reappear"
     );
     assert_eq!(file.set_len(0), Ok(()));
     assert_eq!(file.len(), Ok(0));
@@ -233,6 +233,6 @@ fn handles_share_a_file<D: Dir>(dir: &D) {
 }
 
 fn space<D: Dir>(dir: &D) {
-    let space = dir.space().expect("a filesystem knows its room");
+    let space = dir.space().expect("a filesystem reports its free space");
     assert!(space.free > 0 && space.free <= space.total, "{space:?}");
 }

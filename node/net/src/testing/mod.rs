@@ -4,9 +4,9 @@
 //! contract is violated. Only built with the feature `testing`.
 
 mod dir;
+mod machine;
 mod net;
-mod whole;
 
 pub use dir::dir;
+pub use machine::runtime;
 pub use net::net;
-pub use whole::runtime;

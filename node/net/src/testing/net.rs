@@ -14,13 +14,13 @@ pub async fn net<N: Net>(net: &N, host: &str) {
     frames_arrive_in_order(net, host).await;
     all_sizes_arrive(net, host).await;
     both_ways_at_once(net, host).await;
-    many_connections_are_apart(net, host).await;
+    connections_are_independent(net, host).await;
     closing_is_seen_after_the_last_frame(net, host).await;
     dropping_one_half_leaves_the_other(net, host).await;
     too_large_a_frame_is_refused(net, host).await;
     an_abandoned_receive_loses_nothing(net, host).await;
     an_abandoned_send_breaks_the_connection(net, host).await;
-    nobody_listens(net, host).await;
+    dialling_a_closed_port_fails(net, host).await;
 }
 
 type Half<N> = (<N as Net>::Sender, <N as Net>::Receiver);
@@ -131,7 +131,7 @@ async fn both_ways_at_once<N: Net>(net: &N, host: &str) {
     join(join(a_to_b, b_to_a), join(at_a, at_b)).await;
 }
 
-async fn many_connections_are_apart<N: Net>(net: &N, host: &str) {
+async fn connections_are_independent<N: Net>(net: &N, host: &str) {
     let mut listener = listen(net, host).await;
     let mut clients = vec![];
     let mut servers = vec![];
@@ -164,7 +164,10 @@ async fn closing_is_seen_after_the_last_frame<N: Net>(net: &N, host: &str) {
     );
     assert_same(&peer.receive().await.expect("sent before"), &frame(2, &[]));
     assert_eq!(peer.receive().await, Err(NetError::Closed));
-    assert!(peer.receive().await.is_err(), "an end stays an end");
+    assert!(
+        peer.receive().await.is_err(),
+        "a closed connection stays closed"
+    );
 }
 
 async fn dropping_one_half_leaves_the_other<N: Net>(net: &N, host: &str) {
@@ -175,7 +178,10 @@ async fn dropping_one_half_leaves_the_other<N: Net>(net: &N, host: &str) {
         .await
         .expect("sending works");
     assert_same(
-        &receiver.receive().await.expect("the other way is open"),
+        &receiver
+            .receive()
+            .await
+            .expect("the other direction is open"),
         &frame(1, &[1]),
     );
     drop(receiver);
@@ -254,17 +260,17 @@ async fn an_abandoned_send_breaks_the_connection<N: Net>(net: &N, host: &str) {
     }
 }
 
-async fn nobody_listens<N: Net>(net: &N, host: &str) {
+async fn dialling_a_closed_port_fails<N: Net>(net: &N, host: &str) {
     let listener = listen(net, host).await;
     let address = listener.address();
     assert!(
         net.listen(&address).await.is_err(),
-        "an address is listened at once only"
+        "an address can be bound only once"
     );
     drop(listener);
     assert!(
         net.dial(&address).await.is_err(),
-        "where nobody listens nobody answers"
+        "dialling a closed port fails"
     );
     assert!(
         net.dial("no-such-name.invalid:1").await.is_err(),

@@ -49,7 +49,7 @@ impl<R: Runtime> SharedLog<R> {
             }
             log_state.barrier()?
         };
-        self.inner.bulk_work.ring();
+        self.inner.bulk_work.notify();
         match completion.await.unwrap_or(Err(LogError::Poisoned)) {
             Ok(()) | Err(LogError::Full) => Ok(()),
             Err(error) => Err(error),

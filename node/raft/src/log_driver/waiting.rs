@@ -25,8 +25,8 @@ impl<R: Runtime> SharedLog<R> {
     /// If the log has failed. `Full` if it has just run out of space: retry.
     pub async fn barrier(&self) -> Result<(), LogError> {
         let completion = self.log_state().barrier()?;
-        self.inner.work.ring();
-        self.inner.bulk_work.ring();
+        self.inner.work.notify();
+        self.inner.bulk_work.notify();
         completion.await.unwrap_or(Err(LogError::Poisoned))
     }
 
@@ -41,8 +41,8 @@ impl<R: Runtime> SharedLog<R> {
             let mut log_state = self.log_state();
             (log_state.last_indexes(), log_state.barrier()?)
         };
-        self.inner.work.ring();
-        self.inner.bulk_work.ring();
+        self.inner.work.notify();
+        self.inner.bulk_work.notify();
         completion.await.unwrap_or(Err(LogError::Poisoned))?;
         Ok(last)
     }
@@ -119,8 +119,8 @@ impl<R: Runtime> SharedLog<R> {
     }
 
     async fn wait_for_staged(&self, completion: Option<Completion>) -> Result<(), LogError> {
-        self.inner.work.ring();
-        self.inner.bulk_work.ring();
+        self.inner.work.notify();
+        self.inner.bulk_work.notify();
         if self.inner.stopped.load(Ordering::Acquire) {
             return Err(LogError::Poisoned);
         }

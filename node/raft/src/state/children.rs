@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
-use polyfs_net::notify::Bell;
+use polyfs_net::notify::Notify;
 use polyfs_net::runtime::Runtime;
 use polyfs_region::split::Newborn;
 use polyfs_schema::ids::{GroupId, Lineage, ReplicaId};
@@ -36,13 +36,13 @@ pub struct PendingChild {
 #[derive(Debug, Default)]
 pub struct PendingChildren {
     waiting: Mutex<BTreeMap<GroupId, PendingChild>>,
-    notify: Bell,
+    notify: Notify,
 }
 
 impl PendingChildren {
     /// Waits until a split has been applied. Only one task may wait.
     pub async fn news(&self) {
-        self.notify.rung().await;
+        self.notify.notified().await;
     }
 
     pub fn waiting(&self) -> Vec<PendingChild> {
@@ -153,7 +153,7 @@ impl<R: Runtime> GroupState<R> {
         } else {
             shared.sweep_later(parent.lineage);
         }
-        shared.pending_children().notify.ring();
+        shared.pending_children().notify.notify();
     }
 }
 

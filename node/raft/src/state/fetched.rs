@@ -29,17 +29,17 @@ pub struct Fetched {
     part: Part,
     map: Arc<PageMap>,
     bytes: Bytes,
-    _room: Room,
+    _room: DiskSpace,
 }
 
 /// A reservation of memory, released when it is dropped.
 #[derive(Debug)]
-struct Room {
+struct DiskSpace {
     bytes: usize,
     taken: Arc<AtomicUsize>,
 }
 
-impl Drop for Room {
+impl Drop for DiskSpace {
     fn drop(&mut self) {
         self.taken.fetch_sub(self.bytes, Ordering::AcqRel);
     }
@@ -56,7 +56,7 @@ pub struct Waiting {
 impl Waiting {
     /// Keeps bytes that were read with `map`, if they fit.
     pub(crate) fn hold(&self, part: Part, map: Arc<PageMap>, bytes: Bytes) -> Option<Fetched> {
-        let room = Room {
+        let room = DiskSpace {
             bytes: bytes.len(),
             taken: Arc::clone(&self.taken),
         };

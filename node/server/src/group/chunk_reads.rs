@@ -12,7 +12,7 @@ use polyfs_raft::replica::Replica;
 use polyfs_raft::state::ChunkPart;
 use polyfs_schema::request::{Answer, DataReply};
 
-use super::{Asked, Event, Group, refuse};
+use super::{Event, Group, PendingRequest, refuse};
 
 /// Reads of one group that wait for the disk at a time; more are refused.
 const FETCHING_MAX: usize = 1024;
@@ -20,43 +20,52 @@ const FETCHING_MAX: usize = 1024;
 const LANE_BYTES_MIN: u32 = 64 << 10;
 
 /// Serves a request, or passes it to the group's task. Reads may overtake each other.
-pub(super) fn dispatch<R: Runtime>(group: &Group<R>, asked: Asked) {
-    let slow_part = asked.request.body.chunk_read().and_then(|read| {
+pub(super) fn dispatch<R: Runtime>(group: &Group<R>, pending: PendingRequest) {
+    let slow_part = pending.request.body.chunk_read().and_then(|read| {
         let part = ChunkPart::new(read.chunk, read.offset, read.len)?;
         // `read_waits` does not look at old pages.
-        let is_slow = read.len >= LANE_BYTES_MIN || asked.request.body.snapshot().is_some();
+        let is_slow = read.len >= LANE_BYTES_MIN || pending.request.body.snapshot().is_some();
         (is_slow || group.replica.state().read_waits(&part)).then_some(part)
     });
     if slow_part.is_none() {
-        return respond(group, asked, None);
+        return respond(group, pending, None);
     }
     if group.fetching.fetch_add(1, Ordering::AcqRel) >= FETCHING_MAX {
         group.fetching.fetch_sub(1, Ordering::AcqRel);
-        return refuse(Event::Request(asked), Refused::Overloaded);
+        return refuse(Event::Request(pending), Refused::Overloaded);
     }
     let on_lane = group.clone();
     drop(group.runtime.blocking(Lane::Read, move || {
-        respond(&on_lane, asked, slow_part);
+        respond(&on_lane, pending, slow_part);
         on_lane.fetching.fetch_sub(1, Ordering::AcqRel);
     }));
 }
 
-fn respond<R: Runtime>(group: &Group<R>, mut asked: Asked, slow_part: Option<ChunkPart>) {
+fn respond<R: Runtime>(
+    group: &Group<R>,
+    mut pending: PendingRequest,
+    slow_part: Option<ChunkPart>,
+) {
     let replica = group.replica();
-    if let Some((reply, bytes)) = read_directly(replica, &asked) {
-        return (asked.answer)(Reply::Answer(Answer::Data(Ok(reply))), bytes);
+    if let Some((reply, bytes)) = read_directly(replica, &pending) {
+        return (pending.answer)(Reply::Answer(Answer::Data(Ok(reply))), bytes);
     }
     // A follower is about to refuse it.
     let slow_part = slow_part.filter(|_| replica.is_leader());
-    asked.fetched = slow_part.and_then(|part| replica.state().fetch(&part));
-    group.send(Event::Request(asked));
+    pending.fetched = slow_part.and_then(|part| replica.state().fetch(&part));
+    group.send(Event::Request(pending));
 }
 
-fn read_directly<R: Runtime>(replica: &Replica<R>, asked: &Asked) -> Option<(DataReply, Bytes)> {
-    if !asked.request.body.is_replica_read() || !replica.is_trusted() {
+fn read_directly<R: Runtime>(
+    replica: &Replica<R>,
+    pending: &PendingRequest,
+) -> Option<(DataReply, Bytes)> {
+    if !pending.request.body.is_replica_read() || !replica.is_trusted() {
         return None;
     }
-    let found = replica.state().serve_read(asked.rights, &asked.request)?;
+    let found = replica
+        .state()
+        .serve_read(pending.rights, &pending.request)?;
     if !replica.is_leader() {
         tracing::debug!(name: LogEvent::FollowerRead.name(), group = %replica.group(), "follower served a read");
     }

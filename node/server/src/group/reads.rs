@@ -27,7 +27,7 @@ pub(super) struct Reads {
     /// Completes when the latest round has reported, so that rounds end in order.
     latest: Option<oneshot::Receiver<()>>,
     /// When the last round that used no earlier acknowledgement began; `None` if a round has failed since.
-    thorough: Option<Instant>,
+    last_full_round: Option<Instant>,
 }
 
 impl Reads {
@@ -38,17 +38,21 @@ impl Reads {
         if planted!("old_answers_confirm") {
             return Duration::MAX;
         }
-        if self.rounds == 1 && self.thorough.is_some_and(|at| now < at + RAFT_HEARTBEAT) {
+        if self.rounds == 1
+            && self
+                .last_full_round
+                .is_some_and(|at| now < at + RAFT_HEARTBEAT)
+        {
             return CONFIRMED_FOR;
         }
-        self.thorough = Some(now);
+        self.last_full_round = Some(now);
         Duration::ZERO
     }
 
     /// Ends the round of these tokens, and returns the inputs for the state machine.
     pub(super) fn end(&mut self, tokens: Vec<Token>, good: bool) -> impl Iterator<Item = Input> {
         self.rounds = self.rounds.saturating_sub(1);
-        self.thorough = self.thorough.filter(|_| good);
+        self.last_full_round = self.last_full_round.filter(|_| good);
         tokens.into_iter().map(move |token| match good {
             true => Input::ReadReady { token },
             false => Input::ReadFailed { token },
@@ -67,7 +71,7 @@ impl<R: Runtime> Driver<R> {
         // A replica that is left as the only voter honours no lease: it elects itself as soon as it learns that.
         if !self.replica.is_settled_voter(self.replica.id()) && !planted!("outgoing_leader_trusts")
         {
-            self.reads.thorough = None;
+            self.reads.last_full_round = None;
         }
         let max_age = self.reads.begin(now);
         let tokens = std::mem::take(&mut self.reads.waiting);
@@ -95,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn earlier_answers_do_only_soon_after_a_round_that_took_none() {
+    fn old_acknowledgements_count_only_soon_after_a_full_round() {
         let mut reads = Reads::default();
         let mut round = |ms: u64, good| {
             let age = reads.begin(Instant(ms * 1_000_000));

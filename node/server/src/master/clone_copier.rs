@@ -62,7 +62,7 @@ pub(super) async fn run<R: Runtime>(
 }
 
 fn is_wanted<R: Runtime>(master: &MasterLeader<R>, id: VolumeId) -> Option<()> {
-    master.steering(|_, _| ())?;
+    master.with_term(|_, _| ())?;
     let is_copying = master
         .state()?
         .catalog

@@ -18,11 +18,11 @@ use polyfs_schema::level::Level;
 use polyfs_schema::messages::{AdminRefusal, RefusalReason};
 
 use super::shards;
-use super::steering::STEER_EVERY;
+use super::term_state::POLL_INTERVAL;
 use crate::context::Context;
 use crate::heartbeat::{Heard, Heartbeat};
 use crate::master::leader::MasterLeader;
-use crate::master::steering::Steering;
+use crate::master::term_state::TermState;
 use crate::master_client::MasterClient;
 use crate::replicas::directives::Directives;
 use crate::rollback::Monitor;
@@ -77,23 +77,23 @@ impl<R: Runtime> ControllerDriver<R> {
         let state = self.leader.state()?;
         let me = self.context.identity().node;
         let node = heartbeat.report.node;
-        let peers = self.leader.steering(|steering, now| {
-            let peers = steering
+        let peers = self.leader.with_term(|term_state, now| {
+            let peers = term_state
                 .peers
                 .update_for(&state, &heartbeat.report, heartbeat.knows);
             if let Some(rate) = slow_uplink {
                 let input = Input::SlowUplink(node, rate);
-                steering.controller.handle_input(now, &state, input);
+                term_state.controller.handle_input(now, &state, input);
             }
             let vitals = Input::Vitals(node, heartbeat.vitals);
-            steering.controller.handle_input(now, &state, vitals);
+            term_state.controller.handle_input(now, &state, vitals);
             if let Some(terms) = terms {
-                steering
+                term_state
                     .controller
                     .handle_input(now, &state, Input::Terms(node, terms));
             }
             let input = Input::Report(heartbeat.report);
-            steering.controller.handle_input(now, &state, input);
+            term_state.controller.handle_input(now, &state, input);
             peers
         })?;
         let version = state.header.map_version;
@@ -111,15 +111,15 @@ impl<R: Runtime> ControllerDriver<R> {
     fn mounts_support(&self, level: Level) -> Option<bool> {
         let state = self.leader.state()?;
         self.leader
-            .steering(|steering, _| steering.controller.mounts_support(&state, level))
+            .with_term(|term_state, _| term_state.controller.mounts_support(&state, level))
     }
 
     pub(super) fn cluster_status(&self, commits: bool) -> Option<ClusterStatus> {
         let state = self.leader.state()?;
         let me = self.context.identity().node;
         self.leader
-            .steering(|steering, now| {
-                ClusterStatus::new(me, &state, &steering.controller, commits, now.mono)
+            .with_term(|term_state, now| {
+                ClusterStatus::new(me, &state, &term_state.controller, commits, now.mono)
             })
             .map(|status| self.rollback.annotate(status))
             .and_then(|status| shards::annotate(&self.leader, status))
@@ -128,20 +128,22 @@ impl<R: Runtime> ControllerDriver<R> {
     /// Executes or refuses an admin command. Also returns `None` while this master is too new to decide.
     pub(super) async fn admin_command(&self, order: &Order) -> Option<Answer> {
         let state = self.leader.state()?;
-        let judged = self.leader.steering(|Steering { controller, .. }, now| {
-            let can_judge = controller.can_judge(now.mono, &state);
-            can_judge.then(|| controller.judge(now.mono, &state, order))
-        })??;
+        let decision = self
+            .leader
+            .with_term(|TermState { controller, .. }, now| {
+                let can_judge = controller.can_judge(now.mono, &state);
+                can_judge.then(|| controller.judge(now.mono, &state, order))
+            })??;
         let mut risks = shards::risks(&self.leader, order)?;
         if matches!(order, Order::Remove { force: false, .. }) && !risks.is_empty() {
             risks.push(
-                judged
+                decision
                     .err()
                     .unwrap_or_else(|| RefusalReason::ForceRequired.released_text()),
             );
             return Some(Answer::Refused(risks.join(AdminRefusal::SEPARATOR)));
         }
-        let (entry, mut losses) = match judged {
+        let (entry, mut losses) = match decision {
             Ok(allowed) => allowed,
             Err(why) => return Some(Answer::Refused(why)),
         };
@@ -156,7 +158,7 @@ impl<R: Runtime> ControllerDriver<R> {
     /// Carries out the controller's outputs until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         while !self.context.is_stopped() {
-            self.context.runtime().rest(STEER_EVERY).await;
+            self.context.runtime().rest(POLL_INTERVAL).await;
             let Some(outputs) = self.poll_outputs() else {
                 continue;
             };
@@ -186,9 +188,9 @@ impl<R: Runtime> ControllerDriver<R> {
             true => Input::MountOverdue,
             false => Input::Tick,
         };
-        self.leader.steering(|steering, now| {
-            steering.controller.handle_input(now, &state, input);
-            std::iter::from_fn(|| steering.controller.poll_output()).collect()
+        self.leader.with_term(|term_state, now| {
+            term_state.controller.handle_input(now, &state, input);
+            std::iter::from_fn(|| term_state.controller.poll_output()).collect()
         })
     }
 

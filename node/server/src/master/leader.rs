@@ -23,16 +23,16 @@ use polyfs_schema::{codec, planted};
 
 use crate::context::Context;
 use crate::groups::Groups;
-use crate::master::steering::Steering;
+use crate::master::term_state::TermState;
 use crate::master_client::MasterClient;
 use crate::router::Router;
 
 /// A status request reports group 0 as not committing after this time, which is well below the client's timeout.
-const COMMIT_PATIENCE: core::time::Duration = core::time::Duration::from_millis(600);
+const COMMIT_TIMEOUT: core::time::Duration = core::time::Duration::from_millis(600);
 
 /// Sessions are checked several times a second. A gap this long means that the master was suspended, paused or
 /// partitioned.
-const AWAY: core::time::Duration = core::time::Duration::from_secs(3);
+const PAUSE_THRESHOLD: core::time::Duration = core::time::Duration::from_secs(3);
 
 /// The volatile state of one leadership of group 0.
 struct Term {
@@ -40,7 +40,7 @@ struct Term {
     seen: Instant,
     sessions: Sessions,
     next_token: u64,
-    steering: Steering,
+    term_state: TermState,
 }
 
 /// The state of the master on one node, and its access to group 0. The master's services use it as their context.
@@ -101,8 +101,8 @@ impl<R: Runtime> MasterLeader<R> {
     }
 
     /// Runs a closure on this term's volatile state; `None` if this node does not lead.
-    pub(crate) fn steering<T>(&self, use_it: impl FnOnce(&mut Steering, Now) -> T) -> Option<T> {
-        self.under_term(|term, now| use_it(&mut term.steering, now))
+    pub(crate) fn with_term<T>(&self, use_it: impl FnOnce(&mut TermState, Now) -> T) -> Option<T> {
+        self.under_term(|term, now| use_it(&mut term.term_state, now))
     }
 
     pub(super) async fn propose(&self, entry: Entry) -> Option<Applied> {
@@ -128,12 +128,12 @@ impl<R: Runtime> MasterLeader<R> {
 
     /// Whether group 0 commits a no-op in time. Followers that acknowledge heartbeats may still be unable to write.
     pub(super) async fn commits(&self) -> bool {
-        let nobody = Entry::ForgetSession {
+        let no_op = Entry::ForgetSession {
             session: SessionId::CLUSTER,
         };
         let round_trip = self.replica().map(|replica| replica.round_trip());
-        let patience = COMMIT_PATIENCE + round_trip.unwrap_or_default() * 2;
-        let committed = R::Async::timeout(patience, self.propose(nobody)).await;
+        let timeout = COMMIT_TIMEOUT + round_trip.unwrap_or_default() * 2;
+        let committed = R::Async::timeout(timeout, self.propose(no_op)).await;
         matches!(committed, Ok(Some(_)))
     }
 
@@ -179,21 +179,21 @@ impl<R: Runtime> MasterLeader<R> {
         let now = self.context.runtime().now();
         if held.as_ref().is_none_or(|held| held.term != term) {
             let state = self.state()?;
-            let living = state.sessions.iter().filter(|(_, session)| !session.ended);
-            let sessions = Sessions::new(term, living.map(|(id, _)| *id), now);
+            let open = state.sessions.iter().filter(|(_, session)| !session.ended);
+            let sessions = Sessions::new(term, open.map(|(id, _)| *id), now);
             *held = Some(Term {
                 term,
                 seen: now.mono,
                 sessions,
                 next_token: 0,
-                steering: Steering::new(now),
+                term_state: TermState::new(now),
             });
         }
         let term = held.as_mut()?;
-        if now.mono.since(term.seen) >= AWAY {
+        if now.mono.since(term.seen) >= PAUSE_THRESHOLD {
             term.sessions.handle_input(now, Input::WasAway);
             // The nodes' timers restart too, or all nodes would count as dead until their next heartbeat.
-            term.steering = Steering::new(now);
+            term.term_state = TermState::new(now);
         }
         term.seen = now.mono;
         Some(use_it(term, now))
@@ -207,25 +207,25 @@ impl<R: Runtime> MasterLeader<R> {
     /// Passes an input to the controller; `None` when this node does not lead.
     pub(super) fn notify_controller(&self, input: ControllerInput) -> Option<()> {
         let state = self.state()?;
-        self.steering(|steering, now| steering.controller.handle_input(now, &state, input))
+        self.with_term(|term_state, now| term_state.controller.handle_input(now, &state, input))
     }
 
     /// The node that leads a group, according to heartbeats.
     pub(super) fn reported_leader(&self, group: GroupId) -> Option<NodeId> {
-        self.steering(|steering, now| {
-            let leader = steering.controller.leader(now.mono, group);
+        self.with_term(|term_state, now| {
+            let leader = term_state.controller.leader(now.mono, group);
             leader.map(|(node, _, _)| node)
         })?
     }
 
     pub(super) fn cluster_stats(&self) -> Option<FsStats> {
         let state = self.state()?;
-        self.steering(|steering, now| steering.stats(now, &state))?
+        self.with_term(|term_state, now| term_state.stats(now, &state))?
     }
 
     /// Whether the mounts' buffered writes may not fit.
     pub(super) fn is_low_on_space(&self) -> Option<bool> {
         let replicas = self.state()?.chosen().replicas;
-        self.steering(|steering, now| steering.is_low_on_space(now, replicas))
+        self.with_term(|term_state, now| term_state.is_low_on_space(now, replicas))
     }
 }

@@ -19,7 +19,7 @@ pub(super) async fn respond<R: Runtime>(
     for _ in 0..DECISIONS_MAX {
         let state = master.state().filter(|it| it.level >= Level::SNAPSHOTS)?;
         match master
-            .steering(|steering, now| steering.mirrors.decide(now, &state.mirrors, &request))?
+            .with_term(|term_state, now| term_state.mirrors.decide(now, &state.mirrors, &request))?
         {
             Decision::Respond(reply) => return Some(Answer::Mirror(reply)),
             Decision::Propose(entry) => master.propose(Entry::Mirror(entry)).await?,

@@ -13,7 +13,7 @@ pub(crate) mod shards;
 mod snapshot_cleanup;
 mod snapshot_schedules;
 mod snapshots;
-mod steering;
+mod term_state;
 mod tokens;
 mod volume_view;
 mod volumes;
@@ -46,7 +46,7 @@ use crate::master::session_ends::SessionEnds;
 use crate::master_client::LocalMaster;
 
 /// How often sessions are checked for expiry.
-const LOOK_EVERY: core::time::Duration = core::time::Duration::from_millis(500);
+const CHECK_INTERVAL: core::time::Duration = core::time::Duration::from_millis(500);
 
 /// The master service of one node. It serves requests while the node leads group 0.
 pub struct Master<R: Runtime> {
@@ -187,7 +187,7 @@ impl<R: Runtime> Master<R> {
                 self.end(session).await?;
                 let state = self.leader.state()?;
                 self.leader
-                    .steering(|steering, _| steering.cuts.close(session, &state));
+                    .with_term(|term_state, _| term_state.cuts.close(session, &state));
                 self.leader
                     .notify_controller(ControllerInput::Unmounted(session));
                 Some(MasterReply::Closed)
@@ -324,7 +324,7 @@ impl<R: Runtime> Master<R> {
 
     async fn expire_sessions(self: Arc<Self>) {
         while !self.context.is_stopped() {
-            self.context.runtime().rest(LOOK_EVERY).await;
+            self.context.runtime().rest(CHECK_INTERVAL).await;
             let over = self.leader.with_sessions(|sessions, now, _| {
                 sessions.handle_input(now, Input::Tick);
                 let outputs = std::iter::from_fn(|| sessions.poll_output());

@@ -10,7 +10,7 @@ use polyfs_schema::ids::{Epoch, GroupId, SessionId};
 use crate::context::Context;
 use crate::groups::Groups;
 use crate::master::leader::MasterLeader;
-use crate::master::steering::Steering;
+use crate::master::term_state::TermState;
 use crate::master_client::MasterClient;
 
 /// The most ended sessions in one message to a region.
@@ -54,18 +54,18 @@ impl<R: Runtime> SessionEnds<R> {
             .iter()
             .filter(|(_, group)| group.region.is_some());
         let regions: Vec<_> = regions.map(|(id, group)| (*id, group.epoch)).collect();
-        let told = regions
+        let notified = regions
             .iter()
             .map(|region| self.notify_region(*region, &ended));
-        futures::future::join_all(told).await;
-        let done = self.leader.steering(|steering, _| {
+        futures::future::join_all(notified).await;
+        let done = self.leader.with_term(|term_state, _| {
             let everywhere = |session: &&SessionId| {
-                let over_at = steering.over_at.get(session);
+                let over_at = term_state.over_at.get(session);
                 over_at.is_some_and(|at| regions.iter().all(|(group, _)| at.contains(group)))
             };
             let done: Vec<SessionId> = ended.iter().filter(everywhere).copied().collect();
             for session in &done {
-                steering.over_at.remove(session);
+                term_state.over_at.remove(session);
             }
             done
         });
@@ -75,9 +75,9 @@ impl<R: Runtime> SessionEnds<R> {
     }
 
     async fn notify_region(&self, (group, epoch): (GroupId, Epoch), ended: &[SessionId]) {
-        let told_already = |steering: &mut Steering, _| {
+        let not_yet_recorded = |term_state: &mut TermState, _| {
             let is_over = |session: &&SessionId| {
-                let at = steering.over_at.get(session);
+                let at = term_state.over_at.get(session);
                 at.is_some_and(|at| at.contains(&group))
             };
             let left = ended.iter().filter(|session| !is_over(session));
@@ -86,7 +86,7 @@ impl<R: Runtime> SessionEnds<R> {
         };
         let Some(sessions) = self
             .leader
-            .steering(told_already)
+            .with_term(not_yet_recorded)
             .filter(|left| !left.is_empty())
         else {
             return;
@@ -111,9 +111,9 @@ impl<R: Runtime> SessionEnds<R> {
                 _ => return,
             }
         };
-        self.leader.steering(|steering, _| {
+        self.leader.with_term(|term_state, _| {
             for session in over {
-                steering.over_at.entry(session).or_default().insert(group);
+                term_state.over_at.entry(session).or_default().insert(group);
             }
         });
     }

@@ -15,7 +15,7 @@ use polyfs_schema::shard_health::ErasureStatus;
 use polyfs_schema::time::Instant;
 
 use crate::master::leader::MasterLeader;
-use crate::master::steering::Steering;
+use crate::master::term_state::TermState;
 use crate::shard_health::ShardReporter;
 
 /// Sends the plans if they are due. `None` if they are not, or this node is not the master.
@@ -25,8 +25,8 @@ pub(super) fn poll<R: Runtime>(
 ) -> Option<()> {
     let (state, replica) = (master.state()?, master.groups.replica(GroupId::MASTER)?);
     let term = replica.metrics().borrow_watched().current_term;
-    let (sent, plans) = master.steering(
-        |Steering {
+    let (sent, plans) = master.with_term(
+        |TermState {
              shards, controller, ..
          },
          now| {
@@ -56,7 +56,7 @@ pub(super) fn poll<R: Runtime>(
                 },
             };
             tracing::debug!(%node, regions = report.len(), "received a shard report");
-            owned.steering(|steering, _| steering.shards.receive(sent, report));
+            owned.with_term(|term_state, _| term_state.shards.receive(sent, report));
         });
     }
     Some(())
@@ -65,28 +65,28 @@ pub(super) fn poll<R: Runtime>(
 /// `None` if this node is not the master; the default if the cluster has never used erasure coding.
 fn read<R: Runtime, T: Default>(
     master: &MasterLeader<R>,
-    read: impl FnOnce(&Steering, Instant, &MasterState, &Holders) -> T,
+    read: impl FnOnce(&TermState, Instant, &MasterState, &Holders) -> T,
 ) -> Option<T> {
     let state = master.state()?;
     if state.catalog.erasure_policies().is_none() {
         return Some(T::default());
     }
-    master.steering(|steering, now| {
-        let holders = holders(now.mono, &state, &steering.controller);
-        read(steering, now.mono, &state, &holders)
+    master.with_term(|term_state, now| {
+        let holders = holders(now.mono, &state, &term_state.controller);
+        read(term_state, now.mono, &state, &holders)
     })
 }
 
 pub(super) fn status<R: Runtime>(master: &MasterLeader<R>) -> Option<Option<ErasureStatus>> {
-    read(master, |steering, now, state, holders| {
-        let groups = steering.controller.quorums(now, state);
-        Some(steering.shards.status(now, state, holders, &groups))
+    read(master, |term_state, now, state, holders| {
+        let groups = term_state.controller.quorums(now, state);
+        Some(term_state.shards.status(now, state, holders, &groups))
     })
 }
 
 pub(crate) fn quorums<R: Runtime>(master: &MasterLeader<R>) -> Option<Vec<Quorum>> {
-    read(master, |steering, now, state, holders| {
-        steering.shards.quorums(now, state, holders)
+    read(master, |term_state, now, state, holders| {
+        term_state.shards.quorums(now, state, holders)
     })
 }
 
@@ -94,8 +94,8 @@ pub(super) fn annotate<R: Runtime>(
     master: &MasterLeader<R>,
     mut status: ClusterStatus,
 ) -> Option<ClusterStatus> {
-    let problems = read(master, |steering, now, state, holders| {
-        steering.shards.problems(now, state, holders)
+    let problems = read(master, |term_state, now, state, holders| {
+        term_state.shards.problems(now, state, holders)
     })?;
     for (verdict, why) in problems {
         status.health = status.health.max(verdict);
@@ -106,10 +106,12 @@ pub(super) fn annotate<R: Runtime>(
 
 /// What a removal would lose, or the warning for a drain.
 pub(super) fn risks<R: Runtime>(master: &MasterLeader<R>, order: &Order) -> Option<Vec<String>> {
-    read(master, |steering, now, state, holders| match order {
-        Order::Remove { node, .. } => steering.shards.lost_by_removal(now, state, holders, *node),
+    read(master, |term_state, now, state, holders| match order {
+        Order::Remove { node, .. } => term_state
+            .shards
+            .lost_by_removal(now, state, holders, *node),
         Order::Drain { node, .. } => {
-            Vec::from_iter(steering.shards.drain_warning(state, holders, *node))
+            Vec::from_iter(term_state.shards.drain_warning(state, holders, *node))
         }
         Order::Undrain { .. } | Order::Set { .. } => Vec::new(),
     })

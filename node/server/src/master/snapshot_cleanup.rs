@@ -27,7 +27,7 @@ pub(super) fn start_if_needed<R: Runtime>(master: &Arc<MasterLeader<R>>) -> bool
 async fn run<R: Runtime>(master: Arc<MasterLeader<R>>) {
     let mut cleaner = Cleaner::default();
     while !master.context.is_stopped() {
-        match master.steering(|_, _| ()) {
+        match master.with_term(|_, _| ()) {
             Some(()) => drop(cleaner.turn(&master).await),
             None => cleaner = Cleaner::default(),
         }
@@ -46,7 +46,7 @@ impl Cleaner {
     /// Does one turn of work, up to the first failure.
     async fn turn<R: Runtime>(&mut self, master: &MasterLeader<R>) -> Option<()> {
         let (state, now) = (master.state()?, master.context.runtime().now().mono);
-        let mut entries = master.steering(|steering, _| steering.cuts.expire(now, &state))?;
+        let mut entries = master.with_term(|term_state, _| term_state.cuts.expire(now, &state))?;
         entries.extend(self.timers.expired(now, &state.snapshots));
         for entry in entries {
             // A snapshot that has just gained a holder stays.
@@ -57,7 +57,7 @@ impl Cleaner {
         }
         let sweep = self.sweep.as_mut()?;
         while let Some((space, op)) = sweep.operation() {
-            master.steering(|_, later| (later.mono.since(now) < TURN).then_some(()))??;
+            master.with_term(|_, later| (later.mono.since(now) < TURN).then_some(()))??;
             let (reply, held) = master.router.volume_op_in(space, op).await?;
             sweep.advance(&reply, held);
         }

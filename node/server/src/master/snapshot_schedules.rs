@@ -45,7 +45,7 @@ async fn turn<R: Runtime>(
     master: &Arc<MasterLeader<R>>,
     scheduler: &mut Scheduler,
 ) -> Option<bool> {
-    let (now, state) = (master.steering(|_, now| now)?, master.state()?);
+    let (now, state) = (master.with_term(|_, now| now)?, master.state()?);
     let due = scheduler.due(now, &date(now.wall), &state.catalog, &state.snapshots);
     let expired = Scheduler::expired(&state.catalog, &state.snapshots).into_iter();
     let removals = join_all(expired.map(|id| propose(master, SnapshotEntry::Remove(id))));

@@ -96,16 +96,16 @@ pub(super) async fn respond<R: Runtime>(
             notice,
             ok,
         } => {
-            let actions = master.steering(|steering, now| {
+            let actions = master.with_term(|term_state, now| {
                 let state = master.state()?;
                 let volume = state.sessions.get(&session)?.volume;
-                steering
+                term_state
                     .cuts
                     .running
                     .get_mut(&volume)?
                     .0
                     .ack(session, notice, ok);
-                Some(steering.cuts.step(now.mono, &state, volume))
+                Some(term_state.cuts.step(now.mono, &state, volume))
             })?;
             perform(master, actions.unwrap_or_default());
             SnapshotReply::Done(Ok(()))
@@ -138,11 +138,11 @@ pub(super) async fn create<R: Runtime>(
     let (deadline, seed) = (runtime.now().mono + RESPOND_WITHIN, runtime.random());
     while runtime.now().mono < deadline {
         // The state is read under the lock, so that no step sees an older one than the step before.
-        let actions = master.steering(|steering, now| {
+        let actions = master.with_term(|term_state, now| {
             Some(
-                steering
+                term_state
                     .cuts
-                    .poll(now.mono, &*master.state()?, &steering.volumes, new, seed),
+                    .poll(now.mono, &*master.state()?, &term_state.volumes, new, seed),
             )
         })??;
         if let Some(result) = perform(master, actions) {
@@ -188,7 +188,7 @@ async fn remove<R: Runtime>(
         for holder in &state.snapshots.get(id)?.holders {
             users.push(match *holder {
                 Holder::Session(session) => {
-                    master.steering(|it, _| format!("a mount on {}", it.volumes.host(session)))?
+                    master.with_term(|it, _| format!("a mount on {}", it.volumes.host(session)))?
                 }
                 Holder::Volume(clone) => {
                     format!("the clone {}", state.catalog.get(clone)?.label(clone))

@@ -30,9 +30,9 @@ fn with_view<R: Runtime, T>(
     read: impl FnOnce(&mut VolumeView, &MasterState, Instant) -> T,
 ) -> Option<T> {
     let state = master.state()?;
-    master.steering(|steering, now| {
-        steering.volumes.follow(&state);
-        read(&mut steering.volumes, &state, now.mono)
+    master.with_term(|term_state, now| {
+        term_state.volumes.follow(&state);
+        read(&mut term_state.volumes, &state, now.mono)
     })
 }
 
@@ -202,7 +202,7 @@ async fn activate<R: Runtime>(
 /// Continues a sweep until it ends or an operation fails.
 async fn run<R: Runtime>(master: &MasterLeader<R>, sweep: &mut Sweep) -> Option<()> {
     while let Some(op) = sweep.operation() {
-        master.steering(|_, _| ())?;
+        master.with_term(|_, _| ())?;
         let (reply, held) = master.router.volume_op(op).await?;
         sweep.advance(&reply, held);
     }
@@ -234,7 +234,7 @@ pub(super) async fn maintain<R: Runtime>(master: Arc<MasterLeader<R>>) {
     let (mut has_cleaner, mut has_scheduler) = (false, false);
     while !master.context.is_stopped() {
         master.context.runtime().rest(CHECK_INTERVAL).await;
-        if master.steering(|_, _| ()).is_some() {
+        if master.with_term(|_, _| ()).is_some() {
             start_copiers(&master);
             has_cleaner = has_cleaner || super::snapshot_cleanup::start_if_needed(&master);
             has_scheduler = has_scheduler || super::snapshot_schedules::start_if_needed(&master);

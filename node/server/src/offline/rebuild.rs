@@ -31,7 +31,7 @@ use polyfs_store::wal::{self, Log, Record, Recovery};
 
 use super::OfflineError;
 use super::image::{last_applied, records, set_aside};
-use crate::founding;
+use crate::bootstrap;
 use crate::peers::PEERS;
 
 /// The node record that holds the cluster ID of the last plan whose step 2 is durable.
@@ -42,7 +42,7 @@ const RECOVERED: &str = "recovered";
 /// # Errors
 /// As [`PlanError`].
 pub fn plan(survivors: &[Inventory]) -> Result<(Plan, Loss), PlanError> {
-    recovery::plan(survivors, founding::ROOT)
+    recovery::plan(survivors, bootstrap::ROOT)
 }
 
 /// As [`plan`], with the [shards](super::held_shards) of each survivor.
@@ -53,7 +53,7 @@ pub fn plan_with_shards(
     survivors: &[Inventory],
     shards: &HeldShards,
 ) -> Result<(Plan, Loss), PlanError> {
-    recovery::plan_with_shards(survivors, shards, founding::ROOT)
+    recovery::plan_with_shards(survivors, shards, bootstrap::ROOT)
 }
 
 fn identity_of(dir: &impl Dir) -> Result<StoreIdentity, OfflineError> {
@@ -264,7 +264,7 @@ fn rebuild_state<D: Dir>(
         batch.set_group(group, last_applied(&record).1, &record.encode())?;
     }
     batch.set_node(PEERS, &peers(&master).to_stored())?;
-    batch.set_node(founding::FOUNDED, &[1])?;
+    batch.set_node(bootstrap::BOOTSTRAPPED, &[1])?;
     batch.set_node(RECOVERED, &plan.cluster.to_stored())?;
     Ok(batch.commit()?)
 }

@@ -18,7 +18,7 @@ use polyfs_store::disk::Disk;
 
 use super::regions::{Regions, Source};
 use super::{Image, OfflineError};
-use crate::founding;
+use crate::bootstrap;
 
 /// The directory, beside the volumes, for inodes that no surviving path leads to.
 const LOST_AND_FOUND: &[u8] = b"lost+found";
@@ -142,7 +142,7 @@ fn volumes<K: Disk>(sources: &[Source<'_, K>]) -> BTreeMap<String, Ino> {
             .into_iter()
             .map(|(name, it)| (name, it.root))
             .collect(),
-        None => BTreeMap::from([("default".into(), founding::ROOT)]),
+        None => BTreeMap::from([("default".into(), bootstrap::ROOT)]),
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
 use polyfs_net::runtime::Runtime;
-use polyfs_raft::health::NodeEnd;
+use polyfs_raft::health::NodeFailure;
 use polyfs_raft::state::{CheckpointError, DefragPacer, Spare};
 
 use crate::context::Context;
@@ -46,14 +46,14 @@ impl<R: Runtime> Checkpointer<R> {
             {
                 return;
             }
-            let ground = self.context.replica_context();
+            let replicas = self.context.replica_context();
             match self.context.checkpoint().await {
                 Ok(()) => {
                     compactor.compact().await;
-                    if let Err(error) = ground.state.give_back_spare(&mut spare).await {
+                    if let Err(error) = replicas.state.give_back_spare(&mut spare).await {
                         self.context.health().node_failed(&error);
                     }
-                    if let Err(error) = defrag.run(&ground.state).await {
+                    if let Err(error) = defrag.run(&replicas.state).await {
                         tracing::info!(%error, "cannot rewrite a fragmented chunk");
                     }
                 }
@@ -68,10 +68,10 @@ impl<R: Runtime> Checkpointer<R> {
     async fn wait_until_due(&self) {
         self.context.runtime().sleep(CHECKPOINT_PAUSE).await;
         let rest = CHECKPOINT_EVERY.saturating_sub(CHECKPOINT_PAUSE);
-        let ground = self.context.replica_context();
+        let replicas = self.context.replica_context();
         for _ in 0..SPARSE_EVERY {
-            let early = R::Async::select2(ground.log.needs_room(), ground.state.crowded());
-            if R::Async::timeout(rest, early).await.is_ok() || !ground.state.is_sparse() {
+            let early = R::Async::select2(replicas.log.needs_room(), replicas.state.crowded());
+            if R::Async::timeout(rest, early).await.is_ok() || !replicas.state.is_sparse() {
                 break;
             }
         }
@@ -86,7 +86,7 @@ impl<R: Runtime> Checkpointer<R> {
             self.context.health().node_failed(error);
         }
         if let Some(why) = self.context.state().poisoned() {
-            self.context.health().end(NodeEnd::Poisoned(why));
+            self.context.health().end(NodeFailure::Poisoned(why));
         }
     }
 }

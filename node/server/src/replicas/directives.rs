@@ -28,8 +28,8 @@ use crate::replicas::lifecycle::Lifecycle;
 use crate::replicas::splits::Splits;
 
 /// The interval and the number of the checks for a completed purge.
-const SHORTEN_LOOK: Duration = Duration::from_millis(20);
-const SHORTEN_LOOKS: u32 = 100;
+const PURGE_POLL: Duration = Duration::from_millis(20);
+const PURGE_POLLS_MAX: u32 = 100;
 
 /// The group a directive is about.
 const fn group_of(directive: &Directive) -> GroupId {
@@ -47,7 +47,7 @@ const fn group_of(directive: &Directive) -> GroupId {
 
 /// Transfers leadership if the target is ready. A leader serves nothing after a transfer, and the master learns of a
 /// failure a second or two later than the leader, just when the failed node seems to lead too few groups.
-async fn hand_over<R: Runtime>(links: &Links<R>, leader: &Replica<R>, to: ReplicaId) {
+async fn transfer_leadership<R: Runtime>(links: &Links<R>, leader: &Replica<R>, to: ReplicaId) {
     if leader.misses(to).await && !planted!("dead_heir") {
         tracing::info!(group = %leader.group(), %to, "leadership transfer skipped: the target is unreachable");
         return;
@@ -109,7 +109,7 @@ impl<R: Runtime> Directives<R> {
     /// all are still harmless. The master repeats those that are needed.
     pub(crate) fn receive(self: &Arc<Self>, directives: Vec<Directive>) {
         let now = self.context.runtime().now().mono;
-        if self.master_client.contact().in_touch(now) {
+        if self.master_client.contact().is_recent(now) {
             self.start(directives);
         } else {
             tracing::info!(?directives, "ignoring a possibly stale directive");
@@ -192,7 +192,7 @@ impl<R: Runtime> Directives<R> {
             }
             Directive::TransferLeader { group, to } => {
                 if let Some(leader) = self.groups.replica(group) {
-                    hand_over(self.context.links(), &leader, to).await;
+                    transfer_leadership(self.context.links(), &leader, to).await;
                 }
                 Ok(())
             }
@@ -241,7 +241,7 @@ impl<R: Runtime> Directives<R> {
         };
         // A replica that is stopping needs no purge.
         let _ = leader.raft().trigger().snapshot().await;
-        for _ in 0..SHORTEN_LOOKS {
+        for _ in 0..PURGE_POLLS_MAX {
             if is_purged() {
                 return Ok(true);
             }
@@ -250,7 +250,7 @@ impl<R: Runtime> Directives<R> {
                 let upto = snapshot.index().min(applied);
                 let _ = leader.raft().trigger().purge_log(upto).await;
             }
-            self.context.runtime().sleep(SHORTEN_LOOK).await;
+            self.context.runtime().sleep(PURGE_POLL).await;
         }
         Ok(is_purged())
     }

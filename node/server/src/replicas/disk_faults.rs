@@ -11,7 +11,7 @@ use std::time::Duration;
 use openraft_rt::watch::WatchReceiver as _;
 use polyfs_net::replica::{Membership, ReplicaRecord};
 use polyfs_net::runtime::Runtime;
-use polyfs_raft::health::{Damage, NodeEnd};
+use polyfs_raft::health::{Damage, NodeFailure};
 use polyfs_raft::log::GroupLog;
 use polyfs_raft::replica::{OpenError, Replica};
 use polyfs_raft::store::Found;
@@ -31,7 +31,7 @@ use crate::rollback::{Monitor, quarantine};
 const FULL_PAUSE: Duration = Duration::from_millis(500);
 
 /// Whether the replica is the only voter in one of these memberships, or in one half of a joint membership.
-fn needs(memberships: &[Membership], id: ReplicaId) -> bool {
+fn is_only_voter(memberships: &[Membership], id: ReplicaId) -> bool {
     let mut halves = memberships.iter().flat_map(Membership::get_joint_config);
     halves.any(|voters| voters.iter().eq([&id.0]))
 }
@@ -87,10 +87,10 @@ impl<R: Runtime> DiskFaults<R> {
         what: &str,
     ) -> Result<(), NodeError> {
         let memberships = self.possible_memberships(group, record).await;
-        let nobody = memberships.iter().all(|one| one.voter_ids().count() == 0);
-        if nobody || needs(&memberships, record.replica) {
+        let has_no_voters = memberships.iter().all(|one| one.voter_ids().count() == 0);
+        if has_no_voters || is_only_voter(&memberships, record.replica) {
             let what = what.to_owned();
-            return Err(NodeEnd::OnlyVoter { group, what }.into());
+            return Err(NodeFailure::OnlyVoter { group, what }.into());
         }
         self.marks.retire(group, record.replica, what).await
     }
@@ -156,7 +156,7 @@ impl<R: Runtime> DiskFaults<R> {
             for damage in self.context.health().take_damage() {
                 self.on_damage(damage).await;
             }
-            for (group, what) in self.context.health().take_flaws() {
+            for (group, what) in self.context.health().take_snapshot_damage() {
                 self.on_snapshot_damage(group, what).await;
             }
             if let Some(end) = self.context.health().ended() {
@@ -182,20 +182,20 @@ impl<R: Runtime> DiskFaults<R> {
     async fn on_damage(self: &Arc<Self>, damage: Damage) {
         let Damage {
             group,
-            told_of,
+            reported_by_leader,
             what,
         } = damage;
-        let Some(ailing) = self.groups.group(group) else {
+        let Some(damaged) = self.groups.group(group) else {
             return;
         };
-        let replica = ailing.replica();
-        if told_of.is_some_and(|id| id != replica.id()) {
+        let replica = damaged.replica();
+        if reported_by_leader.is_some_and(|id| id != replica.id()) {
             // The replica has been replaced meanwhile.
             return;
         }
         // A replica with another leader is not the only voter, whatever the rest of its log says.
-        let takes_itself_for_alone = planted!("broken_takes_itself_for_alone");
-        if told_of.is_none() || takes_itself_for_alone {
+        let assumes_only_voter = planted!("broken_takes_itself_for_alone");
+        if reported_by_leader.is_none() || assumes_only_voter {
             let applied = replica.state().record().membership.membership().clone();
             let metrics = replica.metrics();
             let newest = metrics
@@ -204,12 +204,12 @@ impl<R: Runtime> DiskFaults<R> {
                 .membership()
                 .clone();
             let memberships = [applied, newest];
-            let nobody = memberships.iter().all(|one| one.voter_ids().count() == 0);
-            if needs(&memberships, replica.id()) || (nobody && takes_itself_for_alone) {
+            let has_no_voters = memberships.iter().all(|one| one.voter_ids().count() == 0);
+            if is_only_voter(&memberships, replica.id()) || (has_no_voters && assumes_only_voter) {
                 return self
                     .context
                     .health()
-                    .end(NodeEnd::OnlyVoter { group, what });
+                    .end(NodeFailure::OnlyVoter { group, what });
             }
         }
         // Stop responding first, since writing the mark may take long on a failing disk.
@@ -217,7 +217,7 @@ impl<R: Runtime> DiskFaults<R> {
         if planted!("ailing_leaves_early") {
             self.groups.lock().remove(&group);
         }
-        ailing.stop();
+        damaged.stop();
         replica.state().end();
         replica.close().await;
         replica.drop_staged().await;
@@ -232,7 +232,7 @@ impl<R: Runtime> DiskFaults<R> {
             Err(error) => self
                 .context
                 .health()
-                .end(NodeEnd::Poisoned(error.to_string())),
+                .end(NodeFailure::Poisoned(error.to_string())),
         }
     }
 
@@ -264,7 +264,7 @@ impl<R: Runtime> DiskFaults<R> {
                     return self
                         .context
                         .health()
-                        .end(NodeEnd::Poisoned(error.to_string()));
+                        .end(NodeFailure::Poisoned(error.to_string()));
                 }
             }
         }
@@ -279,14 +279,14 @@ mod tests {
 
     /// A joint membership needs a quorum of both halves.
     #[test]
-    fn a_group_needs_who_votes_alone_in_a_half_of_a_change() {
+    fn the_only_voter_of_half_a_joint_membership_is_required() {
         let all = || BTreeSet::from([1, 2, 3]);
         let growing = Membership::new_with_defaults(vec![BTreeSet::from([1]), all()], []);
         let grown = Membership::new_with_defaults(vec![all()], []);
         let both = [growing, grown];
-        assert!(needs(&both[..1], ReplicaId(1)));
-        assert!(!needs(&both[..1], ReplicaId(2)));
-        assert!(needs(&both, ReplicaId(1)));
-        assert!(!needs(&both[1..], ReplicaId(1)));
+        assert!(is_only_voter(&both[..1], ReplicaId(1)));
+        assert!(!is_only_voter(&both[..1], ReplicaId(2)));
+        assert!(is_only_voter(&both, ReplicaId(1)));
+        assert!(!is_only_voter(&both[1..], ReplicaId(1)));
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Message;
-use polyfs_raft::health::NodeEnd;
+use polyfs_raft::health::NodeFailure;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::limits::RAFT_HEARTBEAT;
 use polyfs_schema::planted;
@@ -37,7 +37,7 @@ impl<R: Runtime> DiskMonitor<R> {
                 tracing::info!(%error, "cannot read the disk's free space");
             }
             if let Some(why) = self.context.state().poisoned() {
-                self.context.health().end(NodeEnd::Poisoned(why));
+                self.context.health().end(NodeFailure::Poisoned(why));
             }
             self.update_heartbeats(&mut silent);
         }

@@ -93,17 +93,17 @@ impl<R: Runtime> Lifecycle<R> {
             return Err(NodeError::Exists(group));
         }
         self.marks.prepare_to_create(group, id).await?;
-        let ground = self.context.replica_context();
+        let replicas = self.context.replica_context();
         let record = ReplicaRecord::blank(id, Lineage(self.context.runtime().random()));
-        ground.state.create(group, &record, fill).await?;
+        replicas.state.create(group, &record, fill).await?;
         let bytes: Bytes = record.replica.to_stored().into();
-        ground
+        replicas
             .log
             .push_durably(Record::Create { group, bytes })
             .await?;
-        ground.state.checkpoint(&ground.log).await?;
+        replicas.state.checkpoint(&replicas.log).await?;
         let machine = self.machine(group);
-        let replica = Replica::open(ground, group, record, Arc::clone(&machine), true).await?;
+        let replica = Replica::open(replicas, group, record, Arc::clone(&machine), true).await?;
         self.start_group(replica.clone(), machine);
         Ok(replica)
     }
@@ -175,21 +175,24 @@ impl<R: Runtime> Lifecycle<R> {
         group: GroupId,
         ended: &ReplicaRecord,
     ) -> Result<(), NodeError> {
-        let ground = self.context.replica_context();
+        let replicas = self.context.replica_context();
         let (replica, holding) = (ended.replica, ended.holding());
         let note = |gone: &mut Gone| {
             gone.replicas.insert(group, replica);
             gone.lineages.extend(holding.lineages());
         };
-        ground
+        replicas
             .state
             .remove(group, Gone::NAME, gone::changed(note))
             .await?;
         // The state goes first, because a state without its log would have forgotten its vote. Nothing retries an
         // abandoned deletion, so this waits for space.
         let wanted = || !self.context.is_stopped();
-        ground.state.checkpoint_in_time(&ground.log, wanted).await?;
-        ground.log.forget_group_durably(group).await?;
+        replicas
+            .state
+            .checkpoint_in_time(&replicas.log, wanted)
+            .await?;
+        replicas.log.forget_group_durably(group).await?;
         for lineage in holding.lineages() {
             self.context
                 .runtime()
@@ -212,14 +215,14 @@ impl<R: Runtime> Lifecycle<R> {
     }
 
     async fn delete_lineage(self: Arc<Self>, lineage: Lineage) {
-        let ground = self.context.replica_context();
-        if !ground.state.sweep(lineage).await {
+        let replicas = self.context.replica_context();
+        if !replicas.state.sweep(lineage).await {
             return;
         }
         let forget = |gone: &mut Gone| {
             gone.lineages.remove(&lineage);
         };
-        if let Err(error) = ground
+        if let Err(error) = replicas
             .state
             .update_node(Gone::NAME, gone::changed(forget))
             .await

@@ -30,10 +30,10 @@ const LOG_ENTRIES_KEPT: u64 = 1000;
 /// When file data that only the log refers to exceeds this size, the entries that all members have are purged.
 const KEPT_BYTES_MAX: u64 = 16 << 20;
 /// Above this size entries are purged even if a member lacks them. That member then needs a snapshot.
-const KEPT_BYTES_AT_ALL: u64 = 4 << 30;
+const KEPT_BYTES_HARD_MAX: u64 = 4 << 30;
 /// A member that has responded this recently catches up from the log. One that is receiving a snapshot needs the
 /// entries written meanwhile, or the snapshot would have to be sent again indefinitely.
-const HEARD: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The entries of a group's log, by index.
 struct Span {
@@ -42,23 +42,23 @@ struct Span {
     /// The lowest matched index of the members; `None` unless this replica leads.
     slowest: Option<u64>,
     /// The same for the members that have responded recently.
-    slowest_heard: Option<u64>,
+    slowest_responsive: Option<u64>,
 }
 
 impl Span {
     fn of<R: Runtime>(metrics: &RaftMetrics<TypeConfig<R>>) -> Self {
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index());
-        let heard = |member: &u64| {
+        let is_responsive = |member: &u64| {
             let acked = metrics.heartbeat.as_ref()?.get(member)?.as_ref()?;
-            Some(acked.elapsed() < HEARD)
+            Some(acked.elapsed() < RESPONSE_TIMEOUT)
         };
         let members = || metrics.replication.iter().flat_map(BTreeMap::iter);
-        let alive = members().filter(|(member, _)| heard(member) == Some(true));
+        let alive = members().filter(|(member, _)| is_responsive(member) == Some(true));
         Self {
             applied: index(metrics.last_applied),
             purged: index(metrics.purged),
             slowest: members().map(|(_, matched)| index(*matched)).min(),
-            slowest_heard: alive.map(|(_, matched)| index(*matched)).min(),
+            slowest_responsive: alive.map(|(_, matched)| index(*matched)).min(),
         }
     }
 
@@ -75,16 +75,16 @@ impl Span {
     fn is_long(&self) -> bool {
         let lacks_no_more = |matched| matched + LOG_ENTRIES_KEPT >= self.applied;
         self.applied.saturating_sub(self.purged) > LOG_ENTRIES_MAX
-            && self.slowest_heard.is_none_or(lacks_no_more)
+            && self.slowest_responsive.is_none_or(lacks_no_more)
     }
 }
 
 /// The groups' applied indexes at recent checkpoints. A follower does not know what the other members lack, but may
 /// become the leader. A lagging member then needs its recent entries, or a snapshot before anything can commit.
 #[derive(Default)]
-struct Trail(VecDeque<(Instant, BTreeMap<GroupId, u64>)>);
+struct AppliedHistory(VecDeque<(Instant, BTreeMap<GroupId, u64>)>);
 
-impl Trail {
+impl AppliedHistory {
     /// How far a group had applied `keep` ago, or before; 0 when that is not known.
     fn settled(&self, now: Instant, keep: Duration, group: GroupId) -> u64 {
         let old = self.0.iter().rfind(|(at, _)| now.since(*at) >= keep);
@@ -105,7 +105,7 @@ pub(crate) struct LogCompactor<R: Runtime> {
     context: Arc<Context<R>>,
     groups: Arc<Groups<R>>,
     marks: Arc<ReplicaMarks<R>>,
-    trail: Trail,
+    history: AppliedHistory,
 }
 
 impl<R: Runtime> LogCompactor<R> {
@@ -118,7 +118,7 @@ impl<R: Runtime> LogCompactor<R> {
             context: Arc::clone(context),
             groups: Arc::clone(groups),
             marks: Arc::clone(marks),
-            trail: Trail::default(),
+            history: AppliedHistory::default(),
         }
     }
 
@@ -127,7 +127,7 @@ impl<R: Runtime> LogCompactor<R> {
     pub(super) async fn compact(&mut self) {
         let kept = self.context.state().kept_by_log();
         let tight = self.context.log().pressure() > Pressure::None
-            || kept > KEPT_BYTES_AT_ALL
+            || kept > KEPT_BYTES_HARD_MAX
             || kept > 0 && self.context.state().reserve_only();
         if tight {
             self.marks.drop_lost_logs().await;
@@ -151,7 +151,7 @@ impl<R: Runtime> LogCompactor<R> {
             });
             let spare = match span.slowest {
                 _ if tight => span.applied,
-                None if can_keep => spare.min(self.trail.settled(now, keep, id)),
+                None if can_keep => spare.min(self.history.settled(now, keep, id)),
                 None | Some(_) => spare,
             };
             if spare > span.purged && replica.is_shelved() {
@@ -164,7 +164,7 @@ impl<R: Runtime> LogCompactor<R> {
                 let _ = raft.trigger().purge_log(spare).await;
             }
         }
-        self.trail.note(now, keep, reached);
+        self.history.note(now, keep, reached);
     }
 }
 
@@ -172,18 +172,18 @@ impl<R: Runtime> LogCompactor<R> {
 mod tests {
     use super::*;
 
-    fn is_long(purged: u64, slowest_heard: Option<u64>) -> bool {
+    fn is_long(purged: u64, slowest_responsive: Option<u64>) -> bool {
         let span = Span {
             applied: 20_000,
             purged,
             slowest: Some(0),
-            slowest_heard,
+            slowest_responsive,
         };
         span.is_long()
     }
 
     #[test]
-    fn a_long_log_waits_for_whoever_is_there_and_for_nobody_else() {
+    fn a_long_log_waits_only_for_responsive_members() {
         assert!(!is_long(20_000 - LOG_ENTRIES_MAX, None), "not long");
         assert!(is_long(1, None), "nobody is there, or others lead");
         assert!(is_long(1, Some(19_900)));

@@ -1,13 +1,13 @@
 //! The components that manage a node's replicas and its disk. Each holds only the components that it calls.
 
 pub(crate) mod checkpoints;
+pub(crate) mod coalesced_heartbeats;
 pub(crate) mod directives;
 pub(crate) mod disk_faults;
 pub(crate) mod disk_monitor;
 pub(crate) mod lifecycle;
 pub(crate) mod log_compaction;
 pub(crate) mod marks;
-pub(crate) mod pulses;
 pub(crate) mod replica_gc;
 pub(crate) mod scrub;
 pub(crate) mod shutdown;

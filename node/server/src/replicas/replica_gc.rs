@@ -27,7 +27,7 @@ pub(crate) struct ReplicaGc<R: Runtime> {
     master_client: Arc<MasterClient<R>>,
     lifecycle: Arc<Lifecycle<R>>,
     /// The retired replicas whose data is still on disk.
-    remains: Mutex<BTreeMap<(GroupId, ReplicaId), ReplicaRecord>>,
+    pending: Mutex<BTreeMap<(GroupId, ReplicaId), ReplicaRecord>>,
 }
 
 impl<R: Runtime> ReplicaGc<R> {
@@ -42,32 +42,32 @@ impl<R: Runtime> ReplicaGc<R> {
             groups: Arc::clone(groups),
             master_client: Arc::clone(master_client),
             lifecycle: Arc::clone(lifecycle),
-            remains: Mutex::default(),
+            pending: Mutex::default(),
         })
     }
 
     /// Schedules the deletion of a retired replica's data.
     pub(super) fn schedule(self: &Arc<Self>, group: GroupId, retired: ReplicaRecord) {
-        let mut remains = self.remains.lock();
-        if remains.is_empty() && !planted!("retired_bytes_stay") {
+        let mut pending = self.pending.lock();
+        if pending.is_empty() && !planted!("retired_bytes_stay") {
             self.context.runtime().spawn(Arc::clone(self).run());
         }
-        remains.insert((group, retired.replica), retired);
+        pending.insert((group, retired.replica), retired);
     }
 
     /// One task serves all retired replicas, and ends when none is left.
     pub(crate) async fn run(self: Arc<Self>) {
         while !self.context.is_stopped() {
             // After this pause the master counts none of them as a replica.
-            let due = self.remains.lock().clone();
+            let due = self.pending.lock().clone();
             let pause = self.context.runtime().sleep(LOST_AFTER);
             if self.context.until_stopped(pause).await.is_none() {
                 return;
             }
-            let is_all_whole = self.is_fully_replicated().await;
+            let is_fully_replicated = self.is_fully_replicated().await;
             for ((group, id), retired) in due {
                 // If not all successors fit at once, those that have arrived free the space for the others.
-                let is_needless = is_all_whole || self.has_voting_successor(group);
+                let is_needless = is_fully_replicated || self.has_voting_successor(group);
                 if !is_needless || self.context.is_stopped() || !self.groups.reserve(group) {
                     continue;
                 }
@@ -77,9 +77,9 @@ impl<R: Runtime> ReplicaGc<R> {
                     tracing::warn!(%group, %error, "cannot delete a retired replica yet");
                     continue;
                 }
-                let mut remains = self.remains.lock();
-                remains.remove(&(group, id));
-                if remains.is_empty() {
+                let mut pending = self.pending.lock();
+                pending.remove(&(group, id));
+                if pending.is_empty() {
                     return;
                 }
             }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
 use parking_lot::Mutex;
-use polyfs_net::notify::Bell;
+use polyfs_net::notify::Notify;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::state::Checked;
@@ -26,13 +26,13 @@ use crate::shard::ShardStore;
 use crate::shard_health::SealExchange;
 
 /// The time from the end of one pass to the start of the next.
-const EVERY: Duration = Duration::from_secs(7 * 24 * 3600);
+const PASS_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How often the scrub checks whether a pass is due.
-const LOOK: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The rate of a scheduled pass: 2.7 TB a day.
 const BYTES_PER_SECOND: u64 = 32_000_000;
 /// The name of the node record that holds the [`Bookmark`].
-const NOTE: &str = "scrub";
+const BOOKMARK_RECORD: &str = "scrub";
 
 /// The scrub of one node.
 pub(crate) struct Scrubber<R: Runtime> {
@@ -44,7 +44,7 @@ pub(crate) struct Scrubber<R: Runtime> {
     status: Mutex<ScrubStatus>,
     /// An operator has requested a complete pass at full speed.
     is_wanted: Mutex<bool>,
-    bell: Bell,
+    wakeup: Notify,
 }
 
 impl<R: Runtime> Scrubber<R> {
@@ -63,7 +63,7 @@ impl<R: Runtime> Scrubber<R> {
             seal_exchange: Arc::clone(seal_exchange),
             status: Mutex::default(),
             is_wanted: Mutex::default(),
-            bell: Bell::default(),
+            wakeup: Notify::default(),
         })
     }
 
@@ -73,7 +73,7 @@ impl<R: Runtime> Scrubber<R> {
         if begin {
             *is_wanted = true;
             self.seal_exchange.request_scrub();
-            self.bell.ring();
+            self.wakeup.notify();
         }
         match *is_wanted {
             true => ScrubStatus {
@@ -87,7 +87,7 @@ impl<R: Runtime> Scrubber<R> {
     /// Runs scheduled and requested passes until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         while !self.context.is_stopped() {
-            let _ = R::Async::timeout(LOOK, self.bell.rung()).await;
+            let _ = R::Async::timeout(CHECK_INTERVAL, self.wakeup.notified()).await;
             if let Err(error) = self.scrub_if_due().await {
                 tracing::warn!(%error, "scrub aborted");
             }
@@ -102,11 +102,15 @@ impl<R: Runtime> Scrubber<R> {
             ended,
             next: GroupId::MASTER,
         };
-        let mut mark = match self.context.read_record(NOTE)?.filter(|_| !is_wanted) {
+        let mut mark = match self
+            .context
+            .read_record(BOOKMARK_RECORD)?
+            .filter(|_| !is_wanted)
+        {
             Some(bytes) => Stored::from_stored(&bytes).map_err(StoreError::from)?,
             None => fresh(now),
         };
-        if !is_wanted && now < mark.ended + EVERY {
+        if !is_wanted && now < mark.ended + PASS_INTERVAL {
             return match mark.ended == now {
                 true => self.bookmark(mark).await,
                 false => Ok(()),
@@ -138,11 +142,17 @@ impl<R: Runtime> Scrubber<R> {
     }
 
     async fn bookmark(&self, mark: Bookmark) -> Result<(), NodeError> {
-        self.context.write_record(NOTE, &mark.to_stored()).await
+        self.context
+            .write_record(BOOKMARK_RECORD, &mark.to_stored())
+            .await
     }
 
     /// Verifies a replica. Returns false if the pass was interrupted.
-    async fn scrub_replica(&self, replica: &Replica<R>, hurries: bool) -> Result<bool, NodeError> {
+    async fn scrub_replica(
+        &self,
+        replica: &Replica<R>,
+        at_full_speed: bool,
+    ) -> Result<bool, NodeError> {
         let mut next = Some(Checked::default());
         while let Some(so_far) = next {
             if self.context.is_stopped() || *self.is_wanted.lock() {
@@ -153,13 +163,13 @@ impl<R: Runtime> Scrubber<R> {
                 Ok(step) => step,
                 Err(error) => return self.found_damaged(replica, &error).await.map(|()| true),
             };
-            self.pace_scrub(bytes, hurries).await;
+            self.pace_scrub(bytes, at_full_speed).await;
         }
         Ok(true)
     }
 
     /// Verifies all shards. Returns false if the pass was interrupted.
-    async fn scrub_shards(&self, hurries: bool) -> Result<bool, NodeError> {
+    async fn scrub_shards(&self, at_full_speed: bool) -> Result<bool, NodeError> {
         let mut from = Vec::new();
         loop {
             let Some((next, bytes)) = self.shard_store.scrub_step(&from).await? else {
@@ -168,14 +178,14 @@ impl<R: Runtime> Scrubber<R> {
             if self.context.is_stopped() || *self.is_wanted.lock() {
                 return Ok(false);
             }
-            self.pace_scrub(bytes, hurries).await;
+            self.pace_scrub(bytes, at_full_speed).await;
             from = next;
         }
     }
 
-    async fn pace_scrub(&self, bytes: u64, hurries: bool) {
+    async fn pace_scrub(&self, bytes: u64, at_full_speed: bool) {
         self.status.lock().bytes += bytes;
-        if !hurries {
+        if !at_full_speed {
             let pause = Duration::from_micros(bytes * 1_000_000 / BYTES_PER_SECOND);
             self.context.runtime().sleep(pause).await;
         }

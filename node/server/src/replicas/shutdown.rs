@@ -10,7 +10,7 @@ use openraft_rt::AsyncRuntime as _;
 use openraft_rt::watch::WatchReceiver as _;
 use polyfs_master::entry::Role;
 use polyfs_net::runtime::{Lane, Runtime};
-use polyfs_raft::health::NodeEnd;
+use polyfs_raft::health::NodeFailure;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::retired;
 
@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::groups::{Groups, leader_report};
 
 /// After this time an election would have begun anyway.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Hands every group that is led here to another voter; it takes at most a second and a few round trips.
 pub(crate) async fn transfer_leaderships<R: Runtime>(context: &Context<R>, groups: &Groups<R>) {
@@ -28,7 +28,7 @@ pub(crate) async fn transfer_leaderships<R: Runtime>(context: &Context<R>, group
             .iter()
             .map(|group| transfer_leadership(group.replica())),
     );
-    let _ = R::Async::timeout(context.links().deadline(PATIENCE), all).await;
+    let _ = R::Async::timeout(context.links().deadline(TRANSFER_TIMEOUT), all).await;
 }
 
 /// Transfers to the responsive voter with the longest log, and waits until another replica leads.
@@ -38,10 +38,10 @@ async fn transfer_leadership<R: Runtime>(replica: &Replica<R>) -> Option<()> {
     let (own, answering) = (replica.id(), replica.answering());
     let others = leader_report(replica)?.members.into_iter();
     let others = others.filter(|member| member.role == Role::Voter && member.replica != own);
-    let heirs = others.filter(|member| answering.contains(&member.replica.0));
-    let heir = heirs.max_by_key(|member| member.matched)?.replica;
+    let targets = others.filter(|member| answering.contains(&member.replica.0));
+    let target = targets.max_by_key(|member| member.matched)?.replica;
     let (raft, mut metrics) = (replica.raft(), replica.metrics());
-    raft.trigger().transfer_leader(heir.0).await.ok()?;
+    raft.trigger().transfer_leader(target.0).await.ok()?;
     loop {
         let leader = metrics.borrow_watched().current_leader;
         if leader.is_some_and(|leader| leader != own.0) {
@@ -67,14 +67,14 @@ pub(crate) async fn stop<R: Runtime>(context: &Context<R>, groups: &Groups<R>) {
 }
 
 /// P10: stops the node after a fault. A failed sync is also recorded for the next start.
-pub(crate) async fn halt<R: Runtime>(context: &Context<R>, groups: &Groups<R>, end: &NodeEnd) {
+pub(crate) async fn halt<R: Runtime>(context: &Context<R>, groups: &Groups<R>, end: &NodeFailure) {
     context.links().stop();
     context.log().leave();
     for group in groups.all() {
         group.stop();
         group.replica().close().await;
     }
-    if let NodeEnd::Poisoned(why) = end {
+    if let NodeFailure::Poisoned(why) = end {
         let (dir, why) = (context.dir(), why.clone());
         let written = context
             .runtime()

@@ -35,9 +35,9 @@ use crate::replicas::lifecycle::Lifecycle;
 use crate::replicas::marks::ReplicaMarks;
 
 /// The pause before a child that could not be opened is tried again.
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The longest wait while no child is pending.
-const LOOK: Duration = Duration::from_secs(5);
+const IDLE_WAIT: Duration = Duration::from_secs(5);
 /// The number and the interval of a new group's first campaigns. The other replicas are opened a checkpoint later.
 const CAMPAIGNS: u32 = 40;
 const CAMPAIGN_PAUSE: Duration = Duration::from_millis(25);
@@ -130,9 +130,9 @@ impl<R: Runtime> Splits<R> {
         let pending_children = self.context.state().pending_children();
         while !self.context.is_stopped() {
             let pause = if pending_children.waiting().is_empty() {
-                LOOK
+                IDLE_WAIT
             } else {
-                AGAIN
+                RETRY_PAUSE
             };
             let news = R::Async::timeout(pause, pending_children.news());
             let Some(news) = self.context.until_stopped(news).await else {
@@ -142,13 +142,13 @@ impl<R: Runtime> Splits<R> {
                 self.master_client.contact().hurry();
             }
             // Not while a directive for the group is running, since that may clear its log.
-            let mut born = pending_children.waiting();
-            born.retain(|born| self.groups.reserve(born.birth.group));
-            if let Err(error) = self.open_children(&born).await {
+            let mut children = pending_children.waiting();
+            children.retain(|child| self.groups.reserve(child.birth.group));
+            if let Err(error) = self.open_children(&children).await {
                 tracing::warn!(%error, "cannot open the child replicas of a split yet");
             }
-            for born in born {
-                self.groups.release(born.birth.group);
+            for child in children {
+                self.groups.release(child.birth.group);
             }
         }
     }
@@ -178,43 +178,43 @@ impl<R: Runtime> Splits<R> {
             })
             .await?;
         if !planted!("birth_not_durable") {
-            let ground = self.context.replica_context();
+            let shared = self.context.replica_context();
             let wanted = || !self.context.is_stopped();
-            ground.state.checkpoint_in_time(&ground.log, wanted).await?;
+            shared.state.checkpoint_in_time(&shared.log, wanted).await?;
         }
-        for born in all.iter().filter(|_| !self.context.is_stopped()) {
-            self.open_child(born).await?;
+        for child in all.iter().filter(|_| !self.context.is_stopped()) {
+            self.open_child(child).await?;
         }
         self.master_client.contact().hurry();
         Ok(())
     }
 
-    async fn open_child(self: &Arc<Self>, born: &PendingChild) -> Result<(), NodeError> {
-        let (ground, group) = (self.context.replica_context(), born.birth.group);
-        let Some(record) = ground.state.record(group)? else {
-            ground.state.pending_children().dismiss(group);
+    async fn open_child(self: &Arc<Self>, child: &PendingChild) -> Result<(), NodeError> {
+        let (shared, group) = (self.context.replica_context(), child.birth.group);
+        let Some(record) = shared.state.record(group)? else {
+            shared.state.pending_children().dismiss(group);
             return Ok(());
         };
         let machine = self.lifecycle.machine(group);
-        let opened = Replica::open(ground, group, record, Arc::clone(&machine), true).await;
+        let opened = Replica::open(shared, group, record, Arc::clone(&machine), true).await;
         let replica = match opened {
             Ok(replica) => replica,
             Err(error) => {
                 self.faults.on_open_failure(group, error).await?;
-                ground.state.pending_children().dismiss(group);
+                shared.state.pending_children().dismiss(group);
                 return Ok(());
             }
         };
-        ground.state.pending_children().dismiss(group);
+        shared.state.pending_children().dismiss(group);
         if self.context.is_stopped() {
             replica.close().await;
             return Ok(());
         }
-        tracing::info!(name: LogEvent::ChildReplicaCreated.name(), %group, parent = %born.parent, "split created a child replica");
+        tracing::info!(name: LogEvent::ChildReplicaCreated.name(), %group, parent = %child.parent, "split created a child replica");
         self.lifecycle.start_group(replica.clone(), machine);
         if self
             .groups
-            .replica(born.parent)
+            .replica(child.parent)
             .is_some_and(|parent| parent.is_leader())
         {
             self.context

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyfs_net::runtime::{Lane, Runtime};
-use polyfs_raft::health::NodeEnd;
+use polyfs_raft::health::NodeFailure;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::retired;
 use polyfs_raft::store::Found;
@@ -20,9 +20,9 @@ use crate::replicas::replica_gc::ReplicaGc;
 use crate::rollback::{Monitor, quarantine};
 
 /// P10: after a torn log tail, a replica abstains for this long unless a leader brings it up to date first.
-const TORN_SILENCE: Duration = Duration::from_secs(5);
+const TORN_HOLD: Duration = Duration::from_secs(5);
 /// P10: the same for a suspect replica, which leaves elections to the healthy ones.
-const SUSPECT_SILENCE: Duration = Duration::from_secs(60);
+const SUSPECT_HOLD: Duration = Duration::from_secs(60);
 
 /// Opens the replicas that a starting node finds in its store.
 pub(crate) struct Startup<R: Runtime> {
@@ -72,7 +72,7 @@ impl<R: Runtime> Startup<R> {
 
     /// Removes the mark of a torn tail once the hold has ended, so that the next start holds nothing back.
     async fn forget_torn_tail(self: Arc<Self>) {
-        self.context.runtime().sleep(TORN_SILENCE).await;
+        self.context.runtime().sleep(TORN_HOLD).await;
         if self.context.is_stopped() {
             return;
         }
@@ -85,7 +85,7 @@ impl<R: Runtime> Startup<R> {
             .await
         {
             let why = format!("the data directory: {error}");
-            self.context.health().end(NodeEnd::Poisoned(why));
+            self.context.health().end(NodeFailure::Poisoned(why));
         }
     }
 
@@ -119,11 +119,11 @@ impl<R: Runtime> Startup<R> {
             let suspect = self
                 .marks
                 .check_suspect(&opened, found)
-                .then_some(SUSPECT_SILENCE);
-            let silence = suspect.or(torn.then_some(TORN_SILENCE));
+                .then_some(SUSPECT_HOLD);
+            let hold = suspect.or(torn.then_some(TORN_HOLD));
             // A group's only voter has no peer to catch up from.
-            if let Some(silence) = silence.filter(|_| !opened.was_alone()) {
-                self.hold_back(&opened, silence);
+            if let Some(hold) = hold.filter(|_| !opened.was_alone()) {
+                self.hold_back(&opened, hold);
             }
             self.lifecycle.start_group(opened, machine);
         }
@@ -131,12 +131,12 @@ impl<R: Runtime> Startup<R> {
     }
 
     /// P10: a replica that may have lost acknowledged entries neither votes nor campaigns for a while.
-    fn hold_back(&self, replica: &Replica<R>, silence: Duration) {
+    fn hold_back(&self, replica: &Replica<R>, hold: Duration) {
         replica.hold_back();
         let (replica, runtime) = (replica.clone(), self.context.runtime().clone());
         let rollback = Arc::clone(&self.rollback);
         self.context.spawn(async move {
-            runtime.sleep(silence).await;
+            runtime.sleep(hold).await;
             if !rollback.holds(&replica) {
                 replica.let_go();
             }

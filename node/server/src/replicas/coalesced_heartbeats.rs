@@ -8,7 +8,7 @@ use std::time::Duration;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Message;
-use polyfs_raft::quiet::Pulse;
+use polyfs_raft::quiescence::CoalescedHeartbeat;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
 use polyfs_schema::planted;
@@ -17,12 +17,12 @@ use crate::context::Context;
 use crate::groups::Groups;
 
 /// Sends and receives the coalesced heartbeats of quiescent groups.
-pub(crate) struct Pulses<R: Runtime> {
+pub(crate) struct CoalescedHeartbeats<R: Runtime> {
     context: Arc<Context<R>>,
     groups: Arc<Groups<R>>,
 }
 
-impl<R: Runtime> Pulses<R> {
+impl<R: Runtime> CoalescedHeartbeats<R> {
     pub(crate) fn new(context: &Arc<Context<R>>, groups: &Arc<Groups<R>>) -> Arc<Self> {
         Arc::new(Self {
             context: Arc::clone(context),
@@ -43,21 +43,24 @@ impl<R: Runtime> Pulses<R> {
                     .lull
                     .heartbeats()
                     .into_values();
-                self.wake(led.flat_map(Pulse::into_keys).collect(), RAFT_ELECTION_MIN);
+                self.wake(
+                    led.flat_map(CoalescedHeartbeat::into_keys).collect(),
+                    RAFT_ELECTION_MIN,
+                );
             }
             self.send();
         }
     }
 
     fn send(&self) {
-        let (ground, now) = (
+        let (replicas, now) = (
             self.context.replica_context(),
             self.context.runtime().now().mono,
         );
-        ground.lull.set_replica_count(self.groups.lock().len());
+        replicas.lull.set_replica_count(self.groups.lock().len());
         // P2: a node with a stalled disk must lose its leaderships.
-        if !ground.log.anything_stands_still() {
-            for (node, pulse) in ground.lull.heartbeats() {
+        if !replicas.log.anything_stands_still() {
+            for (node, pulse) in replicas.lull.heartbeats() {
                 if let Some(conn) = self.context.links().to(node) {
                     // A follower that misses this one receives the next, or wakes.
                     let _ = conn.send(&Message::Pulse(pulse), vec![]);
@@ -71,15 +74,15 @@ impl<R: Runtime> Pulses<R> {
                 }
             }
         }
-        let forsaken = ground.lull.expired(now);
-        if !forsaken.is_empty() && !planted!("quiet_group_never_wakes") {
+        let expired = replicas.lull.expired(now);
+        if !expired.is_empty() && !planted!("quiet_group_never_wakes") {
             tracing::debug!(name: LogEvent::QuiescentGroupsWoken.name(), "waking quiescent groups: their leader's node is unreachable");
-            self.wake(forsaken, Duration::ZERO);
+            self.wake(expired, Duration::ZERO);
         }
     }
 
     /// Handles a node's list of the quiescent groups that it leads.
-    pub(crate) fn receive(&self, from: NodeId, pulse: Pulse) {
+    pub(crate) fn receive(&self, from: NodeId, pulse: CoalescedHeartbeat) {
         let (lull, now) = (
             &self.context.replica_context().lull,
             self.context.runtime().now().mono,

@@ -12,16 +12,16 @@ use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_raft::identity;
 use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest};
 
-use crate::join::{JoinError, LOOK_EVERY};
+use crate::join::{CHECK_INTERVAL, JoinError};
 use crate::node::Node;
 
 /// A node and its join request.
-pub(crate) struct Standing<R: Runtime> {
+pub(crate) struct MembershipCheck<R: Runtime> {
     pub(crate) node: Node<R>,
     pub(crate) joiner: Joiner,
 }
 
-impl<R: Runtime> Standing<R> {
+impl<R: Runtime> MembershipCheck<R> {
     /// Runs until the node stops, and sends the reason if it must stop.
     pub(crate) async fn watch(self, tell: oneshot::Sender<JoinError>) {
         let mut announced = false;
@@ -58,13 +58,13 @@ impl<R: Runtime> Standing<R> {
                 let _ = tell.send(refusal);
                 return;
             }
-            self.node.runtime().rest(LOOK_EVERY).await;
+            self.node.runtime().rest(CHECK_INTERVAL).await;
         }
     }
 
     /// Reports this start to the master. Returns the reason if the master refuses it.
     async fn announce(&self, announced: &mut bool) -> Option<JoinError> {
-        self.greet_partners();
+        self.connect_to_partners();
         let request = MasterRequest::Join(self.joiner.clone());
         match self.node.ask_master(request).await {
             Some(MasterReply::Joined(node)) if node == self.node.identity().node => {
@@ -81,7 +81,7 @@ impl<R: Runtime> Standing<R> {
 
     /// Connects to every node that shares a group with this one, so that they refuse earlier starts of the store. If
     /// this is a copy, the original must not keep committing with one voter while the copy is elected by another.
-    fn greet_partners(&self) {
+    fn connect_to_partners(&self) {
         for group in self.node.groups() {
             let members = self.node.links().replicas_of(group.replica().group());
             let others = members

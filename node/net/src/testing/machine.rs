@@ -13,18 +13,18 @@ use crate::runtime::{Lane, Runtime};
 /// # Panics
 /// When the contract is violated.
 pub async fn runtime<R: Runtime>(runtime: &R) {
-    clocks_move_on(runtime).await;
+    clocks_advance(runtime).await;
     assert_ne!(
         runtime.random(),
         runtime.random(),
         "64 random bits do not repeat at once"
     );
     lanes_keep_order(runtime).await;
-    work_survives_its_asker(runtime).await;
+    work_survives_a_dropped_future(runtime).await;
     tasks_run(runtime).await;
 }
 
-async fn clocks_move_on<R: Runtime>(runtime: &R) {
+async fn clocks_advance<R: Runtime>(runtime: &R) {
     let before = runtime.now();
     runtime.sleep(Duration::from_millis(20)).await;
     let after = runtime.now();
@@ -57,7 +57,7 @@ async fn lanes_keep_order<R: Runtime>(runtime: &R) {
         assert_eq!(
             *done.lock(),
             (0..50).collect::<Vec<_>>(),
-            "a lane works in order of the calls"
+            "a lane runs work in the order of the calls"
         );
     }
     let (one, two) = join(
@@ -68,12 +68,12 @@ async fn lanes_keep_order<R: Runtime>(runtime: &R) {
     assert_eq!((one, two), (1, 2));
 }
 
-async fn work_survives_its_asker<R: Runtime>(runtime: &R) {
+async fn work_survives_a_dropped_future<R: Runtime>(runtime: &R) {
     let done = Arc::new(Mutex::new(false));
     let flag = Arc::clone(&done);
     drop(runtime.blocking(Lane::Log, move || *flag.lock() = true));
     runtime.blocking(Lane::Log, || ()).await;
-    assert!(*done.lock(), "work runs even if nobody waits for it");
+    assert!(*done.lock(), "work runs even if its future is dropped");
 }
 
 async fn tasks_run<R: Runtime>(runtime: &R) {

@@ -18,29 +18,29 @@ use polyfs_schema::request::{DataOp, Refusal, Request, RequestBody};
 use super::Driver;
 
 /// A voter that has not responded for this long does not count as having space.
-const HEARD: core::time::Duration = core::time::Duration::from_secs(2);
+const RESPONSE_TIMEOUT: core::time::Duration = core::time::Duration::from_secs(2);
 
 impl<R: Runtime> Driver<R> {
     /// P10: refuses a request if the leader's disk or log is full, or the disks of too many voters are.
-    pub(super) fn no_room_for(&self, request: &Request) -> Option<Refusal> {
+    pub(super) fn refusal_for_space(&self, request: &Request) -> Option<Refusal> {
         if self.leading.is_none()
-            || full::is_taken(&request.body) && !self.zeroing_allocates(request)
+            || full::is_accepted(&request.body) && !self.zeroing_allocates(request)
         {
             return None;
         }
         let (state, now) = (self.replica.state(), self.runtime.now().mono);
         let full = state.reserve_only();
         if full || !self.full_nodes.all(now).is_empty() {
-            let with_room = self.voters_with_room();
-            if 2 * with_room.len() <= state.voters().len() {
-                return Some(match now.since(self.led_since) < HEARD {
+            let with_space = self.voters_with_space();
+            if 2 * with_space.len() <= state.voters().len() {
+                return Some(match now.since(self.led_since) < RESPONSE_TIMEOUT {
                     // Not all voters have responded to this leader yet.
                     true => Refusal::Busy,
                     false => Refusal::ReserveOnly,
                 });
             }
             if full {
-                return Some(self.hand_over(&with_room));
+                return Some(self.transfer_leadership(&with_space));
             }
         }
         // New work would only queue in memory, so the client waits and retries instead.
@@ -67,50 +67,54 @@ impl<R: Runtime> Driver<R> {
     ///
     /// Without a quorum of them, payloads would wait for space, and so would the later entries that free it. One full
     /// disk of three stops nothing, since the others form a quorum.
-    fn voters_with_room(&self) -> BTreeMap<ReplicaId, u64> {
+    fn voters_with_space(&self) -> BTreeMap<ReplicaId, u64> {
         let full = self.full_nodes.all(self.runtime.now().mono);
         let (group, own) = (self.replica.group(), self.replica.id());
         let metrics = self.replica.metrics();
         let metrics = metrics.borrow_watched();
-        let heard = |voter: ReplicaId| {
+        let is_responsive = |voter: ReplicaId| {
             let acked = metrics.heartbeat.as_ref()?.get(&voter.0)?.as_ref()?;
-            Some(acked.elapsed() < HEARD)
+            Some(acked.elapsed() < RESPONSE_TIMEOUT)
         };
         let matched = |voter: ReplicaId| {
             let matched = metrics.replication.as_ref()?.get(&voter.0)?.as_ref()?;
             Some(matched.index())
         };
-        let has_room = |voter: &ReplicaId| match *voter == own {
+        let has_space = |voter: &ReplicaId| match *voter == own {
             true => !self.replica.state().reserve_only(),
             false => {
                 let there = self.links.node_of(group, *voter);
-                let told = there.is_some_and(|node| full.contains(&node));
-                heard(*voter) == Some(true) && !told || planted!("full_voter_ignored")
+                let reports_full = there.is_some_and(|node| full.contains(&node));
+                is_responsive(*voter) == Some(true) && !reports_full
+                    || planted!("full_voter_ignored")
             }
         };
         let voters = self.replica.state().voters().into_iter();
-        let with_room = voters.filter(has_room);
-        with_room
+        let with_space = voters.filter(has_space);
+        with_space
             .map(|voter| (voter, matched(voter).unwrap_or_default()))
             .collect()
     }
 
     /// Transfers leadership to a voter with free space that is nearly caught up. Clients wait meanwhile, because this
     /// leader serves nothing until the next one starts.
-    fn hand_over(&self, to: &BTreeMap<ReplicaId, u64>) -> Refusal {
+    fn transfer_leadership(&self, to: &BTreeMap<ReplicaId, u64>) -> Refusal {
         // The applied membership may name voters that are now learners, and would never campaign.
-        if !to.keys().all(|heir| self.replica.is_settled_voter(*heir)) {
+        if !to
+            .keys()
+            .all(|target| self.replica.is_settled_voter(*target))
+        {
             return Refusal::Busy;
         }
         let raft = self.replica.raft();
         let last = raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
-        let heir = to.iter().max_by_key(|(_, matched)| **matched);
-        let heir = heir.filter(|(_, matched)| **matched + CATCH_UP_ENTRIES >= last);
-        let Some(heir) = heir.map(|(heir, _)| heir.0) else {
+        let target = to.iter().max_by_key(|(_, matched)| **matched);
+        let target = target.filter(|(_, matched)| **matched + CATCH_UP_ENTRIES >= last);
+        let Some(target) = target.map(|(target, _)| target.0) else {
             return Refusal::ReserveOnly;
         };
         self.runtime.spawn(async move {
-            drop(raft.trigger().transfer_leader(heir).await);
+            drop(raft.trigger().transfer_leader(target).await);
         });
         Refusal::Busy
     }

@@ -18,7 +18,7 @@ use crate::node::{Node, NodeError};
 
 /// The parameters of a bootstrap.
 #[derive(Clone, Debug)]
-pub struct Founding {
+pub struct Bootstrap {
     /// The owner of the root directory.
     pub uid: u32,
     /// The group of the root directory.
@@ -37,18 +37,21 @@ const ROOT_MODE: u16 = 0o755;
 
 /// The record that marks the bootstrap as complete. The store never creates group 0 again, even if it loses its
 /// replica.
-pub(crate) const FOUNDED: &str = "founded";
+pub(crate) const BOOTSTRAPPED: &str = "founded";
 
 /// Bootstraps a cluster unless this store has done so before.
 ///
 /// # Errors
-/// As [`found`].
-pub async fn found_once<R: Runtime>(node: &Node<R>, founding: &Founding) -> Result<(), NodeError> {
-    if node.parts.context.read_record(FOUNDED)?.is_some() {
+/// As [`bootstrap()`].
+pub async fn bootstrap_once<R: Runtime>(
+    node: &Node<R>,
+    config: &Bootstrap,
+) -> Result<(), NodeError> {
+    if node.parts.context.read_record(BOOTSTRAPPED)?.is_some() {
         return Ok(());
     }
-    found(node, founding).await?;
-    node.parts.context.write_record(FOUNDED, &[1]).await?;
+    bootstrap(node, config).await?;
+    node.parts.context.write_record(BOOTSTRAPPED, &[1]).await?;
     node.checkpoint().await
 }
 
@@ -56,17 +59,17 @@ pub async fn found_once<R: Runtime>(node: &Node<R>, founding: &Founding) -> Resu
 ///
 /// # Errors
 /// When the log or the state database fails.
-pub async fn found<R: Runtime>(node: &Node<R>, founding: &Founding) -> Result<(), NodeError> {
+pub async fn bootstrap<R: Runtime>(node: &Node<R>, config: &Bootstrap) -> Result<(), NodeError> {
     let me = node.identity();
-    assert_eq!(me.node, NodeId(1), "the founder is node 1");
+    assert_eq!(me.node, NodeId(1), "the first node has ID 1");
     let runtime = node.runtime();
     let founder = Founder {
         store: me.store,
         boot: me.boot,
-        process: founding.process,
+        process: config.process,
         address: node.address(),
-        zone: founding.zone.clone(),
-        capacity: founding.capacity,
+        zone: config.zone.clone(),
+        capacity: config.capacity,
     };
     let mut state = MasterState::found(me.cluster, founder, ROOT);
     state.level = node.links().gate().known().newest;
@@ -74,8 +77,8 @@ pub async fn found<R: Runtime>(node: &Node<R>, founding: &Founding) -> Result<()
         ino: ROOT,
         salt: Salt(runtime.random()),
         mode: ROOT_MODE,
-        uid: founding.uid,
-        gid: founding.gid,
+        uid: config.uid,
+        gid: config.gid,
         volume: VolumeId(1),
         time: runtime.now().wall,
     };
@@ -88,18 +91,18 @@ pub async fn found<R: Runtime>(node: &Node<R>, founding: &Founding) -> Result<()
             places,
             epoch: group.epoch,
         };
-        make(node, &state, *id, |kv| {
+        create_group(node, &state, *id, |kv| {
             region::found(kv, &descriptor, Some(&root))
         })
         .await?;
     }
-    make(node, &state, GroupId::MASTER, |kv| {
+    create_group(node, &state, GroupId::MASTER, |kv| {
         machines::found_master(kv, &state)
     })
     .await
 }
 
-async fn make<R: Runtime>(
+async fn create_group<R: Runtime>(
     node: &Node<R>,
     state: &MasterState,
     group: GroupId,
@@ -122,3 +125,12 @@ async fn make<R: Runtime>(
     }
     Ok(())
 }
+
+/// The former name of [`Bootstrap`].
+pub use self::Bootstrap as Founding;
+
+/// The former name of [`bootstrap()`].
+pub use self::bootstrap as found;
+
+/// The former name of [`bootstrap_once`].
+pub use self::bootstrap_once as found_once;

@@ -18,13 +18,13 @@ use crate::master::cuts::Cuts;
 use crate::master::volume_view::VolumeView;
 
 /// How often the controller is polled.
-pub(super) const STEER_EVERY: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Above this many nodes, session renewals share one check of free space per [`STEER_EVERY`].
+/// Above this many nodes, session renewals share one check of free space per [`POLL_INTERVAL`].
 const SPACE_CHECK_NODES_MAX: usize = 64;
 
 /// The volatile state of one master's term.
-pub(crate) struct Steering {
+pub(crate) struct TermState {
     pub(crate) mirrors: MirrorLocks,
     pub(crate) controller: Controller,
     pub(crate) volumes: VolumeView,
@@ -37,7 +37,7 @@ pub(crate) struct Steering {
     space_check: Option<(Instant, bool)>,
 }
 
-impl Steering {
+impl TermState {
     pub(crate) fn new(now: Now) -> Self {
         Self {
             mirrors: MirrorLocks::new(now),
@@ -53,32 +53,32 @@ impl Steering {
 
     pub(super) fn is_low_on_space(&mut self, now: Now, replicas: usize) -> bool {
         if let Some((at, is_low)) = self.space_check
-            && now.mono.since(at) < STEER_EVERY
+            && now.mono.since(at) < POLL_INTERVAL
             && self.controller.vitals().len() > SPACE_CHECK_NODES_MAX
         {
             return is_low;
         }
-        let is_low = is_low_on_space(self.heard(now), replicas);
+        let is_low = is_low_on_space(self.live_vitals(now), replicas);
         self.space_check = Some((now.mono, is_low));
         is_low
     }
 
     /// The vitals of all live nodes.
-    fn heard(&self, now: Now) -> impl Iterator<Item = &Vitals> {
+    fn live_vitals(&self, now: Now) -> impl Iterator<Item = &Vitals> {
         let alive =
             move |node: &NodeId| self.controller.liveness(now.mono, *node) == Liveness::Alive;
-        let heard = self
+        let live_vitals = self
             .controller
             .vitals()
             .iter()
             .filter(move |(node, _)| alive(node));
-        heard.map(|(_, vitals)| vitals)
+        live_vitals.map(|(_, vitals)| vitals)
     }
 
     /// The space for file data: that of all live nodes, divided by the number of replicas.
     pub(super) fn stats(&self, now: Now, state: &MasterState) -> Option<FsStats> {
         let (mut total, mut used, mut inodes) = (0, 0, 0);
-        for vitals in self.heard(now) {
+        for vitals in self.live_vitals(now) {
             inodes += vitals.inodes;
             total += vitals.capacity_bytes;
             used += vitals.used_bytes.min(vitals.capacity_bytes);
