@@ -8,6 +8,7 @@
 
 pub mod disk_cache;
 mod error;
+mod handle;
 mod link_samples;
 mod losses;
 pub mod meter;
@@ -43,9 +44,10 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::Request;
 use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::vfs::{Call, CallContext, Handle, Outcome};
-use polyfs_schema::volume::VolumeStats;
 
 pub use self::error::OpenClientError;
+use self::handle::Calls;
+pub use self::handle::{ClientHandle, Done, OnUnsaved, Suspended};
 use self::link_samples::link_samples;
 pub use self::losses::LOSS_LOG_TARGET;
 use self::losses::Losses;
@@ -57,229 +59,6 @@ use self::statfs::Statfs;
 const IDLE: Duration = Duration::from_secs(1);
 /// The client receives measurements of the connections at most this often.
 const LINK_SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
-
-/// Receives the outcome of a call.
-pub type Done = Box<dyn FnOnce(Outcome) + Send>;
-
-/// Takes the result of [`ClientHandle::suspend`].
-pub type Suspended = Box<dyn FnOnce(Result<Vec<u8>, SuspendError>) + Send>;
-
-/// See [`ClientHandle::on_unsaved`].
-pub type OnUnsaved = Box<dyn Fn(Ino, bool) + Send + Sync>;
-
-/// The handle through which a mount calls its client. It is cheap to clone, and independent of the runtime's type.
-#[derive(Clone)]
-pub struct ClientHandle(Arc<dyn Calls>);
-
-/// The driver, without its runtime's type.
-trait Calls: Send + Sync {
-    fn call(&self, context: CallContext, call: Call, done: Done) -> CallId;
-    fn feed(&self, input: Input);
-    /// Changes the client under its lock, then carries out its output.
-    fn update(&self, change: &mut dyn FnMut(&mut Inner, Now));
-    fn inner(&self) -> &Mutex<Inner>;
-    fn losses(&self) -> &Losses;
-    fn statfs(&self) -> &Statfs;
-    fn interrupt(&self, call: CallId, signal: Signal);
-    fn level(&self) -> Level;
-    fn now(&self) -> Instant;
-    fn keeps_pages(&self, handle: Handle) -> bool;
-    fn cached_size(&self, ino: Ino) -> Option<u64>;
-    fn write_losses(&self) -> u64;
-    fn set_sync_on_close(&self, enabled: bool);
-    fn keep_attr(&self, attr: &Attr) -> Duration;
-    fn on_drop_attr(&self, callback: Box<dyn Fn(Ino) + Send + Sync>);
-    fn on_invalidate(&self, callback: Box<dyn Fn(Ino) + Send + Sync>);
-    fn on_lost(&self, callback: Box<dyn Fn(Ino) + Send + Sync>);
-    fn unmount(&self, done: Box<dyn FnOnce() + Send>);
-}
-
-impl ClientHandle {
-    /// Makes a call; `done` is called once, on any thread, possibly before this returns.
-    pub fn call(&self, call: Call, done: Done) -> CallId {
-        self.call_with(CallContext::default(), call, done)
-    }
-
-    /// [`Self::call`] for a process with this umask and privilege.
-    pub fn call_with(&self, context: CallContext, call: Call, done: Done) -> CallId {
-        self.0.call(context, call, done)
-    }
-
-    /// An inode's attributes as this mount last received them, if it still has them. They may be outdated.
-    #[must_use]
-    pub fn cached_attr(&self, ino: Ino) -> Option<Attr> {
-        self.0.inner().lock().client.cached_attr(ino)
-    }
-
-    /// See [`Client::spans_regions`].
-    #[must_use]
-    pub fn spans_regions(&self, dir: Ino) -> bool {
-        self.0.inner().lock().client.spans_regions(dir)
-    }
-
-    /// Cancels a waiting call whose caller has exited or was interrupted.
-    pub fn cancel(&self, call: CallId) {
-        self.0.feed(Input::Cancel { id: call });
-    }
-
-    /// Reports that a waiting call's caller has a signal pending. Repeat it while the call waits: most calls end only
-    /// once they have been stuck for a while.
-    pub fn interrupt(&self, call: CallId, signal: Signal) {
-        self.0.interrupt(call, signal);
-    }
-
-    /// The quota and usage behind the latest [`Call::StatFs`]; `None` if that showed the whole cluster.
-    #[must_use]
-    pub fn volume_stats(&self) -> Option<VolumeStats> {
-        self.0.statfs().last()
-    }
-
-    /// The runtime's monotonic clock.
-    #[must_use]
-    pub fn now(&self) -> Instant {
-        self.0.now()
-    }
-
-    /// The feature level that the cluster is known to have reached.
-    #[must_use]
-    pub fn level(&self) -> Level {
-        self.0.level()
-    }
-
-    /// Sets how long calls and the unmount may go without progress. `None` waits forever.
-    pub fn set_timeout(&self, timeout: Option<Duration>) {
-        self.0.inner().lock().client.set_timeout(timeout);
-    }
-
-    /// See [`Self::set_timeout`].
-    #[must_use]
-    pub fn timeout(&self) -> Option<Duration> {
-        self.0.inner().lock().client.timeout()
-    }
-
-    /// Sets the prefix of the paths in log messages.
-    pub fn set_mount_point(&self, path: &[u8]) {
-        *self.0.losses().mount_point.lock() = path.to_vec();
-    }
-
-    /// The paths of files with buffered writes, relative to the mount point.
-    #[must_use]
-    pub fn unsaved_paths(&self) -> Vec<Vec<u8>> {
-        self.0.inner().lock().client.unsaved_paths()
-    }
-
-    /// The paths of files that have lost writes since [`Self::unmount`] was called, relative to the mount point.
-    #[must_use]
-    pub fn lost_at_unmount(&self) -> Vec<Vec<u8>> {
-        self.0.losses().at_unmount()
-    }
-
-    /// Sets a callback for files whose buffered writes are saved after other mounts may have read them. It must not block.
-    pub fn on_late(&self, callback: Box<dyn Fn(Ino) + Send + Sync>) {
-        *self.0.losses().on_late.lock() = Some(Arc::from(callback));
-    }
-
-    /// Whether the kernel may keep its cached pages of the file that this handle has just opened.
-    #[must_use]
-    pub fn keeps_pages(&self, handle: Handle) -> bool {
-        self.0.keeps_pages(handle)
-    }
-
-    /// The size of a file in use as this mount last knew it, buffered writes included.
-    #[must_use]
-    pub fn cached_size(&self, ino: Ino) -> Option<u64> {
-        self.0.cached_size(ino)
-    }
-
-    /// Counts of the metadata changes that this mount has deferred.
-    #[must_use]
-    pub fn deferred_stats(&self) -> polyfs_client::DeferredStats {
-        self.0.inner().lock().client.deferred_stats()
-    }
-
-    /// How often this mount has had to discard buffered writes.
-    #[must_use]
-    pub fn write_losses(&self) -> u64 {
-        self.0.write_losses()
-    }
-
-    /// Makes close(2) of every descriptor that writes wait until its file is durable.
-    pub fn set_sync_on_close(&self, enabled: bool) {
-        self.0.set_sync_on_close(enabled);
-    }
-
-    /// How long from now the kernel may cache these attributes.
-    #[must_use]
-    pub fn keep_attr(&self, attr: &Attr) -> Duration {
-        self.0.keep_attr(attr)
-    }
-
-    /// Sets the callback that invalidates an inode's attributes in the kernel. It runs under a lock and must not block.
-    /// Without it, the kernel must cache no attributes.
-    pub fn on_drop_attr(&self, callback: Box<dyn Fn(Ino) + Send + Sync>) {
-        self.0.on_drop_attr(callback);
-    }
-
-    /// Reports that the kernel has invalidated an inode.
-    pub fn invalidated(&self, ino: Ino) {
-        self.0.feed(Input::Invalidated { ino });
-    }
-
-    /// Sets the callback that invalidates an inode in the kernel. It must not block, and [`Self::invalidated`] must
-    /// follow each call.
-    pub fn on_invalidate(&self, callback: Box<dyn Fn(Ino) + Send + Sync>) {
-        self.0.on_invalidate(callback);
-    }
-
-    /// Sets the callback for inodes whose uncommitted changes are lost (P8). It must not block.
-    pub fn on_lost(&self, callback: Box<dyn Fn(Ino) + Send + Sync>) {
-        self.0.on_lost(callback);
-    }
-
-    /// Flushes all writes and returns all leases, then calls `done`.
-    pub fn unmount(&self, done: Box<dyn FnOnce() + Send>) {
-        self.0.unmount(done);
-    }
-
-    /// Prepares a handover ([`Client::suspend`]). `done` gets the record for [`import_through`], or an error within `limit`.
-    pub fn suspend(&self, limit: Duration, done: Suspended) {
-        let (mut done, mut started) = (Some(done), Ok(()));
-        self.0.update(&mut |inner, now| {
-            started = inner.client.suspend(now, limit);
-            if started.is_ok() {
-                inner.suspended = done.take();
-            }
-        });
-        if let (Err(error), Some(done)) = (started, done) {
-            done(Err(error));
-        }
-    }
-
-    /// Starts an imported client, or cancels a handover. Only one of the clients that share a record may ever resume.
-    pub fn resume(&self) {
-        self.0.update(&mut |inner, now| inner.client.resume(now));
-    }
-
-    /// Sets a callback for [`Client::poll_unsaved`]. It runs under a lock, before the write is acknowledged, and must not block.
-    pub fn on_unsaved(&self, callback: OnUnsaved) {
-        self.0.inner().lock().on_unsaved = Some(callback);
-        self.0.update(&mut |inner, _| inner.client.track_unsaved());
-    }
-
-    /// Records that a crashed predecessor lost writes to these files. The next fsync of each fails.
-    pub fn mark_lost(&self, files: &[Ino]) {
-        self.0.update(&mut |inner, _| {
-            for ino in files {
-                inner.client.mark_lost(*ino);
-            }
-        });
-    }
-
-    /// Numbers new handles above `floor`.
-    pub fn start_handles_at(&self, floor: u64) {
-        self.0.inner().lock().client.start_handles_at(floor);
-    }
-}
 
 /// Opens a client that reaches the cluster through `node`, in this process.
 ///
@@ -432,29 +211,17 @@ impl<R: Runtime> Driver<R> {
     fn drive(self: &Arc<Self>, give: impl FnOnce(&mut Inner) -> Input) {
         let now = self.access.runtime().now();
         let level = Calls::level(self);
-        let mut effects = {
+        let effects = {
             let mut inner = self.inner.lock();
             inner.client.set_level(level);
             let input = give(&mut inner);
-            tracing::trace!(?input, "client");
-            inner.client.handle_input(now, input);
-            let mut effects = inner.drain();
-            // Notices go first: the process may exit as soon as it learns that the unmount is over.
-            let notices = std::iter::from_fn(|| inner.client.poll_notice());
-            let notices = notices.inspect(|notice| self.losses.record(notice));
-            effects.splice(..0, notices.map(Effect::Report));
-            let next_timeout = inner.client.poll_timeout().map(|(at, _)| at);
-            if next_timeout.is_some_and(|at| inner.armed.is_none_or(|armed| at < armed)) {
-                inner.armed = next_timeout;
-                self.wakeup.notify();
-            }
-            effects
+            inner.step(now, input, &self.losses, &self.wakeup)
         };
-        // Requests go first, since nodes have more work to do than callers. A request that returns a lease keeps its
-        // position, after the reads made under the lease and the lease frame that names it.
-        effects.sort_by_key(|effect| {
-            !matches!(effect, Effect::Do(Output::Send { request, .. }) if !request.body.gives_back())
-        });
+        self.perform_all(effects);
+    }
+
+    fn perform_all(self: &Arc<Self>, mut effects: Vec<Effect>) {
+        sends_first(&mut effects);
         for effect in effects {
             self.perform(effect);
         }
@@ -642,7 +409,32 @@ impl<R: Runtime> Driver<R> {
     }
 }
 
+/// Requests go first, since nodes have more work to do than callers. A request that returns a lease keeps its
+/// position, after the reads made under the lease and the lease frame that names it.
+fn sends_first(effects: &mut [Effect]) {
+    effects.sort_by_key(|effect| {
+            !matches!(effect, Effect::Do(Output::Send { request, .. }) if !request.body.gives_back())
+        });
+}
+
 impl Inner {
+    /// Gives the client an input, and collects its effects. Wakes the timer task if a timer has moved closer.
+    fn step(&mut self, now: Now, input: Input, losses: &Losses, wakeup: &Notify) -> Vec<Effect> {
+        tracing::trace!(?input, "client");
+        self.client.handle_input(now, input);
+        let mut effects = self.drain();
+        // Notices go first: the process may exit as soon as it learns that the unmount is over.
+        let notices = std::iter::from_fn(|| self.client.poll_notice());
+        let notices = notices.inspect(|notice| losses.record(notice));
+        effects.splice(..0, notices.map(Effect::Report));
+        let next_timeout = self.client.poll_timeout().map(|(at, _)| at);
+        if next_timeout.is_some_and(|at| self.armed.is_none_or(|armed| at < armed)) {
+            self.armed = next_timeout;
+            wakeup.notify();
+        }
+        effects
+    }
+
     /// Collects the client's outputs.
     fn drain(&mut self) -> Vec<Effect> {
         if let Some(on_unsaved) = &self.on_unsaved {
