@@ -14,7 +14,7 @@ use polyfs_raft::{identity, machines};
 use polyfs_runtime_tokio::{Lock, TokioDir, TokioRuntime, lock_data_dir};
 use polyfs_schema::ids::{ClusterId, NodeId};
 use polyfs_schema::level::Level;
-use polyfs_server::founding::{self, Founding};
+use polyfs_server::bootstrap::{self, Bootstrap};
 use polyfs_server::join::{Broken, Joined, join};
 pub use polyfs_server::join::{JoinConfig, JoinError};
 use polyfs_server::node::Node;
@@ -167,14 +167,14 @@ impl Opened {
         if joined.node == NodeId(1) {
             // The root directory belongs to the user who bootstraps the cluster.
             let owner = std::fs::metadata(&self.data)?;
-            let founding = Founding {
+            let founding = Bootstrap {
                 uid: owner.uid(),
                 gid: owner.gid(),
                 zone,
                 capacity,
                 process: self.process,
             };
-            founding::found_once(&node, &founding).await?;
+            bootstrap::bootstrap_once(&node, &founding).await?;
         }
         let broken = joined.stay(node.clone());
         Ok(Running {

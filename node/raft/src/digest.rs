@@ -74,6 +74,7 @@ impl<R: Runtime> Digests<R> {
         Some(record)
     }
 
+    /// Ends a comparison, and releases its view.
     pub fn end(&self, token: u64) {
         self.0.lock().remove(&token);
     }

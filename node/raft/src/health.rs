@@ -103,6 +103,7 @@ impl Health {
         self.inner.news.notify();
     }
 
+    /// Removes and returns the reports of diverged replicas.
     pub fn take_diverged(&self) -> BTreeMap<(GroupId, Option<ReplicaId>), String> {
         std::mem::take(&mut self.inner.state.lock().diverged)
     }
@@ -112,6 +113,7 @@ impl Health {
         self.inner.state.lock().leader_refused = Some(now);
     }
 
+    /// When a replica last refused a leader whose log conflicts with its own.
     pub fn last_leader_refusal(&self) -> Option<Instant> {
         self.inner.state.lock().leader_refused
     }
@@ -162,6 +164,7 @@ impl Health {
         self.inner.news.notify();
     }
 
+    /// Removes and returns the damage that was found while reading snapshots.
     pub fn take_snapshot_damage(&self) -> BTreeMap<GroupId, String> {
         std::mem::take(&mut self.inner.state.lock().snapshot_damage)
     }
@@ -210,6 +213,7 @@ impl Health {
         self.inner.state.lock().end.clone()
     }
 
+    /// Removes and returns the reports of replicas that must be retired.
     pub fn take_damage(&self) -> Vec<Damage> {
         let damage = std::mem::take(&mut self.inner.state.lock().damage);
         // A leader's reports come first, since they are more reliable than the local state.

@@ -91,6 +91,7 @@ pub fn start(
     Ok(identity)
 }
 
+/// Whether [`disown`] has marked the store.
 pub fn is_disowned(dir: &impl Dir) -> Result<bool, DiskError> {
     Ok(dir.list()?.iter().any(|name| name.starts_with(DISOWNED)))
 }
@@ -109,6 +110,7 @@ pub fn reinstate(dir: &impl Dir) -> Result<(), DiskError> {
         .try_for_each(|name| sealed_file::remove(dir, name))
 }
 
+/// Reads the identity without changing it; `None` if there is no file.
 pub fn read(dir: &impl Dir) -> Result<Option<StoreIdentity>, IdentityError> {
     let Some(bytes) = sealed_file::read(dir, FILE)? else {
         return Ok(None);

@@ -68,6 +68,7 @@ pub struct BatchKv<'b, D: Dir> {
 }
 
 impl<'b, D: Dir> BatchKv<'b, D> {
+    /// The keys of `holding` within a batch.
     pub fn new(state: LineageState<'b, D>, holding: Holding) -> Self {
         Self {
             holding,
@@ -240,6 +241,7 @@ pub struct ViewKv<'v, D: Dir> {
 }
 
 impl<'v, D: Dir> ViewKv<'v, D> {
+    /// The keys of `holding` in a view.
     pub fn new(view: &'v StateView<D>, holding: Holding, waiting: &'v Waiting) -> Self {
         Self {
             view,

@@ -7,6 +7,7 @@
 //!                     │  └─replicate─▶ network ─▶ connection of the node pair ─▶ the other's openraft
 //!                     └─apply─▶ GroupState ─▶ state database (durable at the next checkpoint)
 //! ```
+#![warn(missing_docs)]
 
 mod acknowledged;
 mod alarm;

@@ -64,6 +64,7 @@ impl<R: Runtime> Debug for GroupLog<R> {
     }
 }
 
+/// The form of a log ID in log records.
 pub fn encode_id(id: LogId) -> Bytes {
     LogIdRecord(id.committed_leader_id().term, id.index())
         .to_stored()

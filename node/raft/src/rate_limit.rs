@@ -37,6 +37,7 @@ pub(super) struct Reservation {
 }
 
 impl RateLimiter {
+    /// Sets the rate.
     pub fn set(&self, bytes_per_second: u64) {
         let mut schedule = self.0.lock();
         if schedule.bytes_per_second != bytes_per_second {

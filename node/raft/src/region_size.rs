@@ -31,7 +31,9 @@ const AGE_PER_RECORD: Duration = Duration::from_micros(250);
 /// The result of a measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct Weighed {
+    /// Its size in bytes.
     pub bytes: u64,
+    /// Whether a split could divide it.
     pub is_divisible: bool,
     /// From this time on, any change triggers a new measurement.
     old_at: Instant,

@@ -352,6 +352,7 @@ impl<R: Runtime> Replica<R> {
         self.leader_contact.before(term, now)
     }
 
+    /// The guard against a diverged history.
     pub fn fork_guard(&self) -> &Arc<ForkGuard<R>> {
         &self.fork_guard
     }

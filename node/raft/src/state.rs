@@ -183,6 +183,7 @@ impl<R: Runtime> SharedState<R> {
         })
     }
 
+    /// The state database.
     pub fn db(&self) -> &StateDb<R::Dir> {
         &self.inner.db
     }
@@ -192,6 +193,7 @@ impl<R: Runtime> SharedState<R> {
         self.inner.db.reserve()
     }
 
+    /// Records a commit, so that the next checkpoint makes it durable.
     pub fn mark_changed(&self) {
         self.inner.changed.store(true, Ordering::Release);
         let db = &self.inner.db;
@@ -447,6 +449,7 @@ pub struct GroupState<R: Runtime> {
     record: Arc<Mutex<ReplicaRecord>>,
     pub(super) inodes: Arc<Inodes>,
     pub(super) scale: Arc<SizeTracker>,
+    /// The running comparisons with other replicas.
     pub digests: Arc<Digests<R>>,
     shape: Arc<reads::KnownShape>,
     waiting: Arc<Waiting>,

@@ -49,19 +49,26 @@ pub struct StoreConfig {
 }
 
 /// An open store, not yet in use.
+#[non_exhaustive]
 pub struct Store<R: Runtime> {
     /// Its identity. The boot number of this start is already durable.
     pub identity: StoreIdentity,
     /// The feature levels that its node supports: those of this build, unless they are lowered before it joins or
     /// starts.
     pub levels: Levels,
+    /// The data directory.
     pub dir: Arc<R::Dir>,
+    /// The recovered log.
     pub log: Log<R::Dir>,
+    /// The state database.
     pub db: StateDb<R::Dir>,
+    /// The extents that the log refers to.
     pub pins: Vec<Pin>,
     /// This start or a recent one truncated the last batch, which may have been acknowledged (P10).
     pub torn: bool,
+    /// The faults that opening has found.
     pub found: Found,
+    /// The last batch that is known to be synced.
     pub watermark: Arc<Watermark<R::Dir>>,
     /// The last batch that recovery found in the log.
     pub recovered: u64,

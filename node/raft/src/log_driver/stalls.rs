@@ -51,6 +51,7 @@ impl<R: Runtime> SharedLog<R> {
         !self.log_state().waiting_groups(now).is_empty()
     }
 
+    /// How long each batch took to write and sync.
     pub fn sync_times(&self) -> polyfs_schema::metrics::Histogram {
         self.log_state().sync_times
     }

@@ -35,6 +35,7 @@ pub struct Backlogs {
 }
 
 impl Backlogs {
+    /// Empty backlogs.
     pub fn new(full_nodes: Arc<FullNodes>) -> Self {
         Self {
             bytes: Arc::default(),

@@ -26,7 +26,9 @@ type PendingAppend = BoxFuture<'static, Result<(AppendHead, Bytes), &'static str
 
 /// The payloads of a received append.
 pub enum Payloads {
+    /// They came with the append.
     Attached(Bytes),
+    /// They must be fetched from another replica.
     At(PayloadSource),
 }
 

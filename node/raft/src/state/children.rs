@@ -45,10 +45,12 @@ impl PendingChildren {
         self.notify.notified().await;
     }
 
+    /// The children that have yet to be opened.
     pub fn waiting(&self) -> Vec<PendingChild> {
         self.waiting.lock().values().cloned().collect()
     }
 
+    /// Whether a child of this group has yet to be opened.
     pub fn has(&self, group: GroupId) -> bool {
         self.waiting.lock().contains_key(&group)
     }

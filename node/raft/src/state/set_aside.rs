@@ -34,6 +34,7 @@ impl SetAside {
         decode(view.get_node(NAME)?)
     }
 
+    /// All replicas that are set aside on this node.
     pub fn all<R: Runtime>(state: &SharedState<R>) -> Result<Vec<Self>, StoreError> {
         decode(state.get_node(NAME)?)
     }
