@@ -62,7 +62,7 @@ pub fn to_file<T: Serialize>(value: &T) -> Vec<u8> {
 /// Reads what [`to_file`] wrote.
 ///
 /// # Errors
-/// When the bytes are damaged, or of a newer version.
+/// If the bytes are damaged, or of a newer version.
 pub fn from_file<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, DecodeError> {
     let intact = bytes
         .split_last_chunk()

@@ -109,7 +109,7 @@ fn a_volume_that_the_master_has_lost_gets_a_name_and_keeps_its_id() {
     let (summary, extract) = &mut only.replicas[0];
     let descriptor = summary.region.as_mut().unwrap();
     descriptor.space = Space::Meta;
-    region::found(&mut state, descriptor, Some(&root)).unwrap();
+    region::bootstrap(&mut state, descriptor, Some(&root)).unwrap();
     *extract = Extract::of(&state).unwrap();
     let master = MasterState::from_pieces(plan(&[only], ROOT).unwrap().0.master).unwrap();
     assert_eq!(master.volumes["recovered-6"].root, volume.root());
@@ -127,7 +127,7 @@ fn the_id_of_a_purged_volume_with_eras_is_not_reused() {
     let (summary, extract) = &mut only.replicas[0];
     let descriptor = summary.region.as_mut().unwrap();
     descriptor.space = Space::Meta;
-    region::found(&mut state, descriptor, None).unwrap();
+    region::bootstrap(&mut state, descriptor, None).unwrap();
     region::era::raise(&mut state, VolumeEra { volume, era }).unwrap();
     *extract = Extract::of(&state).unwrap();
     let master = MasterState::from_pieces(plan(&[only], ROOT).unwrap().0.master).unwrap();

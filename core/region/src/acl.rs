@@ -18,7 +18,7 @@ use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, MetaReply};
 use polyfs_schema::txn::Step;
 
-use super::clock::Here;
+use super::clock::EntryContext;
 use super::inode::{self, Inode};
 use super::{entry, intent, xattr};
 
@@ -48,7 +48,7 @@ pub(super) fn read_xattr(
 /// Sets or removes an ACL. Removing one that is absent succeeds.
 pub(super) fn set(
     state: &mut dyn Kv,
-    here: Here,
+    cx: EntryContext,
     ino: Ino,
     kind: AclKind,
     value: Option<&Bytes>,
@@ -75,17 +75,16 @@ pub(super) fn set(
             return answer(Ok(MetaReply::Done));
         }
         (AclKind::Default, FileKind::Directory) => {
-            if !here.places.covers(ino.bucket().places())
-                && !planted!("default_acl_in_one_fragment")
+            if !cx.places.covers(ino.bucket().places()) && !planted!("default_acl_in_one_fragment")
             {
                 return Ok(Applied::Distributed(steps(ino, value)));
             }
             store(state, ino, &mut inode, kind, value)?;
-            copy_to_fragment(state, here.places, ino, value)?;
+            copy_to_fragment(state, cx.places, ino, value)?;
         }
         (AclKind::Default, _) => return answer(Err(FsError::Access)),
     }
-    inode.touch(here.time);
+    inode.touch(cx.time);
     inode::put(state, ino, &inode)?;
     answer(Ok(MetaReply::Done))
 }

@@ -1,7 +1,7 @@
-//! One entry of a region's log (P5).
+//! Applies one entry of a region's log (P5).
 //!
-//! Owns the checks that every entry passes again when it is applied, and the way to what it does. Time, numbers and
-//! identities travelled in the entry; nothing here looks anywhere but at state and entry.
+//! Every entry is checked again here, then dispatched. Its time, numbers and identities are part of it, so the result
+//! depends only on the state and the entry.
 
 use alloc::vec::Vec;
 
@@ -19,14 +19,14 @@ use polyfs_schema::request::{Answer, DataOp, LeaseKind, MetaOp, MetaReply, Refus
 use polyfs_schema::txn::TxnReply;
 use polyfs_schema::volume::{VolumeAction, VolumeOp};
 
-use super::clock::Here;
+use super::clock::EntryContext;
 use super::plan::{Plan, plan};
 use super::record;
-use super::session::Standing;
+use super::session::Status;
 use super::volume::lifecycle;
 use super::{
-    acl, attributes, batch, content, data, deferred, dir_lease, feed, garbage, inode, lock, old,
-    orphan, reservation, session, slot, temporary, touch, txn, xattr,
+    acl, attributes, batch, content, data, deferred, dir_lease, feed, garbage, inode, invalidation,
+    lock, old, orphan, reservation, session, slot, temporary, txn, xattr,
 };
 
 /// Raises the region's feature level to the one that the entry carries, then applies the entry.
@@ -43,13 +43,13 @@ pub fn apply_at(
     apply(state, command, payload)
 }
 
-/// Applies one entry. What an entry may not do is an answer, and changes nothing.
+/// Applies one entry. A rejected entry yields a response and changes nothing.
 ///
 /// # Errors
-/// Only when the state can't be read or written: the replica stops.
+/// Only if the state cannot be read or written. The replica must then stop.
 pub fn apply(state: &mut dyn Kv, command: &Command, payload: &Bytes) -> Result<Applied, KvError> {
     let descriptor = record::descriptor(state)?;
-    if let Some(refusal) = not_for_here(&descriptor, command) {
+    if let Some(refusal) = check_routing(&descriptor, command) {
         return Ok(Applied::Answer(Answer::Refused(refusal)));
     }
     let execute = |state: &mut dyn Kv| execute(state, descriptor.places, command, payload);
@@ -68,23 +68,23 @@ fn execute(
     command: &Command,
     payload: &Bytes,
 ) -> Result<Applied, KvError> {
-    // What was decided goes on: only what a client asks for ends with its session.
-    let asks = matches!(
+    // Only a client's requests end with its session. A decided transaction continues.
+    let is_client_request = matches!(
         &command.body,
         CommandBody::Meta(_)
             | CommandBody::Data(_)
             | CommandBody::Begin { .. }
             | CommandBody::Unleased { .. }
     );
-    if asks && command.session != SessionId::CLUSTER {
-        match session::standing(state, command.session)? {
-            Standing::Over => {
+    if is_client_request && command.session != SessionId::CLUSTER {
+        match session::status(state, command.session)? {
+            Status::Over => {
                 return Ok(Applied::Answer(Answer::Refused(Refusal::SessionEnded)));
             }
-            Standing::New if !matches!(command.body, CommandBody::Begin { .. }) => {
+            Status::New if !matches!(command.body, CommandBody::Begin { .. }) => {
                 session::note_seen(state, command.session)?;
             }
-            Standing::New | Standing::Seen => {}
+            Status::New | Status::Seen => {}
         }
     }
     if let Some(lease) = dir_lease::blocking(state, command)? {
@@ -100,7 +100,7 @@ fn execute(
             ..
         })) => old::apply_sweep(state, lists, cursor),
         CommandBody::Meta(op) => meta(state, places, command, op),
-        // A late copy of a write must not undo what was written after it (P6).
+        // A late duplicate of a write must not undo later writes (P6).
         CommandBody::Data(op) => once(state, command, |state| {
             data::apply(state, command.time, op, payload)
         }),
@@ -108,20 +108,20 @@ fn execute(
             once(state, command, |_| Ok(Answer::Refused(Refusal::NoLease)))
         }
         CommandBody::Begin { txn, op } => {
-            match slot::earlier(state, command.session, Some(txn.slot))? {
+            match slot::recorded(state, command.session, Some(txn.slot))? {
                 Some(answer) => Ok(Applied::Answer(answer)),
                 None => {
                     let begun = txn::begin(state, places, txn, op, (command.time, &command.unseen));
                     let begun = final_answer(begun?);
                     if let Applied::Answer(answer) = &begun {
-                        slot::remember_late(state, command.session, txn.slot, answer)?;
+                        slot::store_late(state, command.session, txn.slot, answer)?;
                     }
                     Ok(begun)
                 }
             }
         }
         CommandBody::Prepare { txn, steps } => {
-            let reply: TxnReply = txn::take_part(state, places, txn, steps)?;
+            let reply: TxnReply = txn::participate(state, places, txn, steps)?;
             Ok(Applied::Txn(reply))
         }
         CommandBody::Decide {
@@ -143,23 +143,23 @@ fn execute(
     }
 }
 
-/// Carries out what its slot does not know yet, and remembers the answer there.
+/// Runs an operation unless its slot already has the response, and records the response there.
 fn once(
     state: &mut dyn Kv,
     command: &Command,
     operation: impl FnOnce(&mut dyn Kv) -> Result<Answer, KvError>,
 ) -> Result<Applied, KvError> {
     let (session, slot) = (command.session, command.slot);
-    if let Some(answer) = slot::earlier(state, session, slot)? {
+    if let Some(answer) = slot::recorded(state, session, slot)? {
         return Ok(Applied::Answer(answer));
     }
     let answer = operation(state)?;
-    slot::remember(state, session, slot, &answer)?;
+    slot::store(state, session, slot, &answer)?;
     Ok(Applied::Answer(answer))
 }
 
-/// Whether the entry was accepted under claims that no longer hold.
-fn not_for_here(descriptor: &Descriptor, command: &Command) -> Option<Refusal> {
+/// The refusal of an entry whose epoch, key space or places do not match the region.
+fn check_routing(descriptor: &Descriptor, command: &Command) -> Option<Refusal> {
     if command.epoch != descriptor.epoch && !planted!("epoch_unchecked_at_apply") {
         let (epoch, places) = (descriptor.epoch, descriptor.places);
         return Some(Refusal::Epoch { epoch, places });
@@ -177,14 +177,14 @@ fn not_for_here(descriptor: &Descriptor, command: &Command) -> Option<Refusal> {
         | CommandBody::Forget { .. }
         | CommandBody::Unleased { .. } => descriptor.space == Space::Meta,
     };
-    let here = fits && is_here(descriptor.places, &command.body);
-    (!here).then_some(Refusal::NoRegion)
+    let is_local = fits && is_here(descriptor.places, &command.body);
+    (!is_local).then_some(Refusal::NoRegion)
 }
 
-/// Whether the keys that the entry names first live here.
+/// Whether the entry's leading keys are in this region.
 fn is_here(places: Places, body: &CommandBody) -> bool {
     match body {
-        // Further keys that a split has taken away are skipped: the sender asks for them again.
+        // Further keys that a split has moved away are skipped, and the sender requests them again.
         CommandBody::Meta(op) => op.footprint().place.is_none_or(|it| places.contains(it)),
         CommandBody::Data(op) => match op {
             DataOp::Write { chunk, .. }
@@ -206,7 +206,7 @@ fn is_here(places: Places, body: &CommandBody) -> bool {
     }
 }
 
-/// What ends a transaction before it has begun is its client's answer.
+/// A transaction that fails before it begins yields its client's response.
 fn final_answer(begun: Applied) -> Applied {
     let Applied::Txn(reply) = &begun else {
         return begun;
@@ -229,12 +229,12 @@ fn meta(
     command: &Command,
     op: &MetaOp,
 ) -> Result<Applied, KvError> {
-    if let Some(answer) = slot::earlier(state, command.session, command.slot)? {
+    if let Some(answer) = slot::recorded(state, command.session, command.slot)? {
         return Ok(Applied::Answer(answer));
     }
     let applied = operation(state, places, command, op)?;
     if let Applied::Answer(answer) = &applied {
-        slot::remember(state, command.session, command.slot, answer)?;
+        slot::store(state, command.session, command.slot, answer)?;
     }
     Ok(applied)
 }
@@ -245,14 +245,14 @@ fn operation(
     command: &Command,
     op: &MetaOp,
 ) -> Result<Applied, KvError> {
-    let here = Here::at(state, places, command.time)?;
+    let cx = EntryContext::at(state, places, command.time)?;
     match op {
         MetaOp::Make { .. }
         | MetaOp::MakeWithUmask { .. }
         | MetaOp::Unlink { .. }
         | MetaOp::RemoveDir { .. }
         | MetaOp::Rename { .. }
-        | MetaOp::Link { .. } => names(state, here, op, &command.unseen),
+        | MetaOp::Link { .. } => names(state, cx, op, &command.unseen),
         MetaOp::MakeTemporary {
             dir,
             salt,
@@ -262,7 +262,7 @@ fn operation(
             ..
         } => temporary::create(
             state,
-            here,
+            cx,
             command.session,
             (*dir, *salt),
             new,
@@ -275,7 +275,7 @@ fn operation(
             if !steps.is_empty() {
                 return Ok(Applied::Distributed(steps));
             }
-            on_inode(state, *ino, |state| attributes::set(state, here, *ino, set))
+            on_inode(state, *ino, |state| attributes::set(state, cx, *ino, set))
         }
         MetaOp::SetXattr {
             ino,
@@ -283,20 +283,20 @@ fn operation(
             value,
             mode,
         } => match acl::kind(state, name)? {
-            Some(kind) => acl::set(state, here, *ino, kind, Some(value)),
+            Some(kind) => acl::set(state, cx, *ino, kind, Some(value)),
             None => on_inode(state, *ino, |state| {
-                xattr::set(state, here, *ino, name, value, *mode)
+                xattr::set(state, cx, *ino, name, value, *mode)
             }),
         },
         MetaOp::RemoveXattr { ino, name } => match acl::kind(state, name)? {
-            Some(kind) => acl::set(state, here, *ino, kind, None),
-            None => on_inode(state, *ino, |state| xattr::remove(state, here, *ino, name)),
+            Some(kind) => acl::set(state, cx, *ino, kind, None),
+            None => on_inode(state, *ino, |state| xattr::remove(state, cx, *ino, name)),
         },
         MetaOp::SetLock { .. } | MetaOp::Unlock { .. } | MetaOp::ReturnLocks { .. } => {
-            locks(state, here, command.session, op)
+            locks(state, cx, command.session, op)
         }
         MetaOp::Content { ino, fence, change } => on_inode(state, *ino, |state| {
-            content::change(state, here, *ino, *fence, change)
+            content::change(state, cx, *ino, *fence, change)
         }),
         MetaOp::TrackedContent {
             ino,
@@ -304,23 +304,23 @@ fn operation(
             change,
             effects,
         } => on_inode(state, *ino, |state| {
-            content::change_with(state, here, *ino, *fence, change, Some(effects))
+            content::change_with(state, cx, *ino, *fence, change, Some(effects))
         }),
         MetaOp::Batch(ops) => batch::apply(state, places, ops, &|state, op| {
             batch_member(state, places, command, op)
         }),
         MetaOp::NotOpen { inos } => {
             for ino in inos {
-                orphan::strike(state, *ino, command.session)?;
+                orphan::note_closed(state, *ino, command.session)?;
             }
             done(MetaReply::Done)
         }
         MetaOp::Reclaimed { chunks } => {
-            garbage::strike(state, chunks)?;
+            garbage::remove(state, chunks)?;
             done(MetaReply::Done)
         }
         MetaOp::Deferred(op) => deferred::apply(state, places, command.session, op),
-        MetaOp::Volume(op) => lifecycle::apply(state, here, &op.action).map(Applied::Answer),
+        MetaOp::Volume(op) => lifecycle::apply(state, cx, &op.action).map(Applied::Answer),
         MetaOp::Feed(op) => feed::apply(state, command.time, op).and(done(MetaReply::Done)),
         MetaOp::Takeover { ino, .. } => {
             content::take_over(state, *ino)?;
@@ -372,11 +372,11 @@ fn reserve(state: &mut dyn Kv, places: Places, buckets: &[Bucket]) -> Result<App
 /// An operation on an inode's locks.
 #[expect(
     clippy::wildcard_enum_match_arm,
-    reason = "`operation` has sorted them"
+    reason = "`operation` passes only lock operations"
 )]
 fn locks(
     state: &mut dyn Kv,
-    here: Here,
+    cx: EntryContext,
     session: SessionId,
     op: &MetaOp,
 ) -> Result<Applied, KvError> {
@@ -391,7 +391,7 @@ fn locks(
                 return Ok(Applied::Blocked(txn));
             }
             let (owner, wanted) = ((session, *owner), (*lock, *delegate));
-            Ok(match lock::set(state, *ino, owner, wanted, here.time)? {
+            Ok(match lock::set(state, *ino, owner, wanted, cx.time)? {
                 lock::Outcome::Replied(reply) => Applied::Answer(Answer::Meta(reply)),
                 lock::Outcome::Elsewhere(by) => Applied::Delegated(*ino, by),
             })
@@ -403,7 +403,7 @@ fn locks(
             end,
         } => {
             let (owner, range) = ((session, *owner), (*start, *end));
-            let answer = lock::unlock(state, *ino, owner, range, here.time)?;
+            let answer = lock::unlock(state, *ino, owner, range, cx.time)?;
             Ok(Applied::Answer(answer))
         }
         MetaOp::ReturnLocks {
@@ -414,7 +414,7 @@ fn locks(
         } => {
             let grant = *grant;
             let to = Delegation { session, grant };
-            lock::give_back(state, *ino, to, (locks.as_deref(), *recalled), here.time)?;
+            lock::return_delegation(state, *ino, to, (locks.as_deref(), *recalled), cx.time)?;
             done(MetaReply::Done)
         }
         other => unreachable!("no operation on locks: {other:?}"),
@@ -425,16 +425,21 @@ fn done(reply: MetaReply) -> Result<Applied, KvError> {
     Ok(Applied::Answer(Answer::Meta(Ok(reply))))
 }
 
-/// An operation on names: at once when all of it is here, else as a transaction.
-fn names(state: &mut dyn Kv, here: Here, op: &MetaOp, unseen: &[Ino]) -> Result<Applied, KvError> {
-    let (steps, reply) = match plan(state, here.places, op, here.time)? {
+/// Applies a namespace operation at once if all its keys are in this region. Otherwise reports that it needs a transaction.
+fn names(
+    state: &mut dyn Kv,
+    cx: EntryContext,
+    op: &MetaOp,
+    unseen: &[Ino],
+) -> Result<Applied, KvError> {
+    let (steps, reply) = match plan(state, cx.places, op, cx.time)? {
         Plan::Answer(reply) => {
             let blocked = super::intent::blocks_answer(state, op, &reply)?;
             return blocked.map_or_else(|| done(reply), |txn| Ok(Applied::Blocked(txn)));
         }
-        Plan::Against(against) => {
-            let blocked = super::intent::blocks_failure(state, here.places, op)?;
-            let refused = || Applied::Answer(txn::refused(against));
+        Plan::Rejected(rejection) => {
+            let blocked = super::intent::blocks_failure(state, cx.places, op)?;
+            let refused = || Applied::Answer(txn::refused(rejection));
             return Ok(blocked.map_or_else(refused, Applied::Blocked));
         }
         Plan::Steps {
@@ -442,34 +447,34 @@ fn names(state: &mut dyn Kv, here: Here, op: &MetaOp, unseen: &[Ino]) -> Result<
             reply,
             ancestors_unseen,
         } => {
-            let all_here = steps.iter().all(|step| here.places.covers(step.places()));
+            let all_here = steps.iter().all(|step| cx.places.covers(step.places()));
             if !all_here || ancestors_unseen {
                 return Ok(Applied::Distributed(steps));
             }
-            let seen = touch::seen(&steps, unseen);
+            let seen = invalidation::unrecalled(&steps, unseen);
             if !seen.is_empty() && !planted!("view_unchecked_at_apply") {
                 return Ok(Applied::Seen(seen));
             }
             (steps, reply)
         }
     };
-    let applied = txn::in_one_entry(state, here, &steps, reply)?;
+    let applied = txn::in_one_entry(state, cx, &steps, reply)?;
     if let Applied::Answer(Answer::Meta(Ok(MetaReply::Made { attr, .. }))) = &applied
         && attr.kind == FileKind::Regular
         && op.footprint().wants_lease == Some(LeaseKind::Exclusive)
     {
         reservation::reserve(state, attr.ino)?;
     }
-    // A link's answer shows the inode, when it is here.
+    // The response to a link includes the inode's attributes if it is in this region.
     if let (MetaOp::Link { target, .. }, Applied::Answer(Answer::Meta(Ok(_)))) = (op, &applied) {
         let inode = inode::expect(state, target.ino)?;
-        let attr = inode::attr(state, here.places, target.ino, &inode)?;
+        let attr = inode::attr(state, cx.places, target.ino, &inode)?;
         return done(MetaReply::Inode { attr, grant: None });
     }
     Ok(applied)
 }
 
-/// An operation on an inode that no transaction is in the way of.
+/// Runs an operation on an inode, unless an intent blocks it.
 fn on_inode(
     state: &mut dyn Kv,
     ino: Ino,
@@ -501,7 +506,7 @@ mod tests {
             places: Places::ALL,
             epoch: HERE,
         };
-        crate::found(&mut state, &descriptor, None).expect("memory");
+        crate::bootstrap(&mut state, &descriptor, None).expect("memory");
         state
     }
 
@@ -536,7 +541,7 @@ mod tests {
         answer
     }
 
-    /// P5: what was accepted under another epoch may concern places that are somebody else's by now.
+    /// P5: an entry that was accepted in another epoch may concern places that now belong to another region.
     #[test]
     fn an_entry_of_an_earlier_epoch_changes_nothing() {
         assert!(matches!(applied(HERE), Answer::Data(Ok(_))));

@@ -12,7 +12,7 @@ use polyfs_schema::request::{Answer, MetaReply};
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::txn::Step;
 
-use super::clock::Here;
+use super::clock::EntryContext;
 use super::entry::{self, Fragment};
 use super::inode::{self, Inode};
 use super::xattr;
@@ -20,7 +20,7 @@ use super::xattr;
 /// Changes attributes.
 pub(super) fn set(
     state: &mut dyn Kv,
-    here: Here,
+    cx: EntryContext,
     ino: Ino,
     set: &SetAttr,
 ) -> Result<Answer, KvError> {
@@ -28,7 +28,7 @@ pub(super) fn set(
         return Ok(Answer::Meta(Err(FsError::NotFound)));
     };
     let gid = inode.gid;
-    change(&mut inode, here.time, set);
+    change(&mut inode, cx.time, set);
     if set.gid == Some(SetAttr::SAME_GROUP)
         && inode.kind != FileKind::Directory
         && super::record::level(state)? >= Level::VOLUMES
@@ -38,23 +38,23 @@ pub(super) fn set(
     if set.uid.is_some() || set.gid.is_some() {
         xattr::drop_capability(state, ino)?;
     }
-    inode.touch(here.time);
+    inode.touch(cx.time);
     inode::put(state, ino, &inode)?;
     if inode.kind == FileKind::Directory
-        && let Some(mut fragment) = entry::fragment(state, here.places, ino)?
+        && let Some(mut fragment) = entry::fragment(state, cx.places, ino)?
     {
         fragment.inherit(&inode);
-        // What was set must show, although the fragment's own times may be later.
+        // The new time must be visible even if the fragment's own times are later.
         if let Some(mtime) = set.mtime {
-            fragment.mtime = at(mtime, here.time);
+            fragment.mtime = at(mtime, cx.time);
         }
-        entry::put_fragment(state, here.places, ino, &fragment)?;
+        entry::put_fragment(state, cx.places, ino, &fragment)?;
     }
-    let attr = inode::attr(state, here.places, ino, &inode)?;
+    let attr = inode::attr(state, cx.places, ino, &inode)?;
     Ok(Answer::Meta(Ok(MetaReply::Inode { attr, grant: None })))
 }
 
-/// The steps of a change that concerns fragments in other regions; none when all of it is done here.
+/// The steps of a change that affects fragments in other regions. Empty if the change is local.
 pub(super) fn steps(
     state: &dyn KvRead,
     places: Places,
@@ -81,22 +81,22 @@ pub(super) fn steps(
     ])
 }
 
-/// Carries [`Step::Inherit`] out.
+/// Executes [`Step::Inherit`].
 pub(super) fn inherit(
     state: &mut dyn Kv,
-    here: Here,
+    cx: EntryContext,
     dir: Ino,
     gid: Option<u32>,
     mtime: Option<SetTime>,
 ) -> Result<(), KvError> {
-    let Some(mut fragment) = entry::fragment(state, here.places, dir)? else {
+    let Some(mut fragment) = entry::fragment(state, cx.places, dir)? else {
         return Ok(());
     };
     fragment.gid = gid;
     if let Some(mtime) = mtime {
-        (fragment.mtime, fragment.ctime) = (at(mtime, here.time), here.time);
+        (fragment.mtime, fragment.ctime) = (at(mtime, cx.time), cx.time);
     }
-    entry::put_fragment(state, here.places, dir, &fragment)
+    entry::put_fragment(state, cx.places, dir, &fragment)
 }
 
 fn change(inode: &mut Inode, time: Timestamp, set: &SetAttr) {

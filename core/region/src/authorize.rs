@@ -153,7 +153,7 @@ fn check_inodes(
     }
     if !first_exists {
         // A retried operation may have succeeded before its inode was deleted.
-        let earlier = slot::earlier(state, request.header.session, request.header.slot)?;
+        let earlier = slot::recorded(state, request.header.session, request.header.slot)?;
         return Ok(earlier.map_or(Verdict::Missing, Verdict::Respond));
     }
     if let RequestBody::MetaOp(op) = &request.body

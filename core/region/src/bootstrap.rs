@@ -34,8 +34,8 @@ pub struct Root {
 /// Writes a region's initial state, including the root directory if that is in its range.
 ///
 /// # Errors
-/// As [`KvError`].
-pub fn found(
+/// If the state cannot be accessed or is corrupt.
+pub fn bootstrap(
     state: &mut dyn Kv,
     descriptor: &Descriptor,
     root: Option<&Root>,

@@ -1,6 +1,6 @@
-//! The region's clock: the time each entry is stamped with (P9).
+//! The region's clock, which stamps each entry (P9).
 //!
-//! Owns that stamps rise strictly from entry to entry of a region, whatever the leaders' clocks say.
+//! Timestamps rise strictly from entry to entry, whatever the clocks of the leaders say.
 
 use polyfs_schema::key;
 use polyfs_schema::kv::{Kv, KvError};
@@ -9,7 +9,7 @@ use polyfs_schema::time::Timestamp;
 
 use super::record;
 
-/// The stamp for an entry accepted at `time`; it is noted as the last.
+/// Returns and records the timestamp of an entry that was accepted at `time`.
 pub(super) fn stamp(state: &mut dyn Kv, time: Timestamp) -> Result<Timestamp, KvError> {
     let last: Timestamp = record::read(state, "clock", &key::clock())?.unwrap_or_default();
     let stamp = if time > last { time } else { last.next() };
@@ -19,15 +19,15 @@ pub(super) fn stamp(state: &mut dyn Kv, time: Timestamp) -> Result<Timestamp, Kv
 
 /// The context in which a log entry is applied.
 #[derive(Clone, Copy)]
-pub(super) struct Here {
+pub(super) struct EntryContext {
     /// The region's range.
     pub(super) places: Places,
     /// The entry's timestamp.
     pub(super) time: Timestamp,
 }
 
-impl Here {
-    /// Where and when an entry accepted at `time` takes place.
+impl EntryContext {
+    /// The context of an entry that was accepted at `time`. Advances the region's clock.
     pub(super) fn at(state: &mut dyn Kv, places: Places, time: Timestamp) -> Result<Self, KvError> {
         Ok(Self {
             places,

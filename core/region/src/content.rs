@@ -1,6 +1,7 @@
-//! Changes of a regular file's content map (P9).
+//! Changes a regular file's content map, one log entry at a time (P9).
 //!
-//! Owns the rules: the fence, the cut that comes before growth, inline content and chunks. Each is one entry.
+//! It checks the fence, requires a pending truncation to finish before the file grows, and converts inline content to
+//! chunks.
 
 use alloc::vec::Vec;
 
@@ -18,7 +19,7 @@ use polyfs_schema::request::{Answer, ContentEffects, ContentOp, MetaReply, Refus
 use polyfs_schema::time::Timestamp;
 
 use super::blocks;
-use super::clock::Here;
+use super::clock::EntryContext;
 use super::fences;
 use super::garbage;
 use super::inode::{self, Inode};
@@ -26,24 +27,24 @@ use super::reservation;
 use super::runs::{self, Piece};
 use super::xattr;
 
-/// Chunks that one entry may name, free or mark at most.
+/// The most chunks that one entry may allocate, free or mark.
 const CHUNKS_MAX: u64 = FILE_BYTES_MAX / CHUNK_BYTES;
 
 /// Changes the content of a file under the exclusive lease that `fence` belongs to.
 pub(super) fn change(
     state: &mut dyn Kv,
-    here: Here,
+    cx: EntryContext,
     ino: Ino,
     fence: Fence,
     change: &ContentOp,
 ) -> Result<Answer, KvError> {
-    change_with(state, here, ino, fence, change, None)
+    change_with(state, cx, ino, fence, change, None)
 }
 
 /// [`change`], with the effects that a client reports at level 4.
 pub(super) fn change_with(
     state: &mut dyn Kv,
-    here: Here,
+    cx: EntryContext,
     ino: Ino,
     fence: Fence,
     change: &ContentOp,
@@ -59,7 +60,7 @@ pub(super) fn change_with(
         return Ok(Answer::Refused(Refusal::Fenced));
     }
     if grows(&inode, change) && inode.cut.is_some() && !planted!("cut_forgotten") {
-        // What lies beyond the cut would come back as content: the holder carries the cut out first.
+        // Data beyond the truncation point would reappear as content, so the holder must finish the truncation first.
         return Ok(Answer::Refused(Refusal::NoLease));
     }
     if effects.is_some() {
@@ -67,21 +68,21 @@ pub(super) fn change_with(
     }
     let mode = inode.mode;
     match change {
-        // What is written back was written when the mount says.
+        // Written-back data keeps the time that its client reports.
         ContentOp::Times { mtime }
         | ContentOp::Commit { mtime, .. }
         | ContentOp::WriteInline { mtime, .. } => inode.overwritten(*mtime),
-        // Steps on the way, of which nothing is to be seen.
+        // Intermediate steps, with no visible effect.
         ContentOp::Allocate { size: None, .. }
         | ContentOp::ToChunks
         | ContentOp::Unshare { .. }
         | ContentOp::CutDone { .. } => inode.change += 1,
         ContentOp::Allocate { size: Some(_), .. }
         | ContentOp::Truncate { .. }
-        | ContentOp::Free { .. } => inode.touch(here.time),
+        | ContentOp::Free { .. } => inode.touch(cx.time),
     }
-    let shown = match carry_out(state, here, ino, &mut inode, change)? {
-        Ok(shown) => shown,
+    let reported = match execute(state, cx, ino, &mut inode, change)? {
+        Ok(reported) => reported,
         Err(error) => {
             if effects.is_some() && inode::expect(state, ino)?.blocks == Blocks::Untracked {
                 blocks::drop_all(state, ino)?;
@@ -101,7 +102,10 @@ pub(super) fn change_with(
     inode::put(state, ino, &inode)?;
     xattr::drop_capability(state, ino)?;
     let attr = inode.attr(ino, None);
-    Ok(Answer::Meta(Ok(MetaReply::Content { attr, runs: shown })))
+    Ok(Answer::Meta(Ok(MetaReply::Content {
+        attr,
+        runs: reported,
+    })))
 }
 
 fn grows(inode: &Inode, change: &ContentOp) -> bool {
@@ -139,16 +143,16 @@ fn count_blocks(
         .try_for_each(|&(start, end)| blocks::fill(state, ino, inode, start..end))
 }
 
-/// The runs to show with the answer.
-type Shown = Result<Vec<Run>, FsError>;
+/// The runs to include in the response.
+type ReplyRuns = Result<Vec<Run>, FsError>;
 
-fn carry_out(
+fn execute(
     state: &mut dyn Kv,
-    here: Here,
+    cx: EntryContext,
     ino: Ino,
     inode: &mut Inode,
     change: &ContentOp,
-) -> Result<Shown, KvError> {
+) -> Result<ReplyRuns, KvError> {
     match change {
         ContentOp::Allocate { first, count, size } => {
             if first.saturating_add(*count) > CHUNKS_MAX
@@ -158,7 +162,7 @@ fn carry_out(
             }
             if let Some(size) = size {
                 inode.size = inode.size.max(*size);
-                wrote(inode, here.time);
+                wrote(inode, cx.time);
             }
             allocate(state, ino, inode, *first, *count).map(Ok)
         }
@@ -198,7 +202,7 @@ fn carry_out(
                 return Ok(Err(FsError::TooLarge));
             }
             truncate(state, ino, inode, *size)?;
-            wrote(inode, here.time);
+            wrote(inode, cx.time);
             Ok(Ok(Vec::new()))
         }
         ContentOp::CutDone { size } => {
@@ -212,7 +216,7 @@ fn carry_out(
             let [start, end] =
                 [*first, first.saturating_add(*count)].map(|it| it.saturating_mul(CHUNK_BYTES));
             blocks::punch(state, ino, inode, start..end)?;
-            wrote(inode, here.time);
+            wrote(inode, cx.time);
             Ok(Ok(Vec::new()))
         }
     }
@@ -224,7 +228,7 @@ fn wrote(inode: &mut Inode, mtime: Timestamp) {
     inode.drop_set_id();
 }
 
-/// Names the holes in a range, unwritten; shows all runs of the range.
+/// Allocates unwritten chunks for the holes in a range. Returns all runs of the range.
 fn allocate(
     state: &mut dyn Kv,
     ino: Ino,
@@ -240,13 +244,13 @@ fn allocate(
     })?;
     let named: u64 = before.iter().map(|run| run.count).sum();
     inode.mapped += (to - from) - named;
-    let mut shown = runs::list(state, ino, from, to, usize::MAX)?;
-    for run in &mut shown {
+    let mut reported = runs::list(state, ino, from, to, usize::MAX)?;
+    for run in &mut reported {
         let end = (run.first + run.count).min(to);
         run.first = run.first.max(from);
         run.count = end - run.first;
     }
-    Ok(shown)
+    Ok(reported)
 }
 
 fn mark_written(state: &mut dyn Kv, ino: Ino, first: u64, count: u64) -> Result<(), KvError> {
@@ -275,14 +279,14 @@ fn free(
     garbage::add(state, ino, &freed)
 }
 
-/// A lease is taken from a holder that died or is not heard (P8): the fence rises, and what it may have written and not
-/// committed beyond the end never comes back as content. Chunks not yet marked written lose their names from the end
-/// on; in a written one the end is noted as a cut.
+/// Takes a lease from a dead or unreachable holder (P8). The fence rises, and uncommitted writes beyond the end of the file
+/// never reappear as content: the chunks from the end on are freed, except that a written chunk that contains the end gets
+/// a pending truncation.
 pub(super) fn take_over(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     let Some(mut inode) = inode::get(state, ino)? else {
         return Ok(());
     };
-    inode.fence = fences::draw(state)?;
+    inode.fence = fences::next(state)?;
     reservation::revoke(state, ino, &mut inode)?;
     let at = inode.size / CHUNK_BYTES;
     let inside = !inode.size.is_multiple_of(CHUNK_BYTES);
@@ -321,8 +325,8 @@ fn truncate(state: &mut dyn Kv, ino: Ino, inode: &mut Inode, size: u64) -> Resul
     Ok(())
 }
 
-/// A file's inline content: as long as was written, what is missing up to the size is zeros. A file has it until it is
-/// copied to chunks, even if some are named already; a file without any content has an empty one.
+/// A file's inline content. It has the written length, and the rest up to the file's size is zeros. A file keeps it until
+/// it is copied to chunks, even if some are already allocated. A file without any content has empty inline content.
 pub(super) fn inline(
     state: &dyn KvRead,
     ino: Ino,
@@ -348,7 +352,7 @@ mod tests {
 
     const FILE: Ino = Ino(7);
 
-    /// A file of `size` bytes whose map has a chunk `written` below the end and `ahead` unwritten ones after it.
+    /// A file of `size` bytes with `written` written chunks, followed by `ahead` unwritten ones.
     fn file(size: u64, written: u64, ahead: u64) -> MemKv {
         let mut state = MemKv::default();
         let new = NewInode {
@@ -370,7 +374,9 @@ mod tests {
 
     fn after(mut state: MemKv) -> (Inode, Vec<(u64, u64, bool)>) {
         take_over(&mut state, FILE).expect("memory");
-        let inode = inode::get(&state, FILE).expect("memory").expect("it is");
+        let inode = inode::get(&state, FILE)
+            .expect("memory")
+            .expect("the file exists");
         let runs = runs::list(&state, FILE, 0, u64::MAX, usize::MAX).expect("memory");
         let runs = runs.iter().map(|run| (run.first, run.count, run.written));
         (inode, runs.collect())
@@ -383,9 +389,13 @@ mod tests {
         assert_eq!(
             inode.cut,
             Some(CHUNK_BYTES + 5),
-            "the written chunk of the end is cut"
+            "the last written chunk is truncated"
         );
-        assert_eq!(runs, vec![(0, 2, true)], "what lies ahead loses its names");
+        assert_eq!(
+            runs,
+            vec![(0, 2, true)],
+            "the chunks beyond the end are freed"
+        );
         assert_eq!(inode.mapped, 2);
 
         let (inode, runs) = after(file(5, 0, 2));
@@ -397,52 +407,56 @@ mod tests {
         assert_eq!(runs, vec![(0, 1, true)]);
     }
 
-    /// A mount may not have heard of a chmod elsewhere when it left a time behind.
+    /// A client that defers an mtime update may not know of another client's chmod.
     #[test]
-    fn a_time_told_later_is_that_time_and_still_a_write() {
+    fn a_deferred_mtime_is_kept_and_counts_as_a_write() {
         let at = |seconds| Timestamp { seconds, nanos: 0 };
         let mut state = file(CHUNK_BYTES, 1, 0);
-        let mut inode = inode::get(&state, FILE).expect("memory").expect("it is");
+        let mut inode = inode::get(&state, FILE)
+            .expect("memory")
+            .expect("the file exists");
         inode.mode = 0o6755;
         inode::put(&mut state, FILE, &inode).expect("memory");
-        let mut tell = |mtime| {
-            let here = Here {
+        let mut report = |mtime| {
+            let cx = EntryContext {
                 places: Places::ALL,
                 time: at(100),
             };
             let op = ContentOp::Times { mtime };
-            let told = change(&mut state, here, FILE, Fence(0), &op).expect("memory");
-            let Answer::Meta(Ok(MetaReply::Content { attr, .. })) = told else {
-                panic!("{told:?}");
+            let answer = change(&mut state, cx, FILE, Fence(0), &op).expect("memory");
+            let Answer::Meta(Ok(MetaReply::Content { attr, .. })) = answer else {
+                panic!("{answer:?}");
             };
             attr
         };
-        let attr = tell(at(7));
+        let attr = report(at(7));
         assert_eq!((attr.mtime, attr.ctime), (at(7), at(7)), "not the entry's");
         assert_eq!(attr.mode, 0o755, "a write clears set-id bits");
         assert!(attr.change > inode.change);
-        assert_eq!(tell(at(6)).mtime, at(7), "times don't run backwards");
+        assert_eq!(report(at(6)).mtime, at(7), "times don't run backwards");
     }
 
-    /// utimensat(2) may set a time ahead of everything; it ends with the next overwrite, not with one before it.
+    /// utimensat(2) may set an mtime in the future. A later overwrite replaces it, but an earlier one does not.
     #[test]
-    fn a_time_set_ahead_ends_with_what_is_written_after_it() {
+    fn only_a_later_write_replaces_a_future_mtime() {
         let at = |seconds| Timestamp { seconds, nanos: 0 };
-        for (written, shown) in [(9, at(1 << 40)), (11, at(11))] {
+        for (written, reported) in [(9, at(1 << 40)), (11, at(11))] {
             let mut state = file(CHUNK_BYTES, 1, 0);
-            let mut inode = inode::get(&state, FILE).expect("memory").expect("it is");
+            let mut inode = inode::get(&state, FILE)
+                .expect("memory")
+                .expect("the file exists");
             (inode.mtime, inode.ctime) = (at(1 << 40), at(10));
             inode::put(&mut state, FILE, &inode).expect("memory");
-            let here = Here {
+            let cx = EntryContext {
                 places: Places::ALL,
                 time: at(100),
             };
             let op = ContentOp::Times { mtime: at(written) };
-            let told = change(&mut state, here, FILE, Fence(0), &op).expect("memory");
-            let Answer::Meta(Ok(MetaReply::Content { attr, .. })) = told else {
-                panic!("{told:?}");
+            let answer = change(&mut state, cx, FILE, Fence(0), &op).expect("memory");
+            let Answer::Meta(Ok(MetaReply::Content { attr, .. })) = answer else {
+                panic!("{answer:?}");
             };
-            assert_eq!(attr.mtime, shown);
+            assert_eq!(attr.mtime, reported);
         }
     }
 }

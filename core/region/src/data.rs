@@ -1,7 +1,7 @@
-//! Chunks in a data region: written, cut, fenced, deleted (P8, P9).
+//! Writes, zeroes, fences and deletes the chunks of a data region (P8, P9).
 //!
-//! Owns the fence that each chunk keeps, and the tombstones that refuse late writes to a deleted name. Deliberately
-//! knows no file: which names are in use is the chunk map's to say.
+//! Each chunk keeps a fence, and a tombstone refuses late writes to a deleted chunk. Files are unknown here: their chunk
+//! maps determine which chunks are in use.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -23,7 +23,8 @@ use polyfs_schema::time::Timestamp;
 use super::sealed::changes::{Admission, Fill};
 use super::{era, old_pages, record, sealed};
 
-/// Tombstones looked at for each that is added, and some more: as many go as come, however many are added at once.
+/// Each deletion examines this many old tombstones per new one, plus a fixed number, so that removal keeps pace with any
+/// batch size.
 const TOMBSTONES_PER_NEW: usize = 2;
 const TOMBSTONES_PER_STEP: usize = 64;
 
@@ -31,7 +32,7 @@ pub(super) fn chunk(state: &dyn KvRead, name: &ChunkName) -> Result<Option<Chunk
     record::read(state, "chunk", &key::chunk(Kind::Chunk, name))
 }
 
-/// How long nothing that was asked before a deletion can still be on its way: two renewals of a session, and its term.
+/// After this long, no request from before a deletion can still be in flight: two session renewals and a session term.
 fn tombstone_life() -> Duration {
     SESSION_RENEWAL * 2 + SESSION_TERM
 }
@@ -77,7 +78,7 @@ pub(super) fn apply(
             fence,
             parts,
         } => {
-            let Some(pieces) = cut(payload, parts) else {
+            let Some(pieces) = split_payload(payload, parts) else {
                 return Ok(Answer::Data(Err(FsError::Invalid)));
             };
             under_fence(state, chunk, *fence, parts, Fill::Payload, |state| {
@@ -149,8 +150,8 @@ pub(super) fn put(state: &mut dyn Kv, name: &ChunkName, chunk: Chunk) -> Result<
     state.put(&key::chunk(Kind::Chunk, name), &chunk.to_stored())
 }
 
-/// The pieces of a scattered write, each with its offset; none when the payload is not that of these parts.
-fn cut(payload: &Bytes, parts: &[(u32, u32)]) -> Option<Vec<(u32, Bytes)>> {
+/// The pieces of a scattered write, each with its offset. `None` if the payload does not match the parts.
+fn split_payload(payload: &Bytes, parts: &[(u32, u32)]) -> Option<Vec<(u32, Bytes)>> {
     let mut rest = payload.clone();
     let mut pieces = Vec::new();
     for (offset, len) in parts {
@@ -162,7 +163,7 @@ fn cut(payload: &Bytes, parts: &[(u32, u32)]) -> Option<Vec<(u32, Bytes)>> {
     (rest.is_empty() && payload.len() < EXTENT_PAYLOAD_BYTES_MIN).then_some(pieces)
 }
 
-/// Changes a chunk unless its name is deleted or its holder shut out.
+/// Changes a chunk, unless it is deleted or the writer is fenced.
 fn under_fence(
     state: &mut dyn Kv,
     name: &ChunkName,
@@ -219,7 +220,7 @@ fn drop_old_tombstones(state: &mut dyn Kv, now: Timestamp, limit: usize) -> Resu
     Ok(())
 }
 
-/// The names held in `places` after one, in the order of their keys, at most `limit`.
+/// Up to `limit` chunks in `places`, in key order, starting behind `after`.
 pub(super) fn list(
     state: &dyn KvRead,
     places: Places,
@@ -261,8 +262,8 @@ mod tests {
         apply(state, Timestamp::default(), &op, &payload).expect("memory")
     }
 
-    /// P8: what a dead holder still has in some log changes nothing that the next one has seen, whether that one wrote or
-    /// only read, and be the chunk not yet written.
+    /// P8: a dead holder's write that is still in a log cannot change what the next holder has written or read, even in an
+    /// unwritten chunk.
     #[test]
     fn a_chunk_refuses_fences_below_the_highest_it_saw() {
         let done = Answer::Data(Ok(DataReply::Done));
@@ -282,7 +283,7 @@ mod tests {
         assert_eq!(written(&mut unwritten, 1), refused);
     }
 
-    /// Bytes of a peer: lengths that don't add up change nothing.
+    /// The lengths come from a peer. If they do not add up, nothing changes.
     #[test]
     fn a_scattered_write_is_all_its_parts_or_nothing() {
         let mut state = MemKv::default();
@@ -307,9 +308,9 @@ mod tests {
         assert_eq!(found.as_deref(), Some(&b"ab\0\0\0\0\0\0\0c"[..]));
     }
 
-    /// Large files are deleted one after the other: their tombstones do not pile up.
+    /// Large files are deleted one after the other.
     #[test]
-    fn as_many_tombstones_go_as_come() {
+    fn tombstones_do_not_pile_up() {
         let mut state = MemKv::default();
         for file in 0..100_u64 {
             let name = |number| ChunkName {

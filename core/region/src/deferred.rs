@@ -19,10 +19,10 @@ use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, ContentEffects, ContentOp, MetaReply, Refusal, Seen};
 use polyfs_schema::txn::Step;
 
-use super::clock::Here;
+use super::clock::EntryContext;
 use super::plan::{Plan, plan};
 use super::volume::boundary::volume_of;
-use super::{attributes, content, dir_lease, entry, inode, intent, touch, txn};
+use super::{attributes, content, dir_lease, entry, inode, intent, invalidation, txn};
 
 /// The most names that come with a lease.
 const NAMES_MAX: usize = 1024;
@@ -173,7 +173,7 @@ fn replay(
         stop = Some(
             match execute(
                 state,
-                Here {
+                EntryContext {
                     places,
                     time: *time,
                 },
@@ -271,16 +271,14 @@ fn leaves_first_chunk(change: &ContentOp, effects: &ContentEffects) -> bool {
         || effects.filled.iter().any(|(_, end)| *end > CHUNK_BYTES)
 }
 
-fn execute(state: &mut dyn Kv, here: Here, change: &Change) -> Result<Applied, KvError> {
+fn execute(state: &mut dyn Kv, cx: EntryContext, change: &Change) -> Result<Applied, KvError> {
     if let Change::SetAttr { ino, .. } | Change::Content { ino, .. } = change
         && let Some(txn) = intent::blocks_inode(state, *ino, &[])?
     {
         return Ok(Applied::Blocked(txn));
     }
     match change {
-        Change::SetAttr { ino, set } => {
-            attributes::set(state, here, *ino, set).map(Applied::Answer)
-        }
+        Change::SetAttr { ino, set } => attributes::set(state, cx, *ino, set).map(Applied::Answer),
         Change::Content {
             ino,
             fence,
@@ -288,34 +286,37 @@ fn execute(state: &mut dyn Kv, here: Here, change: &Change) -> Result<Applied, K
             effects,
         } => {
             let fence = fence.unwrap_or(Fence(u64::MAX));
-            content::change_with(state, here, *ino, fence, change, Some(effects))
-                .map(Applied::Answer)
+            content::change_with(state, cx, *ino, fence, change, Some(effects)).map(Applied::Answer)
         }
         Change::Make { .. }
         | Change::Remove { .. }
         | Change::Rename { .. }
-        | Change::Link { .. } => change_names(state, here, change),
+        | Change::Link { .. } => change_names(state, cx, change),
     }
 }
 
-fn change_names(state: &mut dyn Kv, here: Here, change: &Change) -> Result<Applied, KvError> {
+fn change_names(state: &mut dyn Kv, cx: EntryContext, change: &Change) -> Result<Applied, KvError> {
     let op = change.to_op();
-    let planned = match plan(state, here.places, &op, here.time)? {
-        Plan::Steps { steps, .. } if touch::seen(&steps, &named(change)).is_empty() => Ok(steps),
+    let planned = match plan(state, cx.places, &op, cx.time)? {
+        Plan::Steps { steps, .. }
+            if invalidation::unrecalled(&steps, &named(change)).is_empty() =>
+        {
+            Ok(steps)
+        }
         // The entry names another inode, which the lease may not cover.
         Plan::Steps { .. } => Err(Answer::Refused(Refusal::Changed)),
         Plan::Answer(reply) => Err(Answer::Meta(Ok(reply))),
-        Plan::Against(against) => Err(txn::refused(against)),
+        Plan::Rejected(rejection) => Err(txn::refused(rejection)),
     };
     let mut steps = match planned {
         Ok(steps) => steps,
         Err(answer) => {
-            let blocked = intent::blocks_failure(state, here.places, &op)?;
+            let blocked = intent::blocks_failure(state, cx.places, &op)?;
             return Ok(blocked.map_or(Applied::Answer(answer), Applied::Blocked));
         }
     };
     let Change::Make { ino: chosen, .. } = *change else {
-        return txn::in_one_entry(state, here, &steps, MetaReply::Done);
+        return txn::in_one_entry(state, cx, &steps, MetaReply::Done);
     };
     for step in &mut steps {
         if let Step::Insert { child: ino, .. }
@@ -325,7 +326,7 @@ fn change_names(state: &mut dyn Kv, here: Here, change: &Change) -> Result<Appli
             *ino = chosen;
         }
     }
-    let applied = txn::in_one_entry(state, here, &steps, MetaReply::Done)?;
+    let applied = txn::in_one_entry(state, cx, &steps, MetaReply::Done)?;
     if matches!(applied, Applied::Answer(Answer::Meta(Ok(_))))
         && let Some(mut lease) = dir_lease::get(state, chosen.bucket())?
     {

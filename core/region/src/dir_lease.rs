@@ -92,7 +92,7 @@ pub(super) fn blocking(state: &dyn KvRead, command: &Command) -> Result<Option<R
         | CommandBody::Unleased { .. } => Ok(None),
         CommandBody::Meta(op) | CommandBody::Begin { op, .. } => {
             match blocking_op(state, command.session, op)? {
-                Some(_) if slot::earlier(state, command.session, command.slot)?.is_some() => {
+                Some(_) if slot::recorded(state, command.session, command.slot)?.is_some() => {
                     Ok(None)
                 }
                 found => Ok(found),
@@ -201,7 +201,7 @@ pub(super) fn drop_session(state: &mut dyn Kv, session: SessionId) -> Result<(),
         .try_for_each(|it| end(state, it, None))
 }
 
-/// Whether a split must wait for the leases of the buckets that it cuts. It marks them for the leader to recall.
+/// Whether a split must wait for the leases of the buckets that it divides. It marks them for the leader to recall.
 pub(super) fn delay_split(
     state: &mut dyn Kv,
     cuts: impl Iterator<Item = Place>,

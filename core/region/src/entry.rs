@@ -1,6 +1,6 @@
 //! Directory entries and fragments (P4).
 //!
-//! Owns how names are found, inserted and removed, and what a fragment counts.
+//! Finds, inserts and lists names. A fragment counts a directory's entries in one region.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -14,9 +14,9 @@ use polyfs_schema::stored::Stored;
 
 use super::record;
 
-/// Names of one hash: ties have 7 bits.
+/// The most names with the same hash: the tie number has 7 bits.
 const TIES: usize = 128;
-/// Entries that are in memory at a time while they are counted.
+/// The entries that are held in memory at a time during a count.
 const COUNTED_AT_ONCE: usize = 4096;
 
 pub(super) fn fragment(
@@ -39,9 +39,13 @@ pub(super) fn put_fragment(
     record::write(state, &key::fragment(dir, places), fragment)
 }
 
-/// A region that holds `places` is cut at a place: each directory of a bucket that this cuts gets a second fragment, and
-/// each of the two counts its own entries (P4).
-pub(super) fn cut_fragments(state: &mut dyn Kv, places: Places, at: Place) -> Result<(), KvError> {
+/// Splits the fragments of a region that holds `places`. Each directory in a bucket that `at` divides gets a second
+/// fragment, and each of the two counts its own entries (P4).
+pub(super) fn split_fragments(
+    state: &mut dyn Kv,
+    places: Places,
+    at: Place,
+) -> Result<(), KvError> {
     let bucket = places.overlap(at.bucket().places());
     let Some(bucket) = bucket.filter(|_| at.cuts_bucket()) else {
         return Ok(());
@@ -118,7 +122,7 @@ pub(super) fn decode(pairs: Vec<polyfs_schema::kv::Pair>) -> Result<Vec<(Cookie,
     Ok(entries)
 }
 
-/// Adds an entry under the lowest free tie number; false when there is none.
+/// Adds an entry under the lowest free tie number. Returns false if there is none.
 pub(super) fn insert(
     state: &mut dyn Kv,
     dir: Ino,
@@ -133,7 +137,7 @@ pub(super) fn insert(
     Ok(true)
 }
 
-/// Entries of `dir` with `after < cookie` that live in `places`, in order, at most `limit`.
+/// Up to `limit` entries of `dir` in `places` whose cookie is above `after`, in order.
 pub(super) fn list(
     state: &dyn KvRead,
     places: Places,
@@ -149,7 +153,7 @@ pub(super) fn list(
     let last_of = |place| Cookie(first_of(place).0 | ((1 << 55) - 1));
     let end = beyond(last_of(here.end - 1));
     let mut found = Vec::new();
-    // Most cells of most directories are empty: those before this place need no scan each.
+    // Most cells of most directories are empty. Those before this place are known to be, and need no scan.
     let mut next = here.start;
     for place in (here.start..here.end).filter(|place| after < last_of(*place)) {
         if found.len() >= limit {
@@ -168,7 +172,7 @@ pub(super) fn list(
             let Some((cookie, _)) = decode(state.scan(&to, &end, 1)?)?.pop() else {
                 break;
             };
-            // It may be of another directory of this bucket.
+            // The entry may belong to another directory in this bucket.
             next = cookie.place(dir).0;
         }
         found.extend(decode(pairs)?);

@@ -18,7 +18,7 @@ use super::volume::boundary::volume_of;
 /// A volume's record; the default if the region has seen no era of it.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn of(state: &dyn KvRead, volume: VolumeId) -> Result<RegionEra, KvError> {
     Ok(record::read(state, "era", &key::era(volume))?.unwrap_or_default())
 }
@@ -26,7 +26,7 @@ pub fn of(state: &dyn KvRead, volume: VolumeId) -> Result<RegionEra, KvError> {
 /// The first `limit` records.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn list(state: &dyn KvRead, limit: usize) -> Result<Vec<(VolumeId, RegionEra)>, KvError> {
     let (from, to) = key::all_of(Kind::Era);
     let mut records = Vec::new();
@@ -45,7 +45,7 @@ pub fn list(state: &dyn KvRead, limit: usize) -> Result<Vec<(VolumeId, RegionEra
 /// Raises a volume's era. In a metadata region, the volume must have no intents.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn raise(state: &mut dyn Kv, to: VolumeEra) -> Result<(), KvError> {
     let known = of(state, to.volume)?;
     if known.era >= to.era {
@@ -64,7 +64,7 @@ pub fn raise(state: &mut dyn Kv, to: VolumeEra) -> Result<(), KvError> {
 /// Stores a volume's list, unless the region has a newer one.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn learn(state: &mut dyn Kv, volume: VolumeId, list: &SnapshotList) -> Result<(), KvError> {
     let known = of(state, volume)?;
     if (known.list.revision, known.list.until) >= (list.revision, list.until) {

@@ -1,6 +1,6 @@
-//! Names that were freed and whose data is to be deleted (P9).
+//! Garbage records: freed chunks whose data is still to be deleted (P9).
 //!
-//! Owns garbage records: the only thing that reclaim works from.
+//! Space reclamation works from these records alone.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -16,7 +16,7 @@ use polyfs_schema::stored::Stored;
 
 use super::{era, record};
 
-/// The names in these runs are freed.
+/// Records the chunks in these runs as garbage.
 pub(super) fn add(state: &mut dyn Kv, ino: Ino, runs: &[Run]) -> Result<(), KvError> {
     for run in runs {
         let more = u64::from(planted!("live_chunk_reclaimed")).min(run.first);
@@ -60,15 +60,15 @@ pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<(Ino, Run), KvError> {
     }
 }
 
-/// The first freed names whose data is to be deleted, at most `limit`.
+/// The first `limit` garbage chunks.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn list(state: &dyn KvRead, limit: usize) -> Result<Vec<ChunkName>, KvError> {
     list_after(state, None, limit)
 }
 
-/// As [`list`], of those that follow a name.
+/// As [`list`], starting behind `after`.
 pub(super) fn list_after(
     state: &dyn KvRead,
     after: Option<ChunkName>,
@@ -77,7 +77,7 @@ pub(super) fn list_after(
     let (mut from, to) = key::all_of(Kind::Garbage);
     let mut runs = Vec::new();
     if let Some(last) = after {
-        let (start, end) = keys_beside(last);
+        let (start, end) = keys_of_version(last);
         for (key, value) in state.scan(&start, &end, usize::MAX)? {
             let (ino, run) = decode(&key, &value)?;
             let rest = run.first.max(last.number + 1)..run.first + run.count;
@@ -111,17 +111,17 @@ pub(super) fn eras(state: &dyn KvRead, chunks: &[ChunkName]) -> Result<Vec<Volum
     Ok(eras)
 }
 
-/// The range of the records that have a name's file and version.
-fn keys_beside(chunk: ChunkName) -> (Vec<u8>, Vec<u8>) {
+/// The key range of the records with this chunk's file and version.
+fn keys_of_version(chunk: ChunkName) -> (Vec<u8>, Vec<u8>) {
     let mut prefix = key::garbage(chunk.ino, chunk.version, 0);
     prefix.truncate(prefix.len() - 8);
     key::prefix(&prefix)
 }
 
-/// The data of these names is gone: so are their records.
-pub(super) fn strike(state: &mut dyn Kv, chunks: &[ChunkName]) -> Result<(), KvError> {
+/// Removes deleted chunks from the garbage records.
+pub(super) fn remove(state: &mut dyn Kv, chunks: &[ChunkName]) -> Result<(), KvError> {
     for chunk in chunks {
-        let (from, to) = keys_beside(*chunk);
+        let (from, to) = keys_of_version(*chunk);
         for (key, value) in state.scan(&from, &to, usize::MAX)? {
             let (ino, run) = decode(&key, &value)?;
             let end = run.first + run.count;

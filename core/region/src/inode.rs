@@ -1,6 +1,6 @@
-//! Inodes as a region stores them.
+//! Inode records, inode numbers, and the attributes that clients see.
 //!
-//! Owns the record, its numbers, and its outward view. What changes it is the business of steps, attributes and content.
+//! `step`, `attributes` and `content` change inodes.
 
 use alloc::string::ToString as _;
 
@@ -21,8 +21,8 @@ pub(super) fn get(state: &dyn KvRead, ino: Ino) -> Result<Option<Inode>, KvError
     record::read(state, "inode", &key::of_inode(Kind::Inode, ino))
 }
 
-/// An inode as it is made here: whatever is in doubt, it is not.
-pub(super) fn made(
+/// A new inode. It starts with the latest fence, so it is never in doubt.
+pub(super) fn create(
     state: &dyn KvRead,
     new: &NewInode,
     salt: Salt,
@@ -36,7 +36,7 @@ pub(super) fn made(
     })
 }
 
-/// An inode that must be there: its absence was ruled out before.
+/// An inode that an earlier check has shown to exist.
 pub(super) fn expect(state: &dyn KvRead, ino: Ino) -> Result<Inode, KvError> {
     get(state, ino)?.ok_or_else(|| KvError::Corrupt(alloc::format!("inode {ino:?} is missing")))
 }
@@ -49,7 +49,7 @@ pub(super) fn delete(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     state.delete(&key::of_inode(Kind::Inode, ino))
 }
 
-/// The attributes of an inode that lives here.
+/// The attributes of an inode in this region.
 pub(super) fn attr(
     state: &dyn KvRead,
     places: Places,
@@ -68,14 +68,14 @@ pub(super) fn attr(
     Ok(inode.attr(ino, fragment.as_ref()))
 }
 
-/// The next inode number at a place; counted per bucket, never reused (P4). None when the bucket has none left: an entry
-/// that found no number would stop every replica that applies it.
+/// The next inode number at a place. Numbers are counted per bucket and never reused (P4). `None` if the bucket has none
+/// left, which callers must check first: failing to claim one would stop every replica.
 pub(super) fn next_number(state: &dyn KvRead, place: Place) -> Result<Option<Ino>, KvError> {
     let next = counter(state, place.bucket())?;
     Ok((next < u32::MAX).then(|| Ino::new(place, next)))
 }
 
-/// Numbers up to that of `ino` are taken in its bucket.
+/// Marks the numbers up to that of `ino` as used in its bucket.
 pub(super) fn claim_number(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     if planted!("number_given_twice") {
         return Ok(());
@@ -100,7 +100,7 @@ mod tests {
     use crate::mem::MemKv;
 
     #[test]
-    fn a_bucket_that_has_no_number_left_says_so_before_one_is_claimed() {
+    fn an_exhausted_bucket_is_reported_before_a_claim_fails() {
         let mut state = MemKv::default();
         let place = Place::new(Bucket(5), 1);
         claim_number(&mut state, Ino::new(place, u32::MAX - 2)).expect("memory");

@@ -1,6 +1,6 @@
-//! Intents: what a transaction that is not finished has announced to change (P7).
+//! Intents: the changes that an unfinished transaction has prepared (P7).
 //!
-//! Owns where intents are kept and which are in whose way. What becomes of them is `txn`'s business.
+//! This module stores them and finds conflicts. `txn` applies or discards them.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -30,7 +30,7 @@ fn guarded(step: &Step, places: Places, txn: &TxnId) -> Vec<u8> {
             let place = polyfs_schema::txn::rename_lock_place(volume);
             key::of_inode(Kind::Locks, Ino::new(place, 0))
         }
-        // Counting goes together with counting: each slot has an intent of its own.
+        // Changes of a subdirectory count commute, so each slot has its own intent.
         StepKey::Subdirs(dir) => {
             let mut guarded = key::of_inode(Kind::Inode, dir);
             guarded.extend_from_slice(&txn.session.0.to_be_bytes());
@@ -70,7 +70,7 @@ fn on_inode(state: &dyn KvRead, ino: Ino) -> Result<Vec<Intent>, KvError> {
         .collect())
 }
 
-/// Whether a directory may be about to have another parent.
+/// Whether an intent may change a directory's parent.
 pub(super) fn moves(state: &dyn KvRead, ino: Ino) -> Result<bool, KvError> {
     let moves = |intent: &Intent| {
         matches!(
@@ -104,23 +104,23 @@ fn exactly(state: &dyn KvRead, guarded: &[u8]) -> Result<Option<Intent>, KvError
     record::read(state, "intent", &key::intent(guarded))
 }
 
-/// Whose intent is in the way of reading an inode.
+/// The transaction whose intent blocks reading an inode.
 ///
-/// `past` are transactions that are not.
+/// Here and below, the transactions in `past` are ignored.
 pub(super) fn blocks_inode(
     state: &dyn KvRead,
     ino: Ino,
     past: &[TxnId],
 ) -> Result<Option<TxnId>, KvError> {
-    Ok(first_but(&on_inode(state, ino)?, past))
+    Ok(first_except(&on_inode(state, ino)?, past))
 }
 
-fn first_but(intents: &[Intent], past: &[TxnId]) -> Option<TxnId> {
+fn first_except(intents: &[Intent], past: &[TxnId]) -> Option<TxnId> {
     let mut names = intents.iter().map(|intent| intent.txn);
     names.find(|txn| !past.contains(txn))
 }
 
-/// Whose intent is in the way of reading a name.
+/// The transaction whose intent blocks reading a name.
 pub(super) fn blocks_name(
     state: &dyn KvRead,
     dir: Ino,
@@ -134,17 +134,17 @@ pub(super) fn blocks_name(
         .filter(|txn| !past.contains(txn)))
 }
 
-/// Whose intent is in the way of listing a directory.
+/// The transaction whose intent blocks listing a directory.
 pub(super) fn blocks_listing(
     state: &dyn KvRead,
     places: Places,
     dir: Ino,
     past: &[TxnId],
 ) -> Result<Option<TxnId>, KvError> {
-    Ok(first_but(&on_names(state, places, dir)?, past))
+    Ok(first_except(&on_names(state, places, dir)?, past))
 }
 
-/// Whose intent is in the way of reading a directory's fragment here.
+/// The transaction whose intent blocks reading a directory's local fragment.
 pub(super) fn blocks_fragment(
     state: &dyn KvRead,
     places: Places,
@@ -153,11 +153,11 @@ pub(super) fn blocks_fragment(
 ) -> Result<Option<TxnId>, KvError> {
     let mut intents = on_names(state, places, dir)?;
     intents.extend(exactly(state, &key::fragment(dir, places))?);
-    Ok(first_but(&intents, past))
+    Ok(first_except(&intents, past))
 }
 
-/// Whose intent is in the way of answering an operation on names that changes nothing, because of what its names say:
-/// they may be committed to say something else already (P7).
+/// The transaction whose intent blocks the response to a namespace operation that changes nothing. That response depends on
+/// its names, whose change may already be committed (P7).
 pub(super) fn blocks_answer(
     state: &dyn KvRead,
     op: &MetaOp,
@@ -174,8 +174,8 @@ pub(super) fn blocks_answer(
     blocks_inode(state, attr.ino, &[])
 }
 
-/// Whose intent is in the way of saying that an operation on names fails: what it found missing or there may be
-/// committed otherwise already (P7).
+/// The transaction whose intent blocks reporting that a namespace operation fails. A change of what it found present or
+/// missing may already be committed (P7).
 pub(super) fn blocks_failure(
     state: &dyn KvRead,
     places: Places,
@@ -197,7 +197,7 @@ pub(super) fn blocks_failure(
     Ok(None)
 }
 
-/// Whose intent, other than `own`, is in the way of a step.
+/// The transaction, other than `own`, whose intent blocks a step.
 pub(super) fn blocks_step(
     state: &dyn KvRead,
     places: Places,
@@ -209,13 +209,13 @@ pub(super) fn blocks_step(
     match step.key() {
         StepKey::Entry(EntryKey { dir, salt, name }) => {
             found.extend(exactly(state, &name_key(dir, salt, name))?);
-            // A directory that is about to die, or to pass another group on, takes no part in anything new.
+            // A directory that is being removed, or whose inherited group is changing, accepts no other change.
             found.extend(exactly(state, &key::fragment(dir, places))?);
-            found.extend(making(state, dir)?);
+            found.extend(creating(state, dir)?);
         }
         StepKey::Fragments(dir) => {
             found.extend(exactly(state, &key::fragment(dir, places))?);
-            found.extend(making(state, dir)?);
+            found.extend(creating(state, dir)?);
             found.extend(on_names(state, places, dir)?);
         }
         StepKey::Subdirs(dir) => {
@@ -224,7 +224,8 @@ pub(super) fn blocks_step(
                 all.into_iter()
                     .filter(|held| !matches!(held.step, Step::Subdirs { .. })),
             );
-            // One of this slot that is answered but not finished here stands under the very key of this one.
+            // An earlier transaction of this slot may have its response but be unfinished here, and its intent has the same
+            // key.
             if let Some(own) = own {
                 found.extend(exactly(state, &guarded(step, places, own))?);
             }
@@ -238,15 +239,15 @@ pub(super) fn blocks_step(
         }
         StepKey::RenameLock(_) if planted!("rename_lock_shared") => {}
         StepKey::RenameLock(_) => {
-            let anybody = TxnId::nobody();
-            found.extend(exactly(state, &guarded(step, places, &anybody))?);
+            let any_txn = TxnId::nobody();
+            found.extend(exactly(state, &guarded(step, places, &any_txn))?);
         }
     }
     Ok(found.into_iter().find(foreign).map(|intent| intent.txn))
 }
 
-/// The intent to make a directory: its names can't be called missing while that may be committed already.
-fn making(state: &dyn KvRead, dir: Ino) -> Result<Option<Intent>, KvError> {
+/// The intent to create a directory. It may already be committed, so the directory's names must not be reported missing.
+fn creating(state: &dyn KvRead, dir: Ino) -> Result<Option<Intent>, KvError> {
     let all = on_inode(state, dir)?;
     Ok(all
         .into_iter()
@@ -258,14 +259,14 @@ pub(super) fn volume_of_pending(
     state: &dyn KvRead,
     dir: Ino,
 ) -> Result<Option<polyfs_schema::ids::VolumeId>, KvError> {
-    Ok(match making(state, dir)?.map(|intent| intent.step) {
+    Ok(match creating(state, dir)?.map(|intent| intent.step) {
         Some(Step::Create { volume, .. }) => Some(volume),
         _ => None,
     })
 }
 
-/// Whether an intent here concerns a directory in all cells of its bucket that the region holds: a cut through the bucket
-/// would leave it on one side.
+/// Whether an intent covers a directory in all of this region's cells of the bucket. A split through the bucket would leave
+/// that intent on one side only.
 pub(super) fn spans_bucket(
     state: &dyn KvRead,
     places: Places,
@@ -292,7 +293,7 @@ pub(super) fn blocks_bucket(state: &dyn KvRead, bucket: Bucket) -> Result<Option
         .map(|(_, intent)| intent.txn))
 }
 
-/// Leaves an intent.
+/// Stores an intent.
 pub(super) fn put(
     state: &mut dyn Kv,
     places: Places,
@@ -313,7 +314,7 @@ pub(super) fn put(
 /// Transactions that began before `time` and have intents here, at most `limit`.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub(super) fn older_than(
     state: &dyn KvRead,
     time: Timestamp,
@@ -328,7 +329,7 @@ pub(super) fn older_than(
     Ok(old.collect())
 }
 
-/// Takes a transaction's intents in `places` away and returns their steps, in the order of their keys.
+/// Removes a transaction's intents in `places`, and returns their steps in key order.
 pub(super) fn take(state: &mut dyn Kv, places: Places, txn: &TxnId) -> Result<Vec<Step>, KvError> {
     let (from, to) = key::kind_in(Kind::Intent, places);
     let mut steps = Vec::new();

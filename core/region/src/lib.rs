@@ -1,7 +1,7 @@
-//! A region: a contiguous range of places, one Raft group.
+//! A region: a contiguous range of places, replicated by one Raft group.
 //!
-//! Owns what a region's log entries do to its state: pure functions of state and entry, the same on every replica.
-//! Deliberately knows no consensus: entries arrive in order, from whoever orders them.
+//! Applying a log entry is a pure function of the state and the entry, so it is the same on every replica. This crate knows
+//! no consensus protocol: its driver supplies the entries in order. [`leader`] holds the state that is not replicated.
 //!
 //! ```text
 //!  command ─► checks (epoch, session, slot) ─┬─ names:   plan ─► steps ─► check all ─► effect all
@@ -29,7 +29,6 @@ pub mod change_feed;
 mod clock;
 mod clone;
 mod content;
-pub mod cuts;
 mod data;
 mod deferred;
 mod dir_lease;
@@ -42,6 +41,7 @@ pub mod garbage;
 mod home;
 mod inode;
 mod intent;
+mod invalidation;
 pub mod large_map;
 pub mod leader;
 pub(crate) mod lock;
@@ -61,23 +61,27 @@ pub mod sealed;
 pub mod session;
 mod slot;
 pub mod split;
+pub mod split_points;
 mod step;
 mod temporary;
-mod touch;
 pub mod txn;
 mod volume;
 mod xattr;
 
 pub use polyfs_schema::{command, key, kv};
 
+/// The former name of [`bootstrap()`].
+pub use self::bootstrap::bootstrap as found;
 pub use apply::{apply, apply_at};
 pub use authorize::restrict_assertion;
-pub use bootstrap::{Root, found};
+pub use bootstrap::{Root, bootstrap};
 pub use lock::delegated_to;
 #[cfg(test)]
 use record::write;
 pub use record::{descriptor, level, raise_level};
 pub use session::is_over;
+/// The former name of [`split_points`].
+pub use split_points as cuts;
 pub use volume::boundary::volume_of;
 pub use volume::charge::inode_usage;
 

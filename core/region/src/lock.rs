@@ -1,13 +1,13 @@
-//! The locks of an inode as a region keeps them, and to which session they are delegated (P8).
+//! Stores an inode's file locks, and the session to which they are delegated (P8).
 //!
-//! Owns the record of each inode and when its locks may be a mount's to give. Who is in whose way is `locks`' business;
-//! recalls are the leader's. Waiting for a lock is the mount's: it asks again (P6).
+//! This module decides when locks may be delegated. The schema's `locks` finds conflicts, the leader sends recalls, and a
+//! client waits for a lock by retrying (P6).
 //!
 //! ```text
-//!            SetLock with a wish: granted, and nobody else has a lock
-//!  kept here ────────────────────────────────────────────────────────▶ delegated: what is kept is as it was then
+//!            SetLock requests a delegation and succeeds, and no other session has a lock
+//!  managed here ─────────────────────────────────────────────────────▶ delegated: the stored locks are frozen
 //!      ◀──────────────────────────────────────────────────────────────
-//!       ReturnLocks, with what is held now; the session ends; the inode goes
+//!       ReturnLocks, with the current locks; the session ends; the inode is freed
 //! ```
 
 use alloc::vec::Vec;
@@ -42,7 +42,7 @@ fn put(state: &mut dyn Kv, key: &[u8], record: &Record) -> Result<(), KvError> {
     }
 }
 
-/// Changes a record; writes it if it is another one after that.
+/// Changes a record, and writes it if it differs.
 fn change<T>(
     state: &mut dyn Kv,
     ino: Ino,
@@ -57,12 +57,12 @@ fn change<T>(
     Ok(result)
 }
 
-/// Who has an inode's locks to give, if not this region.
+/// The delegation of an inode's locks, if any.
 pub(super) fn delegation(state: &dyn KvRead, ino: Ino) -> Result<Option<Delegation>, KvError> {
     Ok(get(state, ino)?.delegated)
 }
 
-/// The same, if that is somebody else than this session.
+/// The delegation, if another session has it.
 pub(super) fn elsewhere(
     state: &dyn KvRead,
     ino: Ino,
@@ -74,7 +74,7 @@ pub(super) fn elsewhere(
 /// The inodes whose locks are delegated to this session.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn delegated_to(state: &dyn KvRead, session: SessionId) -> Result<Vec<Ino>, KvError> {
     let (from, to) = key::all_of(Kind::Locks);
     let mut inos = Vec::new();
@@ -87,7 +87,7 @@ pub fn delegated_to(state: &dyn KvRead, session: SessionId) -> Result<Vec<Ino>, 
     Ok(inos)
 }
 
-/// A lock that is in the way of `wanted`, if any.
+/// A lock that conflicts with `wanted`, if any.
 pub(super) fn test(
     state: &dyn KvRead,
     ino: Ino,
@@ -97,21 +97,23 @@ pub(super) fn test(
     Ok(get(state, ino)?.test(owner, wanted))
 }
 
-/// Takes a lock; what the owner held in the range is replaced.
+/// Takes a lock, replacing the owner's locks in that range.
 pub(super) fn set(
     state: &mut dyn Kv,
     ino: Ino,
     owner: Owner,
-    (wanted, wish): (LockRange, Option<u64>),
+    (wanted, delegate): (LockRange, Option<u64>),
     now: Timestamp,
 ) -> Result<Outcome, KvError> {
     if inode::get(state, ino)?.is_none() {
         return Ok(Outcome::Replied(Err(FsError::NotFound)));
     }
-    change(state, ino, |record| record.set(owner, wanted, wish, now))
+    change(state, ino, |record| {
+        record.set(owner, wanted, delegate, now)
+    })
 }
 
-/// Gives up an owner's locks in a range.
+/// Releases an owner's locks in a range.
 pub(super) fn unlock(
     state: &mut dyn Kv,
     ino: Ino,
@@ -123,8 +125,8 @@ pub(super) fn unlock(
     Ok(Answer::Meta(Ok(reply)))
 }
 
-/// A session gives an inode's locks back.
-pub(super) fn give_back(
+/// A session returns its delegation.
+pub(super) fn return_delegation(
     state: &mut dyn Kv,
     ino: Ino,
     to: Delegation,
@@ -136,7 +138,7 @@ pub(super) fn give_back(
     })
 }
 
-/// A session is over: its locks go, and what was delegated to it.
+/// Releases the locks and delegations of an ended session.
 pub(super) fn drop_session(state: &mut dyn Kv, session: SessionId) -> Result<(), KvError> {
     let (from, to) = key::all_of(Kind::Locks);
     for (key, value) in state.scan(&from, &to, usize::MAX)? {
@@ -150,7 +152,7 @@ pub(super) fn drop_session(state: &mut dyn Kv, session: SessionId) -> Result<(),
     Ok(())
 }
 
-/// An inode goes: its locks too.
+/// Removes the locks of a freed inode.
 pub(super) fn drop_all(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     state.delete(&key::of_inode(Kind::Locks, ino))
 }

@@ -1,7 +1,7 @@
-//! The region map: which region holds a place, and where its replicas are (DESIGN section 4, P5).
+//! The region map: which region holds a place, and where its replicas are (P5).
 //!
-//! Owns lines as learned from the master and, newer, from answers of the regions themselves: a client mends its map
-//! without asking the master. Deliberately asks nobody; between a split and the new half's first line the map has a gap,
+//! It learns lines from the master, and newer ones from the responses of the regions, so a client can repair its map
+//! without the master. It sends no requests. Between a split and the first line of the new region the map has a gap, but
 //! never two regions for one place.
 
 use alloc::collections::BTreeMap;
@@ -42,15 +42,14 @@ impl RegionMap {
         self.lines.values().find(|line| line.group == group)
     }
 
-    /// All lines, by space and place.
+    /// All lines, ordered by space and place.
     pub fn lines(&self) -> impl Iterator<Item = &RegionLine> {
         self.lines.values()
     }
 
-    /// Takes a line that somebody told, and says whether it changed anything. It is ignored when a region of a higher
-    /// epoch is known for one of its places (epochs of both halves of a split are above their parent's, so of two
-    /// regions that claim one place the one with the higher epoch is the younger); what it overlaps of lower epochs
-    /// goes.
+    /// Adds a line, and returns whether the map changed. The line is ignored if a region with a higher epoch is known for
+    /// one of its places, and replaces the overlapping lines of lower epochs. All pieces of a split have a higher epoch
+    /// than their parent, so the higher epoch is always the newer claim.
     pub fn learn(&mut self, line: RegionLine) -> bool {
         if line.places.start >= line.places.end || line.places.end > PLACES {
             return false;
@@ -80,14 +79,14 @@ impl RegionMap {
         true
     }
 
-    /// Notes who was heard to lead a region, or that nobody does.
+    /// Records a region's reported leader, or that it has none.
     pub fn set_leader(&mut self, group: GroupId, leader: Option<NodeId>) {
         for line in self.lines.values_mut().filter(|line| line.group == group) {
             line.leader = leader;
         }
     }
 
-    /// Whether every place of both spaces has its region: else the master is to be asked.
+    /// Whether every place of both spaces has a region. If not, the caller asks the master.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         [Space::Meta, Space::Data].into_iter().all(|space| {
@@ -99,10 +98,10 @@ impl RegionMap {
         })
     }
 
-    /// The law of the map.
+    /// Checks that no regions overlap.
     ///
     /// # Panics
-    /// When two regions hold one place.
+    /// If two regions hold the same place.
     pub fn check_invariants(&self) {
         let mut last: Option<&RegionLine> = None;
         for line in self.lines.values() {

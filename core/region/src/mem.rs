@@ -1,6 +1,6 @@
-//! Region state in memory: for tests and the model.
+//! Region state in memory, for tests and the model.
 //!
-//! Owns the simplest implementation of the state's traits; what the store does must look the same.
+//! It is the reference implementation of the state traits: the store must behave the same.
 
 use alloc::collections::BTreeMap;
 use alloc::vec;
@@ -13,9 +13,9 @@ use polyfs_schema::limits::{CHUNK_BYTES, PAGE_BYTES};
 use polyfs_schema::request::ChunkName;
 
 use super::old_pages::{OldChunk, PageMask};
-use super::split::Newborn;
+use super::split::ChildRegion;
 
-/// State in memory. Two are equal when they hold the same.
+/// State in memory. Equality compares the contents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemKv {
     pairs: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -60,23 +60,29 @@ impl MemKv {
         &mut bytes[start..end]
     }
 
-    /// The state of a new region after a split: what was its own is here no more.
+    /// Moves the records of a split's child into a state of its own.
     #[must_use]
-    pub fn give_birth(&mut self, newborn: &Newborn) -> Self {
-        let places = newborn.places;
+    pub fn split_off(&mut self, child: &ChildRegion) -> Self {
+        let places = child.places;
         let goes = |key: &[u8]| key::place_of(key).is_some_and(|place| places.contains(place));
         let pairs = self.pairs.extract_if(.., |key, _| goes(key));
         let chunks = self
             .chunks
             .extract_if(.., |name, _| places.contains(name.place()));
         Self {
-            pairs: pairs.chain(newborn.records.iter().cloned()).collect(),
+            pairs: pairs.chain(child.records.iter().cloned()).collect(),
             chunks: chunks.collect(),
             old_chunks: self
                 .old_chunks
                 .extract_if(.., |old, _| places.contains(old.chunk.place()))
                 .collect(),
         }
+    }
+
+    /// The former name of [`Self::split_off`].
+    #[must_use]
+    pub fn give_birth(&mut self, child: &ChildRegion) -> Self {
+        self.split_off(child)
     }
 
     /// The chunks that have bytes here.

@@ -79,10 +79,10 @@ fn pages_of(parts: &[(u32, u32)]) -> (PageMask, PageMask) {
     (touched, touched.without(whole))
 }
 
-/// Whether zeroing a range may take space: a partial page is written anew, and a snapshot keeps the old one.
+/// Whether zeroing a range may take space: a partial page is rewritten, and a snapshot keeps the old one.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn zeroing_allocates(
     state: &dyn KvRead,
     chunk: &ChunkName,
@@ -195,7 +195,7 @@ pub type Located = (Range<u16>, Option<OldChunk>);
 /// Where a snapshot's pages of a chunk are, in page order. `None` if the chunk was not written at that time.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn locate(
     state: &dyn KvRead,
     snapshot: Era,
@@ -225,7 +225,7 @@ pub fn locate(
 /// Reads from a chunk as of a snapshot, ignoring the fence. The snapshot must exist, and the region be in a later era.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn read(state: &dyn KvRead, snapshot: Era, read: &ChunkRead) -> Result<DataFound, KvError> {
     let ChunkRead {
         chunk,
@@ -296,7 +296,7 @@ fn is_needed(
 /// It allocates no page, so it works on a full disk.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn sweep(state: &mut dyn Kv, places: Places, from: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
     let (start, end) = key::kind_in(Kind::OldChunk, places);
     let versions = scan(state, from.max(&start), &end, VERSIONS_PER_STEP)?;
@@ -332,7 +332,7 @@ pub fn sweep(state: &mut dyn Kv, places: Places, from: &[u8]) -> Result<Option<V
 /// The versions that a sweep would remove, for checkers.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn unneeded(state: &dyn KvRead) -> Result<Vec<OldChunk>, KvError> {
     let (from, to) = key::all_of(Kind::OldChunk);
     let (mut found, mut previous) = (Vec::new(), None::<Version>);

@@ -1,6 +1,6 @@
-//! Inodes whose last name is gone, kept for those who may hold them open (P9).
+//! Orphans: unlinked inodes that are kept for the sessions that may have them open (P9).
 //!
-//! Owns orphan records and what is freed when nobody is left.
+//! An orphan is freed when no such session is left.
 
 use alloc::vec::Vec;
 
@@ -13,13 +13,13 @@ use polyfs_schema::planted;
 use polyfs_schema::stored::Stored;
 use polyfs_schema::txn::Step;
 
-use super::clock::Here;
+use super::clock::EntryContext;
 use super::inode::{self, Inode};
 use super::record;
 use super::{blocks, garbage, intent, lock, reservation, runs, session, xattr};
 
-/// Keeps an inode without names for the sessions that are alive; frees it when there are none.
-pub(super) fn if_unnamed(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
+/// If the inode has no links, keeps it for the live sessions, or frees it if there are none.
+pub(super) fn keep_if_unlinked(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     if inode::expect(state, ino)?.nlink > 0 {
         return Ok(());
     }
@@ -34,14 +34,14 @@ pub(super) fn is_linkable(ino: Ino, inode: &Inode) -> bool {
 }
 
 /// Adds a link. The first one makes a temporary file permanent.
-pub(super) fn link(state: &mut dyn Kv, here: Here, ino: Ino) -> Result<(), KvError> {
+pub(super) fn link(state: &mut dyn Kv, cx: EntryContext, ino: Ino) -> Result<(), KvError> {
     let mut inode = inode::expect(state, ino)?;
     if is_linkable(ino, &inode) {
         inode.parent = Ino(0);
         state.delete(&key::of_inode(Kind::Orphan, ino))?;
     }
     inode.nlink += 1;
-    inode.touch(here.time);
+    inode.touch(cx.time);
     inode::put(state, ino, &inode)
 }
 
@@ -75,8 +75,8 @@ pub(super) fn put(state: &mut dyn Kv, ino: Ino, sessions: &Vec<SessionId>) -> Re
     record::write(state, &key, sessions)
 }
 
-/// A session does not hold an orphan open (any more).
-pub(super) fn strike(state: &mut dyn Kv, ino: Ino, session: SessionId) -> Result<(), KvError> {
+/// Records that a session does not have an orphan open.
+pub(super) fn note_closed(state: &mut dyn Kv, ino: Ino, session: SessionId) -> Result<(), KvError> {
     let key = key::of_inode(Kind::Orphan, ino);
     let Some(mut sessions) = record::read::<Vec<SessionId>>(state, "orphan", &key)? else {
         return Ok(());
@@ -85,39 +85,39 @@ pub(super) fn strike(state: &mut dyn Kv, ino: Ino, session: SessionId) -> Result
     put(state, ino, &sessions)
 }
 
-/// Whether an inode is kept for others alone: this session has said that it does not hold it open.
-pub(super) fn is_lost_to(
+/// Whether the inode is kept only for other sessions, because this one has reported that it does not have it open.
+pub(super) fn is_closed_by(
     state: &dyn KvRead,
     ino: Ino,
     session: SessionId,
 ) -> Result<bool, KvError> {
     let key = key::of_inode(Kind::Orphan, ino);
-    let keepers = record::read::<Vec<SessionId>>(state, "orphan", &key)?;
-    Ok(keepers.is_some_and(|keepers| !keepers.contains(&session)) && !is_being_linked(state, ino)?)
+    let holders = record::read::<Vec<SessionId>>(state, "orphan", &key)?;
+    Ok(holders.is_some_and(|holders| !holders.contains(&session)) && !is_being_linked(state, ino)?)
 }
 
-/// A session is over: it holds nothing open.
-pub(super) fn strike_everywhere(state: &mut dyn Kv, session: SessionId) -> Result<(), KvError> {
+/// Removes an ended session from all orphans.
+pub(super) fn drop_session(state: &mut dyn Kv, session: SessionId) -> Result<(), KvError> {
     for (ino, sessions) in list(state, usize::MAX)? {
         if sessions.contains(&session) && !planted!("dead_keep_orphans") {
-            strike(state, ino, session)?;
+            note_closed(state, ino, session)?;
         }
     }
     Ok(())
 }
 
-/// The first orphans and the sessions that may hold them open, at most `limit`.
+/// The first `limit` orphans, each with the sessions that may have it open.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn list(state: &dyn KvRead, limit: usize) -> Result<Vec<(Ino, Vec<SessionId>)>, KvError> {
     list_after(state, None, limit)
 }
 
-/// The same for those behind one, in the order of their keys.
+/// As [`list`], in key order, starting behind `after`.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn list_after(
     state: &dyn KvRead,
     after: Option<Ino>,
@@ -138,7 +138,7 @@ pub fn list_after(
     Ok(orphans)
 }
 
-/// Nobody names it, nobody holds it open: everything of it goes, its chunks' names become garbage.
+/// Deletes all records of an inode that is neither linked nor open. Its chunks become garbage.
 pub(super) fn free(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     let freed = runs::rewrite(state, ino, 0, u64::MAX, |_| None)?;
     super::clone::bases::drop_all(state, ino)?;

@@ -1,7 +1,7 @@
-//! From an operation on names to steps (P7), by what this region can see.
+//! Turns a namespace operation into steps, using the state of this region (P7).
 //!
-//! Owns what each of make, unlink, rmdir, link and rename amounts to, and the order in which POSIX wants their errors.
-//! What other regions hold is taken from what the client saw; the steps' preconditions find out if that is wrong.
+//! It covers create, unlink, rmdir, link and rename, with their errors in the order that POSIX requires. For keys in other
+//! regions it relies on what the client saw, and the preconditions of the steps detect if that is outdated.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -19,25 +19,25 @@ use polyfs_schema::txn::Step;
 use polyfs_schema::vfs::RenameMode;
 
 use super::entry::{self, Entry};
-use super::step::Against;
+use super::step::Rejection;
 use super::{acl, attributes, inode, intent};
 
-/// What an operation amounts to.
+/// The result of planning an operation.
 pub(super) enum Plan {
-    /// These steps, and this answer.
+    /// It executes these steps, and then gives this reply.
     Steps {
         steps: Vec<Step>,
         reply: MetaReply,
         ancestors_unseen: bool,
     },
-    /// Nothing to do: this answer.
+    /// It changes nothing, and gives this reply.
     Answer(MetaReply),
     /// It fails.
-    Against(Against),
+    Rejected(Rejection),
 }
 
 fn fail(error: FsError) -> Result<Plan, KvError> {
-    Ok(Plan::Against(Against::Error(error)))
+    Ok(Plan::Rejected(Rejection::Error(error)))
 }
 
 fn steps(steps: Vec<Step>, reply: MetaReply) -> Result<Plan, KvError> {
@@ -48,7 +48,7 @@ fn steps(steps: Vec<Step>, reply: MetaReply) -> Result<Plan, KvError> {
     })
 }
 
-/// Plans an operation on names; `time` is what its answer shows as the time of what it makes.
+/// Plans a namespace operation. Its reply shows `time` as the time of a new inode.
 pub(super) fn plan(
     state: &dyn KvRead,
     places: Places,
@@ -153,20 +153,21 @@ fn plan_effects(
     }
 }
 
-/// The steps by which a rename fails whose target is another region's; `None` for any other operation, which just fails.
-/// Why it fails is known by hearsay, and may be of long ago: that region has to confirm it while the source can't change.
+/// The steps that make a rename fail whose target is in another region. `None` for any other operation, which fails
+/// directly. The reason comes from the client and may be outdated, so that region must confirm it while the source cannot
+/// change.
 pub(super) fn refusal(places: Places, op: &MetaOp, error: FsError) -> Option<Vec<Step>> {
     Rename::of(op)?.refusal(places, error)
 }
 
-/// A change of a cut directory's attributes. Its answer is read anew with the decision.
+/// Plans a change of a split directory's attributes. The reply is read again with the decision.
 fn set_attr(state: &dyn KvRead, places: Places, dir: Ino, set: &SetAttr) -> Result<Plan, KvError> {
     let Some(inode) = inode::get(state, dir)? else {
         return fail(FsError::NotFound);
     };
     let mut planned = attributes::steps(state, places, dir, set)?;
     if planned.is_empty() {
-        // Somebody else has done the fragments' part since this was found to need them.
+        // Another operation has updated the fragments since this one was found to need them.
         let set = set.clone();
         planned.push(Step::SetAttr { dir, set });
     }
@@ -221,7 +222,7 @@ fn is_valid(name: &[u8]) -> bool {
     !name.is_empty() && name != b"." && name != b".." && !name.contains(&b'/') && !name.contains(&0)
 }
 
-/// The entry of a name that lives here.
+/// The entry of a name in this region.
 fn find(
     state: &dyn KvRead,
     places: Places,
@@ -269,7 +270,7 @@ fn make(
         home = super::home::choose(state, places, at, time)?;
         if home.is_none() {
             // The client then reserves a number in another region.
-            return Ok(Plan::Against(Against::Changed));
+            return Ok(Plan::Rejected(Rejection::Changed));
         }
     }
     let (attr, mut planned) = match create(state, places, at, new, umask, home, time)? {
@@ -323,13 +324,13 @@ pub(super) fn create(
             let place = polyfs_schema::place::NameHash::of(at.salt, at.name).place(at.dir);
             match inode::next_number(state, place)? {
                 Some(ino) => (ino, Salt::default()),
-                // Numbers are never reused (P4): this directory has had four billion files.
+                // Numbers are never reused (P4), and this bucket has had four billion files.
                 None => return Ok(Err(FsError::NoSpace)),
             }
         }
     };
     let (parent, volume) = (at.dir, fragment.volume);
-    let attr = inode::made(state, &new, salt, (parent, volume), time)?.attr(ino, None);
+    let attr = inode::create(state, &new, salt, (parent, volume), time)?.attr(ino, None);
     let mut planned = vec![Step::Create {
         ino,
         new,
@@ -341,20 +342,20 @@ pub(super) fn create(
     Ok(Ok((attr, planned)))
 }
 
-/// The name is there: opened by a non-exclusive create, in the way of everything else.
+/// The name exists. A non-exclusive create opens it, and everything else fails.
 fn existing(
     state: &dyn KvRead,
     places: Places,
     found: &Entry,
-    in_the_way: bool,
+    must_be_new: bool,
 ) -> Result<Plan, KvError> {
-    if in_the_way {
+    if must_be_new {
         return fail(FsError::Exists);
     }
     match found.kind {
         FileKind::Regular => {}
         FileKind::Directory => return fail(FsError::IsDirectory),
-        // Not a file's to open: the kernel looks the name up again and follows or opens what it finds itself.
+        // It is not a regular file. The kernel looks the name up again, and follows or opens it by itself.
         FileKind::Symlink
         | FileKind::Fifo
         | FileKind::Socket
@@ -472,7 +473,7 @@ impl<'a> Rename<'a> {
         (!self.to.is_here(places)).then(|| vec![self.from.remove(self.source.ino), refuse()])
     }
 
-    /// It fails for what its target is.
+    /// The rename fails because of its target.
     fn fail(&self, places: Places, error: FsError) -> Result<Plan, KvError> {
         match self.refusal(places, error) {
             Some(refusal) => steps(refusal, MetaReply::Done),
@@ -484,7 +485,7 @@ impl<'a> Rename<'a> {
         match find(state, places, self.from)? {
             Err(error) => return fail(error),
             Ok(found) if found.child != self.source.ino => {
-                return Ok(Plan::Against(Against::Changed));
+                return Ok(Plan::Rejected(Rejection::Changed));
             }
             Ok(_) => {}
         }
@@ -500,7 +501,7 @@ impl<'a> Rename<'a> {
             }
             let found = entry::find(state, self.to.dir, self.to.salt, self.to.name)?;
             if found.map(|(_, entry)| entry.child) != self.target.map(|seen| seen.ino) {
-                return Ok(Plan::Against(Against::Changed));
+                return Ok(Plan::Rejected(Rejection::Changed));
             }
         }
         match (self.mode, self.target) {
@@ -509,7 +510,7 @@ impl<'a> Rename<'a> {
             (_, Some(target)) if target.ino == self.source.ino => {
                 return match self.to.is_here(places) {
                     true => Ok(Plan::Answer(MetaReply::Done)),
-                    // Only a failure changes nothing. The client knows what this one means.
+                    // Only a failing transaction changes nothing. The client turns this error into success.
                     false => self.fail(places, FsError::Exists),
                 };
             }
@@ -518,7 +519,7 @@ impl<'a> Rename<'a> {
         match self.below_itself(state, places)? {
             Below::Yes if self.to.is_here(places) => fail(FsError::Invalid),
             Below::No => self.steps(state, places, false),
-            // It must still be so when the target is confirmed, which takes the rename lock.
+            // The cycle must still exist when the target is confirmed, which requires the rename lock.
             Below::Yes | Below::Unseen => self.steps(state, places, true),
         }
     }
@@ -531,7 +532,7 @@ impl<'a> Rename<'a> {
         seen.is_some_and(|seen| seen.kind == FileKind::Directory)
     }
 
-    /// Whether a directory would become its own ancestor, as far as ancestors are to be seen here.
+    /// Whether a directory would become its own ancestor, as far as this region can tell.
     fn below_itself(&self, state: &dyn KvRead, places: Places) -> Result<Below, KvError> {
         if !self.crosses() || planted!("moved_below_itself") {
             return Ok(Below::No);
@@ -662,7 +663,7 @@ impl<'a> Rename<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Below {
     No,
-    /// An ancestor lives in another region: the coordinator must look.
+    /// An ancestor is in another region, so the coordinator must check.
     Unseen,
     Yes,
 }
@@ -676,7 +677,7 @@ fn is_below(state: &dyn KvRead, places: Places, dir: Ino, ancestor: Ino) -> Resu
         if !places.contains(at.place()) {
             return Ok(Below::Unseen);
         }
-        // It may be elsewhere already: who walks up asks what became of the transaction.
+        // Its move may already be committed. The coordinator's walk resolves that transaction.
         if intent::moves(state, at)? {
             return Ok(Below::Unseen);
         }

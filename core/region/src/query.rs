@@ -1,7 +1,6 @@
-//! What a region answers from its state alone.
+//! Reads the reply to a query from a region's state.
 //!
-//! Owns the reading side of every record. Whether the state is recent enough, and who may hold what in a cache, is the
-//! leader's business.
+//! The leader ensures that the state is recent enough, and decides what the client may cache.
 
 use alloc::vec::Vec;
 
@@ -25,27 +24,27 @@ use polyfs_schema::vfs::DirEntry;
 use super::record;
 use super::{acl, content, data, entry, inode, intent, lock, orphan, runs, sealed, xattr};
 
-/// Runs that come with a grant; a longer map is fetched in pieces.
+/// The most runs in a grant. A longer map is fetched in pages.
 const RUNS_PER_GRANT: usize = 512;
-/// Records of one audit answer at most.
+/// The most records in an audit response.
 const AUDIT_MAX: u32 = 4096;
-/// ... and bytes of them: they travel in a frame's header.
+/// The most bytes in an audit response, which travels in a frame's header.
 const AUDIT_BYTES_MAX: usize = FRAME_HEADER_BYTES_MAX / 2;
-/// Names of one list at most.
+/// The most chunk names in a listing.
 const LISTED_MAX: u32 = 16_384;
-/// Chunks read whole for one answer: the leader does nothing else meanwhile.
+/// The most chunks that one request reads in full. The leader does nothing else meanwhile.
 const VERIFIED_MAX: usize = 8;
 
 /// Why a query has no reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Miss {
-    /// A transaction's intent is in the way.
+    /// An intent of this transaction blocks it.
     Blocked(TxnId),
     /// The call fails.
     Error(FsError),
-    /// The inode's locks are another mount's to give.
+    /// The inode's locks are delegated to another client.
     Delegated(Ino, Delegation),
-    /// The question does not belong here.
+    /// The query does not belong in this region.
     Refused(Refusal),
 }
 
@@ -55,7 +54,7 @@ impl From<FsError> for Miss {
     }
 }
 
-/// A query under way: the state, what the region holds, whose intents are read past.
+/// A query in progress. It reads the old values under the intents of the transactions in `past`.
 struct Reader<'a> {
     state: &'a dyn KvRead,
     places: Places,
@@ -65,11 +64,11 @@ struct Reader<'a> {
 
 type Replied<T> = Result<Result<T, Miss>, KvError>;
 
-/// Answers a query of a meta region. Of the transactions in `past` the old values are taken: they are undecided (P7);
-/// any other intent in the way is a miss that says whose it is.
+/// Runs a query of a metadata region. The transactions in `past` are taken to be undecided, so their old values are read
+/// (P7). Any other intent yields [`Miss::Blocked`].
 ///
 /// # Errors
-/// As [`KvError`]; the inner error says why there is no reply.
+/// If the state cannot be read. The inner error explains why there is no reply.
 pub fn meta(
     state: &dyn KvRead,
     query: &MetaQuery,
@@ -96,8 +95,8 @@ impl Reader<'_> {
                 .attr(*ino)?
                 .map(|attr| MetaReply::Inode { attr, grant: None })),
             MetaQuery::Open { ino, .. } => {
-                // A session that was struck off would find it freed under its hands (P9).
-                if orphan::is_lost_to(self.state, *ino, self.session)? {
+                // The orphan is no longer kept for this session, and could be freed while it is open (P9).
+                if orphan::is_closed_by(self.state, *ino, self.session)? {
                     return Ok(Err(FsError::NotFound.into()));
                 }
                 let attr = self.attr(*ino)?;
@@ -176,7 +175,7 @@ impl Reader<'_> {
         Ok(Ok(MetaReply::Records(records)))
     }
 
-    /// Whose intent is in the way, if that matters to this query.
+    /// Turns a blocking transaction into a miss.
     fn blocked(&self, found: Result<Option<TxnId>, KvError>) -> Replied<()> {
         Ok(found?.map_or(Ok(()), |txn| Err(Miss::Blocked(txn))))
     }
@@ -284,7 +283,7 @@ impl Reader<'_> {
         ))? {
             return Ok(Err(miss));
         }
-        // A directory that is gone but still open reads as empty.
+        // A removed directory that is still open reads as empty.
         let limit = usize::try_from(limit).unwrap_or(usize::MAX).max(1);
         let found = entry::list(self.state, self.places, dir, cookie, limit)?;
         let end = found.len() < limit;
@@ -314,7 +313,7 @@ impl Reader<'_> {
     fn named(&self, chunks: &[ChunkName]) -> Replied<MetaReply> {
         let mut named = Vec::with_capacity(chunks.len());
         for chunk in chunks {
-            // Another region's map may name it: "no" would make it garbage.
+            // Another region's map may contain it, and a negative reply would make it garbage.
             if !self.places.contains(chunk.ino.place()) {
                 return Ok(Err(Miss::Refused(Refusal::NoRegion)));
             }
@@ -327,7 +326,7 @@ impl Reader<'_> {
         Ok(Ok(MetaReply::Named(named)))
     }
 
-    /// Reads something of an inode that is there and that no transaction is in the way of.
+    /// Reads from an inode, if it exists and no intent blocks it.
     fn on_inode(
         &self,
         ino: Ino,
@@ -340,16 +339,16 @@ impl Reader<'_> {
     }
 }
 
-/// Whether a directory lives that has names here.
+/// Whether the directory exists and has a fragment in this region.
 pub(super) fn is_directory_here(state: &dyn KvRead, dir: Ino) -> Result<bool, KvError> {
     let places = record::descriptor(state)?.places;
     Ok(entry::fragment(state, places, dir)?.is_some())
 }
 
-/// What a content lease says; `None` when the inode is gone or no regular file.
+/// The contents of a lease grant. `None` if the inode is gone or is not a regular file.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn grant(
     state: &dyn KvRead,
     ino: Ino,
@@ -378,28 +377,28 @@ pub fn grant(
     }))
 }
 
-/// What a data region has for a query.
+/// The result of a query of a data region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataFound {
-    /// This, with these bytes.
+    /// The reply and its payload.
     Reply(DataReply, Bytes),
     /// The query fails.
     Error(FsError),
-    /// It is not answered.
+    /// The query is refused.
     Refused(Refusal),
     /// The reader's fence must be committed first.
     RaiseFence {
-        /// Which chunk.
+        /// The chunk to fence.
         chunk: ChunkName,
-        /// To what.
+        /// The reader's fence.
         fence: Fence,
     },
 }
 
-/// Answers a query of a data region.
+/// Runs a query of a data region.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn data(state: &dyn KvRead, query: &DataQuery) -> Result<DataFound, KvError> {
     match query {
         DataQuery::Read {
@@ -452,7 +451,7 @@ pub fn data(state: &dyn KvRead, query: &DataQuery) -> Result<DataFound, KvError>
     }
 }
 
-/// Reads a chunk whole. A store that can't be read at all shows at the next entry.
+/// Reads a whole chunk. If the store is entirely unreadable, the next entry reports that.
 fn verify(state: &dyn KvRead, chunk: &ChunkName) -> ChunkState {
     match state.verify_chunk(chunk) {
         Ok(true) => ChunkState::Whole,
@@ -500,7 +499,7 @@ fn read(
     Ok(match bytes {
         Some(bytes) => DataFound::Reply(DataReply::Done, bytes),
         None if absent_is_hole => DataFound::Reply(DataReply::Done, alloc::vec![0; size].into()),
-        // A name that is marked written has data, or it was lost.
+        // The chunk map marks it as written, so its data was lost.
         None => DataFound::Error(FsError::Io),
     })
 }

@@ -1,7 +1,7 @@
-//! The chunk map: which chunks of a file have names (P9).
+//! The chunk map: which chunks of a file are allocated (P9).
 //!
-//! Owns runs as they are stored: under their *last* chunk, so that one forward scan finds the run that holds a given
-//! chunk. Runs never overlap; neighbours alike are one.
+//! A run is stored under its *last* chunk, so that one forward scan finds the run that holds a given chunk. Runs never
+//! overlap, and adjacent runs with the same version and state are merged.
 
 use alloc::vec::Vec;
 
@@ -76,8 +76,8 @@ fn put(state: &mut dyn Kv, ino: Ino, run: &Run) -> Result<(), KvError> {
     record::write(state, &key::run(ino, last(run)), &stored)
 }
 
-/// Rewrites the runs in `from..to`: each chunk there becomes what `change` makes of what it was. Neighbours alike are
-/// joined. Returns what was there before, cut to the range.
+/// Replaces each part of `from..to` with the version and written flag that `change` returns for it, or with a hole for
+/// `None`. Merges adjacent runs. Returns the former runs, clipped to the range.
 pub(super) fn rewrite(
     state: &mut dyn Kv,
     ino: Ino,
@@ -147,7 +147,7 @@ pub(super) fn rewrite(
     Ok(before)
 }
 
-/// What a part of the map was.
+/// The former content of a part of the map.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Piece {
     Hole,

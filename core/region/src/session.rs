@@ -1,8 +1,8 @@
-//! What a region knows of sessions: which it has seen, which are over, which may hold leases (P8).
+//! A region's records of sessions: which it has seen, which have ended, and which may hold leases (P8).
 //!
-//! That a session is over is remembered for ever: what it proposed may come late. Every region hears of every end, and
-//! ids are consecutive, so neighbours that are over share one record, under the last of them: there are about as many as
-//! sessions alive.
+//! The end of a session is recorded forever, because its proposals may arrive late. Every region learns of every end and
+//! IDs are consecutive, so adjacent ended sessions share one record, under the last ID. There are therefore about as many
+//! records as live sessions.
 
 use alloc::string::ToString as _;
 use alloc::vec::Vec;
@@ -19,29 +19,29 @@ use super::{dir_lease, fences, lock, orphan};
 
 /// What a region knows of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
-    /// Nothing yet.
+pub(super) enum Status {
+    /// The region has no record of it.
     New,
     Seen,
     Over,
 }
 
-/// Whether a session is over here.
+/// Whether this region has recorded the end of a session.
 ///
 /// # Errors
-/// When the state can't be read.
+/// If the state cannot be read.
 pub fn is_over(state: &dyn KvRead, session: SessionId) -> Result<bool, KvError> {
-    Ok(standing(state, session)? == Standing::Over)
+    Ok(status(state, session)? == Status::Over)
 }
 
-/// What is known of a session here. Of one that was seen it takes one read.
-pub(super) fn standing(state: &dyn KvRead, session: SessionId) -> Result<Standing, KvError> {
+/// A session's status in this region. For a live session that was seen, this takes one read.
+pub(super) fn status(state: &dyn KvRead, session: SessionId) -> Result<Status, KvError> {
     Ok(match life(state, session)? {
-        Some(Life::Seen) => Standing::Seen,
-        Some(Life::Over | Life::OverFrom(_)) => Standing::Over,
+        Some(Life::Seen) => Status::Seen,
+        Some(Life::Over | Life::OverFrom(_)) => Status::Over,
         None => match next(state, session)? {
-            Some((_, Life::OverFrom(first))) if first <= session => Standing::Over,
-            Some(_) | None => Standing::New,
+            Some((_, Life::OverFrom(first))) if first <= session => Status::Over,
+            Some(_) | None => Status::New,
         },
     })
 }
@@ -50,7 +50,7 @@ fn life(state: &dyn KvRead, session: SessionId) -> Result<Option<Life>, KvError>
     record::read(state, "session", &key::session(session))
 }
 
-/// The first record of a session from this one on.
+/// The first session record at or after `from`.
 fn next(state: &dyn KvRead, from: SessionId) -> Result<Option<(SessionId, Life)>, KvError> {
     let (_, to) = key::all_of(Kind::Session);
     let found = state.scan(&key::session(from), &to, 1)?;
@@ -61,20 +61,20 @@ fn next(state: &dyn KvRead, from: SessionId) -> Result<Option<(SessionId, Life)>
     Ok(Some((id_in(key)?, life)))
 }
 
-/// Notes that a session that is [`Standing::New`] does things here: it may hold open what it unlinks.
+/// Records that a [`Status::New`] session is active here: it may keep open the files that it unlinks.
 pub(super) fn note_seen(state: &mut dyn Kv, session: SessionId) -> Result<(), KvError> {
     record::write(state, &key::session(session), &Life::Seen)
 }
 
-/// The leader may give leases to a session from now on.
+/// Records that the leader may grant leases to a session.
 pub(super) fn admit(state: &mut dyn Kv, session: SessionId) -> Result<(), KvError> {
-    if standing(state, session)? == Standing::New {
+    if status(state, session)? == Status::New {
         note_seen(state, session)?;
     }
     record::write(state, &key::admitted(session), &())
 }
 
-/// The sessions seen that are not over.
+/// The sessions that were seen and have not ended.
 pub(super) fn alive(state: &dyn KvRead) -> Result<Vec<SessionId>, KvError> {
     let (from, to) = key::all_of(Kind::Session);
     let mut alive = Vec::new();
@@ -93,8 +93,9 @@ fn id_in(key: &[u8]) -> Result<SessionId, KvError> {
     Ok(SessionId(u64::from_be_bytes(bytes)))
 }
 
-/// A session is over: its locks, slots and opens go, its earlier proposals are refused from here on. What an `unheard` one
-/// did under its leases is not known, and leaders to come will not even know of it: the state remembers that.
+/// Ends a session: drops its locks, slots and open files, and refuses its earlier proposals from now on. If it is
+/// `unheard`, it never reasserted, so its leases are unknown. Later leaders will not know of the session at all, so the
+/// state records the doubt.
 pub(super) fn end(state: &mut dyn Kv, session: SessionId, unheard: bool) -> Result<(), KvError> {
     if unheard && !is_over(state, session)? && !planted!("unheard_end_forgotten") {
         fences::doubt_all(state)?;
@@ -107,10 +108,10 @@ pub(super) fn end(state: &mut dyn Kv, session: SessionId, unheard: bool) -> Resu
     }
     lock::drop_session(state, session)?;
     dir_lease::drop_session(state, session)?;
-    orphan::strike_everywhere(state, session)
+    orphan::drop_session(state, session)
 }
 
-/// Writes down that a session is over, in one record with its neighbours that are.
+/// Records that a session has ended, merged with the records of adjacent ended sessions.
 fn note_over(state: &mut dyn Kv, session: SessionId) -> Result<(), KvError> {
     if is_over(state, session)? {
         return Ok(());
@@ -159,16 +160,19 @@ mod tests {
     }
 
     #[test]
-    fn whatever_the_order_those_that_are_over_are_known_and_take_one_record() {
+    fn adjacent_ended_sessions_share_one_record_in_any_order() {
         for seed in 0..200_u64 {
             let mut state = MemKv::default();
-            let mut drawn = (seed + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+            let mut random = (seed + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
             let mut order: Vec<u64> = (1..=40).collect();
             for at in (1..order.len()).rev() {
-                drawn ^= drawn << 13;
-                drawn ^= drawn >> 7;
-                drawn ^= drawn << 17;
-                order.swap(at, usize::try_from(drawn % (at as u64 + 1)).expect("small"));
+                random ^= random << 13;
+                random ^= random >> 7;
+                random ^= random << 17;
+                order.swap(
+                    at,
+                    usize::try_from(random % (at as u64 + 1)).expect("small"),
+                );
             }
             let mut over = BTreeSet::new();
             for id in 1..=40 {
@@ -177,7 +181,7 @@ mod tests {
                 }
             }
             for id in order {
-                // The cluster's own, and one that stays.
+                // Session 17 stays alive.
                 if id != 17 {
                     end(&mut state, SessionId(id), false).expect("memory");
                     over.insert(id);
@@ -189,13 +193,13 @@ mod tests {
                 let alive = alive(&state).expect("memory");
                 assert!(alive.iter().all(|id| !over.contains(&id.0)), "seed {seed}");
             }
-            // Before the one that lives, and after it; and it, if it was seen.
+            // One record on each side of the live session, and its own if it was seen.
             assert!(records(&state) <= 3, "seed {seed}: {}", records(&state));
         }
     }
 
     #[test]
-    fn a_record_that_stands_alone_reads_as_before() {
+    fn the_record_of_a_single_ended_session_is_read_and_merged() {
         let mut state = MemKv::default();
         super::super::write(&mut state, &key::session(SessionId(7)), &Life::Over).expect("memory");
         assert!(is_over(&state, SessionId(7)).expect("memory"));

@@ -1,5 +1,5 @@
-//! Exactly once: the last operation of each slot and its answer (P6), and the last transaction of each that was carried
-//! out here as a part of another region's (P7).
+//! Exactly-once execution. Each slot records its last operation and response (P6), and its last transaction that this
+//! region executed as a participant (P7).
 
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::key;
@@ -11,9 +11,9 @@ use polyfs_schema::txn::TxnId;
 
 use super::record;
 
-/// What a slot says of an operation that is about to be applied: nothing when it is new, the earlier answer when it is a
-/// repetition, a refusal when it is from the past.
-pub(super) fn earlier(
+/// The recorded response to an operation: `None` if it is new, the earlier response if it is a retry, or a refusal if the
+/// slot has been reused since.
+pub(super) fn recorded(
     state: &dyn KvRead,
     session: SessionId,
     slot: Option<SlotUse>,
@@ -31,10 +31,10 @@ pub(super) fn earlier(
     })
 }
 
-/// Remembers the answer to an operation: also that something has changed or that a lease is lost, for its client asks for
-/// something else then, and a copy on its way must not find things as they were again. After other refusals the client asks
-/// for the same once more.
-pub(super) fn remember(
+/// Records the response to an operation, if it is final. That includes the refusals for an outdated premise or a lost
+/// lease: the client then sends a different request, and a delayed duplicate must not succeed if the old state returns.
+/// After other refusals the client repeats the same request.
+pub(super) fn store(
     state: &mut dyn Kv,
     session: SessionId,
     slot: Option<SlotUse>,
@@ -61,8 +61,8 @@ pub(super) fn remember(
     )
 }
 
-/// ... which began a while ago: its client may have given it up, and a later one of the slot may have been remembered.
-pub(super) fn remember_late(
+/// As [`store`], for an operation that began a while ago. Its client may have abandoned it and reused the slot.
+pub(super) fn store_late(
     state: &mut dyn Kv,
     session: SessionId,
     used: SlotUse,
@@ -72,21 +72,22 @@ pub(super) fn remember_late(
     if record.is_some_and(|record| record.sequence > used.sequence) {
         return Ok(());
     }
-    remember(state, session, Some(used), answer)
+    store(state, session, Some(used), answer)
 }
 
-/// Remembers that a transaction's intents here were carried out.
-pub(super) fn note_carried_out(state: &mut dyn Kv, txn: &TxnId) -> Result<(), KvError> {
-    if is_past(state, txn)? {
+/// Records that a transaction's intents in this region were executed.
+pub(super) fn note_executed(state: &mut dyn Kv, txn: &TxnId) -> Result<(), KvError> {
+    if is_executed(state, txn)? {
         return Ok(());
     }
     let SlotUse { slot, sequence } = txn.slot;
     record::write(state, &key::carried_out(txn.session, slot), &sequence)
 }
 
-/// Whether a transaction, or a later one of its slot, was carried out here: what still comes of it is a late copy. Its
-/// preconditions may hold again, and as long as other participants have to be told its coordinator says "committed".
-pub(super) fn is_past(state: &dyn KvRead, txn: &TxnId) -> Result<bool, KvError> {
+/// Whether this transaction, or a later one of its slot, was executed here, so that any further message is a late
+/// duplicate. Its preconditions may hold again, and its coordinator reports it as committed until all participants have
+/// acknowledged that.
+pub(super) fn is_executed(state: &dyn KvRead, txn: &TxnId) -> Result<bool, KvError> {
     let key = key::carried_out(txn.session, txn.slot.slot);
     let last: Option<u64> = record::read(state, "carried out", &key)?;
     Ok(last.is_some_and(|last| last >= txn.slot.sequence)

@@ -1,8 +1,8 @@
-//! A region is cut in pieces: an entry of its own log (P5).
+//! Applies the log entry that splits a region (P5).
 //!
-//! Owns what that entry does to the state. Records of a place stay where they are and are the new region's from then on: no
-//! data moves. What belongs to the region as a whole is copied, and a directory whose bucket is cut gets a fragment on each
-//! side (P4). Deliberately knows no consensus: whether the members are those that the entry names is for its driver to see.
+//! No data moves: the records of a place stay where they are, and belong to the new region from then on. Region-wide
+//! records are copied, and a directory whose bucket is divided gets a fragment on each side (P4). The driver checks that
+//! the Raft members are those that the entry names.
 
 use alloc::vec::Vec;
 
@@ -17,43 +17,46 @@ use polyfs_schema::stored::Stored;
 use super::record;
 use super::{dir_lease, entry, intent};
 
-/// A new region, as the split leaves it.
+/// A new region that a split creates.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Newborn {
-    /// Its ids.
+pub struct ChildRegion {
+    /// The IDs of its group and replicas.
     pub birth: Birth,
-    /// What it holds: the records of these places, where they are.
+    /// Its range. The records of these places are not moved.
     pub places: Places,
     /// Its records that belong to no place.
     pub records: Vec<Pair>,
 }
 
-/// What an applied split leaves.
+/// The former name of [`ChildRegion`].
+pub use ChildRegion as Newborn;
+
+/// The result of an applied split.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pieces {
-    /// What the region holds from now on. Its driver shows it no record of another place any more.
+    /// The parent's remaining range. Its driver hides the records of other places from now on.
     pub kept: Places,
     /// The new regions.
-    pub born: Vec<Newborn>,
+    pub born: Vec<ChildRegion>,
 }
 
-/// The split that gave a region its epoch, if it is the region that was cut: the master learns of it from there.
+/// The split that gave the region its epoch, if the region was the parent. The master learns of the split from here.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn last(state: &dyn KvRead) -> Result<Option<Split>, KvError> {
     record::read(state, "split", &key::last_split())
 }
 
-/// Applies a split. `None`, and nothing is changed, when it is of another epoch, does not fit the region's places, or has
-/// to wait for a transaction. It also waits for directory leases, which it marks.
+/// Applies a split. Returns `None` without a change if it is from another epoch, does not fit the region's range, or must
+/// wait for a transaction. It also waits for directory leases, which it marks.
 ///
 /// # Errors
-/// Only when the state can't be read or written: the replica stops.
+/// Only if the state cannot be read or written. The replica must then stop.
 pub fn apply(state: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvError> {
     let before = record::descriptor(state)?;
     let pieces = split.pieces(before.places);
-    let Some((kept, cut_off)) = pieces.filter(|_| split.epoch == before.epoch) else {
+    let Some((kept, children)) = pieces.filter(|_| split.epoch == before.epoch) else {
         return Ok(None);
     };
     if dir_lease::delay_split(state, split.cuts.iter().map(|(at, _)| *at))? {
@@ -78,12 +81,12 @@ pub fn apply(state: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvErro
         RegionRecord { level, descriptor }.to_stored()
     };
     let change_logs = super::feed::log::split(state, split)?;
-    let mut born = Vec::with_capacity(cut_off.len());
-    // From the right: each cut takes its entries out of what is left.
-    for (places, birth) in cut_off.into_iter().rev() {
+    let mut born = Vec::with_capacity(children.len());
+    // From right to left, so that each split point takes its entries from what remains.
+    for (places, birth) in children.into_iter().rev() {
         let (start, end) = (before.places.start, places.end);
-        entry::cut_fragments(state, Places { start, end }, Place(places.start))?;
-        super::old::cut_fragments(state, Places { start, end }, Place(places.start))?;
+        entry::split_fragments(state, Places { start, end }, Place(places.start))?;
+        super::old::split_fragments(state, Places { start, end }, Place(places.start))?;
         if planted!("split_loses_key") {
             let (from, to) = key::kind_in(Kind::Entry, places);
             for (key, _) in state.scan(&from, &to, 1)? {
@@ -93,7 +96,7 @@ pub fn apply(state: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvErro
         let mut records = alloc::vec![(key::descriptor(), describe(places))];
         records.extend(inherited(state, places)?);
         records.extend_from_slice(&change_logs);
-        born.push(Newborn {
+        born.push(ChildRegion {
             birth: birth.clone(),
             places,
             records,
@@ -112,7 +115,7 @@ pub fn apply(state: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvErro
     Ok(Some(Pieces { kept, born }))
 }
 
-/// What a new region for these places takes along of what belongs to no place.
+/// The region-wide records that a new region for these places inherits.
 fn inherited(state: &dyn KvRead, places: Places) -> Result<Vec<Pair>, KvError> {
     let mut records = counters(state, Place(places.start).bucket().0, places)?;
     for kind in [

@@ -1,7 +1,6 @@
-//! What a step needs and what it does (P7).
+//! The precondition and the effect of each [`Step`] (P7).
 //!
-//! Owns the precondition and the effect of each [`Step`], one function each. The order of checks against other
-//! transactions and the intents belong to `intent` and `txn`.
+//! `intent` and `txn` check for conflicts with other transactions, and store intents.
 
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
@@ -14,36 +13,36 @@ use polyfs_schema::txn::Step;
 
 use super::acl;
 use super::attributes;
-pub(super) use super::clock::Here;
+pub(super) use super::clock::EntryContext;
 use super::entry::{self, Entry, Fragment};
 use super::inode::{self, Inode};
 use super::orphan;
 use super::record;
 use super::volume::boundary;
 
-/// What stands against a step.
+/// Why a step's precondition fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Against {
-    /// The operation fails with this.
+pub(super) enum Rejection {
+    /// The operation fails with this error.
     Error(FsError),
-    /// What the client had seen is no longer so.
+    /// What the client saw is outdated.
     Changed,
 }
 
-/// What stands against a step in this state, if anything.
+/// Checks a step's precondition.
 pub(super) fn check(
     state: &dyn KvRead,
     places: Places,
     step: &Step,
-) -> Result<Option<Against>, KvError> {
+) -> Result<Option<Rejection>, KvError> {
     Ok(match step {
         Step::Insert {
             dir, salt, name, ..
         } => {
             if entry::fragment(state, places, *dir)?.is_none() {
-                Some(Against::Error(FsError::NotFound))
+                Some(Rejection::Error(FsError::NotFound))
             } else if entry::find(state, *dir, *salt, name)?.is_some() {
-                Some(Against::Changed)
+                Some(Rejection::Changed)
             } else {
                 None
             }
@@ -61,40 +60,42 @@ pub(super) fn check(
             old,
             ..
         } => names(state, *dir, *salt, name, *old)?,
-        // Its first fragment would be its only one (P4): the client draws another home.
+        // A new directory starts with a single fragment (P4), so the client must choose another bucket.
         Step::Create { ino, new, .. }
             if new.kind == FileKind::Directory && !places.covers(ino.bucket().places()) =>
         {
-            Some(Against::Changed)
+            Some(Rejection::Changed)
         }
         Step::Create { ino, .. } => {
             let taken = inode::get(state, *ino)?.is_some();
-            taken.then_some(Against::Error(FsError::Stale))
+            taken.then_some(Rejection::Error(FsError::Stale))
         }
         Step::InVolume { ino, volume, .. } => boundary::volume_of(state, *ino)?
             .is_some_and(|found| found != *volume)
-            .then_some(Against::Error(FsError::CrossVolume)),
+            .then_some(Rejection::Error(FsError::CrossVolume)),
         Step::AddLink { ino } => match inode::get(state, *ino)? {
-            None => Some(Against::Error(FsError::NotFound)),
+            None => Some(Rejection::Error(FsError::NotFound)),
             Some(inode) if inode.nlink == 0 && !orphan::is_linkable(*ino, &inode) => {
-                Some(Against::Error(FsError::NotFound))
+                Some(Rejection::Error(FsError::NotFound))
             }
             Some(inode) if inode.kind == FileKind::Directory => {
-                Some(Against::Error(FsError::NotPermitted))
+                Some(Rejection::Error(FsError::NotPermitted))
             }
-            Some(inode) if inode.nlink >= LINKS_MAX => Some(Against::Error(FsError::TooManyLinks)),
+            Some(inode) if inode.nlink >= LINKS_MAX => {
+                Some(Rejection::Error(FsError::TooManyLinks))
+            }
             Some(_) => None,
         },
         Step::DropLink { ino } | Step::Moved { ino, .. } => inode::get(state, *ino)?
             .is_none()
-            .then_some(Against::Changed),
+            .then_some(Rejection::Changed),
         Step::Subdirs { dir, .. } | Step::DropDir { dir } => {
             let alive = inode::get(state, *dir)?.is_some_and(|inode| inode.nlink > 0);
-            (!alive).then_some(Against::Error(FsError::NotFound))
+            (!alive).then_some(Rejection::Error(FsError::NotFound))
         }
         Step::Kill { dir } => match entry::fragment(state, places, *dir)? {
-            None => Some(Against::Error(FsError::NotFound)),
-            Some(fragment) if fragment.entries > 0 => Some(Against::Error(FsError::NotEmpty)),
+            None => Some(Rejection::Error(FsError::NotFound)),
+            Some(fragment) if fragment.entries > 0 => Some(Rejection::Error(FsError::NotEmpty)),
             Some(_) => None,
         },
         Step::Refuse {
@@ -106,11 +107,11 @@ pub(super) fn check(
         } => {
             let found = entry::find(state, *dir, *salt, name)?.map(|(_, entry)| entry.child);
             Some(match entry::fragment(state, places, *dir)? {
-                None => Against::Error(FsError::NotFound),
+                None => Rejection::Error(FsError::NotFound),
                 Some(_) if found == *named || planted!("failure_by_hearsay") => {
-                    Against::Error(*error)
+                    Rejection::Error(*error)
                 }
-                Some(_) => Against::Changed,
+                Some(_) => Rejection::Changed,
             })
         }
         Step::RenameLock { .. }
@@ -127,14 +128,14 @@ fn names(
     salt: polyfs_schema::place::Salt,
     name: &[u8],
     child: Ino,
-) -> Result<Option<Against>, KvError> {
+) -> Result<Option<Rejection>, KvError> {
     let found = entry::find(state, dir, salt, name)?;
     let same = found.is_some_and(|(_, entry)| entry.child == child);
-    Ok((!same).then_some(Against::Changed))
+    Ok((!same).then_some(Rejection::Changed))
 }
 
-/// Carries a step out. Its precondition holds.
-pub(super) fn effect(state: &mut dyn Kv, here: Here, step: &Step) -> Result<(), KvError> {
+/// Executes a step whose precondition holds.
+pub(super) fn effect(state: &mut dyn Kv, cx: EntryContext, step: &Step) -> Result<(), KvError> {
     match step {
         Step::Insert {
             dir,
@@ -154,7 +155,7 @@ pub(super) fn effect(state: &mut dyn Kv, here: Here, step: &Step) -> Result<(), 
                     "128 names of one hash in a directory".into(),
                 ));
             }
-            changed_names(state, here, *dir, |fragment| fragment.entries += 1)
+            changed_names(state, cx, *dir, |fragment| fragment.entries += 1)
         }
         Step::Remove {
             dir, salt, name, ..
@@ -162,7 +163,7 @@ pub(super) fn effect(state: &mut dyn Kv, here: Here, step: &Step) -> Result<(), 
             if let Some((cookie, _)) = entry::find(state, *dir, *salt, name)? {
                 state.delete(&key::entry(*dir, cookie))?;
             }
-            changed_names(state, here, *dir, |fragment| {
+            changed_names(state, cx, *dir, |fragment| {
                 fragment.entries = fragment.entries.saturating_sub(1);
             })
         }
@@ -178,7 +179,7 @@ pub(super) fn effect(state: &mut dyn Kv, here: Here, step: &Step) -> Result<(), 
                 (entry.child, entry.kind) = (*child, *kind);
                 record::write(state, &key::entry(*dir, cookie), &entry)?;
             }
-            changed_names(state, here, *dir, |_| {})
+            changed_names(state, cx, *dir, |_| {})
         }
         Step::Create {
             ino,
@@ -187,69 +188,69 @@ pub(super) fn effect(state: &mut dyn Kv, here: Here, step: &Step) -> Result<(), 
             parent,
             volume,
         } => {
-            let inode = inode::made(state, new, *salt, (*parent, *volume), here.time)?;
+            let inode = inode::create(state, new, *salt, (*parent, *volume), cx.time)?;
             inode::put(state, *ino, &inode)?;
             inode::claim_number(state, *ino)?;
             if new.kind == FileKind::Directory {
-                entry::put_fragment(state, here.places, *ino, &Fragment::of(&inode))?;
+                entry::put_fragment(state, cx.places, *ino, &Fragment::of(&inode))?;
             }
             if new.kind == FileKind::Symlink {
                 state.put(&key::of_inode(Kind::Inline, *ino), &new.target)?;
             }
             Ok(())
         }
-        Step::AddLink { ino } => orphan::link(state, here, *ino),
+        Step::AddLink { ino } => orphan::link(state, cx, *ino),
         Step::DropLink { ino } => {
-            change(state, here, *ino, |inode| {
+            change(state, cx, *ino, |inode| {
                 inode.nlink = inode.nlink.saturating_sub(1)
             })?;
-            orphan::if_unnamed(state, *ino)
+            orphan::keep_if_unlinked(state, *ino)
         }
-        Step::Subdirs { dir, delta } => change(state, here, *dir, |inode| {
+        Step::Subdirs { dir, delta } => change(state, cx, *dir, |inode| {
             inode.nlink = inode.nlink.saturating_add_signed(*delta);
         }),
-        Step::Moved { ino, parent } => change(state, here, *ino, |inode| {
+        Step::Moved { ino, parent } => change(state, cx, *ino, |inode| {
             inode.parent = parent.unwrap_or(inode.parent);
         }),
-        Step::Kill { dir } => state.delete(&key::fragment(*dir, here.places)),
+        Step::Kill { dir } => state.delete(&key::fragment(*dir, cx.places)),
         Step::DropDir { dir } => {
-            change(state, here, *dir, |inode| inode.nlink = 0)?;
-            orphan::if_unnamed(state, *dir)
+            change(state, cx, *dir, |inode| inode.nlink = 0)?;
+            orphan::keep_if_unlinked(state, *dir)
         }
         Step::RenameLock { .. } | Step::Refuse { .. } | Step::InVolume { .. } => Ok(()),
-        Step::SetAttr { dir, set } => attributes::set(state, here, *dir, set).map(drop),
-        Step::InheritAcl { ino, acl } => acl::inherit(state, here.places, *ino, acl),
-        Step::DefaultAcl { dir, acl } => acl::set_default(state, here.places, *dir, acl.as_ref()),
-        Step::Inherit { dir, gid, mtime } => attributes::inherit(state, here, *dir, *gid, *mtime),
+        Step::SetAttr { dir, set } => attributes::set(state, cx, *dir, set).map(drop),
+        Step::InheritAcl { ino, acl } => acl::inherit(state, cx.places, *ino, acl),
+        Step::DefaultAcl { dir, acl } => acl::set_default(state, cx.places, *dir, acl.as_ref()),
+        Step::Inherit { dir, gid, mtime } => attributes::inherit(state, cx, *dir, *gid, *mtime),
     }
 }
 
 fn change(
     state: &mut dyn Kv,
-    here: Here,
+    cx: EntryContext,
     ino: Ino,
     change: impl FnOnce(&mut Inode),
 ) -> Result<(), KvError> {
     let mut inode = inode::expect(state, ino)?;
     change(&mut inode);
-    inode.touch(here.time);
+    inode.touch(cx.time);
     inode::put(state, ino, &inode)
 }
 
-/// The names in a directory changed: its times do too.
+/// Updates a directory's fragment, and its times, after a change of its entries.
 fn changed_names(
     state: &mut dyn Kv,
-    here: Here,
+    cx: EntryContext,
     dir: Ino,
     change: impl FnOnce(&mut Fragment),
 ) -> Result<(), KvError> {
-    let fragment = entry::fragment(state, here.places, dir)?;
+    let fragment = entry::fragment(state, cx.places, dir)?;
     let Some(mut fragment) = fragment else {
         return Err(KvError::Corrupt(alloc::format!(
             "directory {dir:?} has lost its fragment"
         )));
     };
     change(&mut fragment);
-    (fragment.mtime, fragment.ctime) = (here.time, here.time);
-    entry::put_fragment(state, here.places, dir, &fragment)
+    (fragment.mtime, fragment.ctime) = (cx.time, cx.time);
+    entry::put_fragment(state, cx.places, dir, &fragment)
 }

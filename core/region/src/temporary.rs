@@ -10,14 +10,14 @@ use polyfs_schema::kv::{Kv, KvError};
 use polyfs_schema::place::{Ino, Salt};
 use polyfs_schema::request::{Answer, MetaReply, Seen};
 
-use super::clock::Here;
+use super::clock::EntryContext;
 use super::plan::{self, Named};
 use super::{inode, intent, orphan, step};
 
 /// Creates a temporary file: an orphan that only `session` has open, so a crash of its mount frees it.
 pub(super) fn create(
     state: &mut dyn Kv,
-    here: Here,
+    cx: EntryContext,
     session: SessionId,
     (dir, salt): (Ino, Salt),
     new: &NewInode,
@@ -31,20 +31,17 @@ pub(super) fn create(
     }
     let at = Named { dir, salt, name };
     // Whatever would delay a new entry may also change what the file inherits.
-    if let Some(txn) = intent::blocks_step(
-        state,
-        here.places,
-        &at.insert(Seen { ino: dir, kind }),
-        None,
-    )? {
+    if let Some(txn) =
+        intent::blocks_step(state, cx.places, &at.insert(Seen { ino: dir, kind }), None)?
+    {
         return Ok(Applied::Blocked(txn));
     }
-    let (ino, steps) = match plan::create(state, here.places, at, new, umask, None, here.time)? {
+    let (ino, steps) = match plan::create(state, cx.places, at, new, umask, None, cx.time)? {
         Ok((attr, steps)) => (attr.ino, steps),
         Err(error) => return answer(Err(error)),
     };
     for step in &steps {
-        step::effect(state, here, step)?;
+        step::effect(state, cx, step)?;
     }
     let mut inode = inode::expect(state, ino)?;
     inode.nlink = 0;

@@ -1,6 +1,6 @@
-//! Transactions as a region's log carries them: begin, prepare, decide, finish, forget (P7).
+//! Applies the log entries of a transaction: begin, prepare, decide, finish and forget (P7).
 //!
-//! Owns the coordinator's records and the life of intents. Who proposes what and when is the leader's business.
+//! This module maintains the coordinator's records and the intents. The leader decides what to propose, and when.
 
 use alloc::vec::Vec;
 
@@ -16,18 +16,18 @@ use polyfs_schema::stored::Stored;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::txn::{Decision, Step, TxnId, TxnRecord, TxnReply};
 
+use super::invalidation;
 use super::plan::{Plan, plan, refusal};
 use super::record;
 use super::session;
 use super::slot;
-use super::step::{self, Against, Here};
-use super::touch;
+use super::step::{self, EntryContext, Rejection};
 use super::{inode, intent, orphan};
 
-/// The record of exactly this transaction, if it is kept here.
+/// The record of exactly this transaction, if this region has it.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn record(state: &dyn KvRead, txn: &TxnId) -> Result<Option<TxnRecord>, KvError> {
     let record: Option<TxnRecord> = record::read(state, "transaction", &key::txn(txn))?;
     Ok(record.filter(|record| record.txn == *txn))
@@ -36,7 +36,7 @@ pub fn record(state: &dyn KvRead, txn: &TxnId) -> Result<Option<TxnRecord>, KvEr
 /// All records in these places.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn records(state: &dyn KvRead, places: Places) -> Result<Vec<TxnRecord>, KvError> {
     let (from, to) = key::kind_in(Kind::Txn, places);
     let mut records = Vec::new();
@@ -46,45 +46,45 @@ pub fn records(state: &dyn KvRead, places: Places) -> Result<Vec<TxnRecord>, KvE
     Ok(records)
 }
 
-/// Carries steps out in one entry, if all of them are here and nothing stands against them.
+/// Executes steps that are all in this region as one entry, unless an intent or a precondition prevents it.
 pub(super) fn in_one_entry(
     state: &mut dyn Kv,
-    here: Here,
+    cx: EntryContext,
     steps: &[Step],
     reply: MetaReply,
 ) -> Result<Applied, KvError> {
     for step in steps {
-        if let Some(txn) = intent::blocks_step(state, here.places, step, None)? {
+        if let Some(txn) = intent::blocks_step(state, cx.places, step, None)? {
             return Ok(Applied::Blocked(txn));
         }
     }
     for step in steps {
-        if let Some(against) = step::check(state, here.places, step)? {
-            return Ok(Applied::Answer(refused(against)));
+        if let Some(rejection) = step::check(state, cx.places, step)? {
+            return Ok(Applied::Answer(refused(rejection)));
         }
     }
     for step in steps {
-        step::effect(state, here, step)?;
+        step::effect(state, cx, step)?;
     }
     Ok(Applied::Answer(Answer::Meta(Ok(reply))))
 }
 
-/// What a client is told when something stands against its operation.
-pub(super) fn refused(against: Against) -> Answer {
-    match against {
-        Against::Error(error) => Answer::Meta(Err(error)),
-        Against::Changed => Answer::Refused(Refusal::Changed),
+/// The client's response when a precondition fails.
+pub(super) fn refused(rejection: Rejection) -> Answer {
+    match rejection {
+        Rejection::Error(error) => Answer::Meta(Err(error)),
+        Rejection::Changed => Answer::Refused(Refusal::Changed),
     }
 }
 
-fn replied(against: Against) -> TxnReply {
-    match against {
-        Against::Error(error) => TxnReply::Failed(error),
-        Against::Changed => TxnReply::Changed,
+fn replied(rejection: Rejection) -> TxnReply {
+    match rejection {
+        Rejection::Error(error) => TxnReply::Failed(error),
+        Rejection::Changed => TxnReply::Changed,
     }
 }
 
-/// The coordinator's record and its own region's intents.
+/// Plans a transaction, and stores the coordinator's record and its own region's intents.
 pub(super) fn begin(
     state: &mut dyn Kv,
     places: Places,
@@ -94,15 +94,15 @@ pub(super) fn begin(
 ) -> Result<Applied, KvError> {
     let (mut steps, reply) = match plan(state, places, op, time)? {
         Plan::Answer(reply) => return Ok(Applied::Answer(Answer::Meta(Ok(reply)))),
-        Plan::Against(against) => {
+        Plan::Rejected(rejection) => {
             let blocked = intent::blocks_failure(state, places, op)?;
-            let reply = blocked.map_or_else(|| replied(against), TxnReply::Conflict);
+            let reply = blocked.map_or_else(|| replied(rejection), TxnReply::Conflict);
             return Ok(Applied::Txn(reply));
         }
         Plan::Steps { steps, reply, .. } => (steps, reply),
     };
     let own = within(places, &steps);
-    let seen = touch::seen(&own, unseen);
+    let seen = invalidation::unrecalled(&own, unseen);
     if !seen.is_empty() {
         return Ok(Applied::Seen(seen));
     }
@@ -131,20 +131,20 @@ fn within(places: Places, steps: &[Step]) -> Vec<Step> {
     steps.iter().filter(own).cloned().collect()
 }
 
-/// What another region's transaction wants of this one. A copy that comes when all is over leaves nothing.
-pub(super) fn take_part(
+/// Prepares this region's part of another region's transaction. A duplicate that arrives after its end leaves no intents.
+pub(super) fn participate(
     state: &mut dyn Kv,
     places: Places,
     txn: &TxnId,
     steps: &[Step],
 ) -> Result<TxnReply, KvError> {
-    if slot::is_past(state, txn)? && !planted!("late_prepare_counts") {
+    if slot::is_executed(state, txn)? && !planted!("late_prepare_counts") {
         return Ok(TxnReply::Finished);
     }
     prepare(state, places, txn, &within(places, steps))
 }
 
-/// Checks steps and leaves intents on their keys; steps prepared before are left alone.
+/// Checks steps and stores intents on their keys. Preparing a step again changes nothing.
 fn prepare(
     state: &mut dyn Kv,
     places: Places,
@@ -155,8 +155,8 @@ fn prepare(
         if let Some(other) = intent::blocks_step(state, places, step, Some(txn))? {
             return Ok(TxnReply::Conflict(other));
         }
-        if let Some(against) = step::check(state, places, step)? {
-            return Ok(replied(against));
+        if let Some(rejection) = step::check(state, places, step)? {
+            return Ok(replied(rejection));
         }
     }
     for step in steps
@@ -164,7 +164,7 @@ fn prepare(
         .filter(|step| !matches!(step, Step::InVolume { .. }))
     {
         intent::put(state, places, txn, step)?;
-        // The number must not be given out again before the decision. Below level 5, a directory's is always reserved.
+        // The number must not be issued again before the decision. Below level 5, a directory's is always reserved.
         if let Step::Create { ino, new, .. } = step
             && (new.kind != FileKind::Directory || record::level(state)? >= Level::BATCHES)
         {
@@ -174,7 +174,7 @@ fn prepare(
     Ok(TxnReply::Prepared)
 }
 
-/// The decision, the coordinator's own part of it, and the client's answer, in one entry.
+/// In one entry, records the decision, applies it to the coordinator's own intents, and yields the client's response.
 pub(super) fn decide(
     state: &mut dyn Kv,
     places: Places,
@@ -189,31 +189,32 @@ pub(super) fn decide(
     if let Some(earlier) = record.decision {
         return Ok(Applied::Txn(TxnReply::Decided(earlier)));
     }
-    // P8: whoever took over what the session had locked must not see it changed by it any more.
+    // P8: the next holder of the session's locks must not see any further change by it.
     if session::is_over(state, txn.session)? && !planted!("dead_session_commits") {
         abort(state, places, txn)?;
         return Ok(Applied::Txn(TxnReply::Decided(Decision::Abort)));
     }
     let answer = match decision {
         Decision::Commit(time) => {
-            let here = Here::at(state, places, time)?;
-            carry_out(state, here, txn)?;
-            // For a step on all of a bucket this region was asked like any other: a late copy of that must find it over.
+            let cx = EntryContext::at(state, places, time)?;
+            execute(state, cx, txn)?;
+            // For a step on a whole bucket, this region was also sent a prepare. A late duplicate of that must find it
+            // finished.
             if record
                 .steps
                 .iter()
                 .any(|step| matches!(step, Step::Inherit { .. } | Step::DefaultAcl { .. }))
             {
-                slot::note_carried_out(state, txn)?;
+                slot::note_executed(state, txn)?;
             }
-            set_times(&mut record.reply, here.time);
+            set_times(&mut record.reply, cx.time);
             if let MetaReply::Inode { attr, .. } = &mut record.reply
                 && let Some(inode) = inode::get(state, attr.ino)?
             {
                 *attr = inode::attr(state, places, attr.ino, &inode)?;
             }
             let reply = record.reply.clone();
-            record.decision = Some(Decision::Commit(here.time));
+            record.decision = Some(Decision::Commit(cx.time));
             if planted!("decision_forgotten") {
                 state.delete(&key::txn(txn))?;
             } else {
@@ -230,7 +231,7 @@ pub(super) fn decide(
             }
         }
     };
-    slot::remember_late(state, command.session, txn.slot, &answer)?;
+    slot::store_late(state, command.session, txn.slot, &answer)?;
     Ok(Applied::Answer(answer))
 }
 
@@ -244,10 +245,10 @@ fn drop_intents(state: &mut dyn Kv, places: Places, txn: &TxnId) -> Result<(), K
     orphan::after_abort(state, &steps)
 }
 
-/// Carries a transaction's intents here out. A directory loses its fragment before its inode, and gains entries after
-/// it was made: steps are ordered so.
-fn carry_out(state: &mut dyn Kv, here: Here, txn: &TxnId) -> Result<(), KvError> {
-    let mut steps = intent::take(state, here.places, txn)?;
+/// Executes a transaction's intents in this region. They are ordered so that a directory is created before it gains
+/// entries, and loses its fragment before its inode.
+fn execute(state: &mut dyn Kv, cx: EntryContext, txn: &TxnId) -> Result<(), KvError> {
+    let mut steps = intent::take(state, cx.places, txn)?;
     steps.sort_by_key(|step| match step {
         Step::Create { .. } => 0,
         Step::Remove { .. } => 1,
@@ -267,12 +268,12 @@ fn carry_out(state: &mut dyn Kv, here: Here, txn: &TxnId) -> Result<(), KvError>
         Step::DropDir { .. } => 5,
     });
     for step in &steps {
-        step::effect(state, here, step)?;
+        step::effect(state, cx, step)?;
     }
     Ok(())
 }
 
-/// What was made shows the time at which it was decided.
+/// A new inode's reply shows the time of the decision.
 fn set_times(reply: &mut MetaReply, time: Timestamp) {
     if let MetaReply::Made {
         attr,
@@ -284,7 +285,7 @@ fn set_times(reply: &mut MetaReply, time: Timestamp) {
     }
 }
 
-/// A participant carries its intents in `places` out, or drops them. Repetitions find none.
+/// Executes or discards a participant's intents in `places`. A duplicate finds none.
 pub(super) fn finish(
     state: &mut dyn Kv,
     own: Places,
@@ -297,16 +298,16 @@ pub(super) fn finish(
     };
     match decision {
         Decision::Commit(time) => {
-            let here = Here::at(state, own, time)?;
-            carry_out(state, here, txn)?;
-            slot::note_carried_out(state, txn)?;
+            let cx = EntryContext::at(state, own, time)?;
+            execute(state, cx, txn)?;
+            slot::note_executed(state, txn)?;
         }
         Decision::Abort => drop_intents(state, own, txn)?,
     }
     Ok(TxnReply::Finished)
 }
 
-/// Every participant has confirmed.
+/// Deletes the record once every participant has acknowledged the decision.
 pub(super) fn forget(state: &mut dyn Kv, txn: &TxnId) -> Result<TxnReply, KvError> {
     if record(state, txn)?.is_some() {
         state.delete(&key::txn(txn))?;
@@ -349,7 +350,7 @@ mod tests {
             volume: VolumeId(1),
             time: Timestamp::default(),
         };
-        crate::found(&mut state, &descriptor, Some(&root)).expect("memory");
+        crate::bootstrap(&mut state, &descriptor, Some(&root)).expect("memory");
         state
     }
 
@@ -401,13 +402,13 @@ mod tests {
                 rdev: 0,
                 target: Bytes::new(),
             };
-            let here = Here::at(&mut state, Places::ALL, Timestamp::default()).unwrap();
-            crate::temporary::create(&mut state, here, SESSION, (root(), Salt(1)), &new, 0, true)
+            let cx = EntryContext::at(&mut state, Places::ALL, Timestamp::default()).unwrap();
+            crate::temporary::create(&mut state, cx, SESSION, (root(), Salt(1)), &new, 0, true)
                 .unwrap();
             let ino = orphan::list(&state, 1).unwrap()[0].0;
             if decision.is_some() {
                 assert_eq!(
-                    take_part(&mut state, Places::ALL, &txn(1), &[Step::AddLink { ino }]),
+                    participate(&mut state, Places::ALL, &txn(1), &[Step::AddLink { ino }]),
                     Ok(TxnReply::Prepared)
                 );
             }
@@ -421,9 +422,9 @@ mod tests {
         }
     }
 
-    /// P8: whoever has taken over a dead session's locks sees nothing more of it.
+    /// P8: the next holder of a dead session's locks sees no further change by it.
     #[test]
-    fn what_a_session_began_is_not_committed_after_its_end() {
+    fn a_transaction_does_not_commit_after_its_session_ends() {
         let mut state = region();
         undecided(&mut state, txn(1));
         let end = MetaOp::EndSession {
@@ -446,7 +447,7 @@ mod tests {
         assert_eq!(record(&state, &txn(1)), Ok(None));
     }
 
-    /// A slot is free when its client has the answer, which may be before everybody has carried the transaction out.
+    /// A slot is free once its client has the response, which may be before all participants have executed the transaction.
     #[test]
     fn two_transactions_of_one_slot_both_count() {
         let mut state = region();
@@ -455,7 +456,7 @@ mod tests {
             delta: 1,
         }];
         let prepare = |state: &mut MemKv, sequence| {
-            take_part(state, Places::ALL, &txn(sequence), &more).expect("memory")
+            participate(state, Places::ALL, &txn(sequence), &more).expect("memory")
         };
         let finish = |state: &mut MemKv, sequence| {
             let commit = Decision::Commit(Timestamp::default());
@@ -468,7 +469,7 @@ mod tests {
         assert_eq!(finish(&mut state, 1), TxnReply::Finished);
         assert_eq!(prepare(&mut state, 2), TxnReply::Prepared);
         assert_eq!(finish(&mut state, 2), TxnReply::Finished);
-        // Copies that come when all is over, while others have still to be told that it was committed.
+        // Duplicates arrive after the end, while other participants have yet to learn of the commit.
         for late in [1, 2] {
             assert_eq!(prepare(&mut state, late), TxnReply::Finished);
             assert_eq!(finish(&mut state, late), TxnReply::Finished);
@@ -479,7 +480,7 @@ mod tests {
         assert_eq!(links, Some(4));
     }
 
-    /// P6: a copy of it may come when things have changed again.
+    /// P6: a duplicate may arrive after the state has changed again.
     #[test]
     fn a_transaction_that_fails_at_once_is_remembered() {
         let mut state = region();
@@ -494,22 +495,22 @@ mod tests {
         let applied = crate::apply(&mut state, &command, &none).expect("memory");
         let failed = Answer::Meta(Err(FsError::NotFound));
         assert_eq!(applied, Applied::Answer(failed.clone()));
-        let again = slot::earlier(&state, SESSION, Some(txn.slot)).expect("memory");
+        let again = slot::recorded(&state, SESSION, Some(txn.slot)).expect("memory");
         assert_eq!(again, Some(failed));
     }
 
-    /// P6: a client that gives an operation up uses its slot again.
+    /// P6: a client that abandons an operation reuses its slot.
     #[test]
-    fn a_late_decision_leaves_what_its_slot_has_done_since() {
+    fn a_late_decision_does_not_overwrite_a_reused_slot() {
         let mut state = region();
         let (early, late) = (txn(1), txn(2));
         undecided(&mut state, early);
         let since = Answer::Meta(Ok(MetaReply::Done));
-        slot::remember(&mut state, SESSION, Some(late.slot), &since).expect("memory");
+        slot::store(&mut state, SESSION, Some(late.slot), &since).expect("memory");
         let decision = Decision::Commit(Timestamp::default());
         let command = command(CommandBody::Forget { txn: early });
         decide(&mut state, Places::ALL, &command, &early, decision, None).expect("memory");
-        let again = slot::earlier(&state, SESSION, Some(late.slot)).expect("memory");
+        let again = slot::recorded(&state, SESSION, Some(late.slot)).expect("memory");
         assert_eq!(again, Some(since));
     }
 }

@@ -12,7 +12,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Answer, MetaReply};
 use polyfs_schema::vfs::XattrMode;
 
-use super::clock::Here;
+use super::clock::EntryContext;
 use super::inode;
 
 const CAPABILITY: &[u8] = b"security.capability";
@@ -48,7 +48,7 @@ pub(super) fn get(state: &dyn KvRead, ino: Ino, name: &[u8]) -> Result<Option<By
 /// Sets an attribute.
 pub(super) fn set(
     state: &mut dyn Kv,
-    here: Here,
+    cx: EntryContext,
     ino: Ino,
     name: &Name,
     value: &Bytes,
@@ -80,13 +80,13 @@ pub(super) fn set(
         return Ok(Answer::Meta(Err(FsError::NoSpace)));
     }
     state.put(&key::xattr(ino, name), value)?;
-    touch(state, here, ino)
+    touch(state, cx, ino)
 }
 
 /// Removes an attribute.
 pub(super) fn remove(
     state: &mut dyn Kv,
-    here: Here,
+    cx: EntryContext,
     ino: Ino,
     name: &Name,
 ) -> Result<Answer, KvError> {
@@ -97,11 +97,11 @@ pub(super) fn remove(
         return Ok(Answer::Meta(Err(FsError::NoData)));
     }
     state.delete(&key::xattr(ino, name))?;
-    touch(state, here, ino)
+    touch(state, cx, ino)
 }
 
-/// What a program may do (capabilities(7)) does not survive a change of its content or owner. Kernels leave it to us
-/// (`FUSE_HANDLE_KILLPRIV_V2`): one that saw none does not look again before each write.
+/// File capabilities (capabilities(7)) do not survive a change of content or owner. The kernel leaves this to the
+/// filesystem (`FUSE_HANDLE_KILLPRIV_V2`): once it has seen none, it does not check again before each write.
 pub(super) fn drop_capability(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     let key = key::xattr(ino, CAPABILITY);
     if state.get(&key)?.is_some() {
@@ -110,14 +110,14 @@ pub(super) fn drop_capability(state: &mut dyn Kv, ino: Ino) -> Result<(), KvErro
     Ok(())
 }
 
-fn touch(state: &mut dyn Kv, here: Here, ino: Ino) -> Result<Answer, KvError> {
+fn touch(state: &mut dyn Kv, cx: EntryContext, ino: Ino) -> Result<Answer, KvError> {
     let mut inode = inode::expect(state, ino)?;
-    inode.touch(here.time);
+    inode.touch(cx.time);
     inode::put(state, ino, &inode)?;
     Ok(Answer::Meta(Ok(MetaReply::Done)))
 }
 
-/// Removes all attributes of an inode that goes.
+/// Removes all attributes of a freed inode.
 pub(super) fn drop_all(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     for (name, _) in all(state, ino)? {
         state.delete(&key::xattr(ino, &name))?;

@@ -1,10 +1,10 @@
-//! What must hold in the state of a cluster's meta regions together (fsck, and every simulation's end).
+//! Checks the invariants that span a cluster's metadata regions, for fsck and at the end of every simulation.
 //!
-//! Owns the checks: every entry has its inode, link counts match, fragments count their entries, parents are right and lead to a root, runs
-//! don't overlap, what is kept of an inode has one. Works on records as they are stored, in any order. Deliberately does
-//! not know whether the records were read at one moment: whoever reads a living cluster reads what looks wrong again.
+//! Every entry has its inode, link counts match, fragments count their entries, parents are correct and lead to a root,
+//! runs do not overlap, and every per-inode record has an inode. The checks take stored records in any order, and do not
+//! know whether those were read at one instant: on a live cluster, the caller rereads whatever looks wrong.
 
-mod beyond;
+mod beyond_eof;
 #[cfg(test)]
 mod tests;
 
@@ -30,9 +30,12 @@ use super::entry::{Entry, Fragment};
 use super::inode::Inode;
 use super::intent::Intent;
 use super::{garbage, runs};
-pub use beyond::beyond_ends;
+pub use beyond_eof::beyond_ends;
 
-/// The kinds of records that a census takes; of [`KEYS_ONLY`] the values are not looked at.
+/// The former name of [`Auditor`].
+pub use Auditor as Census;
+
+/// The kinds of records that an [`Auditor`] needs.
 pub const KINDS: &[Kind] = &[
     Kind::Inode,
     Kind::Entry,
@@ -48,7 +51,7 @@ pub const KINDS: &[Kind] = &[
     Kind::Intent,
     Kind::Txn,
 ];
-/// See [`KINDS`].
+/// The kinds among [`KINDS`] whose values it ignores.
 pub const KEYS_ONLY: &[Kind] = &[
     Kind::Xattr,
     Kind::Inline,
@@ -58,7 +61,7 @@ pub const KEYS_ONLY: &[Kind] = &[
     Kind::Txn,
 ];
 
-/// What is kept of an inode.
+/// The fields of an inode that the checks need.
 #[derive(Clone, Copy)]
 struct Counted {
     kind: FileKind,
@@ -69,13 +72,13 @@ struct Counted {
     volume: VolumeId,
 }
 
-/// What one region, or several together, hold.
+/// Collects the records of one or more regions, and checks them.
 #[derive(Default)]
-pub struct Census {
-    /// Only what concerns these counts; `None`: everything.
+pub struct Auditor {
+    /// The inodes to consider, or `None` for all.
     only: Option<BTreeSet<Ino>>,
     inodes: BTreeMap<Ino, Counted>,
-    /// Entries by child: which directories name it, as what.
+    /// For each inode, the directories with an entry for it and the kind in that entry.
     named: BTreeMap<Ino, Vec<(Ino, FileKind)>>,
     subdirs: BTreeMap<Ino, u32>,
     entries: BTreeMap<Ino, u64>,
@@ -86,38 +89,38 @@ pub struct Census {
     bases: BTreeMap<(Ino, u64), Base>,
     garbage: BTreeMap<Ino, Vec<Run>>,
     kept: BTreeMap<Ino, BTreeSet<&'static str>>,
-    /// Inodes that a transaction under way concerns: what looks wrong about them may not be.
+    /// Inodes in an unfinished transaction. Findings about them may be spurious.
     moving: BTreeSet<Ino>,
     unfinished: Vec<Vec<u8>>,
     damaged: Vec<Finding>,
 }
 
-/// Audits the meta regions of a cluster at rest; what it finds wrong, in words.
+/// Audits the metadata regions of an idle cluster, and describes each problem.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn meta(regions: &[&dyn KvRead]) -> Result<Vec<String>, KvError> {
-    let census = Census::at_rest(regions)?;
-    let mut words: Vec<String> = census
-        .judge()
+    let auditor = Auditor::at_rest(regions)?;
+    let mut problems: Vec<String> = auditor
+        .check()
         .iter()
         .map(|found| format!("{found}"))
         .collect();
-    let left = census.unfinished.iter();
-    words.extend(left.map(|key| format!("a transaction left {key:?} behind")));
+    let left = auditor.unfinished.iter();
+    problems.extend(left.map(|key| format!("a transaction left {key:?} behind")));
     if regions.len() > 1 {
         for state in regions {
-            words.extend(fragments(*state, &census)?);
+            problems.extend(fragments(*state, &auditor)?);
         }
     }
-    Ok(words)
+    Ok(problems)
 }
 
-/// A region keeps a fragment of each living directory of whose bucket it holds cells, and of no other; each counts the
-/// entries that are there (P4).
-fn fragments(state: &dyn KvRead, all: &Census) -> Result<Vec<String>, KvError> {
+/// A region has a fragment of exactly those live directories whose bucket overlaps its range. Each fragment counts its
+/// local entries (P4).
+fn fragments(state: &dyn KvRead, all: &Auditor) -> Result<Vec<String>, KvError> {
     let places = super::descriptor(state)?.places;
-    let here = Census::at_rest(&[state])?;
+    let here = Auditor::at_rest(&[state])?;
     let lives = |dir: &Ino| {
         let inode = all.inodes.get(dir);
         inode.is_some_and(|inode| inode.kind == FileKind::Directory && inode.nlink > 0)
@@ -134,25 +137,25 @@ fn fragments(state: &dyn KvRead, all: &Census) -> Result<Vec<String>, KvError> {
     Ok(wrong.collect())
 }
 
-impl Census {
-    /// Of all that these meta regions hold.
+impl Auditor {
+    /// An auditor with all records in these metadata regions, which must be idle.
     ///
     /// # Errors
-    /// As [`KvError`].
+    /// If the state cannot be accessed or is corrupt.
     pub fn at_rest(regions: &[&dyn KvRead]) -> Result<Self, KvError> {
-        let mut census = Self::default();
+        let mut auditor = Self::default();
         for state in regions {
             for kind in KINDS {
                 let (from, to) = key::all_of(*kind);
                 for (key, value) in state.scan(&from, &to, usize::MAX)? {
-                    census.take(&key, &value);
+                    auditor.take(&key, &value);
                 }
             }
         }
-        Ok(census)
+        Ok(auditor)
     }
 
-    /// A census of these inodes alone: their records, and the entries that name them or are theirs.
+    /// An empty auditor that considers only these inodes: their records, their entries, and the entries that name them.
     #[must_use]
     pub fn of(subjects: BTreeSet<Ino>) -> Self {
         Self {
@@ -282,14 +285,14 @@ impl Census {
         }
     }
 
-    /// What is wrong, in order.
+    /// The violated invariants, sorted.
     #[must_use]
-    pub fn judge(&self) -> Vec<Finding> {
+    pub fn check(&self) -> Vec<Finding> {
         let mut findings = self.damaged.clone();
-        self.judge_names(&mut findings);
-        self.judge_ancestors(&mut findings);
+        self.check_names(&mut findings);
+        self.check_ancestors(&mut findings);
         for (ino, inode) in &self.inodes {
-            self.judge_inode(*ino, inode, &mut findings);
+            self.check_inode(*ino, inode, &mut findings);
         }
         for (dir, counted) in &self.counted {
             let (dir, counted) = (*dir, *counted);
@@ -323,9 +326,15 @@ impl Census {
         findings
     }
 
-    fn judge_names(&self, findings: &mut Vec<Finding>) {
+    /// The former name of [`Self::check`].
+    #[must_use]
+    pub fn judge(&self) -> Vec<Finding> {
+        self.check()
+    }
+
+    fn check_names(&self, findings: &mut Vec<Finding>) {
         for (child, dirs) in &self.named {
-            // Of what is not counted nothing is known.
+            // Nothing is known about an inode that is not considered.
             if !self.concerns(*child) {
                 continue;
             }
@@ -348,8 +357,8 @@ impl Census {
         }
     }
 
-    /// In a cycle every count is right, and every parent.
-    fn judge_ancestors(&self, findings: &mut Vec<Finding>) {
+    /// A cycle of directories passes all checks of counts and parents.
+    fn check_ancestors(&self, findings: &mut Vec<Finding>) {
         let parent = |ino: Ino| {
             let dir = self.inodes.get(&ino)?;
             let is_named = dir.kind == FileKind::Directory && dir.nlink > 0;
@@ -370,7 +379,7 @@ impl Census {
         }
     }
 
-    fn judge_inode(&self, ino: Ino, inode: &Counted, findings: &mut Vec<Finding>) {
+    fn check_inode(&self, ino: Ino, inode: &Counted, findings: &mut Vec<Finding>) {
         let dirs = self.named.get(&ino).map_or(&[][..], Vec::as_slice);
         let names = dirs.len() as u64;
         let nlink = inode.nlink;
@@ -401,10 +410,10 @@ impl Census {
         if u64::from(nlink) != names {
             findings.push(Finding::LinkCount { ino, names, nlink });
         }
-        self.judge_map(ino, inode, findings);
+        self.check_map(ino, inode, findings);
     }
 
-    fn judge_map(&self, ino: Ino, inode: &Counted, findings: &mut Vec<Finding>) {
+    fn check_map(&self, ino: Ino, inode: &Counted, findings: &mut Vec<Finding>) {
         let mut map = self.runs.get(&ino).cloned().unwrap_or_default();
         map.sort_by_key(|run| run.first);
         for pair in map.windows(2) {
@@ -423,7 +432,7 @@ impl Census {
         }
     }
 
-    /// Inodes that a transaction under way concerns.
+    /// The inodes in unfinished transactions.
     #[must_use]
     pub const fn moving(&self) -> &BTreeSet<Ino> {
         &self.moving
@@ -499,7 +508,7 @@ impl Census {
             || self.inodes.get(&chunk.ino).is_some_and(reserves)
     }
 
-    /// Whether a map says that a chunk was written.
+    /// Whether a chunk map marks the chunk as written.
     #[must_use]
     pub fn is_written(&self, chunk: &ChunkName) -> bool {
         let of_file = self.runs.get(&chunk.ino).map_or(&[][..], Vec::as_slice);

@@ -1,4 +1,4 @@
-//! Each kind of damage is found, alone; what is whole has no finding.
+//! Each kind of damage yields exactly its finding, and a consistent state yields none.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -63,7 +63,7 @@ fn run(state: &mut MemKv, last: u64, count: u64, written: bool) {
 }
 
 /// A root with a directory and a file of two chunks.
-fn whole() -> MemKv {
+fn consistent() -> MemKv {
     let mut state = MemKv::default();
     let mut root = new(FileKind::Directory, ROOT);
     root.nlink = 3;
@@ -84,18 +84,18 @@ fn whole() -> MemKv {
     state
 }
 
-fn judge(state: &MemKv) -> Vec<Finding> {
-    let mut census = Census::default();
+fn check(state: &MemKv) -> Vec<Finding> {
+    let mut auditor = Auditor::default();
     for (key, value) in state.pairs() {
-        census.take(key, value);
+        auditor.take(key, value);
     }
-    census.judge()
+    auditor.check()
 }
 
 fn after(damage: impl FnOnce(&mut MemKv)) -> Vec<Finding> {
-    let mut state = whole();
+    let mut state = consistent();
     damage(&mut state);
-    judge(&state)
+    check(&state)
 }
 
 fn delete(state: &mut MemKv, key: &[u8]) {
@@ -103,8 +103,8 @@ fn delete(state: &mut MemKv, key: &[u8]) {
 }
 
 #[test]
-fn what_is_whole_has_no_finding() {
-    assert_eq!(judge(&whole()), vec![]);
+fn a_consistent_state_has_no_finding() {
+    assert_eq!(check(&consistent()), vec![]);
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn a_name_of_another_kind_is_found() {
 }
 
 #[test]
-fn what_nobody_waits_for_is_found() {
+fn leaked_inodes_and_stray_records_are_found() {
     let unlink = |state: &mut MemKv| {
         delete(state, &name_key(ROOT, b"file"));
         count(state, ROOT, 1);
@@ -233,29 +233,29 @@ fn a_damaged_map_is_found() {
 
 #[test]
 fn chunks_are_claimed_by_maps_and_by_garbage() {
-    let mut state = whole();
+    let mut state = consistent();
     run(&mut state, 9, 3, false);
     let garbage = key::garbage(FILE, 6, 20);
     write(&mut state, &garbage, &2_u64).expect("memory does not fail");
-    let mut census = Census::of(BTreeSet::from([FILE]));
+    let mut auditor = Auditor::of(BTreeSet::from([FILE]));
     for (key, value) in state.pairs() {
-        census.take(key, value);
+        auditor.take(key, value);
     }
     let chunk = |version, number| ChunkName {
         ino: FILE,
         version,
         number,
     };
-    let written: Vec<_> = census.written().collect();
+    let written: Vec<_> = auditor.written().collect();
     assert_eq!(written, vec![chunk(1, 0), chunk(1, 1)]);
-    assert!(census.claims(&chunk(1, 8)) && !census.is_written(&chunk(1, 8)));
-    assert!(census.claims(&chunk(6, 21)) && !census.claims(&chunk(6, 22)));
-    assert!(!census.claims(&chunk(2, 0)));
+    assert!(auditor.claims(&chunk(1, 8)) && !auditor.is_written(&chunk(1, 8)));
+    assert!(auditor.claims(&chunk(6, 21)) && !auditor.claims(&chunk(6, 22)));
+    assert!(!auditor.claims(&chunk(2, 0)));
 }
 
 #[test]
-fn what_a_transaction_concerns_is_known() {
-    let mut state = whole();
+fn the_inodes_of_a_transaction_are_known() {
+    let mut state = consistent();
     let step = Step::Insert {
         dir: SUB,
         salt: Salt(3),
@@ -275,11 +275,11 @@ fn what_a_transaction_concerns_is_known() {
     let guarded = key::entry(SUB, Cookie(1 << 20));
     let intent = Intent { txn, step };
     write(&mut state, &key::intent(&guarded), &intent).expect("memory does not fail");
-    let mut census = Census::default();
+    let mut auditor = Auditor::default();
     for (key, value) in state.pairs() {
-        census.take(key, value);
+        auditor.take(key, value);
     }
-    assert_eq!(census.moving(), &BTreeSet::from([SUB, FILE]));
+    assert_eq!(auditor.moving(), &BTreeSet::from([SUB, FILE]));
 }
 
 #[test]

@@ -30,7 +30,7 @@ pub(crate) fn list(
 /// The origin of a chunk that a file borrows or once borrowed.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn origin(state: &dyn KvRead, ino: Ino, number: u64) -> Result<Option<Origin>, KvError> {
     Ok(list(state, ino, number, 1)?
         .pop()

@@ -79,7 +79,7 @@ impl Surveyor {
     /// Scans the region's records. It reads no file data.
     ///
     /// # Errors
-    /// As [`KvError`].
+    /// If the state cannot be accessed or is corrupt.
     pub fn survey(&self, state: &dyn KvRead) -> Result<Survey, KvError> {
         let report = RegionShards {
             epoch: region::descriptor(state)?.epoch,
@@ -273,7 +273,7 @@ impl Surveyor {
 /// The shards that the region's layouts expect on each of these nodes.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn shards_on(
     state: &dyn KvRead,
     nodes: &[NodeId],

@@ -1,7 +1,7 @@
 //! Holds back a proposal until no other client has a view of the inodes that it changes (P8).
 //!
 //! A proposal waits for recalled views, and for those that an earlier leader may have granted. `views` records the holders,
-//! and `touch` determines which inodes an entry changes.
+//! and `invalidation` determines which inodes an entry changes.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

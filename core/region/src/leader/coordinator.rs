@@ -38,7 +38,7 @@ use super::view_grants;
 use crate::plan::refusal;
 use crate::txn as records;
 use crate::volume::boundary;
-use crate::{era, touch};
+use crate::{era, invalidation};
 
 /// After this many conflicts the client is told to retry.
 const ATTEMPTS_MAX: u32 = 8;
@@ -132,7 +132,7 @@ impl Coordinator {
             self.back_off(cx.env, txn);
             return Ok(());
         }
-        inos.extend(touch::by_op(cx.state, &op)?);
+        inos.extend(invalidation::by_op(cx.state, &op)?);
         let stage = Stage::Begin;
         cx.propose_change(Change {
             job: Job::Coordinate { txn, stage },

@@ -42,7 +42,7 @@ pub(super) fn start(
         matches!(job, Job::Copy(..))
             || matches!(job, Job::Operation(it) if it.payload.len() >= EXTENT_PAYLOAD_BYTES_MIN)
     };
-    if let Some(answer) = slot::earlier(state, request.header.session, request.header.slot)? {
+    if let Some(answer) = slot::recorded(state, request.header.session, request.header.slot)? {
         env.respond(asker, answer);
     } else if env.level < Level::BATCHES || env.jobs().filter(holds_payload).count() >= PAYLOADS_MAX
     {

@@ -102,7 +102,7 @@ pub(super) fn conflicting(
     let (ino, session) = (*ino, operation.header.session);
     let holder = lock::elsewhere(state, ino, session)?;
     // An operation that was applied under an earlier leader keeps its result (P6).
-    let result = || slot::earlier(state, session, operation.header.slot);
+    let result = || slot::recorded(state, session, operation.header.slot);
     Ok(match holder {
         Some(holder) if result()?.is_none() => Some((ino, holder)),
         Some(_) | None => None,

@@ -120,7 +120,7 @@ impl Directories {
             return Ok(None);
         };
         let session = operation.header.session;
-        if slot::earlier(cx.state, session, operation.header.slot)?.is_some() {
+        if slot::recorded(cx.state, session, operation.header.slot)?.is_some() {
             return Ok(None);
         }
         let held = dir_lease::covering(cx.state, *dir)?;

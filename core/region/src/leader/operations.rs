@@ -20,7 +20,7 @@ use super::pending::{Incoming, Job, Operation, Parked, Recipient};
 use super::port::Asker;
 use super::quota::Verdict;
 use super::{delegations, spanning};
-use crate::{dir_lease, slot, touch};
+use crate::{dir_lease, invalidation, slot};
 
 /// The lease that an operation requests on the file that it creates.
 pub(super) fn wanted_lease(body: &CommandBody) -> Option<LeaseKind> {
@@ -64,7 +64,7 @@ pub(super) fn start(
     }
     // A file that was created under an earlier leader may have been leased to another session since.
     let joined = wanted_lease(&body).is_some()
-        && slot::earlier(cx.state, header.session, header.slot)?.is_some();
+        && slot::recorded(cx.state, header.session, header.slot)?.is_some();
     let operation = Operation {
         recipient: Recipient::Client(asker),
         header,
@@ -124,7 +124,7 @@ pub(super) fn propose_if_leased(
     if dir_lease::created_by(cx.state, session, ino)? {
         return propose(parts, cx, operation, Vec::new());
     }
-    if let Some(answer) = slot::earlier(cx.state, session, slot)? {
+    if let Some(answer) = slot::recorded(cx.state, session, slot)? {
         // An operation that was applied under an earlier leader keeps its result (P6).
         cx.env.respond(asker, answer);
     } else if cx.inheritance.awaits(session) {
@@ -159,8 +159,8 @@ pub(super) fn propose(
     mut inos: Vec<Ino>,
 ) -> Result<(), KvError> {
     match &operation.body {
-        CommandBody::Meta(op) => inos.extend(touch::by_op(cx.state, op)?),
-        CommandBody::Prepare { steps, .. } => inos.extend(touch::by_steps(steps)),
+        CommandBody::Meta(op) => inos.extend(invalidation::by_op(cx.state, op)?),
+        CommandBody::Prepare { steps, .. } => inos.extend(invalidation::by_steps(steps)),
         CommandBody::Data(_)
         | CommandBody::Begin { .. }
         | CommandBody::Decide { .. }

@@ -1,7 +1,7 @@
-//! What goes into a leader and what comes out.
+//! A leader's inputs and outputs.
 //!
-//! Owns the vocabulary between [`Leader`](super) and its driver: a node over openraft, or the model over its toy
-//! consensus. The driver gives one input with the applied state of the replica, drains the outputs, re-arms the timer.
+//! The driver of a [`Leader`](super::Leader) is a node with openraft, or the model with its simplified consensus. It passes
+//! one input with the replica's applied state, drains the outputs, and rearms the timer.
 
 use alloc::vec::Vec;
 
@@ -13,60 +13,60 @@ use polyfs_schema::request::{Answer, Assertion, ChunkName, MetaQuery, Recall, Re
 use polyfs_schema::security::Rights;
 use polyfs_schema::txn::{TxnReply, TxnRequest};
 
-/// The driver's name for one request that waits for an answer: each gets exactly one.
+/// The driver's ID of a request. Each gets exactly one response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Asker(pub u64);
 
-/// The leader's name for something it asked its driver to do.
+/// The leader's ID of an action that it requested from its driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
-/// What happens to a leader.
+/// An event for a leader.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// A request arrived, with its payload.
     Request {
-        /// Whom to answer.
+        /// The ID for the response.
         asker: Asker,
         /// The request.
         request: Request,
-        /// The bytes beside it.
+        /// The request's bulk data.
         payload: Bytes,
     },
-    /// A proposal was applied here while this replica still led.
+    /// A proposal was applied while this replica was still the leader.
     Applied {
-        /// Which.
+        /// The proposal's token.
         token: Token,
-        /// What it yielded.
+        /// The entry's result.
         applied: Applied,
     },
-    /// What became of a proposal is unknown: leadership was lost meanwhile, or the engine discarded it.
+    /// The outcome of a proposal is unknown: leadership was lost, or Raft discarded it.
     Unknown {
-        /// Which.
+        /// The proposal's token.
         token: Token,
     },
-    /// The state given with this input contains everything that was committed when the read index was asked for.
+    /// The state passed with this input contains everything that was committed when the read index was requested.
     ReadReady {
-        /// Which.
+        /// The read index's token.
         token: Token,
     },
-    /// No read index could be had: this replica may lead no more.
+    /// The read index failed. This replica may no longer be the leader.
     ReadFailed {
-        /// Which.
+        /// The read index's token.
         token: Token,
     },
-    /// Another region answered about a transaction, or could not be asked (`None`).
+    /// The result of [`Output::AskTxn`] or [`Output::DeleteChunks`].
     TxnAnswer {
-        /// Which.
+        /// That output's token.
         token: Token,
-        /// Its answer.
+        /// `None` if a region could not be reached.
         answer: Option<TxnReply>,
     },
-    /// A query that the leader put to other regions (a directory's ancestors) was answered, or could not be.
+    /// The result of [`Output::AskQuery`].
     QueryAnswer {
-        /// Which.
+        /// That output's token.
         token: Token,
-        /// Its answer.
+        /// `None` if the region could not be reached.
         answer: Option<Answer>,
     },
     /// The result of a read from [`Leader::poll_source_read`](super::Leader::poll_source_read).
@@ -76,34 +76,34 @@ pub enum Input {
         /// The data, unless the read failed.
         bytes: Option<Bytes>,
     },
-    /// A mount's lease frame arrived at this node, which leads this region: `Output::Renewed` follows once leadership
-    /// is confirmed (P8: time travels only in answers).
+    /// A client's lease renewal arrived. [`Output::Renewed`] follows once leadership is confirmed, because only a response
+    /// extends a client's term (P8).
     Renew {
-        /// Whom to answer.
+        /// The ID for the response.
         asker: Asker,
-        /// Whose frame it is.
+        /// The session that renews.
         session: SessionId,
         /// Its renewal number.
         renewal: Renewal,
-        /// What it asserts to this region's leader.
+        /// The leases that it reasserts to this region's leader.
         assertion: Option<Assertion>,
     },
-    /// The master says that a session is over, again and again until the region's state says so too.
+    /// The master has declared a session over. It repeats this until the region's state records the end.
     SessionOver {
-        /// Whose.
+        /// The ended session.
         session: SessionId,
     },
-    /// Time has passed. Spurious ones do nothing.
+    /// Time has passed. A spurious tick is harmless.
     Tick,
     /// A request from a token that owns the request's session.
     TokenRequest {
-        /// Whom to answer.
+        /// The ID for the response.
         asker: Asker,
         /// What the token permits.
         rights: Rights,
         /// The request.
         request: Request,
-        /// The bytes beside it.
+        /// The request's bulk data.
         payload: Bytes,
     },
 }
@@ -133,80 +133,79 @@ impl Input {
     }
 }
 
-/// What a leader wants done.
+/// An action for the driver.
 #[derive(Clone, Debug)]
 pub enum Output {
-    /// Order this entry; `Applied` or `Unknown` follows.
+    /// Propose this entry. [`Input::Applied`] or [`Input::Unknown`] follows.
     Propose {
-        /// Under this name.
+        /// Identifies the result.
         token: Token,
         /// The entry.
         command: Command,
-        /// The bytes beside it.
+        /// The entry's bulk data.
         payload: Bytes,
     },
-    /// Confirm leadership and wait until everything committed by now is applied; `ReadReady` or `ReadFailed` follows.
-    /// Those of one drain may share a round.
+    /// Confirm leadership, and wait until everything committed so far is applied. [`Input::ReadReady`] or
+    /// [`Input::ReadFailed`] follows. The requests of one drain may share a round.
     ReadIndex {
-        /// Under this name.
+        /// Identifies the result.
         token: Token,
     },
-    /// Answer a request.
+    /// Respond to a request.
     Answer {
-        /// Whose.
+        /// The request's ID.
         asker: Asker,
-        /// The answer.
+        /// The response.
         answer: Answer,
-        /// The bytes beside it.
+        /// The response's bulk data.
         payload: Bytes,
     },
-    /// Ask the leaders of the meta regions that hold `places`, each for its part; `TxnAnswer` follows with the worst of
-    /// their answers, or none when one can't be had.
+    /// Send a request to the leaders of the metadata regions that hold `places`, each for its part. [`Input::TxnAnswer`]
+    /// follows with the worst of their responses, or with `None` if one is missing.
     AskTxn {
-        /// Under this name.
+        /// Identifies the result.
         token: Token,
-        /// Whose regions.
+        /// The range whose regions get the request.
         places: Places,
-        /// What.
+        /// The request.
         request: TxnRequest,
     },
-    /// Put a query to the leader of the meta region that holds a place; `QueryAnswer` follows.
+    /// Send a query to the leader of the metadata region that holds a place. [`Input::QueryAnswer`] follows.
     AskQuery {
-        /// Under this name.
+        /// Identifies the result.
         token: Token,
-        /// Where.
+        /// The place that selects the region.
         place: Place,
-        /// What.
+        /// The query.
         query: MetaQuery,
     },
-    /// Delete chunks whose names are garbage in the data regions that hold them. A `TxnAnswer` of `Finished` says that
-    /// all are gone, none that it must be asked again. The requests carry [`Leader::deletion_eras`](super::Leader::deletion_eras).
+    /// Delete garbage chunks in their data regions. [`Input::TxnAnswer`] follows: `Finished` if all are gone, or `None` if
+    /// the leader must retry. The requests carry [`Leader::deletion_eras`](super::Leader::deletion_eras).
     DeleteChunks {
-        /// Under this name.
+        /// Identifies the result.
         token: Token,
-        /// Which.
+        /// The chunks to delete.
         chunks: Vec<ChunkName>,
     },
-    /// A lease frame is confirmed as far as this region goes.
+    /// This region's part of the response to a lease renewal.
     Renewed {
-        /// Whose.
+        /// The renewal's ID.
         asker: Asker,
-        /// Which leases live on; none when leadership could not be confirmed or the session is over.
+        /// The renewed leases, or `None` if leadership could not be confirmed or the session is over.
         renewed: Option<Renewed>,
     },
-    /// Ask a mount which of these inodes, whose last names are gone, it does not hold open; it answers with
-    /// `MetaOp::NotOpen`.
+    /// Ask a client which of these unlinked inodes it does not have open. It responds with `MetaOp::NotOpen`.
     AskOpen {
-        /// Whose.
+        /// The client's session.
         session: SessionId,
-        /// Which.
+        /// The unlinked inodes.
         inos: Vec<Ino>,
     },
-    /// Send a recall to a mount.
+    /// Send a recall to a client.
     Recall {
-        /// Whose.
+        /// The client's session.
         session: SessionId,
-        /// What.
+        /// The recall.
         recall: Recall,
     },
 }

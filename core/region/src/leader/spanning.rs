@@ -8,7 +8,7 @@ use polyfs_schema::place::Places;
 
 use crate::apply_at;
 use crate::offline::Patch;
-use crate::session::{self, Standing};
+use crate::session::{self, Status};
 
 /// Whether the command would span regions if it were applied now. `Begin` plans it again, so a wrong guess is harmless.
 pub(super) fn spans_regions(
@@ -28,7 +28,7 @@ pub(super) fn spans_regions(
         && !creates_file
         && (may_need_rename_lock || inos.any(|ino| !places.covers(ino.bucket().places())));
     // `Begin` does not record a new session, which may have the file open that it unlinks.
-    if !is_candidate || session::standing(state, command.session)? != Standing::Seen {
+    if !is_candidate || session::status(state, command.session)? != Status::Seen {
         return Ok(false);
     }
     let applied = apply_at(&mut Patch::new(state), level, command, &Bytes::new())?;

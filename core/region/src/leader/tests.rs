@@ -1,9 +1,9 @@
-//! What a leader owes to others, step by step.
+//! Drives a leader one input at a time, and checks its outputs.
 
 mod copy;
-mod ended;
 mod feed;
 mod rename;
+mod session_end;
 mod unseal;
 mod waiters;
 
@@ -41,24 +41,24 @@ fn now(ms: u64) -> Now {
     }
 }
 
-/// A meta region of the first bucket alone.
+/// A metadata region that holds only the first bucket.
 pub(super) fn region() -> MemKv {
-    founded(Space::Meta, Bucket(0).places())
+    bootstrapped(Space::Meta, Bucket(0).places())
 }
 
-/// A data region of everything.
+/// A data region that holds all places.
 fn data_region() -> MemKv {
-    founded(Space::Data, Places::ALL)
+    bootstrapped(Space::Data, Places::ALL)
 }
 
-fn founded(space: Space, places: Places) -> MemKv {
+fn bootstrapped(space: Space, places: Places) -> MemKv {
     let mut state = MemKv::default();
     let descriptor = Descriptor {
         space,
         places,
         epoch: Epoch(1),
     };
-    crate::found(&mut state, &descriptor, None).expect("memory");
+    crate::bootstrap(&mut state, &descriptor, None).expect("memory");
     state
 }
 
@@ -72,8 +72,8 @@ fn lead(state: &MemKv) -> Leader {
     Leader::new(config, 1, now(0), state).expect("memory")
 }
 
-/// The questions to participants among what the leader wants, and whether it forgets a transaction.
-fn told(leader: &mut Leader) -> (Vec<(Places, Token)>, bool) {
+/// Drains the outputs. Returns the requests to participants, and whether the leader proposes to forget a transaction.
+fn drain_requests(leader: &mut Leader) -> (Vec<(Places, Token)>, bool) {
     let (mut asked, mut forgets) = (Vec::new(), false);
     while let Some(output) = leader.poll_output() {
         if let Output::AskTxn { token, places, .. } = output {
@@ -85,10 +85,10 @@ fn told(leader: &mut Leader) -> (Vec<(Places, Token)>, bool) {
     (asked, forgets)
 }
 
-/// P7: the record of a commit stays until every participant has confirmed. What one of them says twice, because it was
-/// told twice, is no other's confirmation.
+/// P7: a commit record stays until every participant has acknowledged it. One participant's two responses to a resent
+/// decision do not count for another.
 #[test]
-fn a_commit_is_forgotten_only_when_each_participant_has_confirmed() {
+fn a_commit_record_stays_until_each_participant_acknowledges() {
     let mut state = region();
     let txn = TxnId {
         session: SessionId(7),
@@ -111,18 +111,18 @@ fn a_commit_is_forgotten_only_when_each_participant_has_confirmed() {
     };
     crate::write(&mut state, &key::txn(&txn), &record).expect("memory");
     let mut leader = lead(&state);
-    let (first, _) = told(&mut leader);
-    assert_eq!(first.len(), 3, "each participant is told");
+    let (first, _) = drain_requests(&mut leader);
+    assert_eq!(first.len(), 3, "each participant gets the decision");
     let answer = |leader: &mut Leader, at, token, answer| {
         let input = Input::TxnAnswer { token, answer };
         leader.handle_input(now(at), &state, input).expect("memory");
     };
-    // One can't be reached; the others are slow. Perhaps all are told again meanwhile.
+    // One participant is unreachable, and the others are slow. The decision may be resent to all meanwhile.
     answer(&mut leader, 10, first[0].1, None);
     leader
         .handle_input(now(400), &state, Input::Tick)
         .expect("memory");
-    let (second, forgets) = told(&mut leader);
+    let (second, forgets) = drain_requests(&mut leader);
     assert!(!forgets);
     let last = first[2].0;
     for (places, token) in first[1..].iter().chain(&second) {
@@ -130,25 +130,25 @@ fn a_commit_is_forgotten_only_when_each_participant_has_confirmed() {
             answer(&mut leader, 450, *token, Some(TxnReply::Finished));
         }
     }
-    let (third, forgets) = told(&mut leader);
-    assert!(!forgets, "the last participant has confirmed nothing");
-    // It never answers what it was told first.
+    let (third, forgets) = drain_requests(&mut leader);
+    assert!(!forgets, "the last participant has not acknowledged");
+    // The first request to the last participant times out.
     answer(&mut leader, 500, first[2].1, None);
     leader
         .handle_input(now(900), &state, Input::Tick)
         .expect("memory");
-    let (fourth, forgets) = told(&mut leader);
+    let (fourth, forgets) = drain_requests(&mut leader);
     assert!(!forgets);
     for (_, token) in second.iter().chain(&third).chain(&fourth) {
         answer(&mut leader, 950, *token, Some(TxnReply::Finished));
     }
-    let (_, forgets) = told(&mut leader);
-    assert!(forgets, "now all have");
+    let (_, forgets) = drain_requests(&mut leader);
+    assert!(forgets, "all have acknowledged");
 }
 
-/// P7: what was undecided when somebody asked may be committed when somebody else reads: the answer is for the first alone.
+/// P7: a transaction that was undecided for one reader may be committed when a second one reads.
 #[test]
-fn that_a_transaction_was_undecided_answers_only_who_had_read_by_then() {
+fn an_undecided_outcome_releases_only_earlier_readers() {
     let mut state = region();
     let file = Ino::new(Place::new(Bucket(0), 0), 9);
     let txn = TxnId {
@@ -196,16 +196,19 @@ fn that_a_transaction_was_undecided_answers_only_who_had_read_by_then() {
             ino: file,
         })));
         let [Output::ReadIndex { token }] = asked[..] else {
-            panic!("it asks whether it still leads, not {asked:?}")
+            panic!("expected a read index, not {asked:?}")
         };
         input(Input::ReadReady { token })
     };
     let first = stat();
     let [Output::AskTxn { token, .. }] = first[..] else {
-        panic!("it asks what became of the transaction, not {first:?}")
+        panic!("expected a request for the outcome, not {first:?}")
     };
     let second = stat();
-    assert!(second.is_empty(), "it is being asked: {second:?}");
+    assert!(
+        second.is_empty(),
+        "the outcome is already requested: {second:?}"
+    );
     let undecided = Some(TxnReply::Undecided);
     let then = input(Input::TxnAnswer {
         token,
@@ -225,13 +228,13 @@ fn that_a_transaction_was_undecided_answers_only_who_had_read_by_then() {
             | Output::DeleteChunks { .. }
             | Output::Renewed { .. }
             | Output::AskOpen { .. }
-            | Output::Recall { .. }) => panic!("neither an answer nor a question: {output:?}"),
+            | Output::Recall { .. }) => panic!("unexpected output: {output:?}"),
         }
     }
-    assert_eq!(answers, 1, "the second has read since");
+    assert_eq!(answers, 1, "the second query read later");
     let committed = TxnReply::Decided(Decision::Commit(Timestamp::default()));
     let then = input(Input::TxnAnswer {
-        token: again.expect("it is asked again for the second"),
+        token: again.expect("the outcome is requested again for the second query"),
         answer: Some(committed),
     });
     assert!(
@@ -240,9 +243,9 @@ fn that_a_transaction_was_undecided_answers_only_who_had_read_by_then() {
     );
 }
 
-/// P7: a leader that is deposed and does not know it yet applies in one go what it has begun and how its successor ended that.
+/// P7: a deposed leader may apply its own `Begin` and its successor's decision in one batch.
 #[test]
-fn what_a_later_leader_has_ended_already_is_left_to_it() {
+fn a_transaction_ended_by_a_later_leader_is_left_to_it() {
     let state = region();
     let mut leader = lead(&state);
     let slot = SlotUse {
@@ -278,9 +281,9 @@ fn what_a_later_leader_has_ended_already_is_left_to_it() {
     );
 }
 
-/// P9: however many orphans a session holds open, it is asked about all of them in turn.
+/// P9: a session is asked about all its orphans in turn, however many it keeps open.
 #[test]
-fn orphans_that_stay_open_keep_none_from_being_asked_about() {
+fn open_orphans_do_not_starve_the_others() {
     let mut state = region();
     let holder = SessionId(3);
     for number in 1..=600 {
@@ -302,9 +305,9 @@ fn orphans_that_stay_open_keep_none_from_being_asked_about() {
     assert_eq!(asked.len(), 600);
 }
 
-/// P9: every step names a chunk of a data region that is not served.
+/// P9: every step includes a chunk of an unavailable data region.
 #[test]
-fn garbage_that_cannot_be_deleted_keeps_no_other_from_it() {
+fn undeletable_garbage_does_not_starve_the_rest() {
     let mut state = region();
     for number in 1..=2 {
         let runs = [0, 400].map(|first| Run {
@@ -334,15 +337,12 @@ fn garbage_that_cannot_be_deleted_keeps_no_other_from_it() {
     }
     let all = crate::garbage::list(&state, 9999).expect("memory");
     assert_eq!(all.len(), 1200);
-    assert!(
-        tried == all.repeat(2),
-        "each is tried in its turn, and again"
-    );
+    assert!(tried == all.repeat(2), "each chunk is tried in turn, twice");
 }
 
-/// P8: a session that is over and has not heard of it yet gets no lease: the next leader would not wait for it.
+/// P8: an ended session gets no lease, even if its client does not know yet, because the next leader would not wait for it.
 #[test]
-fn a_session_that_is_over_is_not_admitted_to_leases() {
+fn an_ended_session_is_not_admitted_to_leases() {
     let mut state = region();
     let (dead, file) = (SessionId(5), Ino::new(Place::new(Bucket(0), 0), 9));
     let mut leader = lead(&state);
@@ -383,7 +383,7 @@ fn a_session_that_is_over_is_not_admitted_to_leases() {
     let cx = leader.leases.context(&mut leader.env, &state);
     cx.holders.admit_for(cx.env, Query::new(Asker(1), request));
     let Some(Output::Propose { token, .. }) = leader.poll_output() else {
-        panic!("it is admitted first");
+        panic!("the session is admitted first");
     };
     let applied = crate::apply(&mut state, &admit, &Bytes::new()).expect("memory");
     let applied = Input::Applied { token, applied };
@@ -396,9 +396,9 @@ fn a_session_that_is_over_is_not_admitted_to_leases() {
     );
 }
 
-/// What a leader wants, but for what it orders, which is applied at once and returned as well, and read indexes.
-fn driven(leader: &mut Leader, state: &mut MemKv, at: u64, input: Input) -> Vec<Output> {
-    let mut wants = Vec::new();
+/// Handles an input, applying proposals and confirming read indexes at once. Returns all outputs except the read indexes.
+fn drive(leader: &mut Leader, state: &mut MemKv, at: u64, input: Input) -> Vec<Output> {
+    let mut outputs = Vec::new();
     let mut inputs = vec![input];
     while let Some(input) = inputs.pop() {
         leader.handle_input(now(at), state, input).expect("memory");
@@ -412,10 +412,10 @@ fn driven(leader: &mut Leader, state: &mut MemKv, at: u64, input: Input) -> Vec<
                 let (token, applied) = (*token, applied.expect("memory"));
                 inputs.push(Input::Applied { token, applied });
             }
-            wants.push(output);
+            outputs.push(output);
         }
     }
-    wants
+    outputs
 }
 
 /// A region with a file.
@@ -452,12 +452,12 @@ fn open_by(session: SessionId, ino: Ino, lease: LeaseKind) -> Input {
     by(session, RequestBody::MetaQuery(query))
 }
 
-/// The serial of the lease that comes with an answer.
-fn granted_serial(want: &Output) -> Option<LeaseSerial> {
+/// The serial of the lease in a response.
+fn granted_serial(output: &Output) -> Option<LeaseSerial> {
     let Output::Answer {
         answer: Answer::Meta(Ok(reply)),
         ..
-    } = want
+    } = output
     else {
         return None;
     };
@@ -472,25 +472,27 @@ fn granted_serial(want: &Output) -> Option<LeaseSerial> {
     }
 }
 
-/// P8: a mount that is asked for a lease it does not have yet gives it back unused. With three that want one file nobody would
-/// ever get it: there is always another who waits.
+/// P8: a client that receives a recall before its grant returns the lease unused. With three contenders there is always a
+/// waiter, so none would make progress.
 #[test]
 fn a_grant_comes_before_its_recall() {
     let (mut state, file) = with_file();
     let mut leader = lead(&state);
-    let mut give = |input| driven(&mut leader, &mut state, 1, input);
+    let mut give = |input| drive(&mut leader, &mut state, 1, input);
     let first = give(open_by(SessionId(5), file, LeaseKind::Exclusive));
     let serial = first
         .iter()
         .find_map(granted_serial)
-        .expect("nobody has it");
+        .expect("the lease is free");
     give(open_by(SessionId(6), file, LeaseKind::Exclusive));
     give(open_by(SessionId(7), file, LeaseKind::Exclusive));
     let done = LeaseDone::Released(file, serial);
     let next = give(by(SessionId(5), RequestBody::LeaseDone(done)));
-    let granted = next.iter().position(|want| granted_serial(want).is_some());
+    let granted = next
+        .iter()
+        .position(|output| granted_serial(output).is_some());
     let recalled = next.iter().position(
-        |want| matches!(want, Output::Recall { session, .. } if *session == SessionId(6)),
+        |output| matches!(output, Output::Recall { session, .. } if *session == SessionId(6)),
     );
     assert!(granted.is_some() && recalled > granted, "{next:?}");
 }
@@ -512,68 +514,67 @@ fn read_of(fence: Fence, (offset, len): (u32, u32), led: Option<Leadership>) -> 
     })
 }
 
-/// What a new leader does about a request once the others have confirmed that it leads.
+/// A new leader's first output for a request, after its read index is confirmed.
 fn confirmed(state: &MemKv, body: RequestBody) -> Output {
     let mut leader = lead(state);
     ask(&mut leader, state, body);
     let Some(Output::ReadIndex { token }) = leader.poll_output() else {
-        panic!("it asks whether it still leads");
+        panic!("expected a read index");
     };
     let ready = Input::ReadReady { token };
     leader.handle_input(now(1), state, ready).expect("memory");
-    leader.poll_output().expect("one thing")
+    leader.poll_output().expect("one output")
 }
 
-/// P8: a higher fence is committed at the chunk before a read is served, also at one that is not yet written: else what a
-/// dead holder has in some log would still change what was read.
+/// P8: a higher fence is committed before a read is served, even for an unwritten chunk. Otherwise a dead holder's write
+/// that is still in a log could change what was read.
 #[test]
 fn a_read_under_a_higher_fence_raises_it_first() {
     let fence = Fence(3);
-    let said = confirmed(&data_region(), read_of(fence, (0, 10), None));
+    let output = confirmed(&data_region(), read_of(fence, (0, 10), None));
     let raised = CommandBody::Data(DataOp::RaiseFence {
         chunk: CHUNK,
         fence,
     });
-    assert!(matches!(said, Output::Propose { command, .. } if command.body == raised));
+    assert!(matches!(output, Output::Propose { command, .. } if command.body == raised));
 }
 
-/// P9: nodes enforce limits, whoever asks.
+/// P9: nodes enforce limits on every client.
 #[test]
-fn a_read_that_leaves_its_chunk_is_refused_and_reads_nothing() {
+fn a_read_beyond_its_chunk_is_refused() {
     for range in [(0, u32::MAX), (u32::MAX, 1), (1 << 20, 1)] {
-        let said = confirmed(&data_region(), read_of(Fence(0), range, None));
+        let output = confirmed(&data_region(), read_of(Fence(0), range, None));
         let refused = Answer::Data(Err(FsError::Invalid));
         assert!(
-            matches!(said, Output::Answer { answer, .. } if answer == refused),
+            matches!(output, Output::Answer { answer, .. } if answer == refused),
             "{range:?}"
         );
     }
 }
 
-/// P8: a deposed leader knows nothing of the leases that its successor gave: who has none here is told so only once the
-/// others have confirmed that it still leads.
+/// P8: a deposed leader does not know its successor's leases, so it must confirm its leadership before it reports one
+/// missing.
 #[test]
-fn that_a_lease_is_missing_is_said_only_by_a_confirmed_leader() {
+fn only_a_confirmed_leader_reports_a_missing_lease() {
     let op = MetaOp::Content {
         ino: Ino::new(Place::new(Bucket(0), 0), 9),
         fence: Fence(0),
         change: ContentOp::ToChunks,
     };
-    let said = confirmed(&region(), RequestBody::MetaOp(op));
+    let output = confirmed(&region(), RequestBody::MetaOp(op));
     assert!(
-        matches!(&said, Output::Propose { command, .. }
+        matches!(&output, Output::Propose { command, .. }
             if matches!(command.body, CommandBody::Unleased { .. })),
-        "{said:?}"
+        "{output:?}"
     );
 }
 
-/// P6, P8: a mount whose lease was lost gets it again and goes on in another slot; what it had asked for before comes a
-/// second time.
+/// P6, P8: a client reacquires a lost lease and continues in another slot. Then a duplicate of its refused request arrives.
 #[test]
-fn what_was_refused_for_want_of_a_lease_is_not_done_under_the_next_one() {
+fn an_unleased_operation_stays_refused_under_the_next_lease() {
     let (mut state, file) = with_file();
     let mut leader = lead(&state);
-    let mut give = |input| driven(&mut leader, &mut state, 1, input);
+    let mut give = |input| drive(&mut leader, &mut state, 1, input);
     let resize = |slot, size| {
         let op = MetaOp::Content {
             ino: file,
@@ -586,17 +587,19 @@ fn what_was_refused_for_want_of_a_lease_is_not_done_under_the_next_one() {
         }
         input
     };
-    let is_refused = |wants: &[Output]| {
+    let is_refused = |outputs: &[Output]| {
         let refused = Answer::Refused(Refusal::NoLease);
-        wants
+        outputs
             .iter()
-            .any(|want| matches!(want, Output::Answer { answer, .. } if *answer == refused))
+            .any(|output| matches!(output, Output::Answer { answer, .. } if *answer == refused))
     };
     assert!(is_refused(&give(resize(0, 7))));
     give(open_by(SessionId(5), file, LeaseKind::Exclusive));
     assert!(!is_refused(&give(resize(1, 9))));
     assert!(is_refused(&give(resize(0, 7))));
-    let inode = inode::get(&state, file).expect("memory").expect("it is");
+    let inode = inode::get(&state, file)
+        .expect("memory")
+        .expect("the file exists");
     assert_eq!(inode.size, 9);
 }
 
@@ -622,9 +625,9 @@ fn request_of(body: RequestBody) -> Input {
     }
 }
 
-/// P8, local reads: without a round only for who has had an answer of this very leadership.
+/// P8, local reads: a read skips the read index only if it names this very leadership.
 #[test]
-fn only_the_leadership_that_has_answered_reads_without_a_round() {
+fn only_the_named_leadership_reads_without_a_read_index() {
     let state = data_region();
     let mut leader = lead(&state);
     let mut read = |led: Option<(u64, u64)>| {
@@ -633,9 +636,9 @@ fn only_the_leadership_that_has_answered_reads_without_a_round() {
             term,
         });
         ask(&mut leader, &state, read_of(Fence(0), (0, 10), led));
-        let said = leader.poll_output().expect("one thing");
+        let output = leader.poll_output().expect("one output");
         assert!(leader.poll_output().is_none());
-        said
+        output
     };
     let reply = Answer::Data(Ok(DataReply::Read { term: 1 }));
     assert!(
@@ -647,29 +650,33 @@ fn only_the_leadership_that_has_answered_reads_without_a_round() {
     }
 }
 
-/// P8: who has not asserted to this leader is let in again like anybody, and then the leader knows all there is to know of
-/// what it holds: nobody who looks at the file has it shut out.
+/// P8: a session that did not reassert is granted a lease like any other. The leader then knows all leases on that file, so
+/// another session's stat does not fence it.
 #[test]
-fn who_was_granted_a_file_since_is_not_shut_out_for_what_it_may_have_had() {
+fn a_new_grant_is_not_fenced_for_an_unasserted_lease() {
     let (mut state, file) = with_file();
     let open = || open_by(SessionId(5), file, LeaseKind::Exclusive);
-    driven(&mut lead(&state), &mut state, 0, open());
+    drive(&mut lead(&state), &mut state, 0, open());
     let look = || {
         let ask = MetaQuery::GetAttr { ino: file };
         by(SessionId(6), RequestBody::MetaQuery(ask))
     };
-    let fenced = |wants: &[Output]| {
-        let is = |want: &Output| {
-            matches!(want, Output::Propose { command, .. }
+    let fenced = |outputs: &[Output]| {
+        let is = |output: &Output| {
+            matches!(output, Output::Propose { command, .. }
             if matches!(command.body, CommandBody::Meta(MetaOp::Takeover { .. })))
         };
-        wants.iter().any(is)
+        outputs.iter().any(is)
     };
     let mut leader = lead(&state);
-    driven(&mut leader, &mut state, 2000, Input::Tick);
-    let let_in = driven(&mut leader, &mut state, 2000, open());
-    assert!(let_in.iter().any(|want| granted_serial(want).is_some()));
-    let seen = driven(&mut leader, &mut state, 2001, look());
+    drive(&mut leader, &mut state, 2000, Input::Tick);
+    let granted = drive(&mut leader, &mut state, 2000, open());
+    assert!(
+        granted
+            .iter()
+            .any(|output| granted_serial(output).is_some())
+    );
+    let seen = drive(&mut leader, &mut state, 2001, look());
     assert!(!fenced(&seen), "{seen:?}");
     assert!(
         matches!(&seen[..], [Output::Recall { session, .. }] if *session == SessionId(5)),
@@ -677,14 +684,14 @@ fn who_was_granted_a_file_since_is_not_shut_out_for_what_it_may_have_had() {
     );
 }
 
-/// P8: whoever is let in while a fence is on its way would be shut out by it.
+/// P8: a lease that is granted while a fence is in flight would be invalidated by it.
 #[test]
-fn nobody_is_let_in_before_a_fence_that_is_on_its_way() {
+fn no_lease_is_granted_while_a_fence_is_in_flight() {
     let (mut state, file) = with_file();
     let open = || open_by(SessionId(5), file, LeaseKind::Exclusive);
-    driven(&mut lead(&state), &mut state, 0, open());
+    drive(&mut lead(&state), &mut state, 0, open());
     let mut leader = lead(&state);
-    driven(&mut leader, &mut state, 2000, Input::Tick);
+    drive(&mut leader, &mut state, 2000, Input::Tick);
     let mut take = |state: &MemKv, input| {
         leader
             .handle_input(now(2000), state, input)
@@ -699,14 +706,14 @@ fn nobody_is_let_in_before_a_fence_that_is_on_its_way() {
         take(state, Input::ReadReady { token: *token })
     };
     let ask = RequestBody::MetaQuery(MetaQuery::GetAttr { ino: file });
-    let shuts_out = ready(&state, by(SessionId(6), ask));
-    let Some(Output::Propose { token, command, .. }) = shuts_out.first() else {
-        panic!("{shuts_out:?}")
+    let fencing = ready(&state, by(SessionId(6), ask));
+    let Some(Output::Propose { token, command, .. }) = fencing.first() else {
+        panic!("{fencing:?}")
     };
     let waits = ready(&state, open());
     assert!(waits.is_empty(), "{waits:?}");
     let applied = crate::apply(&mut state, command, &Bytes::new()).expect("memory");
-    let wants = driven(
+    let outputs = drive(
         &mut leader,
         &mut state,
         2001,
@@ -716,15 +723,16 @@ fn nobody_is_let_in_before_a_fence_that_is_on_its_way() {
         },
     );
     assert!(
-        wants.iter().any(|want| granted_serial(want).is_some()),
-        "{wants:?}"
+        outputs
+            .iter()
+            .any(|output| granted_serial(output).is_some()),
+        "{outputs:?}"
     );
 }
 
-/// P8: what a mount gave up long ago comes late, to a leader that began since. Stormy seed 911: a file that had been cut was
-/// as long as before.
+/// P8: a request that its client abandoned long ago reaches a leader elected since. It could undo a later truncation.
 #[test]
-fn what_was_sent_long_ago_is_refused_by_a_new_leader_too() {
+fn a_new_leader_also_refuses_outdated_requests() {
     let (mut state, file) = with_file();
     let mut leader = lead(&state);
     let mut ask = |renewal| {
@@ -732,11 +740,11 @@ fn what_was_sent_long_ago_is_refused_by_a_new_leader_too() {
         if let Input::Request { request, .. } = &mut input {
             request.header.renewal = Renewal(renewal);
         }
-        let wants = driven(&mut leader, &mut state, 0, input);
+        let outputs = drive(&mut leader, &mut state, 0, input);
         let old = Answer::Refused(Refusal::Renewal);
-        wants
+        outputs
             .iter()
-            .any(|want| matches!(want, Output::Answer { answer, .. } if *answer == old))
+            .any(|output| matches!(output, Output::Answer { answer, .. } if *answer == old))
     };
     assert!(!ask(12));
     assert!(ask(8));

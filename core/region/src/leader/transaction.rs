@@ -1,6 +1,6 @@
-//! What a coordinator remembers of a transaction, and what can be told from that alone (P7).
+//! A coordinator's state for one transaction, and the decisions that depend only on it (P7).
 //!
-//! Owns the extra rounds that confirm a rename's ENOTEMPTY. The order of all other phases is `coordinate`'s.
+//! That includes the extra rounds that confirm a rename's ENOTEMPTY. `coordinator` orders all other phases.
 
 use alloc::vec::Vec;
 
@@ -19,26 +19,26 @@ use super::port::Asker;
 /// A transaction this leader coordinates.
 #[derive(Debug)]
 pub(super) struct Txn {
-    /// Who waits for the outcome; nobody after the answer, or after a change of leader.
+    /// The request that waits for the outcome. `None` after the response, or after a change of leader.
     pub(super) asker: Option<Asker>,
     pub(super) header: Header,
-    /// None when taken over from an earlier leader: then it can only be aborted or finished.
+    /// `None` if it was adopted from an earlier leader. It can then only be aborted or finished.
     pub(super) op: Option<MetaOp>,
     /// Steps that other regions take part in.
     pub(super) remote: Vec<Step>,
-    /// Directories on the move, each with the ancestor of its new home that is to be looked at next.
+    /// Each directory that is being moved, with the next ancestor of its destination to check.
     pub(super) walks: Vec<(Ino, Ino)>,
-    /// Participants that have not answered yet.
+    /// The number of participants that have not responded yet.
     pub(super) pending: usize,
-    /// Some participant could not be told of the decision.
+    /// A participant did not acknowledge the decision.
     pub(super) is_unacknowledged: bool,
     pub(super) failure: Option<TxnFailure>,
-    /// What was decided; participants that have not confirmed are told again.
+    /// Once set, it is sent to the participants until all have acknowledged it.
     pub(super) decision: Option<Decision>,
     pub(super) attempts: u32,
     /// The era of all its steps; `None` for the first.
     pub(super) era: Option<polyfs_schema::snapshot::VolumeEra>,
-    /// When to go on after a pause.
+    /// When to continue after a delay.
     pub(super) resume_at: Option<Instant>,
 }
 
@@ -103,8 +103,8 @@ impl Txn {
     }
 }
 
-/// Of two failures the one that tells more about the others: an error that one participant found counts only when no
-/// other says that what it was asked about is not so, or may not be.
+/// The failure to report out of two. One participant's error counts only if no other reports that the transaction's
+/// premises have changed, or may have.
 pub(super) fn prevailing(one: Option<TxnFailure>, other: Option<TxnFailure>) -> Option<TxnFailure> {
     let rank = |failure: &Option<TxnFailure>| match failure {
         None => 0,
@@ -157,7 +157,7 @@ pub(super) fn is_overdue(now: Now, txn: &TxnId, round_trip: core::time::Duration
     now.wall > txn.began + (INTENT_LIFE + round_trip * 32)
 }
 
-/// The directories that an operation moves, each with its new home: nothing may move below itself.
+/// The directories that an operation moves, each with its destination. A directory must not move below itself.
 pub(super) fn walks(op: &MetaOp) -> Vec<(Ino, Ino)> {
     let MetaOp::Rename {
         dir,

@@ -57,7 +57,7 @@ impl UnsealGate {
             return Ok(Some(write));
         };
         let Header { session, slot, .. } = write.request.header;
-        if let Some(answer) = slot::earlier(state, session, slot)? {
+        if let Some(answer) = slot::recorded(state, session, slot)? {
             env.respond(write.asker, answer);
         } else if self.0.len() < UNSEALS_MAX
             && !self.is_full()

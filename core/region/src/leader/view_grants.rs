@@ -1,7 +1,7 @@
-//! What comes with an answer for its asker to show again without asking: views (P8).
+//! Decides which parts of a response the client may cache as views, and grants them (P8).
 //!
-//! Owns which parts of an answer may be views: what is so now, without any intent in its way, and about to be changed by
-//! nobody; of a regular file's attributes moreover what nobody else can be writing to.
+//! A view must be current, free of intents, and not about to be changed by another client. A regular file's attributes also
+//! require that no other client can be writing to it.
 
 use alloc::vec::Vec;
 
@@ -23,7 +23,7 @@ use crate::dir_lease;
 use crate::query::{self, Miss};
 use crate::xattr;
 
-/// What may become views.
+/// The candidates for views.
 #[derive(Default)]
 pub(super) struct Found {
     pub(super) names: Vec<NameView>,
@@ -31,7 +31,7 @@ pub(super) struct Found {
     pub(super) parts: Vec<DirPart>,
 }
 
-/// The views that a query's reply gives.
+/// The views for a query's reply.
 pub(super) fn of_reply(
     cx: &mut LeaseContext<'_>,
     header: &Header,
@@ -41,7 +41,7 @@ pub(super) fn of_reply(
     grant(cx, header, found_in(asked, reply))
 }
 
-/// The view that there is no such name.
+/// The view that a name does not exist.
 pub(super) fn of_missing_name(
     cx: &mut LeaseContext<'_>,
     header: &Header,
@@ -58,7 +58,7 @@ pub(super) fn of_missing_name(
     Ok(grant(cx, header, found))
 }
 
-/// The views of what an operation has changed, as it is now: its maker used none of them meanwhile.
+/// Views of the current state of what an operation changed. Its client did not use its old views of that meanwhile.
 pub(super) fn after_change(
     cx: &mut LeaseContext<'_>,
     header: &Header,
@@ -99,7 +99,7 @@ pub(super) fn after_change(
     Ok(grant(cx, header, found))
 }
 
-/// Looks at a name that is kept here: adds what is there, if no intent is in the way.
+/// If the name is in this region and has no intent, adds its entry and attributes to `found`.
 fn look_up(
     cx: &LeaseContext<'_>,
     session: SessionId,
@@ -131,7 +131,7 @@ fn look_up(
     Ok(())
 }
 
-/// Grants what may be granted. Only who is among those that the next leader waits for gets views.
+/// Grants the permitted views. Only an admitted session gets any, because the next leader waits only for those.
 fn grant(cx: &mut LeaseContext<'_>, header: &Header, found: Found) -> Option<Views> {
     let Found {
         mut names,
@@ -139,7 +139,8 @@ fn grant(cx: &mut LeaseContext<'_>, header: &Header, found: Found) -> Option<Vie
         mut parts,
     } = found;
     let (session, aside) = (header.session, &header.aside);
-    // Who is shown nothing does not keep in touch with this region: the next leader would wait for it in vain.
+    // A client without views sends no renewals to this region. If it were admitted, the next leader would wait for it in
+    // vain.
     let is_empty = names.is_empty() && attrs.is_empty() && parts.is_empty();
     if session == SessionId::CLUSTER || aside.generation == 0 || is_empty {
         return None;
@@ -169,7 +170,7 @@ fn grant(cx: &mut LeaseContext<'_>, header: &Header, found: Found) -> Option<Vie
     for ino in dirs.chain(attrs.iter().map(|attr| attr.ino)) {
         cx.views.grant(ino, to);
     }
-    // The mount counts its term from when it asked, which was earlier.
+    // The client counts its term from when it sent the request, which was earlier.
     cx.views.extend_term(session, cx.env.now.mono + LEASE_TERM);
     let serial = cx.views.next_serial();
     Some(Views {
@@ -180,7 +181,7 @@ fn grant(cx: &mut LeaseContext<'_>, header: &Header, found: Found) -> Option<Vie
     })
 }
 
-/// Whether nobody else can be writing to the file: then what stat shows of it changes by entries alone.
+/// Whether no other client can be writing to the file, so that its attributes change only through log entries.
 fn is_stable(cx: &LeaseContext<'_>, attr: &Attr, session: SessionId) -> bool {
     let ino = attr.ino;
     attr.kind != FileKind::Regular

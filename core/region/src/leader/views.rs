@@ -1,15 +1,15 @@
-//! Who was shown what, and may show it again without asking: the view table of one region's leader (P8).
+//! Records which clients hold views of which inodes (P8).
 //!
-//! Owns holders of views, the recalls that are out, and which inodes are *barred*: about to change, or perhaps changing, so
-//! that no view of them is granted. Beside the lease table, and like it without state, message or clock. Volatile: it dies
-//! with the leadership, whose successor waits for everybody who may hold views.
+//! The table tracks holders, outstanding recalls, and the inodes with a pending change, of which no view is granted. Like
+//! the lease table, it uses no region state, messages or clock. It is not replicated: the next leader waits for every
+//! session that may hold views.
 //!
 //! ```text
-//!  change ──bar its inodes──▶ recall others' views ──all forgotten, or out of term──▶ propose ──applied──▶ lift the bar
+//!  change ──block new views──▶ recall others' views ──all invalidated or expired──▶ propose ──applied──▶ allow new views
 //! ```
 //!
-//! Views are many and small, so they are not kept for long: a mount uses none that is older than [`VIEW_LIFE`], and what
-//! was granted longer ago is dropped here in two generations.
+//! Views are small and numerous, so they are short-lived. A client uses none that is older than [`VIEW_LIFE`], and the
+//! table drops older ones in two generations.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -24,13 +24,13 @@ use polyfs_schema::time::Instant;
 
 use super::port::Token;
 
-/// A waiting mount resends its request or renews its leases well within this time.
+/// A waiting client resends its request or renews its leases well within this time.
 const UNRESPONSIVE_AFTER: Duration = LEASE_RENEWAL.saturating_mul(2);
 
-/// A view and its holder.
+/// An inode, and the session that holds a view of it.
 pub(super) type ViewKey = (Ino, SessionId);
 
-/// Who makes a change, or asks to be shown something.
+/// The client that makes a change or requests a view.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Requester<'a> {
     pub(super) session: SessionId,
@@ -38,7 +38,7 @@ pub(super) struct Requester<'a> {
 }
 
 impl Requester<'_> {
-    /// Whether a view that it was granted in this generation need not be recalled for its change.
+    /// Whether the requester invalidates this view itself, so that its change need not recall it.
     fn invalidates_itself(&self, ino: Ino, holder: SessionId, generation: u64) -> bool {
         self.session == holder
             && generation <= self.aside.generation
@@ -46,43 +46,44 @@ impl Requester<'_> {
     }
 }
 
-/// Whose change bars an inode.
+/// A proposal that changes an inode.
 #[derive(Clone, Copy, Debug)]
 struct PendingChange {
-    /// Who sees to its own views itself, and up to which generation of them.
+    /// The session that invalidates its own views for this change, and up to which generation.
     by: Option<(SessionId, u64)>,
 }
 
-/// Flat, for most inodes have one holder: a map for each would take five times the memory.
+/// Maps each view to the generation in which its holder requested it. It is flat because most inodes have one holder: a map
+/// per inode would take five times the memory.
 type Holders = BTreeMap<ViewKey, u64>;
 
 /// All views of one region.
 #[derive(Debug, Default)]
 pub(super) struct ViewTable {
-    /// Each with the generation in which its holder asked; what was granted lately ...
+    /// Views granted since the table last aged.
     young: Holders,
-    /// ... and before that.
+    /// Views granted in the period before that.
     old: Holders,
-    /// How many views each session was granted lately.
+    /// How many views each session was granted since the table last aged.
     granted: BTreeMap<SessionId, usize>,
     ages_at: Instant,
-    /// Until when each session's views are good, by this machine's clock.
+    /// When each session's views expire, by this machine's clock.
     terms: BTreeMap<SessionId, Instant>,
     /// When each session's latest request arrived.
     last_request: BTreeMap<SessionId, Instant>,
-    /// Recalls that are not answered: each names the last grant of its time.
+    /// Outstanding recalls, each with the latest serial at the time it was sent.
     recalls: BTreeMap<ViewKey, LeaseSerial>,
     changing: BTreeMap<Ino, BTreeMap<Token, PendingChange>>,
-    /// What each proposal bars.
+    /// The inodes that each proposal changes.
     changed_by: BTreeMap<Token, Vec<Ino>>,
-    /// Proposals whose fate is unknown, each with the newest one of that moment: what is applied of later ones shows
-    /// that it did not happen and never will.
+    /// Proposals with an unknown outcome, each with the latest token at that time. Once a later proposal is applied, the
+    /// unknown one can no longer commit.
     unresolved: BTreeMap<Token, Token>,
     last: LeaseSerial,
 }
 
 impl ViewTable {
-    /// The table of a leader in this term; nobody holds anything yet.
+    /// An empty table for a leader of this term.
     pub(super) fn new(now: Instant, term: u64) -> Self {
         Self {
             last: LeaseSerial { term, number: 0 },
@@ -91,7 +92,7 @@ impl ViewTable {
         }
     }
 
-    /// A session was heard of: its views are good until `until`.
+    /// Extends a session's views to `until`.
     pub(super) fn extend_term(&mut self, session: SessionId, until: Instant) {
         let term = self.terms.entry(session).or_insert(until);
         *term = (*term).max(until);
@@ -109,12 +110,12 @@ impl ViewTable {
             && term.is_none_or(|until| *until + UNRESPONSIVE_AFTER < now + LEASE_TERM)
     }
 
-    /// A session is over: it uses no view any more.
+    /// Expires the views of an ended session.
     pub(super) fn end(&mut self, session: SessionId) {
         self.terms.remove(&session);
     }
 
-    /// Whether a session may still show what it was granted.
+    /// Whether a session may still use any view.
     pub(super) fn is_used_by(&self, session: SessionId, now: Instant) -> bool {
         let mut cached = self.young.keys().chain(self.old.keys());
         !self.is_expired(session, now) && cached.any(|(_, holder)| *holder == session)
@@ -124,7 +125,7 @@ impl ViewTable {
         self.terms.get(&session).is_none_or(|until| *until <= now)
     }
 
-    /// Whether a view of the inode may be granted: nobody is about to change it but the asker itself, who knows.
+    /// Whether a view of the inode may be granted: any pending change is the requester's own, and one that it knows of.
     pub(super) fn may_grant(&self, ino: Ino, to: Requester<'_>) -> bool {
         let own = |change: &PendingChange| {
             change
@@ -136,7 +137,7 @@ impl ViewTable {
             .get(&ino)
             .is_some_and(|changing| !changing.values().all(own));
         let granted = self.granted.get(&to.session).copied().unwrap_or_default();
-        // One that it has already takes no more room: who fills a directory goes on seeing it.
+        // Renewing a view does not count against the limit, so a client that fills a directory keeps its view of it.
         let has = || self.young.contains_key(&(ino, to.session));
         to.aside.generation > 0
             && (!is_changing || planted!("view_granted_while_barred"))
@@ -157,11 +158,11 @@ impl ViewTable {
             *self.granted.entry(session).or_default() += 1;
             generation
         });
-        // Copies of questions may arrive in any order.
+        // Duplicates of a request may arrive in any order.
         *latest = (*latest).max(generation);
     }
 
-    /// The views of an inode; a holder may come twice.
+    /// The views of an inode. A holder may appear twice.
     fn of(&self, ino: Ino) -> impl Iterator<Item = (&ViewKey, &u64)> {
         let all = (ino, SessionId(0))..=(ino, SessionId(u64::MAX));
         self.old.range(all.clone()).chain(self.young.range(all))
@@ -182,7 +183,7 @@ impl ViewTable {
         self.old.remove(&view);
     }
 
-    /// Who must forget the inode before it changes, but for whom `is_exempt` says otherwise; with the recalls to send.
+    /// Recalls the views of an inode that are not exempt. Returns the views to wait for, and the recalls to send.
     fn recall(
         &mut self,
         now: Instant,
@@ -198,7 +199,7 @@ impl ViewTable {
                 continue;
             }
             if self.is_expired(session, now) {
-                // Those who wait for it already are told when it expires.
+                // If it is already recalled, `expire` reports it to its waiters.
                 if !self.recalls.contains_key(&(ino, session)) {
                     self.remove((ino, session));
                 }
@@ -213,7 +214,8 @@ impl ViewTable {
         (waits, out)
     }
 
-    /// Bars inodes for a proposal; who must forget them before it is made, and the recalls to send.
+    /// Blocks new views of the inodes for a proposal. Returns the views that must be invalidated first, and the recalls to
+    /// send.
     pub(super) fn begin_change(
         &mut self,
         now: Instant,
@@ -242,7 +244,7 @@ impl ViewTable {
         (waits, out)
     }
 
-    /// A proposal was applied: it has happened, or never will.
+    /// A proposal was applied, so its outcome is final.
     pub(super) fn applied(&mut self, token: Token) {
         self.end_change(token);
         let over =
@@ -254,8 +256,7 @@ impl ViewTable {
         }
     }
 
-    /// What became of a proposal is not known; `newest` is the latest made by now. It may be in the log, before any that is
-    /// made later.
+    /// The outcome of a proposal is unknown. It may be in the log, but only ahead of any proposal after `newest`.
     pub(super) fn unknown(&mut self, token: Token, newest: Token) {
         if self.changed_by.contains_key(&token) {
             self.unresolved.insert(token, newest);
@@ -273,7 +274,7 @@ impl ViewTable {
         }
     }
 
-    /// Whether somebody else may show what the inode looked like.
+    /// Whether another session may use a view of the inode.
     pub(super) fn is_cached_elsewhere(&self, now: Instant, ino: Ino, session: SessionId) -> bool {
         let mut holders = self.of(ino).map(|((_, holder), _)| *holder);
         holders.any(|holder| holder != session && !self.is_expired(holder, now))
@@ -296,7 +297,7 @@ impl ViewTable {
             .collect()
     }
 
-    /// Recalls the views of everybody else: somebody is to get the exclusive content lease.
+    /// Recalls the views of all other sessions, so that this one can get the exclusive content lease.
     pub(super) fn recall_others(
         &mut self,
         now: Instant,
@@ -306,7 +307,7 @@ impl ViewTable {
         self.recall(now, ino, |holder, _| holder == session).1
     }
 
-    /// A session says that it has forgotten a view; false when that is about an earlier recall.
+    /// A session has invalidated a view. Returns false if that answers an earlier recall.
     pub(super) fn on_invalidated(&mut self, view: ViewKey, serial: LeaseSerial) -> bool {
         let current = self
             .recalls
@@ -318,8 +319,8 @@ impl ViewTable {
         current
     }
 
-    /// A session has forgotten all that it was granted up to this generation; which recalls that answers. What it was granted
-    /// since it keeps: this may come late.
+    /// A session has invalidated all its views up to this generation. It keeps later ones, because this report may be
+    /// delayed. Returns the recalls that are thereby answered.
     pub(super) fn on_all_invalidated(
         &mut self,
         session: SessionId,
@@ -341,7 +342,7 @@ impl ViewTable {
         answered
     }
 
-    /// What is recalled from a session and not forgotten.
+    /// The outstanding recalls to a session.
     pub(super) fn recalled_from(&self, session: SessionId) -> Vec<(Ino, LeaseSerial)> {
         let of = |((ino, holder), serial): (&ViewKey, &LeaseSerial)| {
             (*holder == session).then_some((*ino, *serial))
@@ -349,7 +350,7 @@ impl ViewTable {
         self.recalls.iter().filter_map(of).collect()
     }
 
-    /// Recalled views whose holder's term is over: nobody has them any more.
+    /// Removes and returns the recalled views whose holder's term is over.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<ViewKey> {
         let over: Vec<ViewKey> = self
             .recalls
@@ -363,13 +364,14 @@ impl ViewTable {
         over
     }
 
-    /// When the next recalled view runs out.
+    /// When the next recalled view expires.
     pub(super) fn timeout(&self) -> Option<Instant> {
         let until = |(_, session): &ViewKey| self.terms.get(session).copied().unwrap_or_default();
         self.recalls.keys().map(until).min()
     }
 
-    /// Drops views that are too old to be used, and all when everybody's term is over: a group that goes quiet gets no more ticks.
+    /// Drops views that are too old to be used. Drops all once every term is over, because a quiescent group gets no more
+    /// ticks.
     pub(super) fn age(&mut self, now: Instant) {
         if self.terms.values().all(|until| *until <= now) {
             self.young.clear();
@@ -411,7 +413,7 @@ mod tests {
         Instant(0) + Duration::from_millis(ms)
     }
 
-    /// Both sessions have a view of the directory and live until 2 s.
+    /// Both sessions have a view of the directory, and their terms end at 2 s.
     fn table_with_views() -> ViewTable {
         let mut table = ViewTable::new(at(0), 7);
         for session in [A, B] {
@@ -429,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_is_silent_without_requests_and_renewals() {
+    fn a_session_is_unresponsive_without_requests_and_renewals() {
         let mut table = table_with_views();
         assert!(!table.is_unresponsive(A, at(1000)) && table.is_unresponsive(A, at(1001)));
         table.note_request(A, at(900));
@@ -443,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_waits_for_all_but_who_makes_it_and_bars_others_meanwhile() {
+    fn a_change_recalls_and_blocks_the_views_of_other_sessions() {
         let mut table = table_with_views();
         let own = aside(1, &[dir()]);
         let (a, b) = (
@@ -460,28 +462,28 @@ mod tests {
         assert_eq!(waits, BTreeSet::from([(dir(), B)]));
         let serial = LeaseSerial { term: 7, number: 2 };
         assert_eq!(recalls, [((dir(), B), serial)]);
-        // Another change of the same mount needs no other recall.
+        // Another change by the same client needs no further recall.
         let (waits, recalls) = table.begin_change(at(1), Token(2), &[dir()], a);
         assert_eq!((waits.len(), recalls.len()), (1, 0));
         assert!(
             table.may_grant(dir(), a),
-            "its own changes are its own to see to"
+            "a client invalidates its views for its own changes"
         );
         assert!(!table.may_grant(dir(), b));
         let earlier = LeaseSerial { term: 7, number: 1 };
         assert!(!table.on_invalidated((dir(), B), earlier));
         assert!(table.on_invalidated((dir(), B), serial));
         table.applied(Token(1));
-        assert!(!table.may_grant(dir(), b), "the second is under way");
+        assert!(!table.may_grant(dir(), b), "the second change is pending");
         table.applied(Token(2));
         assert!(table.may_grant(dir(), b));
-        // B changes something: now A is asked, since what it holds was never recalled.
+        // A change by B recalls A's view, which was never recalled.
         let (waits, _) = table.begin_change(at(2), Token(3), &[dir()], b);
         assert_eq!(waits, BTreeSet::from([(dir(), A)]));
     }
 
     #[test]
-    fn who_gave_up_a_change_is_asked_to_forget_what_it_was_shown_since() {
+    fn an_abandoned_change_recalls_the_later_views_of_its_sender() {
         let mut table = table_with_views();
         let later = aside(2, &[]);
         table.grant(
@@ -504,12 +506,12 @@ mod tests {
         };
         assert!(
             !table.may_grant(dir(), now),
-            "it does not know of it any more"
+            "the client no longer tracks that change"
         );
     }
 
     #[test]
-    fn who_forgets_all_is_waited_for_no_more_but_for_what_it_was_shown_since() {
+    fn invalidating_all_views_spares_later_generations() {
         let mut table = table_with_views();
         let later = Ino::new(Place(5), 2);
         let since = aside(2, &[]);
@@ -531,9 +533,9 @@ mod tests {
         assert!(!table.is_used_by(B, at(2)) && table.is_used_by(A, at(2)));
     }
 
-    /// A session that is over is waited for as long as it may use any.
+    /// The leader waits for an ended session as long as it may use any view.
     #[test]
-    fn what_was_granted_long_ago_is_used_until_it_is_dropped() {
+    fn an_old_view_counts_as_used_until_it_is_dropped() {
         let mut table = table_with_views();
         let aged = at(0) + VIEW_LIFE;
         table.extend_term(A, aged + VIEW_LIFE);
@@ -553,7 +555,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_out_of_term_is_waited_for_no_more() {
+    fn an_expired_view_is_not_awaited() {
         let mut table = table_with_views();
         table.extend_term(B, at(2500));
         let nobody = aside(0, &[]);
@@ -571,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_still_happen_stays_barred_until_something_later_was_applied() {
+    fn an_unknown_proposal_blocks_views_until_a_later_one_is_applied() {
         let mut table = table_with_views();
         let nobody = aside(1, &[]);
         let a = Requester {

@@ -47,7 +47,7 @@ pub struct InodeRecord {
 /// Reads an inode.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn inode(state: &dyn KvRead, ino: Ino) -> Result<Option<InodeRecord>, KvError> {
     let Some(stored) = inode::get(state, ino)? else {
         return Ok(None);
@@ -69,7 +69,7 @@ pub fn inode(state: &dyn KvRead, ino: Ino) -> Result<Option<InodeRecord>, KvErro
 /// The next page of inodes in `places`; empty at the end.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn inodes(state: &dyn KvRead, places: Places, after: Ino) -> Result<Vec<Attr>, KvError> {
     let (from, to) = key::kind_in(Kind::Inode, places);
     let from = from.max(key::of_inode(Kind::Inode, Ino(after.0 + 1)));
@@ -80,7 +80,7 @@ pub fn inodes(state: &dyn KvRead, places: Places, after: Ino) -> Result<Vec<Attr
 /// The next page of a directory's entries in `places`; empty at the end.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn entries(
     state: &dyn KvRead,
     places: Places,
@@ -96,7 +96,7 @@ pub fn entries(
 /// The ctime and mtime of the part of a directory that this region holds.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn fragment_times(
     state: &dyn KvRead,
     dir: Ino,
@@ -108,7 +108,7 @@ pub fn fragment_times(
 /// The next page of the runs that hold chunks `from..to` of a file; empty at the end.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn chunk_runs(state: &dyn KvRead, ino: Ino, from: u64, to: u64) -> Result<Vec<Run>, KvError> {
     runs::list(state, ino, from, to, PAGE)
 }
@@ -116,7 +116,7 @@ pub fn chunk_runs(state: &dyn KvRead, ino: Ino, from: u64, to: u64) -> Result<Ve
 /// Whether a data region holds content for a chunk.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn has_chunk(state: &dyn KvRead, chunk: &ChunkName) -> Result<bool, KvError> {
     Ok(data::chunk(state, chunk)?.is_some_and(|it| it.written))
 }
@@ -124,7 +124,7 @@ pub fn has_chunk(state: &dyn KvRead, chunk: &ChunkName) -> Result<bool, KvError>
 /// The decided transactions that `places` coordinate.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn decisions(state: &dyn KvRead, places: Places) -> Result<BTreeMap<TxnId, Decision>, KvError> {
     let records = txn::records(state, places)?.into_iter();
     Ok(records
@@ -135,7 +135,7 @@ pub fn decisions(state: &dyn KvRead, places: Places) -> Result<BTreeMap<TxnId, D
 /// Finishes all transactions in a region. Those without a surviving decision abort.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn finish_transactions(
     state: &mut dyn Kv,
     decided: &BTreeMap<TxnId, Decision>,
@@ -155,7 +155,7 @@ pub fn finish_transactions(
 /// The sessions that a region considers alive, and the highest one that it knows.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn sessions(state: &dyn KvRead) -> Result<(Vec<SessionId>, SessionId), KvError> {
     let (from, to) = key::all_of(Kind::Session);
     let last = state.scan(&from, &to, usize::MAX)?.pop();

@@ -157,7 +157,7 @@ impl Tree<'_, '_> {
             target: Bytes::new(),
         };
         let state = &mut at(self.meta, ino.place())?.state;
-        let made = inode::made(
+        let made = inode::create(
             state,
             &new,
             self.salt,

@@ -85,7 +85,7 @@ pub fn repair(drafts: &mut [Draft<'_>], volumes: &[Volume], seed: u64) -> Result
 /// As [`repair`], with each volume's label for the reported paths, and the sealed chunks that have too few shards.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn repair_labelled(
     drafts: &mut [Draft<'_>],
     volumes: &[(String, Volume)],
@@ -104,7 +104,7 @@ pub fn repair_labelled(
         } else if region.space == Space::Meta {
             gaps.push(region.places);
         }
-        bootstrap::found(state, region, None)?;
+        bootstrap::bootstrap(state, region, None)?;
         state.delete(&key::last_split())?;
         // A stale master may issue the ID of a sealed clone again.
         if state.get(&key::import_seal())?.is_some() {

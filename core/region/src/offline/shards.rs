@@ -56,7 +56,7 @@ impl SurvivingShards {
     /// Notes a region's lost blocks. Only a region that is rebuilt can take new layouts.
     ///
     /// # Errors
-    /// As [`KvError`].
+    /// If the state cannot be accessed or is corrupt.
     pub fn reconcile(&mut self, draft: &mut Draft<'_>, is_rebuilt: bool) -> Result<(), KvError> {
         for (key, value) in all(&draft.state, Kind::Block, draft.region.places)? {
             self.has_blocks = true;

@@ -14,7 +14,7 @@ use polyfs_schema::txn::{Step, TxnRecord};
 
 use super::*;
 use crate::mem::MemKv;
-use crate::step::{self, Here};
+use crate::step::{self, EntryContext};
 use crate::{self as region, audit, fences, garbage};
 
 const SALT: Salt = Salt(5);
@@ -119,7 +119,7 @@ fn run(regions: &mut [MemKv], steps: &[Step]) {
     for (state, Descriptor { places, .. }) in regions[..DATA].iter_mut().zip(descriptors()) {
         let time = Timestamp::default();
         for step in steps.iter().filter(|it| places.covers(it.places())) {
-            step::effect(state, Here { places, time }, step).unwrap();
+            step::effect(state, EntryContext { places, time }, step).unwrap();
         }
     }
 }
@@ -182,7 +182,7 @@ fn stale_metadata_reuses_no_inode_number_chunk_version_or_fence() {
     let next = inode::next_number(&after[0], ROOT.place()).unwrap();
     assert!(next > Some(unknown), "an inode number is issued twice");
     assert_eq!(inode::expect(&after[0], known).unwrap().change, 9);
-    assert!(fences::sure_from(&after[0]).unwrap() > Fence(70));
+    assert!(fences::trusted_from(&after[0]).unwrap() > Fence(70));
     assert_eq!(garbage::list(&after[0], 9).unwrap(), chunks);
     assert_eq!(
         (repairs.freed_chunks, repaired(&after).1.freed_chunks),

@@ -1,4 +1,4 @@
-//! Divides the versions of directory fragments when a split cuts their bucket.
+//! Divides the versions of directory fragments when a split divides their bucket.
 
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
@@ -15,8 +15,12 @@ use super::version::{self, Version};
 use super::view::SnapshotView;
 use crate::{entry, era, record};
 
-/// Does for every version what [`entry::cut_fragments`] does for live fragments. Removed directories have only versions.
-pub(crate) fn cut_fragments(state: &mut dyn Kv, places: Places, at: Place) -> Result<(), KvError> {
+/// Does for every version what [`entry::split_fragments`] does for live fragments. Removed directories have only versions.
+pub(crate) fn split_fragments(
+    state: &mut dyn Kv,
+    places: Places,
+    at: Place,
+) -> Result<(), KvError> {
     let bucket = places.overlap(at.bucket().places());
     let Some(bucket) =
         bucket.filter(|_| at.cuts_bucket() && !planted!("split_skips_old_fragments"))
@@ -27,7 +31,7 @@ pub(crate) fn cut_fragments(state: &mut dyn Kv, places: Places, at: Place) -> Re
         start: at.0,
         ..bucket
     };
-    // Earlier cuts of the same split have put fragments only beyond `places`.
+    // Earlier points of the same split have put fragments only beyond `places`.
     let (from, to) = key::kind_in(Kind::Fragment, bucket);
     let mut counts = BTreeMap::new();
     for pair in state.scan(&version::bound(&from), &version::bound(&to), usize::MAX)? {

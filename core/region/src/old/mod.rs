@@ -11,7 +11,7 @@ mod tests;
 mod version;
 mod view;
 
-pub(super) use self::fragments::cut_fragments;
+pub(super) use self::fragments::split_fragments;
 pub(super) use self::save::preserving;
 pub(super) use self::sweep::{apply_raise, apply_sweep};
 pub use polyfs_schema::key::is_old_of;

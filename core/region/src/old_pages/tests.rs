@@ -52,7 +52,7 @@ impl World {
             places: Places::ALL,
             epoch: Epoch(1),
         };
-        crate::found(&mut world.state, &descriptor, None).unwrap();
+        crate::bootstrap(&mut world.state, &descriptor, None).unwrap();
         world
     }
 
@@ -258,7 +258,7 @@ fn snapshots_never_change_and_keep_exactly_their_pages() {
 }
 
 #[test]
-fn a_delete_keeps_pages_in_a_region_that_has_not_heard_of_the_snapshot() {
+fn a_delete_keeps_pages_in_a_region_unaware_of_the_snapshot() {
     let mut world = World::new();
     world.fill(name(0), &[(0, SPAN)], 1);
     world.snapshot();

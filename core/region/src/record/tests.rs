@@ -25,7 +25,7 @@ fn a_region_keeps_the_highest_level_of_its_commands() {
     let command = LoggedCommand::from_stored(COMMAND_V1).unwrap().command;
     let apply = |state: &mut MemKv, level| crate::apply_at(state, level, &command, &Bytes::new());
     let mut state = MemKv::default();
-    crate::found(&mut state, &descriptor, None).unwrap();
+    crate::bootstrap(&mut state, &descriptor, None).unwrap();
     apply(&mut state, Level::RESILIENCE).unwrap();
     assert_eq!(
         state.get(&key::descriptor()).unwrap().unwrap(),
@@ -38,7 +38,7 @@ fn a_region_keeps_the_highest_level_of_its_commands() {
     assert!(apply(&mut state, Level(Levels::BUILD.newest.0 + 1)).is_err());
 
     // Recovery and splits both rewrite the descriptor.
-    crate::found(&mut state, &descriptor, None).unwrap();
+    crate::bootstrap(&mut state, &descriptor, None).unwrap();
     let child = Birth {
         group: GroupId(9),
         seats: vec![],

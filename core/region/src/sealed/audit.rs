@@ -13,7 +13,7 @@ use crate::data::{self, Chunk};
 /// The violated invariants. There are none after any log entry.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn audit(state: &dyn KvRead) -> Result<Vec<(ChunkName, &'static str)>, KvError> {
     let mut found = Vec::new();
     for (chunk, record) in records::list::<Chunk>(state, Kind::Chunk, None, usize::MAX)? {
@@ -52,7 +52,7 @@ pub fn audit(state: &dyn KvRead) -> Result<Vec<(ChunkName, &'static str)>, KvErr
 /// The blocks that a sweep would release.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn unneeded(state: &dyn KvRead) -> Result<Vec<ChunkName>, KvError> {
     let mut found = Vec::new();
     for (chunk, block) in records::blocks(state, None, usize::MAX)? {

@@ -76,7 +76,7 @@ fn admit(
 /// The block that must be unsealed before apply accepts an operation with a payload of this length.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn must_unseal(
     state: &dyn KvRead,
     op: &DataOp,

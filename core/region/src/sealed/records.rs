@@ -16,7 +16,7 @@ use crate::record;
 /// A chunk's block record, if it owns shards.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn block(state: &dyn KvRead, chunk: &ChunkName) -> Result<Option<Block>, KvError> {
     record::read(state, "block", &key::chunk(Kind::Block, chunk))
 }
@@ -24,7 +24,7 @@ pub fn block(state: &dyn KvRead, chunk: &ChunkName) -> Result<Option<Block>, KvE
 /// Up to `limit` block records after `after`, in key order. This includes pending seals, and blocks of deleted chunks.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn blocks(
     state: &dyn KvRead,
     after: Option<&ChunkName>,
@@ -90,7 +90,7 @@ pub(super) fn counters(state: &dyn KvRead) -> Result<SealCounters, KvError> {
 /// A counter that rises whenever the region releases a shard.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn releases(state: &dyn KvRead) -> Result<u64, KvError> {
     Ok(counters(state)?.releases)
 }

@@ -42,7 +42,7 @@ fn extent(state: &dyn KvRead, chunk: &ChunkName) -> Result<(usize, usize), KvErr
 /// and the chunk to continue after if there may be more.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn candidates(
     state: &dyn KvRead,
     after: Option<&ChunkName>,
@@ -76,7 +76,7 @@ pub fn candidates(
 /// The bytes to encode, if this attempt to seal the chunk is pending and the chunk has pages.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn content(
     state: &dyn KvRead,
     chunk: &ChunkName,

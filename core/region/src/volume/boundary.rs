@@ -15,7 +15,7 @@ use crate::{entry, inode, record};
 /// The volume of an inode; `None` if this region holds neither the inode nor a part of that directory.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn volume_of(state: &dyn KvRead, ino: Ino) -> Result<Option<VolumeId>, KvError> {
     if let Some(inode) = inode::get(state, ino)? {
         return Ok(Some(inode.volume));

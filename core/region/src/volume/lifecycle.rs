@@ -13,7 +13,7 @@ use polyfs_schema::place::{Cookie, Ino, Places};
 use polyfs_schema::request::{Answer, MetaReply};
 use polyfs_schema::volume::{RootSpec, VolumeAction};
 
-use crate::clock::Here;
+use crate::clock::EntryContext;
 use crate::clone::import;
 use crate::entry::{self, Fragment};
 use crate::{inode, orphan, session, txn};
@@ -23,7 +23,7 @@ const BATCH: usize = 256;
 
 pub(crate) fn apply(
     state: &mut dyn Kv,
-    here: Here,
+    cx: EntryContext,
     action: &VolumeAction,
 ) -> Result<Answer, KvError> {
     let progress = |next: Option<Vec<u8>>| {
@@ -31,15 +31,15 @@ pub(crate) fn apply(
     };
     Ok(Answer::Meta(match action {
         VolumeAction::CreateRoot(volume, root) => {
-            create_root(state, here, *volume, root)?;
+            create_root(state, cx, *volume, root)?;
             Ok(MetaReply::Done)
         }
-        VolumeAction::Import(volume, step) => import::apply(state, here.places, *volume, step)?,
+        VolumeAction::Import(volume, step) => import::apply(state, cx.places, *volume, step)?,
         VolumeAction::Seal(seal) => {
             import::seal(state, seal)?;
             Ok(MetaReply::Done)
         }
-        VolumeAction::Drain => is_drained(state, here.places)?
+        VolumeAction::Drain => is_drained(state, cx.places)?
             .then_some(MetaReply::Done)
             .ok_or(FsError::Busy),
         // From level 6, a restore can give the name `default` to another volume.
@@ -53,10 +53,10 @@ pub(crate) fn apply(
             volumes
                 .iter()
                 .try_for_each(|it| crate::feed::log::stop(state, *it))?;
-            progress(purge_names(state, here.places, volumes, from)?)
+            progress(purge_names(state, cx.places, volumes, from)?)
         }
         VolumeAction::PurgeInodes(volumes, from) => {
-            progress(purge_inodes(state, here.places, volumes, from)?)
+            progress(purge_inodes(state, cx.places, volumes, from)?)
         }
         VolumeAction::RaiseEra(_) | VolumeAction::SweepOld(..) => {
             unreachable!("the caller applies these itself")
@@ -67,11 +67,11 @@ pub(crate) fn apply(
 
 fn create_root(
     state: &mut dyn Kv,
-    here: Here,
+    cx: EntryContext,
     volume: VolumeId,
     root: &RootSpec,
 ) -> Result<(), KvError> {
-    let (ino, places) = (volume.root(), here.places);
+    let (ino, places) = (volume.root(), cx.places);
     if places.overlap(ino.bucket().places()).is_none()
         || entry::fragment(state, places, ino)?.is_some()
     {
@@ -85,7 +85,7 @@ fn create_root(
         rdev: 0,
         target: Bytes::new(),
     };
-    let made = inode::made(state, &new, root.salt, (ino, volume), here.time)?;
+    let made = inode::create(state, &new, root.salt, (ino, volume), cx.time)?;
     if places.contains(ino.place()) {
         inode::put(state, ino, &made)?;
     }

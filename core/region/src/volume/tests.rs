@@ -99,7 +99,7 @@ impl Regions {
                 places,
                 epoch: Epoch(1),
             };
-            region::found(&mut state, &descriptor, None).unwrap();
+            region::bootstrap(&mut state, &descriptor, None).unwrap();
             region::raise_level(&mut state, Level::VOLUMES).unwrap();
             (places, state)
         }));
@@ -256,7 +256,7 @@ fn links_and_renames_do_not_cross_volumes() {
                     .find(|it| !it.0.contains(txn.place))
                     .unwrap();
                 assert_eq!(
-                    txn::take_part(state, *places, &txn, &steps),
+                    txn::participate(state, *places, &txn, &steps),
                     Ok(TxnReply::Failed(FsError::CrossVolume))
                 );
                 distributed += 1;

@@ -69,7 +69,7 @@ impl World {
             places: Places::ALL,
             epoch: Epoch(1),
         };
-        region::found(&mut world.state, &descriptor, None).unwrap();
+        region::bootstrap(&mut world.state, &descriptor, None).unwrap();
         world
             .plan
             .policies

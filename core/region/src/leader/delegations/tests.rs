@@ -1,4 +1,4 @@
-//! What the leader makes of requests that meet a delegation, and what entries make of it.
+//! How the leader and apply treat requests that meet a lock delegation.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -29,7 +29,7 @@ const FILE: Ino = Ino::new(Place::new(Bucket(0), 0), 9);
 const HOLDER: SessionId = SessionId(3);
 const OTHER: SessionId = SessionId(4);
 
-/// A leader over a state in which what it proposes is applied at once.
+/// A leader whose proposals are applied at once.
 struct Region {
     state: MemKv,
     leader: Leader,
@@ -58,7 +58,7 @@ const fn set(at: u64, delegate: Option<u64>) -> MetaOp {
     }
 }
 
-fn give_back(grant: u64, held: &[u64]) -> MetaOp {
+fn return_locks(grant: u64, held: &[u64]) -> MetaOp {
     let held_lock = |at: &u64| HeldLock {
         owner: LockOwner(1),
         range: lock(*at),
@@ -137,7 +137,7 @@ impl Region {
                 | Output::AskQuery { .. }
                 | Output::DeleteChunks { .. }
                 | Output::Renewed { .. }
-                | Output::AskOpen { .. }) => panic!("nothing else is wanted: {other:?}"),
+                | Output::AskOpen { .. }) => panic!("unexpected output: {other:?}"),
             };
             let given = self.leader.handle_input(now, &self.state, next);
             given.expect("memory");
@@ -191,7 +191,7 @@ impl Region {
     }
 
     #[track_caller]
-    fn says(&self, asked: u64, reply: Result<MetaReply, FsError>) {
+    fn assert_reply(&self, asked: u64, reply: Result<MetaReply, FsError>) {
         assert_eq!(self.answer(asked), Some(&Answer::Meta(reply)));
     }
 }
@@ -206,21 +206,21 @@ fn given(grant: u64, held: &[u64]) -> Result<MetaReply, FsError> {
 }
 
 #[test]
-fn who_meets_a_delegation_waits_until_it_is_back_and_is_answered_by_what_is_held_then() {
+fn a_request_waits_for_a_delegation_and_sees_the_returned_locks() {
     let mut region = Region::new();
     let granted = region.ask(HOLDER, set(0, Some(5)));
-    region.says(granted, given(5, &[0]));
+    region.assert_reply(granted, given(5, &[0]));
     let yours = region.ask(HOLDER, set(2, Some(6)));
-    region.says(yours, Ok(MetaReply::LocksAreYours { grant: 5 }));
+    region.assert_reply(yours, Ok(MetaReply::LocksAreYours { grant: 5 }));
     let (sets, tests) = (region.ask(OTHER, set(1, Some(1))), region.test(OTHER, 0));
     assert_eq!(region.recalled, vec![(HOLDER, 5), (HOLDER, 5)]);
     assert_eq!((region.answer(sets), region.answer(tests)), (None, None));
-    region.ask(HOLDER, give_back(4, &[]));
-    assert_eq!(region.answer(sets), None, "that was another one");
-    region.ask(HOLDER, give_back(5, &[1]));
-    region.says(sets, Err(FsError::WouldBlock));
-    region.says(tests, Ok(MetaReply::Lock(None)));
-    // Both want it: nobody is given it for a while.
+    region.ask(HOLDER, return_locks(4, &[]));
+    assert_eq!(region.answer(sets), None, "that was another delegation");
+    region.ask(HOLDER, return_locks(5, &[1]));
+    region.assert_reply(sets, Err(FsError::WouldBlock));
+    region.assert_reply(tests, Ok(MetaReply::Lock(None)));
+    // The locks are contended, so they are not delegated for a while.
     let unlock = MetaOp::Unlock {
         ino: FILE,
         owner: LockOwner(1),
@@ -229,7 +229,7 @@ fn who_meets_a_delegation_waits_until_it_is_back_and_is_answered_by_what_is_held
     };
     region.ask(HOLDER, unlock);
     let again = region.ask(HOLDER, set(0, Some(7)));
-    region.says(again, Ok(MetaReply::Done));
+    region.assert_reply(again, Ok(MetaReply::Done));
     region.at += LOCKS_CONTENDED + Duration::from_millis(1);
     let later = region.ask(HOLDER, set(1, Some(8)));
     let both = region.answer(later).cloned();
@@ -239,25 +239,25 @@ fn who_meets_a_delegation_waits_until_it_is_back_and_is_answered_by_what_is_held
 }
 
 #[test]
-fn nobody_is_given_what_somebody_else_has_a_lock_of() {
+fn locks_are_not_delegated_while_another_session_holds_one() {
     let mut region = Region::new();
     region.ask(OTHER, set(1, None));
     let beside = region.ask(HOLDER, set(0, Some(1)));
-    region.says(beside, Ok(MetaReply::Done));
+    region.assert_reply(beside, Ok(MetaReply::Done));
 }
 
 #[test]
-fn an_end_of_the_session_frees_what_was_delegated() {
+fn the_end_of_a_session_frees_its_delegations() {
     let mut region = Region::new();
     region.ask(HOLDER, set(0, Some(5)));
     let waits = region.ask(OTHER, set(0, None));
     assert_eq!(region.answer(waits), None);
     region.give(Input::SessionOver { session: HOLDER });
-    region.says(waits, Ok(MetaReply::Done));
+    region.assert_reply(waits, Ok(MetaReply::Done));
 }
 
 #[test]
-fn who_waits_for_long_asks_again_and_so_does_the_recall() {
+fn a_long_wait_ends_in_a_retry_that_repeats_the_recall() {
     let mut region = Region::new();
     region.ask(HOLDER, set(0, Some(5)));
     let (sets, tests) = (region.ask(OTHER, set(0, None)), region.test(OTHER, 0));
@@ -277,17 +277,17 @@ fn who_waits_for_long_asks_again_and_so_does_the_recall() {
 }
 
 #[test]
-fn the_next_leader_finds_it_and_a_repeated_grant_is_the_same() {
+fn a_delegation_and_its_response_survive_a_failover() {
     let mut region = Region::new();
     let slot = Some(SlotUse {
         slot: 3,
         sequence: 1,
     });
-    let wish = RequestBody::MetaOp(set(0, Some(5)));
-    region.send(HOLDER, slot, wish.clone());
+    let request = RequestBody::MetaOp(set(0, Some(5)));
+    region.send(HOLDER, slot, request.clone());
     region.leader = lead(&region.state, 2);
-    let repeated = region.send(HOLDER, slot, wish);
-    region.says(repeated, given(5, &[0]));
+    let repeated = region.send(HOLDER, slot, request);
+    region.assert_reply(repeated, given(5, &[0]));
     let waits = region.ask(OTHER, set(0, None));
     assert_eq!(region.recalled, vec![(HOLDER, 5)]);
     let unused = MetaOp::ReturnLocks {
@@ -297,10 +297,10 @@ fn the_next_leader_finds_it_and_a_repeated_grant_is_the_same() {
         recalled: true,
     };
     region.ask(HOLDER, unused);
-    region.says(waits, Err(FsError::WouldBlock));
+    region.assert_reply(waits, Err(FsError::WouldBlock));
 }
 
-/// The leader may not have seen it yet: the entry itself changes nothing.
+/// The leader may not have seen the delegation yet, so apply checks too.
 #[test]
 fn an_entry_that_meets_a_delegation_changes_nothing() {
     let mut region = Region::new();
@@ -323,5 +323,5 @@ fn an_entry_that_meets_a_delegation_changes_nothing() {
     let locks = |state: &MemKv| crate::lock::delegation(state, FILE).expect("memory");
     assert_eq!(locks(&region.state), locks(&before));
     let yours = region.ask(HOLDER, set(7, None));
-    region.says(yours, Ok(MetaReply::LocksAreYours { grant: 5 }));
+    region.assert_reply(yours, Ok(MetaReply::LocksAreYours { grant: 5 }));
 }

@@ -77,7 +77,7 @@ impl Region {
                 volume: VolumeId(volume),
                 time: now.wall,
             };
-            region::found(&mut state, &descriptor, Some(&root)).unwrap();
+            region::bootstrap(&mut state, &descriptor, Some(&root)).unwrap();
         }
         region::raise_level(&mut state, Level::BATCHES).unwrap();
         Self {

@@ -86,7 +86,7 @@ impl Inheritance {
             rejected: BTreeSet::new(),
             settled: BTreeSet::new(),
             settling: BTreeMap::new(),
-            trusted_from: fences::sure_from(state)?,
+            trusted_from: fences::trusted_from(state)?,
         })
     }
 
@@ -249,7 +249,7 @@ impl Inheritance {
         session: SessionId,
     ) -> Result<(), KvError> {
         self.unasserted.remove(&session);
-        self.trusted_from = fences::sure_from(state)?;
+        self.trusted_from = fences::trusted_from(state)?;
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
-//! Who may cache which file's content: the lease table of one region's leader (P8).
+//! Records which clients may cache which file's content (P8).
 //!
-//! Owns holders, the queue of those who wait, and which recalls are out. Deliberately knows no state, message or clock:
-//! it is told what happened and answers what follows. Conflicts are decided here alone.
+//! The table tracks holders, waiters and outstanding recalls, and alone decides conflicts. It uses no region state,
+//! messages or clock: callers report events and get the consequences as return values.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -12,7 +12,7 @@ use polyfs_schema::planted;
 use polyfs_schema::request::{LeaseKind, LeaseSerial, RecallKind};
 use polyfs_schema::time::Instant;
 
-/// Someone who waits for a lease or a flush; the leader's own name for the request.
+/// The leader's ID of a query that waits for a lease or a flush.
 pub(crate) type Ticket = u64;
 
 /// A recall to send.
@@ -21,10 +21,10 @@ pub(crate) struct LeaseRecall {
     pub(crate) session: SessionId,
     pub(crate) ino: Ino,
     pub(crate) serial: LeaseSerial,
-    /// Of a flush: which.
+    /// The flush round, or zero for other recalls.
     pub(crate) round: u64,
     pub(crate) want: RecallKind,
-    /// What that session holds.
+    /// The lease that the session holds according to this table.
     pub(crate) counted: LeaseKind,
 }
 
@@ -33,9 +33,9 @@ struct Holder {
     kind: LeaseKind,
     /// The last grant made to it.
     serial: LeaseSerial,
-    /// The strongest recall that is out.
+    /// The strongest outstanding recall.
     recalled: Option<RecallKind>,
-    /// It was told of the grant: before that it would give back what it does not have yet.
+    /// The grant was sent. A recall before that would make the client return a lease that it does not have yet.
     is_notified: bool,
 }
 
@@ -50,7 +50,7 @@ struct Waiter {
 struct File {
     holders: BTreeMap<SessionId, Holder>,
     queue: VecDeque<Waiter>,
-    /// Those who wait for the exclusive holder to commit what it has, each in a round of its own.
+    /// The queries that wait for the exclusive holder to commit its changes, each with its own round.
     flushes: Vec<(u64, Ticket)>,
     round: u64,
     /// How often a recalled holder has reported progress.
@@ -61,9 +61,10 @@ struct File {
 #[derive(Debug, Default)]
 pub(crate) struct LeaseTable {
     files: BTreeMap<Ino, File>,
-    /// Every file of which a recall is out, and perhaps some more: few beside all, and looked at after each input.
+    /// A superset of the files with an outstanding recall. It is scanned after each input, and is much smaller than
+    /// `files`.
     recalled: BTreeSet<Ino>,
-    /// Until when each session's leases here are good, by this machine's clock.
+    /// When each session's leases expire, by this machine's clock.
     terms: BTreeMap<SessionId, Instant>,
     last_serial: LeaseSerial,
 }
@@ -92,23 +93,23 @@ impl File {
         let held = self.holders.entry(session).or_insert(fresh);
         held.kind = held.kind.max(kind);
         held.serial = serial;
-        // A recall that is out names an earlier grant, so its answer will be history: it is sent anew.
+        // An outstanding recall names an earlier grant, so its response will be ignored. It must be sent again.
         held.recalled = None;
         held.is_notified = true;
         held.kind
     }
 
-    /// Who waits asks again: a recall may be lost with its connection, and a holder that goes on renewing its lease would
-    /// never be overdue.
+    /// A waiter has retried, so the recalls are sent again. One may have been lost with its connection, and a holder that
+    /// keeps renewing would never become overdue.
     fn reset_recalls(&mut self) {
         for held in self.holders.values_mut() {
             held.recalled = held.recalled.filter(|want| *want == RecallKind::Flush);
-            // It had the time to hear of it, or is dead.
+            // By now it has received the grant, or is dead.
             held.is_notified = true;
         }
     }
 
-    /// The recalls that `kind` for `session` needs and that are not out yet.
+    /// The recalls that a `kind` lease for `session` needs, except those that are outstanding.
     fn recalls(&mut self, ino: Ino, session: SessionId, kind: LeaseKind) -> Vec<LeaseRecall> {
         let want = match kind {
             LeaseKind::Shared => RecallKind::Share,
@@ -139,7 +140,7 @@ impl File {
 }
 
 impl LeaseTable {
-    /// The table of a leader in this term; nobody holds anything yet.
+    /// An empty table for a leader of this term.
     pub(crate) fn new(term: u64) -> Self {
         Self {
             last_serial: LeaseSerial { term, number: 0 },
@@ -147,20 +148,21 @@ impl LeaseTable {
         }
     }
 
-    /// A session was heard of: its leases are good until `until`.
+    /// Extends a session's leases to `until`.
     pub(crate) fn extend_term(&mut self, session: SessionId, until: Instant) {
         let term = self.terms.entry(session).or_insert(until);
         *term = (*term).max(until);
     }
 
-    /// Nobody's leases run out before `until`.
+    /// Extends the leases of all sessions to `until`.
     pub(crate) fn extend_all_terms(&mut self, until: Instant) {
         for term in self.terms.values_mut() {
             *term = (*term).max(until);
         }
     }
 
-    /// Takes the lease if nobody holds or awaits one in conflict; what is then held.
+    /// Grants the lease unless a holder or waiter conflicts. Returns the kind now held, its serial, and the recalls to send
+    /// after the grant.
     pub(crate) fn try_take(
         &mut self,
         ino: Ino,
@@ -182,7 +184,7 @@ impl LeaseTable {
         Some((held, serial, recalls))
     }
 
-    /// Takes up a lease that an earlier leader granted (P8); false when somebody stands against it.
+    /// Adopts a lease that an earlier leader granted (P8). Returns false if another holder conflicts.
     pub(crate) fn adopt(&mut self, ino: Ino, session: SessionId, kind: LeaseKind) -> bool {
         let serial = LeaseSerial::taken_up(self.last_serial.term);
         let file = self.files.entry(ino).or_default();
@@ -191,7 +193,7 @@ impl LeaseTable {
             return false;
         }
         match file.holders.get_mut(&session) {
-            // What this leader has granted since stands: its serial is the later one. It may have been less than is held.
+            // This leader's own grant keeps its serial, which is the later one. It may be weaker than the adopted lease.
             Some(held) => held.kind = held.kind.max(kind),
             None => {
                 file.hold(session, kind, serial);
@@ -200,7 +202,7 @@ impl LeaseTable {
         true
     }
 
-    /// Those who wait for a flush wait for the exclusive holder's latest grant.
+    /// Repeats a flush recall for the exclusive holder's latest grant.
     fn repeat_flush_recall(&mut self, ino: Ino) -> Option<LeaseRecall> {
         let file = self.files.get_mut(&ino)?;
         let exclusive = |(_, held): &(&SessionId, &mut Holder)| held.kind == LeaseKind::Exclusive;
@@ -221,8 +223,8 @@ impl LeaseTable {
         })
     }
 
-    /// Waits for the lease behind those who came earlier. A session that waits already keeps its turn and waits under
-    /// the new ticket; the old one is returned.
+    /// Queues a request for the lease. A session that already waits keeps its position under the new ticket, and the old
+    /// ticket is returned.
     pub(crate) fn wait(
         &mut self,
         ino: Ino,
@@ -248,7 +250,7 @@ impl LeaseTable {
         (self.recall_for_first(ino), again)
     }
 
-    /// The recalls that the first in the queue needs.
+    /// The recalls that the first waiter needs.
     fn recall_for_first(&mut self, ino: Ino) -> Vec<LeaseRecall> {
         let Some(file) = self.files.get_mut(&ino) else {
             return Vec::new();
@@ -261,9 +263,8 @@ impl LeaseTable {
         file.recalls(ino, session, kind)
     }
 
-    /// Whose turn has come: the tickets of those at the head of the queue that conflict with nobody any more. They are
-    /// taken from the queue and hold their lease from now on, until `until` if nothing is heard of them. What is `is_blocked`
-    /// for another reason waits on.
+    /// Grants the lease to the waiters at the head of the queue, up to the first that conflicts or `is_blocked`. Their
+    /// terms last at least to `until`. Returns their tickets, and the recalls for the next waiter.
     pub(crate) fn grant_waiters(
         &mut self,
         ino: Ino,
@@ -292,14 +293,14 @@ impl LeaseTable {
         (tickets, self.recall_for_first(ino))
     }
 
-    /// Whether `serial` is the last grant made to `session`: what concerns an older one is history.
+    /// Whether `serial` is the latest grant to `session`. Messages about older grants are obsolete.
     pub(crate) fn is_current(&self, ino: Ino, session: SessionId, serial: LeaseSerial) -> bool {
         let file = self.files.get(&ino);
         file.and_then(|file| file.holders.get(&session))
             .is_some_and(|held| held.serial == serial)
     }
 
-    /// A session gave its lease back, or keeps only a shared one.
+    /// A session has returned its lease, or downgraded it to `keeps`.
     pub(crate) fn released(&mut self, ino: Ino, session: SessionId, keeps: Option<LeaseKind>) {
         let Some(file) = self.files.get_mut(&ino) else {
             return;
@@ -334,13 +335,13 @@ impl LeaseTable {
         })
     }
 
-    /// Who waits first, and for what.
+    /// The first waiter, and the lease that it wants.
     pub(crate) fn first_waiting(&self, ino: Ino) -> Option<(SessionId, LeaseKind)> {
         let first = self.files.get(&ino)?.queue.front()?;
         Some((first.session, first.kind))
     }
 
-    /// Whether somebody else than `session` holds the exclusive lease or waits for it.
+    /// Whether another session holds the exclusive lease or waits for it.
     pub(crate) fn written_elsewhere(&self, ino: Ino, session: SessionId) -> bool {
         self.files.get(&ino).is_some_and(|file| {
             let waits =
@@ -349,22 +350,21 @@ impl LeaseTable {
         })
     }
 
-    /// Whether somebody else than `session` may have changes of the inode that are not committed.
+    /// Whether another session may have uncommitted changes of the inode.
     pub(crate) fn dirty_elsewhere(&self, ino: Ino, session: SessionId) -> bool {
         self.files
             .get(&ino)
             .is_some_and(|file| file.conflicts(session, LeaseKind::Shared))
     }
 
-    /// Waits until the exclusive holder has committed what it has.
+    /// Queues a wait until the exclusive holder has committed its changes.
     pub(crate) fn wait_flush(&mut self, ino: Ino, ticket: Ticket) -> Option<LeaseRecall> {
         let file = self.files.get_mut(&ino)?;
         let (session, held) = file
             .holders
             .iter_mut()
             .find(|(_, held)| held.kind == LeaseKind::Exclusive)?;
-        // A flush that is already under way began before this request and may miss what came in between: the next
-        // ticket asks once more.
+        // A flush in progress began before this request and may miss later writes, so each ticket starts a new round.
         file.round += 1;
         file.flushes.push((file.round, ticket));
         held.recalled = held.recalled.max(Some(RecallKind::Flush));
@@ -379,8 +379,8 @@ impl LeaseTable {
         })
     }
 
-    /// The flush recall of a round was answered, or its holder is gone (any round): those who waited for it. Who asked
-    /// later waits on: what was written between its holder's flush and the later question is not committed.
+    /// The holder has flushed up to `round`, which is `u64::MAX` if it gave up the lease. Returns the tickets of those
+    /// rounds. Later tickets keep waiting, because writes between that flush and their request are not committed.
     pub(crate) fn flushed(&mut self, ino: Ino, session: SessionId, round: u64) -> Vec<Ticket> {
         let Some(file) = self.files.get_mut(&ino) else {
             return Vec::new();
@@ -409,7 +409,7 @@ impl LeaseTable {
         self.files.get(&ino).map_or(0, |file| file.progress_reports)
     }
 
-    /// Holders that are recalled and whose term is over `by` the time that counts for them: to be shut out by a takeover.
+    /// The recalled holders whose term has ended `by` the time that applies to their session. Each needs a takeover.
     pub(crate) fn overdue(&self, by: impl Fn(SessionId) -> Instant) -> Vec<(Ino, SessionId)> {
         let dead = |session: &SessionId| {
             let until = self.terms.get(session);
@@ -433,7 +433,7 @@ impl LeaseTable {
         })
     }
 
-    /// When the next recalled holder's term is over; those in `running` are being shut out already.
+    /// When the next recalled holder's term ends, ignoring those whose takeover is `running`.
     pub(crate) fn next_overdue(&self, running: &BTreeSet<(Ino, SessionId)>) -> Option<Instant> {
         let waited_for = self.recalled().filter(|held| !running.contains(held));
         waited_for
@@ -447,8 +447,8 @@ impl LeaseTable {
         files.any(|file| file.holders.contains_key(&session))
     }
 
-    /// A session is over: what it held is to be taken over when its term is. Until then it may show what it knows: who
-    /// can't reach the master has not heard of its end.
+    /// Marks the leases of an ended session for takeover when its term is over. Until then its client may use its cache: if
+    /// it cannot reach the master, it does not know of the end.
     pub(crate) fn revoke_all(&mut self, session: SessionId) {
         for (ino, file) in &mut self.files {
             if let Some(held) = file.holders.get_mut(&session) {
@@ -471,7 +471,7 @@ impl LeaseTable {
             .collect()
     }
 
-    /// A session is over: nothing of it is left. Returns the tickets it waited with.
+    /// Removes an ended session from the inode's queue, and returns its tickets.
     pub(crate) fn cancel_waits(&mut self, ino: Ino, session: SessionId) -> Vec<Ticket> {
         let Some(file) = self.files.get_mut(&ino) else {
             return Vec::new();
@@ -514,14 +514,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_up_is_held_under_a_serial_before_all_grants() {
+    fn an_adopted_lease_has_a_serial_before_all_grants() {
         let mut table = LeaseTable::new(7);
         assert!(table.adopt(file(), A, LeaseKind::Exclusive));
         let serial = LeaseSerial::taken_up(7);
         assert!(table.is_current(file(), A, serial));
         assert!(
             !table.adopt(file(), B, LeaseKind::Shared),
-            "A is alone with it"
+            "A holds it exclusively"
         );
         assert_eq!(take(&mut table, B, LeaseKind::Shared), None);
         let (recalls, _) = table.wait(file(), B, LeaseKind::Shared, 1);
@@ -536,14 +536,14 @@ mod tests {
                         number: 99
                     }
         );
-        // A grant of this leader's own stands.
+        // This leader's own grant keeps its serial.
         assert!(table.adopt(file(), A, LeaseKind::Exclusive));
         assert!(table.is_current(file(), A, granted));
     }
 
-    /// A lookup of the exclusive holder's came before its word of what it holds: others were let in beside it.
+    /// The exclusive holder's lookup arrives before its reassertion. Other sessions must not get a lease beside it.
     #[test]
-    fn who_was_granted_less_than_it_holds_is_alone_once_it_says_so() {
+    fn a_reassertion_upgrades_a_weaker_grant() {
         let mut table = LeaseTable::new(7);
         take(&mut table, A, LeaseKind::Shared);
         assert!(table.adopt(file(), A, LeaseKind::Exclusive));
@@ -551,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_share_and_a_writer_is_alone() {
+    fn readers_share_and_a_writer_is_exclusive() {
         let mut table = LeaseTable::new(1);
         assert_eq!(
             take(&mut table, A, LeaseKind::Shared),
@@ -563,7 +563,7 @@ mod tests {
         );
         assert_eq!(table.try_take(file(), C, LeaseKind::Exclusive), None);
         let (recalls, _) = table.wait(file(), C, LeaseKind::Exclusive, 7);
-        assert_eq!(recalls.len(), 2, "both readers are asked");
+        assert_eq!(recalls.len(), 2, "both readers are recalled");
         table.released(file(), A, None);
         assert_eq!(
             table.grant_waiters(file(), Instant(100), |_, _| false).0,
@@ -578,7 +578,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_overtakes_one_who_waits() {
+    fn no_request_overtakes_a_waiter() {
         let mut table = LeaseTable::new(1);
         table.try_take(file(), A, LeaseKind::Shared);
         table.wait(file(), B, LeaseKind::Exclusive, 1);
@@ -630,7 +630,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recall_is_sent_anew_when_its_holder_is_granted_again() {
+    fn a_recall_is_resent_after_a_new_grant_to_its_holder() {
         let mut table = LeaseTable::new(1);
         table.try_take(file(), A, LeaseKind::Exclusive);
         table.wait_flush(file(), 9);
@@ -648,19 +648,19 @@ mod tests {
     }
 
     #[test]
-    fn a_recall_is_repeated_when_who_waits_for_it_asks_again() {
+    fn a_recall_is_repeated_when_its_waiter_retries() {
         let mut table = LeaseTable::new(1);
         table.try_take(file(), A, LeaseKind::Exclusive);
         let (first, _) = table.wait(file(), B, LeaseKind::Shared, 1);
         assert_eq!(first.len(), 1);
         let (others, _) = table.wait(file(), C, LeaseKind::Shared, 2);
-        assert!(others.is_empty(), "it is out");
+        assert!(others.is_empty(), "the recall is outstanding");
         let (again, former) = table.wait(file(), B, LeaseKind::Shared, 3);
         assert_eq!((&again, former), (&first, Some(1)));
     }
 
     #[test]
-    fn who_asks_while_a_flush_is_under_way_waits_for_the_next() {
+    fn a_query_during_a_flush_waits_for_the_next_round() {
         let mut table = LeaseTable::new(1);
         table.try_take(file(), A, LeaseKind::Exclusive);
         let first = table.wait_flush(file(), 1).expect("A holds it").round;
@@ -669,10 +669,10 @@ mod tests {
         assert_eq!(table.flushed(file(), A, second), [2]);
     }
 
-    /// Crowded seed 47: a session whose turn had come and of which no lease frame had been heard yet counted as dead when
-    /// the next in the queue recalled its lease, which was then given away under it.
+    /// A waiter may be granted the lease before its first renewal arrives. Without a term it would count as dead as soon as
+    /// the next waiter recalls the lease.
     #[test]
-    fn one_whose_turn_came_has_a_term() {
+    fn a_granted_waiter_has_a_term() {
         let mut table = LeaseTable::new(1);
         table.try_take(file(), A, LeaseKind::Exclusive);
         table.wait(file(), B, LeaseKind::Exclusive, 1);
@@ -680,7 +680,7 @@ mod tests {
         table.released(file(), A, None);
         let (granted, recalls) = table.grant_waiters(file(), Instant(100), |_, _| false);
         assert_eq!((granted, recalls.len()), (alloc::vec![1], 0));
-        // Who waits asks again, and B may have died before it heard of its turn.
+        // C retries, and B may have died before it received its grant.
         let (recalls, _) = table.wait(file(), C, LeaseKind::Exclusive, 3);
         assert_eq!(recalls.len(), 1);
         assert_eq!(table.overdue(|_| Instant(99)), []);
@@ -688,7 +688,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_wait_keeps_its_turn() {
+    fn a_repeated_wait_keeps_its_position() {
         let mut table = LeaseTable::new(1);
         table.try_take(file(), A, LeaseKind::Exclusive);
         assert_eq!(table.wait(file(), B, LeaseKind::Shared, 1).1, None);

@@ -86,7 +86,7 @@ impl Waiters {
         })
     }
 
-    /// Refuses one copy of a query while another keeps its position in the queue for `ino`.
+    /// Refuses one duplicate of a query while another keeps its position in the queue for `ino`.
     fn refuse_duplicate(&mut self, env: &mut Env, table: &LeaseTable, ino: Ino, ticket: Ticket) {
         let Some((_, query)) = self.queries.remove(&ticket) else {
             return;

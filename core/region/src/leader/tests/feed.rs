@@ -40,7 +40,7 @@ struct Watched {
 
 impl Watched {
     fn new() -> Self {
-        let mut state = founded(Space::Meta, Places::ALL);
+        let mut state = bootstrapped(Space::Meta, Places::ALL);
         crate::raise_level(&mut state, Level::SNAPSHOTS).unwrap();
         inode::put(
             &mut state,

@@ -7,7 +7,7 @@ use polyfs_schema::txn::TxnRequest;
 use polyfs_schema::vfs::RenameMode;
 
 use super::*;
-use crate::step::{self, Here};
+use crate::step::{self, EntryContext};
 use crate::{intent, txn};
 
 const SALT: Salt = Salt(1);
@@ -29,7 +29,7 @@ fn change(regions: &mut Regions, step: &Step) {
     let (places, state) = holder(regions, step.places());
     assert_eq!(intent::blocks_step(state, places, step, None), Ok(None));
     let time = Timestamp::default();
-    step::effect(state, Here { places, time }, step).expect("memory");
+    step::effect(state, EntryContext { places, time }, step).expect("memory");
 }
 
 /// The steps that add and remove an entry.
@@ -59,7 +59,9 @@ fn regions_with(dirs: &[Ino]) -> Regions {
         ..Places::ALL
     };
     let all = (0..3).map(|bucket| Bucket(bucket).places()).chain([rest]);
-    let mut regions = all.map(|own| (own, founded(Space::Meta, own))).collect();
+    let mut regions = all
+        .map(|own| (own, bootstrapped(Space::Meta, own)))
+        .collect();
     for &ino in dirs {
         let new = NewInode {
             kind: KIND,
@@ -94,7 +96,7 @@ fn run(regions: &mut Regions, op: MetaOp, mut race: Vec<Step>) -> Answer {
     let (mut inputs, mut result) = (VecDeque::from([Input::Tick, request]), None);
     for ms in 3000..3500 {
         let input = inputs.pop_front().unwrap_or(Input::Tick);
-        for output in driven(&mut leader, &mut regions[0].1, ms, input)
+        for output in drive(&mut leader, &mut regions[0].1, ms, input)
             .into_iter()
             .rev()
         {
@@ -121,7 +123,9 @@ fn run(regions: &mut Regions, op: MetaOp, mut race: Vec<Step>) -> Answer {
                 }
                 let (own, state) = holder(regions, places);
                 let reply = match request {
-                    TxnRequest::Prepare { txn, steps } => txn::take_part(state, own, &txn, &steps),
+                    TxnRequest::Prepare { txn, steps } => {
+                        txn::participate(state, own, &txn, &steps)
+                    }
                     TxnRequest::Finish { txn, decision, .. } => {
                         txn::finish(state, own, &txn, decision, places)
                     }

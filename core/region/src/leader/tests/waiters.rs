@@ -10,7 +10,7 @@ fn retries_carry_the_holders_progress_and_the_query_keeps_its_place() {
     for wants_lease in [false, true] {
         let (mut state, ino) = with_file();
         let mut leader = lead(&state);
-        let mut give = |at, input| driven(&mut leader, &mut state, at, input);
+        let mut give = |at, input| drive(&mut leader, &mut state, at, input);
         let granted = give(0, open_by(holder, ino, LeaseKind::Exclusive));
         let serial = granted.iter().find_map(granted_serial).unwrap();
         let query = || match wants_lease {

@@ -66,7 +66,7 @@ impl World {
             places: Places::ALL,
             epoch: Epoch(1),
         };
-        region::found(&mut state, &descriptor, None).unwrap();
+        region::bootstrap(&mut state, &descriptor, None).unwrap();
         region::raise_level(&mut state, level).unwrap();
         Self {
             regions: vec![state],
@@ -354,7 +354,7 @@ impl World {
         };
         let child = split::apply(state, &entry)
             .unwrap()
-            .map(|it| state.give_birth(&it.born[0]));
+            .map(|it| state.split_off(&it.born[0]));
         self.regions.extend(child);
     }
 

@@ -1,19 +1,19 @@
-//! Sessions that are over: when that is written down, and what is left of them.
+//! When the end of a session is logged, and what happens to its leases.
 
 use super::*;
 
-/// P8: who can't reach the master has not heard that its session is over, and reads under its leases until their term is.
-/// Nobody is let in before, here or by a later leader, which waits only for sessions that are not over.
+/// P8: a client that cannot reach the master does not know that its session is over, and reads under its leases until they
+/// expire. No conflicting lease is granted before then, even by a later leader, which does not wait for ended sessions.
 #[test]
-fn a_session_is_over_here_only_when_its_leases_are() {
+fn a_session_ends_only_after_its_leases_expire() {
     let (mut state, file) = with_file();
     let mut leader = lead(&state);
     let open = |session, lease| open_by(session, file, lease);
     let (dead, other) = (SessionId(5), SessionId(6));
-    let mut give = |at, input| driven(&mut leader, &mut state, at, input);
-    let granted = |wants: &[Output]| {
-        let grant = |want: &Output| {
-            let Output::Answer { answer, .. } = want else {
+    let mut give = |at, input| drive(&mut leader, &mut state, at, input);
+    let granted = |outputs: &[Output]| {
+        let grant = |output: &Output| {
+            let Output::Answer { answer, .. } = output else {
                 return false;
             };
             matches!(
@@ -23,17 +23,17 @@ fn a_session_is_over_here_only_when_its_leases_are() {
                 ))
             )
         };
-        wants.iter().any(grant)
+        outputs.iter().any(grant)
     };
-    let ends = |wants: &[Output]| {
+    let ends = |outputs: &[Output]| {
         let end = MetaOp::EndSession {
             session: dead,
             unheard: false,
         };
         let end = CommandBody::Meta(end);
-        wants
+        outputs
             .iter()
-            .any(|want| matches!(want, Output::Propose { command, .. } if command.body == end))
+            .any(|output| matches!(output, Output::Propose { command, .. } if command.body == end))
     };
     assert!(granted(&give(0, open(dead, LeaseKind::Shared))));
     let over = || Input::SessionOver { session: dead };
@@ -58,53 +58,58 @@ fn a_session_is_over_here_only_when_its_leases_are() {
     assert!(!granted(&give(1999, Input::Tick)));
     assert!(
         granted(&give(2000, Input::Tick)),
-        "the dead one is shut out"
+        "the dead session is fenced"
     );
     assert!(ends(&give(2000, over())));
 }
 
-/// P8, P9: a mount wrote beyond the end of a file and died before it committed the size, and nobody opened the file until two
-/// leaders later. Only the first of them knew what it held, only the second that there was something that it did not know.
+/// P8, P9: a client writes beyond the end of a file and dies before it commits the size. The file is next opened two
+/// leaders later. Only the first leader knew of the lease, and only the second knew that the session never reasserted.
 #[test]
-fn what_a_session_held_that_ended_unheard_is_shut_out_by_any_later_leader() {
+fn any_later_leader_fences_a_session_that_ended_unasserted() {
     let (mut state, file) = with_file();
     let (dead, other) = (SessionId(5), SessionId(6));
     let opened = |leader: &mut Leader, state: &mut MemKv, at, session| {
-        let wants = driven(
+        let outputs = drive(
             leader,
             state,
             at,
             open_by(session, file, LeaseKind::Exclusive),
         );
-        assert!(wants.iter().any(|want| granted_serial(want).is_some()));
+        assert!(
+            outputs
+                .iter()
+                .any(|output| granted_serial(output).is_some())
+        );
         let inode = inode::get(state, file).expect("memory");
         inode.expect("it is there").fence
     };
     assert_eq!(opened(&mut lead(&state), &mut state, 0, dead), Fence(0));
     let mut second = lead(&state);
-    driven(&mut second, &mut state, 2000, Input::Tick);
+    drive(&mut second, &mut state, 2000, Input::Tick);
     let over = Input::SessionOver { session: dead };
-    driven(&mut second, &mut state, 2001, over);
+    drive(&mut second, &mut state, 2001, over);
     assert!(crate::is_over(&state, dead).expect("memory"));
     let mut third = lead(&state);
     let fence = opened(&mut third, &mut state, 1, other);
-    assert!(fence > Fence(0), "the dead one may still write");
+    assert!(fence > Fence(0), "the dead session may still write");
     let again = opened(&mut lead(&state), &mut state, 2002, other);
-    assert_eq!(again, fence, "once is enough");
+    assert_eq!(again, fence, "one takeover is enough");
 }
 
-/// The same with one leader, which knows all: it writes the end down when the last file is fenced, and nothing is in doubt.
+/// With a single leader all leases are known. It logs the end once the last file is fenced, and no other inode needs a
+/// fence.
 #[test]
-fn a_session_that_was_heard_ends_when_it_is_shut_out_and_leaves_no_doubt() {
+fn a_session_with_known_leases_ends_once_they_are_fenced() {
     let (mut state, file) = with_file();
     let (dead, other) = (SessionId(5), SessionId(6));
     let mut leader = lead(&state);
     let open = |session| open_by(session, file, LeaseKind::Exclusive);
-    driven(&mut leader, &mut state, 0, open(dead));
+    drive(&mut leader, &mut state, 0, open(dead));
     let over = Input::SessionOver { session: dead };
-    let ordered = driven(&mut leader, &mut state, 2000, over);
-    let ordered = ordered.iter().filter_map(|want| {
-        if let Output::Propose { command, .. } = want {
+    let ordered = drive(&mut leader, &mut state, 2000, over);
+    let ordered = ordered.iter().filter_map(|output| {
+        if let Output::Propose { command, .. } = output {
             Some(&command.body)
         } else {
             None
@@ -116,24 +121,25 @@ fn a_session_that_was_heard_ends_when_it_is_shut_out_and_leaves_no_doubt() {
         unheard: false,
     });
     assert_eq!(ordered.collect::<Vec<_>>(), [&takeover, &end]);
-    let next = driven(&mut lead(&state), &mut state, 2001, open(other));
-    assert!(next.iter().any(|want| granted_serial(want).is_some()));
+    let next = drive(&mut lead(&state), &mut state, 2001, open(other));
+    assert!(next.iter().any(|output| granted_serial(output).is_some()));
     let fence = inode::get(&state, file)
         .expect("memory")
         .expect("it is there")
         .fence;
-    assert_eq!(fence, Fence(1), "nobody was shut out again");
+    assert_eq!(fence, Fence(1), "there is no second takeover");
 }
 
-/// P8: the term of a silent mount has run out during the election. One that is heard of may only be slow to assert.
+/// P8: the term of an unresponsive client expires during the election. A client that has sent anything may only be slow to
+/// reassert.
 #[test]
-fn after_an_election_a_silent_holder_is_shut_out_sooner_than_a_slow_one() {
-    for (is_heard, until) in [(false, 1000), (true, 2000)] {
+fn after_an_election_an_unresponsive_holder_is_fenced_sooner_than_a_slow_one() {
+    for (is_active, until) in [(false, 1000), (true, 2000)] {
         let (mut state, file) = with_file();
         let (holder, other) = (SessionId(5), SessionId(6));
         let open = |session| open_by(session, file, LeaseKind::Exclusive);
         let mut first = lead(&state);
-        driven(&mut first, &mut state, 0, open(holder));
+        drive(&mut first, &mut state, 0, open(holder));
         let config = Config {
             term: 2,
             vacancy: Duration::from_millis(1400),
@@ -141,11 +147,13 @@ fn after_an_election_a_silent_holder_is_shut_out_sooner_than_a_slow_one() {
         };
         let mut next = Leader::new(config, 1, now(0), &state).expect("memory");
         let mut grants = |at, input| {
-            let wants = driven(&mut next, &mut state, at, input);
-            wants.iter().any(|want| granted_serial(want).is_some())
+            let outputs = drive(&mut next, &mut state, at, input);
+            outputs
+                .iter()
+                .any(|output| granted_serial(output).is_some())
         };
         assert!(!grants(1, open(other)));
-        if is_heard {
+        if is_active {
             grants(
                 900,
                 Input::Renew {

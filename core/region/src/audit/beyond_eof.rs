@@ -1,8 +1,8 @@
-//! What lies beyond the ends of files (P9).
+//! Checks for uncommitted data beyond the ends of files (P9).
 //!
-//! Owns one check: a file that grows over a gap reads as zeros there, whatever somebody wrote and never committed. What lies
-//! there is cut first where the state says so; what only some leader remembers, the next one will not know. Looks at maps and
-//! at data together, so it needs a cluster at rest.
+//! A file that grows over a gap must read as zeros there, even if a client wrote to the gap and never committed. Such data
+//! is truncated first only if the state records it, because a leader's memory is lost at a failover. The check compares
+//! chunk maps with data, so it needs an idle cluster.
 
 use alloc::format;
 use alloc::string::String;
@@ -20,21 +20,21 @@ use crate::fences;
 use crate::inode::Inode;
 use crate::runs;
 
-/// Finds bytes that nobody committed and that the file's next growth would show, in words.
+/// Describes each file whose next growth would expose uncommitted bytes.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub fn beyond_ends(meta: &[&dyn KvRead], data: &[&dyn KvRead]) -> Result<Vec<String>, KvError> {
     let mut found = Vec::new();
     for state in meta {
-        let sure_from = fences::sure_from(*state)?;
+        let trusted_from = fences::trusted_from(*state)?;
         let (from, to) = key::all_of(Kind::Inode);
         for (key, value) in state.scan(&from, &to, usize::MAX)? {
             let inode = Inode::from_stored(&value)?;
             let Some(ino) = key::number(&key, 0).map(Ino) else {
                 continue;
             };
-            if inode.kind != FileKind::Regular || inode.fence < sure_from {
+            if inode.kind != FileKind::Regular || inode.fence < trusted_from {
                 continue;
             }
             if let Some(chunk) = beyond_end(*state, data, ino, &inode)? {
@@ -57,7 +57,7 @@ fn beyond_end(
     let last = inode.size / CHUNK_BYTES;
     for run in runs::list(state, ino, last, u64::MAX, usize::MAX)? {
         for number in run.first.max(last)..run.first + run.count {
-            // A cut is carried out before the file grows.
+            // A pending truncation is executed before the file grows.
             if number == last && inode.cut.is_some() {
                 continue;
             }

@@ -1,8 +1,6 @@
-//! Which inodes' views a change concerns: those of which stat, or a look into a directory, shows something else after it
-//! (P8).
+//! Determines the inodes whose views a change invalidates: those whose attributes or entries differ afterwards (P8).
 //!
-//! Owns that list, for operations and for steps. Who has such a view, and that they must forget it first, is the leader's
-//! business; that an entry changes no other inode than its leader had in mind is checked when it is applied.
+//! The leader recalls those views first. Apply then checks that the entry changes no inode that the leader did not expect.
 
 use alloc::vec::Vec;
 
@@ -14,11 +12,11 @@ use polyfs_schema::txn::Step;
 
 use super::entry;
 
-/// The inodes that an operation changes, by what the region holds now. For one on names that is a guess, since the name
-/// may be another inode's when the operation is applied.
+/// The inodes that an operation changes, given the current state. For a namespace operation this is a guess, because a name
+/// may refer to another inode by the time it is applied.
 ///
 /// # Errors
-/// As [`KvError`].
+/// If the state cannot be accessed or is corrupt.
 pub(super) fn by_op(state: &dyn KvRead, op: &MetaOp) -> Result<Vec<Ino>, KvError> {
     let footprint = op.footprint();
     let mut inos: Vec<Ino> = footprint.recalls().collect();
@@ -31,7 +29,7 @@ pub(super) fn by_op(state: &dyn KvRead, op: &MetaOp) -> Result<Vec<Ino>, KvError
     Ok(inos)
 }
 
-/// The inodes that steps change; of those they make nobody knows yet.
+/// The inodes that steps change, except new ones, of which no client has a view.
 pub(super) fn by_steps(steps: &[Step]) -> Vec<Ino> {
     let mut inos: Vec<Ino> = steps
         .iter()
@@ -45,9 +43,9 @@ pub(super) fn by_steps(steps: &[Step]) -> Vec<Ino> {
     inos
 }
 
-/// Those of the inodes that steps change whose views nobody has seen to.
-pub(super) fn seen(steps: &[Step], unseen: &[Ino]) -> Vec<Ino> {
+/// The inodes that steps change and whose views were not `recalled`.
+pub(super) fn unrecalled(steps: &[Step], recalled: &[Ino]) -> Vec<Ino> {
     let mut inos = by_steps(steps);
-    inos.retain(|ino| !unseen.contains(ino));
+    inos.retain(|ino| !recalled.contains(ino));
     inos
 }

@@ -1,6 +1,6 @@
-//! Where a region is cut, so that its pieces have equal shares of something: bytes, or requests.
+//! Chooses where to split a region, so that its pieces get equal shares of its bytes or requests.
 //!
-//! Owns the choice. A directory is cut only when nothing else would help: everything in it costs more from then on (P4).
+//! A directory is split only as a last resort, because every operation in it costs more from then on (P4).
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -8,29 +8,32 @@ use alloc::vec::Vec;
 use polyfs_schema::place::{Bucket, Place};
 use polyfs_schema::request::Space;
 
-/// How much each place has.
+/// The bytes or requests of each place.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Shares(BTreeMap<Place, u64>);
+pub struct PlaceLoads(BTreeMap<Place, u64>);
 
-impl Shares {
-    /// A place has so much more.
+/// The former name of [`PlaceLoads`].
+pub use PlaceLoads as Shares;
+
+impl PlaceLoads {
+    /// Adds to a place's load.
     pub fn add(&mut self, place: Place, amount: u64) {
         *self.0.entry(place).or_default() += amount;
     }
 
-    /// Of all places.
+    /// The sum over all places.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.0.values().sum()
     }
 
-    /// Whether a cut would leave something on both sides.
+    /// Whether a split could leave some load on both sides.
     #[must_use]
     pub fn is_divisible(&self) -> bool {
         self.0.len() > 1
     }
 
-    /// The first place of each piece but the first, rising: for `pieces` pieces or fewer, none of which is empty.
+    /// The first place of each piece but the first, in rising order. There are at most `pieces` pieces, and none is empty.
     #[must_use]
     pub fn cuts(&self, space: Space, pieces: usize) -> Vec<Place> {
         let (total, pieces) = (u128::from(self.total()), pieces as u128);
@@ -48,7 +51,8 @@ impl Shares {
         cuts
     }
 
-    /// What stays together, by its first place: of names a whole bucket, unless that is most of all.
+    /// The loads of the units that stay together, by their first place. In a metadata region a unit is a whole bucket,
+    /// unless that bucket has most of the load.
     fn units(&self, space: Space) -> BTreeMap<Place, u64> {
         let mut buckets: BTreeMap<Bucket, u64> = BTreeMap::new();
         for (place, amount) in &self.0 {
@@ -75,17 +79,17 @@ impl Shares {
 mod tests {
     use super::*;
 
-    fn shares(all: impl IntoIterator<Item = (u32, u8, u64)>) -> Shares {
-        let mut shares = Shares::default();
+    fn loads(all: impl IntoIterator<Item = (u32, u8, u64)>) -> PlaceLoads {
+        let mut loads = PlaceLoads::default();
         for (bucket, cell, amount) in all {
-            shares.add(Place::new(Bucket(bucket), cell), amount);
+            loads.add(Place::new(Bucket(bucket), cell), amount);
         }
-        shares
+        loads
     }
 
     #[test]
-    fn even_shares_are_cut_evenly() {
-        let even = shares((0..100).map(|bucket| (bucket, 7, 10)));
+    fn an_even_load_is_split_evenly() {
+        let even = loads((0..100).map(|bucket| (bucket, 7, 10)));
         let at = |bucket| Place::new(Bucket(bucket), 7);
         assert_eq!(even.cuts(Space::Data, 2), [at(50)]);
         assert_eq!(even.cuts(Space::Data, 4), [at(25), at(50), at(75)]);
@@ -94,24 +98,24 @@ mod tests {
     #[test]
     fn a_directory_stays_whole_unless_it_is_most_of_its_region() {
         let cells = |bucket, amount| (0..=255).map(move |cell| (bucket, cell, amount));
-        let three = shares(cells(1, 10).chain(cells(2, 11)).chain(cells(3, 10)));
+        let three = loads(cells(1, 10).chain(cells(2, 11)).chain(cells(3, 10)));
         let cuts = three.cuts(Space::Meta, 8);
         assert_eq!(cuts, [2, 3].map(|bucket| Place::new(Bucket(bucket), 0)));
-        let huge = shares(cells(1, 0).chain(cells(2, 100)));
+        let huge = loads(cells(1, 0).chain(cells(2, 100)));
         assert_eq!(huge.cuts(Space::Meta, 2), [Place::new(Bucket(2), 128)]);
     }
 
     #[test]
-    fn whatever_is_divisible_is_cut() {
+    fn every_divisible_load_is_split() {
         for space in [Space::Meta, Space::Data] {
             for (left, right) in [(1, 1), (1, 1000), (1000, 1)] {
                 for other in [(1, 9), (2, 0)] {
-                    let two = shares([(1, 3, left), (other.0, other.1, right)]);
+                    let two = loads([(1, 3, left), (other.0, other.1, right)]);
                     assert_eq!(two.cuts(space, 2).len(), 1, "{two:?}");
                 }
             }
-            assert_eq!(shares([(1, 3, 5)]).cuts(space, 4), []);
-            assert_eq!(Shares::default().cuts(space, 4), []);
+            assert_eq!(loads([(1, 3, 5)]).cuts(space, 4), []);
+            assert_eq!(PlaceLoads::default().cuts(space, 4), []);
         }
     }
 }
