@@ -17,7 +17,7 @@ use polyfs_schema::request::{
 use polyfs_schema::security::Rights;
 use polyfs_schema::security::policy::{Target, requirement};
 
-use super::volume::boundary::volume_of;
+use super::volume_boundary::volume_of;
 use super::{data, intent, session, slot};
 
 /// The numbers that a token may give a new directory. Zero is for volume roots, and a higher one could use up the numbers of

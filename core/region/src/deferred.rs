@@ -21,7 +21,7 @@ use polyfs_schema::txn::Step;
 
 use super::clock::EntryContext;
 use super::plan::{Plan, plan};
-use super::volume::boundary::volume_of;
+use super::volume_boundary::volume_of;
 use super::{attributes, content, dir_lease, entry, inode, intent, invalidation, txn};
 
 /// The most names that come with a lease.

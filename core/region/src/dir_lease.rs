@@ -16,7 +16,7 @@ use polyfs_schema::planted;
 use polyfs_schema::request::MetaOp;
 use polyfs_schema::stored::Stored as _;
 
-use super::volume::boundary::volume_of;
+use super::volume_boundary::volume_of;
 use super::{content, entry, inode, record, slot};
 
 /// No lease starts above this number, so abandoned leases cannot use up a bucket.

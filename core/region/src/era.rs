@@ -13,7 +13,7 @@ use polyfs_schema::stored::Stored as _;
 use polyfs_schema::txn::{Step, TxnId};
 
 use super::record;
-use super::volume::boundary::volume_of;
+use super::volume_boundary::volume_of;
 
 /// A volume's record; the default if the region has seen no era of it.
 ///

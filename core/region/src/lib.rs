@@ -30,6 +30,7 @@ mod clock;
 mod clone;
 mod content;
 mod data;
+mod data_result;
 mod deferred;
 mod dir_lease;
 mod entry;
@@ -65,7 +66,9 @@ pub mod split_points;
 mod step;
 mod temporary;
 pub mod txn;
+mod usage;
 mod volume;
+mod volume_boundary;
 mod xattr;
 
 pub use polyfs_schema::{command, key, kv};
@@ -82,8 +85,8 @@ pub use record::{descriptor, level, raise_level};
 pub use session::is_over;
 /// The former name of [`split_points`].
 pub use split_points as cuts;
-pub use volume::boundary::volume_of;
-pub use volume::charge::inode_usage;
+pub use usage::inode_usage;
+pub use volume_boundary::volume_of;
 
 /// The version of the records that tests encode by hand.
 #[cfg(test)]

@@ -22,7 +22,7 @@ use polyfs_schema::request::{ChunkName, ChunkRead, ChunkState, DataReply, Refusa
 use polyfs_schema::snapshot::Era;
 use polyfs_schema::stored::Stored;
 
-use super::query::DataFound;
+use super::data_result::DataFound;
 use super::{data, era, record, sealed};
 
 const PAGE: u32 = 4096;

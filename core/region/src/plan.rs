@@ -57,7 +57,7 @@ pub(super) fn plan(
 ) -> Result<Plan, KvError> {
     let mut plan = plan_effects(state, places, op, time)?;
     if let Plan::Steps { steps, .. } = &mut plan {
-        super::volume::boundary::confine(state, op, steps)?;
+        super::volume_boundary::confine(state, op, steps)?;
     }
     Ok(plan)
 }

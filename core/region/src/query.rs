@@ -24,6 +24,8 @@ use polyfs_schema::vfs::DirEntry;
 use super::record;
 use super::{acl, content, data, entry, inode, intent, lock, orphan, runs, sealed, xattr};
 
+pub use super::data_result::DataFound;
+
 /// The most runs in a grant. A longer map is fetched in pages.
 const RUNS_PER_GRANT: usize = 512;
 /// The most records in an audit response.
@@ -375,24 +377,6 @@ pub fn grant(
         map_complete,
         cut,
     }))
-}
-
-/// The result of a query of a data region.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DataFound {
-    /// The reply and its payload.
-    Reply(DataReply, Bytes),
-    /// The query fails.
-    Error(FsError),
-    /// The query is refused.
-    Refused(Refusal),
-    /// The reader's fence must be committed first.
-    RaiseFence {
-        /// The chunk to fence.
-        chunk: ChunkName,
-        /// The reader's fence.
-        fence: Fence,
-    },
 }
 
 /// Runs a query of a data region.

@@ -18,7 +18,7 @@ use super::entry::{self, Entry, Fragment};
 use super::inode::{self, Inode};
 use super::orphan;
 use super::record;
-use super::volume::boundary;
+use super::volume_boundary;
 
 /// Why a step's precondition fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ pub(super) fn check(
             let taken = inode::get(state, *ino)?.is_some();
             taken.then_some(Rejection::Error(FsError::Stale))
         }
-        Step::InVolume { ino, volume, .. } => boundary::volume_of(state, *ino)?
+        Step::InVolume { ino, volume, .. } => volume_boundary::volume_of(state, *ino)?
             .is_some_and(|found| found != *volume)
             .then_some(Rejection::Error(FsError::CrossVolume)),
         Step::AddLink { ino } => match inode::get(state, *ino)? {

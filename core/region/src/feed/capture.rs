@@ -17,7 +17,7 @@ use polyfs_schema::stored::Stored as _;
 use super::{log, marks};
 use crate::entry::Entry;
 use crate::inode::{self, Inode};
-use crate::volume::boundary::volume_of;
+use crate::volume_boundary::volume_of;
 
 /// Runs `apply`, and logs what it changes in watched volumes.
 pub(crate) fn logged(

@@ -37,7 +37,7 @@ use super::transaction::{Stage, Txn, is_lock, is_overdue, prevailing, walks};
 use super::view_grants;
 use crate::plan::refusal;
 use crate::txn as records;
-use crate::volume::boundary;
+use crate::volume_boundary;
 use crate::{era, invalidation};
 
 /// After this many conflicts the client is told to retry.
@@ -128,7 +128,7 @@ impl Coordinator {
             .op
             .clone()
             .expect("an attempt that begins has its operation");
-        if boundary::volume_of_op(cx.state, &op)?.is_some_and(|it| eras.is_raising(it)) {
+        if volume_boundary::volume_of_op(cx.state, &op)?.is_some_and(|it| eras.is_raising(it)) {
             self.back_off(cx.env, txn);
             return Ok(());
         }

@@ -15,7 +15,7 @@ use super::leases::context::LeaseContext;
 use super::leases::grants::try_grant;
 use super::pending::Query;
 use super::view_grants;
-use crate::volume::boundary::volume_of;
+use crate::volume_boundary::volume_of;
 use crate::{dir_lease, query};
 
 /// Larger files gain nothing from one saved round trip, and may have long chunk maps.

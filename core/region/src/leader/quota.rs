@@ -16,8 +16,8 @@ use polyfs_schema::time::Instant;
 use polyfs_schema::volume::{Allowance, QuotaSource, Usage};
 
 use super::port::Token;
-use crate::volume::charge::HoleWrite;
-use crate::volume::{boundary, charge};
+use crate::usage::HoleWrite;
+use crate::{usage, volume_boundary};
 
 /// An operation that does not fit is retried this long: deleted files take as long to be freed and reported.
 const GRACE: Duration = Duration::from_secs(2);
@@ -75,21 +75,21 @@ impl QuotaGate {
         if !footprint.creates && footprint.needs_lease.is_none() {
             if !self.refused.is_empty()
                 && !footprint.entries.is_empty()
-                && let Some(volume) = boundary::volume_of_op(state, op)?
+                && let Some(volume) = volume_boundary::volume_of_op(state, op)?
             {
                 self.refused.remove(&volume);
             }
             return FREE;
         }
-        let Some(volume) = boundary::volume_of_op(state, op)? else {
+        let Some(volume) = volume_boundary::volume_of_op(state, op)? else {
             return FREE;
         };
         match source.allowance(volume) {
             Allowance::Unlimited => FREE,
             Allowance::Unknown => Ok(Verdict::Retry),
             Allowance::Left(left) => {
-                let mut growth = charge::growth(state, command, volume)?;
-                let step = charge::hole_write(state, op)?;
+                let mut growth = usage::growth(state, command, volume)?;
+                let step = usage::hole_write(state, op)?;
                 self.stranded
                     .retain(|of, then| *of != volume || left.bytes <= *then);
                 if step == Some(HoleWrite::Allocate) && self.stranded.contains_key(&volume) {

@@ -22,7 +22,7 @@ use super::port::Asker;
 use super::{prefetch, view_grants};
 use crate::old::SnapshotView;
 use crate::query::{self, DataFound, Miss};
-use crate::volume::boundary::volume_of;
+use crate::volume_boundary::volume_of;
 use crate::{era, old_pages, xattr};
 
 /// Responds to `body`. The region's era is later than the snapshot's.

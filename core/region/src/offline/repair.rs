@@ -104,7 +104,7 @@ pub fn repair_labelled(
         } else if region.space == Space::Meta {
             gaps.push(region.places);
         }
-        bootstrap::bootstrap(state, region, None)?;
+        bootstrap(state, region, None)?;
         state.delete(&key::last_split())?;
         // A stale master may issue the ID of a sealed clone again.
         if state.get(&key::import_seal())?.is_some() {

@@ -16,7 +16,7 @@ use polyfs_schema::stored::Stored as _;
 
 use super::version;
 use crate::era::{self, RegionEra};
-use crate::volume::boundary::volume_of;
+use crate::volume_boundary::volume_of;
 
 /// With this many era records, a region assumes that one has a snapshot rather than read them all for each entry.
 const ERAS_CHECKED: usize = 4;

@@ -12,8 +12,8 @@ use polyfs_schema::request::{ChunkName, DataReply};
 use polyfs_schema::snapshot::Era;
 
 use super::records;
+use crate::data_result::DataFound;
 use crate::old_pages::PageMask;
-use crate::query::DataFound;
 use crate::record;
 
 /// Blocks in one reply, which must fit a frame's header.

@@ -1,7 +1,5 @@
-//! Volumes inside a metadata region: their boundaries, their roots and purges, and what they are charged.
+//! Volumes inside a metadata region: their roots and purges.
 
-pub(super) mod boundary;
-pub(super) mod charge;
 pub(super) mod lifecycle;
 #[cfg(test)]
 mod tests;

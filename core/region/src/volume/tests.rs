@@ -19,8 +19,8 @@ use polyfs_schema::txn::{TxnId, TxnReply};
 use polyfs_schema::vfs::RenameMode;
 use polyfs_schema::volume::{Usage, VolumeOptions};
 
-use super::charge::{growth, inode_usage};
 use crate::mem::MemKv;
+use crate::usage::{growth, inode_usage};
 use crate::{self as region, audit, garbage, txn};
 
 const SPLIT: VolumeId = VolumeId(2);
