@@ -33,6 +33,59 @@ const MOVED: &[(&str, &str)] = &[
     ("polyfs_node::raft::quiet", "polyfs_raft::quiescence"),
     ("polyfs_node::store", "polyfs_raft::store"),
     ("polyfs_node", "polyfs_server"),
+    ("polyfs_node::founding", "polyfs_server::bootstrap"),
+    ("polyfs_node::security::gateway", "polyfs_server::gateway"),
+    ("polyfs_node::node::level", "polyfs_server::level"),
+    (
+        "polyfs_node::volume::copier",
+        "polyfs_server::master::clone_copier",
+    ),
+    (
+        "polyfs_node::controller",
+        "polyfs_server::master::controller",
+    ),
+    (
+        "polyfs_node::shard_health::service",
+        "polyfs_server::master::shards",
+    ),
+    (
+        "polyfs_node::snapshot::schedules",
+        "polyfs_server::master::snapshot_schedules",
+    ),
+    ("polyfs_node::standing", "polyfs_server::membership"),
+    ("polyfs_node::node", "polyfs_server::replicas"),
+    (
+        "polyfs_node::node::upkeep",
+        "polyfs_server::replicas::checkpoints",
+    ),
+    (
+        "polyfs_node::node::pulse",
+        "polyfs_server::replicas::coalesced_heartbeats",
+    ),
+    (
+        "polyfs_node::node::ailing",
+        "polyfs_server::replicas::disk_faults",
+    ),
+    (
+        "polyfs_node::node::upkeep",
+        "polyfs_server::replicas::disk_monitor",
+    ),
+    (
+        "polyfs_node::node::directives",
+        "polyfs_server::replicas::lifecycle",
+    ),
+    (
+        "polyfs_node::node::ailing",
+        "polyfs_server::replicas::marks",
+    ),
+    (
+        "polyfs_node::node::remains",
+        "polyfs_server::replicas::replica_gc",
+    ),
+    (
+        "polyfs_node::node::ailing",
+        "polyfs_server::replicas::shutdown",
+    ),
     ("polyfs_node::waypoint::service", "polyfs_server::waypoint"),
 ];
 
