@@ -117,16 +117,16 @@ fn combine(outcomes: Vec<Outcome>) -> Result<Found, FindError> {
     let mut members: Option<Found> = None;
     let mut masters = 0;
     let mut bad = None;
-    let (mut silent, mut nobody, mut pending) = (Vec::new(), Vec::new(), false);
+    let (mut unreachable, mut without_cluster, mut pending) = (Vec::new(), Vec::new(), false);
     for (waypoint, answer) in outcomes {
         let answer = match answer {
             Ok(answer) => answer,
             Err(why) => {
-                silent.push((waypoint, why));
+                unreachable.push((waypoint, why));
                 continue;
             }
         };
-        nobody.push(waypoint);
+        without_cluster.push(waypoint);
         match answer {
             Answer::Master {
                 cluster,
@@ -164,9 +164,9 @@ fn combine(outcomes: Vec<Outcome>) -> Result<Found, FindError> {
     }
     match bad {
         Some(error) => Err(error),
-        None if pending => Err(FindError::NotYet(nobody)),
-        None if nobody.is_empty() => Err(FindError::NoWaypoint(silent)),
-        None => Err(FindError::NoCluster(nobody)),
+        None if pending => Err(FindError::NotYet(without_cluster)),
+        None if without_cluster.is_empty() => Err(FindError::NoWaypoint(unreachable)),
+        None => Err(FindError::NoCluster(without_cluster)),
     }
 }
 

@@ -23,7 +23,7 @@ use polyfs_schema::stored::Stored;
 use polyfs_schema::time::{Instant, Now};
 
 use crate::leading::Leading;
-use crate::state::Machine;
+use crate::machine::Machine;
 use crate::types::{GroupApplied, GroupCommand};
 
 /// The most requests that a region's leader handles at a time.

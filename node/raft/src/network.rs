@@ -7,6 +7,7 @@ mod append_stream;
 mod backlog;
 mod chain;
 pub mod fetch;
+mod snapshot_sender;
 
 use std::future::Future;
 use std::io;
@@ -634,7 +635,7 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Config<R>>, StreamingError<Config<R>>> {
-        super::snapshot::send(self, vote, snapshot, cancel).await
+        snapshot_sender::send(self, vote, snapshot, cancel).await
     }
 
     async fn transfer_leader(

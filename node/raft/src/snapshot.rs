@@ -1,36 +1,27 @@
-//! Sends and receives snapshots of a replica's state.
+//! Reads and receives snapshots of a replica's state.
 //!
 //! A snapshot is a pinned view of the state, not a file. Its metadata always matches that view exactly, because
 //! openraft credits the follower with the metadata that it was given.
 
-use std::collections::VecDeque;
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{Either, select};
-use openraft::OptionalSend;
-use openraft::errors::{ReplicationClosed, StreamingError};
-use openraft::raft::SnapshotResponse;
-use openraft_rt::{AsyncRuntime, Select2};
 use polyfs_net::log_event::LogEvent;
-use polyfs_net::runtime::{Lane, Runtime};
-use polyfs_net::wire::{RaftCall, RaftReply, SnapshotPiece};
+use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::SnapshotPiece;
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::ids::{GroupId, Lineage};
 use polyfs_schema::key::Kind;
-use polyfs_schema::level::Level;
 use polyfs_schema::limits::{CHUNK_BYTES, FRAME_HEADER_BYTES_MAX, PAGE_BYTES};
 use polyfs_schema::planted;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{LineageState, RegionKv, StateView, StoreError};
 
 use super::holding::Holding;
-use super::network::{Network, unreachable_because};
 use super::state::{ReplicaRecord, SharedState};
-use super::types::{LeaderTerm, LogId, SnapshotMeta, TypeConfig, Vote};
+use super::types::{LeaderTerm, LogId, SnapshotMeta, Vote};
 use crate::health::Health;
 
 /// A snapshot, as openraft passes it around.
@@ -83,16 +74,11 @@ pub(super) fn pin<R: Runtime>(
 
 /// The piece count that a receiver reports if it needs no piece.
 pub(super) const ALL_PIECES: u64 = u64::MAX;
-/// The pause before an interrupted transfer resumes.
-const RETRY: Duration = Duration::from_millis(200);
-/// A transfer is abandoned after this many retries without progress, and openraft starts again with a newer view. A
-/// view retains all space that is freed after it, so a receiver with a full disk would otherwise fill the sender's too.
-const STALLED_RETRIES_MAX: u32 = 10;
 /// The timeout for one piece.
-const PIECE_DEADLINE: Duration = Duration::from_secs(5);
+pub(super) const PIECE_DEADLINE: Duration = Duration::from_secs(5);
 /// One more piece is in flight for each such part of the round trip, up to [`PIECES_AHEAD_MAX`].
-const ROUND_TRIP_PER_PIECE: Duration = Duration::from_millis(20);
-const PIECES_AHEAD_MAX: u64 = 5;
+pub(super) const ROUND_TRIP_PER_PIECE: Duration = Duration::from_millis(20);
+pub(super) const PIECES_AHEAD_MAX: u64 = 5;
 /// A piece that has overtaken its predecessor at the receiver checks for it this often.
 const REORDER_PAUSE: Duration = Duration::from_millis(5);
 /// The most key-value pairs in one piece.
@@ -102,205 +88,22 @@ const PAIR_BYTES_MAX: usize = FRAME_HEADER_BYTES_MAX / 4;
 /// The chunk bytes at which a piece is complete.
 const PIECE_BYTES_MAX: usize = 1 << 20;
 
-/// Sends a snapshot piece by piece, resuming after interruptions, until it is installed or openraft cancels it.
-pub(super) async fn send<R: Runtime>(
-    network: &mut Network<R>,
-    vote: Vote,
-    snapshot: SnapshotOf<R>,
-    cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-) -> Result<SnapshotResponse<TypeConfig<R>>, StreamingError<TypeConfig<R>>> {
-    let unreachable = |why: &str| StreamingError::Unreachable(unreachable_because::<R>(why));
-    let Snapshot::Pinned(view, holding, health) = &snapshot.snapshot else {
-        return Err(unreachable("there is nothing to send"));
-    };
-    let transferred = transfer(network, vote, &snapshot.meta, view, *holding, health);
-    match R::Async::select2(cancel, transferred).await {
-        Select2::First(closed) => Err(StreamingError::Closed(closed)),
-        Select2::Second(Ok(vote)) => Ok(SnapshotResponse::new(vote)),
-        Select2::Second(Err(why)) => Err(unreachable(&why)),
-    }
-}
-
-async fn transfer<R: Runtime>(
-    network: &Network<R>,
-    vote: Vote,
-    meta: &SnapshotMeta,
-    view: &Arc<StateView<R::Dir>>,
-    holding: Holding,
-    health: &Health,
-) -> Result<Vote, String> {
-    let (mut reached, mut stalled_retries) = (0, 0);
-    loop {
-        let begin = RaftCall::SnapshotBegin {
-            from_leader: vote,
-            meta: meta.clone(),
-        };
-        let RaftReply::SnapshotAt(there) = network.ask(begin, vec![], PIECE_DEADLINE).await? else {
-            return Err("unexpected response type".into());
-        };
-        stalled_retries = if there > reached {
-            0
-        } else {
-            stalled_retries + 1
-        };
-        reached = reached.max(there);
-        if stalled_retries > STALLED_RETRIES_MAX && !planted!("snapshot_pinned_for_ever") {
-            return Err("snapshot transfer stalled".into());
-        }
-        match send_pieces(network, vote, meta, view, holding, there).await {
-            Ok(vote) => return Ok(vote),
-            Err(TransferError::Peer(why)) => {
-                tracing::info!(name: LogEvent::SnapshotResumed.name(), why, "snapshot transfer interrupted; resuming");
-            }
-            Err(TransferError::Source(error)) => {
-                // A retry would read the same bytes. Another replica must lead and be the source.
-                health.source_failed(network.ends.group, &error);
-                return Err(error.to_string());
-            }
-        }
-        R::Async::sleep(RETRY).await;
-    }
-}
-
-/// Why a transfer failed.
-enum TransferError {
-    /// The connection or the receiver failed.
-    Peer(String),
-    /// The local state cannot be read.
-    Source(StoreError),
-}
-
-impl From<String> for TransferError {
-    fn from(why: String) -> Self {
-        Self::Peer(why)
-    }
-}
-
-async fn send_pieces<R: Runtime>(
-    network: &Network<R>,
-    vote: Vote,
-    meta: &SnapshotMeta,
-    view: &Arc<StateView<R::Dir>>,
-    holding: Holding,
-    there: u64,
-) -> Result<Vote, TransferError> {
-    let mut cursor = Cursor {
-        skip: there,
-        ..Cursor::default()
-    };
-    let mut in_flight = VecDeque::new();
-    let pieces = loop {
-        if there == ALL_PIECES {
-            break there;
-        }
-        // Off the executor, which has heartbeats to send: a piece is a megabyte, and many may have to be skipped.
-        let view = Arc::clone(view);
-        let read = move || cursor.read(&view, holding);
-        let read = network.log.runtime().blocking(Lane::Read, read).await;
-        let (read_to, next) = read.map_err(TransferError::Source)?;
-        cursor = read_to;
-        let Some(Piece {
-            pairs,
-            chunks,
-            payload,
-        }) = next
-        else {
-            break cursor.pieces;
-        };
-        assert!(
-            cursor.pieces > there,
-            "a piece that the receiver has is not sent again"
-        );
-        let listed: usize = chunks.iter().map(|(_, _, bytes)| *bytes as usize).sum();
-        assert_eq!(
-            listed,
-            payload.iter().map(Bytes::len).sum::<usize>(),
-            "a piece's payload holds exactly its chunk ranges"
-        );
-        let piece = SnapshotPiece {
-            last: meta.last_log_id,
-            number: cursor.pieces - 1,
-            pairs,
-            chunks,
-        };
-        let runtime = network.log.runtime();
-        let mut slot = network.pace.reserve(piece.bytes(), runtime.now().mono);
-        while let Some(pause) = network.pace.pause(&mut slot, runtime.now().mono) {
-            runtime.sleep(pause).await;
-        }
-        // The first poll sends it.
-        let sending = Box::pin(send_piece(network, piece, payload));
-        match select(sending, std::future::ready(())).await {
-            Either::Left((sent, _)) => sent?,
-            Either::Right(((), sending)) => in_flight.push_back(sending),
-        }
-        while in_flight.len() as u64 > pieces_ahead(network)
-            && let Some(oldest) = in_flight.pop_front()
-        {
-            oldest.await?;
-        }
-    };
-    for sending in in_flight {
-        sending.await?;
-    }
-    let end = RaftCall::SnapshotEnd {
-        from_leader: vote,
-        meta: meta.clone(),
-        pieces,
-    };
-    match network.ask(end, vec![], PIECE_DEADLINE * 4).await? {
-        RaftReply::SnapshotDone(vote) => Ok(vote),
-        _ => Err(TransferError::Peer(
-            "the receiver expects a different piece".into(),
-        )),
-    }
-}
-
-/// How many pieces may be unanswered when the next is sent. An older receiver rejects pieces that get out of order.
-fn pieces_ahead<R: Runtime>(network: &Network<R>) -> u64 {
-    if !network
-        .conn()
-        .is_ok_and(|conn| conn.peer_knows(Level::RESILIENCE))
-    {
-        return 0;
-    }
-    let parts = network.round_trip().as_millis() / ROUND_TRIP_PER_PIECE.as_millis();
-    PIECES_AHEAD_MAX.min(parts.try_into().unwrap_or(u64::MAX))
-}
-
-async fn send_piece<R: Runtime>(
-    network: &Network<R>,
-    piece: SnapshotPiece,
-    payload: Vec<Bytes>,
-) -> Result<(), TransferError> {
-    let next = piece.number + 1;
-    match network
-        .ask(RaftCall::SnapshotPiece(piece), payload, PIECE_DEADLINE)
-        .await?
-    {
-        RaftReply::SnapshotAt(at) if at == next => Ok(()),
-        _ => Err(TransferError::Peer(
-            "the receiver expects a different piece".into(),
-        )),
-    }
-}
-
 /// The content of a [`SnapshotPiece`], and its frame's payload.
 #[derive(Default, PartialEq)]
-struct Piece {
-    pairs: Vec<(Bytes, Bytes)>,
-    chunks: Vec<(Bytes, u64, u32)>,
-    payload: Vec<Bytes>,
+pub(super) struct Piece {
+    pub(super) pairs: Vec<(Bytes, Bytes)>,
+    pub(super) chunks: Vec<(Bytes, u64, u32)>,
+    pub(super) payload: Vec<Bytes>,
 }
 
 /// A position in a view: all keys come first, then all chunks. The same state always yields the same pieces.
 #[derive(Default)]
-struct Cursor {
+pub(super) struct Cursor {
     from: Vec<u8>,
     in_chunks: bool,
     done: bool,
     /// The number of pieces so far.
-    pieces: u64,
+    pub(super) pieces: u64,
     /// The number of pieces that the receiver has. Their data is not read.
     skip: u64,
 }
@@ -321,8 +124,16 @@ fn fit(pairs: &mut Vec<(Vec<u8>, Vec<u8>)>) {
 }
 
 impl Cursor {
+    /// A cursor for a receiver that already has `skip` pieces.
+    pub(super) fn skipping(skip: u64) -> Self {
+        Self {
+            skip,
+            ..Self::default()
+        }
+    }
+
     /// Reads the next piece that the receiver lacks, and returns the cursor after it.
-    fn read<D: Dir>(
+    pub(super) fn read<D: Dir>(
         mut self,
         view: &StateView<D>,
         holding: Holding,

@@ -31,13 +31,9 @@ use polyfs_net::log_event::{LogEvent, REPLICA_DESTROYED};
 use polyfs_net::notify::Notify;
 pub use polyfs_net::replica::ReplicaRecord;
 use polyfs_net::runtime::{Lane, Runtime};
-use polyfs_region::split::Pieces;
 use polyfs_schema::ids::{GroupId, ReplicaId};
-use polyfs_schema::kv::{Kv, KvError, KvRead};
+use polyfs_schema::kv::{Kv, KvError};
 use polyfs_schema::planted;
-use polyfs_schema::request::Leadership;
-use polyfs_schema::split::Split;
-use polyfs_schema::time::Now;
 use polyfs_store::state::{Reserve, SpaceLevel, StateDb, StoreError};
 use polyfs_store::wal::{LogError, Pressure};
 use thiserror::Error;
@@ -49,11 +45,9 @@ use super::kv::BatchKv;
 use super::log_driver::SharedLog;
 use super::region_size::SizeTracker;
 use super::snapshot::Snapshot;
-use super::types::{
-    GroupApplied, GroupCommand, LogId, SnapshotMeta, StoredMembership, TypeConfig, entry_bytes,
-};
-use crate::leading::Leading;
-use crate::store::DiskSpace;
+use super::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig, entry_bytes};
+use crate::layout::DiskSpace;
+pub use crate::machine::Machine;
 pub use check::Checked;
 pub use checkpoint::CheckpointError;
 pub use children::PendingChild;
@@ -76,40 +70,6 @@ const PENDING_BYTES_MAX: usize = 4 * PENDING_BYTES_ASK;
 const PENDING_PAUSE: Duration = Duration::from_millis(10);
 /// The most pauses of one commit: the checkpoint may itself be waiting for a commit.
 const PENDING_PAUSES: u32 = 100;
-
-/// What a group's entries do: a pure function of state and entry.
-pub trait Machine: Send + Sync + 'static {
-    /// Applies one command.
-    ///
-    /// # Errors
-    /// Only if the store fails, which stops the replica. A rejected command is a response, not an error.
-    fn apply(&self, kv: &mut dyn Kv, command: &GroupCommand) -> Result<GroupApplied, KvError>;
-
-    /// Applies a split whose members are the group's; `None` when it changes nothing.
-    ///
-    /// # Errors
-    /// As [`Self::apply`].
-    fn split(&self, kv: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvError> {
-        let _ = (kv, split);
-        Ok(None)
-    }
-
-    /// Creates the leader's own state machine, if the group has one. The group has had no leader for `vacancy`.
-    ///
-    /// # Errors
-    /// When the state can't be read.
-    fn lead(
-        &self,
-        leadership: Leadership,
-        vacancy: Duration,
-        seed: u64,
-        now: Now,
-        state: &dyn KvRead,
-    ) -> Result<Option<Box<dyn Leading>>, KvError> {
-        let _ = (leadership, vacancy, seed, now, state);
-        Ok(None)
-    }
-}
 
 /// The state of all groups on this node. Cheap to clone.
 pub struct SharedState<R: Runtime> {

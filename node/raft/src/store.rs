@@ -22,6 +22,8 @@ use polyfs_store::wal::{
 use thiserror::Error;
 
 use crate::identity::{self, IdentityError, StoreIdentity};
+use crate::layout::LOG_SEGMENTS;
+pub use crate::layout::{DiskSpace, SHARD_LINEAGE};
 use crate::retired::{self, MarkError, Marked};
 use crate::sealed_file::with_reserve;
 use crate::state::ReplicaRecord;
@@ -31,13 +33,9 @@ pub const STATE_FILE: &str = "state.redb";
 /// How errors name a missing file.
 const LOG_FILE: &str = "a file of the log (log-*)";
 const DATA_FILE: &str = "a data file (data-*), or the end of one,";
-/// The name of the node record that counts the log's segments.
-pub(crate) const LOG_SEGMENTS: &str = "log segments";
 
 /// The node record with a copy of the log's watermark. Unlike the file, it is synced, by each checkpoint.
 pub const WATERMARK: &str = "watermark";
-/// The lineage that holds the shards of sealed blocks. No replica owns it.
-pub const SHARD_LINEAGE: Lineage = Lineage(u64::from_be_bytes(*b"shards\0\0"));
 
 /// The sizes of the store's files and caches.
 #[derive(Clone, Debug, Default)]
@@ -411,15 +409,6 @@ fn verify_page_cache<D: Dir>(dir: &D) -> Result<(), StoreOpenError> {
         }
     }
     Ok(())
-}
-
-/// The space for file data, in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DiskSpace {
-    /// The total space.
-    pub total: u64,
-    /// The free space.
-    pub free: u64,
 }
 
 /// The former name of [`DiskSpace`].

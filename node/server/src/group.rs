@@ -6,7 +6,7 @@
 //! ```text
 //!  request ─▶ inbox ─▶ leader machine ─Propose─▶ client_write_many ─▶ Applied ─▶ inbox
 //!                          │   └──ReadIndex─▶ one round at a time ─▶ ReadReady ─▶ inbox
-//!                          └─Answer─▶ whoever asked
+//!                          └─Answer─▶ the client
 //! ```
 
 mod chunk_reads;

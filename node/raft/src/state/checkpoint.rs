@@ -15,8 +15,8 @@ use polyfs_store::wal::LogError;
 use thiserror::Error;
 
 use super::{ReplicaRecord, SharedState};
+use crate::layout::LOG_SEGMENTS;
 use crate::log_driver::SharedLog;
-use crate::store::LOG_SEGMENTS;
 
 /// The retry interval while space is short.
 const CHECKPOINT_RETRY: Duration = Duration::from_millis(100);

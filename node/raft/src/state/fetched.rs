@@ -29,17 +29,17 @@ pub struct Fetched {
     part: Part,
     map: Arc<PageMap>,
     bytes: Bytes,
-    _room: DiskSpace,
+    _room: Reservation,
 }
 
 /// A reservation of memory, released when it is dropped.
 #[derive(Debug)]
-struct DiskSpace {
+struct Reservation {
     bytes: usize,
     taken: Arc<AtomicUsize>,
 }
 
-impl Drop for DiskSpace {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.taken.fetch_sub(self.bytes, Ordering::AcqRel);
     }
@@ -56,7 +56,7 @@ pub struct Waiting {
 impl Waiting {
     /// Keeps bytes that were read with `map`, if they fit.
     pub(crate) fn hold(&self, part: Part, map: Arc<PageMap>, bytes: Bytes) -> Option<Fetched> {
-        let room = DiskSpace {
+        let room = Reservation {
             bytes: bytes.len(),
             taken: Arc::clone(&self.taken),
         };

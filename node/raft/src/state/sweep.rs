@@ -45,7 +45,7 @@ impl<R: Runtime> SharedState<R> {
             unused.remove(&lineage);
         }
         if !planted!("shards_swept") {
-            unused.remove(&crate::store::SHARD_LINEAGE);
+            unused.remove(&crate::layout::SHARD_LINEAGE);
         }
         Ok(unused)
     }

@@ -185,7 +185,10 @@ mod tests {
     #[test]
     fn a_long_log_waits_only_for_responsive_members() {
         assert!(!is_long(20_000 - LOG_ENTRIES_MAX, None), "not long");
-        assert!(is_long(1, None), "nobody is there, or others lead");
+        assert!(
+            is_long(1, None),
+            "no member responds, or this is a follower"
+        );
         assert!(is_long(1, Some(19_900)));
         assert!(!is_long(1, Some(0)), "a snapshot is on its way to it");
         let installed = 15_000;

@@ -1,0 +1,46 @@
+//! The interface between a group's log and its state machine.
+
+use std::time::Duration;
+
+use polyfs_region::split::Pieces;
+use polyfs_schema::kv::{Kv, KvError, KvRead};
+use polyfs_schema::request::Leadership;
+use polyfs_schema::split::Split;
+use polyfs_schema::time::Now;
+
+use crate::leading::Leading;
+use crate::types::{GroupApplied, GroupCommand};
+
+/// What a group's entries do: a pure function of state and entry.
+pub trait Machine: Send + Sync + 'static {
+    /// Applies one command.
+    ///
+    /// # Errors
+    /// Only if the store fails, which stops the replica. A rejected command is a response, not an error.
+    fn apply(&self, kv: &mut dyn Kv, command: &GroupCommand) -> Result<GroupApplied, KvError>;
+
+    /// Applies a split whose members are the group's; `None` when it changes nothing.
+    ///
+    /// # Errors
+    /// As [`Self::apply`].
+    fn split(&self, kv: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvError> {
+        let _ = (kv, split);
+        Ok(None)
+    }
+
+    /// Creates the leader's own state machine, if the group has one. The group has had no leader for `vacancy`.
+    ///
+    /// # Errors
+    /// When the state can't be read.
+    fn lead(
+        &self,
+        leadership: Leadership,
+        vacancy: Duration,
+        seed: u64,
+        now: Now,
+        state: &dyn KvRead,
+    ) -> Result<Option<Box<dyn Leading>>, KvError> {
+        let _ = (leadership, vacancy, seed, now, state);
+        Ok(None)
+    }
+}
