@@ -29,6 +29,7 @@ mod tidy;
 mod verify;
 mod workspace;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
@@ -67,6 +68,11 @@ enum Task {
     Bench(bench::Arguments),
     /// Make the binary tarball, the Debian package and the container image
     Package(package::Arguments),
+    /// Write the latest release's data to xtask/fixtures, for later builds to open (as root)
+    Fixture {
+        /// The polyfs binary of that release
+        binary: PathBuf,
+    },
     /// One acceptance line in a process of its own; for `accept` itself
     #[command(hide = true)]
     AcceptLine(accept::LineArguments),
@@ -86,6 +92,7 @@ fn main() -> ExitCode {
         Task::Fuzz(arguments) => fuzz::run(&arguments),
         Task::Package(arguments) => package::run(&arguments),
         Task::Bench(arguments) => bench::run(&arguments),
+        Task::Fixture { binary } => accept::generate_fixture(binary),
         Task::AcceptLine(arguments) => accept::run_line(&arguments),
     };
     match result {

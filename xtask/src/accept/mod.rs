@@ -24,6 +24,7 @@ mod entries;
 mod erasure;
 mod faults;
 mod files;
+mod fixture;
 mod format;
 mod formation;
 mod hosts;
@@ -178,6 +179,7 @@ const TABLE: &[&Line] = &[
     &scrub::SCRUB,
     &format::OLD,
     &format::RELEASED,
+    &fixture::RELEASED_VOLUMES,
     &packages::DEB,
     &packages::TARBALL,
     &idle::IDLE,
@@ -344,6 +346,20 @@ pub(crate) fn rolling_upgrade(
     Ok(())
 }
 
+/// `cargo xtask fixture`: has `binary`, a build of the latest release, write that release's fixture.
+pub(crate) fn generate_fixture(binary: PathBuf) -> Result<()> {
+    let options = runner::Options {
+        binary: Some(binary),
+        ..runner::Options::default()
+    };
+    let outcomes = runner::run(&Workspace::load()?, &[&fixture::GENERATE], &options)?;
+    ensure!(
+        runner::counts(&outcomes).passed == 1,
+        "the fixture was not written"
+    );
+    Ok(())
+}
+
 /// What `--only` asks for.
 fn chosen(pattern: &str) -> Vec<&'static Line> {
     if let Some(line) = LONG.iter().find(|line| line.id == pattern) {
@@ -410,7 +426,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 
 /// The line of that id.
 fn find(id: &str) -> Option<&'static Line> {
-    let mut all = TABLE.iter().chain(LONG).copied().chain([&upgrade::ROLLING]);
+    let unlisted = [&upgrade::ROLLING, &fixture::GENERATE];
+    let mut all = TABLE.iter().chain(LONG).copied().chain(unlisted);
     all.find(|line| line.id == id)
 }
 
