@@ -9,7 +9,7 @@ use super::fields::{Fields, Style, is_non_exhaustive};
 use super::impls::Impls;
 use super::index::{Api, ItemId, Target, needs_feature};
 use super::pairing::Pairing;
-use super::scope::{Scope, instantiate, own_arguments, parameters};
+use super::scope::{Scope, instantiate, own_arguments, parameters, with_supertraits};
 use super::term::{Head, PLUS, Term};
 
 /// Traits that the compiler implements and that stable Rust cannot name.
@@ -236,7 +236,8 @@ impl<'a> Comparison<'a> {
 
     /// Reports the requirements that only the new item has.
     fn bounds(&mut self, subject: &str, old: &BTreeSet<Term>, new: &BTreeSet<Term>) {
-        let old: BTreeSet<Term> = old.iter().map(|it| self.pairing.translate(it)).collect();
+        let old = old.iter().map(|it| self.pairing.translate(it)).collect();
+        let old = with_supertraits(self.new, old);
         // A requirement without parameters comes from an alias or an impl that became more general. No user must meet it.
         let is_open = |term: &&Term| {
             term.arguments[0]

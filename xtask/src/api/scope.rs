@@ -73,6 +73,29 @@ pub(super) fn instantiate(api: &Api, target: &Target, arguments: Vec<Term>) -> T
     Term::new(head, values.chain(constraints).collect())
 }
 
+/// `subject: bound`.
+fn requirement(subject: &Term, bound: Term) -> Term {
+    Term::syntax("", ": ", "", vec![subject.clone(), bound])
+}
+
+/// These requirements, and those that follow from the supertraits of the workspace's traits.
+pub(super) fn with_supertraits(api: &Api, mut pending: Vec<Term>) -> BTreeSet<Term> {
+    let mut all = BTreeSet::new();
+    while let Some(term) = pending.pop() {
+        if let [subject, bound] = term.arguments.as_slice()
+            && let Head::Item(id, _) = bound.head
+            && let item @ ItemEnum::Trait(definition) = &api.item(id).inner
+        {
+            let scope = Scope::new(api, id).with_self(subject.clone());
+            let scope = scope.bind(item, &bound.arguments);
+            let supertraits = definition.bounds.iter().map(|it| scope.bound(it));
+            pending.extend(supertraits.map(|it| requirement(subject, it)));
+        }
+        all.insert(term);
+    }
+    all
+}
+
 impl<'a> Scope<'a> {
     /// The scope of an item, in which each parameter stands for itself.
     pub(super) fn new(api: &'a Api, item: ItemId) -> Self {
@@ -311,8 +334,6 @@ impl<'a> Scope<'a> {
 
     /// Each requirement of an item's generics as `Type: Bound`, wherever it is written, the implicit `Sized` included.
     pub(super) fn requirements(&self, item: &ItemEnum) -> BTreeSet<Term> {
-        let requirement =
-            |subject: &Term, bound| Term::syntax("", ": ", "", vec![subject.clone(), bound]);
         let mut written: Vec<(Term, &[GenericBound])> = Vec::new();
         let mut outlives: Vec<(&String, &[String])> = Vec::new();
         let mut all = BTreeSet::new();

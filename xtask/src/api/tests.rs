@@ -75,6 +75,8 @@ pub fn f(_: impl Fn(u8)) {} | pub fn f(_: impl Fn(i8)) {} | signature-changed
 pub struct A; pub fn f(_: A) {} | pub struct A; pub mod m { pub struct A; } pub fn f(_: m::A) {} | signature-changed
 pub fn f<'a, T: Copy + Send>(_: &'a T) {} | pub fn f<'b, U>(_: &'b U) where U: Send {} |
 pub fn f<T>(_: T) {} | pub fn f<T: Copy>(_: T) {} | bounds-changed
+pub trait S: Copy {} pub trait R: S {} pub fn f<T: R>() {} | pub trait S: Copy {} pub trait R: S {} pub fn f<T: R + Copy>() {} |
+pub trait R: Copy {} pub fn f<T: R>() {} | pub trait R: Copy {} pub fn f<T: R + Send>() {} | bounds-changed
 pub fn f<T: ?Sized>(_: &T) {} | pub fn f<T>(_: &T) {} | bounds-changed
 pub fn f<T>() {} | pub fn f<T, U>() {} | generics-changed
 pub struct A(u8); | pub struct A<T>(T); | generics-changed
