@@ -9,7 +9,7 @@ use madsim::rand::RngCore;
 
 /// 64 random bits.
 pub(crate) fn bits() -> u64 {
-    if madsim::runtime::Handle::try_current().is_err() {
+    if madsim::time::TimeHandle::try_current().is_none() {
         return 0;
     }
     madsim::rand::thread_rng().next_u64()

@@ -16,21 +16,44 @@ use crate::trace::{Recorder, Trace};
 struct Context {
     clocks: BTreeMap<NodeId, MachineClock>,
     recorder: Recorder,
+    cleanups: Vec<Box<dyn FnOnce()>>,
 }
 
 thread_local! {
     static CONTEXT: RefCell<Context> = RefCell::default();
+    /// The clock of the running world. Asking madsim for it clones the handle each time.
+    static TIME: RefCell<Option<TimeHandle>> = const { RefCell::new(None) };
 }
 
 /// Forgets the last simulation of this thread.
 pub(crate) fn reset() {
     CONTEXT.with_borrow_mut(|context| *context = Context::default());
+    TIME.take();
+}
+
+/// Remembers the clock of the running simulation until [`reset`].
+pub(crate) fn cache_time() {
+    TIME.set(Some(TimeHandle::current()));
+}
+
+/// Registers a function for [`clean_up`].
+pub(crate) fn at_end(cleanup: Box<dyn FnOnce()>) {
+    CONTEXT.with_borrow_mut(|context| context.cleanups.push(cleanup));
+}
+
+/// Calls the registered functions. The executor must still be running.
+pub(crate) fn clean_up() {
+    for cleanup in CONTEXT.with_borrow_mut(|context| std::mem::take(&mut context.cleanups)) {
+        cleanup();
+    }
 }
 
 /// Nanoseconds of true time since the simulation began; 0 outside one.
 pub(crate) fn true_now() -> u64 {
-    TimeHandle::try_current().map_or(0, |time| {
-        u64::try_from(time.elapsed().as_nanos()).expect("a simulation ends within 584 years")
+    let elapsed = TIME.with_borrow(|time| time.as_ref().map(TimeHandle::elapsed));
+    let elapsed = elapsed.or_else(|| TimeHandle::try_current().map(|time| time.elapsed()));
+    elapsed.map_or(0, |elapsed| {
+        u64::try_from(elapsed.as_nanos()).expect("a simulation ends within 584 years")
     })
 }
 

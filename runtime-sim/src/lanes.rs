@@ -4,6 +4,7 @@
 //! inside the delay that the disk asks for, so that a crash may find it done and not yet answered, or not yet done.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,10 +79,10 @@ async fn run(drive: &Drive, lane: Lane, job: Job) {
         u64::try_from(delay.as_nanos()).expect("delays are short"),
     ));
     wait(before).await;
-    wait_while_stalled(drive).await;
+    wait_while_stalled(drive, lane).await;
     let answer = job();
     wait(delay - before).await;
-    wait_while_stalled(drive).await;
+    wait_while_stalled(drive, lane).await;
     answer();
 }
 
@@ -91,7 +92,8 @@ async fn wait(span: Duration) {
     }
 }
 
-async fn wait_while_stalled(drive: &Drive) {
+async fn wait_while_stalled(drive: &Drive, lane: Lane) {
+    poll_fn(|task| drive.poll_lane(lane, task)).await;
     while context::true_now() < drive.stalled_until() {
         Sleep::until(drive.stalled_until()).await;
     }

@@ -258,3 +258,28 @@ fn a_crash_may_find_work_done_and_not_yet_answered() {
         "{done_unanswered} {not_done}"
     );
 }
+
+#[test]
+fn a_paused_lane_blocks_only_its_own_work_until_it_is_resumed() {
+    World::run(1, async |world| {
+        let machine = world.machine("one");
+        let runtime = machine.attach();
+        machine.disk().pause_lane(Lane::Log);
+        let mut paused = Box::pin(runtime.blocking(Lane::Log, || 1));
+        assert_eq!(runtime.blocking(Lane::Read, || 2).await, 2);
+        assert!(SimAsync::timeout(60 * SECOND, &mut paused).await.is_err());
+        machine.disk().resume_lanes();
+        assert_eq!(paused.await, 1);
+    });
+}
+
+#[test]
+fn the_end_of_a_run_drops_the_tasks_of_its_machines() {
+    let ticks = World::run(1, async |world| {
+        let (machine, ticks) = ticker(&world, "one");
+        world.sleep(3 * SECOND).await;
+        assert_eq!(machine.runtime_clones(), 2);
+        ticks
+    });
+    assert_eq!(Arc::strong_count(&ticks), 1);
+}

@@ -456,3 +456,37 @@ fn a_peer_that_reads_nothing_breaks_a_sender_that_waits_for_it() {
         });
     }
 }
+
+#[test]
+fn a_frozen_machine_keeps_its_connections_and_receives_after_the_thaw() {
+    World::run(1, async |world| {
+        let (server, received) = echo(&world, "server");
+        world.sleep(SECOND).await;
+        let runtime = world.machine("client").attach();
+        world.network().freeze(&server);
+        let (mut sender, mut receiver) = runtime.net().dial("server:7000").await.unwrap();
+        runtime.spawn(async move {
+            sender.send(vec![numbered(7)]).await.unwrap();
+        });
+        world.sleep(60 * SECOND).await;
+        assert!(received.lock().is_empty());
+        world.network().thaw(&server);
+        assert_eq!(number(&receiver.receive().await.unwrap()), 7);
+    });
+}
+
+#[test]
+fn a_rejected_dial_fails_at_once_until_the_network_heals() {
+    World::run(1, async |world| {
+        let (server, _) = echo(&world, "server");
+        let client = world.machine("client");
+        let runtime = client.attach();
+        world.sleep(SECOND).await;
+        world.network().reject_between(&client, &server);
+        let start = world.now();
+        assert!(runtime.net().dial("server:7000").await.is_err());
+        assert!(world.now() - start < SECOND / 10);
+        world.network().heal_between(&client, &server);
+        assert!(runtime.net().dial("server:7000").await.is_ok());
+    });
+}

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -9,7 +10,7 @@ use polyfs_net::runtime::Lane;
 
 use super::media::Media;
 use super::moments::{Image, Moment};
-use super::{PowerLossHook, Shared, SimDir};
+use super::{DriveDir, PowerLossHook, Shared, SimDir};
 use crate::{chance, context};
 
 /// How often an operation fails.
@@ -36,6 +37,7 @@ pub(super) struct Faults {
     pub(super) capacity: u64,
     delays: [Range<Duration>; 3],
     stalled_until: u64,
+    paused: [bool; 3],
 }
 
 impl Default for Faults {
@@ -50,6 +52,7 @@ impl Default for Faults {
             capacity: 1 << 40,
             delays: std::array::from_fn(|_| Duration::ZERO..Duration::ZERO),
             stalled_until: 0,
+            paused: [false; 3],
         }
     }
 }
@@ -90,6 +93,7 @@ impl Drive {
         Self(Arc::new(Shared {
             media: Mutex::new(Media::new(machine)),
             on_power_loss: Mutex::new(None),
+            paused_tasks: Mutex::default(),
         }))
     }
 
@@ -104,10 +108,10 @@ impl Drive {
         media.boot += 1;
         media.in_use = true;
         media.powered = true;
-        SimDir {
+        SimDir::on_drive(DriveDir {
             shared: Arc::clone(&self.0),
             boot: media.boot,
-        }
+        })
     }
 
     pub(crate) fn cut_power(&self) {
@@ -213,6 +217,28 @@ impl Drive {
     pub fn stall(&self, span: Duration) {
         let until = context::true_now() + u64::try_from(span.as_nanos()).expect("stalls are short");
         self.0.media.lock().faults.stalled_until = until;
+    }
+
+    /// Blocking work on a lane neither starts nor completes until [`Drive::resume_lanes`].
+    pub fn pause_lane(&self, lane: Lane) {
+        self.0.media.lock().faults.paused[slot(lane)] = true;
+    }
+
+    /// Resumes all paused lanes.
+    pub fn resume_lanes(&self) {
+        self.0.media.lock().faults.paused = [false; 3];
+        for task in std::mem::take(&mut *self.0.paused_tasks.lock()) {
+            task.wake();
+        }
+    }
+
+    /// Ready unless the lane is paused.
+    pub(crate) fn poll_lane(&self, lane: Lane, task: &Context<'_>) -> Poll<()> {
+        if !self.0.media.lock().faults.paused[slot(lane)] {
+            return Poll::Ready(());
+        }
+        self.0.paused_tasks.lock().push(task.waker().clone());
+        Poll::Pending
     }
 
     /// How long blocking work takes on a lane. Nothing unless set; what is not zero is a millisecond at least.

@@ -10,6 +10,7 @@
 //! Which failure happens where is drawn from the seed; *that* one happens is asked for through [`Drive`].
 
 mod changes;
+mod dir;
 mod drive;
 mod media;
 mod moments;
@@ -17,10 +18,12 @@ mod pages;
 mod power;
 
 use std::sync::Arc;
+use std::task::Waker;
 
 use parking_lot::Mutex;
 use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode, Space};
 
+pub use dir::{SimDir, SimDisk};
 pub use drive::{DiskStats, Drive, Fails};
 use media::{FileId, Media};
 pub use moments::{Image, Moment, Survivors};
@@ -34,6 +37,8 @@ const DIRECT_ALIGNMENT: usize = 4096;
 pub(crate) struct Shared {
     media: Mutex<Media>,
     on_power_loss: Mutex<Option<PowerLossHook>>,
+    /// The tasks that wait for a paused lane.
+    paused_tasks: Mutex<Vec<Waker>>,
 }
 
 pub(crate) type PowerLossHook = Arc<dyn Fn() + Send + Sync>;
@@ -66,13 +71,13 @@ impl Shared {
 
 /// The data directory of one boot of a machine. Cheap to clone.
 #[derive(Clone)]
-pub struct SimDir {
+pub(crate) struct DriveDir {
     shared: Arc<Shared>,
     boot: u64,
 }
 
 /// One open file, of one boot.
-pub struct SimDisk {
+pub(crate) struct DriveFile {
     shared: Arc<Shared>,
     boot: u64,
     file: FileId,
@@ -86,15 +91,15 @@ fn assert_plain(name: &str) {
     );
 }
 
-impl Dir for SimDir {
-    type Disk = SimDisk;
+impl Dir for DriveDir {
+    type Disk = DriveFile;
 
-    fn open(&self, name: &str, mode: OpenMode) -> Result<SimDisk, DiskError> {
+    fn open(&self, name: &str, mode: OpenMode) -> Result<DriveFile, DiskError> {
         assert_plain(name);
         let file = self
             .shared
             .operate(self.boot, |media| media.open(name, mode.create))?;
-        Ok(SimDisk {
+        Ok(DriveFile {
             shared: Arc::clone(&self.shared),
             boot: self.boot,
             file,
@@ -125,7 +130,7 @@ impl Dir for SimDir {
     }
 }
 
-impl SimDisk {
+impl DriveFile {
     fn operate<T>(
         &self,
         operation: impl FnOnce(&mut Media, FileId) -> Result<T, DiskError>,
@@ -149,7 +154,7 @@ impl SimDisk {
     }
 }
 
-impl Disk for SimDisk {
+impl Disk for DriveFile {
     fn len(&self) -> Result<u64, DiskError> {
         self.operate(|media, file| Ok(media.len(file)))
     }
@@ -181,7 +186,7 @@ impl Disk for SimDisk {
     }
 }
 
-impl Drop for SimDisk {
+impl Drop for DriveFile {
     fn drop(&mut self) {
         let mut media = self.shared.media.lock();
         if media.is_of_boot(self.boot) {

@@ -97,6 +97,12 @@ impl Pages {
             if page.is_none() && [0; PAGE].starts_with(bytes) {
                 return;
             }
+            // Replacing a whole page needs neither zeros nor a copy of a shared page first.
+            if bytes.len() == PAGE {
+                let copy: Arc<[u8]> = Arc::from(bytes);
+                *page = Some(copy.try_into().expect("it has the length of a page"));
+                return;
+            }
             let page = page.get_or_insert_with(|| Arc::new([0; PAGE]));
             Arc::make_mut(page)[inside].copy_from_slice(bytes);
         });

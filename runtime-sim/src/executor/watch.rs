@@ -1,6 +1,5 @@
 //! A watch channel whose waiters wake in the order in which they began to wait.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -22,15 +21,25 @@ struct Shared<T> {
 #[derive(Default)]
 struct Waiters {
     next: u64,
-    wakers: BTreeMap<u64, Waker>,
+    /// Sorted by ticket number.
+    wakers: Vec<(u64, Waker)>,
+}
+
+fn wake_all(waiters: &Mutex<Waiters>) {
+    let mut wakers = std::mem::take(&mut waiters.lock().wakers);
+    for (_, waker) in wakers.drain(..) {
+        waker.wake();
+    }
+    // Keeps the allocation for the next wait.
+    let mut waiters = waiters.lock();
+    if waiters.wakers.is_empty() {
+        waiters.wakers = wakers;
+    }
 }
 
 impl<T> Shared<T> {
     fn notify(&self) {
-        let wakers = std::mem::take(&mut self.waiters.lock().wakers);
-        for (_, waker) in wakers {
-            waker.wake();
-        }
+        wake_all(&self.waiters);
     }
 
     fn changed(&self) {
@@ -144,14 +153,17 @@ impl Place<'_> {
             waiters.next += 1;
             waiters.next
         });
-        waiters.wakers.insert(number, waker.clone());
+        match waiters.wakers.binary_search_by_key(&number, |(of, _)| *of) {
+            Ok(at) => waiters.wakers[at].1.clone_from(waker),
+            Err(at) => waiters.wakers.insert(at, (number, waker.clone())),
+        }
     }
 }
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
         if let Some(number) = self.number {
-            self.waiters.lock().wakers.remove(&number);
+            self.waiters.lock().wakers.retain(|(of, _)| *of != number);
         }
     }
 }

@@ -238,7 +238,7 @@ impl End {
     }
 
     /// Whether this end may send to `peer`.
-    pub(super) fn room(&mut self, peer: &Self, now: u64, waker: &Waker) -> Room {
+    pub(super) fn room(&mut self, peer: &Self, frozen: bool, now: u64, waker: &Waker) -> Room {
         self.notice_silence(now);
         if let Some((at, why)) = &self.breaks
             && *at <= now
@@ -250,6 +250,10 @@ impl End {
         });
         if end_arrived && !peer.is_held() {
             return Room::Ended(reset());
+        }
+        if frozen {
+            self.sender = Some(waker.clone());
+            return Room::Wait(self.deadline());
         }
         if peer.is_held() && peer.inbox_bytes >= WINDOW {
             self.sender = Some(waker.clone());

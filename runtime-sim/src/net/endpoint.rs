@@ -106,6 +106,11 @@ impl Net for SimNet {
     type Sender = SimSender;
     type Receiver = SimReceiver;
 
+    fn machine_id(&self) -> Option<u128> {
+        let Self(at) = self;
+        at.fabric.lock().topology.host(at.machine).machine_id
+    }
+
     async fn listen(&self, address: &str) -> Result<SimListener, NetError> {
         let Self(at) = self;
         at.check_alive()?;

@@ -112,6 +112,10 @@ impl Fabric {
         self.lock().topology.host_mut(id).principal = principal;
     }
 
+    pub(crate) fn set_machine_id(&self, id: MachineId, machine_id: u128) {
+        self.lock().topology.host_mut(id).machine_id = Some(machine_id);
+    }
+
     pub(crate) fn set_uplink(&self, id: MachineId, bytes_per_second: Option<u64>) {
         self.lock().bandwidth.set_uplink(id, bytes_per_second);
     }
@@ -150,6 +154,14 @@ pub(crate) struct Wiring<'a>(&'a mut Topology);
 impl Wiring<'_> {
     pub(crate) fn cut(&mut self, from: MachineId, to: MachineId) {
         self.0.cut(from, to);
+    }
+
+    pub(crate) fn reject(&mut self, from: MachineId, to: MachineId) {
+        self.0.reject(from, to);
+    }
+
+    pub(crate) fn set_frozen(&mut self, id: MachineId, frozen: bool) {
+        self.0.host_mut(id).frozen = frozen;
     }
 
     pub(crate) fn isolate(&mut self, id: MachineId) {
@@ -357,6 +369,9 @@ impl State {
         from: (MachineId, u64),
         to: (MachineId, u16),
     ) -> Result<ConnectionId, NetError> {
+        if self.topology.rejects(from.0, to.0) {
+            return Err(NetError::Failed("host unreachable".into()));
+        }
         let port = self.topology.ephemeral_port(from.0);
         let peer = format!("{}:{port}", self.topology.host(from.0).ip);
         let Some(queue) = self
@@ -409,7 +424,8 @@ impl State {
             return Room::Ended(NetError::Closed);
         };
         let (end, peer) = two(ends, side);
-        end.room(peer, context::true_now(), waker)
+        let frozen = [end.machine, peer.machine].map(|id| self.topology.host(id).frozen);
+        end.room(peer, frozen.contains(&true), context::true_now(), waker)
     }
 
     /// Sends one frame; the network may damage it, or break the connection at it.

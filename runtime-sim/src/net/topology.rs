@@ -29,6 +29,10 @@ pub(super) struct Host {
     pub(super) life: u64,
     /// What its connections prove to their peers.
     pub(super) principal: Principal,
+    /// What [`Net::machine_id`](polyfs_net::runtime::Net::machine_id) returns on it.
+    pub(super) machine_id: Option<u128>,
+    /// Sends to it and from it block.
+    pub(super) frozen: bool,
     next_port: u16,
 }
 
@@ -37,6 +41,8 @@ pub(super) struct Host {
 pub(super) struct Topology {
     hosts: BTreeMap<MachineId, Host>,
     cuts: BTreeSet<(MachineId, MachineId)>,
+    /// The directions in which a dial fails at once.
+    rejects: BTreeSet<(MachineId, MachineId)>,
     everywhere: LinkSettings,
     links: BTreeMap<(MachineId, MachineId), LinkSettings>,
 }
@@ -49,6 +55,8 @@ impl Topology {
             powered: false,
             life: 0,
             principal: Principal::default(),
+            machine_id: None,
+            frozen: false,
             next_port: 40_000,
         };
         assert!(
@@ -83,10 +91,20 @@ impl Topology {
 
     pub(super) fn heal(&mut self, from: MachineId, to: MachineId) {
         self.cuts.remove(&(from, to));
+        self.rejects.remove(&(from, to));
+    }
+
+    pub(super) fn reject(&mut self, from: MachineId, to: MachineId) {
+        self.rejects.insert((from, to));
+    }
+
+    pub(super) fn rejects(&self, from: MachineId, to: MachineId) -> bool {
+        self.rejects.contains(&(from, to))
     }
 
     pub(super) fn heal_all(&mut self) {
         self.cuts.clear();
+        self.rejects.clear();
     }
 
     pub(super) fn others(&self, id: MachineId) -> Vec<MachineId> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use crate::clock::MachineClock;
 use crate::disk::Drive;
@@ -49,6 +50,8 @@ struct Inner {
     next: Arc<Mutex<Option<Task>>>,
     state: Mutex<State>,
     starts: Mutex<u64>,
+    /// Those of the last boot, which only its runtimes hold.
+    lanes: Mutex<Weak<Lanes>>,
 }
 
 impl Machine {
@@ -85,6 +88,7 @@ impl Machine {
                 next,
                 state: Mutex::new(State::Off),
                 starts: Mutex::new(0),
+                lanes: Mutex::default(),
             }),
         };
         let weak = Arc::downgrade(&machine.inner);
@@ -93,7 +97,20 @@ impl Machine {
                 Self { inner }.crash();
             }
         }));
+        let weak = Arc::downgrade(&machine.inner);
+        context::at_end(Box::new(move || {
+            if let Some(inner) = Weak::upgrade(&weak) {
+                Self { inner }.dismantle();
+            }
+        }));
         machine
+    }
+
+    /// Drops its tasks and its program, which may refer to each other and to the machine.
+    fn dismantle(&self) {
+        self.kill();
+        drop(self.inner.program.lock().take());
+        drop(self.inner.next.lock().take());
     }
 
     pub(super) fn id(&self) -> MachineId {
@@ -130,6 +147,12 @@ impl Machine {
         *self.inner.starts.lock()
     }
 
+    /// How many clones of the runtime of its last boot exist, for finding leaks.
+    #[must_use]
+    pub fn runtime_clones(&self) -> usize {
+        self.inner.lanes.lock().strong_count()
+    }
+
     /// Installs a program and starts it; each restart calls it anew. When it returns, the process has ended, with all
     /// its tasks.
     ///
@@ -155,7 +178,33 @@ impl Machine {
         self.boot();
     }
 
-    fn boot(&self) {
+    /// Runs a program once, and waits for its end. Its future need not be `Send`.
+    ///
+    /// # Panics
+    /// When a program runs already.
+    pub async fn run<F>(&self, program: impl FnOnce() -> F + Send + 'static)
+    where
+        F: Future<Output = ()> + 'static,
+    {
+        let (running, ended) = oneshot::channel::<()>();
+        drop(self.attach());
+        self.launch(Box::pin(async move {
+            let task = madsim::task::spawn_local(program());
+            // Both fail only if the machine is killed, which also ends the program.
+            let _ = task.await;
+            drop(running);
+        }));
+        let _ = ended.await;
+    }
+
+    /// Boots it without a program, and returns the runtime for use by the caller's own tasks, so that a test can hold a
+    /// node and call it. [`Machine::kill`] and [`Machine::crash`] take away the runtime's network and disk, but the
+    /// tasks remain the caller's: they are not ended or paused, and openraft's timers follow the caller's clock.
+    ///
+    /// # Panics
+    /// When a program runs already.
+    #[must_use]
+    pub fn attach(&self) -> SimRuntime {
         let inner = &self.inner;
         let before = std::mem::replace(&mut *inner.state.lock(), State::Running);
         assert_ne!(
@@ -169,7 +218,9 @@ impl Machine {
         }
         *inner.starts.lock() += 1;
         context::record("start", &[inner.id.into()]);
-        let runtime = SimRuntime {
+        let lanes = Arc::new(Lanes::new(inner.drive.clone()));
+        *inner.lanes.lock() = Arc::downgrade(&lanes);
+        SimRuntime {
             clock: inner.clock.clone(),
             net: SimNet(Attachment {
                 fabric: inner.fabric.clone(),
@@ -177,16 +228,24 @@ impl Machine {
                 life: inner.fabric.start(inner.id),
             }),
             dir: inner.drive.boot(),
-            lanes: Arc::new(Lanes::new(inner.drive.clone())),
-        };
-        let program = inner.program.lock().clone();
+            lanes,
+        }
+    }
+
+    fn boot(&self) {
+        let runtime = self.attach();
+        let program = self.inner.program.lock().clone();
         let program = program.expect("a machine is restarted after it was started");
+        self.launch(Box::pin(async move { program(runtime).await }));
+    }
+
+    fn launch(&self, main: Task) {
         let machine = self.clone();
-        *inner.next.lock() = Some(Box::pin(async move {
-            program(runtime).await;
+        *self.inner.next.lock() = Some(Box::pin(async move {
+            main.await;
             machine.kill();
         }));
-        inner.handle.restart(inner.node);
+        self.inner.handle.restart(self.inner.node);
     }
 
     /// Cuts its power, without a word to anyone: what was not synced is lost, kept or torn as the seed has it.

@@ -58,7 +58,13 @@ impl World {
             context::reset();
             let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
             let handle = runtime.handle().clone();
-            let result = runtime.block_on(async move { test(Self::new(handle)).await });
+            let result = runtime.block_on(async move {
+                context::cache_time();
+                let result = test(Self::new(handle)).await;
+                // The executor does not drop tasks that wait for each other, unless their machine is killed.
+                context::clean_up();
+                result
+            });
             context::reset();
             result
         };
@@ -80,6 +86,12 @@ impl World {
                 machines: Mutex::new(0),
             }),
         }
+    }
+
+    /// A further world in this run, with the same time and trace but its own machines and network.
+    #[must_use]
+    pub fn separate(&self) -> Self {
+        Self::new(self.inner.handle.clone())
     }
 
     /// Adds a machine, without power, at the next address of 10.0.0.0/16.

@@ -40,6 +40,34 @@ impl Network {
             .rewire("isolate", |wiring| wiring.isolate(machine.id()));
     }
 
+    /// Makes dials between two machines fail at once until they are healed, as a firewall's reject rule would.
+    /// Established connections continue: see [`Network::break_between`].
+    pub fn reject_between(&self, one: &Machine, other: &Machine) {
+        self.0.rewire("reject", |wiring| {
+            wiring.reject(one.id(), other.id());
+            wiring.reject(other.id(), one.id());
+        });
+    }
+
+    /// Blocks every send to and from a machine until [`Network::thaw`]. Its connections stay open and dials succeed,
+    /// so its peers see a paused process, but its tasks keep running.
+    pub fn freeze(&self, machine: &Machine) {
+        self.0
+            .rewire("freeze", |wiring| wiring.set_frozen(machine.id(), true));
+    }
+
+    /// Lets the blocked sends of a frozen machine and its peers proceed.
+    pub fn thaw(&self, machine: &Machine) {
+        self.0
+            .rewire("thaw", |wiring| wiring.set_frozen(machine.id(), false));
+    }
+
+    /// Sets the machine ID that its programs report; they have none by default. Machines with the same ID model
+    /// containers on one host.
+    pub fn set_machine_id(&self, machine: &Machine, machine_id: u128) {
+        self.0.set_machine_id(machine.id(), machine_id);
+    }
+
     /// Opens the ways between two machines again.
     pub fn heal_between(&self, one: &Machine, other: &Machine) {
         self.0.rewire("heal", |wiring| {
