@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use polyfs_node::log_event::LogEvent;
+use polyfs_net::log_event::LogEvent;
 
 /// The distinct events logged at level ERROR: their type, and `target: message`.
 #[derive(Clone, Debug, Default)]

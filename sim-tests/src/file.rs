@@ -1,6 +1,6 @@
 //! An open file of a mount, for calls that no history tells of: whoever makes them judges them.
 
-use polyfs_node::client::ClientHandle;
+use polyfs_driver::ClientHandle;
 use polyfs_schema::attr::{FileKind, NewInode};
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;

@@ -12,6 +12,7 @@
 pub mod alarms;
 pub mod cluster;
 mod file;
+pub mod logging;
 mod marks;
 pub mod sequences;
 mod verdict;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use polyfs_model::marks::{Marks, Table};
-use polyfs_node::log_event::LogEvent;
+use polyfs_net::log_event::LogEvent;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::{DefaultGuard, Interest};

@@ -10,14 +10,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use polyfs_client::ClientConfig;
+use polyfs_driver::{self as client, ClientHandle};
 use polyfs_model::generate::Workload;
 use polyfs_model::history::History;
-use polyfs_node::client::{self, ClientHandle};
-use polyfs_node::founding::{self, Founding};
-use polyfs_node::node::Node;
-use polyfs_node::runtime::Lane;
-use polyfs_node::store::{Store, StoreConfig};
-use polyfs_node::{Runtime as _, identity, machines};
+use polyfs_net::Runtime as _;
+use polyfs_net::runtime::Lane;
+use polyfs_raft::store::{Store, StoreConfig};
+use polyfs_raft::{identity, machines};
 use polyfs_region::audit;
 use polyfs_region::mem::MemKv;
 use polyfs_runtime_sim::{Machine, SimRuntime, Trace, World};
@@ -26,6 +25,8 @@ use polyfs_schema::kv::{Kv as _, KvError, KvRead};
 use polyfs_schema::limits::WRITE_BACK_BYTES_MAX;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::Space;
+use polyfs_server::bootstrap::{self, Bootstrap};
+use polyfs_server::node::Node;
 use polyfs_store::disk::Dir as _;
 use polyfs_store::extents::DataConfig;
 use polyfs_store::state::{ReserveConfig, StateConfig};
@@ -206,14 +207,14 @@ pub(crate) async fn up(
     }
     let machines = Arc::new(machines::of_group);
     let node = Node::start(runtime.clone(), store, "0.0.0.0:7000", machines).await?;
-    let founding = Founding {
+    let options = Bootstrap {
         process: 1,
         uid: 0,
         gid: 0,
         zone: String::new(),
         capacity: 0,
     };
-    founding::found(&node, &founding).await?;
+    bootstrap::bootstrap(&node, &options).await?;
     let config = ClientConfig {
         volume: "default".into(),
         read_only: false,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join;
 use parking_lot::Mutex;
 use polyfs_master::operator::{Answer, Order};
-use polyfs_node::Runtime as _;
+use polyfs_net::Runtime as _;
 use polyfs_runtime_sim::World;
 use polyfs_schema::request::Space;
 

@@ -38,12 +38,12 @@ use polyfs_master::controller::health::Verdict as Health;
 use polyfs_master::status::ClusterStatus;
 use polyfs_model::history::History;
 use polyfs_model::marks::Marks;
-use polyfs_node::node::Node;
-use polyfs_node::runtime::Lane;
+use polyfs_net::runtime::Lane;
 use polyfs_runtime_sim::{Image, Machine, SimRuntime, Survivors, Trace, World};
 use polyfs_schema::ids::{ClusterId, GroupId};
 use polyfs_schema::limits::REGION_REPLICAS_GOAL;
 use polyfs_schema::place::Ino;
+use polyfs_server::node::Node;
 
 use self::checkers::consensus::Laws;
 use self::checkers::durability::Promises;

@@ -10,21 +10,18 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 use openraft_rt::watch::WatchReceiver as _;
+use polyfs_access::Access;
+use polyfs_access::fsck;
 use polyfs_client::ClientConfig;
+use polyfs_driver::{self as client, ClientHandle};
 use polyfs_master::controller::Directive;
 use polyfs_master::operator;
 use polyfs_model::generate::Workload;
-use polyfs_node::access::Access;
-use polyfs_node::client::{self, ClientHandle};
-use polyfs_node::find::Finder;
-use polyfs_node::founding::{self, Founding};
-use polyfs_node::fsck;
-use polyfs_node::join::{Broken, JoinConfig, join};
-use polyfs_node::node::Node;
-use polyfs_node::runtime::Net as _;
-use polyfs_node::store::{Store, StoreConfig};
-use polyfs_node::waypoint;
-use polyfs_node::{Runtime as _, machines};
+use polyfs_net::Runtime as _;
+use polyfs_net::find::Finder;
+use polyfs_net::runtime::Net as _;
+use polyfs_raft::machines;
+use polyfs_raft::store::{Store, StoreConfig};
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::limits::WRITE_BACK_BYTES_MAX;
@@ -32,6 +29,10 @@ use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::place::{Ino, Place};
 use polyfs_schema::request::Space;
 use polyfs_schema::time::Instant;
+use polyfs_server::bootstrap::{self, Bootstrap};
+use polyfs_server::join::{Broken, JoinConfig, join};
+use polyfs_server::node::Node;
+use polyfs_server::waypoint;
 use polyfs_store::disk::Dir as _;
 use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
@@ -182,14 +183,14 @@ async fn come_up<T>(
     let node = Node::start_on(runtime.clone(), store, (listener, address), machines).await?;
     let look = watched(&node, started);
     if joined.node == NodeId(1) {
-        let founding = Founding {
+        let options = Bootstrap {
             uid: 0,
             gid: 0,
             zone: plan.zone(number),
             capacity: 0,
             process,
         };
-        founding::found_once(&node, &founding).await?;
+        bootstrap::bootstrap_once(&node, &options).await?;
     }
     let broken = joined.stay(node.clone());
     Ok((node, broken, look))
@@ -232,7 +233,7 @@ async fn watch(node: Node<SimRuntime>, shared: Shared, look: Box<dyn Fn() + Send
                 shared.seen.mark("replica replaced");
             }
         }
-        let leads = |replica: polyfs_node::raft::replica::Replica<SimRuntime>| replica.is_leader();
+        let leads = |replica: polyfs_raft::replica::Replica<SimRuntime>| replica.is_leader();
         if node.replica(GroupId::MASTER).is_some_and(leads)
             && let Some(MasterReply::Status(status)) = node.ask_master(MasterRequest::Status).await
         {

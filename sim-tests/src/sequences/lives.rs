@@ -7,18 +7,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::channel::oneshot;
+use polyfs_access::Access;
+use polyfs_driver::ClientHandle;
 use polyfs_model::history::History;
 use polyfs_model::reference::Tree;
-use polyfs_node::Runtime as _;
-use polyfs_node::access::Access;
-use polyfs_node::client::ClientHandle;
-use polyfs_node::node::Node;
-use polyfs_node::store::StoreConfig;
+use polyfs_net::Runtime as _;
+use polyfs_raft::store::StoreConfig;
 use polyfs_runtime_sim::{Drive, Image, Moment, SimRuntime, Survivors};
 use polyfs_schema::attr::{FileKind, SetAttr};
 use polyfs_schema::limits::FIRST_REGIONS_PER_KIND;
 use polyfs_schema::place::{Ino, PLACES};
 use polyfs_schema::vfs::{Call, Handle, LockOwner, Outcome, Reply};
+use polyfs_server::node::Node;
 use polyfs_store::wal::LogConfig;
 
 use super::operation::{

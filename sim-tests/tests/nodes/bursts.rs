@@ -1,4 +1,4 @@
-//! Much file data at once: it goes to a majority first, and that costs nothing but time when a node fails meanwhile.
+//! A burst of file data goes to a quorum first. A node failure during the burst costs only time.
 
 use std::time::Duration;
 
@@ -6,16 +6,16 @@ use bytes::Bytes;
 use futures::future::{join, join_all};
 use openraft_rt::watch::WatchReceiver as _;
 use polyfs_schema::limits::{BACKLOG_WAIT_MAX, RAFT_HEARTBEAT};
-use tokio::time::{Instant, sleep};
 
+use crate::support::time::{Instant, sleep};
 use crate::support::world::{GROUP, NODES, World, name};
 use crate::support::{each, once, seeds};
 
 const CHUNKS: u64 = 8;
-/// For a round of messages and syncs.
+/// Enough for a round of messages and syncs.
 const ROUND: Duration = Duration::from_millis(50);
 
-/// A world whose replicas are level, and its leader.
+/// A world whose replicas have converged, and its leader.
 async fn level(seed: u64) -> (World, u64) {
     let world = World::new(seed).await;
     world.put(0, 0, Bytes::new()).await;
@@ -25,14 +25,14 @@ async fn level(seed: u64) -> (World, u64) {
     (world, leader)
 }
 
-/// Writes the same chunks each time; how long it took.
+/// Writes the same chunks each time, and returns how long that took.
 async fn burst(world: &World, fill: u8) -> Duration {
     let (begun, chunk) = (Instant::now(), Bytes::from(vec![fill; 1 << 20]));
     join_all((0..CHUNKS).map(|key| world.put(key, fill.into(), chunk.clone()))).await;
     begun.elapsed()
 }
 
-/// The last index that a node's log has purged, and the last that it has.
+/// The last purged index and the last index of a node's log.
 fn log_of(world: &World, node: u64) -> (Option<u64>, Option<u64>) {
     let replica = world.nodes[&node].replica(GROUP).expect("it runs");
     let metrics = replica.metrics();
@@ -40,7 +40,7 @@ fn log_of(world: &World, node: u64) -> (Option<u64>, Option<u64>) {
     (metrics.purged.map(|id| id.index()), metrics.last_log_index)
 }
 
-/// The follower that has all that its leader has, and the one that has not.
+/// The follower that is up to date, and the one that lags.
 fn relied_on_and_spared(world: &World, leader: u64) -> (u64, u64) {
     let follower = |is_level: bool| {
         let mut followers = (1..=NODES).filter(|node| *node != leader);
@@ -53,8 +53,8 @@ fn relied_on_and_spared(world: &World, leader: u64) -> (u64, u64) {
 }
 
 #[test]
-fn a_burst_goes_to_a_majority_first_and_then_to_all() {
-    once(async {
+fn a_burst_goes_to_a_quorum_first_and_then_to_all() {
+    once(async || {
         let (world, leader) = level(1).await;
         burst(&world, 1).await;
         sleep(ROUND).await;
@@ -66,8 +66,8 @@ fn a_burst_goes_to_a_majority_first_and_then_to_all() {
 }
 
 #[test]
-fn a_burst_goes_on_when_the_follower_that_is_relied_on_stands_still() {
-    once(async {
+fn a_burst_continues_when_the_preferred_follower_is_paused() {
+    once(async || {
         let (world, leader) = level(2).await;
         burst(&world, 1).await;
         let (relied_on, _) = relied_on_and_spared(&world, leader);
@@ -81,16 +81,16 @@ fn a_burst_goes_on_when_the_follower_that_is_relied_on_stands_still() {
 }
 
 #[test]
-fn the_next_leader_has_what_was_held_back() {
+fn the_next_leader_has_the_entries_that_were_held_back() {
     each(seeds(3..6), async |seed| {
         let (mut world, leader) = level(seed).await;
-        // What is overwritten only the logs hold, so they want to be shortened.
+        // Only the logs hold overwritten data, which triggers their compaction.
         for fill in 1..=5 {
             burst(&world, fill).await;
         }
         sleep(ROUND).await;
         let (relied_on, spared) = relied_on_and_spared(&world, leader);
-        // Until there have been some checkpoints, whenever the election would have been.
+        // Long enough for some checkpoints, whenever the election happens.
         world.fabric.cut(&name(relied_on), &name(spared), true);
         world.kill(leader).await;
         sleep(Duration::from_millis(2_500)).await;
@@ -107,14 +107,14 @@ fn the_next_leader_has_what_was_held_back() {
 
 #[test]
 fn a_payload_that_others_commit_first_is_stored_once() {
-    once(async {
+    once(async || {
         let (world, leader) = level(6).await;
         let free = || world.nodes[&leader].room().free;
         let before = free();
-        world.fabric.stop_disk(&name(leader));
+        world.fabric.stall_disk(&name(leader));
         let goes_on = async {
             sleep(2 * RAFT_HEARTBEAT).await;
-            world.fabric.let_disk_go_on(&name(leader));
+            world.fabric.resume_disk(&name(leader));
         };
         join(burst(&world, 1), goes_on).await;
         sleep(2 * RAFT_HEARTBEAT).await;
@@ -124,8 +124,8 @@ fn a_payload_that_others_commit_first_is_stored_once() {
 }
 
 #[test]
-fn a_spared_follower_that_is_to_lead_is_sent_everything() {
-    once(async {
+fn a_deferred_follower_catches_up_before_a_leadership_transfer() {
+    once(async || {
         let (world, leader) = level(7).await;
         burst(&world, 1).await;
         let (_, spared) = relied_on_and_spared(&world, leader);
@@ -141,16 +141,16 @@ fn a_spared_follower_that_is_to_lead_is_sent_everything() {
     });
 }
 
-/// P2: its group commits without its disk. Here no master is there to take the lead from it.
+/// P2: the group commits without the leader's disk, and there is no master here to transfer the leadership.
 #[test]
-fn a_leader_whose_disk_stands_still_falls_silent() {
-    once(async {
+fn a_leader_with_a_stalled_disk_stops_its_heartbeats() {
+    once(async || {
         let (world, leader) = level(8).await;
-        world.fabric.stop_disk(&name(leader));
+        world.fabric.stall_disk(&name(leader));
         world.put(1, 1, Bytes::new()).await;
         sleep(Duration::from_secs(4)).await;
         assert_ne!(world.leader(), Some(leader), "it still leads");
-        world.fabric.let_disk_go_on(&name(leader));
+        world.fabric.resume_disk(&name(leader));
         world.converge().await;
     });
 }

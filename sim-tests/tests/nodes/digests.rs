@@ -1,13 +1,13 @@
 //! Scrub compares the replicas of each group.
 
 use std::cell::Cell;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyfs_node::access::Access;
-use polyfs_node::find::Finder;
-use polyfs_node::scrub::{self, Comparison};
+use polyfs_access::Access;
+use polyfs_access::scrub::{self, Comparison};
+use polyfs_net::find::Finder;
+use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::{Level, Levels};
 use polyfs_store::state::{RegionKv as _, StateDb};
@@ -15,10 +15,10 @@ use polyfs_store::state::{RegionKv as _, StateDb};
 use crate::rollback::{three_nodes, wait, write};
 use crate::support::cluster::Cluster;
 use crate::support::world::store_config;
-use crate::support::{Machine as Host, once};
+use crate::support::{data_dir, once, time};
 
-pub(crate) async fn operator(cluster: &Cluster) -> Access<Host> {
-    let host = Host::new(&cluster.fabric, "operator", 1);
+pub(crate) async fn operator(cluster: &Cluster) -> Access<SimRuntime> {
+    let host = cluster.fabric.host("operator");
     let finder = Finder::nodes(host.clone(), vec![cluster.nodes[&1].address()]);
     Access::outside(host, finder).await.expect("node 1 runs")
 }
@@ -30,7 +30,7 @@ pub(crate) async fn compare(cluster: &Cluster) -> Comparison {
 
 #[test]
 fn replicas_are_equal_under_write_load() {
-    once(async {
+    once(async || {
         let cluster = three_nodes(1, Levels::BUILD).await;
         let (mount, is_done) = (cluster.mount(1).await, Cell::new(false));
         let load = async {
@@ -38,7 +38,7 @@ fn replicas_are_equal_under_write_load() {
                 mount
                     .write(mount.root, &format!("f{number}"), &[7; 20_000])
                     .await;
-                tokio::time::sleep(Duration::from_millis(4)).await;
+                time::sleep(Duration::from_millis(4)).await;
             }
         };
         let comparisons = async {
@@ -56,12 +56,12 @@ fn replicas_are_equal_under_write_load() {
 #[test]
 fn a_replica_with_other_content_and_valid_checksums_is_set_aside() {
     for changes_chunk in [true, false] {
-        once(async {
+        once(async move || {
             let mut cluster = three_nodes(1, Levels::BUILD).await;
             write(&cluster, 1, "file", 1).await;
             wait(3).await;
             cluster.kill(3).await;
-            let dir = Arc::new(cluster.dirs[&3].clone());
+            let dir = data_dir(&cluster.dirs[&3]);
             let db = StateDb::open(dir, store_config().state, &[]).unwrap().db;
             let view = db.view().unwrap();
             let first_chunk = |of| Some((of, view.chunk_keys(of, &[], None, 1).unwrap().pop()?));
@@ -107,7 +107,7 @@ fn replicas_that_were_not_compared_are_reported() {
         (Level::RESILIENCE, "only 2 of 3"),
         (Level::SPLITS, "feature level 3"),
     ] {
-        once(async {
+        once(async move || {
             let mut cluster = three_nodes(1, Levels::BUILD.up_to(level)).await;
             cluster.kill(3).await;
             wait(8).await;

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_node::raft::types::{Vote, log_id};
-use polyfs_node::wire::{RaftCall, Refused, Reply, VoteAsk};
+use polyfs_net::replica::{Vote, log_id};
+use polyfs_net::wire::{RaftCall, Refused, Reply, VoteAsk};
 
 use crate::support::world::{GROUP, NODES, World, name};
-use crate::support::{each, once};
+use crate::support::{each, once, time};
 
 async fn sleep_ms(ms: u64) {
-    tokio::time::sleep(Duration::from_millis(ms)).await;
+    time::sleep(Duration::from_millis(ms)).await;
 }
 
 fn highest_term(world: &World) -> u64 {
@@ -40,12 +40,12 @@ fn a_killed_leader_is_replaced_in_one_election_after_400_ms() {
             world.fabric.cut(&name(leader), &name(follower), true);
         }
         world.put(1, 2, Bytes::new()).await;
-        let killed = tokio::time::Instant::now();
+        let killed = time::Instant::now();
         world.kill(leader).await;
         if restarts {
             world.start(leader).await;
         }
-        tokio::time::sleep_until(killed + Duration::from_millis(390)).await;
+        time::sleep_until(killed + Duration::from_millis(390)).await;
         assert_eq!(highest_term(&world), term, "seed {seed}: too early");
         sleep_ms(160).await;
         assert!(
@@ -77,7 +77,7 @@ fn resets_and_refusals_at_one_follower_depose_no_leader() {
 
 #[test]
 fn a_reset_of_all_connections_deposes_no_leader() {
-    once(async {
+    once(async || {
         let (world, leader, _) = settled(1).await;
         let term = highest_term(&world);
         for node in 1..=NODES {
@@ -95,7 +95,7 @@ fn a_reset_of_all_connections_deposes_no_leader() {
 /// The leader serves reads on this follower's acknowledgements again.
 #[test]
 fn a_follower_refuses_votes_again_when_its_leader_is_back() {
-    once(async {
+    once(async || {
         let (world, leader, follower) = settled(2).await;
         world.fabric.cut(&name(leader), &name(follower), true);
         sleep_ms(600).await;
@@ -117,7 +117,7 @@ fn a_follower_refuses_votes_again_when_its_leader_is_back() {
 /// A follower of an older release behaves like one that saw no reset: it keeps the full lease.
 #[test]
 fn a_follower_that_saw_nothing_votes_after_the_full_lease() {
-    once(async {
+    once(async || {
         let (world, leader, follower) = settled(3).await;
         let term = highest_term(&world);
         world.fabric.freeze(&name(leader));

@@ -1,19 +1,20 @@
-//! Leaders that die, stop or come back at once, and lost majorities: what clients see of it.
+//! What clients see when a leader is killed, paused or restarted at once, and when the quorum is lost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
+use polyfs_runtime_sim::SimAsync;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::place::Ino;
-use tokio::time::Instant;
 
 use crate::support::cluster::{Cluster, Mount};
+use crate::support::time::Instant;
 use crate::support::world::name;
-use crate::support::{Executor, each, once, seeds};
+use crate::support::{each, once, seeds, time};
 
 /// A fault in a minority shows as latency of at most this: an election, and a round in which mounts re-assert what they
 /// hold (P8).
@@ -23,14 +24,14 @@ const HUNG: Duration = Duration::from_secs(600);
 
 /// Three nodes; node 1, the founder, leads everything.
 async fn three(seed: u64) -> Cluster {
-    let mut cluster = Cluster::found(seed).await;
+    let mut cluster = Cluster::bootstrap(seed).await;
     cluster.join().await;
     cluster.join().await;
     cluster.until_ok(3).await;
     cluster
 }
 
-/// A mount that writes new files, synced, one after the other, and reads what the other one wrote last.
+/// A mount that writes and syncs one new file after another, and reads the other mount's latest file.
 struct Writer {
     mount: Arc<Mount>,
     dir: Ino,
@@ -38,7 +39,7 @@ struct Writer {
 }
 
 impl Writer {
-    /// Works until told to stop; how many files it wrote and the longest it took.
+    /// Runs until stopped. Returns the number of files written and the longest latency.
     async fn work(self, stop: Arc<AtomicBool>) -> (usize, Duration) {
         let (mut written, mut longest) = (0, Duration::ZERO);
         while !stop.load(Ordering::Acquire) {
@@ -49,13 +50,13 @@ impl Writer {
             self.mount.append_shared(self.dir, "shared", b"x").await;
             longest = longest.max(begin.elapsed());
             written += 1;
-            tokio::time::sleep(Duration::from_millis(40)).await;
+            time::sleep(Duration::from_millis(40)).await;
         }
         (written, longest)
     }
 }
 
-/// Two mounts at work on nodes 2 and 3 while `disturb` happens; the longest gap either saw.
+/// Runs mounts on nodes 2 and 3 during `disturb`, and returns the longest pause that either saw.
 async fn longest_gap(
     cluster: &mut Cluster,
     disturb: impl AsyncFnOnce(&mut Cluster),
@@ -72,11 +73,11 @@ async fn longest_gap(
             Arc::new(cluster.mount(node).await)
         };
         let writer = Writer { mount, dir, label };
-        works.push(Executor::spawn(writer.work(Arc::clone(&stop))));
+        works.push(SimAsync::spawn(writer.work(Arc::clone(&stop))));
     }
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    time::sleep(Duration::from_secs(3)).await;
     disturb(cluster).await;
-    tokio::time::sleep(Duration::from_secs(12)).await;
+    time::sleep(Duration::from_secs(12)).await;
     stop.store(true, Ordering::Release);
     let (mut written, mut longest) = (0, Duration::ZERO);
     for work in works {
@@ -89,7 +90,7 @@ async fn longest_gap(
     (written, longest)
 }
 
-/// Runs a seed, which must end; no call fails, and no gap is over the bound.
+/// Runs a seed, which must terminate with no failed call and no pause above the bound.
 async fn short_pause(what: &str, seed: u64, disturb: impl AsyncFnOnce(&mut Cluster)) -> Cluster {
     let run = async {
         let mut cluster = three(seed).await;
@@ -98,7 +99,7 @@ async fn short_pause(what: &str, seed: u64, disturb: impl AsyncFnOnce(&mut Clust
         assert!(longest < GAP_MAX, "seed {seed}: a gap of {longest:?}");
         cluster
     };
-    let ended = tokio::time::timeout(HUNG, run).await;
+    let ended = time::timeout(HUNG, run).await;
     ended.unwrap_or_else(|_| panic!("seed {seed}: {what}: it has no end"))
 }
 
@@ -115,7 +116,7 @@ fn a_leader_killed_and_restarted_at_once_is_a_short_pause() {
     each(seeds(10..13), async |seed| {
         let disturb = async |cluster: &mut Cluster| {
             cluster.kill(1).await;
-            tokio::time::sleep(Duration::from_millis(200)).await;
+            time::sleep(Duration::from_millis(200)).await;
             cluster.start(1).await;
         };
         let cluster = short_pause("restarted", seed, disturb).await;
@@ -124,11 +125,11 @@ fn a_leader_killed_and_restarted_at_once_is_a_short_pause() {
 }
 
 #[test]
-fn a_stopped_leader_is_a_short_pause() {
+fn a_paused_leader_is_a_short_pause() {
     each(seeds(20..23), async |seed| {
         let disturb = async |cluster: &mut Cluster| {
             cluster.fabric.freeze(&name(1));
-            tokio::time::sleep(Duration::from_secs(10)).await;
+            time::sleep(Duration::from_secs(10)).await;
             cluster.fabric.thaw(&name(1));
         };
         let cluster = short_pause("stopped", seed, disturb).await;
@@ -139,15 +140,15 @@ fn a_stopped_leader_is_a_short_pause() {
     });
 }
 
-/// The disk of node 1, which leads everything, stands still for 5 s.
+/// The disk of node 1, which leads every group, stalls for 5 s.
 async fn with_a_stalled_disk(seed: u64) {
     let disturb = async |cluster: &mut Cluster| {
-        cluster.fabric.stop_disk(&name(1));
-        tokio::time::sleep(Duration::from_secs(5)).await;
+        cluster.fabric.stall_disk(&name(1));
+        time::sleep(Duration::from_secs(5)).await;
         for group in cluster.groups() {
             assert_ne!(cluster.leader(group), Some(1), "seed {seed}: {group}");
         }
-        cluster.fabric.let_disk_go_on(&name(1));
+        cluster.fabric.resume_disk(&name(1));
     };
     let cluster = short_pause("disk stood still", seed, disturb).await;
     cluster.until_ok(3).await;
@@ -155,13 +156,13 @@ async fn with_a_stalled_disk(seed: u64) {
 
 /// P2: its group commits without its disk, so nothing else would end its leadership.
 #[test]
-fn a_leader_whose_disk_stands_still_leads_no_more() {
+fn a_leader_with_a_stalled_disk_is_replaced() {
     each(seeds(50..53), with_a_stalled_disk);
 }
 
 #[test]
-fn a_lost_majority_is_an_error_in_time_and_service_resumes() {
-    once(async {
+fn a_lost_quorum_is_a_timely_error_and_service_resumes() {
+    once(async || {
         let mut cluster = three(30).await;
         let mount = cluster.mount(3).await;
         let dir = mount.make_dir("dir").await;
@@ -195,10 +196,10 @@ fn a_lost_majority_is_an_error_in_time_and_service_resumes() {
     });
 }
 
-/// P8: a master that hears nobody holds nobody's silence against them.
+/// P8: a master that receives no heartbeats at all expires no session.
 #[test]
 fn an_outage_of_the_whole_network_ends_no_session() {
-    once(async {
+    once(async || {
         let cluster = three(60).await;
         let mount = cluster.mount(2).await;
         let dir = mount.make_dir("dir").await;
@@ -214,27 +215,27 @@ fn an_outage_of_the_whole_network_ends_no_session() {
         for (a, b) in wires {
             cluster.fabric.cut(&name(a), &name(b), true);
         }
-        tokio::time::sleep(Duration::from_secs(20)).await;
+        time::sleep(Duration::from_secs(20)).await;
         for (a, b) in wires {
             cluster.fabric.heal(&name(a), &name(b));
         }
-        tokio::time::sleep(Duration::from_secs(15)).await;
+        time::sleep(Duration::from_secs(15)).await;
         mount.write(dir, "after", b"after").await;
         assert_eq!(living(), before);
     });
 }
 
-/// A master whose replica of group 0 is gone takes itself for it no more, and finds who is.
+/// A master whose replica of group 0 is destroyed steps down and finds the new master.
 #[test]
-fn who_was_master_finds_the_next_one() {
-    once(async {
+fn a_former_master_finds_its_successor() {
+    once(async || {
         let cluster = three(70).await;
         let master = cluster.leader(GroupId::MASTER).expect("there is one");
         let node = &cluster.nodes[&master];
         let replica = node.replica(GroupId::MASTER).expect("it leads").id();
         let destroyed = node.destroy_replica(GroupId::MASTER, replica).await;
         destroyed.expect("the disk works");
-        tokio::time::sleep(Duration::from_secs(10)).await;
+        time::sleep(Duration::from_secs(10)).await;
         let reply = node.ask_master(MasterRequest::Stats).await;
         assert!(matches!(reply, Some(MasterReply::Stats(_))), "{reply:?}");
     });
@@ -242,7 +243,7 @@ fn who_was_master_finds_the_next_one() {
 
 #[test]
 fn the_end_of_a_session_reaches_every_region_and_is_forgotten() {
-    once(async {
+    once(async || {
         let cluster = three(40).await;
         let mount = cluster.mount(2).await;
         let dir = mount.make_dir("dir").await;
@@ -263,7 +264,7 @@ fn the_end_of_a_session_reaches_every_region_and_is_forgotten() {
             if session(&cluster).is_none() {
                 break;
             }
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            time::sleep(Duration::from_millis(100)).await;
         }
         assert_eq!(
             session(&cluster),

@@ -11,11 +11,11 @@ use polyfs_schema::vfs::{
     AllocateMode, Call, CallContext, CopySource, Handle, OpenFlags, Outcome, Reply,
 };
 use polyfs_store::memory::Dice;
-use tokio::time::sleep;
 
 use crate::support::cluster::{Cluster, Mount};
 use crate::support::once;
-use crate::support::world::leave_room;
+use crate::support::time::sleep;
+use crate::support::world::leave_free;
 
 const MIB: usize = 1 << 20;
 
@@ -98,9 +98,9 @@ async fn written_at_rest(cluster: &Cluster) -> usize {
 
 #[test]
 fn unaligned_appends_are_written_once() {
-    once(async {
+    once(async || {
         const APPEND: usize = 250_001;
-        let mut cluster = Cluster::found(1).await;
+        let mut cluster = Cluster::bootstrap(1).await;
         let (mount, content) = (cluster.mount(1).await, noise(16 * APPEND));
         let file = create(&mount, "log", &[]).await;
         for (number, data) in content.chunks(APPEND).enumerate() {
@@ -122,8 +122,8 @@ fn unaligned_appends_are_written_once() {
 
 #[test]
 fn a_fragmented_chunk_is_rewritten_once_when_the_node_is_idle_and_has_space() {
-    once(async {
-        let mut cluster = Cluster::found(2).await;
+    once(async || {
+        let mut cluster = Cluster::bootstrap(2).await;
         let (mount, content) = (cluster.mount(1).await, noise(MIB));
         let file = create(&mount, "table", &content).await;
         for round in 0..150 {
@@ -131,12 +131,12 @@ fn a_fragmented_chunk_is_rewritten_once_when_the_node_is_idle_and_has_space() {
             write(&mount, file, offset, &content[offset..][..4096]).await;
             sleep(Duration::from_millis(100)).await;
         }
-        leave_room(&cluster.dirs[&1], 24 << 20);
+        leave_free(&cluster.dirs[&1], 24 << 20);
         assert!(
             written_at_rest(&cluster).await < 2 * MIB,
             "rewritten while busy or nearly full"
         );
-        leave_room(&cluster.dirs[&1], 1 << 30);
+        leave_free(&cluster.dirs[&1], 1 << 30);
         drop(mount);
         cluster.kill(1).await;
         cluster.start(1).await;
@@ -150,8 +150,8 @@ fn a_fragmented_chunk_is_rewritten_once_when_the_node_is_idle_and_has_space() {
 
 #[test]
 fn copies_survive_failovers_and_each_other() {
-    once(async {
-        let mut cluster = Cluster::found(3).await;
+    once(async || {
+        let mut cluster = Cluster::bootstrap(3).await;
         cluster.join().await;
         cluster.join().await;
         cluster.until_ok(3).await;
@@ -183,8 +183,8 @@ fn copies_survive_failovers_and_each_other() {
 
 #[test]
 fn a_copy_on_a_full_disk_fails_without_growing_the_file() {
-    once(async {
-        let cluster = Cluster::found(4).await;
+    once(async || {
+        let cluster = Cluster::bootstrap(4).await;
         let mount = cluster.mount(1).await;
         let (source, target) = (
             create(&mount, "a", &noise(MIB)).await,

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use futures::channel::oneshot;
-use polyfs_node::conn::OutgoingRequest;
-use polyfs_node::raft::history::{Announcement, History};
-use polyfs_node::raft::state::{ReplicaRecord, SetAside};
-use polyfs_node::raft::types::{Membership, SnapshotMeta, StoredMembership, Vote, log_id};
-use polyfs_node::wire::{Refused, Reply};
+use polyfs_net::conn::OutgoingRequest;
+use polyfs_net::replica::ReplicaRecord;
+use polyfs_net::replica::history::{Announcement, History};
+use polyfs_net::replica::{Membership, SnapshotMeta, StoredMembership, Vote, log_id};
+use polyfs_net::wire::{Refused, Reply};
+use polyfs_raft::state::SetAside;
 use polyfs_region as region;
 use polyfs_schema::codec;
 use polyfs_schema::extensions::{Extensions, Tag};
@@ -85,8 +86,8 @@ fn batches_and_command_levels_are_used_only_at_level_4() {
         (Level::SPLITS, Level::FIRST),
         (Level::VOLUMES, Level::VOLUMES),
     ] {
-        once(async move {
-            let mut cluster = Cluster::found_knowing(72, Levels::BUILD.up_to(newest)).await;
+        once(async move || {
+            let mut cluster = Cluster::bootstrap_with_levels(72, Levels::BUILD.up_to(newest)).await;
             cluster.join().await;
             cluster.join().await;
             cluster.until_ok(3).await;

@@ -1,4 +1,4 @@
-//! Audits of a living cluster: nothing is found that is not there, and what is there is found.
+//! Audits of a running cluster report no false findings and miss no real ones.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
-use polyfs_node::access::Access;
-use polyfs_node::fsck::{self, Report};
-use polyfs_node::wire::{Call as WireCall, Reply};
+use polyfs_access::Access;
+use polyfs_access::fsck::{self, Report};
+use polyfs_net::wire::{Call as WireCall, Reply};
 use polyfs_region::audit::Finding;
+use polyfs_runtime_sim::{SimAsync, SimRuntime};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::ids::{Fence, Renewal, SessionId};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
@@ -21,17 +22,16 @@ use polyfs_schema::request::{
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::{Call, RenameMode};
 
-use crate::support::Machine as Host;
 use crate::support::handmade::*;
 use crate::support::world::*;
-use crate::support::{Executor, each, once, seeds};
+use crate::support::{each, once, seeds, time};
 
-async fn audit(access: &Access<Host>) -> Report {
+async fn audit(access: &Access<SimRuntime>) -> Report {
     let report = fsck::run(access.clone(), &|_| {}).await;
     report.expect("all regions are served")
 }
 
-/// Makes, moves, links and removes until told to stop; the number of rounds.
+/// Creates, renames, links and removes until stopped. Returns the number of rounds.
 async fn churn(mount: Mount, name: &'static str, stop: Arc<AtomicBool>) -> u32 {
     let (root, mut rounds) = (mount.root, 0);
     let one = mount
@@ -68,7 +68,7 @@ async fn churn(mount: Mount, name: &'static str, stop: Arc<AtomicBool>) -> u32 {
             to_dir: to,
             to_name: to_name.clone(),
         };
-        // Names may be taken by an earlier round: what matters is that something happens.
+        // An earlier round may have taken the name. Only the activity matters.
         let _ = mount.call(link).await;
         let _ = mount.call(moved(from, to)).await;
         let sub = mount.make(from, "sub", FileKind::Directory).await;
@@ -90,19 +90,19 @@ async fn churn(mount: Mount, name: &'static str, stop: Arc<AtomicBool>) -> u32 {
 }
 
 #[test]
-fn a_living_cluster_has_no_findings() {
+fn a_running_cluster_has_no_findings() {
     each(seeds(90..92), async |seed| {
         let world = World::new(seed).await;
-        found_cluster(&world).await;
+        bootstrap_cluster(&world).await;
         let stop = Arc::new(AtomicBool::new(false));
         let mut users = Vec::new();
         for name in ["a", "b"] {
             let mount = Mount::outside(&world, name).await;
-            users.push(Executor::spawn(churn(mount, name, Arc::clone(&stop))));
+            users.push(SimAsync::spawn(churn(mount, name, Arc::clone(&stop))));
         }
         let access = outside(&world, "tool").await;
         for _ in 0..6 {
-            tokio::time::sleep(Duration::from_millis(700)).await;
+            time::sleep(Duration::from_millis(700)).await;
             let report = audit(&access).await;
             assert_eq!(report.findings, vec![], "seed {seed}");
         }
@@ -120,7 +120,7 @@ fn a_living_cluster_has_no_findings() {
     });
 }
 
-async fn lines(access: &Access<Host>) -> Vec<RegionLine> {
+async fn lines(access: &Access<SimRuntime>) -> Vec<RegionLine> {
     for _ in 0..20 {
         if let Some(MasterReply::Map { lines, .. }) = access.ask_master(MasterRequest::Map).await {
             return lines;
@@ -129,8 +129,13 @@ async fn lines(access: &Access<Host>) -> Vec<RegionLine> {
     panic!("cannot reach the master");
 }
 
-/// Asks whoever leads the data region of a line.
-async fn ask(access: &Access<Host>, line: &RegionLine, body: RequestBody, bytes: Bytes) -> Answer {
+/// Sends a request to the leader of a data region.
+async fn ask(
+    access: &Access<SimRuntime>,
+    line: &RegionLine,
+    body: RequestBody,
+    bytes: Bytes,
+) -> Answer {
     for _ in 0..20 {
         for held in &line.replicas {
             let header = Header {
@@ -156,16 +161,16 @@ async fn ask(access: &Access<Host>, line: &RegionLine, body: RequestBody, bytes:
                 Some(other) => panic!("{other:?}"),
             }
         }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        time::sleep(Duration::from_millis(100)).await;
     }
     panic!("nobody leads {line:?}");
 }
 
 #[test]
 fn chunks_that_are_lost_or_left_over_are_found() {
-    once(async {
+    once(async || {
         let world = World::new(95).await;
-        found_cluster(&world).await;
+        bootstrap_cluster(&world).await;
         let mount = Mount::outside(&world, "c1").await;
         mount.write("file", &vec![9; 3 << 20]).await;
         let access = outside(&world, "tool").await;

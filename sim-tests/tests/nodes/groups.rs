@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use openraft_rt::watch::WatchReceiver;
-use polyfs_node::raft::types::GroupCommand;
-use polyfs_node::wire::{Call, Reply};
+use polyfs_net::wire::{Call, Reply};
+use polyfs_raft::types::GroupCommand;
 use polyfs_region::query::{self, DataFound};
 use polyfs_schema::attr::{FileKind, NewInode};
 use polyfs_schema::command::CommandBody;
@@ -20,8 +20,8 @@ use polyfs_schema::request::{
 };
 use polyfs_store::memory::Dice;
 
-use crate::support::once;
 use crate::support::world::*;
+use crate::support::{once, time};
 
 fn payload(dice: &mut Dice) -> Bytes {
     let bytes = match dice.below(4) {
@@ -36,7 +36,7 @@ fn payload(dice: &mut Dice) -> Bytes {
 
 #[test]
 fn three_replicas_elect_write_and_read() {
-    once(async {
+    once(async || {
         let world = World::new(1).await;
         for key in 0..50 {
             world.put(key, key * 3, Bytes::new()).await;
@@ -50,7 +50,7 @@ fn three_replicas_elect_write_and_read() {
 
 #[test]
 fn large_payloads_arrive_everywhere() {
-    once(async {
+    once(async || {
         let world = World::new(2).await;
         let mut dice = Dice::new(2);
         for key in 0..20 {
@@ -63,7 +63,7 @@ fn large_payloads_arrive_everywhere() {
 
 #[test]
 fn a_replica_that_lost_power_comes_back_from_its_store() {
-    once(async {
+    once(async || {
         for seed in 10..16 {
             let mut world = World::new(seed).await;
             let mut dice = Dice::new(seed);
@@ -93,7 +93,7 @@ fn a_replica_that_lost_power_comes_back_from_its_store() {
 
 #[test]
 fn broken_connections_heal() {
-    once(async {
+    once(async || {
         let world = World::new(3).await;
         let mut dice = Dice::new(3);
         for key in 0..40 {
@@ -110,7 +110,7 @@ fn broken_connections_heal() {
 
 #[test]
 fn requests_over_a_connection_are_answered_by_the_leader() {
-    once(async {
+    once(async || {
         let mut world = World::new(4).await;
         for round in 1..4_u64 {
             world.put(1, round, Bytes::new()).await;
@@ -131,8 +131,8 @@ fn requests_over_a_connection_are_answered_by_the_leader() {
                 .await
                 .expect("it answers");
             while told != done {
-                // A leadership counts only from its own first entry on.
-                tokio::time::sleep(Duration::from_millis(20)).await;
+                // A leader serves only after its own first entry.
+                time::sleep(Duration::from_millis(20)).await;
                 told = call(RequestBody::MetaOp(end.clone()))
                     .await
                     .expect("it answers")
@@ -182,8 +182,8 @@ fn requests_over_a_connection_are_answered_by_the_leader() {
     });
 }
 
-/// Makes everything durable and forgets the log, on those that follow, and lets one of them lead: a leader keeps what
-/// it is still trying to send.
+/// Checkpoints and compacts the followers' logs, then makes one of them the leader, because a leader keeps the entries
+/// that it is still trying to send.
 async fn purge(world: &World) {
     let leader = world.leader().expect("there is one");
     let mut heir = None;
@@ -193,14 +193,14 @@ async fn purge(world: &World) {
         let applied = replica.metrics().borrow_watched().last_applied;
         let applied = applied.expect("something was written").index();
         replica.raft().trigger().snapshot().await.expect("it runs");
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        time::sleep(Duration::from_millis(50)).await;
         replica
             .raft()
             .trigger()
             .purge_log(applied)
             .await
             .expect("it runs");
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        time::sleep(Duration::from_millis(50)).await;
         let purged = replica.metrics().borrow_watched().purged;
         assert_eq!(
             purged.map(|id| id.index()),
@@ -221,14 +221,14 @@ async fn purge(world: &World) {
         if world.leader() == Some(heir) {
             return;
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        time::sleep(Duration::from_millis(20)).await;
     }
     panic!("seed {}: the lead is not handed over", world.seed);
 }
 
 #[test]
 fn a_replica_that_missed_purged_entries_gets_a_snapshot() {
-    once(async {
+    once(async || {
         for seed in 20..24 {
             let mut world = World::new(seed).await;
             let mut dice = Dice::new(seed);
@@ -252,7 +252,7 @@ fn a_replica_that_missed_purged_entries_gets_a_snapshot() {
             purge(&world).await;
             world.start(victim).await;
             for _ in 0..dice.below(5) {
-                tokio::time::sleep(Duration::from_millis(dice.below(400))).await;
+                time::sleep(Duration::from_millis(dice.below(400))).await;
                 let other = 1 + dice.below(NODES);
                 if other != victim {
                     world.fabric.cut(&name(victim), &name(other), false);
@@ -260,7 +260,7 @@ fn a_replica_that_missed_purged_entries_gets_a_snapshot() {
             }
             world.converge().await;
             assert_ne!(lineage(&world), before, "it came by snapshot");
-            // What came by snapshot is durable.
+            // The installed snapshot is durable.
             world.kill(victim).await;
             world.start(victim).await;
             world.converge().await;
@@ -270,11 +270,11 @@ fn a_replica_that_missed_purged_entries_gets_a_snapshot() {
 
 #[test]
 fn regions_keep_names_and_data_across_power_cuts() {
-    once(async {
+    once(async || {
         for seed in 30..33 {
             let mut world = World::new(seed).await;
-            world.found(META, Space::Meta).await;
-            world.found(DATA, Space::Data).await;
+            world.create_region(META, Space::Meta).await;
+            world.create_region(DATA, Space::Data).await;
             let made = world.order(META, 1, make(b"file"), Bytes::new()).await;
             let Answer::Meta(Ok(MetaReply::Made { attr, .. })) = made else {
                 panic!("seed {seed}: {made:?}");
@@ -304,7 +304,7 @@ fn regions_keep_names_and_data_across_power_cuts() {
                     world.start(victim).await;
                 }
             }
-            tokio::time::sleep(Duration::from_secs(10)).await;
+            time::sleep(Duration::from_secs(10)).await;
             for node in world.nodes.values() {
                 let replica = node.replica(DATA).expect("it runs");
                 for (chunk, content) in &written {
@@ -351,24 +351,25 @@ fn make(name: &[u8]) -> CommandBody {
     })
 }
 
-/// Everybody's disk has no room for what one group has ordered. The others go on: they may be who makes room.
+/// No disk has space for the entries of one group. The other groups must continue, since they may be the ones that free
+/// space.
 #[test]
-fn a_group_that_waits_for_room_takes_no_other_along() {
-    once(async {
+fn a_group_that_waits_for_space_blocks_no_other() {
+    once(async || {
         let world = World::new(82).await;
         world.put(0, 0, Bytes::new()).await;
-        world.found(META, Space::Meta).await;
+        world.create_region(META, Space::Meta).await;
         let made = world.order(META, 1, make(b"before"), Bytes::new()).await;
         assert!(matches!(made, Answer::Meta(Ok(_))), "{made:?}");
         for dir in world.dirs.values() {
-            leave_room(dir, 64 << 10);
+            leave_free(dir, 64 << 10);
         }
         let leader = world.leader().expect("somebody leads");
         let replica = world.nodes[&leader].replica(GROUP).expect("it leads");
         let command = GroupCommand::new(&Put { key: 1, value: 1 }, Bytes::from(vec![9; 1 << 20]));
         let raft = replica.raft();
         let written = raft.client_write(command);
-        let written = tokio::time::timeout(Duration::from_secs(5), written).await;
+        let written = time::timeout(Duration::from_secs(5), written).await;
         assert!(!matches!(written, Ok(Ok(_))), "there is no room for it");
         for node in world.nodes.values() {
             assert!(node.status().log_stalled, "all wait");
@@ -376,16 +377,16 @@ fn a_group_that_waits_for_room_takes_no_other_along() {
         for sequence in 2..20 {
             let name = sequence.to_string();
             let made = world.order(META, sequence, make(name.as_bytes()), Bytes::new());
-            let made = tokio::time::timeout(Duration::from_secs(10), made).await;
+            let made = time::timeout(Duration::from_secs(10), made).await;
             assert!(matches!(made, Ok(Answer::Meta(Ok(_)))), "{made:?}");
         }
     });
 }
 
-/// After a power cut the leader would be in the joint change again, and need one of the two.
+/// After a power cut the leader would be in the joint configuration again, and need one of the two.
 #[test]
-fn who_leaves_is_a_member_until_that_is_committed() {
-    once(async {
+fn a_replica_is_a_member_until_its_removal_is_committed() {
+    once(async || {
         let world = World::new(90).await;
         world.put(1, 1, Bytes::new()).await;
         let leader = world.leader().expect("somebody leads");
@@ -400,15 +401,15 @@ fn who_leaves_is_a_member_until_that_is_committed() {
                 .and_then(|held| held.leader);
             report.map(|report| (report.joint, report.members.len()))
         };
-        // Only its first step is taken.
+        // Only the first step of the change is committed.
         assert!(change().now_or_never().is_none());
         world.put(2, 2, Bytes::new()).await;
         assert_eq!(told(), Some((true, 3)));
-        world.fabric.stop_disk(&name(leader));
-        let waited = tokio::time::timeout(Duration::from_millis(300), change()).await;
+        world.fabric.stall_disk(&name(leader));
+        let waited = time::timeout(Duration::from_millis(300), change()).await;
         assert!(waited.is_err(), "the end is appended, and not committed");
         assert_eq!(told(), Some((true, 3)), "the others may be destroyed");
-        world.fabric.let_disk_go_on(&name(leader));
+        world.fabric.resume_disk(&name(leader));
         world.put(3, 3, Bytes::new()).await;
         assert_eq!(told(), Some((false, 1)));
     });

@@ -1,4 +1,4 @@
-//! Clusters that grow by themselves, and what a killed node changes: nothing.
+//! Clusters that grow automatically, and keep serving when a node is killed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,9 +13,9 @@ use polyfs_store::disk::Dir;
 use polyfs_store::memory::MemoryDir;
 
 use crate::support::cluster::Cluster;
-use crate::support::{disk, once};
+use crate::support::{disk, once, time};
 
-/// Content for the file of a number: some inline, some in chunks.
+/// The content of a numbered file: inline for some numbers, in chunks for others.
 fn content(number: usize) -> Vec<u8> {
     let bytes = [10, 5_000, 70_000, 1_300_000][number % 4];
     let fill = u8::try_from(number % 250 + 1).expect("small");
@@ -23,9 +23,9 @@ fn content(number: usize) -> Vec<u8> {
 }
 
 #[test]
-fn two_nodes_make_everything_threefold_and_the_founder_may_die() {
-    once(async {
-        let mut cluster = Cluster::found(1).await;
+fn two_joins_give_three_replicas_and_the_first_node_may_fail() {
+    once(async || {
+        let mut cluster = Cluster::bootstrap(1).await;
         let mount = cluster.mount(1).await;
         let dir = mount.make_dir("dir").await;
         for number in 0..24 {
@@ -69,9 +69,9 @@ fn two_nodes_make_everything_threefold_and_the_founder_may_die() {
 }
 
 #[test]
-fn two_nodes_say_that_one_disk_holds_the_only_vote() {
-    once(async {
-        let mut cluster = Cluster::found(2).await;
+fn two_nodes_report_that_one_disk_holds_the_only_vote() {
+    once(async || {
+        let mut cluster = Cluster::bootstrap(2).await;
         cluster.join().await;
         let says = "one disk holds the only vote of 5 groups";
         let (status, _) = cluster
@@ -88,7 +88,7 @@ fn two_nodes_say_that_one_disk_holds_the_only_vote() {
             if copies == 5 {
                 break;
             }
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            time::sleep(Duration::from_millis(100)).await;
         }
         assert_eq!(copies, 5, "the second node has a copy of everything");
         for group in cluster.groups() {
@@ -99,15 +99,15 @@ fn two_nodes_say_that_one_disk_holds_the_only_vote() {
 
 #[test]
 fn any_two_of_three_nodes_serve_after_one_was_dead() {
-    once(async {
-        let mut cluster = Cluster::found(9).await;
+    once(async || {
+        let mut cluster = Cluster::bootstrap(9).await;
         cluster.join().await;
         cluster.join().await;
         cluster.until_ok(3).await;
         let (name, value) = ("dead_after".into(), "5s".into());
         cluster.propose(Entry::Set { name, value }).await;
         cluster.kill(3).await;
-        tokio::time::sleep(Duration::from_secs(20)).await;
+        time::sleep(Duration::from_secs(20)).await;
         assert!(cluster.state(1).dead.contains(&NodeId(3)));
         let master = cluster.leader(GroupId::MASTER).expect("there is one");
         let mount = cluster.mount(master).await;
@@ -123,8 +123,8 @@ fn any_two_of_three_nodes_serve_after_one_was_dead() {
 
 #[test]
 fn group_zero_has_five_members_at_most() {
-    once(async {
-        let mut cluster = Cluster::found(3).await;
+    once(async || {
+        let mut cluster = Cluster::bootstrap(3).await;
         for _ in 0..4 {
             cluster.join().await;
         }
@@ -134,7 +134,7 @@ fn group_zero_has_five_members_at_most() {
         cluster.join().await;
         cluster.join().await;
         cluster.until_ok(7).await;
-        tokio::time::sleep(Duration::from_secs(20)).await;
+        time::sleep(Duration::from_secs(20)).await;
         let (status, _) = cluster.until_ok(7).await;
         assert_eq!(status.mrg.members.len(), 5);
         let members: BTreeSet<NodeId> = status.mrg.members.iter().copied().collect();
@@ -145,7 +145,7 @@ fn group_zero_has_five_members_at_most() {
     });
 }
 
-/// Waits until a node has so many replicas, and says which.
+/// Waits until a node has this many replicas, and returns them.
 async fn replicas(cluster: &Cluster, node: u64, count: usize) -> Vec<(GroupId, ReplicaId)> {
     for _ in 0..600 {
         let groups = cluster.nodes[&node].groups();
@@ -154,15 +154,15 @@ async fn replicas(cluster: &Cluster, node: u64, count: usize) -> Vec<(GroupId, R
         if held.len() == count {
             return held;
         }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        time::sleep(Duration::from_millis(100)).await;
     }
     panic!("node {node} never has {count} replicas");
 }
 
 #[test]
 fn a_destroyed_replica_never_comes_back() {
-    once(async {
-        let mut cluster = Cluster::found(4).await;
+    once(async || {
+        let mut cluster = Cluster::bootstrap(4).await;
         let mount = cluster.mount(1).await;
         mount.write(mount.root, "file", &content(3)).await;
         let node = NodeId(cluster.join().await);
@@ -175,13 +175,13 @@ fn a_destroyed_replica_never_comes_back() {
                 cluster.kill(2).await;
                 cluster.start(2).await;
             }
-            // Directives that were late on their way.
+            // Delayed directives.
             let late = old.iter().map(|(group, replica)| Directive::CreateReplica {
                 group: *group,
                 replica: *replica,
             });
             cluster.nodes[&2].obey(late.collect());
-            tokio::time::sleep(Duration::from_millis(300)).await;
+            time::sleep(Duration::from_millis(300)).await;
             assert_eq!(
                 cluster.nodes[&2].groups().len(),
                 0,
@@ -197,11 +197,11 @@ fn a_destroyed_replica_never_comes_back() {
     });
 }
 
-/// A chunk that was written and is a hole again exists: only then is the reading of zeros from it no loss of data.
+/// A written chunk that was punched out entirely still exists. Otherwise its zeros could not be told from lost data.
 #[test]
-fn a_chunk_that_is_all_hole_comes_along_with_a_snapshot() {
-    once(async {
-        let mut cluster = Cluster::found(8).await;
+fn a_snapshot_includes_a_chunk_that_is_all_hole() {
+    once(async || {
+        let mut cluster = Cluster::bootstrap(8).await;
         let mount = cluster.mount(1).await;
         let dir = mount.make_dir("dir").await;
         mount.write(dir, "hole", &[7; 102_400]).await;
@@ -217,7 +217,7 @@ fn a_chunk_that_is_all_hole_comes_along_with_a_snapshot() {
     });
 }
 
-/// What a directory holds, as a copy made while its node was down would.
+/// A copy of a data directory, as if made while its node was down.
 fn copied(dir: &MemoryDir) -> MemoryDir {
     let copy = disk(1);
     for name in dir.list().expect("it can be listed") {
@@ -226,11 +226,11 @@ fn copied(dir: &MemoryDir) -> MemoryDir {
     copy
 }
 
-/// P1: a data directory of when the cluster was one node elects itself, and asks nobody who could tell it otherwise.
+/// P1: a data directory from when the cluster had one node elects itself without contacting any peer.
 #[test]
-fn a_founder_of_before_finds_out() {
-    once(async {
-        let mut cluster = Cluster::found(7).await;
+fn a_restored_first_node_detects_that_it_is_stale() {
+    once(async || {
+        let mut cluster = Cluster::bootstrap(7).await;
         cluster.kill(1).await;
         let old = copied(&cluster.dirs[&1]);
         cluster.start(1).await;
@@ -245,7 +245,7 @@ fn a_founder_of_before_finds_out() {
         for known in [true, false] {
             cluster.dirs.insert(1, copied(&old));
             if !known {
-                // Whoever knew of a later start has forgotten.
+                // The peers have forgotten its later starts.
                 cluster.kill(2).await;
                 cluster.start(2).await;
             }
@@ -255,7 +255,7 @@ fn a_founder_of_before_finds_out() {
             assert_eq!(met.is_err(), known);
             let mut waited = 0;
             while !founder.is_of_before() && waited < 100 {
-                tokio::time::sleep(Duration::from_millis(100)).await;
+                time::sleep(Duration::from_millis(100)).await;
                 waited += 1;
             }
             assert!(
@@ -270,8 +270,8 @@ fn a_founder_of_before_finds_out() {
 /// Above twelve nodes, each gets only its part of the peer map.
 #[test]
 fn late_nodes_take_over_with_partial_peer_maps() {
-    once(async {
-        let mut cluster = Cluster::found(48).await;
+    once(async || {
+        let mut cluster = Cluster::bootstrap(48).await;
         let mount = cluster.mount(1).await;
         let dir = mount.make_dir("dir").await;
         mount.write(dir, "file", &content(2)).await;

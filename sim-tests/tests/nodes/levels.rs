@@ -2,20 +2,21 @@
 
 use std::time::Duration;
 
+use polyfs_access::Access;
 use polyfs_client::ClientConfig;
+use polyfs_driver as client;
 use polyfs_master::entry::Entry;
 use polyfs_master::status::ClusterStatus;
-use polyfs_node::access::Access;
-use polyfs_node::client;
-use polyfs_node::find::{FindError, Finder};
-use polyfs_node::node::NodeError;
+use polyfs_net::find::{FindError, Finder};
+use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::level::{Level, Levels, UnknownLevel};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_server::node::NodeError;
 
 use crate::support::cluster::{Cluster, Mount};
 use crate::support::world::name;
-use crate::support::{Machine as Host, once};
+use crate::support::{once, time};
 
 const NEW: Levels = Levels::BUILD;
 const OLD: Levels = Levels {
@@ -29,15 +30,19 @@ fn regions(status: &ClusterStatus) -> usize {
 }
 
 /// What a mount on a machine without a node does first.
-async fn outsider(cluster: &Cluster, name: &str, known: Levels) -> Result<Access<Host>, FindError> {
-    let host = Host::new(&cluster.fabric, name, 1);
+async fn outsider(
+    cluster: &Cluster,
+    name: &str,
+    known: Levels,
+) -> Result<Access<SimRuntime>, FindError> {
+    let host = cluster.fabric.host(name);
     let finder = Finder::nodes(host.clone(), vec![cluster.nodes[&1].address()]);
     Access::outside(host, finder.knowing(known)).await
 }
 
-/// Three old nodes with regions that would be split if they might.
+/// Three old nodes, with regions that would be split if the level allowed it.
 async fn old_cluster() -> Cluster {
-    let mut cluster = Cluster::found_knowing(70, OLD).await;
+    let mut cluster = Cluster::bootstrap_with_levels(70, OLD).await;
     cluster.join().await;
     cluster.join().await;
     let (name, value) = ("region_size".into(), "64KiB".into());
@@ -58,7 +63,7 @@ async fn restart(cluster: &mut Cluster, node: u64, known: Levels) {
 
 #[test]
 fn a_mixed_cluster_serves_is_raised_after_its_last_upgrade_and_refuses_the_old() {
-    once(async {
+    once(async || {
         let mut cluster = old_cluster().await;
         let first = regions(&cluster.until_ok(3).await.0);
         for node in 1..=2 {
@@ -89,7 +94,7 @@ fn a_mixed_cluster_serves_is_raised_after_its_last_upgrade_and_refuses_the_old()
         assert_eq!(refused, Some(FindError::Level(REFUSAL)));
         assert!(outsider(&cluster, "new mount", NEW).await.is_ok());
 
-        // One that has not heard of the level is told by the others ...
+        // A node that has not seen the new level is refused by its peers ...
         cluster.levels = OLD;
         let late = cluster.join().await;
         let gate = cluster.nodes[&late].links().gate();
@@ -112,9 +117,9 @@ fn a_mixed_cluster_serves_is_raised_after_its_last_upgrade_and_refuses_the_old()
 
 #[test]
 fn an_old_mount_holds_the_level_back_through_failover_and_disconnection() {
-    once(async {
+    once(async || {
         let old = NEW.up_to(Level::SPLITS);
-        let mut cluster = Cluster::found_knowing(71, old).await;
+        let mut cluster = Cluster::bootstrap_with_levels(71, old).await;
         cluster.join().await;
         cluster.join().await;
         cluster.until_ok(3).await;
@@ -141,12 +146,12 @@ fn an_old_mount_holds_the_level_back_through_failover_and_disconnection() {
             status.why.iter().any(|why| why.contains("from laptop"))
         };
         cluster.until("the mount is named", is_named).await;
-        // Shorter and longer than a session lives, each time under a new master.
+        // Shorter and longer than a session's lifetime, each time under a new master.
         for seconds in [4, 20] {
             (1..=3).for_each(|node| cluster.fabric.cut(&name(node), "laptop", true));
             let master = cluster.leader(GroupId::MASTER).expect("there is one");
             restart(&mut cluster, master, NEW).await;
-            tokio::time::sleep(Duration::from_secs(seconds)).await;
+            time::sleep(Duration::from_secs(seconds)).await;
             (1..=3).for_each(|node| cluster.fabric.heal(&name(node), "laptop"));
             cluster.until("the mount is back", is_named).await;
             mount
@@ -166,15 +171,15 @@ fn an_old_mount_holds_the_level_back_through_failover_and_disconnection() {
 /// A stalled disk holds the raise in the master's log while the old mount's session is appended behind it.
 #[test]
 fn an_old_mount_gets_no_session_while_the_level_is_being_raised() {
-    once(async {
-        let mut cluster = Cluster::found_knowing(72, OLD).await;
+    once(async || {
+        let mut cluster = Cluster::bootstrap_with_levels(72, OLD).await;
         restart(&mut cluster, 1, NEW).await;
         let access = outsider(&cluster, "laptop", OLD)
             .await
             .expect("it knows the level");
         cluster.until("the master leads", |_| true).await;
-        cluster.fabric.stop_disk(&name(1));
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        cluster.fabric.stall_disk(&name(1));
+        time::sleep(Duration::from_secs(2)).await;
         assert_eq!(cluster.state(1).level, Level::FIRST);
         let open = MasterRequest::OpenSession {
             volume: "default".into(),
@@ -182,8 +187,8 @@ fn an_old_mount_gets_no_session_while_the_level_is_being_raised() {
             nonce: 1,
         };
         let resume = async {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-            cluster.fabric.let_disk_go_on(&name(1));
+            time::sleep(Duration::from_millis(10)).await;
+            cluster.fabric.resume_disk(&name(1));
         };
         let (reply, ()) = futures::future::join(access.ask_master(open), resume).await;
         let state = cluster.state(1);

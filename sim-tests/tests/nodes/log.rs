@@ -1,4 +1,4 @@
-//! A group's log when the node's log is full: what waits keeps its place, and nothing overtakes it (P10).
+//! A group's log when the node's log is full: pending entries keep their order, and nothing overtakes them (P10).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,16 +6,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::RaftLogReader;
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use polyfs_node::raft::log::GroupLog;
-use polyfs_node::raft::log_driver::SharedLog;
-use polyfs_node::raft::types::{Entry, GroupCommand, Vote, log_id};
+use polyfs_net::replica::{Vote, log_id};
+use polyfs_raft::log::GroupLog;
+use polyfs_raft::log_driver::SharedLog;
+use polyfs_raft::types::{Entry, GroupCommand};
+use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::GroupId;
 use polyfs_store::memory::MemoryDir;
 use polyfs_store::state::StateDb;
 use polyfs_store::wal::{self, LogConfig, Pressure};
 
-use crate::support::world::{leave_room, store_config};
-use crate::support::{Fabric, Machine as Host, disk, once, restarted};
+use crate::support::world::{leave_free, store_config};
+use crate::support::{Fabric, data_dir, disk, once, restarted, time};
 
 const BUSY: GroupId = GroupId(1);
 const QUIET: GroupId = GroupId(2);
@@ -31,22 +33,22 @@ fn small() -> LogConfig {
     }
 }
 
-/// Opens the log in a directory; the boot number tells starts apart.
-fn open(dir: &MemoryDir, boot: u64) -> SharedLog<Host> {
+/// Opens the log in a directory. The boot number distinguishes starts.
+fn open(dir: &MemoryDir, boot: u64) -> SharedLog<SimRuntime> {
     open_with(dir, boot, small())
 }
 
-fn open_with(dir: &MemoryDir, boot: u64, config: LogConfig) -> SharedLog<Host> {
-    let host = Host::new(&Fabric::default(), "m1", boot);
-    if wal::recover(dir, &config)
+fn open_with(dir: &MemoryDir, boot: u64, config: LogConfig) -> SharedLog<SimRuntime> {
+    let host = Fabric::default().host("m1");
+    let dir = data_dir(dir);
+    if wal::recover(&*dir, &config)
         .expect("the disk works")
         .is_none()
     {
-        wal::create(dir, &config, 1).expect("the disk works");
+        wal::create(&*dir, &config, 1).expect("the disk works");
     }
-    let recovery = wal::recover(dir, &config).expect("the disk works");
+    let recovery = wal::recover(&*dir, &config).expect("the disk works");
     let recovery = recovery.expect("it was made");
-    let dir = Arc::new(dir.clone());
     let extents = &recovery.report.extents;
     let opened = StateDb::open(Arc::clone(&dir), store_config().state, extents);
     let opened = opened.expect("the disk works");
@@ -66,13 +68,19 @@ fn entries(term: u64, indexes: std::ops::Range<u64>, bytes: usize) -> Vec<Entry>
     indexes.map(entry).collect()
 }
 
-async fn append(log: &mut GroupLog<Host>, entries: Vec<Entry>) {
+async fn append(log: &mut GroupLog<SimRuntime>, entries: Vec<Entry>) {
     let appended = log.append(entries, IOFlushed::noop()).await;
     appended.expect("the log works");
 }
 
-/// A log that is full of one group's entries, some of which wait, and where everything of another waits.
-async fn full(dir: &MemoryDir) -> (SharedLog<Host>, GroupLog<Host>, GroupLog<Host>) {
+/// A log filled by one group. Some of its entries are pending, as are all of a second group's.
+async fn full(
+    dir: &MemoryDir,
+) -> (
+    SharedLog<SimRuntime>,
+    GroupLog<SimRuntime>,
+    GroupLog<SimRuntime>,
+) {
     let shared = open(dir, 1);
     let mut busy = GroupLog::new(shared.clone(), BUSY);
     let mut quiet = GroupLog::new(shared.clone(), QUIET);
@@ -86,7 +94,7 @@ async fn full(dir: &MemoryDir) -> (SharedLog<Host>, GroupLog<Host>, GroupLog<Hos
     (shared, busy, quiet)
 }
 
-async fn terms(log: &mut GroupLog<Host>) -> Vec<(u64, u64)> {
+async fn terms(log: &mut GroupLog<SimRuntime>) -> Vec<(u64, u64)> {
     let read = log.try_get_log_entries(0..1000).await;
     let id = |entry: &Entry| {
         (
@@ -98,8 +106,8 @@ async fn terms(log: &mut GroupLog<Host>) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn a_committed_id_does_not_overtake_entries_that_wait() {
-    once(async {
+fn a_committed_id_does_not_overtake_pending_entries() {
+    once(async || {
         let dir = disk(1);
         let (shared, mut busy, mut quiet) = full(&dir).await;
         for (log, index) in [(&mut busy, 99), (&mut quiet, 3)] {
@@ -123,12 +131,12 @@ fn a_committed_id_does_not_overtake_entries_that_wait() {
 }
 
 #[test]
-fn what_waits_can_be_read_and_truncated_and_keeps_its_order() {
-    once(async {
+fn pending_entries_can_be_read_and_truncated_and_keep_their_order() {
+    once(async || {
         let dir = disk(3);
         let (shared, mut busy, mut quiet) = full(&dir).await;
         assert_eq!(terms(&mut quiet).await, [(0, 1), (1, 1), (2, 1), (3, 1)]);
-        // Twice another leader's, while the first still wait.
+        // Two later leaders overwrite entries that are still pending.
         quiet
             .truncate_after(Some(log_id(1, 1)))
             .await
@@ -145,10 +153,10 @@ fn what_waits_can_be_read_and_truncated_and_keeps_its_order() {
             .expect("it is noted");
         let expected = [(0, 1), (1, 1), (2, 2), (3, 3)];
         assert_eq!(terms(&mut quiet).await, expected);
-        // Room, and then everything is durable.
+        // Once there is space, everything becomes durable.
         busy.purge(log_id(1, 99)).await.expect("purges are taken");
         while shared.barrier().await.is_err() || shared.pressure() == Pressure::Full {
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            time::sleep(Duration::from_millis(10)).await;
         }
         shared.barrier().await.expect("there is room");
         busy.save_vote(&Vote::new(2, 1))
@@ -169,8 +177,8 @@ fn what_waits_can_be_read_and_truncated_and_keeps_its_order() {
 }
 
 #[test]
-fn what_waits_is_not_durable_though_a_vote_is() {
-    once(async {
+fn pending_entries_are_not_durable_though_a_vote_is() {
+    once(async || {
         let dir = disk(5);
         let (shared, mut busy, mut quiet) = full(&dir).await;
         quiet
@@ -178,7 +186,7 @@ fn what_waits_is_not_durable_though_a_vote_is() {
             .await
             .expect("votes are taken");
         let waits = shared.is_durable(QUIET, log_id(1, 3));
-        let early = tokio::time::timeout(Duration::from_secs(5), waits).await;
+        let early = time::timeout(Duration::from_secs(5), waits).await;
         assert!(early.is_err(), "it still waits for room");
         let gone = shared.is_durable(QUIET, log_id(9, 3)).await;
         assert_eq!(gone, Ok(false), "another term's was never there");
@@ -196,20 +204,20 @@ fn what_waits_is_not_durable_though_a_vote_is() {
     });
 }
 
-/// What is truncated while it waits for a place on the disk must not wait on, in front of others.
+/// An entry that is truncated while it waits for disk space must not block the entries behind it.
 #[test]
-fn what_nobody_wants_any_more_keeps_nobody_waiting_for_room() {
-    once(async {
+fn truncated_entries_stop_waiting_for_space() {
+    once(async || {
         let dir = disk(7);
         let shared = open(&dir, 1);
         let mut busy = GroupLog::new(shared.clone(), BUSY);
         let mut quiet = GroupLog::new(shared.clone(), QUIET);
-        leave_room(&dir, 5 << 20);
+        leave_free(&dir, 5 << 20);
         append(&mut busy, entries(1, 0..9, 1 << 20)).await;
         append(&mut quiet, entries(1, 0..1, 100_000)).await;
         let durable = async |group, id| {
             let durable = shared.is_durable(group, id);
-            tokio::time::timeout(Duration::from_secs(5), durable).await
+            time::timeout(Duration::from_secs(5), durable).await
         };
         let passes = durable(QUIET, log_id(1, 0)).await;
         assert_eq!(passes, Ok(Ok(true)), "there is room for this one");
@@ -223,10 +231,10 @@ fn what_nobody_wants_any_more_keeps_nobody_waiting_for_room() {
     });
 }
 
-/// A log that finds no room for another segment goes on growing when there is some, whether or not it has one to spare.
+/// A log that cannot allocate a segment grows again once there is space, with or without a spare segment.
 #[test]
-fn a_log_grows_on_when_the_disk_has_room_again() {
-    once(async {
+fn a_log_grows_again_when_the_disk_has_space() {
+    once(async || {
         for segments_spare in 1..4 {
             let dir = disk(8);
             let config = LogConfig {
@@ -235,16 +243,14 @@ fn a_log_grows_on_when_the_disk_has_room_again() {
             };
             let shared = open_with(&dir, 1, config);
             let mut busy = GroupLog::new(shared.clone(), BUSY);
-            leave_room(&dir, 100 << 10);
+            leave_free(&dir, 100 << 10);
             append(&mut busy, entries(1, 0..20, 60_000)).await;
             let last = log_id(1, 19);
-            let durable =
-                tokio::time::timeout(Duration::from_secs(5), shared.is_durable(BUSY, last));
+            let durable = time::timeout(Duration::from_secs(5), shared.is_durable(BUSY, last));
             assert!(durable.await.is_err(), "two segments are too few");
             assert_eq!(shared.pressure(), Pressure::Full);
-            leave_room(&dir, 1 << 30);
-            let durable =
-                tokio::time::timeout(Duration::from_secs(5), shared.is_durable(BUSY, last));
+            leave_free(&dir, 1 << 30);
+            let durable = time::timeout(Duration::from_secs(5), shared.is_durable(BUSY, last));
             assert_eq!(durable.await, Ok(Ok(true)), "{segments_spare} spare");
             assert_eq!(shared.pressure(), Pressure::None, "{segments_spare} spare");
         }

@@ -1,21 +1,19 @@
-//! A lone node whose log has lost its end without a trace (P10).
+//! A single node whose log has silently lost its tail (P10).
 
-use std::sync::Arc;
-
-use polyfs_node::store::{Store, StoreOpenError};
+use polyfs_raft::store::{Store, StoreOpenError};
 use polyfs_store::disk::Dir as _;
 
 use crate::rollback::{check, snapshot, wait, write};
 use crate::support::cluster::Cluster;
 use crate::support::world::store_config;
-use crate::support::{Machine as Host, once};
+use crate::support::{data_dir, once};
 
-/// Before the next checkpoint only the watermark file knows; after it the state does too.
+/// Before the next checkpoint only the watermark file reveals the loss; after it the state does too.
 #[test]
 fn a_zeroed_end_stops_the_node_until_the_loss_is_accepted() {
     for is_checkpointed in [false, true] {
-        once(async {
-            let mut cluster = Cluster::found(1).await;
+        once(async move || {
+            let mut cluster = Cluster::bootstrap(1).await;
             write(&cluster, 1, "early", 2).await;
             wait(3).await;
             let shorter = cluster.dirs[&1].image("log-0001");
@@ -33,9 +31,9 @@ fn a_zeroed_end_stops_the_node_until_the_loss_is_accepted() {
             if is_checkpointed {
                 dir.remove("watermark").unwrap();
             }
-            let host = Host::new(&cluster.fabric, "tool", 1);
+            let host = cluster.fabric.host("tool");
             for _ in 0..3 {
-                let error = Store::open(&host, Arc::new(dir.clone()), store_config())
+                let error = Store::open(&host, data_dir(&dir), store_config())
                     .await
                     .err();
                 assert!(
@@ -44,7 +42,7 @@ fn a_zeroed_end_stops_the_node_until_the_loss_is_accepted() {
                 );
             }
             for was_lost in [true, false] {
-                let accepted = Store::accept_log_loss(&host, Arc::new(dir.clone()), store_config());
+                let accepted = Store::accept_log_loss(&host, data_dir(&dir), store_config());
                 assert_eq!(accepted.await.unwrap(), was_lost);
             }
             cluster.dirs.insert(1, dir);
@@ -60,15 +58,15 @@ fn a_zeroed_end_stops_the_node_until_the_loss_is_accepted() {
 
 #[test]
 fn a_truncated_segment_stops_the_node() {
-    once(async {
-        let mut cluster = Cluster::found(1).await;
+    once(async || {
+        let mut cluster = Cluster::bootstrap(1).await;
         write(&cluster, 1, "file", 2).await;
         wait(3).await;
         cluster.kill(1).await;
-        let dir = Arc::new(cluster.dirs[&1].clone());
+        let dir = &cluster.dirs[&1];
         dir.put_image("log-0001", dir.image("log-0001")[..40_960].to_vec());
-        let host = Host::new(&cluster.fabric, "tool", 1);
-        let error = Store::open(&host, Arc::clone(&dir), store_config())
+        let host = cluster.fabric.host("tool");
+        let error = Store::open(&host, data_dir(dir), store_config())
             .await
             .err()
             .unwrap();
@@ -77,7 +75,7 @@ fn a_truncated_segment_stops_the_node() {
             "{error}"
         );
         assert!(
-            Store::accept_log_loss(&host, dir, store_config())
+            Store::accept_log_loss(&host, data_dir(dir), store_config())
                 .await
                 .unwrap()
         );
@@ -88,8 +86,8 @@ fn a_truncated_segment_stops_the_node() {
 
 #[test]
 fn power_cuts_raise_no_alarm() {
-    once(async {
-        let mut cluster = Cluster::found(1).await;
+    once(async || {
+        let mut cluster = Cluster::bootstrap(1).await;
         for operations in 0..24 {
             let mount = cluster.mount(1).await;
             mount

@@ -1,18 +1,16 @@
-//! Whole nodes against each other, in memory and on paused time: one binary, one module for each matter.
+//! Scripted tests of whole nodes in the simulator, one module for each subject.
 //!
-//! What several share is in [`support`]: machines, worlds of hand-made groups, and clusters that found and grow.
+//! [`support`] has their fixtures: machines, three nodes with hand-made groups, and clusters that bootstrap and grow.
+//! The tests are in this package so that they reuse its library's instantiation of the node.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "the tests' own runtime waits on paused time"
-)]
-#![allow(clippy::print_stdout, reason = "tests tell what they did")]
+#![allow(clippy::print_stdout, reason = "tests print their measurements")]
 
 mod support;
 
-mod ailing;
 mod bursts;
 mod digests;
+mod disk_faults;
+mod failed_syncs;
 mod failover;
 mod failures;
 mod file_data;
@@ -20,23 +18,23 @@ mod formats;
 mod fsck;
 mod groups;
 mod growth;
+mod hibernation;
 mod levels;
 mod log;
+mod log_space;
 mod log_tail;
 mod old_pages;
 mod outside;
-mod poisoned;
-mod quiet;
 mod reads;
 mod recovery;
 mod refusals;
 mod replica_reads;
+mod rmdir;
 mod rollback;
-mod room;
 mod sealed_blocks;
 mod shards;
+mod shutdown;
 mod space;
 mod torn;
 mod versions;
-mod victims;
 mod votes;

@@ -2,30 +2,32 @@
 
 use std::time::Duration;
 
+use polyfs_access::Access;
+use polyfs_access::fsck;
+use polyfs_access::snapshot as admin;
 use polyfs_client::ClientConfig;
+use polyfs_driver as client;
 use polyfs_master::entry::Entry;
-use polyfs_node::access::Access;
-use polyfs_node::snapshot::admin;
-use polyfs_node::{client, fsck};
 use polyfs_region::old_pages;
 use polyfs_region::query::DataFound;
+use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Fence, VolumeId};
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::request::ChunkRead;
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::vfs::Call;
-use tokio::time::sleep;
 
 use crate::support::cluster::{Cluster, Mount};
-use crate::support::world::leave_room;
-use crate::support::{Machine, once};
+use crate::support::once;
+use crate::support::time::sleep;
+use crate::support::world::leave_free;
 
 const FILES: usize = 8;
 const FILE_BYTES: usize = 300_000;
 const BYTE: u8 = b'S';
 
-fn access(cluster: &Cluster) -> Access<Machine> {
+fn access(cluster: &Cluster) -> Access<SimRuntime> {
     Access::inside(cluster.nodes[&1].clone())
 }
 
@@ -88,8 +90,8 @@ fn intact_versions(cluster: &Cluster, node: u64, snapshot: VolumeEra) -> usize {
 
 #[test]
 fn old_pages_survive_splits_new_replicas_and_power_failures() {
-    once(async {
-        let mut cluster = Cluster::found(80).await;
+    once(async || {
+        let mut cluster = Cluster::bootstrap(80).await;
         let (mount, snapshot) = write_and_snapshot(&cluster, FILE_BYTES).await;
         for file in 0..FILES {
             match file % 2 {
@@ -130,8 +132,8 @@ fn old_pages_survive_splits_new_replicas_and_power_failures() {
 
 #[test]
 fn fsck_finds_damaged_old_pages_and_the_replica_is_rebuilt() {
-    once(async {
-        let mut cluster = Cluster::found(81).await;
+    once(async || {
+        let mut cluster = Cluster::bootstrap(81).await;
         grow(&mut cluster).await;
         let (mount, snapshot) = write_and_snapshot(&cluster, FILE_BYTES).await;
         for file in 0..FILES {
@@ -189,13 +191,13 @@ async fn fill(mount: &Mount, prefix: &str) -> usize {
 
 #[test]
 fn removing_a_snapshot_frees_a_full_cluster() {
-    once(async {
-        let mut cluster = Cluster::found(82).await;
+    once(async || {
+        let mut cluster = Cluster::bootstrap(82).await;
         grow(&mut cluster).await;
         let (mount, snapshot) = write_and_snapshot(&cluster, 4 << 20).await;
         sleep(Duration::from_secs(10)).await;
         for dir in cluster.dirs.values() {
-            leave_room(dir, 0);
+            leave_free(dir, 0);
         }
         fill(&mount, "first").await;
         for file in 0..FILES {
@@ -211,7 +213,7 @@ fn removing_a_snapshot_frees_a_full_cluster() {
         for (number, node) in &cluster.nodes {
             assert!(node.room().free >= 31 << 20, "node {number} kept the pages");
             // The steps of this small reserve are too short to be punched out of a data file.
-            leave_room(&cluster.dirs[number], 1 << 20);
+            leave_free(&cluster.dirs[number], 1 << 20);
         }
         sleep(Duration::from_secs(5)).await;
         for file in 0..2 * FILES {

@@ -1,26 +1,25 @@
-//! Mounts in processes of their own: three nodes, a cluster by hand, nodes that die.
+//! Mounts in separate processes, on a hand-made cluster of three nodes that fail.
 
 use std::time::Duration;
 
-use polyfs_node::access::Access;
-use polyfs_node::find::{FindError, Finder};
-use polyfs_node::links::cluster_at;
+use polyfs_access::Access;
+use polyfs_net::find::{FindError, Finder};
+use polyfs_net::links::cluster_at;
 use polyfs_schema::ids::NodeId;
 
-use crate::support::Machine as Host;
 use crate::support::handmade::*;
 use crate::support::world::*;
-use crate::support::{each, once, seeds};
+use crate::support::{each, once, seeds, time};
 
 #[test]
 fn two_mounts_outside_share_files_and_recall_each_other() {
-    once(async {
+    once(async || {
         let world = World::new(50).await;
-        found_cluster(&world).await;
+        bootstrap_cluster(&world).await;
         let one = Mount::outside(&world, "c1").await;
         let two = Mount::outside(&world, "c2").await;
         one.write("a", b"first").await;
-        // What `one` has not written back yet is recalled from it, over its connection to the leader.
+        // The leader recalls the dirty data of `one` over that mount's connection.
         assert_eq!(two.read("a").await, b"first");
         two.write("a", b"second, and longer").await;
         assert_eq!(one.read("a").await, b"second, and longer");
@@ -36,7 +35,7 @@ fn two_mounts_outside_share_files_and_recall_each_other() {
 fn a_mount_outside_outlives_any_node() {
     each(seeds(60..63), async |seed| {
         let mut world = World::new(seed).await;
-        found_cluster(&world).await;
+        bootstrap_cluster(&world).await;
         let mount = Mount::outside(&world, "c1").await;
         let mut written = Vec::new();
         for victim in 1..=NODES {
@@ -54,8 +53,8 @@ fn a_mount_outside_outlives_any_node() {
             }
             world.start(victim).await;
             world.fabric.heal(&name(victim), "c1");
-            // The others take it back in.
-            tokio::time::sleep(Duration::from_secs(3)).await;
+            // The node rejoins its groups.
+            time::sleep(Duration::from_secs(3)).await;
         }
         let other = Mount::outside(&world, "c2").await;
         for name in written {
@@ -66,9 +65,9 @@ fn a_mount_outside_outlives_any_node() {
 
 #[test]
 fn a_mount_inside_a_node_that_leads_nothing_works_and_is_recalled() {
-    once(async {
+    once(async || {
         let world = World::new(70).await;
-        found_cluster(&world).await;
+        bootstrap_cluster(&world).await;
         let mut mounts = Vec::new();
         for node in 1..=NODES {
             mounts.push(Mount::inside(&world, node).await);
@@ -83,11 +82,11 @@ fn a_mount_inside_a_node_that_leads_nothing_works_and_is_recalled() {
 }
 
 #[test]
-fn a_cluster_that_is_not_there_is_said_in_time() {
-    once(async {
+fn an_unreachable_cluster_is_reported_in_time() {
+    once(async || {
         let world = World::new(80).await;
-        let host = Host::new(&world.fabric, "c1", 1);
-        let before = tokio::time::Instant::now();
+        let host = world.fabric.host("c1");
+        let before = time::Instant::now();
         let finder = Finder::nodes(host.clone(), vec!["nobody:1".into()]);
         let error = Access::outside(host.clone(), finder).await.err();
         assert_eq!(error, Some(FindError::NoNode("nobody:1".into())));
@@ -100,7 +99,7 @@ fn a_cluster_that_is_not_there_is_said_in_time() {
         let access = Access::outside(host.clone(), Finder::nodes(host, vec![address]))
             .await
             .expect("it is there");
-        // One address is enough to know all.
+        // One address is enough to discover all nodes.
         assert_eq!(access.links().addresses().len(), 3);
         let members = access.members_of(NodeId(2)).await.expect("it answers");
         assert_eq!(members.addresses.len(), 3);

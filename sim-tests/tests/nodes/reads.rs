@@ -1,4 +1,5 @@
-//! When a leader answers queries: without a round while its majority has just answered, and never when another may lead.
+//! A leader serves reads without a round trip shortly after a quorum has responded, and never when another replica may
+//! lead.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,15 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use polyfs_master::controller::Directive;
-use polyfs_node::wire::Reply;
+use polyfs_net::wire::Reply;
 use polyfs_schema::limits::CONFIRMED_FOR;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Answer, MetaQuery, RequestBody};
 
-use crate::support::once;
 use crate::support::world::*;
+use crate::support::{once, time};
 
-/// Whether a node answers a query of its own machine's.
+/// Whether a node serves a local read.
 async fn answers(world: &World, node: u64) -> bool {
     let query = RequestBody::MetaQuery(MetaQuery::GetAttr { ino: Ino(1) });
     let (answer, answered) = oneshot::channel();
@@ -24,7 +25,7 @@ async fn answers(world: &World, node: u64) -> bool {
     matches!(answered.await, Ok(Reply::Answer(Answer::Meta(Ok(_)))))
 }
 
-/// A world whose leader has just answered a query, and who that is.
+/// A world whose leader has just served a read, and that leader.
 async fn busy(seed: u64) -> (World, u64) {
     let world = World::new(seed).await;
     world.put(1, 1, Bytes::new()).await;
@@ -36,25 +37,25 @@ async fn busy(seed: u64) -> (World, u64) {
 
 #[test]
 fn a_leader_needs_no_round_for_a_moment_after_a_commit_and_no_longer() {
-    once(async {
+    once(async || {
         let (world, leader) = busy(1).await;
-        tokio::time::sleep(CONFIRMED_FOR + Duration::from_millis(10)).await;
+        time::sleep(CONFIRMED_FOR + Duration::from_millis(10)).await;
         world.put(1, 2, Bytes::new()).await;
         world.fabric.freeze(&name(leader));
         assert!(answers(&world, leader).await, "it has just committed");
-        tokio::time::sleep(CONFIRMED_FOR).await;
+        time::sleep(CONFIRMED_FOR).await;
         assert!(!answers(&world, leader).await, "nobody has confirmed it");
     });
 }
 
-/// Its heir is elected at once, whatever the voters have just promised.
+/// The transfer target is elected at once, despite the leases that the voters have just granted.
 #[test]
-fn a_leader_that_hands_over_answers_nothing_on_earlier_answers() {
-    once(async {
+fn a_leadership_transfer_ends_the_read_lease() {
+    once(async || {
         let (world, leader) = busy(2).await;
         let replica = |node: u64| world.nodes[&node].replica(GROUP).expect("it runs");
         let (raft, heir) = (replica(leader).raft(), replica(1 + leader % NODES).id());
-        // So that it does not hear of its successor.
+        // So that it does not learn of its successor.
         world.fabric.freeze(&name(leader));
         assert!(answers(&world, leader).await);
         let handed = raft.trigger().transfer_leader(heir.0).await;
@@ -63,10 +64,10 @@ fn a_leader_that_hands_over_answers_nothing_on_earlier_answers() {
     });
 }
 
-/// An only voter elects itself whatever it has just answered.
+/// A sole voter elects itself despite a lease that it has just granted.
 #[test]
-fn a_leader_that_has_given_its_vote_away_answers_nothing_on_earlier_answers() {
-    once(async {
+fn granting_a_vote_ends_the_read_lease() {
+    once(async || {
         let (world, leader) = busy(3).await;
         let replica = |node: u64| world.nodes[&node].replica(GROUP).expect("it runs");
         let (raft, heir) = (replica(leader).raft(), replica(1 + leader % NODES).id());
@@ -79,8 +80,8 @@ fn a_leader_that_has_given_its_vote_away_answers_nothing_on_earlier_answers() {
 }
 
 #[test]
-fn a_late_word_to_hand_over_to_who_is_a_learner_by_now_silences_no_leader() {
-    once(async {
+fn a_late_transfer_to_a_learner_does_not_stop_reads() {
+    once(async || {
         let (world, leader) = busy(4).await;
         let replica = |node: u64| world.nodes[&node].replica(GROUP).expect("it runs");
         let (raft, own) = (replica(leader).raft(), replica(leader).id());
@@ -88,7 +89,7 @@ fn a_late_word_to_hand_over_to_who_is_a_learner_by_now_silences_no_leader() {
         changed.expect("all are there");
         let (group, to) = (GROUP, replica(1 + leader % NODES).id());
         world.nodes[&leader].obey(vec![Directive::TransferLeader { group, to }]);
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        time::sleep(Duration::from_secs(1)).await;
         assert!(answers(&world, leader).await, "it answers no more");
     });
 }

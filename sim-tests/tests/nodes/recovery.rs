@@ -1,4 +1,4 @@
-//! Lost quorums: salvage, recover and fsck on what is left.
+//! Salvage, recovery and fsck after a quorum is lost.
 
 mod sealed;
 
@@ -7,22 +7,22 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use polyfs_access::Access;
+use polyfs_access::fsck;
 use polyfs_master::controller::health::Verdict;
 use polyfs_master::entry::Entry;
-use polyfs_node::access::Access;
-use polyfs_node::fsck;
-use polyfs_node::offline::salvage::{Salvage, Sink};
-use polyfs_node::offline::{Image, held_shards, rebuild};
-use polyfs_node::runtime::Lane;
+use polyfs_net::runtime::Lane;
 use polyfs_recovery::{HeldShards, Loss, Plan, PlanError};
 use polyfs_region::offline::InodeRecord;
+use polyfs_runtime_sim::SimDir;
 use polyfs_schema::place::Ino;
+use polyfs_server::offline::salvage::{Salvage, Sink};
+use polyfs_server::offline::{Image, held_shards, rebuild};
 use polyfs_store::disk::Dir as _;
-use polyfs_store::memory::MemoryDir;
 
 use crate::support::cluster::Cluster;
 use crate::support::world::{name, store_config};
-use crate::support::{each, once, restarted, seeds};
+use crate::support::{data_dir, each, once, restarted, seeds, time};
 
 type Files = BTreeMap<String, Vec<u8>>;
 
@@ -75,15 +75,15 @@ impl Sink for Copied {
     }
 }
 
-fn dirs(cluster: &Cluster, nodes: &[u64]) -> Vec<Arc<MemoryDir>> {
+fn dirs(cluster: &Cluster, nodes: &[u64]) -> Vec<Arc<SimDir>> {
     nodes
         .iter()
-        .map(|node| Arc::new(cluster.dirs[node].clone()))
+        .map(|node| data_dir(&cluster.dirs[node]))
         .collect()
 }
 
-fn salvage(dirs: &[Arc<MemoryDir>]) -> Copied {
-    let open = |dir: &Arc<MemoryDir>| Image::open(&**dir, &store_config()).expect("it opens");
+fn salvage(dirs: &[Arc<SimDir>]) -> Copied {
+    let open = |dir: &Arc<SimDir>| Image::open(&**dir, &store_config()).expect("it opens");
     let (images, mut copied) = (dirs.iter().map(open).collect::<Vec<_>>(), Copied::default());
     Salvage::new(&images, false)
         .expect("one cluster")
@@ -92,7 +92,7 @@ fn salvage(dirs: &[Arc<MemoryDir>]) -> Copied {
     copied
 }
 
-fn plan(dirs: &[Arc<MemoryDir>]) -> Result<(Plan, Loss), PlanError> {
+fn plan(dirs: &[Arc<SimDir>]) -> Result<(Plan, Loss), PlanError> {
     let (mut survivors, mut shards) = (Vec::new(), HeldShards::new());
     for dir in dirs {
         let image = Image::open(&**dir, &store_config()).expect("it opens");
@@ -104,7 +104,7 @@ fn plan(dirs: &[Arc<MemoryDir>]) -> Result<(Plan, Loss), PlanError> {
 }
 
 async fn pause(seconds: u64) {
-    tokio::time::sleep(Duration::from_secs(seconds)).await;
+    time::sleep(Duration::from_secs(seconds)).await;
 }
 
 async fn set(cluster: &Cluster, name: &str, value: &str) {
@@ -113,7 +113,7 @@ async fn set(cluster: &Cluster, name: &str, value: &str) {
 }
 
 async fn grown(seed: u64, nodes: u64) -> Cluster {
-    let mut cluster = Cluster::found(seed).await;
+    let mut cluster = Cluster::bootstrap(seed).await;
     for _ in 1..nodes {
         cluster.join().await;
     }
@@ -192,7 +192,7 @@ async fn verify(cluster: &mut Cluster, survivors: &[u64], mut files: Files) {
 fn one_of_three_serves_again_and_the_old_quorum_is_fenced() {
     each(seeds(1..2), async |seed| {
         let mut cluster = grown(seed, 3).await;
-        cluster.fabric.stop_lane(&name(3), Lane::Checkpoint);
+        cluster.fabric.stall_lane(&name(3), Lane::Checkpoint);
         let files = fill(&cluster, 1, 1..5).await;
         kill_all(&mut cluster).await;
         assert!(
@@ -216,7 +216,7 @@ fn one_of_three_serves_again_and_the_old_quorum_is_fenced() {
 
 #[test]
 fn a_learner_is_recovered_whenever_the_power_fails() {
-    once(async {
+    once(async || {
         let mut cluster = grown(2, 2).await;
         let files = fill(&cluster, 1, 1..3).await;
         kill_all(&mut cluster).await;
@@ -225,7 +225,7 @@ fn a_learner_is_recovered_whenever_the_power_fails() {
         for cut in 0.. {
             let dir = restarted(&original, 0);
             dir.cut_power_after(cut);
-            let done = rebuild::apply(&[Arc::new(dir.clone())], &first, &store_config());
+            let done = rebuild::apply(&[data_dir(&dir)], &first, &store_config());
             cluster.dirs.insert(2, restarted(&dir, cut));
             dir.scrap();
             let after = dirs(&cluster, &[2]);
@@ -272,7 +272,7 @@ fn two_of_five_use_the_fresher_replicas_across_splits() {
 
 #[test]
 fn a_recovery_that_reached_one_of_two_survivors_can_be_planned_again() {
-    once(async {
+    once(async || {
         let mut cluster = grown(7, 4).await;
         let files = fill(&cluster, 1, 1..4).await;
         kill_all(&mut cluster).await;
@@ -290,7 +290,7 @@ fn a_recovery_that_reached_one_of_two_survivors_can_be_planned_again() {
 #[test]
 fn regions_without_a_replica_are_reported_by_path_while_the_master_lives() {
     each(1..4, async |victim| {
-        let mut cluster = Cluster::found(4).await;
+        let mut cluster = Cluster::bootstrap(4).await;
         set(&cluster, "replicas", "1").await;
         cluster.join().await;
         cluster.join().await;
@@ -348,7 +348,7 @@ fn regions_without_a_replica_are_reported_by_path_while_the_master_lives() {
 
 #[test]
 fn salvage_takes_a_damaged_page_from_another_replica_or_names_it() {
-    once(async {
+    once(async || {
         let mut cluster = grown(5, 3).await;
         let mount = cluster.mount(1).await;
         let content = [[1; 4096], [2; 4096], [3; 4096]].concat();

@@ -1,19 +1,19 @@
-//! What a node refuses: frames for a replica that is not exactly meant, votes just after a start, copies of a store.
+//! What a node refuses: frames addressed to another replica, votes just after a start, and copies of a store.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyfs_node::links::Links;
-use polyfs_node::raft::types::{SnapshotMeta, Vote, log_id};
-use polyfs_node::wire::{
+use polyfs_net::links::Links;
+use polyfs_net::replica::{SnapshotMeta, Vote, log_id};
+use polyfs_net::wire::{
     Call, Ends, NodeIdentity, RaftCall, RaftReply, Refused, Reply, SnapshotPiece, VoteAsk,
 };
 use polyfs_schema::ids::{BootNumber, NodeId, ReplicaId, StoreId};
 use polyfs_schema::level::Levels;
 
 use crate::support::world::*;
-use crate::support::{Machine as Host, once};
+use crate::support::{once, time};
 
 fn vote_call(to: u64) -> Call {
     let ends = Ends {
@@ -33,8 +33,8 @@ fn vote_call(to: u64) -> Call {
 }
 
 #[test]
-fn a_replica_that_is_not_exactly_meant_does_not_answer() {
-    once(async {
+fn a_replica_refuses_frames_addressed_to_another() {
+    once(async || {
         let world = World::new(40).await;
         world.put(1, 1, Bytes::new()).await;
         let conn = world.nodes[&2]
@@ -53,7 +53,7 @@ fn a_replica_that_is_not_exactly_meant_does_not_answer() {
             Reply::Refused(Refused::NoReplica),
             "a replica of before answers (P1)"
         );
-        // Node 3 does not hold replica 12 and may not speak for it.
+        // Node 3 does not hold replica 12, and may not send frames on its behalf.
         let conn = world.nodes[&3]
             .links()
             .reach(NodeId(1))
@@ -66,7 +66,7 @@ fn a_replica_that_is_not_exactly_meant_does_not_answer() {
 
 #[test]
 fn a_node_that_just_started_grants_no_vote_for_a_lease() {
-    once(async {
+    once(async || {
         let mut world = World::new(41).await;
         world.put(1, 1, Bytes::new()).await;
         world.kill(1).await;
@@ -82,7 +82,7 @@ fn a_node_that_just_started_grants_no_vote_for_a_lease() {
             Reply::Refused(Refused::JustStarted),
             "it may have promised otherwise (P2)"
         );
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        time::sleep(Duration::from_secs(2)).await;
         let conn = world.nodes[&2]
             .links()
             .reach(NodeId(1))
@@ -97,8 +97,8 @@ fn a_node_that_just_started_grants_no_vote_for_a_lease() {
 }
 
 #[test]
-fn a_copy_of_a_store_is_turned_away() {
-    once(async {
+fn a_copy_of_a_store_is_refused() {
+    once(async || {
         let world = World::new(42).await;
         world.put(1, 1, Bytes::new()).await;
         world.nodes[&2]
@@ -108,7 +108,7 @@ fn a_copy_of_a_store_is_turned_away() {
             .expect("node 1 knows node 2 now");
         let real = world.nodes[&2].identity();
         let reached = async |identity: NodeIdentity| {
-            let links = Links::new(Host::new(&world.fabric, "copy", 1), identity, Levels::BUILD);
+            let links = Links::new(world.fabric.host("copy"), identity, Levels::BUILD);
             links.set_incoming(std::sync::Arc::new(Deaf));
             links.set_address(NodeId(1), &world.nodes[&1].address());
             links.reach(NodeId(1)).await.is_some()
@@ -136,7 +136,7 @@ fn a_copy_of_a_store_is_turned_away() {
 /// P5: the end of an earlier transfer may arrive when a later one has begun.
 #[test]
 fn a_late_end_makes_no_part_of_a_snapshot_current() {
-    once(async {
+    once(async || {
         let world = World::new(43).await;
         world.put(1, 1, Bytes::new()).await;
         let links = world.nodes[&2].links();
@@ -177,52 +177,48 @@ fn a_late_end_makes_no_part_of_a_snapshot_current() {
         assert_eq!(ask(end(2)).await, Reply::Refused(Refused::NoReplica));
         let staged = || world.nodes[&1].unused_lineages().expect("it is readable");
         assert_eq!(staged().len(), 1);
-        // Whole, it is handed over; that its sender leads no more is openraft's to say.
+        // A complete snapshot reaches openraft, which decides whether its sender still leads.
         let told = ask(end(1)).await;
         assert!(
             matches!(told, Reply::Raft(RaftReply::SnapshotDone(_))),
             "{told:?}"
         );
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        time::sleep(Duration::from_secs(1)).await;
         assert_eq!(staged().len(), 0, "what nobody wants takes no space");
-        // One that is destroyed while it receives leaves nothing either.
+        // A replica that is destroyed during a transfer leaves nothing behind either.
         assert_eq!(ask(begin).await, at(0));
         assert_eq!(ask(RaftCall::SnapshotPiece(piece)).await, at(1));
         let destroyed = world.nodes[&1].destroy_replica(GROUP, ReplicaId(11)).await;
         destroyed.expect("the disk works");
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        time::sleep(Duration::from_secs(1)).await;
         assert_eq!(staged().len(), 0, "of a replica that is gone");
     });
 }
 
-/// A node that comes back takes the place of its dead connection: what was kept for that one goes as well.
+/// A returning node replaces its dead connection, and the state of that connection is dropped.
 #[test]
-fn a_connection_that_is_closed_from_outside_is_over_for_whoever_takes_its_frames() {
-    once(async {
+fn closing_a_connection_notifies_its_frame_handler() {
+    once(async || {
         let world = World::new(44).await;
         let counted = std::sync::Arc::new(Counted::default());
         let cluster = world.nodes[&1].identity().cluster;
-        let links = Links::outside(Host::new(&world.fabric, "tool", 1), cluster, Levels::BUILD);
+        let links = Links::outside(world.fabric.host("tool"), cluster, Levels::BUILD);
         links.set_incoming(counted.clone());
         links.set_address(NodeId(1), &world.nodes[&1].address());
         let conn = links.reach(NodeId(1)).await.expect("it is there");
         conn.close();
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        time::sleep(Duration::from_millis(100)).await;
         assert_eq!(counted.0.load(Ordering::Relaxed), 1);
     });
 }
 
-/// Whoever waits for an answer is told inside `stop`, and may turn to the same links for another way at once.
+/// Pending requests fail inside `stop`, and their callbacks may request a new connection at once.
 #[test]
-fn who_hears_of_a_closed_connection_may_ask_for_another_at_once() {
-    once(async {
+fn the_callback_of_a_closed_connection_may_reconnect_at_once() {
+    once(async || {
         let world = World::new(45).await;
         let links = world.nodes[&1].links().clone();
-        let outside = Links::outside(
-            Host::new(&world.fabric, "tool", 1),
-            links.cluster(),
-            Levels::BUILD,
-        );
+        let outside = Links::outside(world.fabric.host("tool"), links.cluster(), Levels::BUILD);
         outside.set_incoming(std::sync::Arc::new(Deaf));
         outside.set_address(NodeId(1), &world.nodes[&1].address());
         let conn = outside.reach(NodeId(1)).await.expect("it is there");
@@ -248,29 +244,29 @@ fn who_hears_of_a_closed_connection_may_ask_for_another_at_once() {
 #[derive(Default)]
 struct Counted(AtomicU64);
 
-impl polyfs_node::conn::Incoming for Counted {
+impl polyfs_net::conn::Incoming for Counted {
     fn incoming(
         &self,
-        _: &std::sync::Arc<polyfs_node::conn::Conn>,
-        _: polyfs_node::wire::Message,
+        _: &std::sync::Arc<polyfs_net::conn::Conn>,
+        _: polyfs_net::wire::Message,
         _: Bytes,
     ) {
     }
-    fn closed(&self, _: &std::sync::Arc<polyfs_node::conn::Conn>) {
+    fn closed(&self, _: &std::sync::Arc<polyfs_net::conn::Conn>) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-/// Takes nothing.
+/// Discards every frame.
 struct Deaf;
 
-impl polyfs_node::conn::Incoming for Deaf {
+impl polyfs_net::conn::Incoming for Deaf {
     fn incoming(
         &self,
-        _: &std::sync::Arc<polyfs_node::conn::Conn>,
-        _: polyfs_node::wire::Message,
+        _: &std::sync::Arc<polyfs_net::conn::Conn>,
+        _: polyfs_net::wire::Message,
         _: Bytes,
     ) {
     }
-    fn closed(&self, _: &std::sync::Arc<polyfs_node::conn::Conn>) {}
+    fn closed(&self, _: &std::sync::Arc<polyfs_net::conn::Conn>) {}
 }

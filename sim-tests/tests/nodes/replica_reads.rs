@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
-use polyfs_node::wire::Reply;
+use polyfs_net::wire::Reply;
 use polyfs_region::replica_read::SERVED;
 use polyfs_schema::command::CommandBody;
 use polyfs_schema::ids::{Fence, NodeId};
@@ -12,9 +12,9 @@ use polyfs_schema::request::{
     Answer, ChunkRead, DataOp, DataQuery, DataReply, LogPosition, RequestBody, Space,
 };
 
-use crate::support::handmade::{found_cluster, outside};
-use crate::support::once;
+use crate::support::handmade::{bootstrap_cluster, outside};
 use crate::support::world::{DATA, NODES, World, chunk, name, request};
+use crate::support::{once, time};
 
 const LEN: u32 = 128 << 10;
 
@@ -39,8 +39,7 @@ async fn read(world: &World, node: u64, position: Option<LogPosition>) -> (Reply
 
 /// The first byte that a replica serves; `None` if it refuses, which must not take time.
 async fn served(world: &World, node: u64, position: LogPosition) -> Option<u8> {
-    let response =
-        tokio::time::timeout(Duration::from_millis(5), read(world, node, Some(position)));
+    let response = time::timeout(Duration::from_millis(5), read(world, node, Some(position)));
     let (reply, bytes) = response.await.expect("a follower never waits");
     matches!(reply, Reply::Answer(answer) if answer == SERVED).then(|| bytes[0])
 }
@@ -55,7 +54,7 @@ async fn write(world: &World, byte: u8) -> (LogPosition, u64) {
     world
         .order(DATA, byte.into(), write, vec![byte; LEN as usize].into())
         .await;
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    time::sleep(Duration::from_secs(2)).await;
     for node in 1..=NODES {
         if let (Reply::Answer(Answer::Data(Ok(DataReply::Confirmed(at)))), _) =
             read(world, node, None).await
@@ -69,7 +68,7 @@ async fn write(world: &World, byte: u8) -> (LogPosition, u64) {
 /// A world, a follower that has served a read, and that read's position.
 async fn serving(seed: u64) -> (World, u64, LogPosition) {
     let world = World::new(seed).await;
-    world.found(DATA, Space::Data).await;
+    world.create_region(DATA, Space::Data).await;
     let (position, leader) = write(&world, 1).await;
     let follower = 1 + leader % NODES;
     assert_eq!(served(&world, follower, position).await, Some(1));
@@ -84,7 +83,7 @@ fn partition(world: &World, node: u64) {
 
 #[test]
 fn a_partitioned_follower_serves_only_what_it_has_applied() {
-    once(async {
+    once(async || {
         let (world, follower, first) = serving(1).await;
         partition(&world, follower);
         let (second, _) = write(&world, 2).await;
@@ -95,7 +94,7 @@ fn a_partitioned_follower_serves_only_what_it_has_applied() {
 
 #[test]
 fn a_follower_that_may_have_been_rolled_back_refuses() {
-    once(async {
+    once(async || {
         let (mut world, follower, position) = serving(2).await;
         partition(&world, follower);
         world.nodes[&follower]
@@ -117,7 +116,7 @@ fn a_follower_that_may_have_been_rolled_back_refuses() {
 
 #[test]
 fn a_damaged_follower_refuses() {
-    once(async {
+    once(async || {
         let (world, follower, position) = serving(3).await;
         let disk = &world.dirs[&follower];
         let at = disk.image("data-0000").iter().position(|byte| *byte == 1);
@@ -128,9 +127,9 @@ fn a_damaged_follower_refuses() {
 
 #[test]
 fn a_mount_recognises_a_node_on_its_machine_under_another_address() {
-    once(async {
+    once(async || {
         let world = World::new(4).await;
-        found_cluster(&world).await;
+        bootstrap_cluster(&world).await;
         for (machine, local) in [
             (format!("{}.container", name(2)), vec![NodeId(2)]),
             ("c1".into(), vec![]),

@@ -1,12 +1,11 @@
 //! A node is restored from a snapshot that was taken while it ran (P1).
 
-use std::sync::Arc;
 use std::time::Duration;
 
+use polyfs_access::rollback;
 use polyfs_master::controller::health::Verdict;
 use polyfs_master::status::ClusterStatus;
-use polyfs_node::raft::state::SetAside;
-use polyfs_node::rollback;
+use polyfs_raft::state::SetAside;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::level::{Level, Levels};
 use polyfs_store::disk::Dir as _;
@@ -16,14 +15,14 @@ use polyfs_store::state::StateDb;
 use crate::digests::{compare, operator};
 use crate::support::cluster::Cluster;
 use crate::support::world::store_config;
-use crate::support::{disk, each, once};
+use crate::support::{data_dir, disk, each, once, time};
 
 pub(crate) async fn wait(seconds: u64) {
-    tokio::time::sleep(Duration::from_secs(seconds)).await;
+    time::sleep(Duration::from_secs(seconds)).await;
 }
 
 pub(crate) async fn three_nodes(seed: u64, levels: Levels) -> Cluster {
-    let mut cluster = Cluster::found_knowing(seed, levels).await;
+    let mut cluster = Cluster::bootstrap_with_levels(seed, levels).await;
     cluster.join().await;
     cluster.join().await;
     cluster.until_ok(3).await;
@@ -82,7 +81,7 @@ async fn purge_logs(cluster: &Cluster) {
         for group in node.groups() {
             let raft = group.replica().raft();
             raft.trigger().snapshot().await.expect("it runs");
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            time::sleep(Duration::from_millis(50)).await;
             raft.trigger()
                 .purge_log(u64::MAX - 1)
                 .await
@@ -102,7 +101,7 @@ async fn restore(cluster: &mut Cluster, image: MemoryDir) {
 
 /// Whether the set-aside replicas in a directory hold a file name.
 fn keeps(dir: &MemoryDir, name: &str) -> bool {
-    let opened = StateDb::open(Arc::new(snapshot(dir)), store_config().state, &[]);
+    let opened = StateDb::open(data_dir(&snapshot(dir)), store_config().state, &[]);
     let view = opened.expect("it opens").db.view().expect("it is readable");
     let has_name = |bytes: &[u8]| bytes.windows(name.len()).any(|it| it == name.as_bytes());
     SetAside::list(&view)
@@ -183,7 +182,7 @@ impl Fork {
 
 #[test]
 fn a_diverged_replica_is_kept_until_it_is_released() {
-    once(async {
+    once(async || {
         let mut cluster = Fork::default().run(3, Levels::BUILD).await;
         wait(65).await;
         cluster.kill(1).await;
@@ -236,7 +235,7 @@ fn a_fork_behind_purged_logs_is_found() {
 
 #[test]
 fn a_fork_is_found_among_peers_that_send_no_history() {
-    once(async {
+    once(async || {
         let fork = Fork {
             new_leaders: &[2, 3, 2],
             new_files: 1,
@@ -253,8 +252,8 @@ fn a_term_that_one_leader_uses_twice_is_found() {
         (Level::RESILIENCE, "two leaders"),
         (Level::SPLITS, "different entries"),
     ] {
-        once(async {
-            let mut cluster = Cluster::found_knowing(1, Levels::BUILD.up_to(level)).await;
+        once(async move || {
+            let mut cluster = Cluster::bootstrap_with_levels(1, Levels::BUILD.up_to(level)).await;
             cluster.join().await;
             wait(15).await;
             let image = snapshot(&cluster.dirs[&1]);
@@ -285,7 +284,7 @@ fn a_term_that_one_leader_uses_twice_is_found() {
 
 #[test]
 fn a_peer_that_saw_the_lost_writes_prevents_the_fork() {
-    once(async {
+    once(async || {
         let mut cluster = three_nodes(1, Levels::BUILD).await;
         let image = snapshot(&cluster.dirs[&2]);
         write(&cluster, 1, "seen", 1).await;

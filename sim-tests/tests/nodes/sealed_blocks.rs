@@ -3,26 +3,27 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use polyfs_access::Access;
+use polyfs_access::volume::{clones, erasure};
 use polyfs_client::ClientConfig;
+use polyfs_driver as client;
 use polyfs_master::entry::Entry;
-use polyfs_node::access::Access;
-use polyfs_node::client;
-use polyfs_node::volume::{clones, erasure};
 use polyfs_region::sealed;
+use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::vfs::Call;
-use tokio::time::sleep;
 
 use crate::support::cluster::{Cluster, Mount};
-use crate::support::world::leave_room;
-use crate::support::{Machine, once};
+use crate::support::once;
+use crate::support::time::sleep;
+use crate::support::world::leave_free;
 
 const FILES: u8 = 8;
 const FILE_BYTES: usize = 1_000_000;
 const TOTAL_BYTES: u64 = FILES as u64 * FILE_BYTES as u64;
 
-fn access(cluster: &Cluster) -> Access<Machine> {
+fn access(cluster: &Cluster) -> Access<SimRuntime> {
     Access::inside(cluster.nodes[&1].clone())
 }
 
@@ -31,7 +32,7 @@ fn content(file: u8, hole: usize) -> Vec<u8> {
 }
 
 async fn with_files(seed: u64) -> (Cluster, Mount) {
-    let mut cluster = Cluster::found(seed).await;
+    let mut cluster = Cluster::bootstrap(seed).await;
     for _ in 0..3 {
         cluster.join().await;
     }
@@ -103,7 +104,7 @@ async fn unlink(mount: &Mount, file: u8) {
 
 #[test]
 fn a_clone_reads_sealed_blocks_after_splits_moves_and_power_failures() {
-    once(async {
+    once(async || {
         let (mut cluster, mount) = with_files(90).await;
         seal(&cluster).await;
         clones::create(&access(&cluster), "default", None, "copy", &|_| {})
@@ -166,7 +167,7 @@ fn a_clone_reads_sealed_blocks_after_splits_moves_and_power_failures() {
 
 #[test]
 fn sealing_frees_space_and_so_does_deleting_on_full_disks() {
-    once(async {
+    once(async || {
         let (cluster, mount) = with_files(91).await;
         seal(&cluster).await;
         // A log keeps up to 16 MiB of freed pages until its node needs the space.
@@ -181,7 +182,7 @@ fn sealing_frees_space_and_so_does_deleting_on_full_disks() {
         sleep(Duration::from_secs(5)).await;
 
         for dir in cluster.dirs.values() {
-            leave_room(dir, 0);
+            leave_free(dir, 0);
         }
         for filler in 0_u32.. {
             sleep(Duration::from_millis(500)).await;

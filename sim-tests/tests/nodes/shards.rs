@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyfs_node::access::Access;
-use polyfs_node::find::Finder;
-use polyfs_node::shard::ShardClient;
-use polyfs_node::volume;
+use polyfs_access::Access;
+use polyfs_access::shard::ShardClient;
+use polyfs_access::volume;
+use polyfs_net::find::Finder;
 use polyfs_region::sealed;
+use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::erasure::{AttemptId, ContentHash, ShardId};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::NodeId;
@@ -15,11 +16,11 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::ChunkState;
 use polyfs_schema::shard::{ShardCounts, ShardError};
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply};
-use tokio::time::{Instant, sleep};
 
 use crate::support::cluster::{Cluster, Mount};
+use crate::support::time::{Instant, sleep};
 use crate::support::world::{chunk, name};
-use crate::support::{Machine, each, once};
+use crate::support::{each, once};
 
 const SECOND: Duration = Duration::from_secs(1);
 const NODE: NodeId = NodeId(1);
@@ -27,7 +28,7 @@ const SHARD: [u8; 8192] = [0x5a; 8192];
 const FILE_BYTES: u32 = 300_000;
 
 async fn cluster(seed: u64, nodes: usize) -> Cluster {
-    let mut cluster = Cluster::found(seed).await;
+    let mut cluster = Cluster::bootstrap(seed).await;
     for _ in 1..nodes {
         cluster.join().await;
     }
@@ -40,7 +41,7 @@ async fn cluster(seed: u64, nodes: usize) -> Cluster {
     cluster
 }
 
-fn client(cluster: &Cluster) -> ShardClient<Machine> {
+fn client(cluster: &Cluster) -> ShardClient<SimRuntime> {
     ShardClient::new(Access::inside(cluster.nodes[&1].clone()))
 }
 
@@ -53,7 +54,7 @@ fn orphan(index: u8) -> ShardId {
     }
 }
 
-async fn put(client: &ShardClient<Machine>, index: u8, bytes: &[u8]) -> Result<(), ShardError> {
+async fn put(client: &ShardClient<SimRuntime>, index: u8, bytes: &[u8]) -> Result<(), ShardError> {
     client
         .put(
             NODE,
@@ -85,7 +86,7 @@ fn an_acknowledged_shard_survives_a_power_cut() {
 
 #[test]
 fn a_holder_refuses_bad_shards_mounts_and_a_full_disk() {
-    once(async {
+    once(async || {
         let cluster = cluster(1, 1).await;
         let (client, node) = (client(&cluster), &cluster.nodes[&1]);
         for len in [0, 100, (1 << 20) + 4096] {
@@ -101,7 +102,7 @@ fn a_holder_refuses_bad_shards_mounts_and_a_full_disk() {
             Bytes::from_static(&SHARD),
         );
         assert_eq!(mismatch.await, Err(ShardError::Invalid));
-        let host = Machine::new(&cluster.fabric, "c1", 1);
+        let host = cluster.fabric.host("c1");
         let outside = Access::outside(host.clone(), Finder::nodes(host, vec![node.address()]))
             .await
             .unwrap();
@@ -123,7 +124,7 @@ fn a_holder_refuses_bad_shards_mounts_and_a_full_disk() {
 
 #[test]
 fn scrub_marks_a_damaged_shard() {
-    once(async {
+    once(async || {
         let cluster = cluster(2, 1).await;
         let (client, disk) = (client(&cluster), &cluster.dirs[&1]);
         put(&client, 0, &SHARD).await.unwrap();
@@ -264,7 +265,7 @@ impl SealedFile {
 
 #[test]
 fn only_released_shards_are_collected() {
-    once(async {
+    once(async || {
         let (file, shards) = SealedFile::new(3).await;
         put(&client(&file.cluster), 0, &SHARD).await.unwrap();
         sleep(SECOND * 12).await;
@@ -293,7 +294,7 @@ fn only_released_shards_are_collected() {
 
 #[test]
 fn only_the_first_read_waits_for_a_paused_holder() {
-    once(async {
+    once(async || {
         let (file, shards) = SealedFile::new(4).await;
         file.cluster.fabric.freeze(&name(shards[0].1.0));
         let began = Instant::now();
@@ -316,7 +317,7 @@ fn only_the_first_read_waits_for_a_paused_holder() {
 
 #[test]
 fn a_read_fails_at_once_when_a_third_shard_is_lost() {
-    once(async {
+    once(async || {
         let (file, shards) = SealedFile::new(5).await;
         file.delete(&shards[..2]).await;
         assert_eq!(file.read(1, FILE_BYTES - 1).await, Ok(()));
@@ -329,7 +330,7 @@ fn a_read_fails_at_once_when_a_third_shard_is_lost() {
 
 #[test]
 fn a_read_follows_replaced_shards() {
-    once(async {
+    once(async || {
         let (file, shards) = SealedFile::new(6).await;
         for pair in shards.chunks(2) {
             file.delete(pair).await;
@@ -345,7 +346,7 @@ fn a_read_follows_replaced_shards() {
 
 #[test]
 fn a_write_invalidates_the_cached_layout() {
-    once(async {
+    once(async || {
         let (mut file, _) = SealedFile::new(7).await;
         let (ino, handle) = (file.ino, file.handle);
         file.content[200_000..200_003].copy_from_slice(b"new");

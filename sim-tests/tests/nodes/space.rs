@@ -1,4 +1,4 @@
-//! Space that removed files had comes back, on every node.
+//! Every node reclaims the space of removed files.
 
 use std::time::Duration;
 
@@ -9,14 +9,14 @@ use polyfs_schema::limits::BACKLOG_WAIT_MAX;
 use polyfs_schema::vfs::Call;
 
 use crate::support::cluster::Cluster;
-use crate::support::world::{GROUP, NODES, World, leave_room};
-use crate::support::{each, once};
+use crate::support::world::{GROUP, NODES, World, leave_free};
+use crate::support::{each, once, time};
 
 const FILES: usize = 40;
 const FILE_BYTES: usize = 2 << 20;
-/// Small enough to tell from what the files had: tables, and what the log may keep.
+/// An allowance for tables and the log, small compared with the files.
 const LEFT_MAX: u64 = 24 << 20;
-/// Of a mebibyte each.
+/// Each has 1 MiB.
 const CHUNKS: u64 = 20;
 
 fn name_of(number: usize) -> String {
@@ -24,14 +24,14 @@ fn name_of(number: usize) -> String {
 }
 
 fn used(cluster: &Cluster) -> Vec<u64> {
-    let rooms = cluster.nodes.values().map(polyfs_node::node::Node::room);
+    let rooms = cluster.nodes.values().map(polyfs_server::node::Node::room);
     rooms.map(|room| room.total - room.free).collect()
 }
 
 #[test]
-fn what_removed_files_had_comes_back_on_every_node() {
-    once(async {
-        let mut cluster = Cluster::found(60).await;
+fn every_node_reclaims_the_space_of_removed_files() {
+    once(async || {
+        let mut cluster = Cluster::bootstrap(60).await;
         cluster.join().await;
         cluster.join().await;
         cluster.until_ok(3).await;
@@ -41,7 +41,7 @@ fn what_removed_files_had_comes_back_on_every_node() {
             let content = vec![u8::try_from(number + 1).expect("small"); FILE_BYTES];
             mount.write(dir, &name_of(number), &content).await;
         }
-        tokio::time::sleep(2 * BACKLOG_WAIT_MAX).await;
+        time::sleep(2 * BACKLOG_WAIT_MAX).await;
         let full = used(&cluster);
         let all = u64::try_from(FILES * FILE_BYTES).expect("small");
         assert!(full.iter().all(|used| *used >= all), "{full:?}");
@@ -52,8 +52,9 @@ fn what_removed_files_had_comes_back_on_every_node() {
             };
             mount.call(unlink).await.expect("it is there");
         }
-        // A mount that holds nothing open says so when asked; then a checkpoint, and the log lets go.
-        tokio::time::sleep(Duration::from_secs(20)).await;
+        // Time for the mount to confirm that it has no open files, for a checkpoint, and for the log to release the
+        // payloads.
+        time::sleep(Duration::from_secs(20)).await;
         let left = used(&cluster);
         assert!(left.iter().all(|used| *used <= LEFT_MAX), "{left:?}");
     });
@@ -70,16 +71,16 @@ async fn write_over(world: &World, fill: u8) {
     let applied = replica.metrics().borrow_watched().last_applied;
     let applied = applied.expect("something was written").index();
     replica.raft().trigger().snapshot().await.expect("it runs");
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    time::sleep(Duration::from_millis(50)).await;
     let purged = replica.raft().trigger().purge_log(applied).await;
     purged.expect("it runs");
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    time::sleep(Duration::from_secs(5)).await;
 }
 
-/// A snapshot is read from a view, which keeps all that is freed after it.
+/// A snapshot is read from a view, which pins everything that is freed after it.
 #[test]
 fn a_snapshot_for_a_full_disk_keeps_no_space_at_its_sender() {
-    once(async {
+    once(async || {
         let mut world = World::new(61).await;
         world.put(0, 0, Bytes::new()).await;
         world.converge().await;
@@ -88,10 +89,10 @@ fn a_snapshot_for_a_full_disk_keeps_no_space_at_its_sender() {
         world.kill(full).await;
         write_over(&world, 1).await;
         world.start(full).await;
-        leave_room(&world.dirs[&full], 0);
-        tokio::time::sleep(Duration::from_secs(5)).await;
+        leave_free(&world.dirs[&full], 0);
+        time::sleep(Duration::from_secs(5)).await;
         write_over(&world, 2).await;
-        tokio::time::sleep(Duration::from_secs(90)).await;
+        time::sleep(Duration::from_secs(90)).await;
         let behind = world.nodes[&full].replica(GROUP).expect("it runs");
         let applied = behind.metrics().borrow_watched().last_applied;
         assert!(applied.is_some_and(|id| id.index() < CHUNKS), "it had room");
@@ -101,11 +102,11 @@ fn a_snapshot_for_a_full_disk_keeps_no_space_at_its_sender() {
     });
 }
 
-/// P10: with three nodes the successor comes to the same one, with five it may come to another.
+/// P10: with three nodes the replacement is placed on the same node; with five it may go to another.
 #[test]
-fn what_a_retired_replica_had_comes_back_when_its_group_is_whole() {
+fn a_retired_replica_is_deleted_when_its_group_is_repaired() {
     each([3, 5], async |nodes| {
-        let mut cluster = Cluster::found(61).await;
+        let mut cluster = Cluster::bootstrap(61).await;
         for _ in 1..nodes {
             cluster.join().await;
         }
@@ -117,7 +118,7 @@ fn what_a_retired_replica_had_comes_back_when_its_group_is_whole() {
             mount.write(mount.root, &name_of(number), &content).await;
         }
         drop(mount);
-        tokio::time::sleep(Duration::from_secs(60)).await;
+        time::sleep(Duration::from_secs(60)).await;
         let all = || used(&cluster).iter().sum::<u64>();
         let (before, victim) = (all(), cluster.leader(GroupId(3)).expect("it is led"));
         let (dir, node) = (&cluster.dirs[&victim], &cluster.nodes[&victim]);
@@ -134,10 +135,10 @@ fn what_a_retired_replica_had_comes_back_when_its_group_is_whole() {
         };
         read_all().await;
         assert!(!node.lost().is_empty(), "it has met the damage");
-        tokio::time::sleep(Duration::from_secs(20)).await;
+        time::sleep(Duration::from_secs(20)).await;
         let slack = u64::try_from(FILE_BYTES).expect("small");
         assert!(all() + slack > before, "nobody has taken its place yet");
-        tokio::time::sleep(Duration::from_secs(180)).await;
+        time::sleep(Duration::from_secs(180)).await;
         let left = all();
         assert!(
             left < before + slack,

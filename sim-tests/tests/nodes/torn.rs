@@ -1,12 +1,12 @@
-//! A log that lost its tail: its replicas neither vote nor stand until they are level again, or 5 s have passed (P10).
+//! After a torn log tail, replicas neither vote nor campaign until they have caught up or 5 s have passed (P10).
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_store::memory::MemoryDir;
 
-use crate::support::once;
 use crate::support::world::*;
+use crate::support::{once, time};
 
 const BLOCK: usize = 4096;
 
@@ -55,7 +55,7 @@ fn last_batch(dir: &MemoryDir) -> Option<LastBatch> {
     })
 }
 
-/// Puts what looks like a batch that was not written whole behind the last one of the log.
+/// Appends a partly written batch to the log.
 fn tear(dir: &MemoryDir) {
     let mut last = last_batch(dir).expect("the log has a batch");
     last.image.copy_within(last.at..last.at + 84, last.end);
@@ -63,7 +63,7 @@ fn tear(dir: &MemoryDir) {
     dir.put_image(&last.file, last.image);
 }
 
-/// Makes the log end one batch earlier, as if the disk had never written the last one that it said it had.
+/// Removes the last batch of the log, as if the disk had acknowledged it without writing it.
 pub(crate) fn forget(dir: &MemoryDir) {
     let mut last = last_batch(dir).expect("the log has a batch");
     last.image[last.at..last.end].fill(0);
@@ -81,8 +81,8 @@ async fn torn_world(seed: u64, victim: u64) -> World {
 }
 
 #[test]
-fn a_torn_replica_alone_is_silent_for_five_seconds() {
-    once(async {
+fn an_isolated_torn_replica_abstains_for_five_seconds() {
+    once(async || {
         let mut world = torn_world(1, 3).await;
         for other in [1, 2] {
             world.fabric.cut(&name(3), &name(other), true);
@@ -91,9 +91,9 @@ fn a_torn_replica_alone_is_silent_for_five_seconds() {
         for _ in 0..48 {
             assert!(world.refuses_votes(3).await, "it may have voted for more");
             assert!(world.nodes[&3].replica(GROUP).unwrap().is_held_back());
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            time::sleep(Duration::from_millis(100)).await;
         }
-        tokio::time::sleep(Duration::from_millis(400)).await;
+        time::sleep(Duration::from_millis(400)).await;
         assert!(
             !world.refuses_votes(3).await,
             "nothing is waited for longer"
@@ -101,10 +101,10 @@ fn a_torn_replica_alone_is_silent_for_five_seconds() {
     });
 }
 
-/// The first start has cut the tail: the log is sound, and short all the same.
+/// The first start has truncated the tail, so the log is valid but still short.
 #[test]
-fn a_start_right_after_that_of_a_torn_replica_is_as_silent() {
-    once(async {
+fn a_torn_replica_still_abstains_after_a_second_restart() {
+    once(async || {
         let mut world = torn_world(1, 3).await;
         for other in [1, 2] {
             world.fabric.cut(&name(3), &name(other), true);
@@ -113,12 +113,12 @@ fn a_start_right_after_that_of_a_torn_replica_is_as_silent() {
         for _ in 0..3 {
             world.start(3).await;
             assert!(held_back(&world));
-            tokio::time::sleep(Duration::from_millis(4_500)).await;
+            time::sleep(Duration::from_millis(4_500)).await;
             assert!(held_back(&world));
             world.kill(3).await;
         }
         world.start(3).await;
-        tokio::time::sleep(Duration::from_millis(5_500)).await;
+        time::sleep(Duration::from_millis(5_500)).await;
         world.kill(3).await;
         world.start(3).await;
         assert!(!held_back(&world), "that was all");
@@ -126,8 +126,8 @@ fn a_start_right_after_that_of_a_torn_replica_is_as_silent() {
 }
 
 #[test]
-fn a_leader_that_brings_a_torn_replica_level_ends_its_silence() {
-    once(async {
+fn a_torn_replica_votes_again_once_it_has_caught_up() {
+    once(async || {
         for seed in 2..6 {
             let mut world = torn_world(seed, 1 + seed % 3).await;
             world.put(99, 1, Bytes::new()).await;
@@ -137,7 +137,7 @@ fn a_leader_that_brings_a_torn_replica_level_ends_its_silence() {
             assert!(replica.is_held_back(), "seed {seed}");
             let mut waited = 0;
             while replica.is_held_back() {
-                tokio::time::sleep(Duration::from_millis(100)).await;
+                time::sleep(Duration::from_millis(100)).await;
                 waited += 1;
             }
             assert!(waited < 30, "seed {seed}: {waited}");
@@ -147,11 +147,11 @@ fn a_leader_that_brings_a_torn_replica_level_ends_its_silence() {
     });
 }
 
-/// Nothing on the disk tells, and an election might have: the leader that was told still knows. In the second half next to
-/// nothing is left of the log, and the replica knows of nobody who votes.
+/// The disk shows no trace of the loss, but the leader still knows what was acknowledged. In the second half almost
+/// nothing is left of the log, and the replica knows no voters.
 #[test]
-fn a_replica_that_lost_what_its_leader_knows_written_never_speaks_again() {
-    once(async {
+fn a_replica_that_lost_acknowledged_entries_is_retired() {
+    once(async || {
         for seed in 1..7 {
             let mut world = World::new(seed).await;
             for key in 0..20 {
@@ -172,7 +172,7 @@ fn a_replica_that_lost_what_its_leader_knows_written_never_speaks_again() {
             let node = world.nodes[&victim].clone();
             let mut waited = 0;
             while node.replica(GROUP).is_some() {
-                tokio::time::sleep(Duration::from_millis(100)).await;
+                time::sleep(Duration::from_millis(100)).await;
                 waited += 1;
                 assert!(waited < 30, "seed {seed}: it still speaks");
             }

@@ -1,21 +1,22 @@
-//! Peers that speak another version of the wire: each is told so, at a node's port and at a waypoint's, and the others
-//! are served on. So are those that share no feature level with it; one level in common is enough.
+//! Nodes and waypoints refuse peers with another wire version or no common feature level, and keep serving the others.
+//! One common level is enough.
 
 use bytes::Bytes;
-use polyfs_node::links::cluster_at;
-use polyfs_node::runtime::{FrameReceiver, FrameSender, Listener, Net, Runtime};
-use polyfs_node::waypoint;
-use polyfs_node::wire::{Dialler, Hello, HelloRefusal, Message, WIRE_VERSION};
+use polyfs_net::links::cluster_at;
+use polyfs_net::runtime::{FrameReceiver, FrameSender, Listener, Net, Runtime};
+use polyfs_net::waypoint;
+use polyfs_net::wire::{Dialler, Hello, HelloRefusal, Message, WIRE_VERSION};
+use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::waypoint::{Answer, Request};
 
 use crate::support::world::*;
-use crate::support::{Fabric, Machine as Host, once};
+use crate::support::{Fabric, once};
 
 const NEWER: u16 = WIRE_VERSION + 1;
 const OLDER: u16 = WIRE_VERSION - 1;
-/// A release that begins where this one ends, and one that begins after it.
+/// A release whose oldest level is this one's newest, and one with no level in common.
 const NEXT: Levels = Levels {
     oldest: Levels::BUILD.newest,
     newest: Level(u16::MAX),
@@ -25,8 +26,8 @@ const APART: Levels = Levels {
     ..NEXT
 };
 
-/// The answer to the first frame of a connection, after which there is nothing more.
-async fn told(host: &Host, address: &str, first: Message) -> Message {
+/// The response to the first frame of a connection, which must then be closed.
+async fn told(host: &SimRuntime, address: &str, first: Message) -> Message {
     let (mut sender, mut receiver) = host.net().dial(address).await.expect("it listens");
     let sent = sender.send(vec![first.frame(vec![])]).await;
     sent.expect("it takes a frame");
@@ -57,15 +58,15 @@ fn question(version: u16, levels: Levels) -> Message {
 }
 
 #[test]
-fn a_node_refuses_other_versions_and_serves_on() {
-    once(async {
+fn a_node_refuses_other_versions_and_keeps_serving() {
+    once(async || {
         let world = World::new(90).await;
         world.put(1, 1, Bytes::new()).await;
-        let host = Host::new(&world.fabric, "newer", 1);
+        let host = world.fabric.host("newer");
         for node in world.nodes.values() {
             let (address, cluster) = (node.address(), node.identity().cluster);
             for version in [NEWER, OLDER, u16::MAX] {
-                // The version comes first: a newer one is not judged by what else it says.
+                // The version is checked before any other field.
                 for cluster in [cluster, ClusterId(99)] {
                     let answer = told(&host, &address, hello(version, NEXT, cluster)).await;
                     assert_eq!(
@@ -90,13 +91,13 @@ fn a_node_refuses_other_versions_and_serves_on() {
 }
 
 #[test]
-fn a_waypoint_refuses_other_versions_and_serves_on() {
-    once(async {
+fn a_waypoint_refuses_other_versions_and_keeps_serving() {
+    once(async || {
         let fabric = Fabric::default();
-        let door = Host::new(&fabric, "door", 1);
-        let address = waypoint::serve(&door, "door:7790", None).await;
+        let door = fabric.host("door");
+        let address = polyfs_server::waypoint::serve(&door, "door:7790", None).await;
         let address = address.expect("the address is free");
-        let host = Host::new(&fabric, "newer", 2);
+        let host = fabric.host("newer");
         for version in [NEWER, OLDER, u16::MAX] {
             let answer = told(&host, &address, question(version, NEXT)).await;
             assert_eq!(
@@ -114,8 +115,8 @@ fn a_waypoint_refuses_other_versions_and_serves_on() {
     });
 }
 
-/// A listener of a newer version, which refuses whoever comes first.
-async fn newer(host: &Host, refuse: fn(HelloRefusal) -> Message) -> String {
+/// A listener of a newer version, which refuses its first connection.
+async fn newer(host: &SimRuntime, refuse: fn(HelloRefusal) -> Message) -> String {
     let mut listener = host.net().listen("newer:0").await.expect("it is free");
     let address = listener.address();
     host.spawn(async move {
@@ -128,7 +129,7 @@ async fn newer(host: &Host, refuse: fn(HelloRefusal) -> Message) -> String {
     address
 }
 
-/// Both versions, and what to do.
+/// Asserts that a message names both versions and the fix.
 fn names_both(said: &str) {
     for word in [
         "wire version",
@@ -141,13 +142,10 @@ fn names_both(said: &str) {
 }
 
 #[test]
-fn who_is_refused_for_their_version_says_both_and_what_to_do() {
-    once(async {
+fn a_version_refusal_names_both_versions_and_the_fix() {
+    once(async || {
         let fabric = Fabric::default();
-        let (them, us) = (
-            Host::new(&fabric, "newer", 1),
-            Host::new(&fabric, "older", 2),
-        );
+        let (them, us) = (fabric.host("newer"), fabric.host("older"));
         let node = newer(&them, |refusal| Message::Welcome(Err(refusal))).await;
         let said = cluster_at(&us, &node).await.expect_err("it is refused");
         names_both(&said.to_string());

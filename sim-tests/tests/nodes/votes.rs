@@ -1,4 +1,4 @@
-//! Votes: when they are durable, and who asks for them.
+//! When votes are durable, and which replicas campaign.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,25 +6,27 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft_rt::Oneshot;
 use openraft_rt::watch::WatchReceiver;
-use polyfs_node::raft::log::GroupLog;
-use polyfs_node::raft::log_driver::SharedLog;
-use polyfs_node::raft::types::{Entry, GroupCommand, Vote, log_id};
-use polyfs_node::wire::{RaftCall, RaftReply, Reply, VoteAsk};
+use openraft_rt::{AsyncRuntime, Oneshot};
+use polyfs_net::replica::{Vote, log_id};
+use polyfs_net::wire::{RaftCall, RaftReply, Reply, VoteAsk};
+use polyfs_raft::log::GroupLog;
+use polyfs_raft::log_driver::SharedLog;
+use polyfs_raft::types::{Entry, GroupCommand};
+use polyfs_runtime_sim::{SimAsync, SimRuntime};
 use polyfs_schema::limits::RAFT_ELECTION_MIN;
 use polyfs_store::state::{StateConfig, StateDb};
 use polyfs_store::wal::{self, LogConfig};
 
 use crate::support::world::{GROUP, World, name};
-use crate::support::{Fabric, Machine as Host, disk, each, once};
+use crate::support::{Fabric, data_dir, disk, each, once, time};
 
-/// openraft takes a vote that is durable for the end of every append before it, and acknowledges those: one whose payload
-/// is still on its way to an extent comes first.
+/// openraft treats a durable vote as the completion of all earlier appends, and acknowledges them. An append whose
+/// payload is still being written to an extent must therefore finish first.
 #[test]
 fn a_vote_never_overtakes_an_append() {
-    once(async {
-        let dir = Arc::new(disk(5));
+    once(async || {
+        let dir = data_dir(&disk(5));
         let config = LogConfig::default();
         wal::create(&*dir, &config, 9).expect("the disk works");
         let recovery = wal::recover(&*dir, &config).expect("the disk works");
@@ -32,11 +34,11 @@ fn a_vote_never_overtakes_an_append() {
         let opened = StateDb::open(Arc::clone(&dir), StateConfig::default(), &[]);
         let opened = opened.expect("the disk works");
         let log = recovery.start(&*dir, 1).expect("the disk works");
-        let host = Host::new(&Fabric::default(), "node", 5);
+        let host = Fabric::default().host("node");
         let data = Arc::clone(opened.db.data());
         let shared = SharedLog::start(host, dir, log, data, opened.pins);
-        let mut log: GroupLog<Host> = GroupLog::new(shared.clone(), GROUP);
-        let (sender, mut appended) = openraft_rt_tokio::TokioOneshot::channel();
+        let mut log: GroupLog<SimRuntime> = GroupLog::new(shared.clone(), GROUP);
+        let (sender, mut appended) = <SimAsync as AsyncRuntime>::Oneshot::channel();
         let command = GroupCommand::new(&1_u64, Bytes::from(vec![7; 256 << 10]));
         let entry = Entry {
             log_id: log_id(1, 1),
@@ -53,15 +55,15 @@ fn a_vote_never_overtakes_an_append() {
     });
 }
 
-/// jepsen, `rolling-restart`: each node that ended cost its groups an election, and two in a row a call 3 s.
+/// Otherwise each shutdown of a rolling restart costs its groups an election, and two in a row delay a call by 3 s.
 #[test]
-fn who_ends_in_order_leaves_another_leader_behind() {
-    once(async {
+fn a_graceful_shutdown_transfers_leadership() {
+    once(async || {
         let mut world = World::new(8).await;
         for value in 1..=3 {
             world.put(1, value, Bytes::new()).await;
             let leader = world.leader().expect("it has answered");
-            let began = tokio::time::Instant::now();
+            let began = time::Instant::now();
             world.nodes[&leader].hand_over().await;
             world.kill(leader).await;
             world.put(2, value, Bytes::new()).await;
@@ -72,17 +74,17 @@ fn who_ends_in_order_leaves_another_leader_behind() {
     });
 }
 
-/// Both followers of a dead leader may campaign at the same moment: then none wins, and nobody leads for another timeout.
+/// If both followers of a dead leader campaign at once, neither wins, and the group has no leader for another timeout.
 #[test]
-fn who_has_promised_its_vote_leaves_the_campaign_to_another() {
-    once(async {
+fn a_replica_that_granted_a_pre_vote_delays_its_campaign() {
+    once(async || {
         let mut world = World::new(8).await;
         world.put(1, 1, Bytes::new()).await;
         let leader = world.leader().expect("it has answered");
         world.fabric.freeze(&name(leader));
         let _frozen = world.nodes.remove(&leader);
-        // The leader's lease has ended, and nobody campaigns yet.
-        tokio::time::sleep(RAFT_ELECTION_MIN + Duration::from_millis(10)).await;
+        // The leader's lease has expired, and no follower campaigns yet.
+        time::sleep(RAFT_ELECTION_MIN + Duration::from_millis(10)).await;
         let others: Vec<u64> = world.nodes.keys().copied().collect();
         let replica = |node: u64| world.nodes[&node].replica(GROUP).expect("it runs");
         let term = |node: u64| replica(node).metrics().borrow_watched().current_term;
@@ -99,19 +101,19 @@ fn who_has_promised_its_vote_leaves_the_campaign_to_another() {
         let campaign = async || {
             let raft = replica(others[0]).raft();
             raft.trigger().elect(true).await.expect("it runs");
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            time::sleep(Duration::from_millis(20)).await;
         };
         campaign().await;
         assert_eq!(term(others[0]), before, "yielding to another candidate");
-        tokio::time::sleep(Duration::from_millis(190)).await;
+        time::sleep(Duration::from_millis(190)).await;
         campaign().await;
         assert!(term(others[0]) > before, "the other one has had its time");
     });
 }
 
-/// Cluster seed 199: their questions crossed, each promised the other its vote, and then each voted for itself.
+/// Their pre-votes cross, so each could promise the other its vote and then vote for itself.
 #[test]
-fn of_two_that_campaign_at_once_one_is_elected() {
+fn one_of_two_simultaneous_candidates_is_elected() {
     each(0..8, async |seed| {
         let mut world = World::new(seed).await;
         world.put(1, 1, Bytes::new()).await;
@@ -119,34 +121,34 @@ fn of_two_that_campaign_at_once_one_is_elected() {
         let leader = world.leader().expect("it has answered");
         world.fabric.freeze(&name(leader));
         let _frozen = world.nodes.remove(&leader);
-        tokio::time::sleep(RAFT_ELECTION_MIN + Duration::from_millis(10)).await;
+        time::sleep(RAFT_ELECTION_MIN + Duration::from_millis(10)).await;
         for node in world.nodes.values() {
             let raft = node.replica(GROUP).expect("it runs").raft();
             raft.trigger().elect(true).await.expect("it runs");
         }
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        time::sleep(Duration::from_millis(300)).await;
         assert!(world.leader().is_some(), "seed {seed}");
     });
 }
 
-/// Cluster seed 41: a node that failed at each start won each election, before the others began theirs.
+/// Otherwise a node that fails after each start wins every election before the others begin theirs.
 #[test]
-fn who_has_just_started_leaves_the_campaign_to_others() {
-    once(async {
+fn a_node_that_just_started_delays_its_campaign() {
+    once(async || {
         let mut world = World::new(9).await;
         world.put(1, 1, Bytes::new()).await;
         world.converge().await;
         let leader = world.leader().expect("it has answered");
         world.fabric.freeze(&name(leader));
-        tokio::time::sleep(RAFT_ELECTION_MIN * 3 / 4).await;
+        time::sleep(RAFT_ELECTION_MIN * 3 / 4).await;
         world.kill(leader).await;
         world.fabric.thaw(&name(leader));
         world.start(leader).await;
-        // Its lease has ended, and the others don't campaign yet.
-        tokio::time::sleep(RAFT_ELECTION_MIN / 4 + Duration::from_millis(10)).await;
+        // Its lease has expired, and the others do not campaign yet.
+        time::sleep(RAFT_ELECTION_MIN / 4 + Duration::from_millis(10)).await;
         let replica = world.nodes[&leader].replica(GROUP).expect("it runs");
         replica.raft().trigger().elect(true).await.expect("it runs");
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        time::sleep(Duration::from_millis(300)).await;
         assert_ne!(world.leader(), Some(leader), "it leads again");
     });
 }

@@ -1,11 +1,9 @@
 //! What both swarms need: which seeds are wanted, and a seed in a process of its own.
 
-use std::fmt;
 use std::ops::Range;
 use std::process::Command;
 
-use polyfs_runtime_sim::true_time;
-use tracing_subscriber::fmt::format::Writer;
+pub(crate) use polyfs_sim_tests::logging::show_log;
 
 /// Set in a child: the seed it runs.
 pub(crate) const CHILD: &str = "POLYFS_SIM_CHILD";
@@ -37,24 +35,6 @@ pub(crate) fn failures_max() -> usize {
     asked.map_or(usize::MAX, |number| {
         number.parse().expect("POLYFS_FAILURES is a number")
     })
-}
-
-/// POLYFS_LOG says what of the product's own log is shown (as `polyfs --log` does); nothing by default.
-pub(crate) fn show_log() {
-    let Ok(filter) = std::env::var("POLYFS_LOG") else {
-        return;
-    };
-    let shown = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_ansi(false)
-        .with_timer(simulated_time as fn(&mut Writer<'_>) -> fmt::Result);
-    // Another test of this process may have done it.
-    drop(shown.try_init());
-}
-
-/// As the story of a run has it, so that the two can be read side by side.
-fn simulated_time(line: &mut Writer<'_>) -> fmt::Result {
-    write!(line, "{:>9.3}s", true_time().as_secs_f64())
 }
 
 /// The seed a child is to run.

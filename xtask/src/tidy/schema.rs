@@ -9,7 +9,7 @@ const SCHEMA: &str = "core/src/schema/";
 const ALLOWED: &[&str] = &["codec", "limits", "planted", "schema"];
 /// The crates that store or send cluster data.
 const CRATES: &[&str] = &["core", "node", "store", "runtime-tokio"];
-/// Types whose methods need openraft or the store. `node/tests/formats.rs` pins their bytes.
+/// Types whose methods need openraft or the store. `sim-tests/tests/nodes/formats.rs` pins their bytes.
 const EXCEPTIONS: &[&str] = &[
     "node/src/raft/history.rs",
     "node/src/raft/state/record.rs",

@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
-use polyfs_node::Runtime as _;
-use polyfs_node::node::Node;
-use polyfs_node::raft::replica::Replica;
-use polyfs_node::raft::types::Vote;
-use polyfs_node::raft::witness::Granted;
+use polyfs_net::Runtime as _;
+use polyfs_net::replica::Vote;
+use polyfs_raft::replica::Replica;
+use polyfs_raft::vote_observer::Granted;
 use polyfs_runtime_sim::{SimRuntime, true_time};
 use polyfs_schema::ids::{GroupId, ReplicaId, StoreId};
 use polyfs_schema::limits::RAFT_ELECTION_MAX;
 use polyfs_schema::time::Instant;
+use polyfs_server::node::Node;
 
 use crate::marks::Seen;
 

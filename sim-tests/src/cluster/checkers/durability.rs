@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 use parking_lot::Mutex;
-use polyfs_node::Runtime as _;
-use polyfs_node::client::ClientHandle;
+use polyfs_driver::ClientHandle;
+use polyfs_net::Runtime as _;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::PAGE_BYTES;

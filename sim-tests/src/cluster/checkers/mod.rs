@@ -16,7 +16,7 @@ pub(super) mod replicas;
 
 use std::sync::LazyLock;
 
-use polyfs_node::log_event::{LogEvent, REPLICA_DESTROYED};
+use polyfs_net::log_event::{LogEvent, REPLICA_DESTROYED};
 
 use super::Run;
 use crate::verdict;

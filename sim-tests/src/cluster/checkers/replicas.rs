@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_node::node::Node;
 use polyfs_region::old_pages::OldChunk;
 use polyfs_runtime_sim::{SimRuntime, World};
 use polyfs_schema::ids::GroupId;
@@ -14,6 +13,7 @@ use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::snapshot::Era;
+use polyfs_server::node::Node;
 
 use crate::cluster::Shared;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::{join, select};
 use polyfs_master::operator::{Answer, Order};
-use polyfs_node::runtime::Lane;
+use polyfs_net::runtime::Lane;
 use polyfs_schema::erasure::Block;
 use polyfs_schema::ids::NodeId;
 

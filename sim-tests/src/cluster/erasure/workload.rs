@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures::future::join;
+use polyfs_access::volume::erasure::{self, ErasureError};
 use polyfs_model::snapshots::{Cluster as _, Command};
-use polyfs_node::Runtime as _;
-use polyfs_node::volume::erasure::{self, ErasureError};
+use polyfs_net::Runtime as _;
 use polyfs_schema::volume::VolumeError;
 
 use super::volume::{Client, Edit, Files, Volume};

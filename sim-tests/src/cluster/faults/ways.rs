@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use polyfs_node::runtime::Lane;
+use polyfs_net::runtime::Lane;
 use polyfs_runtime_sim::{LinkSettings, Machine};
 use polyfs_schema::limits::CLOCK_DRIFT_PPM;
 

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use polyfs_access::Access;
+use polyfs_access::snapshot as admin;
+use polyfs_access::volume;
+use polyfs_access::volume::clones::{self, CloneError};
 use polyfs_model::snapshots::Command;
-use polyfs_node::access::Access;
-use polyfs_node::snapshot::admin;
-use polyfs_node::volume::clones::{self, CloneError};
-use polyfs_node::{Runtime as _, volume};
+use polyfs_net::Runtime as _;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::snapshot::SnapshotError;
 use polyfs_schema::volume::{Setting, VolumeError, VolumeOptions};

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
+use polyfs_access::security;
 use polyfs_client::ClientConfig;
+use polyfs_driver::{self as client, ClientHandle};
 use polyfs_model::snapshots::{Cluster, Command, Mount};
-use polyfs_node::client::{self, ClientHandle};
-use polyfs_node::machines::master_state;
-use polyfs_node::{Runtime as _, security};
+use polyfs_net::Runtime as _;
+use polyfs_raft::machines::master_state;
 use polyfs_region::change_feed::Event;
 use polyfs_region::mem::MemKv;
 use polyfs_runtime_sim::Machine;
@@ -78,7 +79,7 @@ impl<'a> Driver<'a> {
             read_only,
         };
         let created = self.console.clone().run(|access| async move {
-            while security::admin::request(&access, TokenRequest::Create(token.clone()))
+            while security::request(&access, TokenRequest::Create(token.clone()))
                 .await
                 .is_err()
             {

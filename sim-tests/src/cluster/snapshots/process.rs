@@ -4,9 +4,9 @@ use futures::StreamExt as _;
 use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use polyfs_node::Runtime as _;
-use polyfs_node::access::Access;
-use polyfs_node::find::Finder;
+use polyfs_access::Access;
+use polyfs_net::Runtime as _;
+use polyfs_net::find::Finder;
 use polyfs_runtime_sim::{Machine, SimRuntime};
 use polyfs_schema::security::Principal;
 

@@ -4,9 +4,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use polyfs_node::Runtime as _;
-use polyfs_node::access::Access;
-use polyfs_node::feed::{Feed, FeedError};
+use polyfs_access::Access;
+use polyfs_access::feed::{Feed, FeedError};
+use polyfs_net::Runtime as _;
 use polyfs_region::change_feed::{Cursor, Event, Rescan};
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::volume::VolumeError;

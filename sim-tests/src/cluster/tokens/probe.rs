@@ -1,8 +1,8 @@
 //! A client without the mount's own checks, and the isolation checker: the requests that nodes must refuse a token.
 
-use polyfs_node::Runtime as _;
-use polyfs_node::access::Access;
-use polyfs_node::wire::Reply;
+use polyfs_access::Access;
+use polyfs_net::Runtime as _;
+use polyfs_net::wire::Reply;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::attr::{Attr, FileKind, SetAttr};
 use polyfs_schema::error::FsError;

@@ -1,8 +1,8 @@
 //! Checks that a token reaches only the shards of its volume, and only to read them.
 
-use polyfs_node::Runtime as _;
-use polyfs_node::access::Access;
-use polyfs_node::wire::{Call, Refused, Reply};
+use polyfs_access::Access;
+use polyfs_net::Runtime as _;
+use polyfs_net::wire::{Call, Refused, Reply};
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::clone::Borrower;
 use polyfs_schema::erasure::{AttemptId, ContentHash, ShardId};

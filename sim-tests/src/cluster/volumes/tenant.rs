@@ -6,11 +6,12 @@ use std::sync::{Arc, OnceLock};
 
 use futures::channel::oneshot;
 use futures::future::join;
+use polyfs_access::Access;
+use polyfs_access::volume;
 use polyfs_client::ClientConfig;
-use polyfs_node::access::Access;
-use polyfs_node::client::{self, ClientHandle};
-use polyfs_node::find::Finder;
-use polyfs_node::{Runtime as _, volume};
+use polyfs_driver::{self as client, ClientHandle};
+use polyfs_net::Runtime as _;
+use polyfs_net::find::Finder;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::attr::{Attr, FileKind};
 use polyfs_schema::error::FsError;

@@ -2,22 +2,23 @@
 
 use std::time::Duration;
 
+use polyfs_access::Access;
+use polyfs_access::status::operate;
+use polyfs_access::volume::erasure::{self, ErasureError};
+use polyfs_access::{fsck, shard_health};
 use polyfs_master::operator::{Answer, Order, Request};
-use polyfs_node::access::Access;
-use polyfs_node::status::operate;
-use polyfs_node::volume::erasure::{self, ErasureError};
-use polyfs_node::{fsck, shard_health};
+use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::shard_health::ErasureStatus;
 
 use super::{dirs, grown, kill_all, pause, plan, recover, salvage, set};
 use crate::support::cluster::Cluster;
-use crate::support::{Machine, once};
+use crate::support::once;
 
 const AFTER: Option<Duration> = Some(Duration::from_secs(1));
 
-fn access(cluster: &Cluster) -> Access<Machine> {
+fn access(cluster: &Cluster) -> Access<SimRuntime> {
     Access::inside(cluster.nodes.values().next().expect("a node runs").clone())
 }
 
@@ -68,12 +69,12 @@ async fn findings(cluster: &Cluster) -> Vec<&'static str> {
 
 #[test]
 fn small_and_old_clusters_refuse_erasure_coding() {
-    once(async {
+    once(async || {
         for (newest, error) in [
             (Level::ERASURE, ErasureError::TooFewNodes(1)),
             (Level::SNAPSHOTS, ErasureError::Unsupported),
         ] {
-            let cluster = Cluster::found_knowing(
+            let cluster = Cluster::bootstrap_with_levels(
                 1,
                 Levels {
                     newest,
@@ -91,7 +92,7 @@ fn small_and_old_clusters_refuse_erasure_coding() {
 
 #[test]
 fn any_two_shards_are_salvaged_and_recovered_and_fewer_name_the_file() {
-    once(async {
+    once(async || {
         let mut cluster = sealed("5").await;
         kill_all(&mut cluster).await;
         for pair in [[1, 2], [1, 3], [1, 4], [2, 3], [2, 4], [3, 4]] {
@@ -130,7 +131,7 @@ fn any_two_shards_are_salvaged_and_recovered_and_fewer_name_the_file() {
 
 #[test]
 fn a_holder_is_removed_only_after_its_drain_and_fsck_finds_lost_shards() {
-    once(async {
+    once(async || {
         let cluster = sealed("3").await;
         let (node, force) = (NodeId(4), false);
         let order = async |order| {

@@ -1,7 +1,7 @@
-//! A founded cluster in memory that nodes join by themselves: what tests of growth and of failures stand on.
+//! A bootstrapped cluster that nodes join, for tests of growth and failures.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,27 +9,29 @@ use futures::channel::oneshot;
 use openraft::ServerState;
 use openraft_rt::watch::WatchReceiver;
 use polyfs_client::ClientConfig;
+use polyfs_driver::{self as client, ClientHandle};
 use polyfs_master::controller::health::Verdict;
 use polyfs_master::entry::{Entry, Reply as Applied};
 use polyfs_master::state::MasterState;
 use polyfs_master::status::ClusterStatus;
-use polyfs_node::client::{self, ClientHandle};
-use polyfs_node::founding::{self, Founding};
-use polyfs_node::node::{Node, NodeError, Peers};
-use polyfs_node::raft::types::{GroupApplied, GroupCommand};
-use polyfs_node::store::Store;
-use polyfs_node::{identity, machines};
+use polyfs_raft::store::Store;
+use polyfs_raft::types::{GroupApplied, GroupCommand};
+use polyfs_raft::{identity, machines};
+use polyfs_runtime_sim::{SimDir, SimRuntime};
 use polyfs_schema::attr::{FileKind, NewInode};
 use polyfs_schema::codec;
 use polyfs_schema::ids::{ClusterId, GroupId, NodeId};
 use polyfs_schema::level::Levels;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::node::Peers;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{AllocateMode, Call, Handle, OpenFlags, Outcome, Reply};
+use polyfs_server::bootstrap::{self, Bootstrap};
+use polyfs_server::node::{Node, NodeError};
 use polyfs_store::memory::MemoryDir;
 
-use super::world::{name, store_config};
-use super::{Fabric, Machine as Host, disk, restarted};
+use super::world::{address, name, start_node, store_config};
+use super::{Fabric, data_dir, disk, restarted, time};
 
 /// Growth settles within this.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -38,51 +40,51 @@ pub(crate) struct Cluster {
     pub(crate) fabric: Fabric,
     pub(crate) seed: u64,
     pub(crate) dirs: BTreeMap<u64, MemoryDir>,
-    pub(crate) nodes: BTreeMap<u64, Node<Host>>,
-    /// What the nodes know that start from now on.
+    /// The directory handle that each node was last started with.
+    pub(crate) open_dirs: BTreeMap<u64, Weak<SimDir>>,
+    pub(crate) nodes: BTreeMap<u64, Node<SimRuntime>>,
+    /// The feature levels of the nodes that start from now on.
     pub(crate) levels: Levels,
     starts: u64,
 }
 
-fn address(node: u64) -> String {
-    format!("{}:7000", name(node))
-}
-
 impl Cluster {
     /// A cluster of one node.
-    pub(crate) async fn found(seed: u64) -> Self {
-        Self::found_knowing(seed, Levels::BUILD).await
+    pub(crate) async fn bootstrap(seed: u64) -> Self {
+        Self::bootstrap_with_levels(seed, Levels::BUILD).await
     }
 
-    pub(crate) async fn found_knowing(seed: u64, levels: Levels) -> Self {
+    pub(crate) async fn bootstrap_with_levels(seed: u64, levels: Levels) -> Self {
         let mut cluster = Self {
             fabric: Fabric::default(),
             seed,
             dirs: BTreeMap::from([(1, disk(seed))]),
+            open_dirs: BTreeMap::new(),
             nodes: BTreeMap::new(),
             levels,
             starts: 0,
         };
         cluster.start(1).await;
-        let founding = Founding {
+        let options = Bootstrap {
             process: 1,
             uid: 0,
             gid: 0,
             zone: String::new(),
             capacity: 0,
         };
-        founding::found(&cluster.nodes[&1], &founding)
+        bootstrap::bootstrap(&cluster.nodes[&1], &options)
             .await
             .expect("it is founded");
         cluster
     }
 
-    async fn open(&mut self, node: u64) -> (Host, Arc<MemoryDir>, Store<Host>) {
+    async fn open(&mut self, node: u64) -> (SimRuntime, Arc<SimDir>, Store<SimRuntime>) {
         self.starts += 1;
-        let host = Host::new(&self.fabric, &name(node), self.seed * 1000 + self.starts);
+        let host = self.fabric.host(&name(node));
         let seed = self.seed + node;
         let dir = self.dirs.entry(node).or_insert_with(|| disk(seed));
-        let dir = Arc::new(dir.clone());
+        let dir = data_dir(dir);
+        self.open_dirs.insert(node, Arc::downgrade(&dir));
         let mut store = Store::open(&host, Arc::clone(&dir), store_config())
             .await
             .expect("opens");
@@ -90,7 +92,7 @@ impl Cluster {
         (host, dir, store)
     }
 
-    /// Starts a node that is a member already (the first one is, by founding).
+    /// Starts a node that is already a member, as the first one is by bootstrap.
     pub(crate) async fn start(&mut self, node: u64) {
         self.try_start(node).await.expect("starts");
     }
@@ -102,7 +104,7 @@ impl Cluster {
             identity::write(&*dir, &store.identity).expect("the disk works");
         }
         let machines = Arc::new(machines::of_group);
-        let started = Node::start(host, store, &address(node), machines).await;
+        let started = start_node(host, store, node, machines).await;
         self.nodes.insert(node, started?);
         Ok(())
     }
@@ -128,7 +130,7 @@ impl Cluster {
         store.identity.member = Some((ClusterId(1), id));
         identity::write(&*dir, &store.identity).expect("the disk works");
         let machines = Arc::new(machines::of_group);
-        let started = Node::start(host, store, &address(next), machines).await;
+        let started = start_node(host, store, next, machines).await;
         let started = started.expect("starts");
         let known = *self.nodes.keys().next_back().expect("some node runs");
         let addresses = BTreeMap::from([(NodeId(known), address(known))]);
@@ -141,7 +143,7 @@ impl Cluster {
         next
     }
 
-    /// Proposes to group 0 through whoever leads it.
+    /// Proposes an entry through the leader of group 0.
     pub(crate) async fn propose(&self, entry: Entry) -> Applied {
         for _ in 0..1000 {
             for node in self.nodes.values() {
@@ -151,33 +153,30 @@ impl Cluster {
                 let command = GroupCommand::new(&entry, Bytes::new());
                 let raft = replica.raft();
                 let written = raft.client_write(command);
-                let written = tokio::time::timeout(Duration::from_secs(2), written).await;
+                let written = time::timeout(Duration::from_secs(2), written).await;
                 if let Ok(Ok(done)) = written
                     && let GroupApplied::Master(reply) = done.data
                 {
                     return codec::decode("master reply", &reply).expect("it is one");
                 }
             }
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            time::sleep(Duration::from_millis(50)).await;
         }
         panic!("seed {}: nobody takes {entry:?}", self.seed);
     }
 
-    /// The power of a machine fails.
+    /// Cuts the power of a node's disk, closes its connections and stops it.
     pub(crate) async fn kill(&mut self, node: u64) {
         self.starts += 1;
         let after = restarted(&self.dirs[&node], self.seed + self.starts);
         let before = self.dirs.insert(node, after);
         before.expect("it has a disk").scrap();
-        for other in self.dirs.keys() {
-            self.fabric.cut(&name(node), &name(*other), false);
-        }
-        self.fabric.forget(&name(node));
+        self.fabric.kill(&name(node));
         let killed = self.nodes.remove(&node).expect("it runs");
         killed.stop().await;
     }
 
-    /// What the master says, asked through any node.
+    /// The master's status, requested through any node.
     pub(crate) async fn status(&self) -> Option<ClusterStatus> {
         for node in self.nodes.values() {
             if let Some(MasterReply::Status(status)) = node.ask_master(MasterRequest::Status).await
@@ -188,13 +187,13 @@ impl Cluster {
         None
     }
 
-    /// Waits until the status is as wanted; it, and how long that took.
+    /// Waits until the status satisfies a condition. Returns the status and the time that it took.
     pub(crate) async fn until(
         &self,
         what: &str,
         good: impl Fn(&ClusterStatus) -> bool,
     ) -> (ClusterStatus, Duration) {
-        let begin = tokio::time::Instant::now();
+        let begin = time::Instant::now();
         let mut last = None;
         while begin.elapsed() < PATIENCE {
             if let Some(status) = self.status().await {
@@ -203,12 +202,12 @@ impl Cluster {
                 }
                 last = Some(status);
             }
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            time::sleep(Duration::from_millis(100)).await;
         }
         panic!("seed {}: never: {what}; {last:#?}", self.seed);
     }
 
-    /// Waits until health is ok with so many nodes.
+    /// Waits until the cluster is healthy with this many nodes.
     pub(crate) async fn until_ok(&self, nodes: usize) -> (ClusterStatus, Duration) {
         let good =
             |status: &ClusterStatus| status.health == Verdict::Ok && status.nodes.len() == nodes;
@@ -224,7 +223,7 @@ impl Cluster {
 
     /// The node that leads a group.
     pub(crate) fn leader(&self, group: GroupId) -> Option<u64> {
-        let leads = |node: &Node<Host>| {
+        let leads = |node: &Node<SimRuntime>| {
             let replica = node.replica(group)?;
             let metrics = replica.metrics();
             let metrics = metrics.borrow_watched();
@@ -240,8 +239,8 @@ impl Cluster {
         held.map(|group| group.replica().group()).collect()
     }
 
-    /// Waits until all running replicas of a group have applied the same entries, and compares what they hold; how many
-    /// there are.
+    /// Waits until all running replicas of a group have applied the same entries, and compares their content. Returns
+    /// their number.
     pub(crate) async fn assert_same(&self, group: GroupId) -> usize {
         for _ in 0..1000 {
             let replicas: Vec<_> = self
@@ -253,7 +252,7 @@ impl Cluster {
                 .iter()
                 .map(|replica| replica.metrics().borrow_watched().last_applied)
                 .collect();
-            let read = |replica: &polyfs_node::raft::replica::Replica<Host>| {
+            let read = |replica: &polyfs_raft::replica::Replica<SimRuntime>| {
                 let all = replica
                     .state()
                     .read(|kv| kv.scan(&[0], &[0xff; 64], usize::MAX));
@@ -265,7 +264,7 @@ impl Cluster {
                     return replicas.len();
                 }
             }
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            time::sleep(Duration::from_millis(50)).await;
         }
         panic!("seed {}: the replicas of {group} differ", self.seed);
     }
@@ -312,7 +311,7 @@ impl Mount {
     pub(crate) async fn call(&self, call: Call) -> Outcome {
         let (done, wait) = oneshot::channel();
         let told = move |outcome| drop(done.send(outcome));
-        let (begin, what) = (tokio::time::Instant::now(), format!("{call:.60?}"));
+        let (begin, what) = (time::Instant::now(), format!("{call:.60?}"));
         self.client.call(call, Box::new(told));
         let outcome = wait.await.expect("a call has an outcome");
         if begin.elapsed() > Duration::from_secs(1) {

@@ -1,28 +1,29 @@
-//! A whole cluster on the three nodes of a world, founded by hand, and mounts on it.
+//! A cluster that is bootstrapped by hand on the three nodes of a world, and mounts of it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
+use polyfs_access::Access;
 use polyfs_client::ClientConfig;
+use polyfs_driver::{self as client, ClientHandle};
 use polyfs_master::entry::{Entry, Reply as Applied, Role};
 use polyfs_master::state::{Founder, MasterState};
-use polyfs_node::access::Access;
-use polyfs_node::client::{self, ClientHandle};
-use polyfs_node::find::Finder;
-use polyfs_node::machines;
-use polyfs_node::node::Peers;
+use polyfs_net::find::Finder;
+use polyfs_raft::machines;
 use polyfs_region::{self as region, Root};
+use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::attr::{FileKind, NewInode};
 use polyfs_schema::command::Descriptor;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{ClusterId, GroupId, NodeId, VolumeId};
+use polyfs_schema::node::Peers;
 use polyfs_schema::place::{Ino, Salt};
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::{Call, Handle, LockOwner, OpenFlags, Outcome, Reply};
 
-use super::Machine as Host;
+use super::time;
 use super::world::{NODES, ROOT, World};
 
 /// The state of a cluster whose every group is on all three nodes.
@@ -65,8 +66,8 @@ fn state(world: &World) -> MasterState {
     state
 }
 
-/// Founds it; every group starts with an election among all three.
-pub(crate) async fn found_cluster(world: &World) {
+/// Bootstraps the cluster. Every group starts with an election among all three nodes.
+pub(crate) async fn bootstrap_cluster(world: &World) {
     let state = state(world);
     let mut peers = Peers::default();
     for (group, known) in &state.groups {
@@ -141,7 +142,7 @@ impl Mount {
     pub(crate) async fn outside(world: &World, machine: &str) -> Self {
         let access = outside(world, machine).await;
         let opened = client::open_through(access, config());
-        let opened = tokio::time::timeout(Duration::from_secs(10), opened).await;
+        let opened = time::timeout(Duration::from_secs(10), opened).await;
         let (client, root) = opened.expect("a master answers").expect("it has a volume");
         Self { client, root }
     }
@@ -149,7 +150,7 @@ impl Mount {
     /// On a node's machine.
     pub(crate) async fn inside(world: &World, node: u64) -> Self {
         let opened = client::open(world.nodes[&node].clone(), config());
-        let opened = tokio::time::timeout(Duration::from_secs(10), opened).await;
+        let opened = time::timeout(Duration::from_secs(10), opened).await;
         let (client, root) = opened.expect("a master answers").expect("it has a volume");
         Self { client, root }
     }
@@ -201,7 +202,7 @@ impl Mount {
             assert!(self.call(call).await.is_ok(), "writing {name}");
             offset += part.len() as u64;
         }
-        // The last is left to a recall or to age.
+        // The remaining data is written back by a recall or a timeout.
         if !name.starts_with("shared") && data.len() != 5 {
             let sync = Call::Sync {
                 ino,
@@ -275,10 +276,9 @@ fn new(kind: FileKind) -> NewInode {
     }
 }
 
-/// A tool's way to the cluster from a machine of its own.
-pub(crate) async fn outside(world: &World, machine: &str) -> Access<Host> {
-    let seed = machine.bytes().map(u64::from).sum::<u64>() + world.seed;
-    let host = Host::new(&world.fabric, machine, seed);
+/// A tool's access to the cluster from a separate machine.
+pub(crate) async fn outside(world: &World, machine: &str) -> Access<SimRuntime> {
+    let host = world.fabric.host(machine);
     let addresses = world.nodes.values().map(|node| node.address()).collect();
     let finder = Finder::nodes(host.clone(), addresses);
     let access = Access::outside(host, finder).await;

@@ -1,4 +1,4 @@
-//! Three nodes in memory and the groups they share: what tests of whole nodes stand on.
+//! Three nodes with hand-made groups and no master.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -7,33 +7,37 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::{ReadPolicy, ServerState};
 use openraft_rt::watch::WatchReceiver;
-use polyfs_node::group::Leading;
-use polyfs_node::identity;
-use polyfs_node::machines;
-use polyfs_node::node::{Node, Peers};
-use polyfs_node::raft::state::Machine;
-use polyfs_node::raft::types::{GroupApplied, GroupCommand, Vote, log_id};
-use polyfs_node::store::{Store, StoreConfig};
-use polyfs_node::wire::{RaftCall, RaftReply, Refused, Reply, VoteAsk};
+use polyfs_net::replica::{Vote, log_id};
+use polyfs_net::runtime::{Net as _, Runtime as _};
+use polyfs_net::wire::{RaftCall, RaftReply, Refused, Reply, VoteAsk};
+use polyfs_raft::identity;
+use polyfs_raft::leading::Leading;
+use polyfs_raft::machines;
+use polyfs_raft::state::Machine;
+use polyfs_raft::store::{Store, StoreConfig};
+use polyfs_raft::types::{GroupApplied, GroupCommand};
 use polyfs_region::leader::port::{Asker, Input, Output, Token};
 use polyfs_region::{Root, found};
+use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::command::{Applied, Command, CommandBody, Descriptor};
 use polyfs_schema::ids::{
     ClusterId, Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, VolumeId,
 };
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
+use polyfs_schema::node::Peers;
 use polyfs_schema::place::{Bucket, Ino, Place, Places, Salt};
 use polyfs_schema::request::{
     Answer, Aside, ChunkName, Header, Leadership, MetaOp, MetaReply, Refusal, Renewed, Request,
     RequestBody, SlotUse, Space,
 };
 use polyfs_schema::time::{Instant, Now, Timestamp};
+use polyfs_server::node::{Machines, Node, NodeError};
 use polyfs_store::memory::MemoryDir;
 use polyfs_store::wal::LogConfig;
 use serde::{Deserialize, Serialize};
 
-use super::{Fabric, Machine as Host, disk, restarted};
+use super::{Fabric, data_dir, disk, restarted, time};
 
 pub(crate) const GROUP: GroupId = GroupId(7);
 pub(crate) const NODES: u64 = 3;
@@ -41,7 +45,7 @@ pub(crate) const META: GroupId = GroupId(8);
 pub(crate) const DATA: GroupId = GroupId(9);
 pub(crate) const ROOT: Ino = Ino::new(Place::new(Bucket(1), 0), 1);
 
-/// What the groups of these tests order: a key set, and the payload written to a chunk.
+/// The command of the test groups: sets a key, and writes the payload to a chunk.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Put {
     pub(crate) key: u64,
@@ -71,7 +75,7 @@ impl Machine for Puts {
         _: Now,
         _: &dyn KvRead,
     ) -> Result<Option<Box<dyn Leading>>, KvError> {
-        Ok(Some(Box::new(Clerk::default())))
+        Ok(Some(Box::new(MinimalLeader::default())))
     }
 
     fn apply(&self, kv: &mut dyn Kv, command: &GroupCommand) -> Result<GroupApplied, KvError> {
@@ -90,15 +94,15 @@ impl Machine for Puts {
     }
 }
 
-/// The simplest leader: operations are ordered, queries answered with what the state holds, frames confirmed.
+/// A minimal leader: it proposes operations, serves reads from the state, and confirms lease frames.
 #[derive(Default)]
-pub(crate) struct Clerk {
+pub(crate) struct MinimalLeader {
     next: u64,
     waiting: BTreeMap<Token, (Asker, bool)>,
     outputs: VecDeque<Output>,
 }
 
-impl Clerk {
+impl MinimalLeader {
     fn token(&mut self, asker: Asker, renewal: bool) -> Token {
         self.next += 1;
         self.waiting.insert(Token(self.next), (asker, renewal));
@@ -106,7 +110,7 @@ impl Clerk {
     }
 }
 
-impl Leading for Clerk {
+impl Leading for MinimalLeader {
     fn handle_input(&mut self, _: Now, state: &dyn KvRead, input: Input) -> Result<(), KvError> {
         let output = match input {
             Input::Request {
@@ -199,7 +203,7 @@ impl Leading for Clerk {
     }
 }
 
-/// The directories whose names an entry changes: nobody has views here.
+/// The directories that an entry changes. No client has cached them here.
 fn named_in(body: &CommandBody) -> Vec<Ino> {
     match body {
         CommandBody::Meta(MetaOp::Make { dir, .. } | MetaOp::Link { dir, .. }) => vec![*dir],
@@ -238,11 +242,30 @@ pub(crate) fn store_config() -> StoreConfig {
     config
 }
 
+/// The bytes of a chunk without its zero pages, which are most of it in these tests.
+#[derive(PartialEq, Eq)]
+pub(crate) struct SparseChunk {
+    len: usize,
+    pages: Vec<(usize, Vec<u8>)>,
+}
+
+impl SparseChunk {
+    fn of(bytes: &[u8]) -> Self {
+        const ZEROS: &[u8] = &[0; 4096];
+        let pages = bytes.chunks(ZEROS.len()).enumerate();
+        let pages = pages.filter(|(_, page)| !ZEROS.starts_with(page));
+        Self {
+            len: bytes.len(),
+            pages: pages.map(|(at, page)| (at, page.to_vec())).collect(),
+        }
+    }
+}
+
 pub(crate) struct World {
     pub(crate) fabric: Fabric,
     pub(crate) seed: u64,
     pub(crate) dirs: BTreeMap<u64, MemoryDir>,
-    pub(crate) nodes: BTreeMap<u64, Node<Host>>,
+    pub(crate) nodes: BTreeMap<u64, Node<SimRuntime>>,
     starts: u64,
     log: LogConfig,
 }
@@ -251,12 +274,27 @@ pub(crate) fn name(node: u64) -> String {
     format!("m{node}")
 }
 
+pub(crate) fn address(node: u64) -> String {
+    format!("{}:7000", name(node))
+}
+
+/// Starts a node that advertises its host name.
+pub(crate) async fn start_node(
+    host: SimRuntime,
+    store: Store<SimRuntime>,
+    node: u64,
+    machines: Machines,
+) -> Result<Node<SimRuntime>, NodeError> {
+    let listener = host.net().listen(&address(node)).await?;
+    Node::start_on(host, store, (listener, address(node)), machines).await
+}
+
 impl World {
     pub(crate) async fn new(seed: u64) -> Self {
         Self::with_log(seed, store_config().log).await
     }
 
-    /// The same with another log on each node.
+    /// The same with another log configuration.
     pub(crate) async fn with_log(seed: u64, log: LogConfig) -> Self {
         let dirs = (1..=NODES).map(|node| (node, disk(seed + node))).collect();
         let mut world = Self {
@@ -292,8 +330,8 @@ impl World {
 
     pub(crate) async fn start(&mut self, node: u64) {
         self.starts += 1;
-        let host = Host::new(&self.fabric, &name(node), self.seed * 1000 + self.starts);
-        let dir = Arc::new(self.dirs[&node].clone());
+        let host = self.fabric.host(&name(node));
+        let dir = data_dir(&self.dirs[&node]);
         let config = StoreConfig {
             log: self.log.clone(),
             ..store_config()
@@ -309,8 +347,8 @@ impl World {
             GROUP => Arc::new(Puts) as Arc<dyn Machine>,
             group => machines::of_group(group),
         });
-        // The address stays: no master is told here of a new one.
-        let started = Node::start(host, store, "m:7000", machines)
+        // The address is constant, because there is no master to learn a new one.
+        let started = start_node(host, store, node, machines)
             .await
             .expect("starts");
         let mut addresses: BTreeMap<_, _> = self
@@ -329,8 +367,8 @@ impl World {
         }
     }
 
-    /// Founds a region on all nodes.
-    pub(crate) async fn found(&self, group: GroupId, space: Space) {
+    /// Creates a region on all nodes.
+    pub(crate) async fn create_region(&self, group: GroupId, space: Space) {
         let id = |node: u64| ReplicaId(group.0 * 10 + node);
         let replicas = (1..=NODES).map(|node| ((group, id(node)), NodeId(node)));
         let peers = Peers {
@@ -363,7 +401,7 @@ impl World {
         first.raft().initialize(members).await.expect("it is new");
     }
 
-    /// Orders a command through whoever leads.
+    /// Commits a command through the leader.
     pub(crate) async fn order(
         &self,
         group: GroupId,
@@ -386,14 +424,14 @@ impl World {
                 let command = GroupCommand::new(&command, payload.clone());
                 let raft = replica.raft();
                 let ordered = raft.client_write(command);
-                let ordered = tokio::time::timeout(Duration::from_secs(2), ordered).await;
+                let ordered = time::timeout(Duration::from_secs(2), ordered).await;
                 if let Ok(Ok(done)) = ordered
                     && let GroupApplied::Region(Applied::Answer(answer)) = done.data
                 {
                     return answer;
                 }
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            time::sleep(Duration::from_millis(20)).await;
         }
         panic!("seed {}: nobody takes {command:?}", self.seed);
     }
@@ -403,16 +441,13 @@ impl World {
         let after = restarted(&self.dirs[&node], self.seed + self.starts);
         let before = self.dirs.insert(node, after);
         before.expect("it has a disk").scrap();
-        for other in 1..=NODES {
-            self.fabric.cut(&name(node), &name(other), false);
-        }
-        self.fabric.forget(&name(node));
+        self.fabric.kill(&name(node));
         let killed = self.nodes.remove(&node).expect("it runs");
         killed.stop().await;
     }
 
     pub(crate) fn leader(&self) -> Option<u64> {
-        let leads = |node: &Node<Host>| {
+        let leads = |node: &Node<SimRuntime>| {
             let replica = node.replica(GROUP)?;
             let metrics = replica.metrics();
             let metrics = metrics.borrow_watched();
@@ -425,20 +460,19 @@ impl World {
         leaders.max().map(|(_, id)| id)
     }
 
-    /// Writes through whoever leads, until it is acknowledged.
+    /// Writes through the leader, and retries until the write is acknowledged.
     pub(crate) async fn put(&self, key: u64, value: u64, payload: Bytes) {
         for _ in 0..2000 {
             if let Some(leader) = self.leader() {
                 let replica = self.nodes[&leader].replica(GROUP).expect("it leads");
                 let command = GroupCommand::new(&Put { key, value }, payload.clone());
                 let raft = replica.raft();
-                let written =
-                    tokio::time::timeout(Duration::from_secs(2), raft.client_write(command));
+                let written = time::timeout(Duration::from_secs(2), raft.client_write(command));
                 if matches!(written.await, Ok(Ok(_))) {
                     return;
                 }
             }
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            time::sleep(Duration::from_millis(10)).await;
         }
         let all: Vec<_> = self.nodes.values().map(Node::status).collect();
         panic!(
@@ -454,7 +488,7 @@ impl World {
                 let replica = self.nodes[&leader].replica(GROUP).expect("it leads");
                 let raft = replica.raft();
                 let index = raft.get_read_linearizer(ReadPolicy::ReadIndex);
-                if let Ok(Ok(index)) = tokio::time::timeout(Duration::from_secs(1), index).await
+                if let Ok(Ok(index)) = time::timeout(Duration::from_secs(1), index).await
                     && index.await_ready(&raft).await.is_ok()
                 {
                     let value = replica
@@ -466,13 +500,13 @@ impl World {
                     });
                 }
             }
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            time::sleep(Duration::from_millis(10)).await;
         }
         panic!("seed {}: key {key} can't be read", self.seed);
     }
 
     /// Everything a replica has applied: keys, and the bytes of chunks.
-    pub(crate) fn content(&self, node: u64) -> Vec<(Vec<u8>, Vec<u8>, Bytes)> {
+    pub(crate) fn content(&self, node: u64) -> Vec<(Vec<u8>, Vec<u8>, SparseChunk)> {
         let replica = self.nodes[&node].replica(GROUP).expect("it runs");
         let read = replica.state().read(|kv| {
             let pairs = kv.scan(&[0], &[0xff], usize::MAX)?;
@@ -485,7 +519,7 @@ impl World {
                 } else {
                     Bytes::new()
                 };
-                all.push((key, value, bytes));
+                all.push((key, value, SparseChunk::of(&bytes)));
             }
             Ok(all)
         });
@@ -506,13 +540,13 @@ impl World {
                 }
                 return;
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            time::sleep(Duration::from_millis(20)).await;
         }
         let all: Vec<_> = self.nodes.values().map(Node::status).collect();
         panic!("seed {}: replicas do not converge: {all:#?}", self.seed);
     }
 
-    /// Whether a node's replica grants nobody a vote now that counts by itself, however much a candidate has.
+    /// Whether a node's replica denies a full vote to every candidate, however long its log.
     pub(crate) async fn refuses_votes(&self, node: u64) -> bool {
         let replica = self.nodes[&node].replica(GROUP).expect("it runs");
         let ask = VoteAsk {
@@ -539,8 +573,8 @@ impl World {
     }
 }
 
-/// Its disk has so much room, and no more.
-pub(crate) fn leave_room(dir: &MemoryDir, bytes: u64) {
+/// Limits a disk to this much free space.
+pub(crate) fn leave_free(dir: &MemoryDir, bytes: u64) {
     let space = polyfs_store::disk::Dir::space(dir).expect("it runs");
     dir.set_capacity(space.total - space.free + bytes);
 }

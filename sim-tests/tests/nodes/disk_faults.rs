@@ -1,4 +1,5 @@
-//! Disks that lie and fail: a node says so, serves no wrong byte, and the others go on (P1, P10).
+//! Corrupt, failing and full disks: a node reports the fault and serves no wrong byte, and the others continue (P1,
+//! P10).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,29 +8,30 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::watch::WatchReceiver;
-use polyfs_node::health::NodeEnd;
-use polyfs_node::identity;
-use polyfs_node::machines;
-use polyfs_node::node::{Node, NodeError, ReplicaStatus};
-use polyfs_node::raft::state::Machine;
-use polyfs_node::raft::types::GroupCommand;
-use polyfs_node::runtime::Runtime as _;
-use polyfs_node::store::Store;
-use polyfs_node::wire::Reply;
+use polyfs_net::runtime::Runtime as _;
+use polyfs_net::wire::Reply;
+use polyfs_raft::health::NodeEnd;
+use polyfs_raft::identity;
+use polyfs_raft::machines;
+use polyfs_raft::state::Machine;
+use polyfs_raft::store::Store;
+use polyfs_raft::types::GroupCommand;
+use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::{ClusterId, GroupId, NodeId, ReplicaId};
 use polyfs_schema::request::{Answer, ContentOp, MetaOp, Refusal, RequestBody, Space};
+use polyfs_server::node::{Node, NodeError, ReplicaStatus};
 use polyfs_store::memory::{Dice, MemoryDir};
 use polyfs_store::wal::LogConfig;
 
 use crate::support::world::*;
-use crate::support::{Fabric, Machine as Host, disk, once, restarted};
+use crate::support::{Fabric, data_dir, disk, once, restarted, time};
 
 const REPLICA: ReplicaId = ReplicaId(11);
 
-/// Opens a node of its own; an error in words.
-async fn open(dir: &MemoryDir, seed: u64) -> Result<Node<Host>, String> {
-    let host = Host::new(&Fabric::default(), "m1", seed);
-    let dir = Arc::new(dir.clone());
+/// Starts a standalone node. The error is its message.
+async fn open(dir: &MemoryDir) -> Result<Node<SimRuntime>, String> {
+    let host = Fabric::default().host("m1");
+    let dir = data_dir(dir);
     let opened = Store::open(&host, Arc::clone(&dir), store_config()).await;
     let mut store = opened.map_err(|error| error.to_string())?;
     if store.identity.member.is_none() {
@@ -40,14 +42,14 @@ async fn open(dir: &MemoryDir, seed: u64) -> Result<Node<Host>, String> {
         GROUP => Arc::new(Puts) as Arc<dyn Machine>,
         group => machines::of_group(group),
     });
-    let started = Node::start(host, store, "m:0", machines).await;
+    let started = Node::start(host, store, "m1:0", machines).await;
     started.map_err(|error| error.to_string())
 }
 
-/// A node of its own with one group and some content.
-async fn alone(seed: u64) -> (MemoryDir, Node<Host>) {
+/// A standalone node with one group and some content.
+async fn alone(seed: u64) -> (MemoryDir, Node<SimRuntime>) {
     let dir = disk(seed);
-    let node = open(&dir, seed).await.expect("a new node starts");
+    let node = open(&dir).await.expect("a new node starts");
     let made = node.create_replica(GROUP, REPLICA, |_| Ok(())).await;
     let replica = made.expect("a replica is made");
     let members = BTreeMap::from([(REPLICA.0, ())]);
@@ -58,7 +60,7 @@ async fn alone(seed: u64) -> (MemoryDir, Node<Host>) {
     (dir, node)
 }
 
-async fn put(node: &Node<Host>, key: u64, value: u64) -> Result<(), String> {
+async fn put(node: &Node<SimRuntime>, key: u64, value: u64) -> Result<(), String> {
     let payload: Bytes = match key % 3 {
         0 => Bytes::new(),
         1 => vec![7; 5000].into(),
@@ -71,19 +73,19 @@ async fn put(node: &Node<Host>, key: u64, value: u64) -> Result<(), String> {
         };
         let raft = replica.raft();
         let written = raft.client_write(command.clone());
-        match tokio::time::timeout(Duration::from_secs(2), written).await {
+        match time::timeout(Duration::from_secs(2), written).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(_)) if node.health().ended().is_none() => {}
             Ok(Err(error)) => return Err(error.to_string()),
             Err(_) => return Err("no answer".into()),
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        time::sleep(Duration::from_millis(20)).await;
     }
     Err("never taken".into())
 }
 
-/// Reads everything back: as it was, or an error.
-async fn check(node: &Node<Host>) -> Result<(), String> {
+/// Reads everything back, which must return the written data or an error.
+async fn check(node: &Node<SimRuntime>) -> Result<(), String> {
     for _ in 0..200 {
         let applied = node.status().replicas.first().map(|r| (r.applied, r.last));
         if applied.is_some_and(|(applied, last)| applied == last && applied.is_some()) {
@@ -92,7 +94,7 @@ async fn check(node: &Node<Host>) -> Result<(), String> {
         if let Some(end) = node.health().ended() {
             return Err(end.to_string());
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        time::sleep(Duration::from_millis(20)).await;
     }
     let replica = node.replica(GROUP).ok_or("it is gone")?;
     for key in 0..30 {
@@ -114,17 +116,17 @@ async fn check(node: &Node<Host>) -> Result<(), String> {
     Ok(())
 }
 
-/// Stops and starts again on what the disk holds.
-async fn stopped(dir: &MemoryDir, node: Node<Host>, seed: u64) -> MemoryDir {
+/// Stops the node, and returns its disk after a power cut.
+async fn stopped(dir: &MemoryDir, node: Node<SimRuntime>, seed: u64) -> MemoryDir {
     node.checkpoint().await.expect("the disk works");
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    time::sleep(Duration::from_millis(50)).await;
     node.stop().await;
     restarted(dir, seed)
 }
 
 #[test]
-fn whatever_bit_rots_a_lone_node_says_so_or_serves_what_was_written() {
-    once(async {
+fn a_single_node_reports_bit_rot_or_serves_correct_data() {
+    once(async || {
         let (dir, node) = alone(1).await;
         let dir = stopped(&dir, node, 2).await;
         let images: BTreeMap<String, Vec<u8>> = polyfs_store::disk::Dir::list(&dir)
@@ -136,19 +138,19 @@ fn whatever_bit_rots_a_lone_node_says_so_or_serves_what_was_written() {
         let mut dice = Dice::new(3);
         let mut told: BTreeMap<String, u32> = BTreeMap::new();
         for (name, image) in &images {
-            // Where something is: zeros beyond are nobody's.
+            // Only non-zero bytes are known to be in use.
             let full: Vec<usize> = (0..image.len()).filter(|at| image[*at] != 0).collect();
-            for round in 0..30 {
+            for _ in 0..30 {
                 let rotten = disk(4);
                 for (name, image) in &images {
                     rotten.put_image(name, image.clone());
                 }
                 let at = full[dice.below_len(full.len())];
                 rotten.flip(name, at, 1 << dice.below(8));
-                let outcome = match open(&rotten, 100 + round).await {
+                let outcome = match open(&rotten).await {
                     Ok(node) => {
                         let checked = check(&node).await;
-                        tokio::time::sleep(Duration::from_millis(300)).await;
+                        time::sleep(Duration::from_millis(300)).await;
                         if checked.is_err() {
                             let end = node.health().ended();
                             assert!(
@@ -161,6 +163,7 @@ fn whatever_bit_rots_a_lone_node_says_so_or_serves_what_was_written() {
                     }
                     Err(error) => Err(error),
                 };
+                rotten.scrap();
                 if let Err(error) = outcome {
                     *told.entry(name.clone()).or_default() += 1;
                     assert!(!error.is_empty());
@@ -177,8 +180,8 @@ fn whatever_bit_rots_a_lone_node_says_so_or_serves_what_was_written() {
 }
 
 #[test]
-fn a_rotten_page_retires_one_replica_and_the_others_serve() {
-    once(async {
+fn a_corrupt_page_retires_one_replica_and_the_others_serve() {
+    once(async || {
         let mut world = World::new(5).await;
         for key in 0..20 {
             world.put(key, key, vec![b'R'; 100_000].into()).await;
@@ -202,7 +205,7 @@ fn a_rotten_page_retires_one_replica_and_the_others_serve() {
                 .state()
                 .read(|kv| kv.read_chunk(&chunk(key), 0, 100_000));
         }
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        time::sleep(Duration::from_millis(300)).await;
         let status = world.nodes[&victim].status();
         assert!(
             status.replicas.is_empty(),
@@ -215,7 +218,7 @@ fn a_rotten_page_retires_one_replica_and_the_others_serve() {
             assert_eq!(world.get(key).await, Some(key + 100));
         }
         world.kill(victim).await;
-        // The disk has lied for a while only: nothing is wrong any more, but what was said meanwhile is not to be taken back.
+        // The corruption was transient, but the replica must stay retired.
         flip(&world.dirs[&victim]);
         world.start(victim).await;
         for round in 0..50 {
@@ -237,7 +240,7 @@ async fn put_payloads(world: &World) {
     futures::future::join_all(puts).await;
 }
 
-/// Kills a node and flips bits in the payloads that its log has; its last checkpoint has not all of them.
+/// Kills a node and flips bits in the payloads of its log. Its last checkpoint does not cover all of them.
 async fn damage_payloads(world: &mut World, victim: u64) {
     world.kill(victim).await;
     let image = world.dirs[&victim].image("data-0000");
@@ -248,13 +251,13 @@ async fn damage_payloads(world: &mut World, victim: u64) {
     }
 }
 
-/// Its log is read when it is opened, with the payloads of what was not applied yet.
+/// Opening a replica reads its log, including the payloads of unapplied entries.
 #[test]
-fn a_replica_that_does_not_open_for_damage_is_retired_and_the_others_serve() {
-    once(async {
+fn a_replica_too_damaged_to_open_is_retired_and_the_others_serve() {
+    once(async || {
         let mut world = World::new(6).await;
         let other = GroupId(20);
-        world.found(other, Space::Meta).await;
+        world.create_region(other, Space::Meta).await;
         world.converge().await;
         let victim = 1 + world.leader().expect("somebody leads") % NODES;
         world.nodes[&victim].checkpoint().await.expect("it works");
@@ -275,14 +278,14 @@ fn a_replica_that_does_not_open_for_damage_is_retired_and_the_others_serve() {
     });
 }
 
-/// What can be applied of its log is older than that: there the replica is its group's only voter. Unless a checkpoint
-/// comes in between; there is one in a second.
+/// In the part of its log that can be applied, the replica is its group's only voter. A checkpoint, taken once a
+/// second, would hide this, so the test runs at four offsets.
 #[test]
-fn who_votes_is_what_the_log_says_when_a_replica_does_not_open() {
-    once(async {
+fn the_voters_of_a_replica_that_does_not_open_come_from_its_log() {
+    once(async || {
         for quarter in 0..4 {
             let mut world = World::new(8).await;
-            tokio::time::sleep(Duration::from_millis(250) * quarter).await;
+            time::sleep(Duration::from_millis(250) * quarter).await;
             world.put(0, 0, Bytes::new()).await;
             let victim = world.leader().expect("somebody leads");
             let replica = world.nodes[&victim].replica(GROUP).expect("it leads");
@@ -294,7 +297,7 @@ fn who_votes_is_what_the_log_says_when_a_replica_does_not_open() {
             let all: BTreeSet<u64> = (1..=NODES).map(|node| 10 + node).collect();
             let grown = replica.raft().change_membership(all, false).await;
             grown.expect("it leads");
-            // With what comes later the log learns that this is committed.
+            // Later entries record that the membership change is committed.
             put_payloads(&world).await;
             damage_payloads(&mut world, victim).await;
             world.start(victim).await;
@@ -306,17 +309,17 @@ fn who_votes_is_what_the_log_says_when_a_replica_does_not_open() {
     });
 }
 
-/// The master sends its directives again until it hears that they were followed.
+/// The master repeats its directives until they are confirmed.
 #[test]
-fn a_replica_that_is_given_up_is_not_made_again_meanwhile() {
-    once(async {
+fn a_replica_is_not_recreated_while_it_is_being_retired() {
+    once(async || {
         let world = World::new(7).await;
         world.put(0, 0, Bytes::new()).await;
         let victim = 1 + world.leader().expect("somebody leads") % NODES;
         let node = &world.nodes[&victim];
         let (id, maker) = (ReplicaId(10 + victim), node.clone());
         let (sender, told) = futures::channel::oneshot::channel();
-        // A task of its own takes turns with the others: it looks between any two steps of the replica's end.
+        // A separate task that yields continuously, so that it runs between the steps of the retirement.
         node.runtime().spawn(async move {
             let gone = std::future::poll_fn(|context| {
                 context.waker().wake_by_ref();
@@ -336,11 +339,11 @@ fn a_replica_that_is_given_up_is_not_made_again_meanwhile() {
 }
 
 #[test]
-fn a_failed_sync_poisons_a_lone_node_and_the_next_start_verifies() {
-    once(async {
+fn a_failed_sync_poisons_a_single_node_and_the_next_start_verifies() {
+    once(async || {
         for seed in 20..40 {
             let (dir, node) = alone(seed).await;
-            tokio::time::sleep(Duration::from_secs(2)).await;
+            time::sleep(Duration::from_secs(2)).await;
             dir.fail_sync_after(1 + seed % 7);
             let mut acknowledged = BTreeMap::new();
             for key in 100..400 {
@@ -349,7 +352,7 @@ fn a_failed_sync_poisons_a_lone_node_and_the_next_start_verifies() {
                     Err(_) => break,
                 };
             }
-            let end = tokio::time::timeout(Duration::from_secs(5), node.health().over()).await;
+            let end = time::timeout(Duration::from_secs(5), node.health().over()).await;
             assert!(
                 matches!(end, Ok(NodeEnd::Poisoned(_))),
                 "seed {seed}: {end:?}"
@@ -358,7 +361,7 @@ fn a_failed_sync_poisons_a_lone_node_and_the_next_start_verifies() {
             assert!(marked.contains(&"POISON".into()), "seed {seed}: {marked:?}");
             assert!(node.is_stopped(), "it answers nothing more");
             let dir = restarted(&dir, seed);
-            let again = open(&dir, seed + 1).await;
+            let again = open(&dir).await;
             let again = again.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
             check(&again)
                 .await
@@ -380,10 +383,11 @@ fn a_failed_sync_poisons_a_lone_node_and_the_next_start_verifies() {
     });
 }
 
-/// P10: what a start read from a cache is not durable when its sync failed, though the next start's succeeds.
+/// P10: data that a start read from the page cache is not durable if its sync failed, even if the next start's sync
+/// succeeds.
 #[test]
 fn a_sync_that_fails_during_a_start_poisons_too() {
-    once(async {
+    once(async || {
         let mut refused = 0;
         for after in 1..16 {
             let (dir, node) = alone(after).await;
@@ -391,30 +395,31 @@ fn a_sync_that_fails_during_a_start_poisons_too() {
             node.stop().await;
             let dir = restarted(&dir, after);
             dir.fail_sync_after(after);
-            let Err(error) = open(&dir, after).await else {
+            let Err(error) = open(&dir).await else {
                 break;
             };
-            // The sync of the identity: nobody has heard of this start.
+            // The sync of the identity failed: no peer has seen this start.
             if error.contains("identity") {
                 continue;
             }
             refused += 1;
             let marked = polyfs_store::disk::Dir::list(&dir).expect("it lists");
             assert!(marked.contains(&"POISON".into()), "{after}: {error}");
-            let again = open(&restarted(&dir, after), after).await;
+            let again = open(&restarted(&dir, after)).await;
             again.unwrap_or_else(|error| panic!("{after}: {error}"));
         }
         assert!(refused > 0);
     });
 }
 
-/// It ends the node, since nobody knows what else is wrong; the next start reads everything, and finds out whose it is.
+/// The read error stops the node, since its extent is unknown. The next start reads everything and finds the affected
+/// replica.
 #[test]
-fn a_block_that_cannot_be_read_costs_one_replica_and_not_every_start() {
-    once(async {
+fn an_unreadable_block_retires_one_replica_and_the_node_restarts() {
+    once(async || {
         let mut world = World::new(9).await;
         let other = GroupId(20);
-        world.found(other, Space::Meta).await;
+        world.create_region(other, Space::Meta).await;
         world.put(1, 1, vec![b'R'; 100_000].into()).await;
         world.converge().await;
         let victim = 1 + world.leader().expect("somebody leads") % NODES;
@@ -441,7 +446,7 @@ fn a_block_that_cannot_be_read_costs_one_replica_and_not_every_start() {
 
 #[test]
 fn a_leader_that_cannot_read_its_snapshot_keeps_its_vote_and_another_sends_it() {
-    once(async {
+    once(async || {
         let log = LogConfig {
             segment_bytes: 256 << 10,
             segments_initial: 2,
@@ -455,7 +460,7 @@ fn a_leader_that_cannot_read_its_snapshot_keeps_its_vote_and_another_sends_it() 
         let behind = 1 + leader % NODES;
         let third = 1 + behind % NODES;
         world.kill(behind).await;
-        // Several times what the log holds: what `behind` lacks is purged.
+        // Several times the log's capacity, so the entries that `behind` lacks are purged.
         for key in 0..200 {
             world.put(key, key, vec![b'R'; 60_000].into()).await;
         }
@@ -473,7 +478,7 @@ fn a_leader_that_cannot_read_its_snapshot_keeps_its_vote_and_another_sends_it() 
             |world: &World| world.nodes[&victim].is_suspect(GROUP, ReplicaId(10 + victim));
         for _ in 0..3000 {
             if !is_suspect(&world) {
-                tokio::time::sleep(Duration::from_millis(20)).await;
+                time::sleep(Duration::from_millis(20)).await;
             }
         }
         assert!(is_suspect(&world), "the source says that it is damaged");
@@ -487,7 +492,7 @@ fn a_leader_that_cannot_read_its_snapshot_keeps_its_vote_and_another_sends_it() 
             .expect("it runs");
 
         for _ in 0..3000 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            time::sleep(Duration::from_millis(20)).await;
             let replica = world.nodes[&behind].replica(GROUP).expect("it runs");
             let there = replica.state().read(|kv| kv.get(&put_key(199)));
             if there.expect("it can be read").is_some() {
@@ -500,7 +505,7 @@ fn a_leader_that_cannot_read_its_snapshot_keeps_its_vote_and_another_sends_it() 
             world.put(key, key, Bytes::new()).await;
         }
         assert_eq!(world.get(219).await, Some(219));
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        time::sleep(Duration::from_secs(1)).await;
         assert!(
             world.content(behind) == world.content(other),
             "no damaged byte was passed on, and nothing is missing"
@@ -508,15 +513,15 @@ fn a_leader_that_cannot_read_its_snapshot_keeps_its_vote_and_another_sends_it() 
     });
 }
 
-/// What a leader says to a request.
-async fn ask(node: &Node<Host>, body: RequestBody) -> Reply {
+/// A leader's response to a request.
+async fn ask(node: &Node<SimRuntime>, body: RequestBody) -> Reply {
     let (sender, told) = futures::channel::oneshot::channel();
     let answer = move |reply, _: Bytes| drop(sender.send(reply));
     node.request(request(1, body), Bytes::new(), Box::new(answer));
     told.await.expect("every request is answered")
 }
 
-/// What needs room.
+/// An operation that needs free space.
 const GROWS: ContentOp = ContentOp::Allocate {
     first: 0,
     count: 1,
@@ -532,11 +537,11 @@ fn content(change: ContentOp) -> RequestBody {
 }
 
 #[test]
-fn below_the_reserve_only_what_frees_space_is_taken() {
-    once(async {
+fn below_the_reserve_only_requests_that_free_space_are_accepted() {
+    once(async || {
         let (dir, node) = alone(50).await;
-        leave_room(&dir, 64 << 10);
-        // Requests would be refused in time; these come past the check.
+        leave_free(&dir, 64 << 10);
+        // These writes bypass the check that would refuse requests.
         for key in 0..200 {
             if node.status().reserve_only {
                 break;
@@ -544,7 +549,7 @@ fn below_the_reserve_only_what_frees_space_is_taken() {
             put(&node, 1001 + 3 * key, 1)
                 .await
                 .expect("what is ordered is stored");
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            time::sleep(Duration::from_millis(100)).await;
         }
         assert!(node.status().reserve_only, "a full disk is noticed");
         let grows = content(GROWS);
@@ -560,7 +565,7 @@ fn below_the_reserve_only_what_frees_space_is_taken() {
         for frees in frees {
             assert_ne!(ask(&node, frees).await, full, "what frees space is taken");
         }
-        // What it takes the reserve pays for, however often.
+        // The reserve covers any number of these requests.
         for _ in 0..200 {
             let over = RequestBody::MetaOp(MetaOp::EndSession {
                 session: polyfs_schema::ids::SessionId(9),
@@ -574,26 +579,26 @@ fn below_the_reserve_only_what_frees_space_is_taken() {
         assert_eq!(node.health().ended(), None);
         dir.set_capacity(1 << 40);
         for _ in 0..40 {
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            time::sleep(Duration::from_millis(50)).await;
         }
         assert!(!node.status().reserve_only, "room comes back");
         assert_ne!(ask(&node, grows.clone()).await, full);
-        // A node that holds all it offers is as full, whatever the disk has.
+        // A node that has used its configured capacity is full, whatever the disk's free space.
         node.offer_at_most(0);
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        time::sleep(Duration::from_secs(2)).await;
         assert_eq!((node.room().total, node.room().free), (0, 0));
         assert_eq!(ask(&node, grows.clone()).await, full);
         node.offer_at_most(1 << 40);
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        time::sleep(Duration::from_secs(2)).await;
         assert_ne!(ask(&node, grows).await, full);
         node.stop().await;
     });
 }
 
-/// The deletes that make room stand in the same log, behind whatever finds none at a follower.
+/// The deletes that free space are in the same log, behind the entries for which a follower has no space.
 #[test]
-fn a_leader_takes_nothing_for_which_no_majority_has_room() {
-    once(async {
+fn a_leader_refuses_writes_for_which_no_quorum_has_space() {
+    once(async || {
         let world = World::new(51).await;
         world.put(0, 0, Bytes::new()).await;
         let leader = world.leader().expect("somebody leads");
@@ -603,8 +608,8 @@ fn a_leader_takes_nothing_for_which_no_majority_has_room() {
         let grows = content(GROWS);
         let full = Reply::Answer(Answer::Refused(Refusal::ReserveOnly));
         for (victim, refused) in victims.into_iter().zip([false, true]) {
-            leave_room(&world.dirs[&victim], 16 << 10);
-            tokio::time::sleep(Duration::from_secs(1)).await;
+            leave_free(&world.dirs[&victim], 16 << 10);
+            time::sleep(Duration::from_secs(1)).await;
             assert!(world.nodes[&victim].status().reserve_only);
             let answer = ask(node, grows.clone()).await;
             assert_eq!(answer == full, refused, "{victim} is full: {answer:?}");
@@ -614,24 +619,24 @@ fn a_leader_takes_nothing_for_which_no_majority_has_room() {
         for victim in victims {
             world.dirs[&victim].set_capacity(1 << 40);
         }
-        tokio::time::sleep(Duration::from_secs(4)).await;
+        time::sleep(Duration::from_secs(4)).await;
         assert_eq!(world.leader(), Some(leader));
         assert_ne!(ask(node, grows).await, full, "it has room again");
     });
 }
 
-/// The others have room, and are the majority: nobody is told that the disk is full.
+/// The followers have free space and are a quorum, so no client gets ENOSPC.
 #[test]
-fn a_leader_whose_disk_is_full_hands_over_to_one_with_room() {
-    once(async {
+fn a_leader_with_a_full_disk_transfers_leadership() {
+    once(async || {
         let world = World::new(52).await;
         world.put(0, 0, Bytes::new()).await;
         let leader = world.leader().expect("somebody leads");
         world.nodes[&leader].offer_at_most(0);
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        time::sleep(Duration::from_secs(1)).await;
         let answer = ask(&world.nodes[&leader], content(GROWS)).await;
         assert_eq!(answer, Reply::Answer(Answer::Refused(Refusal::Busy)));
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        time::sleep(Duration::from_secs(1)).await;
         let next = world.leader().expect("somebody leads");
         assert_ne!(next, leader);
         let answer = ask(&world.nodes[&next], content(GROWS)).await;
@@ -646,7 +651,7 @@ fn a_leader_whose_disk_is_full_hands_over_to_one_with_room() {
 async fn lead(world: &World, group: GroupId, node: u64) {
     let own = world.nodes[&node].replica(group).expect("it runs");
     loop {
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        time::sleep(Duration::from_millis(500)).await;
         let leader = own.metrics().borrow_watched().current_leader;
         if leader == Some(own.id().0) {
             return;
@@ -667,24 +672,24 @@ fn standing(world: &World, node: u64) -> ReplicaStatus {
     held.find(|held| held.group == GROUP).expect("it is held")
 }
 
-/// Its leader's disk may be larger: what was ordered waits here for room, and ends neither the node nor a replica.
+/// The leader's disk may be larger. Committed entries wait for free space, and stop neither the node nor a replica.
 #[test]
-fn a_follower_whose_disk_is_full_waits_for_room_and_catches_up() {
-    once(async {
+fn a_follower_with_a_full_disk_waits_for_space_and_catches_up() {
+    once(async || {
         for (seed, bytes) in [(80, 100_000), (81, 5_000)] {
             let mut world = World::new(seed).await;
             world.put(0, 0, Bytes::new()).await;
             let victim = 1 + world.leader().expect("somebody leads") % NODES;
             let dir = world.dirs[&victim].clone();
             let other = GroupId(20);
-            world.found(other, Space::Meta).await;
+            world.create_region(other, Space::Meta).await;
             lead(&world, other, victim).await;
-            leave_room(&dir, 64 << 10);
+            leave_free(&dir, 64 << 10);
             for key in 0..12_000_000 / bytes as u64 {
                 world.put(key, key, Bytes::from(vec![9; bytes])).await;
             }
             for _ in 0..50 {
-                tokio::time::sleep(Duration::from_millis(100)).await;
+                time::sleep(Duration::from_millis(100)).await;
             }
             assert_eq!(world.nodes[&victim].health().ended(), None);
             let leads = standing(&world, world.leader().expect("still"));
@@ -694,15 +699,15 @@ fn a_follower_whose_disk_is_full_waits_for_room_and_catches_up() {
             assert!(status.log_stalled, "it is no leader to rely on");
             let vitals = world.nodes[&victim].heartbeat().vitals;
             assert_eq!(vitals.free_bytes(), 0, "and the master is told why");
-            // Also where it is to end meanwhile.
+            // The node must also be able to stop and start while it is full.
             if bytes < 10_000 {
-                // The log is full of what waits: nothing else goes on here either.
+                // The log is full of waiting entries, so the other group is blocked too.
                 let follower = world.nodes[&victim].replica(other).expect("it runs");
                 let leader = follower.metrics().borrow_watched().current_leader;
                 assert_ne!(leader, Some(follower.id().0));
-                let killed = tokio::time::timeout(Duration::from_secs(30), world.kill(victim));
+                let killed = time::timeout(Duration::from_secs(30), world.kill(victim));
                 assert!(killed.await.is_ok(), "it ends");
-                leave_room(&world.dirs[&victim], 0);
+                leave_free(&world.dirs[&victim], 0);
                 world.start(victim).await;
                 assert!(standing(&world, victim).running, "it starts without room");
             }
@@ -713,10 +718,10 @@ fn a_follower_whose_disk_is_full_waits_for_room_and_catches_up() {
     });
 }
 
-/// Without its state or its log a member would take itself for empty, found anew, or vote a second time (P1).
+/// Without its state or its log, a member would consider itself empty, bootstrap again, or vote twice (P1).
 #[test]
-fn a_member_whose_files_are_gone_says_so_and_begins_nothing_anew() {
-    once(async {
+fn a_member_with_missing_files_refuses_to_start() {
+    once(async || {
         use polyfs_store::disk::Dir as _;
         for (seed, file) in [
             (70, "state.redb"),
@@ -733,16 +738,16 @@ fn a_member_whose_files_are_gone_says_so_and_begins_nothing_anew() {
                     dir.remove(&name).expect("it is there");
                 }
             }
-            let error = open(&dir, seed).await.err().expect("it does not start");
+            let error = open(&dir).await.err().expect("it does not start");
             assert!(error.contains(file) && error.contains("missing"), "{error}");
         }
     });
 }
 
-/// One file of several is as much a loss, wherever it stood (P1).
+/// The loss of any one segment is detected (P1).
 #[test]
-fn any_one_file_of_the_log_is_missed() {
-    once(async {
+fn any_missing_log_segment_is_detected() {
+    once(async || {
         use polyfs_store::disk::Dir as _;
         let (dir, node) = alone(72).await;
         let dir = stopped(&dir, node, 72).await;
@@ -752,21 +757,21 @@ fn any_one_file_of_the_log_is_missed() {
         for name in names {
             let image = dir.image(&name);
             dir.remove(&name).expect("it is there");
-            let error = open(&dir, 73).await.err().expect("it does not start");
+            let error = open(&dir).await.err().expect("it does not start");
             assert!(error.contains("log-"), "without {name}: {error}");
             assert!(error.contains("empty one"), "without {name}: {error}");
             dir.put_image(&name, image);
         }
-        let node = open(&dir, 74).await.expect("everything is back");
+        let node = open(&dir).await.expect("everything is back");
         check(&node).await.expect("nothing is lost");
         node.stop().await;
     });
 }
 
-/// redb panics over some of these: a node that does not start says why all the same.
+/// redb panics on some of these files. The node must still report why it cannot start.
 #[test]
-fn a_database_that_is_cut_or_overwritten_is_said_to_be_damaged() {
-    once(async {
+fn a_truncated_or_overwritten_database_is_reported_as_damaged() {
+    once(async || {
         let (dir, node) = alone(75).await;
         let dir = stopped(&dir, node, 75).await;
         let image = dir.image("state.redb");
@@ -781,9 +786,9 @@ fn a_database_that_is_cut_or_overwritten_is_said_to_be_damaged() {
                 _ => bad[at..].iter_mut().for_each(|byte| *byte ^= 0x5a),
             }
             dir.put_image("state.redb", bad);
-            match open(&dir, 76 + round).await {
+            match open(&dir).await {
                 Ok(node) => {
-                    // What was overwritten was free.
+                    // Only free pages were overwritten.
                     let _ = check(&node).await;
                     node.stop().await;
                 }

@@ -1,4 +1,4 @@
-//! Groups that go on after they were shelved.
+//! Groups that resume after hibernation.
 
 use std::time::Duration;
 
@@ -7,17 +7,17 @@ use openraft_rt::watch::WatchReceiver;
 use polyfs_master::controller::Directive;
 use polyfs_master::entry::Entry;
 use polyfs_master::settings;
-use polyfs_node::group::Group;
-use polyfs_node::runtime::Lane;
+use polyfs_net::runtime::Lane;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::place::Ino;
+use polyfs_server::group::Group;
 
 use crate::support::cluster::{Cluster, Mount};
-use crate::support::once;
 use crate::support::world::name;
+use crate::support::{once, time};
 
 const FILES: usize = 100;
-/// For splits to end, the mount to name no region any more, and groups to go quiet and be shelved.
+/// Long enough for splits to finish, the mount to stop renewing its regions, and the groups to hibernate.
 const REST: Duration = Duration::from_secs(60);
 
 async fn empty_all_logs(cluster: &Cluster) {
@@ -30,19 +30,19 @@ async fn empty_all_logs(cluster: &Cluster) {
             let applied = applied.expect("something was written").index();
             let raft = replica.raft();
             raft.trigger().snapshot().await.expect("it runs");
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            time::sleep(Duration::from_millis(50)).await;
             raft.trigger().purge_log(applied).await.expect("it runs");
         }
     }
 }
 
-/// Three nodes whose many regions have gone quiet, and a directory that lies in them.
+/// Three nodes with many quiescent regions, and a directory that spans them.
 async fn many_at_rest() -> (Cluster, Mount, Ino) {
     at_rest_with(FILES).await
 }
 
 async fn at_rest_with(files: usize) -> (Cluster, Mount, Ino) {
-    let mut cluster = Cluster::found(70).await;
+    let mut cluster = Cluster::bootstrap(70).await;
     cluster.join().await;
     cluster.join().await;
     cluster.until_ok(3).await;
@@ -61,18 +61,18 @@ async fn at_rest_with(files: usize) -> (Cluster, Mount, Ino) {
             .write(dir, &format!("before {number}"), b"small")
             .await;
     }
-    tokio::time::sleep(REST).await;
+    time::sleep(REST).await;
     (cluster, mount, dir)
 }
 
-/// A million files: whole regions were sent to followers that lacked nothing, and each time their writers waited for seconds.
+/// Sending a whole region to a follower that lacks nothing would block its writers for seconds.
 #[test]
-fn a_shelved_leader_with_an_empty_log_copies_nothing() {
-    once(async {
+fn a_hibernated_leader_with_an_empty_log_sends_no_snapshot() {
+    once(async || {
         // A mount keeps its regions awake unless it uses more than eight.
         let (cluster, mount, dir) = at_rest_with(2 * FILES).await;
         empty_all_logs(&cluster).await;
-        tokio::time::sleep(REST).await;
+        time::sleep(REST).await;
         let is_bare = |group: &_| {
             let leader = cluster.leader(*group).expect("it is led");
             let replica = cluster.nodes[&leader].replica(*group).expect("it runs");
@@ -81,9 +81,9 @@ fn a_shelved_leader_with_an_empty_log_copies_nothing() {
         };
         let bare = cluster.groups().into_iter().filter(is_bare).count();
         assert!(bare > 8, "only {bare} are shelved with an empty log");
-        // Snapshots are read there.
+        // Snapshots are read in this lane.
         for node in cluster.nodes.keys() {
-            cluster.fabric.stop_lane(&name(*node), Lane::Read);
+            cluster.fabric.stall_lane(&name(*node), Lane::Read);
         }
         for number in 0..FILES {
             mount.write(dir, &format!("after {number}"), b"small").await;
@@ -92,11 +92,12 @@ fn a_shelved_leader_with_an_empty_log_copies_nothing() {
     });
 }
 
-/// Its followers stand by it no more, and shelved it would forget that: it would answer queries beside a successor.
+/// After a transfer attempt its followers no longer honour its lease. Hibernation would lose that fact, and it would
+/// serve reads beside a successor.
 #[test]
-fn a_leader_whose_handover_fails_does_not_go_quiet() {
+fn a_leader_whose_transfer_fails_does_not_quiesce() {
     const NOBODY: u64 = 1 << 40;
-    once(async {
+    once(async || {
         let (cluster, _mount, _) = many_at_rest().await;
         let mut leaders = Vec::new();
         for group in cluster
@@ -110,15 +111,15 @@ fn a_leader_whose_handover_fails_does_not_go_quiet() {
             let term = replica.metrics().borrow_watched().current_term;
             leaders.push((replica, term));
         }
-        // One after the other, around the time at which they would go quiet again.
-        tokio::time::sleep(Duration::from_millis(4500)).await;
+        // At successive offsets around the time at which they would become quiescent again.
+        time::sleep(Duration::from_millis(4500)).await;
         for (replica, _) in &leaders {
             replica.rouse().await;
             let handed = replica.raft().trigger().transfer_leader(NOBODY).await;
             handed.expect("it runs");
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            time::sleep(Duration::from_millis(100)).await;
         }
-        tokio::time::sleep(REST).await;
+        time::sleep(REST).await;
         for (replica, term) in leaders {
             let now = replica.metrics().borrow_watched().current_term;
             assert!(now > term, "{} is led as before", replica.group());
@@ -126,10 +127,10 @@ fn a_leader_whose_handover_fails_does_not_go_quiet() {
     });
 }
 
-/// A request would wake them too; but then it is that request which waits for the election.
+/// A request would also wake them, but would then wait for the election.
 #[test]
-fn followers_of_a_quiet_group_elect_though_nobody_asks() {
-    once(async {
+fn followers_of_a_quiescent_group_elect_without_a_request() {
+    once(async || {
         let (cluster, _mount, _) = many_at_rest().await;
         let gone = 2 + u64::from(cluster.leader(GroupId::MASTER) == Some(2));
         let led_by_it = || {
@@ -143,16 +144,16 @@ fn followers_of_a_quiet_group_elect_though_nobody_asks() {
         };
         assert!(led_by_it().iter().any(is_quiet), "nothing to show");
         cluster.fabric.freeze(&name(gone));
-        tokio::time::sleep(Duration::from_secs(3)).await;
+        time::sleep(Duration::from_secs(3)).await;
         let forsaken = led_by_it();
         assert!(forsaken.is_empty(), "nobody has taken over {forsaken:?}");
     });
 }
 
-/// Cluster seeds 415 and 446: the master had not missed that node yet, and calls waited for one election after another.
+/// Until the master notices that a node is down, transfers to it would make calls wait for one election after another.
 #[test]
-fn no_group_is_handed_to_a_node_that_has_just_died() {
-    once(async {
+fn no_leadership_is_transferred_to_a_node_that_has_just_died() {
+    once(async || {
         let (cluster, _mount, _) = many_at_rest().await;
         let gone = 2 + u64::from(cluster.leader(GroupId::MASTER) == Some(2));
         cluster.fabric.freeze(&name(gone));
@@ -168,7 +169,7 @@ fn no_group_is_handed_to_a_node_that_has_just_died() {
             }
         }
         assert!(!leaders.is_empty(), "nothing to show");
-        tokio::time::sleep(Duration::from_millis(700)).await;
+        time::sleep(Duration::from_millis(700)).await;
         for (led, term) in leaders {
             let is_as_before = led.metrics().borrow_watched().current_term == term;
             let confirmed = led.raft().ensure_linearizable(ReadPolicy::ReadIndex).await;
@@ -181,10 +182,10 @@ fn no_group_is_handed_to_a_node_that_has_just_died() {
     });
 }
 
-/// Quiet or not: the others go on without it, and the master must not take its members for the group's.
+/// Quiescent or not, the group continues without it, and the master must not use its stale membership.
 #[test]
-fn a_leader_that_is_cut_off_claims_nothing() {
-    once(async {
+fn a_partitioned_leader_claims_no_group() {
+    once(async || {
         let (cluster, _mount, _) = many_at_rest().await;
         let claims = || {
             let held = cluster.nodes[&2].heartbeat().report.replicas.into_iter();
@@ -195,9 +196,9 @@ fn a_leader_that_is_cut_off_claims_nothing() {
         cluster.fabric.cut(&name(2), &name(1), true);
         assert_eq!(claims(), before, "with one other it has a majority");
         cluster.fabric.cut(&name(2), &name(3), true);
-        tokio::time::sleep(Duration::from_secs(3)).await;
+        time::sleep(Duration::from_secs(3)).await;
         assert_eq!(claims(), 0, "it still speaks for its groups");
-        // Once the others have replaced it nobody would wake it, and it would speak again when it is back.
+        // Once it is replaced nothing would wake it, and it would report stale state when it reconnects.
         let groups = cluster.nodes[&2].groups();
         let is_asleep =
             |group: &Group<_>| group.replica().is_leader() && group.replica().is_quiet();
@@ -207,7 +208,7 @@ fn a_leader_that_is_cut_off_claims_nothing() {
 
 #[test]
 fn hibernated_groups_fail_over_early_only_if_a_quorum_lost_the_leader() {
-    once(async {
+    once(async || {
         let (mut cluster, _mount, _) = many_at_rest().await;
         let gone = 2 + u64::from(cluster.leader(GroupId::MASTER) == Some(2));
         let other = 5 - gone;
@@ -222,17 +223,17 @@ fn hibernated_groups_fail_over_early_only_if_a_quorum_lost_the_leader() {
         };
         let groups = hibernated(&cluster);
         cluster.fabric.cut(&name(gone), &name(other), true);
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        time::sleep(Duration::from_secs(1)).await;
         assert!(
             groups
                 .iter()
                 .all(|group| cluster.leader(*group) == Some(gone))
         );
         cluster.fabric.heal(&name(gone), &name(other));
-        tokio::time::sleep(REST).await;
+        time::sleep(REST).await;
         let groups = hibernated(&cluster);
         cluster.kill(gone).await;
-        tokio::time::sleep(Duration::from_millis(550)).await;
+        time::sleep(Duration::from_millis(550)).await;
         assert!(groups.iter().all(|group| cluster.leader(*group).is_some()));
     });
 }

@@ -1,27 +1,27 @@
-//! Nodes on which a sync failed: what they hold was verified, serves, and is replaced under other ids (P1, P10).
+//! Nodes on which a sync failed: their replicas are verified, keep serving, and are replaced under new IDs (P1, P10).
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_master::controller::Directive;
 use polyfs_master::controller::health::Verdict;
-use polyfs_node::health::NodeEnd;
+use polyfs_raft::health::NodeEnd;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_store::disk::Dir;
 
 use crate::support::cluster::Cluster;
 use crate::support::world::*;
-use crate::support::{each, once, seeds};
+use crate::support::{each, once, seeds, time};
 use crate::torn::forget;
 
-/// The next sync of a node fails while keys are put, and it ends.
+/// Fails a node's next sync during writes, which stops the node.
 async fn poison(world: &mut World, victim: u64) {
     world.dirs[&victim].fail_sync_after(1);
     for key in 0..20 {
         world.put(key, key + 1, Bytes::new()).await;
     }
     let over = world.nodes[&victim].health().over();
-    let end = tokio::time::timeout(Duration::from_secs(5), over).await;
+    let end = time::timeout(Duration::from_secs(5), over).await;
     assert!(matches!(end, Ok(NodeEnd::Poisoned(_))), "{end:?}");
     world.kill(victim).await;
     assert!(has(world, victim, "POISON"));
@@ -39,8 +39,8 @@ fn is_suspect(world: &World, node: u64) -> bool {
 }
 
 #[test]
-fn a_suspect_replica_serves_stays_suspect_and_gives_way_to_another() {
-    once(async {
+fn a_suspect_replica_serves_and_stays_suspect_until_it_is_replaced() {
+    once(async || {
         let mut world = World::new(6).await;
         for key in 0..20 {
             world.put(key, key, Bytes::new()).await;
@@ -52,7 +52,7 @@ fn a_suspect_replica_serves_stays_suspect_and_gives_way_to_another() {
         assert!(!has(&world, victim, "POISON"), "it was verified");
         world.put(1, 3, Bytes::new()).await;
         world.converge().await;
-        // A start later it is no less so.
+        // It is still suspect after another restart.
         world.kill(victim).await;
         world.start(victim).await;
         assert!(is_suspect(&world, victim));
@@ -64,13 +64,13 @@ fn a_suspect_replica_serves_stays_suspect_and_gives_way_to_another() {
         };
         for late in [old, ReplicaId(old.0 - 1)] {
             node.obey(vec![create(late)]);
-            tokio::time::sleep(Duration::from_secs(1)).await;
+            time::sleep(Duration::from_secs(1)).await;
             let held = node.replica(GROUP).expect("it still runs");
             assert_eq!(held.id(), old, "a late word replaces nothing");
         }
         let next = ReplicaId(old.0 + 100);
         node.obey(vec![create(next)]);
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        time::sleep(Duration::from_secs(1)).await;
         let held = node.replica(GROUP).expect("the new one runs");
         assert_eq!(held.id(), next);
         for _ in 0..2 {
@@ -83,10 +83,10 @@ fn a_suspect_replica_serves_stays_suspect_and_gives_way_to_another() {
     });
 }
 
-/// It leaves the votes to others for a minute, and no longer.
+/// It abstains for a minute, and no longer.
 #[test]
-fn a_suspect_replica_alone_neither_votes_nor_stands_for_a_minute() {
-    once(async {
+fn an_isolated_suspect_replica_neither_votes_nor_campaigns_for_a_minute() {
+    once(async || {
         let mut world = World::new(7).await;
         world.put(1, 1, Bytes::new()).await;
         let victim = 1 + world.leader().expect("somebody leads") % NODES;
@@ -98,17 +98,18 @@ fn a_suspect_replica_alone_neither_votes_nor_stands_for_a_minute() {
         for _ in 0..59 {
             assert!(world.refuses_votes(victim).await);
             assert!(world.nodes[&victim].replica(GROUP).unwrap().is_held_back());
-            tokio::time::sleep(Duration::from_secs(1)).await;
+            time::sleep(Duration::from_secs(1)).await;
         }
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        time::sleep(Duration::from_secs(2)).await;
         assert!(!world.refuses_votes(victim).await);
     });
 }
 
-/// The two of them may have lost the same, so they need the third, and have it: nobody waits for a minute.
+/// Both may have lost the same entries, so they need the third vote. They get it, so the election does not wait for a
+/// minute.
 #[test]
-fn where_most_are_suspect_all_of_them_elect_at_once() {
-    once(async {
+fn a_suspect_quorum_elects_at_once_with_all_votes() {
+    once(async || {
         for seed in 11..17 {
             let mut world = World::new(seed).await;
             world.put(0, 1, Bytes::new()).await;
@@ -120,10 +121,7 @@ fn where_most_are_suspect_all_of_them_elect_at_once() {
             let mut acknowledged = 0;
             loop {
                 let put = world.put(acknowledged + 1, 7, Bytes::new());
-                if tokio::time::timeout(Duration::from_secs(5), put)
-                    .await
-                    .is_err()
-                {
+                if time::timeout(Duration::from_secs(5), put).await.is_err() {
                     break;
                 }
                 acknowledged += 1;
@@ -135,9 +133,9 @@ fn where_most_are_suspect_all_of_them_elect_at_once() {
                 world.start(node).await;
             }
             assert!(victims.iter().all(|victim| is_suspect(&world, *victim)));
-            let started = tokio::time::Instant::now();
+            let started = time::Instant::now();
             while world.leader().is_none() {
-                tokio::time::sleep(Duration::from_millis(100)).await;
+                time::sleep(Duration::from_millis(100)).await;
                 let waited = started.elapsed();
                 assert!(waited < Duration::from_secs(15), "seed {seed}: no leader");
             }
@@ -153,10 +151,10 @@ fn where_most_are_suspect_all_of_them_elect_at_once() {
     });
 }
 
-/// One has lost what it acknowledged, another never had it: a majority, and yet they wait for the third.
+/// One has lost an acknowledged entry and another never had it. They are a quorum, but wait for the third.
 #[test]
-fn a_majority_with_a_suspect_one_does_not_elect_without_the_third() {
-    once(async {
+fn a_quorum_with_a_suspect_replica_does_not_elect_without_the_third() {
+    once(async || {
         for seed in 21..25 {
             let mut world = World::new(seed).await;
             world.put(0, 1, Bytes::new()).await;
@@ -169,7 +167,7 @@ fn a_majority_with_a_suspect_one_does_not_elect_without_the_third() {
             }
             world.dirs[&victim].fail_sync_after(1);
             let put = world.put(0, 2, Bytes::new());
-            let alone = tokio::time::timeout(Duration::from_secs(5), put).await;
+            let alone = time::timeout(Duration::from_secs(5), put).await;
             assert!(alone.is_err(), "a third is no majority");
             for node in [leader, victim] {
                 world.kill(node).await;
@@ -183,7 +181,7 @@ fn a_majority_with_a_suspect_one_does_not_elect_without_the_third() {
             assert!(is_suspect(&world, victim));
             for _ in 0..50 {
                 assert_eq!(world.leader(), None, "seed {seed}: it lacks something");
-                tokio::time::sleep(Duration::from_secs(1)).await;
+                time::sleep(Duration::from_secs(1)).await;
             }
             world.start(leader).await;
             for key in 1..10 {
@@ -194,10 +192,10 @@ fn a_majority_with_a_suspect_one_does_not_elect_without_the_third() {
     });
 }
 
-/// A list that can't be read may have named anybody: everything is verified again, and suspect.
+/// An unreadable list may have named any replica, so all are verified again and marked suspect.
 #[test]
 fn a_damaged_list_of_suspects_makes_everything_suspect() {
-    once(async {
+    once(async || {
         let mut world = World::new(8).await;
         world.put(1, 1, Bytes::new()).await;
         let victim = 1 + world.leader().expect("somebody leads") % NODES;
@@ -218,12 +216,12 @@ fn replicas(cluster: &Cluster, node: u64) -> Vec<(GroupId, ReplicaId)> {
     replicas.map(|held| (held.group, held.replica)).collect()
 }
 
-/// A fault that all disks have in common (an array behind them, a thin pool): nothing is lost, everything is served
-/// again by itself, and every replica is replaced.
+/// A fault common to all disks (a shared array, a thin pool): nothing is lost, service resumes automatically, and every
+/// replica is replaced.
 #[test]
-fn however_many_disks_fail_a_sync_everything_is_served_again_and_replaced() {
+fn service_resumes_and_replicas_are_replaced_after_any_number_of_failed_syncs() {
     each(seeds(1..4), async |seed| {
-        let mut cluster = Cluster::found(seed).await;
+        let mut cluster = Cluster::bootstrap(seed).await;
         cluster.join().await;
         cluster.join().await;
         cluster.until_ok(3).await;

@@ -1,4 +1,4 @@
-//! Removing the directory that the caller means: another machine may have put one in its place since it looked.
+//! `rmdir` removes only the directory that the caller looked up, which another machine may have replaced since.
 
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
@@ -29,10 +29,10 @@ fn rename(dir: Ino, name: &str, to_name: &str, victim: Option<Ino>) -> Call {
 }
 
 #[test]
-fn a_directory_is_removed_only_if_it_is_the_one_that_is_meant() {
-    once(async {
+fn a_directory_is_removed_only_if_it_is_the_expected_one() {
+    once(async || {
         let world = World::new(95).await;
-        found_cluster(&world).await;
+        bootstrap_cluster(&world).await;
         let here = Mount::outside(&world, "here").await;
         let there = Mount::outside(&world, "there").await;
         let root = here.root;
