@@ -85,7 +85,7 @@ const AT_HOME: &[(&str, &[&str], &str)] = &[
     ),
     (
         "bincode",
-        &["core"],
+        &["schema"],
         "encode and decode through polyfs_schema::codec",
     ),
 ];

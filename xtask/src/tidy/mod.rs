@@ -4,6 +4,8 @@
 //! `xtask/tidy-exceptions.toml` lists what is known and why; an exception that is no longer needed is a finding too,
 //! so that the list only shrinks.
 
+mod crates;
+mod cycles;
 mod dependencies;
 mod exceptions;
 mod names;
@@ -52,16 +54,29 @@ impl Source {
         Ok(Self { path, text, syntax })
     }
 
-    /// The folder of the crate it belongs to: `core` of `core/src/lib.rs`.
+    /// The folder of the crate it belongs to: `core/schema` of `core/schema/src/lib.rs`.
     pub(crate) fn package(&self) -> &str {
+        let folders = [
+            "/src/",
+            "/tests/",
+            "/benches/",
+            "/examples/",
+            "/fuzz_targets/",
+        ];
+        let end = folders.iter().filter_map(|it| self.path.find(it)).min();
+        &self.path[..end.unwrap_or_default()]
+    }
+
+    /// The top-level folder: `core` of `core/schema/src/lib.rs`.
+    pub(crate) fn top_folder(&self) -> &str {
         self.path.split('/').next().unwrap_or_default()
     }
 
     /// Whether all of it is test code, or a benchmark: cargo builds neither into a library.
     pub(crate) fn is_test(&self) -> bool {
         let benchmarks = format!("{}/benches/", self.package());
-        self.path.ends_with("/tests.rs")
-            || self.path.contains("/tests/")
+        self.path.ends_with("tests.rs")
+            || self.path.split('/').skip(1).any(|it| it.ends_with("tests"))
             || self.path.starts_with(&benchmarks)
     }
 
@@ -86,10 +101,13 @@ pub(crate) fn run() -> Result<()> {
 pub(crate) fn check(workspace: &Workspace) -> Result<()> {
     let mut exceptions = Exceptions::load(&workspace.root)?;
     let mut findings = dependencies::check(workspace);
-    for source in sources(workspace)? {
-        schema::check(&source, &mut findings);
-        names::check(&source, &mut findings);
-        source::check(&source, &mut exceptions, &mut findings);
+    let sources = sources(workspace)?;
+    crates::check(&sources, &mut findings);
+    cycles::check(&sources, &mut findings);
+    for source in &sources {
+        schema::check(source, &mut findings);
+        names::check(source, &mut findings);
+        source::check(source, &mut exceptions, &mut findings);
     }
     exceptions.report_unused(&mut findings);
     for finding in &findings {

@@ -22,14 +22,14 @@ const FOLDERS: &[(&str, &[&str])] = &[
     ("store", &[]),
     ("node", &[]),
     // Operations and schedules are drawn from a seed.
-    ("model", &["rand"]),
+    ("harness/model", &["rand"]),
 ];
 
 /// Checks one file.
 pub(super) fn check(source: &Source, findings: &mut Vec<Finding>) {
     let Some((_, welcome)) = FOLDERS
         .iter()
-        .find(|(folder, _)| *folder == source.package())
+        .find(|(folder, _)| *folder == source.top_folder() || *folder == source.package())
     else {
         return;
     };
@@ -106,7 +106,8 @@ impl Paths<'_> {
     }
 }
 
-fn is_test(attributes: &[syn::Attribute]) -> bool {
+/// Whether an item has `#[cfg(test)]`.
+pub(super) fn is_test(attributes: &[syn::Attribute]) -> bool {
     attributes.iter().any(|attribute| {
         attribute.path().is_ident("cfg")
             && attribute
@@ -159,7 +160,10 @@ mod tests {
     fn forbidden_names_are_found_where_they_stand() {
         assert_eq!(lines("node/src/a.rs", BAD), [2, 2, 3, 4, 4, 5]);
         assert_eq!(
-            lines("model/src/a.rs", "//! x\nuse rand::Rng;\nuse tokio::x;\n"),
+            lines(
+                "harness/model/src/a.rs",
+                "//! x\nuse rand::Rng;\nuse tokio::x;\n"
+            ),
             [3]
         );
     }
