@@ -2,9 +2,9 @@
 //!
 //! The part that a call waits for decides what happens when it expires.
 
-use alloc::collections::BTreeMap;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::limits::CALL_DEADLINE;
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::Call;
@@ -14,7 +14,7 @@ use crate::port::CallId;
 /// The deadlines of running calls. A blocking lock call has none.
 #[derive(Debug)]
 pub(super) struct Deadlines {
-    calls: BTreeMap<CallId, Instant>,
+    calls: SortedMap<CallId, Instant>,
     timeout: Duration,
 }
 
@@ -58,7 +58,7 @@ impl Deadlines {
 impl Default for Deadlines {
     fn default() -> Self {
         Self {
-            calls: BTreeMap::new(),
+            calls: SortedMap::new(),
             timeout: CALL_DEADLINE,
         }
     }

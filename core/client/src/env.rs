@@ -1,8 +1,9 @@
 //! The environment of the client's parts: time, randomness, settings, the era and output.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::String;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::level::Level;
 use polyfs_schema::time::Now;
 use polyfs_schema::vfs::CallContext;
@@ -44,7 +45,7 @@ pub(super) struct Env {
     pub(super) timers: Timers,
     pub(super) deadlines: Deadlines,
     /// The contexts of running calls, where they differ from the default.
-    pub(super) contexts: BTreeMap<CallId, CallContext>,
+    pub(super) contexts: SortedMap<CallId, CallContext>,
     /// Requests and messages are numbered in one sequence.
     last_id: u64,
 }
@@ -63,7 +64,7 @@ impl Env {
             links: LinkEstimates::default(),
             timers: Timers::default(),
             deadlines: Deadlines::default(),
-            contexts: BTreeMap::new(),
+            contexts: SortedMap::new(),
             last_id: 0,
         }
     }

@@ -101,7 +101,9 @@ impl Handover {
         parts.env.continue_after(MessageId(record.last_message));
         parts.session.import(record.session);
         parts.regions.replace(record.regions);
-        parts.requests.import_slots(record.slots);
+        parts
+            .requests
+            .import_slots(record.slots.into_iter().collect());
         parts.locks.import(record.locks);
         parts
             .locks
@@ -258,7 +260,7 @@ fn export(parts: &Parts, session: SessionRecord) -> ClientRecord {
         era: parts.env.era.export(),
         session,
         regions: parts.regions.export(),
-        slots: parts.requests.export_slots(),
+        slots: parts.requests.export_slots().into_iter().collect(),
         last_message: parts.env.last_message().0,
         last_delegation: parts.locks.delegations.last_request(),
         view_generation: parts.metadata.views.generation(),

@@ -5,9 +5,9 @@
 //! its caller gets `Io`, as after a timeout, and it runs on in the background. Later calls on the same inode or directory
 //! wait for it, and so does the release of locks that may have guarded it.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
@@ -61,8 +61,8 @@ pub(super) enum Deferred {
 /// The calls that can be interrupted, and those that were.
 #[derive(Debug, Default)]
 pub(super) struct Interrupts {
-    pending: BTreeMap<CallId, Pending>,
-    abandoned: BTreeMap<CallId, Abandoned>,
+    pending: SortedMap<CallId, Pending>,
+    abandoned: SortedMap<CallId, Abandoned>,
     deferred: Vec<Deferred>,
     /// Abandoned calls that have ended and still need cleaning up.
     finished: Vec<(Abandoned, Outcome)>,

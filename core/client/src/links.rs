@@ -2,9 +2,9 @@
 //!
 //! Without measurements every timeout keeps its LAN value.
 
-use alloc::collections::BTreeMap;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::time::Instant;
 
@@ -24,7 +24,7 @@ pub struct LinkSample {
 
 /// The last sample of each node, and when its byte count last grew.
 #[derive(Debug, Default)]
-pub(super) struct LinkEstimates(BTreeMap<NodeId, (LinkSample, Instant)>);
+pub(super) struct LinkEstimates(SortedMap<NodeId, (LinkSample, Instant)>);
 
 impl LinkEstimates {
     pub(super) fn observe(&mut self, now: Instant, sample: LinkSample) {

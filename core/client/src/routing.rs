@@ -2,10 +2,10 @@
 //!
 //! The master supplies it, and refusals from replicas correct it.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_schema::attr::{Attr, FileKind};
 use polyfs_schema::ids::{Epoch, GroupId, NodeId};
 use polyfs_schema::limits::{CLOCK_DRIFT_PPM, LEASE_TERM};
@@ -38,16 +38,16 @@ pub(super) struct Route {
 /// The mount's region map.
 #[derive(Debug, Default)]
 pub(super) struct RegionMap {
-    lines: BTreeMap<GroupId, RegionLine>,
-    index: BTreeMap<(Space, u32), GroupId>,
+    lines: SortedMap<GroupId, RegionLine>,
+    index: SortedMap<(Space, u32), GroupId>,
     /// The nodes that have responded as leaders since the last map arrived.
-    served: BTreeMap<GroupId, NodeId>,
+    served: SortedMap<GroupId, NodeId>,
 }
 
 impl RegionMap {
     /// Installs the master's map, keeping local knowledge that is newer: later epochs, confirmed leaders and new regions.
     pub(super) fn replace(&mut self, lines: Vec<RegionLine>) {
-        let mut fresh = BTreeMap::new();
+        let mut fresh = SortedMap::new();
         for mut line in lines {
             if let Some(old) = self.lines.get(&line.group) {
                 if old.epoch > line.epoch {

@@ -2,10 +2,10 @@
 //!
 //! A confirmation counts from the time its request was sent (P8).
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::admin;
 use polyfs_schema::handover::SessionRecord;
 use polyfs_schema::ids::{Renewal, SessionId};
@@ -62,7 +62,7 @@ enum Stage {
 pub(super) struct Session {
     stage: Stage,
     nonce: u64,
-    in_flight: BTreeMap<MessageId, (Purpose, Instant)>,
+    in_flight: SortedMap<MessageId, (Purpose, Instant)>,
     renew_at: Instant,
     /// When the first open request was sent.
     opening_since: Option<Instant>,
@@ -84,7 +84,7 @@ impl Session {
         Self {
             stage: Stage::Opening,
             nonce,
-            in_flight: BTreeMap::new(),
+            in_flight: SortedMap::new(),
             renew_at: Instant(0),
             opening_since: None,
             valid_until: Instant(0),

@@ -1,9 +1,10 @@
 //! The running operations, and what follows when each ends.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::attr::{Attr, DirPart};
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{MetaOp, RequestBody};
@@ -75,9 +76,9 @@ pub(super) struct AttrQuery {
 /// All running operations.
 #[derive(Debug, Default)]
 pub(super) struct Tasks {
-    running: BTreeMap<TaskId, Task>,
+    running: SortedMap<TaskId, Task>,
     /// Tasks that only wait for the parts of a directory.
-    pub(super) gathering: BTreeMap<TaskId, Gathering>,
+    pub(super) gathering: SortedMap<TaskId, Gathering>,
     /// Tasks that the content cache has created, and that have yet to take their first step.
     spawned: VecDeque<TaskId>,
     /// Unlinked inodes that a leader has asked about, and the newest task at that time.

@@ -2,8 +2,7 @@
 //!
 //! A stale wake-up does nothing. Those that every operation sets are cancelled or coalesced.
 
-use alloc::collections::BTreeSet;
-
+use polyfs_collections::SortedSet;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Instant;
@@ -43,7 +42,7 @@ impl Wake {
 
 /// All wake-ups.
 #[derive(Debug, Default)]
-pub(super) struct Timers(BTreeSet<(Instant, Wake)>);
+pub(super) struct Timers(SortedSet<(Instant, Wake)>);
 
 impl Timers {
     pub(super) fn set(&mut self, at: Instant, wake: Wake) {

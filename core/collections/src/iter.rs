@@ -23,7 +23,7 @@ where
         }
     }
 
-    fn next(&mut self) -> Option<I::Item> {
+    pub(crate) fn next(&mut self) -> Option<I::Item> {
         loop {
             if let Some(item) = self.front.next() {
                 return Some(item);

@@ -151,6 +151,33 @@ impl<T> Leaves<T> {
         self.len = len;
     }
 
+    pub(crate) fn remove_if(
+        &mut self,
+        from: Position,
+        to: Position,
+        select: &mut dyn FnMut(&mut T) -> bool,
+    ) -> Vec<T> {
+        let (mut count, mut items) = (0, self.range(from, to));
+        while items.next().is_some() {
+            count += 1;
+        }
+        let (mut at, mut removed) = (from, Vec::new());
+        for _ in 0..count {
+            if at.index == self.leaves[at.leaf].len() {
+                at = Position {
+                    leaf: at.leaf + 1,
+                    index: 0,
+                };
+            }
+            if select(self.get_mut(at)) {
+                removed.push(self.remove(at));
+            } else {
+                at = at.after();
+            }
+        }
+        removed
+    }
+
     pub(crate) fn split_off(&mut self, at: Position) -> Self {
         if at == Position::default() {
             return mem::replace(self, Self::new());

@@ -232,6 +232,20 @@ impl<K: Ord, V> SortedMap<K, V> {
         Iter(self.pairs.range(from, to))
     }
 
+    /// Removes the entries of a range that `select` returns true for, and yields them in ascending order. Unlike
+    /// `BTreeMap::extract_if`, it removes them at once.
+    pub fn remove_if<R: RangeBounds<K>>(
+        &mut self,
+        range: R,
+        mut select: impl FnMut(&K, &mut V) -> bool,
+    ) -> alloc::vec::IntoIter<(K, V)> {
+        let (from, to) = self.positions(range.start_bound(), range.end_bound());
+        let removed = self
+            .pairs
+            .remove_if(from, to, &mut |(key, value)| select(key, value));
+        removed.into_iter()
+    }
+
     /// The entries in a range of keys, with mutable values.
     pub fn range_mut<Q: Ord + ?Sized, R: RangeBounds<Q>>(&mut self, range: R) -> IterMut<'_, K, V>
     where

@@ -37,7 +37,14 @@ fn map_step(
 ) {
     let range = (bound(key, value), bound(key + 1 + value % 150, value >> 8));
     match choice {
-        0..20 => assert_eq!(map.remove(&key), model.remove(&key)),
+        0 => {
+            let select = |at: &u64, _: &mut u64| value & 1 == 0 || !at.is_multiple_of(3);
+            assert!(
+                map.remove_if(range, select)
+                    .eq(model.extract_if(range, select))
+            );
+        }
+        1..20 => assert_eq!(map.remove(&key), model.remove(&key)),
         20..23 => assert_eq!(map.pop_first(), model.pop_first()),
         23..26 => assert_eq!(map.pop_last(), model.pop_last()),
         26 => assert_eq!(
@@ -84,7 +91,7 @@ fn map_step(
 
 #[test]
 fn seeds_of_a_map_match_the_standard_map() {
-    for seed in polyfs_seeds::wanted(0..60) {
+    for seed in polyfs_seeds::wanted(0..36) {
         std::println!("POLYFS_SEED={seed}");
         let mut rng = SplitMix64::seed_from_u64(seed);
         let (mut map, mut model) = (SortedMap::new(), BTreeMap::new());

@@ -3,9 +3,10 @@
 //! The copy is committed before the change is sent. Readers use the origin until then, so a writer that fails in between
 //! leaves no bytes that could appear later.
 
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 
 use bytes::Bytes;
+use polyfs_collections::SortedSet;
 use polyfs_schema::clone::{Borrower, CloneQuery};
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::Ino;
@@ -78,7 +79,7 @@ pub(super) fn unshare_first(file: &FileState, steps: &mut Plan) {
     if !map.may_borrow() || planted!("borrowed_chunk_not_copied") {
         return;
     }
-    let mut chunks = BTreeSet::new();
+    let mut chunks = SortedSet::new();
     for step in &*steps {
         if let Step::Data(pieces) | Step::Overwrite(pieces, _) = step {
             chunks.extend(

@@ -1,8 +1,9 @@
 //! The content cache's state: files in use, open handles and unreported write errors.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::attr::{Attr, without_set_id};
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::{Ino, Place, Places};
@@ -59,7 +60,7 @@ pub(super) const fn is_out_of_space(error: FsError) -> bool {
 /// When deferred content committed. A speculative lease that was requested earlier may describe an empty file.
 #[derive(Debug, Default)]
 pub(super) struct DeferredCommits {
-    recent: BTreeMap<Ino, MessageId>,
+    recent: SortedMap<Ino, MessageId>,
     /// Stands for all commits that are no longer listed.
     older: Option<MessageId>,
 }
@@ -83,9 +84,9 @@ impl DeferredCommits {
 /// All files in use.
 #[derive(Debug, Default)]
 pub(crate) struct ContentCache {
-    pub(super) by_ino: BTreeMap<Ino, FileState>,
-    pub(super) handles: BTreeMap<Handle, OpenHandle>,
-    pub(super) reads: BTreeMap<u64, PendingRead>,
+    pub(super) by_ino: SortedMap<Ino, FileState>,
+    pub(super) handles: SortedMap<Handle, OpenHandle>,
+    pub(super) reads: SortedMap<u64, PendingRead>,
     pub(super) leaders: Leaders,
     pub(super) prefetch: PrefetchState,
     pub(crate) disk: DiskLookups,
@@ -93,11 +94,11 @@ pub(crate) struct ContentCache {
     /// close(2) of a descriptor that writes waits for write-back.
     pub(super) sync_on_close: bool,
     /// Files with writers that wait for memory.
-    pub(super) stalled: BTreeSet<Ino>,
+    pub(super) stalled: SortedSet<Ino>,
     /// Write errors that no fsync(2) has reported. New handles inherit them.
-    pub(super) unreported: BTreeMap<Ino, FsError>,
+    pub(super) unreported: SortedMap<Ino, FsError>,
     /// Unlinked inodes that are being reported as closed, and must not be opened again.
-    pub(super) reporting_orphans: BTreeSet<Ino>,
+    pub(super) reporting_orphans: SortedSet<Ino>,
     /// Opens that wait for such a report to end.
     pub(super) parked_opens: Vec<(CallId, Ino, OpenFlags)>,
     pub(super) dirty_bytes: usize,
@@ -108,11 +109,11 @@ pub(crate) struct ContentCache {
     /// When the open requests were last scanned for progress.
     pub(super) refreshed: Instant,
     /// Running lookups of `security.capability`.
-    pub(super) capabilities: BTreeMap<CallId, Ino>,
+    pub(super) capabilities: SortedMap<CallId, Ino>,
     pub(super) closes: VecDeque<Close>,
     pub(super) unsaved: UnsavedTracker,
     /// Inodes with uncommitted deferred changes.
-    pub(super) deferred: BTreeSet<Ino>,
+    pub(super) deferred: SortedSet<Ino>,
     pub(super) deferred_commits: DeferredCommits,
     pub(super) last: u64,
 }
@@ -189,7 +190,7 @@ impl ContentCache {
         self.closes.pop_front()
     }
 
-    pub(crate) fn take_barriers(&mut self) -> BTreeMap<TaskId, Barrier> {
+    pub(crate) fn take_barriers(&mut self) -> SortedMap<TaskId, Barrier> {
         core::mem::take(&mut self.barriers.waiting)
     }
 
@@ -438,7 +439,7 @@ impl ContentCache {
     /// The paths of files with buffered writes, relative to the mount point.
     pub(crate) fn unsaved_paths(&self, metadata: &MetadataCache) -> Vec<Vec<u8>> {
         let unsaved = self.by_ino.iter().filter(|(_, file)| file.has_bytes());
-        let inos: BTreeSet<_> = unsaved.map(|(ino, _)| ino).chain(&self.deferred).collect();
+        let inos: SortedSet<_> = unsaved.map(|(ino, _)| ino).chain(&self.deferred).collect();
         inos.into_iter()
             .map(|ino| metadata.hints.paths.of(*ino))
             .collect()
@@ -470,7 +471,7 @@ impl ContentCache {
     /// Takes a file's queued calls and running reads. Late responses to them are ignored.
     pub(super) fn take_calls(&mut self, ino: Ino) -> Vec<ContentCall> {
         let of_file = |_: &u64, reading: &mut PendingRead| reading.ino == ino;
-        let reads = self.reads.extract_if(.., of_file);
+        let reads = self.reads.remove_if(.., of_file);
         let mut calls: Vec<ContentCall> = reads.map(|(_, reading)| reading.call).collect();
         let file = self.file(ino);
         file.reads = file.copies;
@@ -545,9 +546,9 @@ pub(crate) struct Barrier {
 /// Waiting barriers, and the losses that they report.
 #[derive(Debug, Default)]
 pub(super) struct Barriers {
-    pub(super) waiting: BTreeMap<TaskId, Barrier>,
+    pub(super) waiting: SortedMap<TaskId, Barrier>,
     /// Files with lost writes that neither fsync nor rename has reported.
-    pub(super) incomplete: BTreeSet<Ino>,
+    pub(super) incomplete: SortedSet<Ino>,
     pub(super) losses: u64,
 }
 

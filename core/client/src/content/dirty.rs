@@ -1,14 +1,14 @@
 //! Uncommitted bytes of one file, as extents that do not overlap.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 
 /// The pieces, by offset.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Dirty {
-    pieces: BTreeMap<u64, Bytes>,
+    pieces: SortedMap<u64, Bytes>,
     bytes: usize,
 }
 

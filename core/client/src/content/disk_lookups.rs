@@ -1,9 +1,10 @@
 //! Decides which reads may use the disk cache, and tracks the requests to it.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use core::time::Duration;
 
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
@@ -65,7 +66,7 @@ pub(super) struct Lookup {
 pub(crate) struct DiskLookups {
     /// `None` if the mount has no disk cache.
     cluster: Option<ClusterId>,
-    pending: BTreeMap<LookupId, Lookup>,
+    pending: SortedMap<LookupId, Lookup>,
     /// The last lookup that timed out. The cache is bypassed until it returns.
     overdue: Option<LookupId>,
     requests: VecDeque<CacheRequest>,

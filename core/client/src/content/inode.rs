@@ -1,8 +1,7 @@
 //! A file's size, times and layout: what the lease granted, plus this mount's changes.
 
-use alloc::collections::BTreeMap;
-
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_schema::attr::Attr;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::limits::{CHUNK_BYTES, INLINE_BYTES_MAX};
@@ -46,7 +45,7 @@ pub(super) struct Content {
     pub(super) seen: Timestamp,
     /// The terms of data region leaders that have confirmed a read index under this lease. A local write clears them,
     /// because it may reach a newer leader.
-    pub(super) led: BTreeMap<GroupId, u64>,
+    pub(super) led: SortedMap<GroupId, u64>,
     /// Replaces `led` from level 5.
     pub(super) positions: ReadPositions,
     pub(super) head: Head,

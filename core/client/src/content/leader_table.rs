@@ -1,7 +1,6 @@
 //! The known leaders of the regions where this mount holds leases, and the renewals in flight to them.
 
-use alloc::collections::{BTreeMap, BTreeSet};
-
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::{Epoch, GroupId, NodeId};
 use polyfs_schema::place::{Ino, Place, Places};
 use polyfs_schema::request::{Leadership, LeaseSerial};
@@ -57,16 +56,16 @@ pub(super) struct Frame {
     pub(super) node: NodeId,
     pub(super) sent: Instant,
     /// The regions that it renews.
-    pub(super) regions: BTreeSet<GroupId>,
+    pub(super) regions: SortedSet<GroupId>,
     /// The leases that it reasserts, by leader.
-    pub(super) asserted: BTreeMap<Leadership, BTreeMap<Ino, LeaseSerial>>,
+    pub(super) asserted: SortedMap<Leadership, SortedMap<Ino, LeaseSerial>>,
 }
 
 /// The leaders of all regions that this mount has leased from.
 #[derive(Debug, Default)]
 pub(super) struct Leaders {
-    pub(super) led: BTreeMap<GroupId, LeaderState>,
-    pub(super) frames: BTreeMap<MessageId, Frame>,
+    pub(super) led: SortedMap<GroupId, LeaderState>,
+    pub(super) frames: SortedMap<MessageId, Frame>,
     pub(super) frames_at: Option<Instant>,
 }
 

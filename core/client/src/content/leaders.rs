@@ -6,11 +6,11 @@
 //!
 //! A split counts as a leader change for all resulting regions (P5): leases belong to places, not groups.
 
-use alloc::collections::btree_map::Entry;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::Entry;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::{Epoch, GroupId, NodeId};
 use polyfs_schema::lease::LeaseFrame;
 use polyfs_schema::limits::{LEASE_RENEWAL, LEASE_TERM};
@@ -204,7 +204,7 @@ pub(crate) fn drive(cx: &mut ContentContext<'_>) {
     }
     suspect_unresponsive(cx);
     let leaders = &cx.files.leaders;
-    let mut nodes: BTreeSet<NodeId> = leaders.led.values().map(|led| led.node).collect();
+    let mut nodes: SortedSet<NodeId> = leaders.led.values().map(|led| led.node).collect();
     // An idle region's new leader also waits for this mount, which would not otherwise find it.
     let unsure =
         |(_, led): &(&GroupId, &LeaderState)| led.suspected || is_idle(cx.files, cx.env, led);
@@ -263,7 +263,7 @@ pub(super) fn send_frame(cx: &mut ContentContext<'_>, node: NodeId, assertions: 
         return;
     };
     let message = cx.env.next_message();
-    let mut asserted = BTreeMap::new();
+    let mut asserted = SortedMap::new();
     for assertion in &assertions {
         let holds = assertion.holds.iter();
         let holds = holds.map(|hold| (hold.ino, hold.claim.serial)).collect();
@@ -275,7 +275,7 @@ pub(super) fn send_frame(cx: &mut ContentContext<'_>, node: NodeId, assertions: 
         .led
         .iter()
         .filter(|(_, led)| !is_idle(cx.files, cx.env, led));
-    let mut regions: BTreeSet<GroupId> = named.map(|(group, _)| *group).collect();
+    let mut regions: SortedSet<GroupId> = named.map(|(group, _)| *group).collect();
     regions.extend(asserted.keys().map(|to| to.group));
     let frame = Frame {
         node,
@@ -290,7 +290,7 @@ pub(super) fn send_frame(cx: &mut ContentContext<'_>, node: NodeId, assertions: 
         frame: LeaseFrame {
             session: live.id,
             renewal: live.renewal,
-            regions,
+            regions: regions.into_iter().collect(),
             assertions,
         },
     });
@@ -307,7 +307,7 @@ pub(crate) fn frame_undelivered(cx: &mut ContentContext<'_>, message: MessageId)
 
 /// Keeps the leases alive at their leaders, without reasserting or returning any.
 pub(crate) fn keep_alive(cx: &mut ContentContext<'_>) {
-    let nodes: BTreeSet<NodeId> = cx.files.leaders.led.values().map(|led| led.node).collect();
+    let nodes: SortedSet<NodeId> = cx.files.leaders.led.values().map(|led| led.node).collect();
     for node in nodes {
         send_frame(cx, node, Vec::new());
     }

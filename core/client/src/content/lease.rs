@@ -1,8 +1,7 @@
 //! Requests and returns content leases, and advances a recall until the lease can be returned (P8).
 
-use alloc::collections::BTreeMap;
-
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::request::{
@@ -63,7 +62,7 @@ pub(super) fn acquire(cx: &mut ContentContext<'_>, ino: Ino, kind: LeaseKind) {
 pub(crate) fn introduce_session(cx: &mut ContentContext<'_>) {
     let open = cx.files.by_ino.iter().filter(|(_, file)| file.opens > 0);
     let open = open.map(|(ino, file)| (cx.regions.meta_group(*ino), (*ino, file.min_lease())));
-    let one_of_each: BTreeMap<_, _> = open.collect();
+    let one_of_each: SortedMap<_, _> = open.collect();
     for (ino, min_lease) in one_of_each.into_values() {
         acquire(cx, ino, min_lease);
     }

@@ -1,15 +1,15 @@
 //! The cached chunk map of a file (P9). A chunk in no run is a hole.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::request::Run;
 
 /// Runs by first chunk; they don't overlap.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ChunkMap {
-    runs: BTreeMap<u64, Run>,
+    runs: SortedMap<u64, Run>,
     may_borrow: bool,
 }
 

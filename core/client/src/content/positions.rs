@@ -1,7 +1,6 @@
 //! The log positions from which any replica may serve a file's reads under its current lease (P8).
 
-use alloc::collections::BTreeMap;
-
+use polyfs_collections::SortedMap;
 use polyfs_schema::codec;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::place::Places;
@@ -11,7 +10,7 @@ use crate::routing::Route;
 
 /// For each data region, a position that follows all acknowledged writes to the file, and the region's range at it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ReadPositions(BTreeMap<GroupId, (LogPosition, Places)>);
+pub(super) struct ReadPositions(SortedMap<GroupId, (LogPosition, Places)>);
 
 impl ReadPositions {
     pub(super) fn get(&self, group: GroupId) -> Option<LogPosition> {

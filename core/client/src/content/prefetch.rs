@@ -1,9 +1,9 @@
 //! Requests the leases, first bytes and listings that a tree walk is predicted to need. Failures are ignored.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::INLINE_BYTES_MAX;
 use polyfs_schema::place::{Cookie, Ino};
@@ -73,7 +73,7 @@ fn request_predicted(cx: &mut ContentContext<'_>) {
     let share = cx.files.prefetch.free_bytes() / 2;
     let predictor = &mut cx.metadata.hints.walk_predictor;
     let predicted = predictor.predict(now, share / INLINE_BYTES_MAX, share / LISTING_BYTES);
-    let mut by_region: BTreeMap<_, Vec<Ino>> = BTreeMap::new();
+    let mut by_region: SortedMap<_, Vec<Ino>> = SortedMap::new();
     // A file that is still known here has a lease, or was recently recalled by a writer.
     for ino in predicted.files {
         if !cx.files.by_ino.contains_key(&ino) {

@@ -1,9 +1,10 @@
 //! Prefetches in flight, their flow control, and the files that hold prefetched leases and bytes.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use core::time::Duration;
 
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Instant;
 
@@ -60,7 +61,7 @@ struct InFlight {
 /// The state of a mount's prefetching.
 #[derive(Debug)]
 pub(super) struct PrefetchState {
-    in_flight: BTreeMap<u64, InFlight>,
+    in_flight: SortedMap<u64, InFlight>,
     /// The most response bytes that may be expected at a time.
     window: usize,
     last_decrease: Instant,
@@ -118,7 +119,7 @@ impl PrefetchState {
 impl Default for PrefetchState {
     fn default() -> Self {
         Self {
-            in_flight: BTreeMap::new(),
+            in_flight: SortedMap::new(),
             window: WINDOW_INITIAL,
             last_decrease: Instant(0),
             queued: VecDeque::new(),

@@ -1,8 +1,8 @@
 //! Handles responses to lease frames: extends confirmed leases, and reasserts them to a new leader (P8).
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedSet;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::planted;
@@ -109,7 +109,7 @@ fn extend_confirmed(cx: &mut ContentContext<'_>, frame: &Frame, renewed: &Renewe
     let now = cx.env.now.mono;
     let by = renewed.by;
     let until = term_end(frame.sent);
-    let taken: BTreeSet<Ino> = renewed.taken.iter().copied().collect();
+    let taken: SortedSet<Ino> = renewed.taken.iter().copied().collect();
     let asserted = frame.asserted.get(&by);
     let mut deposed = Vec::new();
     let reach = cx.files.leaders.led.get(&by.group).map(|led| led.reach);

@@ -96,8 +96,8 @@ pub(crate) fn export(files: &ContentCache, paths: &Paths) -> ContentRecord {
             .map(|(ino, file)| (*ino, export_file(*ino, file, paths)))
             .collect(),
         leaders: leaders.collect(),
-        unreported: files.unreported.clone(),
-        incomplete: files.barriers.incomplete.clone(),
+        unreported: files.unreported.clone().into_iter().collect(),
+        incomplete: files.barriers.incomplete.iter().copied().collect(),
         write_losses: files.barriers.losses,
     }
 }
@@ -143,8 +143,8 @@ fn export_file(ino: Ino, file: &FileState, paths: &Paths) -> FileRecord {
 pub(crate) fn import(cx: &mut ContentContext<'_>, root: Ino, record: ContentRecord) {
     let now = cx.env.now.mono;
     cx.files.last = record.last_id;
-    cx.files.unreported = record.unreported;
-    cx.files.barriers.incomplete = record.incomplete;
+    cx.files.unreported = record.unreported.into_iter().collect();
+    cx.files.barriers.incomplete = record.incomplete.into_iter().collect();
     cx.files.barriers.losses = record.write_losses;
     for (ino, file) in record.files {
         cx.metadata.hints.paths.record(ino, root, &file.path);

@@ -1,7 +1,6 @@
 //! Tells the driver which files would need an fsync error if this process crashed.
 
-use alloc::collections::BTreeSet;
-
+use polyfs_collections::SortedSet;
 use polyfs_schema::place::Ino;
 
 /// Records nothing until it is enabled.
@@ -9,9 +8,9 @@ use polyfs_schema::place::Ino;
 pub(super) struct UnsavedTracker {
     enabled: bool,
     /// Files whose state may have changed.
-    touched: BTreeSet<Ino>,
+    touched: SortedSet<Ino>,
     /// Files last reported as unsaved.
-    reported: BTreeSet<Ino>,
+    reported: SortedSet<Ino>,
 }
 
 impl UnsavedTracker {

@@ -1,8 +1,9 @@
 //! The calls that wait in the deferred layer, and the running ordinary calls that it must allow for.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::Call;
 
@@ -46,7 +47,7 @@ pub(super) struct Query {
     /// The directory's lease when it began.
     pub(super) grant: Option<u64>,
     /// The inodes with changes that have committed since.
-    pub(super) committed: BTreeSet<Ino>,
+    pub(super) committed: SortedSet<Ino>,
 }
 
 impl Query {
@@ -60,8 +61,8 @@ pub(super) struct Calls {
     /// In order of arrival.
     pub(super) held: Vec<Held>,
     pub(super) ready: VecDeque<(CallId, Call)>,
-    pub(super) mutations: BTreeMap<CallId, Mutation>,
-    pub(super) queries: BTreeMap<CallId, Query>,
+    pub(super) mutations: SortedMap<CallId, Mutation>,
+    pub(super) queries: SortedMap<CallId, Query>,
 }
 
 impl Calls {

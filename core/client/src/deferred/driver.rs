@@ -1,10 +1,10 @@
 //! Sends the queue, returns leases, handles responses and recalls, and reports a lost queue.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::deferred::{Change, ChangeResult, DeferredOp, DeferredReply, Stop};
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
@@ -134,7 +134,7 @@ fn sweep(layer: &mut Deferral, cx: &mut ContentContext<'_>) {
 
 fn send_releases(layer: &mut Deferral, cx: &mut ContentContext<'_>) {
     let committed = layer.queue.committed();
-    let mut by_region = BTreeMap::<_, Vec<_>>::new();
+    let mut by_region = SortedMap::<_, Vec<_>>::new();
     for returning in layer.leases.returning.values_mut() {
         let dir = returning.lease.dir;
         if !returning.is_sent
@@ -374,7 +374,7 @@ pub(crate) fn discard(layer: &mut Deferral, cx: &mut ContentContext<'_>, cause: 
         } else {
             FsError::Io
         };
-    let mut inos = BTreeSet::new();
+    let mut inos = SortedSet::new();
     for entry in layer.queue.discard() {
         resume_views(cx, &entry);
         inos.extend(inodes_of(&entry.timed.change));

@@ -1,7 +1,6 @@
 //! Decides whether a call is answered locally, held or passed on, and corrects the responses of ordinary queries.
 
-use alloc::collections::BTreeSet;
-
+use polyfs_collections::SortedSet;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
@@ -282,7 +281,7 @@ fn watch(layer: &mut Deferral, id: CallId, dir: Ino, call: &Call) {
         Query {
             call: call.clone(),
             grant,
-            committed: BTreeSet::new(),
+            committed: SortedSet::new(),
         },
     );
 }

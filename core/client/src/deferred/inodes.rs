@@ -1,9 +1,9 @@
 //! The inodes whose current state only this mount knows. Each change here mirrors what the region will apply.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::attr::{
     Attr, FileKind, MODE_ALL, MODE_SGID, NewInode, SetAttr, SetTime, without_set_id,
 };
@@ -128,14 +128,14 @@ struct Buffer {
 
 #[derive(Debug, Default)]
 pub(super) struct Inodes {
-    owned: BTreeMap<Ino, Inode>,
-    buffers: BTreeMap<Ino, Buffer>,
+    owned: SortedMap<Ino, Inode>,
+    buffers: SortedMap<Ino, Buffer>,
     buffered_bytes: usize,
     cached_bytes: usize,
     /// Open files that pass to the content cache once the queue has committed up to this change.
-    pub(super) leaving: BTreeMap<Ino, (u64, Inode)>,
+    pub(super) leaving: SortedMap<Ino, (u64, Inode)>,
     /// Those that then wait for their content lease. The directory's lease must last until it arrives.
-    pub(super) awaiting_lease: BTreeSet<Ino>,
+    pub(super) awaiting_lease: SortedSet<Ino>,
 }
 
 impl Inodes {

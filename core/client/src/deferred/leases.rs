@@ -1,8 +1,8 @@
 //! The mount's directory leases, from request to return, and the names known under them.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::attr::Name;
 use polyfs_schema::deferred::{DirLease, ReturnedLease};
 use polyfs_schema::place::{Bucket, Ino};
@@ -21,8 +21,8 @@ pub(super) struct LeasedDir {
     pub(super) last_change: Instant,
     pub(super) changes: u64,
     /// Names that are being looked up for a waiting change.
-    pub(super) lookups: BTreeSet<Name>,
-    names: BTreeMap<Name, Option<Seen>>,
+    pub(super) lookups: SortedSet<Name>,
+    names: SortedMap<Name, Option<Seen>>,
     /// A name that is not listed does not exist.
     is_complete: bool,
 }
@@ -34,7 +34,7 @@ impl LeasedDir {
             next: lease.first,
             last_change: now,
             changes: 0,
-            lookups: BTreeSet::new(),
+            lookups: SortedSet::new(),
             is_complete: names.is_some(),
             names: names
                 .into_iter()
@@ -80,10 +80,10 @@ pub(super) struct Returning {
 
 #[derive(Debug, Default)]
 pub(super) struct Leases {
-    pub(super) held: BTreeMap<Bucket, LeasedDir>,
-    pub(super) acquiring: BTreeMap<Ino, Acquiring>,
+    pub(super) held: SortedMap<Bucket, LeasedDir>,
+    pub(super) acquiring: SortedMap<Ino, Acquiring>,
     /// By directory and grant.
-    pub(super) returning: BTreeMap<(Ino, u64), Returning>,
+    pub(super) returning: SortedMap<(Ino, u64), Returning>,
     /// Leases for future directories.
     pub(super) spares: Vec<DirLease>,
     /// The number of a running request for spares.
@@ -91,7 +91,7 @@ pub(super) struct Leases {
     pub(super) reserve_after: Instant,
     pub(super) spares_used: Instant,
     pub(super) last_grant: u64,
-    backoffs: BTreeMap<Ino, Instant>,
+    backoffs: SortedMap<Ino, Instant>,
 }
 
 impl Leases {

@@ -257,7 +257,7 @@ pub(super) fn pass_open_files(layer: &mut Deferral, cx: &mut ContentContext<'_>)
     let (committed, inodes) = (layer.queue.committed(), &mut layer.inodes);
     for (ino, (_, inode)) in inodes
         .leaving
-        .extract_if(.., |_, (after, _)| *after <= committed)
+        .remove_if(.., |_, (after, _)| *after <= committed)
     {
         deferred_files::take_over(cx, inode.attr, inode.content_number);
         inodes.awaiting_lease.insert(ino);

@@ -3,11 +3,12 @@
 //! A file's size commits only after its chunk is written. As with ext4's delayed allocation, later creates and attribute
 //! changes do not wait for that, or each such file would end a batch. A rename, link or removal does.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_schema::deferred::{CHANGES_MAX, Change, TimedChange};
 use polyfs_schema::ids::Fence;
 use polyfs_schema::place::Ino;
@@ -50,7 +51,7 @@ struct Upload {
 /// Changes are numbered from 1.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    entries: BTreeMap<u64, Entry>,
+    entries: SortedMap<u64, Entry>,
     last: u64,
     /// Changes up to this one do not linger.
     urgent: u64,
@@ -58,9 +59,9 @@ pub(super) struct Queue {
     sent: Instant,
     doublings: u32,
     bytes: usize,
-    uploads: BTreeMap<Ino, Upload>,
+    uploads: SortedMap<Ino, Upload>,
     /// The last uncommitted change of each inode.
-    last_change: BTreeMap<Ino, u64>,
+    last_change: SortedMap<Ino, u64>,
     /// The inodes of each change, in queue order.
     changed: VecDeque<(u64, Ino)>,
     pub(super) progress: Instant,

@@ -1,8 +1,8 @@
 //! The state of the deferred layer, and the conditions under which it may answer calls.
 
-use alloc::collections::BTreeSet;
 use core::time::Duration;
 
+use polyfs_collections::SortedSet;
 use polyfs_schema::attr::Attr;
 use polyfs_schema::error::FsError;
 use polyfs_schema::level::Level;
@@ -62,7 +62,7 @@ pub(crate) struct Deferral {
     /// A change was rejected. The queue is discarded once nothing is in flight.
     pub(super) failure: Option<FsError>,
     /// Inodes whose creation was discarded.
-    pub(super) lost: BTreeSet<Ino>,
+    pub(super) lost: SortedSet<Ino>,
     pub(super) losses: u64,
     pub(super) next_sweep: Instant,
     is_draining: bool,

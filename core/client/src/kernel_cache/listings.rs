@@ -4,9 +4,9 @@
 //! different ages. So only one handle of a directory uses the cache at a time, and any change drops the pages. A listing
 //! without its first page is never used, and only a read from offset 0 recreates that.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::attr::Attr;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::Handle;
@@ -75,7 +75,7 @@ pub enum Opening {
 
 /// One mount's cached listings.
 #[derive(Debug, Default)]
-pub struct KernelListings(BTreeMap<Ino, Listing>);
+pub struct KernelListings(SortedMap<Ino, Listing>);
 
 impl KernelListings {
     /// A directory's attributes are about to be reported. With an invalidation they must carry no timeout.

@@ -7,10 +7,10 @@
 //! The kernel starts a timeout when the calling thread wakes up, not when the reply is written. That thread's next request
 //! proves that it has.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::attr::Name;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
@@ -107,11 +107,11 @@ pub struct KernelNames {
     grants: Vec<Grant>,
     last: GrantId,
     /// The directories of running lookups that no check or change has overtaken.
-    lookups: BTreeMap<Thread, Ino>,
+    lookups: SortedMap<Thread, Ino>,
     /// The entries of running renames and removals.
-    changes: BTreeMap<Thread, Vec<Entry>>,
-    history: BTreeMap<Entry, History>,
-    backoffs: BTreeMap<Ino, Instant>,
+    changes: SortedMap<Thread, Vec<Entry>>,
+    history: SortedMap<Entry, History>,
+    backoffs: SortedMap<Ino, Instant>,
 }
 
 impl Default for KernelNames {
@@ -128,10 +128,10 @@ impl KernelNames {
             streak,
             grants: Vec::new(),
             last: GrantId(0),
-            lookups: BTreeMap::new(),
-            changes: BTreeMap::new(),
-            history: BTreeMap::new(),
-            backoffs: BTreeMap::new(),
+            lookups: SortedMap::new(),
+            changes: SortedMap::new(),
+            history: SortedMap::new(),
+            backoffs: SortedMap::new(),
         }
     }
 
@@ -224,7 +224,7 @@ impl KernelNames {
             ..grant.clone()
         };
         let originals = self.grants.iter().filter(|grant| wanted(grant));
-        let copies: BTreeMap<_, _> = originals.map(|grant| (grant.id, copy(grant))).collect();
+        let copies: SortedMap<_, _> = originals.map(|grant| (grant.id, copy(grant))).collect();
         self.grants.extend(copies.into_values());
     }
 

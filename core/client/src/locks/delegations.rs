@@ -3,9 +3,9 @@
 //! A delegation is requested along with a lock, and lasts until a recall, the last close or the end of the session. A
 //! call that races with a grant or a return is not applied by the region; it waits for that to finish and restarts.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::handover::OwnerRecord;
 use polyfs_schema::limits::LOCK_CALLS_ASKED;
 use polyfs_schema::locks::{HeldLock, Locks};
@@ -53,19 +53,19 @@ struct File {
 /// All files whose locks this mount uses.
 #[derive(Debug)]
 pub(crate) struct Delegations {
-    files: BTreeMap<Ino, File>,
+    files: SortedMap<Ino, File>,
     /// The number of the last delegation request, across sessions.
     last_request: u64,
     /// The number of lock calls after which a delegation is requested.
     threshold: u32,
     /// The locks of a snapshot mount. Regions never see them, because they would apply to the live files.
-    private: Option<BTreeMap<Ino, Locks<LockOwner>>>,
+    private: Option<SortedMap<Ino, Locks<LockOwner>>>,
 }
 
 impl Delegations {
     /// Runs all lock calls locally from now on, starting with the locks in `held`.
     pub(crate) fn keep_private(&mut self, held: &[OwnerRecord]) {
-        let files = self.private.insert(BTreeMap::new());
+        let files = self.private.insert(SortedMap::new());
         for record in held {
             for range in record.ranges.iter().flatten() {
                 // They were held together, so they do not conflict.
@@ -261,7 +261,7 @@ impl Delegations {
 impl Default for Delegations {
     fn default() -> Self {
         Self {
-            files: BTreeMap::new(),
+            files: SortedMap::new(),
             last_request: 0,
             private: None,
             threshold: LOCK_CALLS_ASKED,

@@ -1,8 +1,8 @@
 //! The locks that programs on this mount hold or are requesting, whether or not they are delegated (P8).
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::error::FsError;
 use polyfs_schema::handover::OwnerRecord;
 use polyfs_schema::locks::{HeldLock, Locks};
@@ -40,11 +40,11 @@ impl Default for OwnerLocks {
 #[derive(Debug, Default)]
 pub(crate) struct LockTable {
     /// The owners that may hold locks, which close(2) must release.
-    owners: BTreeMap<(Ino, LockOwner), OwnerLocks>,
+    owners: SortedMap<(Ino, LockOwner), OwnerLocks>,
     /// Owners whose locks are being released, and their new lock calls: the kernel reuses an owner ID at once.
-    releasing: BTreeMap<(Ino, LockOwner), Vec<(CallId, Call)>>,
+    releasing: SortedMap<(Ino, LockOwner), Vec<(CallId, Call)>>,
     /// Running lock calls. One may be granted after its owner has closed another descriptor and released all it held.
-    acquiring: BTreeMap<CallId, (Ino, LockOwner, LockRange)>,
+    acquiring: SortedMap<CallId, (Ino, LockOwner, LockRange)>,
     pub(crate) delegations: Delegations,
 }
 
@@ -173,9 +173,9 @@ impl LockTable {
     }
 
     /// Marks every owner of each locked file as having lost its locks. Returns those files.
-    pub(crate) fn mark_lost(&mut self) -> BTreeSet<Ino> {
+    pub(crate) fn mark_lost(&mut self) -> SortedSet<Ino> {
         let held = self.owners.iter().filter(|(_, told)| told.has_some());
-        let lost: BTreeSet<Ino> = held.map(|((ino, _), _)| *ino).collect();
+        let lost: SortedSet<Ino> = held.map(|((ino, _), _)| *ino).collect();
         for ((ino, _), told) in &mut self.owners {
             if lost.contains(ino) {
                 *told = OwnerLocks::Lost;

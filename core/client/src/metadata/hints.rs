@@ -2,10 +2,10 @@
 //!
 //! Also holds reserved directory inode numbers and the latest file time seen (P9).
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_schema::acl::AclKind;
 use polyfs_schema::attr::{Attr, FileKind, Name};
 use polyfs_schema::place::{Ino, Salt};
@@ -22,11 +22,11 @@ const ENTRIES_MAX: usize = 16_384;
 /// Metadata cached without a lease.
 #[derive(Debug, Default)]
 pub(crate) struct Hints {
-    salts: BTreeMap<Ino, Salt>,
-    kinds: BTreeMap<Ino, FileKind>,
+    salts: SortedMap<Ino, Salt>,
+    kinds: SortedMap<Ino, FileKind>,
     /// Each is valid while its inode has this change number.
-    acls: BTreeMap<(Ino, AclKind), (u64, Bytes)>,
-    names: BTreeMap<(Ino, Name), Option<Seen>>,
+    acls: SortedMap<(Ino, AclKind), (u64, Bytes)>,
+    names: SortedMap<(Ino, Name), Option<Seen>>,
     pub(crate) open_predictor: OpenPredictor,
     pub(crate) walk_predictor: WalkPredictor,
     pub(crate) paths: Paths,
@@ -134,7 +134,7 @@ impl Hints {
     }
 }
 
-fn bound<K: Ord, V>(map: &mut BTreeMap<K, V>) {
+fn bound<K: Ord, V>(map: &mut SortedMap<K, V>) {
     if map.len() >= ENTRIES_MAX {
         map.clear();
     }

@@ -3,10 +3,10 @@
 //! They are invalidated before a recall is acknowledged and before this mount sends a change. Cached names and
 //! listings depend on that ([`crate::kernel_cache`]).
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::limits::KEPT_MAX;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
@@ -19,7 +19,7 @@ pub(crate) const LATE: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(super) struct KernelAttrs {
     /// When each was returned.
-    told: BTreeMap<Ino, Instant>,
+    told: SortedMap<Ino, Instant>,
     /// Pending invalidations.
     outdated: Vec<Ino>,
 }

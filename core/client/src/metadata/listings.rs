@@ -1,8 +1,8 @@
 //! The entries of complete directories in readdir order, so that a page of a listing needs no scan.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::attr::{Attr, Name};
 use polyfs_schema::limits::VIEWS_MAX;
 use polyfs_schema::place::{Cookie, Ino, NameHash, Salt};
@@ -15,7 +15,7 @@ pub(super) type Sorted = Vec<(Cookie, Name, Seen)>;
 /// Each listing is valid while its directory's view has the same version.
 #[derive(Debug, Default)]
 pub(super) struct Listings {
-    by_dir: BTreeMap<Ino, (DirVersion, Sorted)>,
+    by_dir: SortedMap<Ino, (DirVersion, Sorted)>,
     /// The directories and entries added since it was last emptied.
     added: usize,
 }

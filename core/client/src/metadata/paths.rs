@@ -3,10 +3,10 @@
 //! Paths come from this mount's own lookups and renames, so they are available while the cluster is not. No protocol
 //! decision depends on them.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::attr::Name;
 use polyfs_schema::place::Ino;
 
@@ -26,7 +26,7 @@ struct Entry {
 #[derive(Debug, Default)]
 pub(crate) struct Paths {
     pub(crate) root: Option<Ino>,
-    entries: BTreeMap<Ino, Entry>,
+    entries: SortedMap<Ino, Entry>,
     clock: u64,
     len_after_pruning: usize,
 }
@@ -68,7 +68,7 @@ impl Paths {
         let oldest = self.clock.saturating_sub(RECENT as u64);
         let recent = self.entries.iter().filter(|(_, entry)| entry.used > oldest);
         in_use.extend(recent.map(|(ino, _)| *ino));
-        let mut kept = BTreeSet::new();
+        let mut kept = SortedSet::new();
         while let Some(ino) = in_use.pop() {
             if kept.insert(ino) {
                 in_use.extend(self.entries.get(&ino).map(|entry| entry.dir));

@@ -10,11 +10,12 @@
 //! A directory that spans regions has one part in each (P4). The region map may be stale, so a change invalidates every
 //! part that overlaps its cells.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::attr::{Attr, DirPart, FileKind, Name};
 use polyfs_schema::ids::{Epoch, GroupId};
 use polyfs_schema::limits::{ATTR_KEPT, CLOCK_DRIFT_PPM, VIEW_LIFE, VIEWS_MAX};
@@ -127,14 +128,14 @@ impl RegionLease {
 pub(crate) struct Views {
     /// Incremented by [`Self::invalidate_all`].
     generation: u64,
-    groups: BTreeMap<GroupId, RegionLease>,
-    attrs: BTreeMap<Ino, Item<Attr>>,
-    names: BTreeMap<(Ino, Name), Item<Option<Seen>>>,
-    parts: BTreeMap<(Ino, Places), Item<DirPart>>,
+    groups: SortedMap<GroupId, RegionLease>,
+    attrs: SortedMap<Ino, Item<Attr>>,
+    names: SortedMap<(Ino, Name), Item<Option<Seen>>>,
+    parts: SortedMap<(Ino, Places), Item<DirPart>>,
     /// Insertion order, for eviction.
     order: VecDeque<ViewKey>,
     /// The number of running local mutations that affect each item.
-    aside: BTreeMap<ViewKey, u32>,
+    aside: SortedMap<ViewKey, u32>,
     /// Responses to messages up to this one are not cached.
     not_before: MessageId,
     kernel: KernelAttrs,
@@ -532,7 +533,7 @@ impl Views {
 
     /// Removes a directory's parts. Returns the last message that any of them rejected.
     fn forget_parts(&mut self, dir: Ino) -> Option<MessageId> {
-        let gone = self.parts.extract_if(all_of(dir), |_, _| true);
+        let gone = self.parts.remove_if(all_of(dir), |_, _| true);
         gone.map(|(_, item)| item.after).max()
     }
 
@@ -660,12 +661,12 @@ impl Default for Views {
     fn default() -> Self {
         Self {
             generation: 1,
-            groups: BTreeMap::new(),
-            attrs: BTreeMap::new(),
-            names: BTreeMap::new(),
-            parts: BTreeMap::new(),
+            groups: SortedMap::new(),
+            attrs: SortedMap::new(),
+            names: SortedMap::new(),
+            parts: SortedMap::new(),
             order: VecDeque::new(),
-            aside: BTreeMap::new(),
+            aside: SortedMap::new(),
             not_before: MessageId(0),
             kernel: KernelAttrs::default(),
             complete: CompleteDirs::new(),
@@ -682,7 +683,7 @@ struct CompleteDir {
     requested: Instant,
 }
 
-type CompleteDirs = BTreeMap<Ino, CompleteDir>;
+type CompleteDirs = SortedMap<Ino, CompleteDir>;
 
 /// How long a view may be used after its request was sent.
 fn life() -> Duration {

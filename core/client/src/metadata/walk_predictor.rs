@@ -3,11 +3,12 @@
 //! Each prediction costs a credit. Only opens that follow such an order earn credits, which bounds wasted prefetches.
 //! The remembered listings may be stale: they are never shown to a caller.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::attr::{FileKind, Name};
 use polyfs_schema::limits::PREFETCH_FILES_MAX;
 use polyfs_schema::place::{Cookie, Ino};
@@ -86,12 +87,12 @@ pub(crate) struct Prediction {
 /// Recent listings, and the progress of a walk through them.
 #[derive(Debug, Default)]
 pub(crate) struct WalkPredictor {
-    listings: BTreeMap<Ino, Listing>,
+    listings: SortedMap<Ino, Listing>,
     /// The listed directories, oldest first.
     order: VecDeque<Ino>,
     size: usize,
     /// The directory and index of each entry.
-    locations: BTreeMap<Ino, (Ino, usize)>,
+    locations: SortedMap<Ino, (Ino, usize)>,
     last_open: Option<Ino>,
     active_until: Instant,
     file_credits: usize,

@@ -1,9 +1,9 @@
 //! Chooses a replica on this machine for a read, and avoids those that have recently failed one.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::master_rpc::RegionLine;
 use polyfs_schema::request::LogPosition;
@@ -35,8 +35,8 @@ struct Backoff {
 #[derive(Debug, Default)]
 pub(crate) struct LocalReplicas {
     nodes: Vec<NodeId>,
-    refusing: BTreeMap<GroupId, Backoff>,
-    unresponsive_until: BTreeMap<NodeId, Instant>,
+    refusing: SortedMap<GroupId, Backoff>,
+    unresponsive_until: SortedMap<NodeId, Instant>,
 }
 
 impl LocalReplicas {

@@ -1,11 +1,11 @@
 //! One request, from submission until its response or timeout, and the messages sent for it.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_schema::attr::SetAttr;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal};
 use polyfs_schema::place::{Ino, Place, Places};
@@ -146,7 +146,7 @@ impl PendingRequest {
     /// Whether it is a listing or prefetch that this node may be sending still. Other replicas are asked meanwhile, in case they lead.
     pub(super) fn may_be_coming(
         &self,
-        flights: &BTreeMap<MessageId, Flight>,
+        flights: &SortedMap<MessageId, Flight>,
         node: NodeId,
         now: Instant,
     ) -> bool {

@@ -4,9 +4,9 @@
 //! copy delays all others. So an overdue data request is *held*, and an empty query, a *probe*, goes to every replica. The
 //! request is sent again only to a different leader, or after its first copy was refused or its connection closed.
 
-use alloc::collections::BTreeMap;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::time::Instant;
 
@@ -44,8 +44,8 @@ pub(super) struct Probe {
 /// What is known about the leaders of data regions.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
-    regions: BTreeMap<GroupId, Region>,
-    in_flight: BTreeMap<MessageId, Probe>,
+    regions: SortedMap<GroupId, Region>,
+    in_flight: SortedMap<MessageId, Probe>,
 }
 
 impl Probes {

@@ -1,9 +1,9 @@
 //! Submits requests, routes them to a replica, and resends them.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_schema::limits::{CALL_DEADLINE, CLIENT_RETRY, REQUEST_DEADLINE};
 use polyfs_schema::place::Place;
 use polyfs_schema::planted;
@@ -201,7 +201,7 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
     });
 }
 
-fn forget_finished(messages: &mut Vec<MessageId>, flights: &BTreeMap<MessageId, Flight>) {
+fn forget_finished(messages: &mut Vec<MessageId>, flights: &SortedMap<MessageId, Flight>) {
     if messages.len() > MESSAGES_KEPT {
         let first = messages[0];
         messages.retain(|it| *it == first || flights.contains_key(it));

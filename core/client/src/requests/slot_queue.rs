@@ -2,8 +2,9 @@
 //!
 //! Each region has a limited share of the slots, so an unavailable one cannot block the whole mount (P11).
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::time::Instant;
 
@@ -15,9 +16,9 @@ pub(super) struct SlotQueue {
     /// Waiting for any slot.
     pub(super) next: VecDeque<RequestId>,
     /// Waiting for a slot in their region's share.
-    pub(super) by_region: BTreeMap<GroupId, VecDeque<RequestId>>,
+    pub(super) by_region: SortedMap<GroupId, VecDeque<RequestId>>,
     /// When each region last completed an operation.
-    pub(super) last_commits: BTreeMap<GroupId, Instant>,
+    pub(super) last_commits: SortedMap<GroupId, Instant>,
 }
 
 impl SlotQueue {

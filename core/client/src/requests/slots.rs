@@ -1,7 +1,8 @@
 //! The session's slots and their sequence numbers, which make each operation apply at most once (P6).
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::limits::SLOTS_PER_SESSION;
 use polyfs_schema::planted;
@@ -23,9 +24,9 @@ pub(super) enum Full {
 #[derive(Debug)]
 pub(super) struct Slots {
     free: VecDeque<u8>,
-    reached: BTreeMap<u8, u64>,
+    reached: SortedMap<u8, u64>,
     /// The region of each used slot, if known.
-    used: BTreeMap<u8, GroupId>,
+    used: SortedMap<u8, GroupId>,
 }
 
 impl Slots {
@@ -71,14 +72,14 @@ impl Slots {
     }
 
     /// Free slots that continue after these sequence numbers.
-    pub(super) fn after(reached: BTreeMap<u8, u64>) -> Self {
+    pub(super) fn after(reached: SortedMap<u8, u64>) -> Self {
         Self {
             reached,
             ..Self::default()
         }
     }
 
-    pub(super) const fn sequences(&self) -> &BTreeMap<u8, u64> {
+    pub(super) const fn sequences(&self) -> &SortedMap<u8, u64> {
         &self.reached
     }
 }
@@ -87,8 +88,8 @@ impl Default for Slots {
     fn default() -> Self {
         Self {
             free: (0..SLOTS_PER_SESSION).collect(),
-            reached: BTreeMap::new(),
-            used: BTreeMap::new(),
+            reached: SortedMap::new(),
+            used: SortedMap::new(),
         }
     }
 }

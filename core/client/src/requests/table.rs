@@ -3,11 +3,12 @@
 //! A timeout counts from the last progress. An operation with an unknown outcome is retried only under the same slot
 //! and sequence number (P6).
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal};
 use polyfs_schema::place::{Ino, Places};
@@ -33,10 +34,10 @@ use crate::timers::Wake;
 /// All open requests.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
-    pub(super) open: BTreeMap<RequestId, PendingRequest>,
-    pub(super) flights: BTreeMap<MessageId, Flight>,
-    pub(super) in_flight: BTreeMap<GroupId, u32>,
-    pub(super) throttled: BTreeMap<GroupId, VecDeque<RequestId>>,
+    pub(super) open: SortedMap<RequestId, PendingRequest>,
+    pub(super) flights: SortedMap<MessageId, Flight>,
+    pub(super) in_flight: SortedMap<GroupId, u32>,
+    pub(super) throttled: SortedMap<GroupId, VecDeque<RequestId>>,
     pub(super) slot_queue: SlotQueue,
     pub(super) reads: Window,
     pub(super) writes: Window,
@@ -44,10 +45,10 @@ pub(crate) struct Requests {
     pub(crate) local_replicas: LocalReplicas,
     /// The driver reports every lost message.
     pub(super) is_reliable: bool,
-    pub(super) parked: BTreeSet<RequestId>,
+    pub(super) parked: SortedSet<RequestId>,
     pub(super) ready: VecDeque<RequestId>,
     /// Unsent write-back requests that wait for a follow-up, by file.
-    pub(super) lingering: BTreeMap<Ino, RequestId>,
+    pub(super) lingering: SortedMap<Ino, RequestId>,
     pub(super) slots: Slots,
 }
 
@@ -322,8 +323,8 @@ impl Requests {
         &self,
         regions: &RegionMap,
         env: &Env,
-    ) -> BTreeMap<Ino, Instant> {
-        let mut files = BTreeMap::new();
+    ) -> SortedMap<Ino, Instant> {
+        let mut files = SortedMap::new();
         for pending in self.open.values() {
             let ino = match pending.owner {
                 Owner::Job(ino, _) | Owner::Batch(ino, _) | Owner::Acquire(ino) => Some(ino),
@@ -438,7 +439,7 @@ impl Requests {
                 && pending.is_some_and(|pending| pending.space == Space::Meta)
                 && !planted!("grant_outlives_split")
         };
-        let flights = self.flights.extract_if(.., |_, flight| is_outlived(flight));
+        let flights = self.flights.remove_if(.., |_, flight| is_outlived(flight));
         let awaited = flights.filter(|(message, flight)| {
             let retry = &open[&flight.request].retry;
             retry.counted.is_some() && retry.messages.last() == Some(message)
@@ -468,12 +469,12 @@ impl Requests {
         !session.is_valid(now) || self.open.values().any(is_stalled)
     }
 
-    pub(crate) fn export_slots(&self) -> BTreeMap<u8, u64> {
+    pub(crate) fn export_slots(&self) -> SortedMap<u8, u64> {
         self.slots.sequences().clone()
     }
 
     /// Regions would take a reused sequence number for a retry, and not apply the operation (P6).
-    pub(crate) fn import_slots(&mut self, sequences: BTreeMap<u8, u64>) {
+    pub(crate) fn import_slots(&mut self, sequences: SortedMap<u8, u64>) {
         if !planted!("handover_resets_slots") {
             self.slots = Slots::after(sequences);
         }

@@ -4,9 +4,10 @@
 //! the bottleneck wherever that is: the mount's link, the leader's links or a disk. While requests complete quickly it only
 //! grows, because a low rate then means an idle application.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::time::Instant;
 
 use crate::ids::RequestId;
@@ -31,7 +32,7 @@ const BUFFER_INITIAL: usize = 32 << 20;
 pub(super) struct Window {
     size: usize,
     in_flight: usize,
-    admitted: BTreeMap<RequestId, usize>,
+    admitted: SortedMap<RequestId, usize>,
     waiting: VecDeque<(RequestId, usize)>,
     last_completion: Instant,
     has_been_slow: bool,
@@ -103,7 +104,7 @@ impl Default for Window {
         Self {
             size: WINDOW_INITIAL,
             in_flight: 0,
-            admitted: BTreeMap::new(),
+            admitted: SortedMap::new(),
             waiting: VecDeque::new(),
             last_completion: Instant(0),
             has_been_slow: false,
