@@ -108,6 +108,17 @@ impl<T: Ord> SortedSet<T> {
         self.0.append(&mut other.0);
     }
 
+    /// Whether the sets have no element in common.
+    #[must_use]
+    pub fn is_disjoint(&self, other: &Self) -> bool {
+        let (small, large) = if self.len() <= other.len() {
+            (self, other)
+        } else {
+            (other, self)
+        };
+        !small.iter().any(|element| large.contains(element))
+    }
+
     /// The elements that `other` lacks, in ascending order.
     pub fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a T> {
         self.iter().filter(|element| !other.contains(*element))

@@ -142,6 +142,7 @@ fn a_set_reports_what_changed() {
     let mut set = SortedSet::from([5, 1, 3]);
     assert!(set.insert(4) && !set.insert(4) && !set.remove(&2));
     assert!(set.range(2..5).eq(&[3, 4]));
+    assert!(set.is_disjoint(&[2, 6].into()) && !set.is_disjoint(&[0, 2, 4, 6, 8].into()));
     assert!(set.difference(&[1, 4].into()).eq(&[3, 5]));
     assert_eq!(
         set.range((Bound::Included(5), Bound::Excluded(2))).next(),

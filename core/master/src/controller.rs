@@ -34,6 +34,7 @@ use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 pub use polyfs_schema::heartbeat::{
     Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport, ReplicaTerms, Weight,
 };
@@ -103,32 +104,32 @@ pub struct Controller {
     next_pass: Instant,
     passes: usize,
     /// The time of each node's last heartbeat, and its replicas sorted by group.
-    heartbeats: BTreeMap<NodeId, (Instant, Vec<ReplicaReport>)>,
+    heartbeats: SortedMap<NodeId, (Instant, Vec<ReplicaReport>)>,
     /// The nodes without a heartbeat so far, and when this master first knew of them.
-    unreported: BTreeMap<NodeId, Instant>,
+    unreported: SortedMap<NodeId, Instant>,
     vitals: BTreeMap<NodeId, Vitals>,
     /// The groups that each node led in its last heartbeat.
     claims: BTreeSet<(GroupId, NodeId)>,
     /// The highest term in which each group has reported a leader.
-    terms: BTreeMap<GroupId, u64>,
+    terms: SortedMap<GroupId, u64>,
     /// From each node's last heartbeat.
-    replica_terms: BTreeMap<NodeId, ReplicaTerms>,
+    replica_terms: SortedMap<NodeId, ReplicaTerms>,
     transfers: transfers::TransferAttempts,
     mounts: mounts::Mounts,
     uplinks: uplinks::Uplinks,
     absences: absences::PendingAbsences,
     /// Each region's last reported size. A new leader takes a while to measure it.
-    weights: BTreeMap<GroupId, Weight>,
+    weights: SortedMap<GroupId, Weight>,
     /// Splits that were reported since the last pass and are not in the state.
-    splits: BTreeMap<GroupId, Split>,
+    splits: SortedMap<GroupId, Split>,
     /// Placed replicas that are missing or suspect, and since when.
-    faults: BTreeMap<ReplicaId, (ReplicaFault, Instant)>,
+    faults: SortedMap<ReplicaId, (ReplicaFault, Instant)>,
     /// Replicas that are receiving a snapshot: when that was first reported, and the bytes received by then.
-    receiving: BTreeMap<ReplicaId, (Instant, u64)>,
+    receiving: SortedMap<ReplicaId, (Instant, u64)>,
     /// Recent requests to transfer leadership: their time and target.
-    transferred: BTreeMap<GroupId, (Instant, NodeId)>,
+    transferred: SortedMap<GroupId, (Instant, NodeId)>,
     /// The groups that have recently got a new leader or been split, and when.
-    newly_led: BTreeMap<GroupId, Instant>,
+    newly_led: SortedMap<GroupId, Instant>,
     /// When a group last got a leader other than by a requested transfer. This master's own election counts.
     last_election: Instant,
     overdue: leaders::OverduePeriod,
@@ -167,26 +168,26 @@ impl Controller {
             since: now.mono,
             next_pass: now.mono,
             passes: 0,
-            heartbeats: BTreeMap::new(),
-            unreported: BTreeMap::new(),
+            heartbeats: SortedMap::new(),
+            unreported: SortedMap::new(),
             vitals: BTreeMap::new(),
             claims: BTreeSet::new(),
-            terms: BTreeMap::new(),
-            replica_terms: BTreeMap::new(),
+            terms: SortedMap::new(),
+            replica_terms: SortedMap::new(),
             transfers: transfers::TransferAttempts::NONE,
             mounts: mounts::Mounts::NONE,
             uplinks: uplinks::Uplinks::NONE,
             absences: absences::PendingAbsences::NONE,
-            weights: BTreeMap::new(),
-            splits: BTreeMap::new(),
-            receiving: BTreeMap::new(),
-            transferred: BTreeMap::new(),
-            newly_led: BTreeMap::new(),
+            weights: SortedMap::new(),
+            splits: SortedMap::new(),
+            receiving: SortedMap::new(),
+            transferred: SortedMap::new(),
+            newly_led: SortedMap::new(),
             last_election: now.mono,
             overdue: leaders::OverduePeriod::NONE,
             dead_after: DEAD_AFTER,
             dead_or_removed: BTreeSet::new(),
-            faults: BTreeMap::new(),
+            faults: SortedMap::new(),
             outputs: VecDeque::new(),
         }
     }

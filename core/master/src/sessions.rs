@@ -6,9 +6,10 @@
 //! The master counts a term from the renewal's arrival, and the mount from when it sent it. So the mount's term ends
 //! first, even with clock drift.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{Renewal, SessionId};
 use polyfs_schema::limits::{CLIENT_RETRY, CLOCK_DRIFT_PPM, SESSION_RENEWAL, SESSION_TERM};
 use polyfs_schema::planted;
@@ -63,7 +64,7 @@ struct Expiry {
 pub struct Sessions {
     term: u64,
     count: u64,
-    expiries: BTreeMap<SessionId, Expiry>,
+    expiries: SortedMap<SessionId, Expiry>,
     /// No session expires before this, so a renewal need not scan them all.
     next_expiry: Instant,
     outputs: VecDeque<Output>,

@@ -6,11 +6,12 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::diagnosis::Quorum;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::messages::{HealthReason, RefusalReason};
@@ -39,9 +40,9 @@ const QUORUMS_MAX: usize = 16_384;
 #[derive(Debug, Default)]
 pub struct ShardLedger {
     /// Each with the time of its request.
-    reports: BTreeMap<GroupId, (Instant, RegionShards)>,
+    reports: SortedMap<GroupId, (Instant, RegionShards)>,
     /// The time of the first plan that named each node as draining.
-    draining: BTreeMap<NodeId, Instant>,
+    draining: SortedMap<NodeId, Instant>,
     /// When every block was last accounted for.
     complete_at: Option<Instant>,
     next_poll: Instant,
@@ -73,7 +74,7 @@ impl ShardLedger {
         if self.unreported(now, state) == 0 {
             self.complete_at = Some(now);
         }
-        let mut named: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
+        let mut named: SortedMap<NodeId, BTreeSet<NodeId>> = SortedMap::new();
         for (id, group) in data_regions(state) {
             for replica in group.replicas.values() {
                 let report = self.reports.get(id).into_iter();

@@ -11,9 +11,10 @@
 
 mod registry;
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 #[cfg(test)]
 use polyfs_schema::ids::{BootNumber, NodeId};
 use polyfs_schema::ids::{ClusterId, StoreId};
@@ -93,7 +94,7 @@ pub struct Waypoint {
     members: Registry,
     lost: BTreeSet<ClusterId>,
     claim: Option<(Claim, Instant)>,
-    candidates: BTreeMap<StoreId, Instant>,
+    candidates: SortedMap<StoreId, Instant>,
     withdrawn: VecDeque<u128>,
     remembered: Option<ClusterId>,
     writing: bool,
@@ -112,7 +113,7 @@ impl Waypoint {
             members: Registry::default(),
             lost: remembered.into_iter().collect(),
             claim: None,
-            candidates: BTreeMap::new(),
+            candidates: SortedMap::new(),
             withdrawn: VecDeque::new(),
             remembered,
             writing: false,

@@ -3,10 +3,10 @@
 //! A file without holes needs only a count in its inode. A sparse file also has one bitmap for each run of chunks that
 //! are filled alike, stored under the run's last chunk.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use polyfs_collections::SortedSet;
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::limits::{BLOCK_BYTES, CHUNK_BYTES, FILE_BYTES_MAX};
@@ -120,7 +120,7 @@ fn rewrite(
     let (first, last) = (blocks.start / PER_CHUNK, (blocks.end - 1) / PER_CHUNK);
     let before = load(state, ino, first.saturating_sub(1), last + 1)?;
     // Between two neighbouring edges, all chunks have the same old bitmap and the same change.
-    let mut edges = BTreeSet::from([first, first + 1, last, last + 1]);
+    let mut edges = SortedSet::from([first, first + 1, last, last + 1]);
     edges.extend(
         before
             .iter()
@@ -227,7 +227,7 @@ mod tests {
         for seed in 0..40 {
             let mut rng = SplitMix64::seed_from_u64(seed);
             let mut draw = || (rng.next_u64() % 1500) >> (rng.next_u64() % 3 * 5);
-            let ((mut state, mut inode), mut set) = (file(), BTreeSet::new());
+            let ((mut state, mut inode), mut set) = (file(), SortedSet::new());
             track(&mut state, FILE, &mut inode).unwrap();
             for _ in 0..60 {
                 let (start, allocated) = (draw(), draw() % 2 == 0);

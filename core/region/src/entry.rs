@@ -2,9 +2,9 @@
 //!
 //! Finds, inserts and lists names. A fragment counts a directory's entries in one region.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::place::{Cookie, Ino, NameHash, Place, Places, Salt};
@@ -73,9 +73,9 @@ pub(super) fn split_fragments(
 }
 
 /// How many entries each directory has in these places.
-pub(super) fn count(state: &dyn KvRead, places: Places) -> Result<BTreeMap<u64, u64>, KvError> {
+pub(super) fn count(state: &dyn KvRead, places: Places) -> Result<SortedMap<u64, u64>, KvError> {
     let (mut from, to) = key::kind_in(Kind::Entry, places);
-    let mut counts = BTreeMap::new();
+    let mut counts = SortedMap::new();
     loop {
         let mut pairs = state.scan(&from, &to, COUNTED_AT_ONCE)?;
         for (key, _) in &pairs {

@@ -2,9 +2,9 @@
 //!
 //! Space reclamation works from these records alone.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedSet;
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::place::Ino;
@@ -102,7 +102,7 @@ pub(super) fn list_after(
 /// The region's non-zero eras for the volumes of these names. Only snapshots of earlier eras can refer to them.
 pub(super) fn eras(state: &dyn KvRead, chunks: &[ChunkName]) -> Result<Vec<VolumeEra>, KvError> {
     let mut eras = Vec::new();
-    for volume in BTreeSet::from_iter(chunks.iter().map(ChunkName::volume)) {
+    for volume in SortedSet::from_iter(chunks.iter().map(ChunkName::volume)) {
         let era = era::of(state, volume)?.era;
         if era > Era(0) && !planted!("delete_without_era") {
             eras.push(VolumeEra { volume, era });

@@ -2,9 +2,9 @@
 //!
 //! This module stores them and finds conflicts. `txn` applies or discards them.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedSet;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::footprint::{EntryKey, StepKey};
 use polyfs_schema::key::{self, Kind};
@@ -319,7 +319,7 @@ pub(super) fn older_than(
     state: &dyn KvRead,
     time: Timestamp,
     limit: usize,
-) -> Result<BTreeSet<TxnId>, KvError> {
+) -> Result<SortedSet<TxnId>, KvError> {
     let (from, to) = key::all_of(Kind::Intent);
     let intents = decode(state.scan(&from, &to, limit)?)?;
     let old = intents

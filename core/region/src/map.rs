@@ -4,9 +4,9 @@
 //! without the master. It sends no requests. Between a split and the first line of the new region the map has a gap, but
 //! never two regions for one place.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::master_rpc::RegionLine;
 use polyfs_schema::place::{PLACES, Place};
@@ -17,7 +17,7 @@ use polyfs_schema::request::Space;
 #[derive(Clone, Debug, Default)]
 pub struct RegionMap {
     /// By space and first place.
-    lines: BTreeMap<(Space, u32), RegionLine>,
+    lines: SortedMap<(Space, u32), RegionLine>,
 }
 
 impl RegionMap {
@@ -25,7 +25,7 @@ impl RegionMap {
     #[must_use]
     pub const fn new() -> Self {
         Self {
-            lines: BTreeMap::new(),
+            lines: SortedMap::new(),
         }
     }
 

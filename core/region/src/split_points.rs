@@ -2,15 +2,15 @@
 //!
 //! A directory is split only as a last resort, because every operation in it costs more from then on (P4).
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::place::{Bucket, Place};
 use polyfs_schema::request::Space;
 
 /// The bytes or requests of each place.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PlaceLoads(BTreeMap<Place, u64>);
+pub struct PlaceLoads(SortedMap<Place, u64>);
 
 /// The former name of [`PlaceLoads`].
 pub use PlaceLoads as Shares;
@@ -53,12 +53,12 @@ impl PlaceLoads {
 
     /// The loads of the units that stay together, by their first place. In a metadata region a unit is a whole bucket,
     /// unless that bucket has most of the load.
-    fn units(&self, space: Space) -> BTreeMap<Place, u64> {
-        let mut buckets: BTreeMap<Bucket, u64> = BTreeMap::new();
+    fn units(&self, space: Space) -> SortedMap<Place, u64> {
+        let mut buckets: SortedMap<Bucket, u64> = SortedMap::new();
         for (place, amount) in &self.0 {
             *buckets.entry(place.bucket()).or_default() += amount;
         }
-        let (total, mut units, mut last) = (self.total(), BTreeMap::new(), None);
+        let (total, mut units, mut last) = (self.total(), SortedMap::new(), None);
         for (place, amount) in &self.0 {
             let bucket = place.bucket();
             let is_first = last.replace(bucket) != Some(bucket);

@@ -2,10 +2,11 @@
 //!
 //! An absence is recorded when the node returns. Silence counts only from this master's election, so a failover is not one.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::planted;
@@ -28,10 +29,10 @@ pub(super) fn is_absence(silence: Duration, before: Option<&Vitals>, after: &Vit
 }
 
 /// The ends of absences that the replicated state does not have yet.
-pub(super) struct PendingAbsences(BTreeMap<NodeId, Timestamp>);
+pub(super) struct PendingAbsences(SortedMap<NodeId, Timestamp>);
 
 impl PendingAbsences {
-    pub(super) const NONE: Self = Self(BTreeMap::new());
+    pub(super) const NONE: Self = Self(SortedMap::new());
 
     pub(super) fn record(&mut self, node: NodeId, end: Timestamp) {
         self.0.insert(node, end);

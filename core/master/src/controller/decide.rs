@@ -3,9 +3,9 @@
 //! The order matters, because earlier decisions use up the nodes' limits on concurrent moves: the master group, repairs,
 //! drains, zones and full nodes, and balancing last.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{GroupId, NodeId};
 
 use super::survey::{GroupSurvey, Survey};
@@ -20,7 +20,7 @@ pub(super) struct Plan<'s, 'a> {
     /// The survey indexes of the groups that lack a replica and can be given one.
     pub(super) lacking: Vec<usize>,
     /// The leadership transfers requested in this pass, with their targets.
-    pub(super) transferred: BTreeMap<GroupId, NodeId>,
+    pub(super) transferred: SortedMap<GroupId, NodeId>,
     outputs: Vec<Output>,
 }
 
@@ -30,12 +30,12 @@ impl<'s, 'a> Plan<'s, 'a> {
             survey,
             layout: survey.layout(),
             lacking: Vec::new(),
-            transferred: BTreeMap::new(),
+            transferred: SortedMap::new(),
             outputs: Vec::new(),
         }
     }
 
-    pub(super) fn decide(mut self) -> (Vec<Output>, BTreeMap<GroupId, NodeId>) {
+    pub(super) fn decide(mut self) -> (Vec<Output>, SortedMap<GroupId, NodeId>) {
         let survey = self.survey;
         self.propose_liveness_changes();
         self.destroy_unplaced_replicas();

@@ -5,9 +5,9 @@
 //! unreachable node degrades the cluster until it is dead and holds no replica. A replica that its node does not report is not
 //! live. A suspect one counts towards the quorum, but not towards redundancy.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::messages::{HealthReason, List};
 use polyfs_schema::status::MoveLine;
@@ -22,7 +22,7 @@ use crate::entry::Role;
 pub(crate) struct Overview {
     pub(crate) health: Health,
     /// Replicas placed on each node, and regions led by it.
-    pub(crate) counts: BTreeMap<NodeId, (usize, usize)>,
+    pub(crate) counts: SortedMap<NodeId, (usize, usize)>,
     pub(crate) moves: Vec<MoveLine>,
 }
 
@@ -49,7 +49,7 @@ impl Controller {
 impl Survey<'_> {
     /// Names each node that holds the only voter of some group, unless it is the only node.
     fn single_voter_disks(&self) -> Vec<HealthReason> {
-        let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
+        let mut counts: SortedMap<NodeId, usize> = SortedMap::new();
         for info in self.groups.iter().filter(|_| self.state.nodes.len() > 1) {
             let mut voters = info.replicas.iter().filter(|held| match info.leader {
                 Some(leader) => held.votes() && leader.voter_count() == 1,

@@ -2,9 +2,9 @@
 //!
 //! An unreachable node holds the level back, even a dead one, since it may return with its old release.
 
-use alloc::collections::BTreeMap;
 use alloc::string::ToString as _;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::messages::HealthReason;
@@ -26,7 +26,7 @@ impl Controller {
 
     /// Proposes the highest level that all nodes and mounts support, if the cluster is below it.
     pub(super) fn raise(&self, now: Instant, state: &MasterState) -> Option<Output> {
-        let mut reports = BTreeMap::new();
+        let mut reports = SortedMap::new();
         for node in state.nodes.keys() {
             reports.insert(*node, self.current_vitals(now, state, *node)?);
         }

@@ -3,12 +3,12 @@
 //! They are not replicated, because an older release could not read them. A live session that has not contacted this master
 //! counts as old until it renews or ends.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::planted;
@@ -37,10 +37,10 @@ struct Record {
 }
 
 /// Live and recently expired sessions. Empty once the cluster is at this build's newest level.
-pub(super) struct Mounts(BTreeMap<SessionId, Record>);
+pub(super) struct Mounts(SortedMap<SessionId, Record>);
 
 impl Mounts {
-    pub(super) const NONE: Self = Self(BTreeMap::new());
+    pub(super) const NONE: Self = Self(SortedMap::new());
 
     pub(super) fn record(&mut self, now: Instant, session: SessionId, info: MountInfo) {
         if self.0.len() < TABLE_MAX || self.0.contains_key(&session) {

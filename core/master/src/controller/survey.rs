@@ -3,10 +3,10 @@
 //! It records which nodes are usable, and which replicas exist, are members and stay. Each fact is looked up once, so a pass
 //! is about linear in the number of replicas. It makes no decisions.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::limits::FIRST_REGIONS_PER_KIND;
 use polyfs_schema::planted;
@@ -217,7 +217,7 @@ impl<'a> Survey<'a> {
         state: &'a MasterState,
         without: Option<NodeId>,
     ) -> Self {
-        let mut zones = BTreeMap::new();
+        let mut zones = SortedMap::new();
         let ids = state.nodes.keys().chain(state.removed.keys());
         let survey_group = |(index, id): (usize, &NodeId)| {
             let known = state.nodes.get(id);
@@ -404,7 +404,7 @@ impl<'a> Survey<'a> {
     }
 
     /// The faulty replicas and the start of each fault, for the next pass.
-    pub(super) fn faults(&self) -> BTreeMap<ReplicaId, (ReplicaFault, Instant)> {
+    pub(super) fn faults(&self) -> SortedMap<ReplicaId, (ReplicaFault, Instant)> {
         let all = self.groups.iter().flat_map(|info| &info.replicas);
         let faults = all.filter(|held| held.is_alive()).filter_map(|held| {
             Some((held.replica, (held.fault?, self.now - self.fault_age(held))))
@@ -413,7 +413,7 @@ impl<'a> Survey<'a> {
     }
 
     /// The replicas that are receiving a snapshot, with the time and bytes of their first report, for the next pass.
-    pub(super) fn receiving(&self) -> BTreeMap<ReplicaId, (Instant, u64)> {
+    pub(super) fn receiving(&self) -> SortedMap<ReplicaId, (Instant, u64)> {
         let all = self.groups.iter().flat_map(|info| &info.replicas);
         let receiving = all.filter(|held| held.received_bytes() > 0).map(|held| {
             let known = self.controller.receiving.get(&held.replica).copied();

@@ -3,9 +3,9 @@
 //! A target that does not take over, for example because only the master reaches it, is retried with backoff. `leaders`
 //! chooses among the remaining targets.
 
-use alloc::collections::BTreeMap;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
@@ -26,10 +26,10 @@ struct Attempts {
 }
 
 /// Transfer attempts under each group's current leader, by group and target node.
-pub(super) struct TransferAttempts(BTreeMap<(GroupId, NodeId), Attempts>);
+pub(super) struct TransferAttempts(SortedMap<(GroupId, NodeId), Attempts>);
 
 impl TransferAttempts {
-    pub(super) const NONE: Self = Self(BTreeMap::new());
+    pub(super) const NONE: Self = Self(SortedMap::new());
 
     pub(super) fn record(&mut self, now: Instant, group: GroupId, leader: NodeId, target: NodeId) {
         let earlier = self.0.get(&(group, target));
@@ -47,7 +47,7 @@ impl TransferAttempts {
         let of_group = (group, NodeId(0))..=(group, NodeId(u64::MAX));
         let former = self
             .0
-            .extract_if(of_group, |_, attempts| attempts.leader != leader);
+            .remove_if(of_group, |_, attempts| attempts.leader != leader);
         former.for_each(drop);
     }
 

@@ -2,9 +2,9 @@
 //!
 //! A node can measure its uplink only while it fills it, so a node without a report counts as fast.
 
-use alloc::collections::BTreeMap;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::limits::FAST_RATE;
 use polyfs_schema::planted;
@@ -34,10 +34,10 @@ impl Reports {
 }
 
 /// The current series of reports of each slow node.
-pub(super) struct Uplinks(BTreeMap<NodeId, Reports>);
+pub(super) struct Uplinks(SortedMap<NodeId, Reports>);
 
 impl Uplinks {
-    pub(super) const NONE: Self = Self(BTreeMap::new());
+    pub(super) const NONE: Self = Self(SortedMap::new());
 
     pub(super) fn record(&mut self, now: Instant, node: NodeId, bytes_per_second: u64) {
         let first = self.0.get(&node).map_or(now, |it| it.first);

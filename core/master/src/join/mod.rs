@@ -17,11 +17,12 @@ mod sim_tests;
 #[cfg(test)]
 mod tests;
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 #[cfg(test)]
 use polyfs_schema::ids::{BootNumber, StoreId};
 use polyfs_schema::ids::{ClusterId, NodeId};
@@ -77,12 +78,12 @@ pub struct Join {
     phase: Phase,
     none_rounds: u32,
     candidates: u32,
-    round: BTreeMap<usize, Answer>,
-    reached: BTreeMap<usize, WaypointId>,
+    round: SortedMap<usize, Answer>,
+    reached: SortedMap<usize, WaypointId>,
     /// The waypoints at which this node's claim may have become a registration.
     confirmed: BTreeSet<usize>,
     last_claims: Instant,
-    in_flight: BTreeMap<u64, Pending>,
+    in_flight: SortedMap<u64, Pending>,
     last_id: u64,
     wake: Instant,
     last_waiting: Option<Waiting>,
@@ -113,11 +114,11 @@ impl Join {
             phase: Phase::Pausing,
             none_rounds: 0,
             candidates: 0,
-            round: BTreeMap::new(),
-            reached: BTreeMap::new(),
+            round: SortedMap::new(),
+            reached: SortedMap::new(),
             confirmed: BTreeSet::new(),
             last_claims: now.mono,
-            in_flight: BTreeMap::new(),
+            in_flight: SortedMap::new(),
             last_id: 0,
             wake: now.mono,
             last_waiting: None,

@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{NodeId, VolumeId};
 use polyfs_schema::shard_health::{Holder, HolderState, SealPlan};
 use polyfs_schema::time::Instant;
@@ -64,7 +65,7 @@ pub(super) fn for_each(
     version: (u64, u64),
     state: &MasterState,
     holders: &Holders,
-    named: BTreeMap<NodeId, BTreeSet<NodeId>>,
+    named: SortedMap<NodeId, BTreeSet<NodeId>>,
 ) -> Vec<(NodeId, SealPlan)> {
     let policies = policies(state);
     let removed = Holder {

@@ -3,10 +3,10 @@
 //! The snapshots themselves are the only replicated progress, so a failover neither repeats nor skips one. Retention counts
 //! snapshots in the order of their eras, so a wrong clock cannot expire them.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::planted;
 use polyfs_schema::schedule::Interval;
@@ -65,10 +65,10 @@ struct Latest {
 /// One leadership's state of all schedules.
 #[derive(Debug, Default)]
 pub struct Scheduler {
-    latest: BTreeMap<(VolumeId, Interval), Latest>,
-    running: BTreeMap<VolumeId, NewSnapshot>,
+    latest: SortedMap<(VolumeId, Interval), Latest>,
+    running: SortedMap<VolumeId, NewSnapshot>,
     /// The volumes whose last attempt failed, and when.
-    failed: BTreeMap<VolumeId, Instant>,
+    failed: SortedMap<VolumeId, Instant>,
 }
 
 impl Scheduler {

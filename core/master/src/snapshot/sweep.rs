@@ -1,9 +1,9 @@
 //! Reclaims the space of removed snapshots: when to sweep, and the sequence of region operations.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::place::{Place, Places};
 use polyfs_schema::request::{MetaReply, Space};
@@ -92,8 +92,8 @@ impl OldSweep {
 /// One master's timers for temporary snapshots and sweeps.
 #[derive(Debug, Default)]
 pub struct Cleanup {
-    unheld_since: BTreeMap<VolumeEra, Instant>,
-    unswept_since: BTreeMap<VolumeId, Instant>,
+    unheld_since: SortedMap<VolumeEra, Instant>,
+    unswept_since: SortedMap<VolumeId, Instant>,
 }
 
 impl Cleanup {
@@ -144,7 +144,7 @@ impl Cleanup {
 
 /// Keeps exactly `keys`, each with the time at which it first appeared.
 fn track<K: Ord + Copy>(
-    since: &mut BTreeMap<K, Instant>,
+    since: &mut SortedMap<K, Instant>,
     now: Instant,
     keys: impl Iterator<Item = K>,
 ) {

@@ -1,8 +1,8 @@
 //! When a master purges a removed volume. A wall clock alone is not trusted with that: it may be wrong, or jump.
 
-use alloc::collections::BTreeMap;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::volume::VolumeRecord;
@@ -14,7 +14,7 @@ const WAIT_MIN: Duration = Duration::from_secs(60 * 60);
 
 /// For each removed volume, its revision and its deadline by this process's monotonic clock.
 #[derive(Debug, Default)]
-pub struct Expiry(BTreeMap<VolumeId, (u64, Instant)>);
+pub struct Expiry(SortedMap<VolumeId, (u64, Instant)>);
 
 impl Expiry {
     /// Whether a volume's retention has ended by both clocks. Call it periodically for every volume.

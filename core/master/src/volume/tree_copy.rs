@@ -4,10 +4,11 @@
 //! again and adds what is missing, also while the old master is still at work.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::clone::{
     CloneQuery, CloneReply, EntryImage, Import, InodeImage, Layout, Listing, NewDirectory,
@@ -82,10 +83,10 @@ pub struct TreeCopy {
     clone: VolumeId,
     /// A stack, so that few pages are in memory.
     ready: Vec<Task>,
-    in_flight: BTreeMap<u64, Task>,
+    in_flight: SortedMap<u64, Task>,
     last_id: u64,
     /// The names of files with hard links, or whose inode is in another region. They wait until all names are known.
-    links: BTreeMap<Ino, Vec<Link>>,
+    links: SortedMap<Ino, Vec<Link>>,
     is_walked: bool,
     /// `None` if another copy finished first.
     borrowed: Option<BTreeSet<VolumeEra>>,
@@ -109,9 +110,9 @@ impl TreeCopy {
                 from: Cookie::START,
                 created: None,
             }],
-            in_flight: BTreeMap::new(),
+            in_flight: SortedMap::new(),
             last_id: 0,
-            links: BTreeMap::new(),
+            links: SortedMap::new(),
             is_walked: false,
             borrowed: Some(BTreeSet::new()),
             random: SplitMix64::seed_from_u64(clone.0.into()),

@@ -1,9 +1,10 @@
 //! A waypoint's table of registered nodes, indexed so that no registration or lookup scans it.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{ClusterId, StoreId};
 use polyfs_schema::time::Instant;
 use polyfs_schema::waypoint::Member;
@@ -20,7 +21,7 @@ pub(super) struct Registration {
 
 #[derive(Default)]
 struct Cluster {
-    members: BTreeMap<StoreId, Registration>,
+    members: SortedMap<StoreId, Registration>,
     /// The members that claim to be master, by term.
     masters: BTreeSet<(u64, StoreId)>,
 }
@@ -29,8 +30,8 @@ struct Cluster {
 #[derive(Default)]
 pub(super) struct Registry {
     /// Only those with members.
-    clusters: BTreeMap<ClusterId, Cluster>,
-    cluster_of: BTreeMap<StoreId, ClusterId>,
+    clusters: SortedMap<ClusterId, Cluster>,
+    cluster_of: SortedMap<StoreId, ClusterId>,
     by_age: BTreeSet<(Instant, StoreId)>,
 }
 

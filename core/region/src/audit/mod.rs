@@ -8,11 +8,12 @@ mod beyond_eof;
 #[cfg(test)]
 mod tests;
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::clone::{Base, Origin};
 #[cfg(test)]
@@ -77,18 +78,18 @@ struct Counted {
 pub struct Auditor {
     /// The inodes to consider, or `None` for all.
     only: Option<BTreeSet<Ino>>,
-    inodes: BTreeMap<Ino, Counted>,
+    inodes: SortedMap<Ino, Counted>,
     /// For each inode, the directories with an entry for it and the kind in that entry.
-    named: BTreeMap<Ino, Vec<(Ino, FileKind)>>,
-    subdirs: BTreeMap<Ino, u32>,
-    entries: BTreeMap<Ino, u64>,
-    counted: BTreeMap<Ino, u64>,
+    named: SortedMap<Ino, Vec<(Ino, FileKind)>>,
+    subdirs: SortedMap<Ino, u32>,
+    entries: SortedMap<Ino, u64>,
+    counted: SortedMap<Ino, u64>,
     orphans: BTreeSet<Ino>,
-    runs: BTreeMap<Ino, Vec<Run>>,
+    runs: SortedMap<Ino, Vec<Run>>,
     /// By file and first chunk.
-    bases: BTreeMap<(Ino, u64), Base>,
-    garbage: BTreeMap<Ino, Vec<Run>>,
-    kept: BTreeMap<Ino, BTreeSet<&'static str>>,
+    bases: SortedMap<(Ino, u64), Base>,
+    garbage: SortedMap<Ino, Vec<Run>>,
+    kept: SortedMap<Ino, BTreeSet<&'static str>>,
     /// Inodes in an unfinished transaction. Findings about them may be spurious.
     moving: BTreeSet<Ino>,
     unfinished: Vec<Vec<u8>>,
@@ -499,7 +500,7 @@ impl Auditor {
             inode.has_reservation
                 && holds(&polyfs_schema::volume::reserved_run(inode.volume), chunk)
         };
-        let holds = |runs: &BTreeMap<Ino, Vec<Run>>| {
+        let holds = |runs: &SortedMap<Ino, Vec<Run>>| {
             let of_file = runs.get(&chunk.ino).map_or(&[][..], Vec::as_slice);
             of_file.iter().any(|run| holds(run, chunk))
         };

@@ -1,9 +1,9 @@
 //! Reads the change logs of all regions and yields batches of paths.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::feed::{FeedQuery, FeedQueryKind, FeedReply, LoggedChange};
 use polyfs_schema::ids::{ClusterId, VolumeId};
 use polyfs_schema::key;
@@ -50,7 +50,7 @@ enum Stage {
     /// Loads the index from this key on.
     Indexing(Vec<u8>),
     /// Has yet to read these regions in this round.
-    Following(BTreeSet<Place>),
+    Following(SortedSet<Place>),
 }
 
 /// A consumer of one volume's changes. Its driver sends [`Self::requests`] until [`Self::on_reply`] returns a batch,
@@ -61,7 +61,7 @@ pub struct Consumer {
     /// The position before `changes`.
     delivered: Cursor,
     /// The position after them.
-    read: BTreeMap<Place, Timestamp>,
+    read: SortedMap<Place, Timestamp>,
     changes: Vec<(Timestamp, LoggedChange)>,
     held_rounds: u32,
     index: Index,
@@ -75,8 +75,14 @@ impl Consumer {
             Some(it) if (it.cluster, it.volume) == (cluster, volume) => {
                 (Stage::Indexing(Vec::new()), it.positions)
             }
-            Some(_) => (Stage::Starting(Place(0), Rescan::Replaced), BTreeMap::new()),
-            None => (Stage::Starting(Place(0), Rescan::NoCursor), BTreeMap::new()),
+            Some(_) => (
+                Stage::Starting(Place(0), Rescan::Replaced),
+                SortedMap::new(),
+            ),
+            None => (
+                Stage::Starting(Place(0), Rescan::NoCursor),
+                SortedMap::new(),
+            ),
         };
         Self {
             stage,

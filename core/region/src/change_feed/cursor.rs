@@ -1,11 +1,11 @@
 //! A consumer's position in the logs of all regions, and its text form.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use core::fmt::{self, Write as _};
 use core::str::FromStr;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{ClusterId, VolumeId};
 use polyfs_schema::place::{PLACES, Place};
 use polyfs_schema::time::Timestamp;
@@ -21,7 +21,7 @@ pub struct Cursor {
     pub(super) cluster: ClusterId,
     pub(super) volume: VolumeId,
     /// For the first place of each region, the time of the last change that was read there.
-    pub(super) positions: BTreeMap<Place, Timestamp>,
+    pub(super) positions: SortedMap<Place, Timestamp>,
 }
 
 /// Why a text is no [`Cursor`].

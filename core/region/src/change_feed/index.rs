@@ -1,10 +1,10 @@
 //! The names of every inode in a volume, which turn change records into paths.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::feed::{Link, LoggedChange};
 use polyfs_schema::place::Ino;
@@ -46,9 +46,9 @@ pub(super) struct Replayed {
 #[derive(Debug, Default)]
 pub(super) struct Index {
     pub(super) root: Option<Ino>,
-    names: BTreeSet<Named>,
+    names: SortedSet<Named>,
     /// The last name of directories. Regions are not ordered, so a change in one can arrive while it has none.
-    former: BTreeMap<Ino, Named>,
+    former: SortedMap<Ino, Named>,
 }
 
 impl Index {
@@ -86,7 +86,7 @@ impl Index {
         {
             self.apply(change, false);
         }
-        let (mut replayed, mut reported) = (Replayed::default(), BTreeSet::new());
+        let (mut replayed, mut reported) = (Replayed::default(), SortedSet::new());
         for (time, change) in changes {
             self.apply(change, true);
             let (kind, ino, file_kind, link) = match change {

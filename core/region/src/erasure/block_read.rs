@@ -1,10 +1,10 @@
 //! One read of a sealed block: chooses the shards to fetch, and assembles or decodes the result.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Range;
 
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_schema::erasure::{Layout, ShardId};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::limits::PAGE_BYTES;
@@ -233,7 +233,7 @@ impl BlockRead {
     /// The result. `None` if more shards are needed, for example because one failed verification: continue with [`Self::step`].
     pub fn finish(&mut self) -> Option<Bytes> {
         let window = self.window(|_| true);
-        let mut decoded = BTreeMap::new();
+        let mut decoded = SortedMap::new();
         if !window.is_empty() {
             if !self.verify() {
                 return None;

@@ -1,9 +1,9 @@
 //! Reed-Solomon encoding of blocks. The code detects no corruption, so hashes guard its input and output.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_schema::erasure::{AttemptId, ContentHash, Layout, Shard};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::planted;
@@ -87,7 +87,7 @@ pub fn decode(layout: &Layout, shards: &[Option<Bytes>]) -> Result<Bytes, CodecE
         .iter()
         .enumerate()
         .filter_map(|(index, bytes)| Some((index, bytes.clone()?)));
-    let mut intact: BTreeMap<_, _> = present
+    let mut intact: SortedMap<_, _> = present
         .filter(|(index, bytes)| is_intact(layout, *index, bytes))
         .take(needed)
         .collect();
@@ -118,7 +118,7 @@ pub(super) fn is_intact(layout: &Layout, index: usize, bytes: &[u8]) -> bool {
 
 /// Adds the missing data shards to `parts`, which has the same pages of at least k shards. The code works on columns of 64
 /// bytes, so any range of pages decodes on its own.
-pub(super) fn restore(layout: &Layout, parts: &mut BTreeMap<usize, Bytes>) -> Option<()> {
+pub(super) fn restore(layout: &Layout, parts: &mut SortedMap<usize, Bytes>) -> Option<()> {
     let (data_shards, len) = (
         usize::from(layout.data_shards),
         parts.values().next()?.len(),

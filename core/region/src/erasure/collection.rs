@@ -1,7 +1,6 @@
 //! Decides when a holder must ask a region which of its shards are garbage.
 
-use alloc::collections::BTreeMap;
-
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::place::{Place, Places};
 use polyfs_schema::planted;
@@ -10,7 +9,7 @@ use polyfs_schema::shard::ReleaseCount;
 /// The regions whose shards on this node all had owners at some release count. Counts only trigger checks, so a stale one
 /// can delay a deletion but never cause one.
 #[derive(Debug, Default)]
-pub struct CheckedRegions(BTreeMap<GroupId, (Places, ReleaseCount)>);
+pub struct CheckedRegions(SortedMap<GroupId, (Places, ReleaseCount)>);
 
 impl CheckedRegions {
     /// Whether the region may have released a shard since its last check.

@@ -1,8 +1,8 @@
 //! Tracks slow and unreachable holders, so that only the first read waits for one.
 
-use alloc::collections::BTreeMap;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
@@ -19,7 +19,7 @@ pub struct HolderHealth {
     /// A moving average over all holders, so that the reader's own slow link is blamed on none of them.
     latency: Duration,
     /// The time of each slow holder's next trial; `None` during a trial.
-    slow: BTreeMap<NodeId, Option<Instant>>,
+    slow: SortedMap<NodeId, Option<Instant>>,
 }
 
 impl HolderHealth {

@@ -1,8 +1,9 @@
 //! What a mount remembers about sealed blocks between reads.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::erasure::{Layout, ReadReply, SealedRead};
 use polyfs_schema::ids::{Fence, SessionId};
 use polyfs_schema::old_pages::PageMask;
@@ -40,7 +41,7 @@ impl LayoutKey {
 /// follows all writes to the file, so any write changes the key (P8).
 #[derive(Debug, Default)]
 pub struct LayoutCache {
-    layouts: BTreeMap<ChunkName, (Validity, Layout)>,
+    layouts: SortedMap<ChunkName, (Validity, Layout)>,
     oldest_first: VecDeque<ChunkName>,
 }
 
@@ -86,7 +87,7 @@ impl LayoutCache {
 
 /// The first and the latest failure of each block that is unreadable at present.
 #[derive(Debug, Default)]
-pub struct Outages(BTreeMap<ChunkName, (Instant, Instant)>);
+pub struct Outages(SortedMap<ChunkName, (Instant, Instant)>);
 
 impl Outages {
     /// Records a read that began at `began` and has failed. Returns how long the block has been unreadable.

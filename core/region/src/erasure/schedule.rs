@@ -1,9 +1,10 @@
 //! Decides when a region's leader scans its records, probes its holders and runs tasks, and how large a task is.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::erasure::ShardId;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::request::ChunkState;
@@ -63,7 +64,7 @@ pub struct Schedule {
     backoff: Duration,
     shards: u64,
     /// When to probe each holder.
-    probe_at: BTreeMap<NodeId, Instant>,
+    probe_at: SortedMap<NodeId, Instant>,
     missing: BTreeSet<ShardId>,
 }
 

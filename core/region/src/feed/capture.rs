@@ -1,9 +1,9 @@
 //! Derives change records from the writes of a log entry, so that no operation can bypass the change log.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use polyfs_collections::SortedSet;
 use polyfs_schema::command::{Applied, Command, CommandBody};
 use polyfs_schema::feed::{Link, LoggedChange, Writer};
 use polyfs_schema::ids::{SessionId, VolumeId};
@@ -43,9 +43,9 @@ pub(crate) fn logged(
 struct Effects {
     changes: Vec<(VolumeId, LoggedChange)>,
     /// New inodes, for which the record of their entry is enough.
-    created: BTreeSet<Ino>,
-    written: BTreeSet<Ino>,
-    fenced: BTreeSet<Ino>,
+    created: SortedSet<Ino>,
+    written: SortedSet<Ino>,
+    fenced: SortedSet<Ino>,
 }
 
 impl Effects {

@@ -2,9 +2,9 @@
 //!
 //! It ignores intents and directory leases: whatever they commit later is in the log.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedSet;
 use polyfs_schema::feed::{FeedQuery, FeedReply, Link, PAGE_BYTES, PAGE_RECORDS};
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
@@ -22,7 +22,7 @@ fn directories(
     state: &dyn KvRead,
     held: Places,
     query: &FeedQuery,
-) -> Result<(Places, BTreeSet<Ino>), KvError> {
+) -> Result<(Places, SortedSet<Ino>), KvError> {
     let scan = |places, limit| {
         let (from, to) = key::kind_in(Kind::Fragment, places);
         state.scan(&from, &to, limit)
@@ -35,7 +35,7 @@ fn directories(
         .get(DIRECTORIES_MAX - 1)
         .and_then(|(key, _)| key::place_of(key));
     places.end = last.map_or(held.end, |it| held.end.min(it.bucket().places().end));
-    let mut dirs = BTreeSet::new();
+    let mut dirs = SortedSet::new();
     for (key, value) in scan(places, usize::MAX)? {
         if Fragment::from_stored(&value)?.volume == query.volume {
             dirs.extend(key::number(&key, 0).map(Ino));
@@ -57,7 +57,7 @@ pub(super) fn page(
             root = Some(*dir);
         }
     }
-    let buckets: BTreeSet<Bucket> = dirs.iter().map(|dir| dir.bucket()).collect();
+    let buckets: SortedSet<Bucket> = dirs.iter().map(|dir| dir.bucket()).collect();
     let (mut links, mut budget, mut bytes) = (Vec::new(), PAGE_RECORDS, 0);
     for cells in buckets.iter().filter_map(|it| places.overlap(it.places())) {
         let (start, end) = key::kind_in(Kind::Entry, cells);

@@ -1,8 +1,8 @@
 //! The requests that met an intent, and wait for the outcome of its transaction (P7).
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::planted;
 use polyfs_schema::request::Refusal;
 use polyfs_schema::txn::TxnId;
@@ -13,7 +13,7 @@ use super::port::Token;
 
 /// For each transaction, the tokens of its waiters in rising order.
 #[derive(Debug, Default)]
-pub(super) struct Blocked(BTreeMap<TxnId, Vec<Token>>);
+pub(super) struct Blocked(SortedMap<TxnId, Vec<Token>>);
 
 impl Blocked {
     /// Adds a waiter. Returns whether it is the first for this transaction.

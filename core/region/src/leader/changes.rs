@@ -3,10 +3,10 @@
 //! A proposal waits for recalled views, and for those that an earlier leader may have granted. `views` records the holders,
 //! and `invalidation` determines which inodes an entry changes.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::command::Command;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Aside, LeaseKind, LeaseSerial, Recall, RecallKind};
@@ -33,7 +33,7 @@ struct Held {
     command: Command,
     payload: Bytes,
     /// The recalled views that it still waits for.
-    recalled: BTreeSet<ViewKey>,
+    recalled: SortedSet<ViewKey>,
     /// Whether it also waits for views that earlier leaders may have granted.
     awaits_inherited: bool,
 }
@@ -42,7 +42,7 @@ struct Held {
 ///
 /// In its methods, `inherited` tells whether views granted by an earlier leader may still be in use.
 #[derive(Debug, Default)]
-pub(super) struct Changes(BTreeMap<Token, Held>);
+pub(super) struct Changes(SortedMap<Token, Held>);
 
 impl Changes {
     /// Recalls the conflicting views, and proposes the change once they are gone. Until it is applied, other clients get no
@@ -89,7 +89,7 @@ impl Changes {
         let is_ready = |_: &Token, held: &mut Held| {
             held.recalled.is_empty() && !(held.awaits_inherited && inherited)
         };
-        for (token, mut held) in self.0.extract_if(.., is_ready) {
+        for (token, mut held) in self.0.remove_if(.., is_ready) {
             held.command.time = held.command.time.max(env.now.wall);
             env.emit(Output::Propose {
                 token,

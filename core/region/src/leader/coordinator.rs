@@ -11,12 +11,12 @@
 //! A transaction never waits while it holds an intent. A conflict aborts it, and a new attempt with its own ID starts after a
 //! random backoff.
 
-use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_schema::command::{Applied, CommandBody, TxnFailure};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Renewal, SessionId};
@@ -60,7 +60,7 @@ pub(super) enum Obstacle {
 /// The transactions that this leader is running.
 #[derive(Debug, Default)]
 pub(super) struct Coordinator {
-    txns: BTreeMap<TxnId, Txn>,
+    txns: SortedMap<TxnId, Txn>,
 }
 
 impl Coordinator {
@@ -220,7 +220,7 @@ impl Coordinator {
 
     /// Sends `steps` to the regions that must prepare them.
     fn prepare(&mut self, env: &mut Env, txn: TxnId, stage: Stage, steps: Vec<Step>) {
-        let mut by_places: BTreeMap<Places, Vec<Step>> = BTreeMap::new();
+        let mut by_places: SortedMap<Places, Vec<Step>> = SortedMap::new();
         for step in steps {
             by_places.entry(step.places()).or_default().push(step);
         }

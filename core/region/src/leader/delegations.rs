@@ -3,9 +3,9 @@
 //! The holders are replicated, and are checked again after each applied entry. The waiters are not: after a failover their
 //! clients retry, which also repeats the recall.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::command::CommandBody;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::limits::LOCKS_AWAITED;
@@ -30,7 +30,7 @@ struct Recalled {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Delegations(BTreeMap<Delegated, Recalled>);
+pub(super) struct Delegations(SortedMap<Delegated, Recalled>);
 
 impl Delegations {
     /// Recalls a delegation, and holds the request until it is returned.

@@ -1,9 +1,9 @@
 //! The leader's part in directory leases: when it withholds or recalls one (P12). The leases themselves are replicated.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::command::{Applied, CommandBody};
 use polyfs_schema::deferred::{DeferredOp, DeferredReply};
 use polyfs_schema::error::FsError;
@@ -39,7 +39,7 @@ const HEADROOM: Usage = Usage {
 /// The reasons to withhold leases that only this leader knows.
 #[derive(Debug, Default)]
 pub(super) struct Directories {
-    withheld_until: BTreeMap<Bucket, Instant>,
+    withheld_until: SortedMap<Bucket, Instant>,
 }
 
 impl Directories {

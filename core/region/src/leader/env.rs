@@ -1,10 +1,11 @@
 //! What every component of a leader uses: its identity, the time, its outstanding jobs and its output queues.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_schema::command::{Command, CommandBody, Descriptor};
 use polyfs_schema::ids::{GroupId, Renewal, SessionId};
 use polyfs_schema::level::Level;
@@ -52,12 +53,12 @@ pub(super) struct Env {
     /// The longest round trip to another replica.
     pub(super) round_trip: Duration,
     pub(super) is_disk_full: bool,
-    jobs: BTreeMap<Token, Job>,
+    jobs: SortedMap<Token, Job>,
     last_token: Token,
     outputs: VecDeque<Output>,
     source_reads: VecDeque<(Token, DataQuery)>,
     /// The coordinator's era for each unanswered prepare, unless it is the first era. The response removes the entry.
-    prepare_eras: BTreeMap<Asker, Era>,
+    prepare_eras: SortedMap<Asker, Era>,
     rng: SplitMix64,
 }
 
@@ -78,11 +79,11 @@ impl Env {
             position: None,
             round_trip: Duration::ZERO,
             is_disk_full: false,
-            jobs: BTreeMap::new(),
+            jobs: SortedMap::new(),
             last_token: Token(0),
             outputs: VecDeque::new(),
             source_reads: VecDeque::new(),
-            prepare_eras: BTreeMap::new(),
+            prepare_eras: SortedMap::new(),
             rng: SplitMix64::seed_from_u64(seed | 1),
         }
     }

@@ -1,9 +1,9 @@
 //! Holds back requests from a later era until the region has entered it, and keeps each transaction in one era (P13).
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::command::{Applied, CommandBody};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::kv::{KvError, KvRead};
@@ -48,7 +48,7 @@ pub(super) enum EraCheck {
 /// One leader's raises in progress.
 #[derive(Debug, Default)]
 pub(super) struct EraGate {
-    raises: BTreeMap<VolumeId, Raise>,
+    raises: SortedMap<VolumeId, Raise>,
 }
 
 impl EraGate {

@@ -1,9 +1,9 @@
 //! The work that a leader has started and not yet completed.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_schema::attr::Attr;
 use polyfs_schema::command::CommandBody;
 use polyfs_schema::erasure::AttemptId;
@@ -86,7 +86,7 @@ pub(super) struct Query {
     /// A result that was read past intents, held until their transactions are known to be undecided.
     pub(super) tentative: Option<Tentative>,
     /// The inodes whose exclusive holder was asked to flush for this query, with their attributes at that time.
-    pub(super) flushed: BTreeMap<Ino, Attr>,
+    pub(super) flushed: SortedMap<Ino, Attr>,
     /// When it last began to wait for a flush.
     pub(super) flush_since: Option<Instant>,
 }
@@ -106,7 +106,7 @@ impl Query {
             asker,
             request,
             tentative: None,
-            flushed: BTreeMap::new(),
+            flushed: SortedMap::new(),
             flush_since: None,
         }
     }

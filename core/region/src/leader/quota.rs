@@ -2,10 +2,10 @@
 //!
 //! Apply cannot check, because usage spans regions and is not replicated.
 
-use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::command::{Command, CommandBody};
 use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::kv::{KvError, KvRead};
@@ -41,14 +41,14 @@ pub(super) struct QuotaGate {
     /// Without one, nothing is limited.
     source: Option<Arc<dyn QuotaSource>>,
     /// The growth of proposals that are not applied yet.
-    reserved: BTreeMap<Token, (VolumeId, Usage)>,
+    reserved: SortedMap<Token, (VolumeId, Usage)>,
     /// When each operation first failed to fit.
-    waiting: BTreeMap<(SessionId, Option<SlotUse>), Instant>,
+    waiting: SortedMap<(SessionId, Option<SlotUse>), Instant>,
     /// The last refusal in each volume.
-    refused: BTreeMap<VolumeId, Instant>,
+    refused: SortedMap<VolumeId, Instant>,
     /// The bytes left when a write into holes was last refused. Its chunks stay stored but uncharged, so no more holes are
     /// allocated in that volume until it has more free space.
-    stranded: BTreeMap<VolumeId, u64>,
+    stranded: SortedMap<VolumeId, u64>,
 }
 
 impl QuotaGate {

@@ -3,10 +3,10 @@
 //!
 //! This module sets the pace. The lists of garbage and orphans are replicated.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::command::CommandBody;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::{KvError, KvRead};
@@ -131,7 +131,7 @@ impl Reclaim {
     }
 
     fn check_orphans(&mut self, env: &mut Env, state: &dyn KvRead) -> Result<(), KvError> {
-        let mut by_session: BTreeMap<SessionId, Vec<Ino>> = BTreeMap::new();
+        let mut by_session: SortedMap<SessionId, Vec<Ino>> = SortedMap::new();
         let orphans = orphan::list_after(state, self.orphan_cursor, ORPHANS_PER_STEP)?;
         let is_last_page = orphans.len() < ORPHANS_PER_STEP;
         self.orphan_cursor = orphans

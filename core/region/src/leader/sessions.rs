@@ -1,7 +1,6 @@
 //! What a leader knows about sessions beyond the replicated state: their renewal numbers, and which ones are ending.
 
-use alloc::collections::{BTreeMap, BTreeSet};
-
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::{Renewal, SessionId};
 use polyfs_schema::planted;
 
@@ -14,9 +13,9 @@ struct Renewals {
 
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
-    renewals: BTreeMap<SessionId, Renewals>,
+    renewals: SortedMap<SessionId, Renewals>,
     /// The master has declared these sessions over. They get no more grants.
-    ending: BTreeSet<SessionId>,
+    ending: SortedSet<SessionId>,
 }
 
 impl Sessions {

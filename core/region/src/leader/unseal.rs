@@ -2,11 +2,11 @@
 //!
 //! The block is read like the source of a copy. Apply checks its attempt and hash, so an outdated read changes nothing.
 
-use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_schema::command::{Applied, CommandBody};
 use polyfs_schema::erasure::{AttemptId, ErasureOp, ErasureReply};
 use polyfs_schema::kv::{KvError, KvRead};
@@ -27,7 +27,7 @@ const WAITING_MAX: usize = 128;
 
 /// The writes that wait for each chunk, in the order of their arrival.
 #[derive(Debug, Default)]
-pub(super) struct UnsealGate(BTreeMap<ChunkName, Vec<Incoming>>);
+pub(super) struct UnsealGate(SortedMap<ChunkName, Vec<Incoming>>);
 
 impl UnsealGate {
     /// Returns an admitted data operation, unless it waits for an unseal or has got its response.

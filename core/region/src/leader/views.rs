@@ -11,10 +11,10 @@
 //! Views are small and numerous, so they are short-lived. A client uses none that is older than [`VIEW_LIFE`], and the
 //! table drops older ones in two generations.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::limits::{LEASE_RENEWAL, LEASE_TERM, VIEW_LIFE, VIEWS_PER_SESSION};
 use polyfs_schema::place::{Bucket, Ino, Place};
@@ -55,7 +55,7 @@ struct PendingChange {
 
 /// Maps each view to the generation in which its holder requested it. It is flat because most inodes have one holder: a map
 /// per inode would take five times the memory.
-type Holders = BTreeMap<ViewKey, u64>;
+type Holders = SortedMap<ViewKey, u64>;
 
 /// All views of one region.
 #[derive(Debug, Default)]
@@ -65,20 +65,20 @@ pub(super) struct ViewTable {
     /// Views granted in the period before that.
     old: Holders,
     /// How many views each session was granted since the table last aged.
-    granted: BTreeMap<SessionId, usize>,
+    granted: SortedMap<SessionId, usize>,
     ages_at: Instant,
     /// When each session's views expire, by this machine's clock.
-    terms: BTreeMap<SessionId, Instant>,
+    terms: SortedMap<SessionId, Instant>,
     /// When each session's latest request arrived.
-    last_request: BTreeMap<SessionId, Instant>,
+    last_request: SortedMap<SessionId, Instant>,
     /// Outstanding recalls, each with the latest serial at the time it was sent.
-    recalls: BTreeMap<ViewKey, LeaseSerial>,
-    changing: BTreeMap<Ino, BTreeMap<Token, PendingChange>>,
+    recalls: SortedMap<ViewKey, LeaseSerial>,
+    changing: SortedMap<Ino, SortedMap<Token, PendingChange>>,
     /// The inodes that each proposal changes.
-    changed_by: BTreeMap<Token, Vec<Ino>>,
+    changed_by: SortedMap<Token, Vec<Ino>>,
     /// Proposals with an unknown outcome, each with the latest token at that time. Once a later proposal is applied, the
     /// unknown one can no longer commit.
-    unresolved: BTreeMap<Token, Token>,
+    unresolved: SortedMap<Token, Token>,
     last: LeaseSerial,
 }
 
@@ -168,8 +168,8 @@ impl ViewTable {
         self.old.range(all.clone()).chain(self.young.range(all))
     }
 
-    fn holders(&self, ino: Ino) -> BTreeMap<SessionId, u64> {
-        let mut holders: BTreeMap<SessionId, u64> = BTreeMap::new();
+    fn holders(&self, ino: Ino) -> SortedMap<SessionId, u64> {
+        let mut holders: SortedMap<SessionId, u64> = SortedMap::new();
         for ((_, session), generation) in self.of(ino) {
             let latest = holders.entry(*session).or_default();
             *latest = (*latest).max(*generation);
@@ -189,8 +189,8 @@ impl ViewTable {
         now: Instant,
         ino: Ino,
         is_exempt: impl Fn(SessionId, u64) -> bool,
-    ) -> (BTreeSet<ViewKey>, Vec<(ViewKey, LeaseSerial)>) {
-        let (mut waits, mut out) = (BTreeSet::new(), Vec::new());
+    ) -> (SortedSet<ViewKey>, Vec<(ViewKey, LeaseSerial)>) {
+        let (mut waits, mut out) = (SortedSet::new(), Vec::new());
         if planted!("view_not_recalled") {
             return (waits, out);
         }
@@ -222,8 +222,8 @@ impl ViewTable {
         token: Token,
         inos: &[Ino],
         by: Requester<'_>,
-    ) -> (BTreeSet<ViewKey>, Vec<(ViewKey, LeaseSerial)>) {
-        let (mut waits, mut out) = (BTreeSet::new(), Vec::new());
+    ) -> (SortedSet<ViewKey>, Vec<(ViewKey, LeaseSerial)>) {
+        let (mut waits, mut out) = (SortedSet::new(), Vec::new());
         for ino in inos {
             let (waited, recalls) = self.recall(now, *ino, |session, generation| {
                 by.invalidates_itself(*ino, session, generation)
@@ -459,7 +459,7 @@ mod tests {
             },
         );
         let (waits, recalls) = table.begin_change(at(1), Token(1), &[dir()], a);
-        assert_eq!(waits, BTreeSet::from([(dir(), B)]));
+        assert_eq!(waits, SortedSet::from([(dir(), B)]));
         let serial = LeaseSerial { term: 7, number: 2 };
         assert_eq!(recalls, [((dir(), B), serial)]);
         // Another change by the same client needs no further recall.
@@ -479,7 +479,7 @@ mod tests {
         assert!(table.may_grant(dir(), b));
         // A change by B recalls A's view, which was never recalled.
         let (waits, _) = table.begin_change(at(2), Token(3), &[dir()], b);
-        assert_eq!(waits, BTreeSet::from([(dir(), A)]));
+        assert_eq!(waits, SortedSet::from([(dir(), A)]));
     }
 
     #[test]
@@ -499,7 +499,7 @@ mod tests {
             aside: &given_up,
         };
         let (waits, _) = table.begin_change(at(1), Token(1), &[dir()], late);
-        assert_eq!(waits, BTreeSet::from([(dir(), A), (dir(), B)]));
+        assert_eq!(waits, SortedSet::from([(dir(), A), (dir(), B)]));
         let now = Requester {
             session: A,
             aside: &later,
@@ -526,7 +526,7 @@ mod tests {
             aside: &own,
         };
         let (waits, _) = table.begin_change(at(1), Token(1), &[dir(), later], a);
-        assert_eq!(waits, BTreeSet::from([(dir(), B), (later, B)]));
+        assert_eq!(waits, SortedSet::from([(dir(), B), (later, B)]));
         assert_eq!(table.on_all_invalidated(B, 1), [(dir(), B)]);
         assert!(table.is_used_by(B, at(2)));
         assert_eq!(table.on_all_invalidated(B, 2), [(later, B)]);

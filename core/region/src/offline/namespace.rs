@@ -3,12 +3,12 @@
 //! Entries without an inode are removed, inodes without a path move to `lost+found`, and link counts, parents and
 //! fragments are recomputed. No inode is deleted.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::attr::{FileKind, NewInode};
 use polyfs_schema::key::Kind;
 use polyfs_schema::kv::{Kv as _, KvError};
@@ -25,9 +25,9 @@ struct Tree<'d, 'a> {
     repairs: &'d mut Repairs,
     salt: Salt,
     /// The inodes that were not deleted.
-    inodes: BTreeMap<Ino, Inode>,
+    inodes: SortedMap<Ino, Inode>,
     /// For each named inode, the directory and key of one entry.
-    names: BTreeMap<Ino, (Ino, Vec<u8>)>,
+    names: SortedMap<Ino, (Ino, Vec<u8>)>,
     paths: Paths,
 }
 
@@ -39,7 +39,7 @@ pub(super) fn repair(
     salt: Salt,
     repairs: &mut Repairs,
 ) -> Result<Paths, KvError> {
-    let (mut inodes, mut entries) = (BTreeMap::new(), Vec::new());
+    let (mut inodes, mut entries) = (SortedMap::new(), Vec::new());
     let mut paths = Paths::new(volumes.iter().map(|(_, volume)| volume.root).collect());
     for (label, volume) in volumes
         .iter()
@@ -58,7 +58,7 @@ pub(super) fn repair(
         }
     }
     inodes.retain(|_, inode| inode.nlink > 0);
-    let names = BTreeMap::new();
+    let names = SortedMap::new();
     let mut tree = Tree {
         meta,
         repairs,
@@ -125,8 +125,8 @@ impl Tree<'_, '_> {
     }
 
     fn break_cycles(&mut self) -> Result<(), KvError> {
-        let mut visited = BTreeSet::new();
-        let directories: BTreeSet<Ino> = self.names.values().map(|(dir, _)| *dir).collect();
+        let mut visited = SortedSet::new();
+        let directories: SortedSet<Ino> = self.names.values().map(|(dir, _)| *dir).collect();
         for mut dir in directories {
             let mut walk = Vec::new();
             while let Some((parent, _)) = self.names.get(&dir).filter(|_| visited.insert(dir)) {
@@ -214,15 +214,15 @@ impl Tree<'_, '_> {
 
     fn recount(&mut self) -> Result<(), KvError> {
         // The fragment beside a directory's inode has the default ACL that programs see.
-        let mut acls = BTreeMap::new();
+        let mut acls = SortedMap::new();
         for (dir, _) in self.inodes.iter().filter(|(_, inode)| is_directory(inode)) {
             let home = at(self.meta, dir.place())?;
             let fragment = entry::fragment(&home.state, home.region.places, *dir)?;
             acls.extend(fragment.and_then(|it| Some((*dir, it.default_acl?))));
         }
-        let (mut links, mut parents) = (BTreeMap::<Ino, u32>::new(), BTreeMap::new());
+        let (mut links, mut parents) = (SortedMap::<Ino, u32>::new(), SortedMap::new());
         for draft in self.meta.iter_mut() {
-            let mut counts = BTreeMap::new();
+            let mut counts = SortedMap::new();
             for (key, value) in all(&draft.state, Kind::Entry, draft.region.places)? {
                 let (dir, entry) = (ino_in(&key)?, decode::<Entry>(&value)?);
                 *counts.entry(dir).or_default() += 1;
@@ -250,9 +250,9 @@ impl Tree<'_, '_> {
 /// A region has one fragment for each live directory whose bucket it overlaps, and no other.
 fn recount_fragments(
     draft: &mut Draft<'_>,
-    inodes: &BTreeMap<Ino, Inode>,
-    counts: &BTreeMap<Ino, u64>,
-    acls: &BTreeMap<Ino, Bytes>,
+    inodes: &SortedMap<Ino, Inode>,
+    counts: &SortedMap<Ino, u64>,
+    acls: &SortedMap<Ino, Bytes>,
 ) -> Result<(), KvError> {
     let (state, places) = (&mut draft.state, draft.region.places);
     for (key, _) in all(state, Kind::Fragment, places)? {

@@ -1,9 +1,9 @@
 //! Turns inode numbers into paths, for reports.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::attr::{FileKind, Name};
 use polyfs_schema::place::Ino;
 
@@ -13,18 +13,18 @@ use crate::entry::Entry;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Paths {
     roots: Vec<Ino>,
-    labels: BTreeMap<Ino, Name>,
-    names: BTreeMap<Ino, (Ino, Name)>,
+    labels: SortedMap<Ino, Name>,
+    names: SortedMap<Ino, (Ino, Name)>,
 }
 
 impl Paths {
     /// Paths start at these directories.
     #[must_use]
     pub const fn new(roots: Vec<Ino>) -> Self {
-        let names = BTreeMap::new();
+        let names = SortedMap::new();
         Self {
             roots,
-            labels: BTreeMap::new(),
+            labels: SortedMap::new(),
             names,
         }
     }
@@ -67,7 +67,7 @@ impl Paths {
     }
 
     fn prefix(&self, mut ino: Ino) -> Vec<u8> {
-        let (mut parts, mut visited) = (Vec::new(), BTreeSet::new());
+        let (mut parts, mut visited) = (Vec::new(), SortedSet::new());
         while let Some((dir, name)) = self.names.get(&ino).filter(|_| visited.insert(ino)) {
             parts.push(name.clone());
             ino = *dir;

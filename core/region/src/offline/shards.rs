@@ -2,9 +2,10 @@
 //!
 //! A stale replica does not know where shards were rebuilt or moved. Without this, their holders would delete them.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::erasure::{Block, Layout, Shard};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::key::{self, Kind};
@@ -20,7 +21,7 @@ use crate::record;
 #[derive(Default)]
 pub struct SurvivingShards {
     /// By owner and index.
-    listed: BTreeMap<(ChunkName, u8), Vec<Shard>>,
+    listed: SortedMap<(ChunkName, u8), Vec<Shard>>,
     /// Survivors without a list are taken to hold what the layouts say.
     unlisted: BTreeSet<NodeId>,
     /// Whether any region has a sealed block.

@@ -1,8 +1,7 @@
 //! Divides the versions of directory fragments when a split divides their bucket.
 
-use alloc::collections::BTreeMap;
-use alloc::collections::btree_map::Entry;
-
+use polyfs_collections::Entry;
+use polyfs_collections::SortedMap;
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError};
 use polyfs_schema::place::{Ino, Place, Places};
@@ -33,7 +32,7 @@ pub(crate) fn split_fragments(
     };
     // Earlier points of the same split have put fragments only beyond `places`.
     let (from, to) = key::kind_in(Kind::Fragment, bucket);
-    let mut counts = BTreeMap::new();
+    let mut counts = SortedMap::new();
     for pair in state.scan(&version::bound(&from), &version::bound(&to), usize::MAX)? {
         let Version {
             live,

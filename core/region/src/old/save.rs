@@ -1,10 +1,10 @@
 //! Saves the records that a log entry changes while a snapshot still reads them.
 
-use alloc::collections::BTreeMap;
-use alloc::collections::btree_map::Entry;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use polyfs_collections::Entry;
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
@@ -22,7 +22,7 @@ use crate::volume_boundary::volume_of;
 const ERAS_CHECKED: usize = 4;
 
 /// The values of records before their first change.
-type Before = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+type Before = SortedMap<Vec<u8>, Option<Vec<u8>>>;
 
 /// Makes a change to a metadata region without affecting any snapshot. The change must not raise an era as well.
 pub(crate) fn preserving<T>(
@@ -46,10 +46,10 @@ pub(crate) fn preserving<T>(
 fn save_all(
     state: &mut dyn Kv,
     before: Before,
-    mut eras: BTreeMap<VolumeId, RegionEra>,
+    mut eras: SortedMap<VolumeId, RegionEra>,
 ) -> Result<(), KvError> {
     let ino = |key: &[u8]| Ino(key::number(key, 0).unwrap_or_default());
-    let mut volumes = BTreeMap::new();
+    let mut volumes = SortedMap::new();
     for (key, value) in &before {
         let volume = match value {
             Some(value) if key[0] == Kind::Inode as u8 => Inode::from_stored(value)?.volume,

@@ -1,9 +1,9 @@
 //! Applies the operations that raise an era and delete the versions that no snapshot reads.
 
-use alloc::collections::BTreeMap;
-use alloc::collections::btree_map::Entry;
 use alloc::vec::Vec;
 
+use polyfs_collections::Entry;
+use polyfs_collections::SortedMap;
 use polyfs_schema::command::Applied;
 use polyfs_schema::kv::{Kv, KvError};
 use polyfs_schema::request::{Answer, MetaReply, Space};
@@ -53,7 +53,7 @@ fn sweep(state: &mut dyn Kv, cursor: &[u8]) -> Result<Option<Vec<u8>>, KvError> 
         false => version::ALL.0.to_vec(),
     };
     let batch = state.scan(&from, &version::ALL.1, BATCH)?;
-    let (mut previous, mut eras) = (version::parse(cursor), BTreeMap::new());
+    let (mut previous, mut eras) = (version::parse(cursor), SortedMap::new());
     for pair in &batch {
         let Version { live, era, record } = Version::decode(pair)?;
         let known = match eras.entry(record.volume) {

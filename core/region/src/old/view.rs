@@ -1,9 +1,9 @@
 //! A metadata region's state at a snapshot.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_schema::key;
 use polyfs_schema::kv::{KvError, KvRead, Pair};
 use polyfs_schema::request::ChunkName;
@@ -39,7 +39,7 @@ impl<'a> SnapshotView<'a> {
         let versions = self
             .state
             .scan(&version::bound(from), &version::bound(&end), size)?;
-        let mut merged: BTreeMap<_, _> = live
+        let mut merged: SortedMap<_, _> = live
             .into_iter()
             .map(|(key, value)| (key, Some(value)))
             .collect();

@@ -1,9 +1,9 @@
 //! Applies the log entries that seal and unseal chunks and replace shards. A late or repeated one never changes a read.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use polyfs_collections::SortedSet;
 use polyfs_schema::erasure::{
     AttemptId, Block, ContentHash, ErasureOp, ErasureReply, Layout, Pending, Replacement,
     SHARDS_MAX, Stage,
@@ -67,7 +67,7 @@ pub(crate) fn apply(
 }
 
 fn are_distinct<T: Ord>(items: impl IntoIterator<Item = T>) -> bool {
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     items.into_iter().all(|it| seen.insert(it))
 }
 

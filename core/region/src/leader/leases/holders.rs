@@ -3,10 +3,10 @@
 //! The set is replicated, so that the next leader knows which sessions to wait for. A session must be admitted to it before
 //! its first grant.
 
-use alloc::collections::btree_map::Entry;
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use polyfs_collections::Entry;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::command::{Applied, CommandBody};
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::key::{self, Kind};
@@ -19,15 +19,15 @@ use crate::leader::sessions::Sessions;
 
 #[derive(Debug)]
 pub(crate) struct Holders {
-    admitted: BTreeSet<SessionId>,
+    admitted: SortedSet<SessionId>,
     /// Sessions whose admission is proposed, with the queries that wait for it.
-    admitting: BTreeMap<SessionId, Vec<Query>>,
+    admitting: SortedMap<SessionId, Vec<Query>>,
 }
 
 impl Holders {
     pub(super) fn load(state: &dyn KvRead) -> Result<Self, KvError> {
         let (from, to) = key::all_of(Kind::Admitted);
-        let mut admitted = BTreeSet::new();
+        let mut admitted = SortedSet::new();
         for (key, _) in state.scan(&from, &to, usize::MAX)? {
             let id = key.get(1..9).and_then(|bytes| bytes.try_into().ok());
             let id = id.ok_or_else(|| KvError::Corrupt("a session's key is too short".into()))?;
@@ -35,11 +35,11 @@ impl Holders {
         }
         Ok(Self {
             admitted,
-            admitting: BTreeMap::new(),
+            admitting: SortedMap::new(),
         })
     }
 
-    pub(super) const fn admitted(&self) -> &BTreeSet<SessionId> {
+    pub(super) const fn admitted(&self) -> &SortedSet<SessionId> {
         &self.admitted
     }
 

@@ -9,10 +9,10 @@
 //!                        └───────── their terms expire ───────▶ serves; fences each unsettled inode on first use
 //! ```
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::{Fence, SessionId};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::limits::{ASSERTION_GRACE, LEASE_TERM, RAFT_ELECTION_MAX};
@@ -45,7 +45,7 @@ struct GracePeriod {
     vacancy: Duration,
     /// Sessions that have sent anything. They are alive and may have dirty data, so they get a whole term to reassert,
     /// however slow their connection is.
-    active: BTreeSet<SessionId>,
+    active: SortedSet<SessionId>,
 }
 
 #[derive(Debug)]
@@ -53,13 +53,13 @@ pub(crate) struct Inheritance {
     /// While it lasts, leases granted by an earlier leader may be in use.
     grace: Option<GracePeriod>,
     /// Sessions that were admitted before this term and have not reasserted. They may hold unknown leases.
-    unasserted: BTreeSet<SessionId>,
+    unasserted: SortedSet<SessionId>,
     /// Reasserted leases that this leader rejected. They are void, but their writes may be in flight.
-    rejected: BTreeSet<(Ino, SessionId)>,
+    rejected: SortedSet<(Ino, SessionId)>,
     /// Inodes that were created in this term, reasserted by their holder, or fenced.
-    settled: BTreeSet<Ino>,
+    settled: SortedSet<Ino>,
     /// Inodes whose fence is proposed, with the queries that wait for it.
-    settling: BTreeMap<Ino, Vec<Query>>,
+    settling: SortedMap<Ino, Vec<Query>>,
     /// An inode with a lower fence may have been held by a session that ended without reasserting, in any term.
     trusted_from: Fence,
 }
@@ -68,24 +68,24 @@ impl Inheritance {
     pub(super) fn new(
         env: &Env,
         state: &dyn KvRead,
-        admitted: &BTreeSet<SessionId>,
+        admitted: &SortedSet<SessionId>,
     ) -> Result<Self, KvError> {
         let unasserted = if planted!("reassertion_skipped") {
-            BTreeSet::new()
+            SortedSet::new()
         } else {
             admitted.clone()
         };
         let grace = (!unasserted.is_empty()).then(|| GracePeriod {
             began: env.now.mono,
             vacancy: env.config.vacancy,
-            active: BTreeSet::new(),
+            active: SortedSet::new(),
         });
         Ok(Self {
             grace,
             unasserted,
-            rejected: BTreeSet::new(),
-            settled: BTreeSet::new(),
-            settling: BTreeMap::new(),
+            rejected: SortedSet::new(),
+            settled: SortedSet::new(),
+            settling: SortedMap::new(),
             trusted_from: fences::trusted_from(state)?,
         })
     }

@@ -1,9 +1,9 @@
 //! Keeps a writing mark in the change feed for each exclusive lease, and retires the marks of leases that have ended.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::command::CommandBody;
 use polyfs_schema::feed::{FeedOp, Writer};
 use polyfs_schema::key;
@@ -42,7 +42,7 @@ struct Observed {
 pub(crate) struct Marks {
     /// Marks up to this time belong to the leases of earlier leaders.
     inherited_until: Timestamp,
-    observed: BTreeMap<Writer, Observed>,
+    observed: SortedMap<Writer, Observed>,
     /// Where the next review continues.
     next: Option<Writer>,
 }
@@ -51,7 +51,7 @@ impl Marks {
     pub(super) fn new(state: &dyn KvRead) -> Result<Self, KvError> {
         Ok(Self {
             inherited_until: record::read(state, "clock", &key::clock())?.unwrap_or_default(),
-            observed: BTreeMap::new(),
+            observed: SortedMap::new(),
             next: None,
         })
     }
@@ -99,7 +99,7 @@ impl Marks {
         let in_page = |it: &Writer, _: &mut Observed| {
             first <= Some(*it) && next.is_none_or(|next| *it < next)
         };
-        let mut earlier: BTreeMap<_, _> = self.observed.extract_if(.., in_page).collect();
+        let mut earlier: SortedMap<_, _> = self.observed.remove_if(.., in_page).collect();
         let (mut abandoned, mut expired) = (Vec::new(), Vec::new());
         for (writer @ Writer { ino, session }, mark) in page {
             let mut observed = earlier

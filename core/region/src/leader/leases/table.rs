@@ -3,9 +3,10 @@
 //! The table tracks holders, waiters and outstanding recalls, and alone decides conflicts. It uses no region state,
 //! messages or clock: callers report events and get the consequences as return values.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
@@ -48,7 +49,7 @@ struct Waiter {
 
 #[derive(Debug, Default)]
 struct File {
-    holders: BTreeMap<SessionId, Holder>,
+    holders: SortedMap<SessionId, Holder>,
     queue: VecDeque<Waiter>,
     /// The queries that wait for the exclusive holder to commit its changes, each with its own round.
     flushes: Vec<(u64, Ticket)>,
@@ -60,12 +61,12 @@ struct File {
 /// All leases of one region.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseTable {
-    files: BTreeMap<Ino, File>,
+    files: SortedMap<Ino, File>,
     /// A superset of the files with an outstanding recall. It is scanned after each input, and is much smaller than
     /// `files`.
-    recalled: BTreeSet<Ino>,
+    recalled: SortedSet<Ino>,
     /// When each session's leases expire, by this machine's clock.
-    terms: BTreeMap<SessionId, Instant>,
+    terms: SortedMap<SessionId, Instant>,
     last_serial: LeaseSerial,
 }
 
@@ -434,7 +435,7 @@ impl LeaseTable {
     }
 
     /// When the next recalled holder's term ends, ignoring those whose takeover is `running`.
-    pub(crate) fn next_overdue(&self, running: &BTreeSet<(Ino, SessionId)>) -> Option<Instant> {
+    pub(crate) fn next_overdue(&self, running: &SortedSet<(Ino, SessionId)>) -> Option<Instant> {
         let waited_for = self.recalled().filter(|held| !running.contains(held));
         waited_for
             .map(|(_, session)| self.terms.get(&session).copied().unwrap_or_default())

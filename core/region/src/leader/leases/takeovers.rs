@@ -1,9 +1,9 @@
 //! Tracks takeovers, and decides when one is due. A takeover fences a lease that its holder did not return.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedSet;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::limits::{LEASE_RENEWAL, LEASE_TERM, RAFT_HEARTBEAT};
 use polyfs_schema::place::Ino;
@@ -22,9 +22,9 @@ const CONFIRMATION_GAP_MAX: Duration = LEASE_RENEWAL.saturating_mul(2);
 #[derive(Debug)]
 pub(crate) struct Takeovers {
     /// The leases whose takeover is proposed.
-    running: BTreeSet<(Ino, SessionId)>,
+    running: SortedSet<(Ino, SessionId)>,
     /// Leases whose holder has asked to be fenced, because writes failed that may still arrive.
-    abandoned: BTreeSet<(Ino, SessionId)>,
+    abandoned: SortedSet<(Ino, SessionId)>,
     /// No takeover starts before this.
     retry_at: Instant,
     /// When a read index last confirmed this leadership.
@@ -34,8 +34,8 @@ pub(crate) struct Takeovers {
 impl Takeovers {
     pub(super) const fn new(now: Instant) -> Self {
         Self {
-            running: BTreeSet::new(),
-            abandoned: BTreeSet::new(),
+            running: SortedSet::new(),
+            abandoned: SortedSet::new(),
             retry_at: now,
             confirmed: now,
         }

@@ -4,10 +4,10 @@
 //! [`PROGRESS_ROUND`](polyfs_schema::limits::PROGRESS_ROUND). The leader refuses a waiter's retries as `Busy`, with a marker in the
 //! payload that changes with each report.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::limits::CLIENT_RETRY;
 use polyfs_schema::place::Ino;
@@ -21,9 +21,9 @@ use crate::leader::port::Output;
 
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
-    queries: BTreeMap<Ticket, (Ino, Query)>,
+    queries: SortedMap<Ticket, (Ino, Query)>,
     /// Those that wait for the leases of earlier leaders.
-    awaiting_grace: BTreeSet<Ticket>,
+    awaiting_grace: SortedSet<Ticket>,
     last_ticket: Ticket,
     /// Recalls of leases that are being granted. They must not overtake the responses that carry those grants.
     deferred_recalls: Vec<LeaseRecall>,
