@@ -2,13 +2,13 @@
 //!
 //! A listing from the kernel's cache brings no attributes. If lookups follow it, they are fetched in batches.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
 use fuser::{FileHandle, FopenFlags, ReplyOpen};
 use parking_lot::Mutex;
 use polyfs_client::kernel_cache::listings::{Invalidation, KernelListings, Opening};
+use polyfs_collections::SortedMap;
 use polyfs_driver::ClientHandle;
 use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::vfs::{Call, Handle, Outcome, Reply};
@@ -33,7 +33,7 @@ struct Prefetch {
 
 pub(crate) struct CachedListings {
     pub(crate) table: Mutex<KernelListings>,
-    prefetches: Mutex<BTreeMap<Ino, Prefetch>>,
+    prefetches: Mutex<SortedMap<Ino, Prefetch>>,
     client: ClientHandle,
     requests: Arc<Requests>,
     numbers: Numbers,
@@ -144,7 +144,7 @@ impl CachedListings {
             prefetch.lookups_left -= 1;
             prefetch.lookups_left == 0
         };
-        let due = self.prefetches.lock().extract_if(dir..=dir, is_due).next();
+        let due = self.prefetches.lock().remove_if(dir..=dir, is_due).next();
         let Some((_, Prefetch { handle, cookie, .. })) = due else {
             return;
         };

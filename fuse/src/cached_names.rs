@@ -1,6 +1,5 @@
 //! Drives [`KernelNames`]: verifies the kernel's cached names, and withholds their directory's attributes meanwhile.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
@@ -11,6 +10,7 @@ use nix::unistd::Pid;
 use parking_lot::Mutex;
 use polyfs_client::kernel_cache::DirVersion;
 use polyfs_client::kernel_cache::names::{Check, Entry, GrantId, KernelNames, Thread};
+use polyfs_collections::SortedMap;
 use polyfs_driver::ClientHandle;
 use polyfs_schema::attr::{Attr, FileKind, Name};
 use polyfs_schema::place::Ino;
@@ -30,7 +30,7 @@ struct Withheld {
 #[derive(Default)]
 struct State {
     names: KernelNames,
-    withheld: BTreeMap<u64, Withheld>,
+    withheld: SortedMap<u64, Withheld>,
     last: u64,
 }
 
@@ -245,7 +245,7 @@ impl CachedNames {
             } = &mut *self.state.lock();
             let now = self.client.now();
             withheld
-                .extract_if(.., |_, it| names.passes(&it.check, now))
+                .remove_if(.., |_, it| names.passes(&it.check, now))
                 .collect()
         };
         for (_, withheld) in passed {

@@ -7,14 +7,15 @@
 //! RELEASE. So the next open file may go by the same name, and its SETLK may be handled first. An owner's locks on an inode
 //! therefore end with the last open file that has locked under that name: late rather than under somebody who relies on them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use fuser::{FileHandle, INodeNo, LockOwner};
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 
 /// By inode: open files, and owners that have locked through them and not closed since.
 #[derive(Debug, Default)]
-pub(crate) struct Lockers(Mutex<BTreeMap<u64, BTreeSet<(u64, u64)>>>);
+pub(crate) struct Lockers(Mutex<SortedMap<u64, BTreeSet<(u64, u64)>>>);
 
 impl Lockers {
     /// A lock is about to be asked for.

@@ -1,11 +1,11 @@
 //! Lock requests: fcntl(2), flock(2), and the locks that end with FLUSH and RELEASE.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fuser::{Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock};
 use parking_lot::Mutex;
 use polyfs_client::lock_layout::{LAST_BYTE, LockLayout};
+use polyfs_collections::SortedMap;
 use polyfs_driver::ClientHandle;
 use polyfs_schema::error::FsError;
 use polyfs_schema::vfs::{self, Call, Handle, LockRange, Outcome, Reply};
@@ -39,9 +39,9 @@ pub(crate) struct Locks {
     conflicts: Arc<Conflicts>,
     numbers: Numbers,
     lockers: Lockers,
-    flocks: Mutex<BTreeMap<Handle, Flock>>,
+    flocks: Mutex<SortedMap<Handle, Flock>>,
     /// SETLKW requests without a reply, by their IDs.
-    waits: Arc<Mutex<BTreeMap<u64, LockWait>>>,
+    waits: Arc<Mutex<SortedMap<u64, LockWait>>>,
 }
 
 /// The owner of an independent flock. The kernel's is also that of the file's OFD locks, and is reused after close. Its IDs

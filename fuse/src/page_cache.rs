@@ -3,10 +3,11 @@
 //! Decides which pages a direct write makes stale and which attribute replies must wait for it. Sends nothing to the
 //! kernel: [`crate::writes`] does.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 
 use fuser::{FileHandle, INodeNo};
 use parking_lot::{Condvar, Mutex};
+use polyfs_collections::SortedMap;
 
 use crate::worker::record::CachedHandle;
 
@@ -47,12 +48,12 @@ struct File {
     /// Counts the requests that filled pages.
     fills: u64,
     /// Page reads in flight, by their `fills` number, with their end offsets.
-    reads: BTreeMap<u64, u64>,
+    reads: SortedMap<u64, u64>,
     /// Threads that may be inside read(2), with their remaining lifetimes.
-    readers: BTreeMap<u32, u8>,
+    readers: SortedMap<u32, u8>,
     last_write: u64,
     /// Direct writes in flight, and the attribute replies held for each.
-    writes: BTreeMap<u64, (WriteRange, Vec<HeldReply>)>,
+    writes: SortedMap<u64, (WriteRange, Vec<HeldReply>)>,
 }
 
 impl File {

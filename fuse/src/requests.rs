@@ -4,12 +4,12 @@
 //! for read-ahead, for direct I/O or for an exiting process, so a thread checks on those callers.
 //! Under a keeper it also applies the crash rule to each call, and holds lock waits back during an upgrade.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 
 use fuser::{Request, RequestId};
 use parking_lot::Mutex;
 use polyfs_client::port::{CallId, Signal};
+use polyfs_collections::SortedMap;
 use polyfs_driver::{ClientHandle, Done};
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::INTERRUPT_AFTER;
@@ -106,12 +106,12 @@ impl Waiting {
     }
 }
 
-type HeldWaits = BTreeMap<RequestId, (Caller, Call, Done)>;
+type HeldWaits = SortedMap<RequestId, (Caller, Call, Done)>;
 
 /// Makes client calls that a signal can interrupt.
 pub(crate) struct Requests {
     client: ClientHandle,
-    waiting: Mutex<BTreeMap<RequestId, Waiting>>,
+    waiting: Mutex<SortedMap<RequestId, Waiting>>,
     /// Set in a worker.
     files: OnceLock<Arc<OpenFiles>>,
     /// `Some` during an upgrade.

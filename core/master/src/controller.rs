@@ -34,7 +34,7 @@ use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{CompactSort as _, SortedMap};
 pub use polyfs_schema::heartbeat::{
     Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport, ReplicaTerms, Weight,
 };
@@ -228,7 +228,7 @@ impl Controller {
 
     fn record_report(&mut self, now: Instant, state: &MasterState, report: NodeReport) {
         let NodeReport { node, mut replicas } = report;
-        replicas.sort_by_key(|held| held.group);
+        replicas.compact_sort_by_key(|held| held.group);
         let before = self.heartbeats.remove(&node).map(|(_, before)| before);
         let before = before.unwrap_or_default();
         if !led(&before).eq(led(&replicas)) {

@@ -11,7 +11,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::diagnosis::Quorum;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::messages::{HealthReason, RefusalReason};
@@ -208,7 +208,7 @@ impl ShardLedger {
             });
         }
         let mut all = Vec::from_iter(all);
-        all.sort_by_key(spare);
+        all.compact_sort_by_key(spare);
         all.truncate(QUORUMS_MAX);
         all
     }

@@ -4,6 +4,7 @@
 
 use alloc::vec::Vec;
 
+use polyfs_collections::CompactSort as _;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::command::{Applied, Command, TxnFailure};
 use polyfs_schema::key::{self, Kind};
@@ -249,7 +250,7 @@ fn drop_intents(state: &mut dyn Kv, places: Places, txn: &TxnId) -> Result<(), K
 /// entries, and loses its fragment before its inode.
 fn execute(state: &mut dyn Kv, cx: EntryContext, txn: &TxnId) -> Result<(), KvError> {
     let mut steps = intent::take(state, cx.places, txn)?;
-    steps.sort_by_key(|step| match step {
+    steps.compact_sort_by_key(|step| match step {
         Step::Create { .. } => 0,
         Step::Remove { .. } => 1,
         Step::Insert { .. } | Step::Replace { .. } => 2,

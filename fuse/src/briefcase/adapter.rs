@@ -1,6 +1,5 @@
 //! Translates FUSE requests into operations on a briefcase.
 
-use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt as _;
@@ -18,6 +17,7 @@ use fuser::{
 use nix::unistd::{getegid, geteuid};
 use parking_lot::Mutex;
 use polyfs_briefcase::{Attr, Filesystem, Ino, Kind, NAME_BYTES_MAX, SetAttr};
+use polyfs_collections::SortedMap;
 
 use crate::syncfs::IOCTL_SYNC;
 
@@ -173,9 +173,9 @@ type Listing = Vec<(Vec<u8>, Ino, Kind)>;
 pub(super) struct Adapter {
     shared: Arc<Shared>,
     /// The kernel's reference count of each inode.
-    lookups: Mutex<BTreeMap<u64, u64>>,
+    lookups: Mutex<SortedMap<u64, u64>>,
     /// By directory handle, so that offsets stay valid while entries are removed.
-    listings: Mutex<BTreeMap<u64, Listing>>,
+    listings: Mutex<SortedMap<u64, Listing>>,
 }
 
 impl Adapter {

@@ -2,12 +2,12 @@
 //!
 //! Each change is one write of an aligned slot. A slot never spans pages, so a kill cannot tear it.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
+use polyfs_collections::SortedMap;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::Handle;
 
@@ -39,10 +39,10 @@ pub(super) struct OpenFile {
 #[derive(Debug)]
 pub(super) struct Journal {
     slots: Slots,
-    files: BTreeMap<Handle, (usize, OpenFile)>,
-    unsaved: BTreeMap<Ino, usize>,
+    files: SortedMap<Handle, (usize, OpenFile)>,
+    unsaved: SortedMap<Ino, usize>,
     /// Open directories that use the kernel's cached listing.
-    listings: BTreeMap<Handle, (usize, Ino)>,
+    listings: SortedMap<Handle, (usize, Ino)>,
 }
 
 #[derive(Debug)]
@@ -87,8 +87,8 @@ impl Journal {
         let mut bytes = vec![0; usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?];
         file.read_exact_at(&mut bytes, 0)?;
         let (slots, _) = bytes.as_chunks::<8>().0.as_chunks::<4>();
-        let (mut files, mut unsaved, mut free) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
-        let mut listings = BTreeMap::new();
+        let (mut files, mut unsaved, mut free) = (SortedMap::new(), SortedMap::new(), Vec::new());
+        let mut listings = SortedMap::new();
         for (index, slot) in slots.iter().enumerate() {
             let [flags, ino, handle, reopened] = slot.map(u64::from_le_bytes);
             if flags & OPEN != 0 {

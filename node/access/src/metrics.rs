@@ -2,10 +2,10 @@
 //!
 //! The limits keep all reports within one frame.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_net::conn::Conn;
 use polyfs_schema::metrics::{Load, MountReport, MountReports, OPERATIONS};
 use polyfs_schema::time::Instant;
@@ -49,8 +49,8 @@ struct Entry {
 /// The reports at one node.
 #[derive(Default)]
 pub struct Reports {
-    mounts: BTreeMap<u64, Entry>,
-    history: BTreeMap<u128, Load>,
+    mounts: SortedMap<u64, Entry>,
+    history: SortedMap<u128, Load>,
 }
 
 impl Reports {

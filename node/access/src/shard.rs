@@ -1,6 +1,5 @@
 //! Sends requests to the holders of shards, and drives reads of sealed blocks.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +7,10 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::channel::{mpsc, oneshot};
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
+use polyfs_net::conn::Answerer;
+use polyfs_net::runtime::{Lane, Runtime};
+use polyfs_net::wire::{Call, Reply};
 use polyfs_region::erasure::{BlockRead, HolderHealth, ReadError, ReadStep};
 use polyfs_schema::erasure::{ContentHash, Layout, SealedRead, ShardId};
 use polyfs_schema::ids::{GroupId, NodeId};
@@ -18,10 +21,6 @@ use polyfs_schema::shard::{
     ShardRequest,
 };
 use polyfs_schema::time::Instant;
-
-use polyfs_net::conn::Answerer;
-use polyfs_net::runtime::{Lane, Runtime};
-use polyfs_net::wire::{Call, Reply};
 
 use crate::Access;
 
@@ -249,7 +248,7 @@ impl<R: Runtime> ShardClient<R> {
         let mut read = BlockRead::new(chunk, layout.clone(), offset, len)?;
         self.try_slow_holders(reader, chunk, layout, len);
         let (sender, mut responses) = mpsc::unbounded();
-        let (mut sent, deadline) = (BTreeMap::new(), self.now() + DEADLINE);
+        let (mut sent, deadline) = (SortedMap::new(), self.now() + DEADLINE);
         while self.now() < deadline {
             let step = self.plan(&mut read, &sent)?;
             let is_decoded = step == ReadStep::Decode;
@@ -297,7 +296,7 @@ impl<R: Runtime> ShardClient<R> {
     fn plan(
         &self,
         read: &mut BlockRead,
-        sent: &BTreeMap<NodeId, Instant>,
+        sent: &SortedMap<NodeId, Instant>,
     ) -> Result<ReadStep, ReadError> {
         let (now, mut health) = (self.now(), self.health.lock());
         for (node, at) in sent {

@@ -17,7 +17,6 @@ mod sealed_reads;
 mod snapshot;
 mod statfs;
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -31,6 +30,7 @@ use polyfs_access::{Access, LocalNode};
 use polyfs_client::port::{CallId, Input, MessageId, Output, Signal};
 use polyfs_client::{Client, ClientConfig, Notice};
 pub use polyfs_client::{ImportError, SuspendError};
+use polyfs_collections::SortedMap;
 use polyfs_net::notify::Notify;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::sessions::Route;
@@ -129,7 +129,7 @@ fn start<R: Runtime>(
     }
     let inner = Inner {
         client,
-        waiting: BTreeMap::new(),
+        waiting: SortedMap::new(),
         meter: meter::Meter::default(),
         next_call: 0,
         armed: None,
@@ -164,7 +164,7 @@ fn start<R: Runtime>(
 
 struct Inner {
     client: Client,
-    waiting: BTreeMap<CallId, (Done, Option<meter::Started>)>,
+    waiting: SortedMap<CallId, (Done, Option<meter::Started>)>,
     meter: meter::Meter,
     next_call: u64,
     /// When the timer task wakes.

@@ -1,9 +1,9 @@
 //! Measures a mount's calls. It runs under the client's lock, so a call costs two readings of the clock and a few additions.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use polyfs_access::metrics::{Clock, HELD_LOCKS_MAX, WANTED_LOCKS_MAX, label};
+use polyfs_collections::SortedMap;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::metrics::{Histogram, Load, LockUse, MountSample, OPERATIONS};
@@ -31,7 +31,7 @@ pub(super) struct Meter {
     clock: Option<Clock>,
     latencies: [Histogram; OPERATIONS.len()],
     sample: MountSample,
-    refused: BTreeMap<(Ino, LockOwner), LockRange>,
+    refused: SortedMap<(Ino, LockOwner), LockRange>,
 }
 
 impl Meter {

@@ -8,7 +8,6 @@ mod fragment;
 mod large_map;
 mod outbox;
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -17,6 +16,7 @@ use bytes::Bytes;
 use futures::channel::{mpsc, oneshot};
 use futures::future::{Either, select};
 use parking_lot::{Mutex, MutexGuard};
+use polyfs_collections::SortedMap;
 use polyfs_master::controller::MountInfo;
 use polyfs_replication::congestion::Window;
 use polyfs_schema::batch::{self, BatchedRequest};
@@ -63,7 +63,7 @@ pub trait Incoming: Send + Sync + 'static {
 /// The result of one append in a stream.
 pub type Appended = Result<Option<LogId>, AppendStop>;
 
-type Waiting = BTreeMap<u64, Answerer>;
+type Waiting = SortedMap<u64, Answerer>;
 
 /// What the handshake established.
 #[derive(Clone, Copy, Debug, Default)]
@@ -139,7 +139,7 @@ pub struct Conn {
     /// [`Incoming::closed`] has been called.
     is_close_reported: AtomicBool,
     calls: Mutex<Option<Waiting>>,
-    streams: Mutex<Option<BTreeMap<u64, mpsc::UnboundedSender<Appended>>>>,
+    streams: Mutex<Option<SortedMap<u64, mpsc::UnboundedSender<Appended>>>>,
 }
 
 impl std::fmt::Debug for Conn {
@@ -206,8 +206,8 @@ impl Conn {
             next: AtomicU64::new(1),
             closing: Notify::default(),
             is_close_reported: AtomicBool::new(false),
-            calls: Mutex::new(Some(BTreeMap::new())),
-            streams: Mutex::new(Some(BTreeMap::new())),
+            calls: Mutex::new(Some(SortedMap::new())),
+            streams: Mutex::new(Some(SortedMap::new())),
         });
         runtime.spawn(Arc::clone(&conn).send_frames(sender, Arc::clone(&incoming)));
         runtime.spawn(Arc::clone(&conn).receive_frames(receiver, incoming));

@@ -3,10 +3,10 @@
 //! Each session's route is the one on which it last sent a request. A closed route is forgotten; a recall then waits
 //! for the lease to expire.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{NodeId, SessionId};
 
 use crate::conn::Conn;
@@ -23,7 +23,7 @@ pub enum Route {
 
 /// The routes to all mounts.
 #[derive(Default)]
-pub struct Sessions(Mutex<BTreeMap<SessionId, Route>>);
+pub struct Sessions(Mutex<SortedMap<SessionId, Route>>);
 
 impl Sessions {
     /// Records the route on which a session sent a request.

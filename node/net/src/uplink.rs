@@ -1,10 +1,10 @@
 //! What the connections of a process show about its uplink, and about the peers whose uplinks carry writes.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 use polyfs_replication::forwarding::{LOG_RETENTION, WriterMatch};
 use polyfs_replication::uplink::UplinkMeter;
 use polyfs_schema::ids::NodeId;
@@ -39,7 +39,7 @@ impl Location {
 #[derive(Debug, Default)]
 pub struct Uplink {
     meter: Mutex<UplinkMeter>,
-    writers: Mutex<BTreeMap<Arc<Location>, Instant>>,
+    writers: Mutex<SortedMap<Arc<Location>, Instant>>,
     forwarded: Mutex<Option<Instant>>,
 }
 

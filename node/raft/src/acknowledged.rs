@@ -5,8 +5,7 @@
 //! that lacks an entry at or below that point has lost data, and must rejoin under a new ID (P1). Only the latest
 //! leadership is tracked: election quorums protect the entries of earlier ones.
 
-use std::collections::BTreeMap;
-
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::ReplicaId;
 use polyfs_schema::planted;
 
@@ -14,7 +13,7 @@ use super::types::{LogId, Vote};
 
 /// How far each follower has acknowledged, and to which leadership.
 #[derive(Debug, Default)]
-pub(super) struct Acknowledged(BTreeMap<ReplicaId, (Vote, LogId)>);
+pub(super) struct Acknowledged(SortedMap<ReplicaId, (Vote, LogId)>);
 
 impl Acknowledged {
     /// Records that a follower's log durably matches that of the leadership `vote` up to `matching`.

@@ -6,10 +6,11 @@
 //! nothing, but it makes openraft's read index insufficient: a read then also waits here for a quorum to answer a heartbeat
 //! that was sent after the read arrived.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures::channel::oneshot;
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::ReplicaId;
 use polyfs_schema::limits::RAFT_ELECTION_MAX;
 use polyfs_schema::planted;
@@ -30,7 +31,7 @@ pub(super) struct Confirmations(Mutex<State>);
 struct State {
     stamps: u64,
     /// The term and stamp of the latest heartbeat that each follower accepted.
-    accepted: BTreeMap<ReplicaId, (u64, Stamp)>,
+    accepted: SortedMap<ReplicaId, (u64, Stamp)>,
     /// When openraft last got a provisional acknowledgement.
     provisional: Option<Instant>,
     waiting: Vec<oneshot::Sender<()>>,

@@ -3,12 +3,12 @@
 //! A comparison pins a view when it begins, and another after each blank entry. The leader's next blank entry therefore gives
 //! all replicas a view of the same index. Views hold back freed space, so a comparison expires unless it is polled.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crc_fast::{CrcAlgorithm, checksum};
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_schema::limits::PAGE_BYTES;
 pub use polyfs_schema::scrub::{Digest, DigestProgress};
@@ -30,13 +30,13 @@ type View<R> = (Arc<StateView<<R as Runtime>::Dir>>, Holding);
 
 struct Comparison<R: Runtime> {
     polled: Instant,
-    views: BTreeMap<u64, View<R>>,
+    views: SortedMap<u64, View<R>>,
     /// `None` until the index is chosen and applied.
     progress: Option<DigestProgress>,
 }
 
 /// The comparisons of one replica, by the token that the caller chose.
-pub struct Digests<R: Runtime>(Mutex<BTreeMap<u64, Comparison<R>>>);
+pub struct Digests<R: Runtime>(Mutex<SortedMap<u64, Comparison<R>>>);
 
 fn pin<R: Runtime>(state: &GroupState<R>) -> Option<(ReplicaRecord, View<R>)> {
     let view = state.shared.db().view().ok()?;
@@ -56,7 +56,7 @@ impl<R: Runtime> Digests<R> {
         let (record, view) = pin(state).filter(|_| all.len() < COMPARISONS_MAX)?;
         let comparison = Comparison {
             polled: runtime.now().mono,
-            views: BTreeMap::from([(record.applied_index(), view)]),
+            views: SortedMap::from([(record.applied_index(), view)]),
             progress: None,
         };
         all.insert(token, comparison);

@@ -4,10 +4,11 @@
 //! in the log are applied everywhere, from the reserve if necessary. This module also tracks which peers report a full
 //! disk.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 use polyfs_schema::erasure::ErasureOp;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::request::{DataOp, RequestBody};
@@ -18,7 +19,7 @@ const FULL_FOR: Duration = Duration::from_secs(2);
 
 /// The nodes that report a disk that is full except for the reserve.
 #[derive(Debug, Default)]
-pub struct FullNodes(Mutex<BTreeMap<NodeId, Instant>>);
+pub struct FullNodes(Mutex<SortedMap<NodeId, Instant>>);
 
 impl FullNodes {
     /// Records a node's report.

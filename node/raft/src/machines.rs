@@ -2,10 +2,10 @@
 //!
 //! The master's state is stored with one key for each piece.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_master::entry::{Entry, Reply};
 use polyfs_master::state::{MasterState, Piece};
 use polyfs_region::leader::port::{Input, Output, Token};
@@ -168,7 +168,7 @@ pub fn found_master(kv: &mut dyn Kv, state: &MasterState) -> Result<(), KvError>
     Ok(())
 }
 
-fn stored(state: &MasterState) -> BTreeMap<Vec<u8>, Vec<u8>> {
+fn stored(state: &MasterState) -> SortedMap<Vec<u8>, Vec<u8>> {
     let pieces = state.pieces();
     pieces
         .map(|piece| (key(&piece), piece.to_stored()))

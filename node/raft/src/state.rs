@@ -17,7 +17,6 @@ mod replay;
 mod set_aside;
 mod sweep;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -27,6 +26,7 @@ use futures::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 use polyfs_net::log_event::{LogEvent, REPLICA_DESTROYED};
 use polyfs_net::notify::Notify;
 pub use polyfs_net::replica::ReplicaRecord;
@@ -96,9 +96,9 @@ struct Inner<R: Runtime> {
     /// The most bytes that this node offers for file data; `u64::MAX` for no limit.
     capacity: AtomicU64,
     /// Each replica's record as of the last checkpoint. Only this may be reported to openraft as a snapshot.
-    durable: Mutex<BTreeMap<GroupId, ReplicaRecord>>,
+    durable: Mutex<SortedMap<GroupId, ReplicaRecord>>,
     /// Applied indexes that were reached by a snapshot or a split, and so have no log entries behind them.
-    by_snapshot: Mutex<BTreeMap<GroupId, u64>>,
+    by_snapshot: Mutex<SortedMap<GroupId, u64>>,
     /// The recorded number of log segments. A start that finds fewer has lost some.
     log_segments: AtomicUsize,
     pending_children: children::PendingChildren,
@@ -118,7 +118,7 @@ impl<R: Runtime> SharedState<R> {
     /// # Errors
     /// If a group's record cannot be read.
     pub fn new(runtime: R, db: StateDb<R::Dir>) -> Result<Self, StoreError> {
-        let mut durable = BTreeMap::new();
+        let mut durable = SortedMap::new();
         for (group, record) in db.view()?.groups()? {
             durable.insert(group, ReplicaRecord::decode(&record)?);
         }

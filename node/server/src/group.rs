@@ -14,7 +14,6 @@ mod disk_space;
 mod load;
 mod reads;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
@@ -25,6 +24,7 @@ use openraft::ServerState;
 use openraft_rt::watch::WatchReceiver;
 use openraft_rt::{AsyncRuntime, Select3};
 use parking_lot::{Mutex, MutexGuard};
+use polyfs_collections::SortedMap;
 use polyfs_net::conn::Answerer;
 use polyfs_net::links::Links;
 use polyfs_net::runtime::Runtime;
@@ -172,7 +172,7 @@ impl<R: Runtime> Group<R> {
             last_request: Arc::clone(&last_request),
             active_at: Instant::default(),
             leadership: 0,
-            askers: BTreeMap::new(),
+            askers: SortedMap::new(),
             next_asker: 0,
             proposals: Vec::new(),
             reads: Reads::default(),
@@ -307,7 +307,7 @@ struct Driver<R: Runtime> {
     active_at: Instant,
     /// Counts the leaderships in this process. Results for earlier ones are dropped.
     leadership: u64,
-    askers: BTreeMap<Asker, Answerer>,
+    askers: SortedMap<Asker, Answerer>,
     next_asker: u64,
     proposals: Vec<(Token, GroupCommand)>,
     reads: Reads,

@@ -1,12 +1,13 @@
 //! The table of the groups on this node, and the dispatch of requests to them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use openraft::ServerState;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::{Mutex, MutexGuard};
+use polyfs_collections::SortedMap;
 use polyfs_master::controller::{LeaderReport, MemberReport};
 use polyfs_master::entry::Role;
 use polyfs_net::conn::Answerer;
@@ -70,7 +71,7 @@ pub(crate) fn leader_report<R: Runtime>(replica: &Replica<R>) -> Option<LeaderRe
 /// The groups that have a replica on this node.
 pub(crate) struct Groups<R: Runtime> {
     context: Arc<Context<R>>,
-    table: Mutex<BTreeMap<GroupId, Group<R>>>,
+    table: Mutex<SortedMap<GroupId, Group<R>>>,
     /// The groups for which a directive, a split or a deletion is running.
     busy: Mutex<BTreeSet<GroupId>>,
 }
@@ -85,7 +86,7 @@ impl<R: Runtime> Groups<R> {
     }
 
     /// Locks the table. The guard must not be held across an await.
-    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Group<R>>> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, SortedMap<GroupId, Group<R>>> {
         self.table.lock()
     }
 

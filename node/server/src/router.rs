@@ -2,7 +2,6 @@
 //!
 //! Keeps the node's copy of the region map, finds the leaders, and retries.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,6 +10,7 @@ use futures::future::{join_all, select_all};
 use openraft_rt::AsyncRuntime as _;
 use parking_lot::Mutex;
 use polyfs_access::shard::ShardClient;
+use polyfs_collections::SortedMap;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_region::leader::port::{Input, Token};
@@ -165,7 +165,7 @@ impl<R: Runtime> Router<R> {
         chunks: Vec<ChunkName>,
         eras: &[VolumeEra],
     ) -> Option<TxnReply> {
-        let mut by_region: BTreeMap<GroupId, Vec<ChunkName>> = BTreeMap::new();
+        let mut by_region: SortedMap<GroupId, Vec<ChunkName>> = SortedMap::new();
         for chunk in chunks {
             let line = self.line(Space::Data, chunk.place()).await?;
             by_region.entry(line.group).or_default().push(chunk);

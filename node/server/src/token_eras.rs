@@ -1,9 +1,9 @@
 //! Checks the eras in tokens' requests. A region that entered a future era would leave changes out of later snapshots.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 use polyfs_master::operator::{Answer, Request};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::VolumeId;
@@ -35,7 +35,7 @@ impl Bounds {
 
 /// The eras that a node knows to have begun.
 #[derive(Debug, Default)]
-pub(crate) struct TokenEras(Arc<Mutex<BTreeMap<VolumeId, Bounds>>>);
+pub(crate) struct TokenEras(Arc<Mutex<SortedMap<VolumeId, Bounds>>>);
 
 impl TokenEras {
     /// Whether the request's era is known to exist. If not, this asks the master, so that a valid retry succeeds.

@@ -3,13 +3,13 @@
 //! Drives the waypoint's state machine with connections, a clock and a state file. A connection that sends anything but
 //! a request is closed.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::channel::oneshot;
 use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 use polyfs_master::waypoint::{Config, Input, Output, Token, Waypoint};
 use polyfs_net::handshake::{self, PeerInfo};
 use polyfs_net::runtime::{
@@ -75,7 +75,7 @@ struct Service<R: Runtime> {
 
 struct Inner {
     machine: Waypoint,
-    waiting: BTreeMap<Token, oneshot::Sender<Reply>>,
+    waiting: SortedMap<Token, oneshot::Sender<Reply>>,
     next: Token,
 }
 
@@ -103,7 +103,7 @@ pub async fn serve<R: Runtime>(
         state,
         inner: Mutex::new(Inner {
             machine: Waypoint::new(machine, runtime.now()),
-            waiting: BTreeMap::new(),
+            waiting: SortedMap::new(),
             next: 0,
         }),
     });

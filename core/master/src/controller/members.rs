@@ -6,6 +6,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use polyfs_collections::CompactSort as _;
 use polyfs_schema::ids::{Epoch, ReplicaId};
 use polyfs_schema::planted;
 
@@ -292,7 +293,7 @@ fn partly_replaced(info: &GroupSurvey<'_>, current: BTreeSet<ReplicaId>) -> BTre
     let is_leaving = |voter: &ReplicaId| info.find(*voter).is_none_or(|held| !held.stays);
     let mut leaving: Vec<ReplicaId> = current.iter().copied().filter(is_leaving).collect();
     // Lost voters first, since their replacements may be on the same nodes; those that still serve last.
-    leaving.sort_by_key(|voter| info.find(*voter).map(is_healthy));
+    leaving.compact_sort_by_key(|voter| info.find(*voter).map(is_healthy));
     let is_ready = |held: &&ReplicaSurvey<'_>| {
         held.stays && !held.votes() && held.fault.is_none() && is_healthy(held)
     };

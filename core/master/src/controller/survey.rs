@@ -6,7 +6,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::limits::FIRST_REGIONS_PER_KIND;
 use polyfs_schema::planted;
@@ -243,7 +243,7 @@ impl<'a> Survey<'a> {
             }
         };
         let mut nodes: Vec<NodeSurvey<'a>> = ids.enumerate().map(survey_group).collect();
-        nodes.sort_by_key(|node| node.id);
+        nodes.compact_sort_by_key(|node| node.id);
         let mut survey = Self {
             controller,
             now,

@@ -22,7 +22,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{CompactSort as _, SortedMap};
 #[cfg(test)]
 use polyfs_schema::ids::{BootNumber, StoreId};
 use polyfs_schema::ids::{ClusterId, NodeId};
@@ -365,7 +365,7 @@ impl Join {
                     self.refused(now, Refusal::Taken(other));
                 } else if is_done {
                     let mut order: Vec<usize> = (0..self.config.waypoints.len()).collect();
-                    order.sort_by_key(|waypoint| self.reached.get(waypoint).copied());
+                    order.compact_sort_by_key(|waypoint| self.reached.get(waypoint).copied());
                     self.phase = Phase::Claiming { order, next: 0 };
                     self.last_claims = now;
                     self.advance_claims(now);
@@ -559,7 +559,7 @@ impl Join {
 
     fn sorted_waypoints(&self) -> Vec<String> {
         let mut names = self.config.waypoints.clone();
-        names.sort();
+        names.compact_sort();
         names
     }
 
@@ -745,7 +745,7 @@ impl Join {
             self.wake = now + UNLISTED_PING;
         }
         let mut listed: Vec<String> = addresses.into_iter().filter(|a| *a != own).collect();
-        listed.sort();
+        listed.compact_sort();
         listed.dedup();
         listed.truncate(PEERS_MAX);
         let Record::Member {

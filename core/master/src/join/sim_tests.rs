@@ -82,9 +82,9 @@ struct World {
     pause_interval: u64,
     state_files: bool,
     files: Vec<Option<ClusterId>>,
-    tokens: BTreeMap<u64, (usize, u64, u64)>,
+    tokens: SortedMap<u64, (usize, u64, u64)>,
     numbers: u64,
-    events: BTreeMap<(u64, u64), Event>,
+    events: SortedMap<(u64, u64), Event>,
     /// The step until which each waypoint is paused.
     waypoints_paused_until: Vec<u64>,
     /// Partitions between a node and a waypoint.
@@ -127,9 +127,9 @@ impl World {
             pause_interval,
             state_files,
             files: vec![None; waypoints],
-            tokens: BTreeMap::new(),
+            tokens: SortedMap::new(),
             numbers: 0,
-            events: BTreeMap::new(),
+            events: SortedMap::new(),
             waypoints_paused_until: vec![0; waypoints],
             waypoint_partitions: BTreeSet::new(),
             node_partitions: BTreeSet::new(),

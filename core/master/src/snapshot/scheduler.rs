@@ -6,7 +6,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::planted;
 use polyfs_schema::schedule::Interval;
@@ -91,7 +91,7 @@ impl Scheduler {
         let mut due = rules(volumes, snapshots);
         due.retain(|rule| self.is_due(now, rule));
         // A short interval must not starve the others.
-        due.sort_by_key(|rule| {
+        due.compact_sort_by_key(|rule| {
             self.latest
                 .get(&(rule.volume, rule.interval))
                 .map(|it| it.seen)
@@ -177,7 +177,7 @@ impl Scheduler {
                  keep, mut taken, ..
              }| {
                 if planted!("retention_by_clock") {
-                    taken.sort_by_key(|it| it.created);
+                    taken.compact_sort_by_key(|it| it.created);
                 }
                 taken.truncate(taken.len().saturating_sub(keep));
                 taken

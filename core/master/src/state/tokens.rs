@@ -5,6 +5,7 @@ use alloc::string::ToString as _;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::CompactSort as _;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::level::Level;
 use polyfs_schema::messages::{Action, Name};
@@ -148,7 +149,7 @@ pub fn list(state: &MasterState) -> Vec<TokenLine> {
         }
     };
     let mut lines: Vec<_> = state.tokens.iter().map(line).collect();
-    lines.sort_by_key(|line| line.created);
+    lines.compact_sort_by_key(|line| line.created);
     lines
 }
 

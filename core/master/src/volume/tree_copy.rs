@@ -8,7 +8,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::clone::{
     CloneQuery, CloneReply, EntryImage, Import, InodeImage, Layout, Listing, NewDirectory,
@@ -340,7 +340,7 @@ impl TreeCopy {
 
     /// Every copy creates the inode under the same one of its names, so that it is created once.
     fn add_linked(&mut self, source: Ino, mut other_links: Vec<Link>, image: Box<InodeImage>) {
-        other_links.sort_by_key(|(dir, entry)| (*dir, entry.cookie));
+        other_links.compact_sort_by_key(|(dir, entry)| (*dir, entry.cookie));
         let (dir, mut entry) = other_links.pop().expect("a listed file has a name");
         entry.image = Some(image);
         self.ready.push(Task::Add(

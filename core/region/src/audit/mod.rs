@@ -13,7 +13,7 @@ use alloc::format;
 use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::clone::{Base, Origin};
 #[cfg(test)]
@@ -323,7 +323,7 @@ impl Auditor {
                 .filter(|(_, origin)| origin.is_none())
                 .map(|(chunk, _)| Finding::ChunkMissing { chunk }),
         );
-        findings.sort();
+        findings.compact_sort();
         findings
     }
 
@@ -416,7 +416,7 @@ impl Auditor {
 
     fn check_map(&self, ino: Ino, inode: &Counted, findings: &mut Vec<Finding>) {
         let mut map = self.runs.get(&ino).cloned().unwrap_or_default();
-        map.sort_by_key(|run| run.first);
+        map.compact_sort_by_key(|run| run.first);
         for pair in map.windows(2) {
             if pair[0].first + pair[0].count > pair[1].first {
                 let number = pair[1].first;

@@ -3,7 +3,7 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use polyfs_collections::{SortedMap, SortedSet};
+use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::feed::{FeedQuery, FeedQueryKind, FeedReply, LoggedChange};
 use polyfs_schema::ids::{ClusterId, VolumeId};
 use polyfs_schema::key;
@@ -183,7 +183,7 @@ impl Consumer {
 
     fn finish_round(&mut self) -> Option<Batch> {
         self.stage = self.new_round();
-        self.changes.sort_by_key(|(time, _)| *time);
+        self.changes.compact_sort_by_key(|(time, _)| *time);
         let Some(replayed) = self.index.replay(&self.changes) else {
             self.restart(Rescan::Expired);
             return None;

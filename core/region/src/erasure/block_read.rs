@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use bytes::Bytes;
-use polyfs_collections::SortedMap;
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::erasure::{Layout, ShardId};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::limits::PAGE_BYTES;
@@ -154,7 +154,7 @@ impl BlockRead {
             .iter_mut()
             .filter(|it| !is_bypassed(it))
             .collect();
-        order.sort_by_key(|it| {
+        order.compact_sort_by_key(|it| {
             (
                 it.wanted.is_empty(),
                 it.held.is_empty() && it.in_flight.is_none(),

@@ -5,6 +5,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::CompactSort as _;
 use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
 use polyfs_schema::planted;
 use polyfs_schema::shard_health::{Holder, HolderState, SealPlan};
@@ -168,7 +169,7 @@ impl Roster {
         let width = self.zone_safe_width(&nodes).unwrap_or(WIDTH_MAX);
         nodes.truncate(width);
         // Only data shards serve reads, so the nodes that are usually there take turns to hold them.
-        nodes.sort_by_key(|it| (self.plan.nodes[it].is_often_away, mix(random, it.0)));
+        nodes.compact_sort_by_key(|it| (self.plan.nodes[it].is_often_away, mix(random, it.0)));
         (nodes.len() >= WIDTH_MIN).then(|| Placement {
             data_shards: u8::try_from(nodes.len() - PARITY).expect("at most 4"),
             nodes,

@@ -3,6 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use polyfs_collections::CompactSort as _;
 use polyfs_schema::erasure::{AttemptId, Block, ErasureOp, Layout, Replacement, ShardId};
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::kv::{KvError, KvRead};
@@ -215,7 +216,7 @@ impl Surveyor {
             }
         }
         // Lost shards get the spare nodes before those that a drain moves.
-        moving.sort_by_key(|it| self.is_readable(*it));
+        moving.compact_sort_by_key(|it| self.is_readable(*it));
         for (id, _) in moving {
             if let Some(node) = self
                 .roster

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use polyfs_collections::CompactSort as _;
 use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
 pub use polyfs_schema::recovery::{Edits, Extract};
 use polyfs_schema::request::ChunkName;
@@ -49,7 +50,7 @@ impl KvRead for Patch<'_> {
             .scan(from, to, limit.saturating_add(edits.clone().count()))?;
         pairs.retain(|(key, _)| !self.edits.contains_key(key));
         pairs.extend(edits.filter_map(|(key, value)| Some((key.clone(), value.clone()?))));
-        pairs.sort();
+        pairs.compact_sort();
         pairs.truncate(limit);
         Ok(pairs)
     }

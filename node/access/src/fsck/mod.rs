@@ -16,9 +16,10 @@ mod shards;
 mod snapshots;
 mod volumes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_net::runtime::Runtime;
 use polyfs_region::audit::{self, Census, Finding};
 use polyfs_region::offline::Paths;
@@ -316,7 +317,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
             .into_iter()
             .partition(|found| !found.subjects().is_empty());
         report.findings.extend(sure);
-        let mut pending: BTreeMap<Finding, u32> = racy.into_iter().map(|f| (f, 0)).collect();
+        let mut pending: SortedMap<Finding, u32> = racy.into_iter().map(|f| (f, 0)).collect();
         for _ in 0..ROUNDS {
             if pending.is_empty() {
                 return Ok(());
@@ -329,7 +330,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
                 let mut subjects = found.subjects().into_iter();
                 subjects.all(|subject| !unsettled.contains(&subject))
             };
-            let mut next: BTreeMap<Finding, u32> = BTreeMap::new();
+            let mut next: SortedMap<Finding, u32> = SortedMap::new();
             for (suspect, _) in pending.iter().filter(|(suspect, _)| !is_settled(suspect)) {
                 next.insert(suspect.clone(), 0);
             }
@@ -353,7 +354,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         subjects: BTreeSet<Ino>,
     ) -> Result<(Vec<Finding>, BTreeSet<Ino>), FsckError> {
         let mut census = Census::of(subjects.clone());
-        let mut before = BTreeMap::new();
+        let mut before = SortedMap::new();
         for subject in &subjects {
             let records = self.reader.records_of(*subject).await?;
             for (key, value) in &records {

@@ -2,10 +2,11 @@
 //!
 //! A shard counts as missing only if its block has the same layout before and after the probe.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
+use polyfs_collections::SortedMap;
 use polyfs_net::runtime::Runtime;
 use polyfs_region::audit::Finding;
 use polyfs_schema::erasure::{Layout, ShardId};
@@ -21,7 +22,7 @@ use crate::volume::erasure;
 
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 
-type Suspects = BTreeMap<ChunkName, (Layout, Vec<Finding>)>;
+type Suspects = SortedMap<ChunkName, (Layout, Vec<Finding>)>;
 
 /// With `verify`, the holders read each shard. Otherwise they report only damage that they already know.
 pub(super) async fn check<R: Runtime>(
@@ -93,7 +94,7 @@ impl<R: Runtime> Prober<R> {
     }
 
     async fn suspects(&mut self, page: Vec<(ChunkName, Layout)>) -> Suspects {
-        let mut by_node: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
+        let mut by_node: SortedMap<NodeId, Vec<ShardId>> = SortedMap::new();
         for (id, node) in page
             .iter()
             .flat_map(|(chunk, layout)| layout.holders(*chunk))
@@ -105,7 +106,7 @@ impl<R: Runtime> Prober<R> {
             .iter()
             .map(|(node, ids)| self.probe(*node, ids))
             .collect();
-        let (responses, mut states) = (join_all(probes).await, BTreeMap::new());
+        let (responses, mut states) = (join_all(probes).await, SortedMap::new());
         for ((node, ids), response) in by_node.into_iter().zip(responses) {
             self.unreachable.extend(response.is_none().then_some(node));
             states.extend(ids.into_iter().zip(response.unwrap_or_default()));
@@ -122,7 +123,7 @@ impl<R: Runtime> Prober<R> {
 fn judge(
     chunk: ChunkName,
     layout: &Layout,
-    states: &BTreeMap<ShardId, ChunkState>,
+    states: &SortedMap<ShardId, ChunkState>,
 ) -> Vec<Finding> {
     let (mut findings, mut intact, needed) = (Vec::new(), 0, layout.data_shards);
     for (id, node) in layout.holders(chunk) {

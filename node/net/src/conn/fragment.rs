@@ -1,8 +1,9 @@
 //! Splits bulk frames into fragments and reassembles them. A frame that fits one fragment is not copied.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
+use polyfs_collections::SortedMap;
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::limits::{
     FRAME_HEADER_BYTES_MAX, FRAME_PAYLOAD_BYTES_MAX, SEND_QUEUE_BYTES_MAX,
@@ -66,7 +67,7 @@ impl Fragmenter {
 /// The incomplete frames received on one connection.
 #[derive(Debug, Default)]
 pub struct Reassembler {
-    partial: BTreeMap<u64, (Fragment, BytesMut)>,
+    partial: SortedMap<u64, (Fragment, BytesMut)>,
     reserved: usize,
 }
 

@@ -1,11 +1,12 @@
 //! The leader's side of payload forwarding: tracks a group's append streams and applies [`polyfs_replication::forwarding`] to them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 use polyfs_net::conn::{Appended, Channel, Conn};
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{AppendStop, Refused};
@@ -31,11 +32,11 @@ const LAN_ROUND_TRIP: Duration = Duration::from_millis(5);
 /// The followers of one group that have an open stream.
 #[derive(Default)]
 pub(super) struct Chain {
-    members: BTreeMap<ReplicaId, Member>,
+    members: SortedMap<ReplicaId, Member>,
     /// When each suspension ends.
-    suspended: BTreeMap<ReplicaId, Instant>,
+    suspended: SortedMap<ReplicaId, Instant>,
     /// Each follower's recent failed fetches, and when they are forgotten.
-    failed_fetches: BTreeMap<ReplicaId, (u32, Instant)>,
+    failed_fetches: SortedMap<ReplicaId, (u32, Instant)>,
 }
 
 impl Chain {

@@ -3,10 +3,10 @@
 //! The log is synced before the state (P10, rules 2 and 4), while entries continue to be applied. The node decides when
 //! a checkpoint is due.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_schema::ids::GroupId;
 use polyfs_store::disk::DiskError;
@@ -109,10 +109,10 @@ impl<R: Runtime> SharedState<R> {
     async fn make(
         &self,
         plan: CheckpointPlan<R::Dir>,
-        by_snapshot: BTreeMap<GroupId, u64>,
+        by_snapshot: SortedMap<GroupId, u64>,
         log: &SharedLog<R>,
-    ) -> Result<(Checkpoint, BTreeMap<GroupId, ReplicaRecord>), CheckpointError> {
-        let mut durable = BTreeMap::new();
+    ) -> Result<(Checkpoint, SortedMap<GroupId, ReplicaRecord>), CheckpointError> {
+        let mut durable = SortedMap::new();
         for (group, record) in plan.groups() {
             durable.insert(*group, ReplicaRecord::decode(record)?);
         }
@@ -135,10 +135,10 @@ impl<R: Runtime> SharedState<R> {
     /// Publishes each replica's durable record, except for replicas that were removed or replaced meanwhile.
     async fn settle(
         &self,
-        mut durable: BTreeMap<GroupId, ReplicaRecord>,
+        mut durable: SortedMap<GroupId, ReplicaRecord>,
     ) -> Result<(), StoreError> {
         let _turn = self.inner.turn.lock().await;
-        let now: BTreeMap<_, _> = self.records()?.into_iter().collect();
+        let now: SortedMap<_, _> = self.records()?.into_iter().collect();
         durable.retain(|group, record| {
             let now = now.get(group);
             now.is_some_and(|now| now.replica == record.replica)

@@ -3,9 +3,10 @@
 //! They are then listed until the node opens them. Nothing else knows of them before a checkpoint has made them
 //! durable: after a crash the split is applied again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 use polyfs_net::notify::Notify;
 use polyfs_net::runtime::Runtime;
 use polyfs_region::split::Newborn;
@@ -35,7 +36,7 @@ pub struct PendingChild {
 /// The child replicas that wait to be opened.
 #[derive(Debug, Default)]
 pub struct PendingChildren {
-    waiting: Mutex<BTreeMap<GroupId, PendingChild>>,
+    waiting: Mutex<SortedMap<GroupId, PendingChild>>,
     notify: Notify,
 }
 

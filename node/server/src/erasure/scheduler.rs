@@ -1,6 +1,5 @@
 //! Tracks the data regions that this node leads, keeps their reports current, and gives them turns.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +7,7 @@ use futures::StreamExt as _;
 use futures::channel::mpsc;
 use openraft_rt::{AsyncRuntime as _, Select2};
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 use polyfs_net::runtime::Runtime;
 use polyfs_region::erasure::{Pacer, Roster};
 use polyfs_schema::ids::GroupId;
@@ -24,9 +24,9 @@ struct Scheduler<R: Runtime> {
     node: Arc<ErasureContext<R>>,
     roster: Roster,
     pacer: Arc<Mutex<Pacer>>,
-    waiting: BTreeMap<GroupId, LedRegion<R>>,
+    waiting: SortedMap<GroupId, LedRegion<R>>,
     /// The regions in a turn, with their numbers of shards.
-    running: BTreeMap<GroupId, u64>,
+    running: SortedMap<GroupId, u64>,
     finished: mpsc::UnboundedSender<(GroupId, LedRegion<R>)>,
 }
 
@@ -37,8 +37,8 @@ pub(crate) async fn run<R: Runtime>(node: Arc<ErasureContext<R>>) {
         node: Arc::clone(&node),
         roster: Roster::default(),
         pacer: Arc::default(),
-        waiting: BTreeMap::new(),
-        running: BTreeMap::new(),
+        waiting: SortedMap::new(),
+        running: SortedMap::new(),
         finished,
     };
     while !node.context.is_stopped() {

@@ -3,10 +3,9 @@
 //! Counts the voters with free space, and transfers leadership to one of them. [`polyfs_raft::full`] defines which
 //! requests need space.
 
-use std::collections::BTreeMap;
-
 use openraft_rt::Instant as _;
 use openraft_rt::watch::WatchReceiver as _;
+use polyfs_collections::SortedMap;
 use polyfs_master::controller::CATCH_UP_ENTRIES;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::full;
@@ -67,7 +66,7 @@ impl<R: Runtime> Driver<R> {
     ///
     /// Without a quorum of them, payloads would wait for space, and so would the later entries that free it. One full
     /// disk of three stops nothing, since the others form a quorum.
-    fn voters_with_space(&self) -> BTreeMap<ReplicaId, u64> {
+    fn voters_with_space(&self) -> SortedMap<ReplicaId, u64> {
         let full = self.full_nodes.all(self.runtime.now().mono);
         let (group, own) = (self.replica.group(), self.replica.id());
         let metrics = self.replica.metrics();
@@ -98,7 +97,7 @@ impl<R: Runtime> Driver<R> {
 
     /// Transfers leadership to a voter with free space that is nearly caught up. Clients wait meanwhile, because this
     /// leader serves nothing until the next one starts.
-    fn transfer_leadership(&self, to: &BTreeMap<ReplicaId, u64>) -> Refusal {
+    fn transfer_leadership(&self, to: &SortedMap<ReplicaId, u64>) -> Refusal {
         // The applied membership may name voters that are now learners, and would never campaign.
         if !to
             .keys()

@@ -2,11 +2,11 @@
 //!
 //! The placement rules are in [`polyfs_master::controller`].
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 use polyfs_master::controller::{Directive, Input, Output, ReplicaTerms};
 use polyfs_master::entry::{Entry, Reply as Applied};
 use polyfs_master::operator::{Answer, Order};
@@ -163,7 +163,7 @@ impl<R: Runtime> ControllerDriver<R> {
                 continue;
             };
             shards::poll(&self.leader, &self.shard_reporter);
-            let mut directives: BTreeMap<NodeId, Vec<Directive>> = BTreeMap::new();
+            let mut directives: SortedMap<NodeId, Vec<Directive>> = SortedMap::new();
             let mut entries = Vec::new();
             for output in outputs {
                 match output {

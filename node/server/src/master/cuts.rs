@@ -1,8 +1,9 @@
 //! The snapshots that one master is taking.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_master::snapshot::{Cut, CutAction};
 use polyfs_master::state::MasterState;
 use polyfs_schema::ids::{SessionId, VolumeId};
@@ -19,7 +20,7 @@ const ABANDONED: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 pub(crate) struct Cuts {
     /// Each with the time at which its sender last asked.
-    pub(super) running: BTreeMap<VolumeId, (Cut, Instant)>,
+    pub(super) running: SortedMap<VolumeId, (Cut, Instant)>,
     /// Sessions whose mounts have closed them, and so send nothing more.
     closed: BTreeSet<SessionId>,
 }

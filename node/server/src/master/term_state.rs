@@ -1,8 +1,9 @@
 //! The volatile state of one master. Nothing here is replicated: each master rebuilds it from heartbeats.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_master::controller::{Controller, Liveness};
 use polyfs_master::mirrors::MirrorLocks;
 use polyfs_master::peers::PeerIndex;
@@ -31,7 +32,7 @@ pub(crate) struct TermState {
     pub(crate) shards: ShardLedger,
     pub(crate) cuts: Cuts,
     /// The regions that have recorded the end of each session.
-    pub(super) over_at: BTreeMap<SessionId, BTreeSet<GroupId>>,
+    pub(super) over_at: SortedMap<SessionId, BTreeSet<GroupId>>,
     pub(super) peers: PeerIndex,
     /// The time and result of the last check of free space.
     space_check: Option<(Instant, bool)>,
@@ -45,7 +46,7 @@ impl TermState {
             volumes: VolumeView::default(),
             shards: ShardLedger::default(),
             cuts: Cuts::default(),
-            over_at: BTreeMap::new(),
+            over_at: SortedMap::new(),
             peers: PeerIndex::default(),
             space_check: None,
         }

@@ -1,7 +1,8 @@
 //! The volatile state of one master's volumes: their usage, their mounts and their running copies.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use polyfs_collections::SortedMap;
 use polyfs_master::state::MasterState;
 use polyfs_master::volume::UsageLedger;
 use polyfs_schema::ids::{SessionId, VolumeId};
@@ -16,7 +17,7 @@ pub(crate) struct VolumeView {
     pub(super) ledger: UsageLedger,
     /// The version of the region map that the ledger has.
     map_version: u64,
-    pub(super) hosts: BTreeMap<SessionId, String>,
+    pub(super) hosts: SortedMap<SessionId, String>,
     /// The clones that have a copier.
     pub(super) copying: BTreeSet<VolumeId>,
 }

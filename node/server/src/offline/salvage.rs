@@ -2,10 +2,11 @@
 //!
 //! Memory holds one chunk, one page of entries for each level of the current path, and the numbers of the visited inodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 
+use polyfs_collections::SortedMap;
 use polyfs_raft::machines;
 use polyfs_region::offline::{self, InodeRecord, Patch};
 use polyfs_schema::attr::{Attr, FileKind, Name};
@@ -130,7 +131,7 @@ impl<'a, K: Disk> Salvage<'a, K> {
     }
 }
 
-fn volumes<K: Disk>(sources: &[Source<'_, K>]) -> BTreeMap<String, Ino> {
+fn volumes<K: Disk>(sources: &[Source<'_, K>]) -> SortedMap<String, Ino> {
     let masters = sources
         .iter()
         .filter(|it| it.summary.group == GroupId::MASTER);
@@ -142,7 +143,7 @@ fn volumes<K: Disk>(sources: &[Source<'_, K>]) -> BTreeMap<String, Ino> {
             .into_iter()
             .map(|(name, it)| (name, it.root))
             .collect(),
-        None => BTreeMap::from([("default".into(), bootstrap::ROOT)]),
+        None => SortedMap::from([("default".into(), bootstrap::ROOT)]),
     }
 }
 

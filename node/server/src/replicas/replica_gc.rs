@@ -3,10 +3,10 @@
 //! A successor on this node, or the master's status, shows when that is. Replicas whose records a start found damaged
 //! are kept, since the extents that they refer to are unknown.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 use polyfs_master::controller::LOST_AFTER;
 use polyfs_net::replica::ReplicaRecord;
 use polyfs_net::runtime::Runtime;
@@ -27,7 +27,7 @@ pub(crate) struct ReplicaGc<R: Runtime> {
     master_client: Arc<MasterClient<R>>,
     lifecycle: Arc<Lifecycle<R>>,
     /// The retired replicas whose data is still on disk.
-    pending: Mutex<BTreeMap<(GroupId, ReplicaId), ReplicaRecord>>,
+    pending: Mutex<SortedMap<(GroupId, ReplicaId), ReplicaRecord>>,
 }
 
 impl<R: Runtime> ReplicaGc<R> {

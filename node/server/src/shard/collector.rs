@@ -3,11 +3,12 @@
 //! Only a linearizable read that began after a shard was stored can delete it. Between such reads, the collector polls the
 //! regions' release counters, which wakes no Raft group.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use polyfs_collections::SortedMap;
 use polyfs_net::runtime::Runtime;
 use polyfs_region::erasure::CheckedRegions;
 use polyfs_schema::erasure::{Ownership, ShardId};
@@ -98,8 +99,8 @@ async fn poll<R: Runtime>(
     service: &ShardService<R>,
     regions: &[RegionLine],
     round: usize,
-) -> BTreeMap<GroupId, ReleaseCount> {
-    let mut by_node: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
+) -> SortedMap<GroupId, ReleaseCount> {
+    let mut by_node: SortedMap<NodeId, Vec<GroupId>> = SortedMap::new();
     for region in regions {
         if let Some(turn) = round.checked_rem(region.replicas.len()) {
             by_node
