@@ -16,7 +16,7 @@ use polyfs_net::frame::{Decoder, FrameError, MAGIC, Prefix};
 use polyfs_net::runtime::{
     Frame, FrameReceiver, FrameSender, Listener, Net, NetError, Shortcut, Tried,
 };
-use polyfs_schema::limits::GREETING_BYTES_MAX;
+use polyfs_schema::limits::HANDSHAKE_BYTES_MAX;
 use polyfs_schema::security::{Principal, PublicKey, TlsMode};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::runtime::Handle;
@@ -570,7 +570,7 @@ impl Reader {
                 return Err(HandshakeError::Plaintext);
             } else if is_first && !matches!(self.ciphertext[0], HANDSHAKE_RECORD | ALERT_RECORD) {
                 return Err(NetError::from(FrameError::Magic).into());
-            } else if self.handshake_bytes > GREETING_BYTES_MAX {
+            } else if self.handshake_bytes > HANDSHAKE_BYTES_MAX {
                 return Err(NetError::from(FrameError::TooLarge).into());
             }
             if let Err(error) = channel.decrypt(&mut self.ciphertext, &mut self.buffer, usize::MAX)

@@ -18,7 +18,7 @@ use polyfs_master::controller::MountInfo;
 use polyfs_schema::codec;
 use polyfs_schema::ids::{ClusterId, GroupId, NodeId, ReplicaId};
 use polyfs_schema::level::{Level, Levels, UnknownLevel};
-use polyfs_schema::limits::{GREETING_BYTES_MAX, GREETINGS_MAX, REQUEST_DEADLINE};
+use polyfs_schema::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKES_MAX, REQUEST_DEADLINE};
 use polyfs_schema::planted;
 use polyfs_schema::security::{Principal, SecurityReport, TlsMode};
 use polyfs_schema::time::Instant;
@@ -530,7 +530,7 @@ impl<R: Runtime> Links<R> {
             let waiting = Arc::new(());
             while !links.inner.stopped.load(Ordering::Acquire) {
                 match listener.accept().await {
-                    Ok(_) if Arc::strong_count(&waiting) > GREETINGS_MAX => {
+                    Ok(_) if Arc::strong_count(&waiting) > HANDSHAKES_MAX => {
                         tracing::warn!("too many pending handshakes; closing a connection");
                     }
                     Ok((sender, receiver, from)) => {
@@ -570,7 +570,7 @@ impl<R: Runtime> Links<R> {
         mut receiver: impl FrameReceiver,
         from: &str,
     ) -> Result<(), NetError> {
-        receiver.expect_small(GREETING_BYTES_MAX);
+        receiver.expect_small(HANDSHAKE_BYTES_MAX);
         let (hello, info) = match Message::of(receiver.receive().await?) {
             Ok((Message::Hello(hello), payload)) => (hello, PeerInfo::decode(&payload)?),
             Ok((Message::Ask { .. }, _)) => {

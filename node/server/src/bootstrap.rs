@@ -3,7 +3,8 @@
 //! The first node writes the regions and then the master's group, whose presence shows that the bootstrap is complete.
 //! Each step is durable and idempotent, so an interrupted bootstrap resumes.
 
-use polyfs_collections::SortedMap;
+use std::collections::BTreeMap;
+
 use polyfs_master::state::{Founder, MasterState};
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::machines;
@@ -116,7 +117,7 @@ async fn create_group<R: Runtime>(
         None => node.create_replica(group, *id, fill).await?,
     };
     if !replica.raft().is_initialized().await.unwrap_or(false) {
-        let members = SortedMap::from([(id.0, ())]);
+        let members = BTreeMap::from([(id.0, ())]);
         // A concurrent initialisation has the same result.
         if let Err(error) = replica.raft().initialize(members).await {
             tracing::info!(%group, %error, "group is already initialised");

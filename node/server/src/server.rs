@@ -93,8 +93,8 @@ impl<R: Runtime> Server<R> {
     ) -> Result<(), Refused> {
         let mut streams = self.streams.lock();
         let (sender, replica, fetcher) = match streams.entry((from.number(), stream)) {
-            std::collections::btree_map::Entry::Occupied(open) => open.into_mut(),
-            std::collections::btree_map::Entry::Vacant(free) => {
+            polyfs_collections::Entry::Occupied(open) => open.into_mut(),
+            polyfs_collections::Entry::Vacant(free) => {
                 let replica = self.replica(from, &ends)?;
                 free.insert((replica.open_stream(Arc::clone(from), stream), replica, None))
             }

@@ -1,10 +1,10 @@
 //! Reports the usage of a node's metadata regions to the master, and receives the quotas in return.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use openraft_rt::{AsyncRuntime as _, Select2};
 use polyfs_access::volume::{IDLE_REPORT_INTERVAL, REPORT_INTERVAL};
-use polyfs_collections::SortedMap;
 use polyfs_master::operator::{Answer, Request};
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::replica::Replica;
@@ -50,7 +50,7 @@ impl<R: Runtime> UsageReporter<R> {
     pub(crate) async fn run(self: Arc<Self>) {
         let runtime = self.context.runtime();
         // The applied index of each region that the master is known to have.
-        let mut delivered = SortedMap::new();
+        let mut delivered = BTreeMap::new();
         let (mut due, mut master) = (Instant::default(), None);
         while !self.context.is_stopped() {
             let woken = R::Async::select2(
@@ -119,7 +119,7 @@ fn measure<R: Runtime>(replica: &Replica<R>) -> Option<(GroupId, LedRegion)> {
     Some((replica.group(), LedRegion { counter, reported }))
 }
 
-fn report(led: &SortedMap<GroupId, LedRegion>, delivered: &SortedMap<GroupId, u64>) -> UsageReport {
+fn report(led: &BTreeMap<GroupId, LedRegion>, delivered: &BTreeMap<GroupId, u64>) -> UsageReport {
     let (mut report, mut rows) = (UsageReport::default(), 0);
     for (group, LedRegion { reported, .. }) in led {
         report.led.insert(*group, reported.index);

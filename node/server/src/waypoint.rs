@@ -19,7 +19,7 @@ use polyfs_net::wire::{HelloRefusal, Message};
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::level::Levels;
-use polyfs_schema::limits::{GREETING_BYTES_MAX, GREETINGS_MAX};
+use polyfs_schema::limits::{HANDSHAKE_BYTES_MAX, HANDSHAKES_MAX};
 use polyfs_schema::security::Principal;
 use polyfs_schema::security::policy::waypoint_permits;
 use polyfs_schema::stored::Stored;
@@ -149,7 +149,7 @@ impl<R: Runtime> Service<R> {
         let open = Arc::new(());
         loop {
             match listener.accept().await {
-                Ok(_) if Arc::strong_count(&open) > GREETINGS_MAX => {
+                Ok(_) if Arc::strong_count(&open) > HANDSHAKES_MAX => {
                     tracing::warn!("too many connections; closing one");
                 }
                 Ok((sender, receiver, from)) => {
@@ -195,7 +195,7 @@ impl<R: Runtime> Service<R> {
         sender: &mut impl FrameSender,
         receiver: &mut impl FrameReceiver,
     ) -> Result<(), NetError> {
-        receiver.expect_small(GREETING_BYTES_MAX);
+        receiver.expect_small(HANDSHAKE_BYTES_MAX);
         let (request, info) = match Message::of(receiver.receive().await?) {
             Ok((
                 Message::Ask {

@@ -6,47 +6,50 @@
 use super::Finding;
 use crate::workspace::{Package, Workspace};
 
-/// Each crate of ours, and which of ours it may depend on.
-const ALLOWED: &[(&str, &[&str])] = &[
-    ("polyfs-core", &[]),
-    ("polyfs-model", &["core"]),
-    ("polyfs-store", &["core"]),
-    ("polyfs-node", &["core", "store"]),
-    ("polyfs-runtime-tokio", &["node", "store", "core"]),
-    ("polyfs-runtime-sim", &["node", "store", "core"]),
-    ("polyfs-fuse", &["node", "core", "briefcase"]),
-    ("polyfs-docker", &[]),
-    ("polyfs-console", &[]),
-    ("polyfs-mirror", &[]),
-    ("polyfs-remotes", &["mirror"]),
-    ("polyfs-briefcase", &["mirror"]),
-    (
-        "polyfs-cli",
-        &[
-            "core",
-            "store",
-            "node",
-            "runtime-tokio",
-            "fuse",
-            "docker",
-            "mirror",
-            "remotes",
-            "briefcase",
-            "console",
-        ],
-    ),
-    (
-        "polyfs-sim-tests",
-        &["runtime-sim", "node", "store", "model", "core", "timeline"],
-    ),
-    ("polyfs-processes", &[]),
-    ("polyfs-timeline", &[]),
-    ("polyfs-jepsen", &["model", "core", "processes", "timeline"]),
-    (
-        "polyfs-fuzz",
-        &["core", "store", "node", "model", "mirror", "briefcase"],
-    ),
-    ("polyfs-xtask", &["processes"]),
+/// Each crate of ours, and which of ours it may depend on, without the prefix `polyfs-`. Keep the server's crates free
+/// of `client` and `driver`, and all but the commands free of `args`: an edit there would rebuild the node.
+#[rustfmt::skip]
+const ALLOWED: &[(&str, &str)] = &[
+    ("cli", "cli-support commands fuse mount runtime-tokio store"),
+    ("args", "master schema"),
+    ("commands", "access args briefcase cli-support connect console daemon docker driver fuse master mirror mirror-runner mount net recovery region runtime-tokio schema"),
+    ("connect", "access client driver net runtime-tokio schema"),
+    ("daemon", "access net raft recovery runtime-tokio schema server store"),
+    ("mount", "access cli-support client connect driver fuse net runtime-tokio schema"),
+    ("cli-support", "net schema"),
+    ("console", ""),
+    ("core", "client decoders master recovery region replication schema"),
+    ("client", "collections schema"),
+    ("collections", ""),
+    ("master", "collections schema"),
+    ("recovery", "master region schema"),
+    ("region", "collections schema"),
+    ("replication", "schema"),
+    ("schema", ""),
+    ("docker", ""),
+    ("fuse", "briefcase client collections driver schema"),
+    ("decoders", "master recovery schema"),
+    ("fuzz", "args briefcase client decoders master mirror model net raft region schema server store"),
+    ("model", "client master region schema"),
+    ("processes", ""),
+    ("seeds", ""),
+    ("timeline", ""),
+    ("jepsen", "client model processes schema timeline"),
+    ("node", "access driver net raft schema server"),
+    ("access", "collections master net region schema"),
+    ("driver", "access client collections master net region schema"),
+    ("net", "collections master region replication schema store"),
+    ("raft", "collections master net region replication schema store"),
+    ("server", "access collections master net raft recovery region replication schema store"),
+    ("runtime-sim", "net schema store"),
+    ("runtime-tokio", "net schema store"),
+    ("sim-tests", "client master model node region runtime-sim schema store timeline"),
+    ("store", "schema"),
+    ("briefcase", "mirror"),
+    ("mirror", ""),
+    ("remotes", "mirror"),
+    ("mirror-runner", "access briefcase cli-support client connect driver fuse master mirror net region remotes runtime-tokio schema"),
+    ("xtask", "processes"),
 ];
 
 /// Crates of others that only some of ours may name.
@@ -56,7 +59,12 @@ const AT_HOME: &[(&str, &[&str], &str)] = &[
         &[
             "runtime-tokio",
             "runtime-sim",
-            "cli",
+            "cli-support",
+            "commands",
+            "connect",
+            "daemon",
+            "mount",
+            "mirror-runner",
             "docker",
             "remotes",
             "console",
@@ -90,6 +98,9 @@ const AT_HOME: &[(&str, &[&str], &str)] = &[
     ),
 ];
 
+/// Crates that keep the released paths, for users outside the workspace.
+const FACADES: &[&str] = &["polyfs-core", "polyfs-node"];
+
 /// Executors that a crate generic over `Runtime` may test itself with.
 const EXECUTORS: &[&str] = &["tokio", "openraft-rt-tokio"];
 
@@ -117,7 +128,10 @@ fn check_package(workspace: &Workspace, package: &Package, findings: &mut Vec<Fi
             text,
         });
     };
-    let Some((_, allowed)) = ALLOWED.iter().find(|(name, _)| *name == package.name) else {
+    let Some((_, allowed)) = ALLOWED
+        .iter()
+        .find(|(name, _)| *name == folder(&package.name))
+    else {
         report(
             "name",
             format!(
@@ -127,6 +141,7 @@ fn check_package(workspace: &Workspace, package: &Package, findings: &mut Vec<Fi
         );
         return;
     };
+    let allowed: Vec<&str> = allowed.split_whitespace().collect();
     for dependency in &package.dependencies {
         let name = dependency.name.as_str();
         let development = dependency.kind.as_deref() == Some("dev");
@@ -157,18 +172,17 @@ fn check_package(workspace: &Workspace, package: &Package, findings: &mut Vec<Fi
     }
 }
 
-/// A development dependency must not reach back to the crate itself (its types would exist twice), and core has none
-/// of ours: what needs the model is tested from the model's side.
+/// A development dependency must not reach back to the crate itself (its types would exist twice), nor be a facade.
 fn check_development(
     workspace: &Workspace,
     package: &Package,
     name: &str,
     report: &mut impl FnMut(&str, String),
 ) {
-    if package.name == "polyfs-core" {
+    if FACADES.contains(&name) {
         report(
             name,
-            format!("core's tests use core alone; a test that needs {name} lives in model/tests"),
+            format!("{name} only re-exports: depend on the crate that defines the item"),
         );
     } else if reaches(workspace, name, &package.name) {
         report(
@@ -247,9 +261,9 @@ mod tests {
     #[test]
     fn arrows_that_go_the_right_way_pass() {
         let found = findings(vec![
-            package("polyfs-core", &[("serde", None)]),
-            package("polyfs-store", &[("polyfs-core", None), ("redb", None)]),
-            package("polyfs-model", &[("polyfs-core", None)]),
+            package("polyfs-schema", &[("serde", None)]),
+            package("polyfs-store", &[("polyfs-schema", None), ("redb", None)]),
+            package("polyfs-model", &[("polyfs-schema", None)]),
         ]);
         assert_eq!(found, Vec::<String>::new());
     }
@@ -257,22 +271,23 @@ mod tests {
     #[test]
     fn arrows_that_go_the_wrong_way_are_found() {
         let found = findings(vec![
-            package("polyfs-core", &[("polyfs-model", Some("dev"))]),
-            package("polyfs-store", &[("polyfs-node", Some("dev"))]),
+            package("polyfs-core", &[]),
+            package("polyfs-schema", &[("polyfs-core", Some("dev"))]),
+            package("polyfs-store", &[("polyfs-net", Some("dev"))]),
             package(
-                "polyfs-node",
+                "polyfs-net",
                 &[
                     ("polyfs-store", None),
                     ("polyfs-model", None),
                     ("tokio", None),
                 ],
             ),
-            package("polyfs-model", &[("polyfs-core", None)]),
+            package("polyfs-model", &[("polyfs-schema", None)]),
             package("polyfs-new", &[]),
         ]);
         assert_eq!(found.len(), 5, "{found:#?}");
-        assert!(found[0].contains("model/tests"));
-        assert!(found[1].contains("polyfs-node depends on polyfs-store"));
+        assert!(found[0].contains("only re-exports"));
+        assert!(found[1].contains("polyfs-net depends on polyfs-store"));
         assert!(found[2].contains("not on polyfs-model"));
         assert!(found[3].contains("may name tokio"));
         assert!(found[4].contains("not in the table"));

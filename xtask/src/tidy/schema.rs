@@ -7,11 +7,12 @@ use super::{Finding, Source};
 const SCHEMA: &str = "core/schema/src/";
 /// The folders of the crates that store or send cluster data.
 const CRATES: &[&str] = &["core", "node", "store", "runtime-tokio"];
-/// Types whose methods need openraft or the store. `sim-tests/tests/nodes/formats.rs` pins their bytes.
+/// Types that mirror or contain openraft's. `sim-tests/tests/nodes/formats.rs` pins their bytes.
 const EXCEPTIONS: &[&str] = &[
-    "node/src/raft/history.rs",
-    "node/src/raft/state/record.rs",
-    "node/src/raft/state/set_aside.rs",
+    "core/replication/src/history.rs",
+    "core/replication/src/ids.rs",
+    "node/raft/src/state/record.rs",
+    "node/raft/src/state/set_aside.rs",
 ];
 
 pub(super) fn check(source: &Source, findings: &mut Vec<Finding>) {

@@ -2,9 +2,9 @@
 //!
 //! Unlike a starting node, it tolerates damage: it records what is wrong, and offers what can still be read.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use polyfs_collections::SortedMap;
 use polyfs_net::replica::ReplicaRecord;
 use polyfs_raft::identity::{self, IdentityError, StoreIdentity};
 use polyfs_raft::kv::ViewKv;
@@ -53,7 +53,7 @@ pub struct Image<K: Disk> {
 
 pub(super) fn records<D: Dir>(
     view: &StateView<D>,
-) -> Result<SortedMap<GroupId, ReplicaRecord>, StoreError> {
+) -> Result<BTreeMap<GroupId, ReplicaRecord>, StoreError> {
     let decode = |(group, record)| Ok((group, ReplicaRecord::decode(&record)?));
     view.groups()?.into_iter().map(decode).collect()
 }
@@ -88,7 +88,7 @@ impl<K: Disk> Image<K> {
         };
         let checked = check_database(&*dir, config.state.cache_bytes);
         let mut damage: Vec<String> = checked.err().iter().map(ToString::to_string).collect();
-        let mut defects = SortedMap::new();
+        let mut defects = BTreeMap::new();
         let log = open_log(&*dir, config, &mut damage, &mut defects)?;
         let extents = log.as_ref().map_or(&[][..], |log| &log.report.extents);
         let (opened, is_padded) = open_state(&dir, config, extents)?;
@@ -127,7 +127,7 @@ impl<K: Disk> Image<K> {
         }
         let retired = retired::retired(&*dir).unwrap_or_else(|error| {
             damage.push(error.to_string());
-            SortedMap::new()
+            BTreeMap::new()
         });
         let outdated = identity::is_disowned(&*dir)?.then(|| "it is an outdated copy".to_owned());
         let mut image = Self {
@@ -254,7 +254,7 @@ fn open_log<D: Dir>(
     dir: &D,
     config: &StoreConfig,
     damage: &mut Vec<String>,
-    defects: &mut SortedMap<GroupId, String>,
+    defects: &mut BTreeMap<GroupId, String>,
 ) -> Result<Option<Recovery<D>>, OfflineError> {
     for (name, bytes) in wal::truncated_segments(dir).unwrap_or_default() {
         let mode = OpenMode {

@@ -5,10 +5,9 @@
 //! 3. The logs of the rebuilt groups are reset.
 //! 4. The identity gets the new cluster ID, and the plan is removed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use polyfs_collections::SortedMap;
 use polyfs_master::state::MasterState;
 use polyfs_net::replica::ReplicaRecord;
 use polyfs_net::replica::holding::Share;
@@ -274,7 +273,7 @@ fn rebuild_state<D: Dir>(
 fn build_voter<D: Dir>(
     db: &StateDb<D>,
     plan: &GroupPlan,
-    old: &SortedMap<GroupId, ReplicaRecord>,
+    old: &BTreeMap<GroupId, ReplicaRecord>,
     master: &MasterState,
 ) -> Result<ReplicaRecord, OfflineError> {
     let own = unused_lineage(db, Lineage(0))?;

@@ -1,9 +1,9 @@
 //! Reads records and chunks from the replicas of stopped nodes: the freshest first, another where that one is damaged.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use polyfs_collections::SortedMap;
 use polyfs_recovery::{self as recovery, ReplicaSummary, Tile};
 use polyfs_region::erasure;
 use polyfs_region::offline::{self, Patch};
@@ -75,7 +75,7 @@ pub(super) struct Regions<'a, K: Disk> {
     /// Also those without a replica, which may hold shards.
     images: &'a [Image<K>],
     sources: Vec<Source<'a, K>>,
-    tiles: SortedMap<Space, Vec<Tile>>,
+    tiles: BTreeMap<Space, Vec<Tile>>,
     /// Damage that may affect any path.
     pub(super) problems: Vec<String>,
 }
@@ -86,10 +86,10 @@ impl<'a, K: Disk> Regions<'a, K> {
         // Among equally fresh replicas the first wins.
         sources.sort_by_key(|it| !it.image.damage.is_empty());
         let summaries: Vec<_> = sources.iter().map(|it| it.summary).collect();
-        let mut tiles = SortedMap::from(
+        let mut tiles = BTreeMap::from(
             [Space::Meta, Space::Data].map(|space| (space, recovery::tiles(space, &summaries))),
         );
-        let (mut problems, mut decided) = (Vec::new(), SortedMap::new());
+        let (mut problems, mut decided) = (Vec::new(), BTreeMap::new());
         for tile in tiles.values_mut().flatten() {
             tile.sources
                 .sort_by_key(|index| !sources[*index].is_set_aside);

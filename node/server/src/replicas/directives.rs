@@ -3,14 +3,13 @@
 //! Directives are idempotent, and run one at a time for each group. One that no longer applies is ignored; the master
 //! repeats it while it is needed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_collections::SortedMap;
 use polyfs_master::controller::Directive;
 use polyfs_net::links::Links;
 use polyfs_net::runtime::Runtime;
@@ -209,7 +208,7 @@ impl<R: Runtime> Directives<R> {
         let Some(leader) = self.groups.replica(group) else {
             return Ok(());
         };
-        let replicas = SortedMap::from([((group, replica), node)]);
+        let replicas = BTreeMap::from([((group, replica), node)]);
         self.peers
             .learn(&Peers {
                 replicas,

@@ -2,14 +2,13 @@
 //!
 //! openraft purges entries that are durable in the state, and the log then drops their segments.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::metrics::RaftMetrics;
 use openraft_rt::Instant as _;
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_collections::SortedMap;
 use polyfs_net::replica::LogId;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::types::TypeConfig;
@@ -53,7 +52,7 @@ impl Span {
             let acked = metrics.heartbeat.as_ref()?.get(member)?.as_ref()?;
             Some(acked.elapsed() < RESPONSE_TIMEOUT)
         };
-        let members = || metrics.replication.iter().flat_map(SortedMap::iter);
+        let members = || metrics.replication.iter().flat_map(BTreeMap::iter);
         let alive = members().filter(|(member, _)| is_responsive(member) == Some(true));
         Self {
             applied: index(metrics.last_applied),
@@ -83,7 +82,7 @@ impl Span {
 /// The groups' applied indexes at recent checkpoints. A follower does not know what the other members lack, but may
 /// become the leader. A lagging member then needs its recent entries, or a snapshot before anything can commit.
 #[derive(Default)]
-struct AppliedHistory(VecDeque<(Instant, SortedMap<GroupId, u64>)>);
+struct AppliedHistory(VecDeque<(Instant, BTreeMap<GroupId, u64>)>);
 
 impl AppliedHistory {
     /// How far a group had applied `keep` ago, or before; 0 when that is not known.
@@ -93,7 +92,7 @@ impl AppliedHistory {
             .unwrap_or(0)
     }
 
-    fn note(&mut self, now: Instant, keep: Duration, applied: SortedMap<GroupId, u64>) {
+    fn note(&mut self, now: Instant, keep: Duration, applied: BTreeMap<GroupId, u64>) {
         while self.0.get(1).is_some_and(|(at, _)| now.since(*at) >= keep) {
             self.0.pop_front();
         }
@@ -135,7 +134,7 @@ impl<R: Runtime> LogCompactor<R> {
         }
         // Purge before the disk is full, since writers would then get ENOSPC.
         let can_keep = kept < self.context.room().free && !planted!("follower_purges_at_once");
-        let (now, mut reached) = (self.context.runtime().now().mono, SortedMap::new());
+        let (now, mut reached) = (self.context.runtime().now().mono, BTreeMap::new());
         let keep = match self.context.links().uplink().is_forwarding(now) {
             true => LOG_RETENTION,
             false => FOLLOWER_KEEPS_LOG,

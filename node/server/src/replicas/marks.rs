@@ -2,11 +2,10 @@
 //!
 //! A retired replica never serves again. A suspect replica serves until the master replaces it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use polyfs_collections::SortedMap;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_raft::replica::Replica;
@@ -66,7 +65,7 @@ impl<R: Runtime> ReplicaMarks<R> {
     }
 
     /// The retired replicas, each with the reason.
-    pub(crate) fn lost(&self) -> SortedMap<(GroupId, ReplicaId), String> {
+    pub(crate) fn lost(&self) -> BTreeMap<(GroupId, ReplicaId), String> {
         self.retired.lock().clone()
     }
 

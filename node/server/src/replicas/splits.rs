@@ -3,13 +3,13 @@
 //! A child replica is durable before it responds. The master decides when to split, and the region's log whether the
 //! split applies.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ServerState;
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_collections::SortedMap;
 use polyfs_master::controller::Measure;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::replica::ReplicaRecord;
@@ -157,7 +157,7 @@ impl<R: Runtime> Splits<R> {
         if all.is_empty() {
             return Ok(());
         }
-        let mut replicas = SortedMap::new();
+        let mut replicas = BTreeMap::new();
         for PendingChild { parent, birth } in all {
             let seats = birth.seats.iter();
             replicas.extend(seats.map(|seat| ((birth.group, seat.new), seat.node)));
@@ -170,7 +170,7 @@ impl<R: Runtime> Splits<R> {
                 parent.was_split();
             }
         }
-        let addresses = SortedMap::new();
+        let addresses = BTreeMap::new();
         self.peers
             .learn(&Peers {
                 addresses,
