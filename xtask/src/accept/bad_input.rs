@@ -489,7 +489,7 @@ fn after_full(context: &Context, disk: &Path, kept: &[u8]) -> Result<()> {
 
 /// Frames as they should be, cut and changed.
 ///
-/// Knows as much of the wire as it takes to be let in: `node/src/frame.rs` and the first words of `node/src/wire.rs`.
+/// Knows as much of the wire as it takes to be let in: `node/net/src/frame.rs` and the first words of `node/net/src/wire.rs`.
 /// What it makes is checked by being answered.
 mod frames {
     use std::io::{Read as _, Write as _};
