@@ -45,3 +45,17 @@ pub mod volume {
     pub use polyfs_master::volume::*;
     pub use polyfs_schema::volume::*;
 }
+
+/// Compiles only while `ClusterStatus::new` accepts its released argument types.
+#[cfg(test)]
+const _: () = {
+    use master::controller::Controller;
+    use master::state::MasterState;
+    use master::status::ClusterStatus;
+
+    let _: fn(ids::NodeId, &MasterState, &Controller, bool, time::Instant) -> ClusterStatus =
+        ClusterStatus::new;
+    let _: fn(_, &&MasterState, &&Controller, _, _) -> _ = |me, state, controller, commits, now| {
+        ClusterStatus::new(me, state, controller, commits, now)
+    };
+};

@@ -82,3 +82,14 @@ pub mod waypoint {
     pub use polyfs_net::waypoint::{AskError, Response, ask, probe};
     pub use polyfs_server::waypoint::*;
 }
+
+/// Compiles only while the functions that take any local node accept their released argument types.
+#[cfg(test)]
+const _: () = {
+    #[expect(dead_code, reason = "checked by the compiler")]
+    fn released_signatures<R: Runtime>() {
+        let _: fn(node::Node<R>) -> access::Access<R> = access::Access::inside;
+        let _: fn(node::Node<R>, _) -> _ = client::open::<R>;
+        let _: fn(node::Node<R>, _, &[u8]) -> _ = client::import::<R>;
+    }
+};

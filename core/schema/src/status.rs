@@ -5,6 +5,7 @@ mod space;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::borrow::Borrow;
+use core::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
@@ -181,6 +182,21 @@ pub trait StatusSource {
     /// See [`ClusterStatus::new`].
     fn status(&self, me: NodeId, state: &Self::State, commits: bool, now: Instant)
     -> ClusterStatus;
+}
+
+/// Accepts a controller behind a pointer or a lock guard.
+impl<T: Deref<Target: StatusSource>> StatusSource for T {
+    type State = <T::Target as StatusSource>::State;
+
+    fn status(
+        &self,
+        me: NodeId,
+        state: &Self::State,
+        commits: bool,
+        now: Instant,
+    ) -> ClusterStatus {
+        self.deref().status(me, state, commits, now)
+    }
 }
 
 impl ClusterStatus {

@@ -229,6 +229,7 @@ fn check_events(cluster: &Cluster, drained: u64, lost: u64) -> Result<()> {
             "no event of topic {topic} says {words:?}: {events:#?}"
         );
     }
+    let codes = cluster.event_codes()?;
     for code in [
         "node_joined",
         "region_split",
@@ -238,12 +239,12 @@ fn check_events(cluster: &Cluster, drained: u64, lost: u64) -> Result<()> {
         "node_dead",
     ] {
         ensure!(
-            events.iter().any(|event| event.code == code),
+            codes.iter().any(|it| it == code),
             "no event has the code {code}: {events:#?}"
         );
     }
     ensure!(
-        events.iter().all(|event| event.code != "other"),
+        codes.iter().all(|code| code != "other"),
         "an event has no code: {events:#?}"
     );
     Ok(())

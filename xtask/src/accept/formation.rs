@@ -89,12 +89,13 @@ fn grow(context: &Context) -> Result<Figure> {
     )?;
     cluster.until(
         "one node alone calls itself degraded, and says why",
-        |status| {
-            status.health == "degraded"
-                && !status.why.is_empty()
-                && status.codes.iter().any(|code| code == "single_node")
-        },
+        |status| status.health == "degraded" && !status.why.is_empty(),
     )?;
+    let codes = cluster.health_codes()?;
+    ensure!(
+        codes.iter().any(|code| code == "single_node"),
+        "one node alone has the codes {codes:?}"
+    );
     cluster.add(1)?;
     cluster.stays("not healthy with two nodes", |status| status.health != "ok")?;
     cluster.add(1)?;

@@ -72,6 +72,9 @@ fn print_accepted(policy: &Policy, commit: &str, verdict: &Verdict) {
     for difference in &verdict.appended {
         println!("  {}", difference.subject);
     }
+    for difference in &verdict.generalised {
+        println!("Generalised since {commit}: {}", difference.subject);
+    }
     for (kind, differences) in &verdict.released {
         let reason = policy.released.get(commit).and_then(|it| it.get(kind));
         let reason = reason.map_or("", String::as_str);

@@ -13,6 +13,9 @@ pub(super) const POLICY_FILE: &str = "xtask/api.toml";
 pub(super) struct Policy {
     /// Enums that may get new variants at their end, though they are neither non-exhaustive nor serialised.
     growing: BTreeSet<String>,
+    /// Functions that take a trait where they took one of its implementors. A test proves that the old calls compile.
+    #[serde(default)]
+    generalised: BTreeSet<String>,
     /// For each earlier release, the reason for each kind of difference that the latest release has from it.
     pub(super) released: BTreeMap<String, BTreeMap<Kind, String>>,
 }
@@ -22,6 +25,8 @@ pub(super) struct Policy {
 pub(super) struct Verdict {
     /// Variants appended to growing enums.
     pub(super) appended: Vec<Difference>,
+    /// Signatures that accept more than they did.
+    pub(super) generalised: Vec<Difference>,
     /// Differences that the latest release has too. Undoing them would break its users instead.
     pub(super) released: BTreeMap<Kind, Vec<Difference>>,
     pub(super) failures: Vec<String>,
@@ -41,6 +46,8 @@ impl Policy {
         for difference in current {
             if self.is_growth(&difference) {
                 verdict.appended.push(difference);
+            } else if self.is_generalised(&difference) {
+                verdict.generalised.push(difference);
             } else if released.contains(&(difference.kind, &difference.subject)) {
                 let same_kind = verdict.released.entry(difference.kind).or_default();
                 same_kind.push(difference);
@@ -67,6 +74,13 @@ impl Policy {
         verdict
     }
 
+    fn is_generalised(&self, difference: &Difference) -> bool {
+        matches!(
+            difference.kind,
+            Kind::SignatureChanged | Kind::GenericsChanged | Kind::BoundsChanged
+        ) && self.generalised.contains(&difference.subject)
+    }
+
     /// A variant that is inserted also moves the later ones, which is never acceptable.
     fn is_growth(&self, difference: &Difference) -> bool {
         let parent = difference.subject.rsplit_once("::").map(|it| it.0);
@@ -83,6 +97,7 @@ mod tests {
     use super::*;
 
     const POLICY: &str = r#"growing = ["a::Listed"]
+        generalised = ["a::f"]
         [released.old]
         field-added = "reason""#;
 
@@ -108,13 +123,20 @@ mod tests {
             (Kind::VariantAppended, "a::Serialised::V"),
             (Kind::VariantAdded, "a::Listed::V"),
             (Kind::VariantAdded, "a::Closed::V"),
+            (Kind::SignatureChanged, "a::f"),
+            (Kind::PathRemoved, "a::f"),
         ];
         let verdict = judge(&current, &[released]);
         assert_eq!(verdict.appended.len(), 2);
+        assert_eq!(verdict.generalised.len(), 1);
         assert_eq!(verdict.released[&Kind::FieldAdded].len(), 1);
         assert_eq!(
             verdict.failures,
-            ["field-added: a::S.y", "variant-added: a::Closed::V"]
+            [
+                "path-removed: a::f",
+                "field-added: a::S.y",
+                "variant-added: a::Closed::V"
+            ]
         );
     }
 

@@ -425,6 +425,19 @@ impl Cluster {
         Ok(self.json("events", COMMAND_LIMIT)?.1)
     }
 
+    /// The codes of the health reasons in `polyfs status`.
+    pub fn health_codes(&self) -> Result<Vec<String>> {
+        let (_, mut status) = self.json::<serde_json::Value>("status", COMMAND_LIMIT)?;
+        Ok(serde_json::from_value(status["codes"].take())?)
+    }
+
+    /// The code of each event in `polyfs events`.
+    pub fn event_codes(&self) -> Result<Vec<String>> {
+        let (_, events) = self.json::<Vec<serde_json::Value>>("events", COMMAND_LIMIT)?;
+        let code = |mut event: serde_json::Value| Ok(serde_json::from_value(event["code"].take())?);
+        events.into_iter().map(code).collect()
+    }
+
     /// Runs `polyfs scrub`. Also returns its exit code.
     pub fn scrub(&self) -> Result<(Option<i32>, Scrub)> {
         self.json("scrub", SCAN_LIMIT)

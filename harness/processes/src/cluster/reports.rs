@@ -9,9 +9,6 @@ pub struct Status {
     pub health: String,
     /// The reasons for `health`.
     pub why: Vec<String>,
-    /// The code of each reason. Older releases print none.
-    #[serde(default)]
-    pub codes: Vec<String>,
     /// The ID of the master's node.
     pub master: Option<u64>,
     /// The master group.
@@ -115,9 +112,6 @@ pub struct Event {
     pub topic: String,
     /// The description.
     pub what: String,
-    /// The code of the description. Older releases print none.
-    #[serde(default)]
-    pub code: String,
 }
 
 /// The output of `polyfs scrub --json`.
