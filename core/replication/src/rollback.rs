@@ -261,12 +261,12 @@ mod tests {
         assert_eq!(monitor.current_alerts(now + ALERT_LIFETIME).count(), 0);
     }
 
-    /// A node's durable state. Each batch has a unique number, so that a rewritten one differs.
+    /// A node's durable state. Each batch has its boot and a unique number, so that a rewritten one differs.
     #[derive(Clone, Default)]
     struct Disk {
         ledger: Ledger,
         boot: u64,
-        batches: Vec<u64>,
+        batches: Vec<(u64, u64)>,
     }
 
     /// A node writes, checkpoints, crashes and is restored from a backup, while a peer polls it.
@@ -280,10 +280,7 @@ mod tests {
             for step in 1..150 {
                 let sequence = disk.batches.len() as u64;
                 match rng.below(12) {
-                    // Known limit: if a restored node rewrites all lost batches and crashes before its run is durable, the next
-                    // start counts them as part of the old run. The driver checkpoints each run at once.
-                    0..4 if was_restored && !node.is_run_durable() => {}
-                    0..4 => disk.batches.push(step),
+                    0..4 => disk.batches.push((disk.boot, step)),
                     4..6 => {
                         disk.ledger = node.ledger().clone();
                         node.checkpointed(&disk.ledger);
@@ -294,12 +291,9 @@ mod tests {
                             (disk, was_restored) = (backup.clone(), true);
                         }
                         disk.boot += 1;
-                        node = started(
-                            disk.ledger.clone(),
-                            disk.boot,
-                            step,
-                            disk.batches.len() as u64,
-                        );
+                        let last_boot = disk.ledger.boot().unwrap_or(u64::MAX);
+                        let end = disk.batches.partition_point(|(boot, _)| *boot <= last_boot);
+                        node = started(disk.ledger.clone(), disk.boot, step, end as u64);
                     }
                     _ => {
                         let poll = peer.begin_poll(PEER, step, 0).unwrap();

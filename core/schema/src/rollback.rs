@@ -69,6 +69,12 @@ impl Ledger {
         );
     }
 
+    /// The boot number of the current run.
+    #[must_use]
+    pub fn boot(&self) -> Option<u64> {
+        self.runs.back().map(|run| run.boot)
+    }
+
     /// The position of batch `sequence` in the current run.
     pub fn position(&self, sequence: u64) -> Option<LogPosition> {
         self.runs.back().map(|run| LogPosition { sequence, ..*run })

@@ -10,6 +10,7 @@ use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_schema::ids::{GroupId, Lineage, StoreId};
 use polyfs_schema::level::Levels;
 use polyfs_schema::planted;
+use polyfs_schema::rollback::Ledger;
 use polyfs_schema::time::Instant;
 use polyfs_store::disk::{Dir, Disk as _, DiskError, OpenMode};
 use polyfs_store::extents::Pin;
@@ -68,7 +69,7 @@ pub struct Store<R: Runtime> {
     pub found: Found,
     /// The last batch that is known to be synced.
     pub watermark: Arc<Watermark<R::Dir>>,
-    /// The last batch that recovery found in the log.
+    /// The last batch in the log that the latest recorded run can have written.
     pub recovered: u64,
     /// When opening began. This process had exclusive use of the directory by then.
     pub taken: Instant,
@@ -267,7 +268,10 @@ impl<R: Runtime> Store<R> {
         }
         found.lost_tail =
             member && has_lost_tail(&*dir, &opened.db, &recovery.report, accept_loss)?;
-        let (torn, recovered) = (torn || found.lost_tail, recovery.report.next_sequence - 1);
+        let (torn, recovered) = (
+            torn || found.lost_tail,
+            end_of_last_run(&opened.db, &recovery)?,
+        );
         if torn {
             // Once the tail is truncated, only this mark informs the next start.
             with_reserve(opened.db.reserve(), || retired::write_torn(&*dir))
@@ -310,6 +314,16 @@ fn check_segment_lengths(dir: &impl Dir, accept_loss: bool) -> Result<(), StoreO
         file.sync_data()?;
     }
     Ok(())
+}
+
+/// P1: where the latest run in the rollback ledger ends. Every start writes to the log, also one that ends before its run
+/// is recorded. Those batches must not pass for the ones that a restored disk has lost.
+fn end_of_last_run<D: Dir>(db: &StateDb<D>, log: &wal::Recovery<D>) -> Result<u64, StoreError> {
+    let stored = db.view()?.get_node(Ledger::NAME)?;
+    let ledger = stored.as_deref().map(Ledger::decode).transpose()?;
+    let boot = ledger.and_then(|it| it.boot());
+    let boot = boot.filter(|_| !planted!("failed_start_hides_rollback"));
+    Ok(log.last_sequence_until(boot.unwrap_or(u64::MAX)))
 }
 
 /// The last batch known to have been synced, if the log ends before it.

@@ -129,6 +129,8 @@ impl<R: Runtime> Node<R> {
         });
         let node = Self { parts };
         if let Err(error) = node.parts.open(store.torn, &store.found).await {
+            // No checkpoint runs yet, so a replica that waits for log space would never close.
+            node.parts.context.log().stop();
             node.stop().await;
             return Err(error);
         }

@@ -11,6 +11,7 @@ use polyfs_schema::level::{Level, Levels};
 use polyfs_store::disk::Dir as _;
 use polyfs_store::memory::MemoryDir;
 use polyfs_store::state::StateDb;
+use polyfs_store::wal;
 
 use crate::digests::{compare, operator};
 use crate::support::cluster::Cluster;
@@ -311,6 +312,42 @@ fn a_peer_that_saw_the_lost_writes_prevents_the_fork() {
         cluster.kill(1).await;
         wait(5).await;
         check(&cluster, 2, "unseen", 3).await;
+    });
+}
+
+#[test]
+fn failed_starts_do_not_hide_a_rollback() {
+    once(async || {
+        let mut cluster = three_nodes(1, Levels::BUILD).await;
+        let image = snapshot(&cluster.dirs[&2]);
+        write(&cluster, 1, "seen", 1).await;
+        wait(3).await;
+        cluster.kill(3).await;
+        write(&cluster, 1, "unseen", 1).await;
+        let next_sequence = |dir: &MemoryDir| {
+            let log = wal::recover(&*data_dir(&snapshot(dir)), &store_config().log);
+            log.unwrap().expect("there is a log").report.next_sequence
+        };
+        let lost_end = next_sequence(&cluster.dirs[&2]);
+        restore(&mut cluster, image).await;
+        // Each start writes one batch before the node runs.
+        for _ in next_sequence(&cluster.dirs[&2])..lost_end {
+            drop(cluster.open(2).await);
+        }
+        assert!(next_sequence(&cluster.dirs[&2]) >= lost_end);
+        cluster.start(3).await;
+        cluster.start(2).await;
+        wait(15).await;
+        for group in cluster.groups() {
+            assert_eq!(
+                cluster.leader(group),
+                None,
+                "elected without the lost writes"
+            );
+        }
+        cluster.start(1).await;
+        cluster.until_ok(3).await;
+        check(&cluster, 2, "unseen", 1).await;
     });
 }
 

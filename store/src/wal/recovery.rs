@@ -76,6 +76,8 @@ pub struct Recovery<D: Dir> {
     poison: Poison,
     tail: Tail,
     in_use: VecDeque<SegmentUse>,
+    /// The sequence of each boot's first remaining batch.
+    first_batches: BTreeMap<u64, u64>,
 }
 
 /// Makes a new, empty log of `life` (random, never 0, never used before on this store) in `dir`. When it returns,
@@ -149,6 +151,10 @@ fn replay<D: Dir>(
     let verdict = replay.verdict(scan);
     let tail = replay.tail(scan);
     let in_use = replay.in_use();
+    let mut first_batches = BTreeMap::new();
+    for Place { header, .. } in &replay.chain {
+        first_batches.entry(header.boot).or_insert(header.sequence);
+    }
     let index = replay.index;
     let groups = index
         .group_ids()
@@ -170,6 +176,7 @@ fn replay<D: Dir>(
         poison,
         tail,
         in_use,
+        first_batches,
     })
 }
 
@@ -367,6 +374,13 @@ fn position(place: &Place, at: usize, bytes: usize) -> Position {
 }
 
 impl<D: Dir> Recovery<D> {
+    /// The last batch that boot number `boot` or an earlier one can have written.
+    #[must_use]
+    pub fn last_sequence_until(&self, boot: u64) -> u64 {
+        let later = self.first_batches.iter().find(|(it, _)| **it > boot);
+        later.map_or(self.report.next_sequence, |(_, first)| *first) - 1
+    }
+
     /// Starts the log: syncs what was read, creates missing segments, and fixes the log's end with a first batch of
     /// this boot. The caller must then destroy any groups that are affected by damage.
     ///

@@ -43,7 +43,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("server", "access collections master net raft recovery region replication schema store"),
     ("runtime-sim", "net schema store"),
     ("runtime-tokio", "net schema store"),
-    ("sim-tests", "client master model node region runtime-sim schema store timeline"),
+    ("sim-tests", "access client driver master model net raft region runtime-sim schema server store timeline"),
     ("store", "schema"),
     ("briefcase", "mirror"),
     ("mirror", ""),

@@ -37,7 +37,7 @@ pub(crate) struct Monitor<R: Runtime> {
     pub(super) context: Arc<Context<R>>,
     pub(super) groups: Arc<Groups<R>>,
     watermark: Arc<Watermark<R::Dir>>,
-    /// The last batch that this process found in the log.
+    /// The last batch of the previous run.
     recovered: u64,
     state: Mutex<RollbackMonitor>,
 }

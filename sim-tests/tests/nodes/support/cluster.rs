@@ -78,7 +78,7 @@ impl Cluster {
         cluster
     }
 
-    async fn open(&mut self, node: u64) -> (SimRuntime, Arc<SimDir>, Store<SimRuntime>) {
+    pub(crate) async fn open(&mut self, node: u64) -> (SimRuntime, Arc<SimDir>, Store<SimRuntime>) {
         self.starts += 1;
         let host = self.fabric.host(&name(node));
         let seed = self.seed + node;
