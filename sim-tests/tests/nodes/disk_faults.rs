@@ -24,7 +24,7 @@ use polyfs_store::memory::{Dice, MemoryDir};
 use polyfs_store::wal::LogConfig;
 
 use crate::support::world::*;
-use crate::support::{Fabric, data_dir, disk, once, restarted, time};
+use crate::support::{Fabric, data_dir, disk, each, once, restarted, time};
 
 const REPLICA: ReplicaId = ReplicaId(11);
 
@@ -340,46 +340,44 @@ fn a_replica_is_not_recreated_while_it_is_being_retired() {
 
 #[test]
 fn a_failed_sync_poisons_a_single_node_and_the_next_start_verifies() {
-    once(async || {
-        for seed in 20..40 {
-            let (dir, node) = alone(seed).await;
-            time::sleep(Duration::from_secs(2)).await;
-            dir.fail_sync_after(1 + seed % 7);
-            let mut acknowledged = BTreeMap::new();
-            for key in 100..400 {
-                match put(&node, key, key).await {
-                    Ok(()) => acknowledged.insert(key, key),
-                    Err(_) => break,
-                };
-            }
-            let end = time::timeout(Duration::from_secs(5), node.health().over()).await;
-            assert!(
-                matches!(end, Ok(NodeEnd::Poisoned(_))),
-                "seed {seed}: {end:?}"
-            );
-            let marked = polyfs_store::disk::Dir::list(&dir).expect("it lists");
-            assert!(marked.contains(&"POISON".into()), "seed {seed}: {marked:?}");
-            assert!(node.is_stopped(), "it answers nothing more");
-            let dir = restarted(&dir, seed);
-            let again = open(&dir).await;
-            let again = again.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-            check(&again)
-                .await
-                .expect("everything acknowledged is there");
-            let replica = again.replica(GROUP).expect("it serves");
-            for (key, value) in acknowledged {
-                let read = replica.state().read(|kv| kv.get(&put_key(key)));
-                assert_eq!(
-                    read,
-                    Ok(Some(u64::to_be_bytes(value).to_vec())),
-                    "seed {seed}"
-                );
-            }
-            put(&again, 999, 1).await.expect("it goes on");
-            let names = polyfs_store::disk::Dir::list(&dir).expect("it lists");
-            assert!(!names.contains(&"POISON".into()), "the poison is gone");
-            again.stop().await;
+    each(20..40, async |seed| {
+        let (dir, node) = alone(seed).await;
+        time::sleep(Duration::from_secs(2)).await;
+        dir.fail_sync_after(1 + seed % 7);
+        let mut acknowledged = BTreeMap::new();
+        for key in 100..400 {
+            match put(&node, key, key).await {
+                Ok(()) => acknowledged.insert(key, key),
+                Err(_) => break,
+            };
         }
+        let end = time::timeout(Duration::from_secs(5), node.health().over()).await;
+        assert!(
+            matches!(end, Ok(NodeEnd::Poisoned(_))),
+            "seed {seed}: {end:?}"
+        );
+        let marked = polyfs_store::disk::Dir::list(&dir).expect("it lists");
+        assert!(marked.contains(&"POISON".into()), "seed {seed}: {marked:?}");
+        assert!(node.is_stopped(), "it answers nothing more");
+        let dir = restarted(&dir, seed);
+        let again = open(&dir).await;
+        let again = again.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        check(&again)
+            .await
+            .expect("everything acknowledged is there");
+        let replica = again.replica(GROUP).expect("it serves");
+        for (key, value) in acknowledged {
+            let read = replica.state().read(|kv| kv.get(&put_key(key)));
+            assert_eq!(
+                read,
+                Ok(Some(u64::to_be_bytes(value).to_vec())),
+                "seed {seed}"
+            );
+        }
+        put(&again, 999, 1).await.expect("it goes on");
+        let names = polyfs_store::disk::Dir::list(&dir).expect("it lists");
+        assert!(!names.contains(&"POISON".into()), "the poison is gone");
+        again.stop().await;
     });
 }
 

@@ -109,86 +109,82 @@ fn an_isolated_suspect_replica_neither_votes_nor_campaigns_for_a_minute() {
 /// minute.
 #[test]
 fn a_suspect_quorum_elects_at_once_with_all_votes() {
-    once(async || {
-        for seed in 11..17 {
-            let mut world = World::new(seed).await;
-            world.put(0, 1, Bytes::new()).await;
-            let sound = 1 + seed % NODES;
-            let victims: Vec<_> = (1..=NODES).filter(|node| *node != sound).collect();
-            for victim in &victims {
-                world.dirs[victim].fail_sync_after(1 + seed);
-            }
-            let mut acknowledged = 0;
-            loop {
-                let put = world.put(acknowledged + 1, 7, Bytes::new());
-                if time::timeout(Duration::from_secs(5), put).await.is_err() {
-                    break;
-                }
-                acknowledged += 1;
-            }
-            for node in 1..=NODES {
-                world.kill(node).await;
-            }
-            for node in 1..=NODES {
-                world.start(node).await;
-            }
-            assert!(victims.iter().all(|victim| is_suspect(&world, *victim)));
-            let started = time::Instant::now();
-            while world.leader().is_none() {
-                time::sleep(Duration::from_millis(100)).await;
-                let waited = started.elapsed();
-                assert!(waited < Duration::from_secs(15), "seed {seed}: no leader");
-            }
-            println!("seed {seed}: a leader after {:?}", started.elapsed());
-            for key in 1..=acknowledged {
-                assert_eq!(world.get(key).await, Some(7), "seed {seed}: key {key}");
-            }
-            world.put(0, 2, Bytes::new()).await;
-            world.converge().await;
-            let held_back = |node: &u64| world.nodes[node].replica(GROUP).unwrap().is_held_back();
-            assert!(!victims.iter().any(held_back), "seed {seed}");
+    each(11..17, async |seed| {
+        let mut world = World::new(seed).await;
+        world.put(0, 1, Bytes::new()).await;
+        let sound = 1 + seed % NODES;
+        let victims: Vec<_> = (1..=NODES).filter(|node| *node != sound).collect();
+        for victim in &victims {
+            world.dirs[victim].fail_sync_after(1 + seed);
         }
+        let mut acknowledged = 0;
+        loop {
+            let put = world.put(acknowledged + 1, 7, Bytes::new());
+            if time::timeout(Duration::from_secs(5), put).await.is_err() {
+                break;
+            }
+            acknowledged += 1;
+        }
+        for node in 1..=NODES {
+            world.kill(node).await;
+        }
+        for node in 1..=NODES {
+            world.start(node).await;
+        }
+        assert!(victims.iter().all(|victim| is_suspect(&world, *victim)));
+        let started = time::Instant::now();
+        while world.leader().is_none() {
+            time::sleep(Duration::from_millis(100)).await;
+            let waited = started.elapsed();
+            assert!(waited < Duration::from_secs(15), "seed {seed}: no leader");
+        }
+        println!("seed {seed}: a leader after {:?}", started.elapsed());
+        for key in 1..=acknowledged {
+            assert_eq!(world.get(key).await, Some(7), "seed {seed}: key {key}");
+        }
+        world.put(0, 2, Bytes::new()).await;
+        world.converge().await;
+        let held_back = |node: &u64| world.nodes[node].replica(GROUP).unwrap().is_held_back();
+        assert!(!victims.iter().any(held_back), "seed {seed}");
     });
 }
 
 /// One has lost an acknowledged entry and another never had it. They are a quorum, but wait for the third.
 #[test]
 fn a_quorum_with_a_suspect_replica_does_not_elect_without_the_third() {
-    once(async || {
-        for seed in 21..25 {
-            let mut world = World::new(seed).await;
-            world.put(0, 1, Bytes::new()).await;
-            world.converge().await;
-            let leader = world.leader().expect("somebody leads");
-            let (behind, victim) = (1 + leader % NODES, 1 + (leader + 1) % NODES);
-            world.kill(behind).await;
-            for key in 1..10 {
-                world.put(key, 7, Bytes::new()).await;
-            }
-            world.dirs[&victim].fail_sync_after(1);
-            let put = world.put(0, 2, Bytes::new());
-            let alone = time::timeout(Duration::from_secs(5), put).await;
-            assert!(alone.is_err(), "a third is no majority");
-            for node in [leader, victim] {
-                world.kill(node).await;
-            }
-            for _ in 0..3 {
-                forget(&world.dirs[&victim]);
-            }
-            for node in [behind, victim] {
-                world.start(node).await;
-            }
-            assert!(is_suspect(&world, victim));
-            for _ in 0..50 {
-                assert_eq!(world.leader(), None, "seed {seed}: it lacks something");
-                time::sleep(Duration::from_secs(1)).await;
-            }
-            world.start(leader).await;
-            for key in 1..10 {
-                assert_eq!(world.get(key).await, Some(7), "seed {seed}: key {key}");
-            }
-            world.converge().await;
+    each(21..25, async |seed| {
+        let mut world = World::new(seed).await;
+        world.put(0, 1, Bytes::new()).await;
+        world.converge().await;
+        let leader = world.leader().expect("somebody leads");
+        let (behind, victim) = (1 + leader % NODES, 1 + (leader + 1) % NODES);
+        world.kill(behind).await;
+        for key in 1..10 {
+            world.put(key, 7, Bytes::new()).await;
         }
+        world.dirs[&victim].fail_sync_after(1);
+        let put = world.put(0, 2, Bytes::new());
+        let alone = time::timeout(Duration::from_secs(5), put).await;
+        assert!(alone.is_err(), "a third is no majority");
+        for node in [leader, victim] {
+            world.kill(node).await;
+        }
+        for _ in 0..3 {
+            forget(&world.dirs[&victim]);
+        }
+        for node in [behind, victim] {
+            world.start(node).await;
+        }
+        assert!(is_suspect(&world, victim));
+        for _ in 0..50 {
+            assert_eq!(world.leader(), None, "seed {seed}: it lacks something");
+            time::sleep(Duration::from_secs(1)).await;
+        }
+        world.start(leader).await;
+        for key in 1..10 {
+            assert_eq!(world.get(key).await, Some(7), "seed {seed}: key {key}");
+        }
+        world.converge().await;
     });
 }
 

@@ -21,7 +21,7 @@ use polyfs_schema::request::{
 use polyfs_store::memory::Dice;
 
 use crate::support::world::*;
-use crate::support::{once, time};
+use crate::support::{each, once, time};
 
 fn payload(dice: &mut Dice) -> Bytes {
     let bytes = match dice.below(4) {
@@ -63,30 +63,28 @@ fn large_payloads_arrive_everywhere() {
 
 #[test]
 fn a_replica_that_lost_power_comes_back_from_its_store() {
-    once(async || {
-        for seed in 10..16 {
-            let mut world = World::new(seed).await;
-            let mut dice = Dice::new(seed);
-            let mut model = BTreeMap::new();
-            for round in 0..4 {
-                for _ in 0..20 {
-                    let (key, value) = (dice.below(30), dice.below(u64::MAX));
-                    world.put(key, value, payload(&mut dice)).await;
-                    model.insert(key, value);
-                }
-                let victim = 1 + dice.below(NODES);
-                world.kill(victim).await;
-                for _ in 0..dice.below(20) {
-                    let (key, value) = (dice.below(30), round);
-                    world.put(key, value, Bytes::new()).await;
-                    model.insert(key, value);
-                }
-                world.start(victim).await;
+    each(10..16, async |seed| {
+        let mut world = World::new(seed).await;
+        let mut dice = Dice::new(seed);
+        let mut model = BTreeMap::new();
+        for round in 0..4 {
+            for _ in 0..20 {
+                let (key, value) = (dice.below(30), dice.below(u64::MAX));
+                world.put(key, value, payload(&mut dice)).await;
+                model.insert(key, value);
             }
-            world.converge().await;
-            for (key, value) in model {
-                assert_eq!(world.get(key).await, Some(value), "seed {seed}, key {key}");
+            let victim = 1 + dice.below(NODES);
+            world.kill(victim).await;
+            for _ in 0..dice.below(20) {
+                let (key, value) = (dice.below(30), round);
+                world.put(key, value, Bytes::new()).await;
+                model.insert(key, value);
             }
+            world.start(victim).await;
+        }
+        world.converge().await;
+        for (key, value) in model {
+            assert_eq!(world.get(key).await, Some(value), "seed {seed}, key {key}");
         }
     });
 }
@@ -228,104 +226,100 @@ async fn purge(world: &World) {
 
 #[test]
 fn a_replica_that_missed_purged_entries_gets_a_snapshot() {
-    once(async || {
-        for seed in 20..24 {
-            let mut world = World::new(seed).await;
-            let mut dice = Dice::new(seed);
-            for key in 0..40 {
-                world.put(key, key, payload(&mut dice)).await;
-            }
-            let victim = 1 + dice.below(NODES);
-            let lineage = |world: &World| {
-                world.nodes[&victim]
-                    .replica(GROUP)
-                    .expect("it runs")
-                    .state()
-                    .record()
-                    .lineage
-            };
-            let before = lineage(&world);
-            world.kill(victim).await;
-            for key in 20..60 {
-                world.put(key, key + seed, payload(&mut dice)).await;
-            }
-            purge(&world).await;
-            world.start(victim).await;
-            for _ in 0..dice.below(5) {
-                time::sleep(Duration::from_millis(dice.below(400))).await;
-                let other = 1 + dice.below(NODES);
-                if other != victim {
-                    world.fabric.cut(&name(victim), &name(other), false);
-                }
-            }
-            world.converge().await;
-            assert_ne!(lineage(&world), before, "it came by snapshot");
-            // The installed snapshot is durable.
-            world.kill(victim).await;
-            world.start(victim).await;
-            world.converge().await;
+    each(20..24, async |seed| {
+        let mut world = World::new(seed).await;
+        let mut dice = Dice::new(seed);
+        for key in 0..40 {
+            world.put(key, key, payload(&mut dice)).await;
         }
+        let victim = 1 + dice.below(NODES);
+        let lineage = |world: &World| {
+            world.nodes[&victim]
+                .replica(GROUP)
+                .expect("it runs")
+                .state()
+                .record()
+                .lineage
+        };
+        let before = lineage(&world);
+        world.kill(victim).await;
+        for key in 20..60 {
+            world.put(key, key + seed, payload(&mut dice)).await;
+        }
+        purge(&world).await;
+        world.start(victim).await;
+        for _ in 0..dice.below(5) {
+            time::sleep(Duration::from_millis(dice.below(400))).await;
+            let other = 1 + dice.below(NODES);
+            if other != victim {
+                world.fabric.cut(&name(victim), &name(other), false);
+            }
+        }
+        world.converge().await;
+        assert_ne!(lineage(&world), before, "it came by snapshot");
+        // The installed snapshot is durable.
+        world.kill(victim).await;
+        world.start(victim).await;
+        world.converge().await;
     });
 }
 
 #[test]
 fn regions_keep_names_and_data_across_power_cuts() {
-    once(async || {
-        for seed in 30..33 {
-            let mut world = World::new(seed).await;
-            world.create_region(META, Space::Meta).await;
-            world.create_region(DATA, Space::Data).await;
-            let made = world.order(META, 1, make(b"file"), Bytes::new()).await;
-            let Answer::Meta(Ok(MetaReply::Made { attr, .. })) = made else {
-                panic!("seed {seed}: {made:?}");
+    each(30..33, async |seed| {
+        let mut world = World::new(seed).await;
+        world.create_region(META, Space::Meta).await;
+        world.create_region(DATA, Space::Data).await;
+        let made = world.order(META, 1, make(b"file"), Bytes::new()).await;
+        let Answer::Meta(Ok(MetaReply::Made { attr, .. })) = made else {
+            panic!("seed {seed}: {made:?}");
+        };
+        let mut dice = Dice::new(seed);
+        let mut written = Vec::new();
+        for number in 0..12 {
+            let chunk = ChunkName {
+                ino: attr.ino,
+                version: 1,
+                number,
             };
-            let mut dice = Dice::new(seed);
-            let mut written = Vec::new();
-            for number in 0..12 {
-                let chunk = ChunkName {
-                    ino: attr.ino,
-                    version: 1,
-                    number,
-                };
-                let bytes = 1 + payload(&mut dice).len();
-                let content = Bytes::from(vec![u8::try_from(number + 1).expect("small"); bytes]);
-                let write = DataOp::Write {
-                    chunk,
+            let bytes = 1 + payload(&mut dice).len();
+            let content = Bytes::from(vec![u8::try_from(number + 1).expect("small"); bytes]);
+            let write = DataOp::Write {
+                chunk,
+                fence: Fence(0),
+                offset: 0,
+            };
+            let body = CommandBody::Data(write);
+            let done = world.order(DATA, number + 1, body, content.clone()).await;
+            assert_eq!(done, Answer::Data(Ok(DataReply::Done)), "seed {seed}");
+            written.push((chunk, content));
+            if number % 4 == 3 {
+                let victim = 1 + dice.below(NODES);
+                world.kill(victim).await;
+                world.start(victim).await;
+            }
+        }
+        time::sleep(Duration::from_secs(10)).await;
+        for node in world.nodes.values() {
+            let replica = node.replica(DATA).expect("it runs");
+            for (chunk, content) in &written {
+                let ask = DataQuery::Read {
+                    chunk: *chunk,
                     fence: Fence(0),
                     offset: 0,
+                    len: u32::try_from(content.len()).expect("below a chunk"),
+                    absent_is_hole: false,
+                    led: None,
                 };
-                let body = CommandBody::Data(write);
-                let done = world.order(DATA, number + 1, body, content.clone()).await;
-                assert_eq!(done, Answer::Data(Ok(DataReply::Done)), "seed {seed}");
-                written.push((chunk, content));
-                if number % 4 == 3 {
-                    let victim = 1 + dice.below(NODES);
-                    world.kill(victim).await;
-                    world.start(victim).await;
-                }
-            }
-            time::sleep(Duration::from_secs(10)).await;
-            for node in world.nodes.values() {
-                let replica = node.replica(DATA).expect("it runs");
-                for (chunk, content) in &written {
-                    let ask = DataQuery::Read {
-                        chunk: *chunk,
-                        fence: Fence(0),
-                        offset: 0,
-                        len: u32::try_from(content.len()).expect("below a chunk"),
-                        absent_is_hole: false,
-                        led: None,
-                    };
-                    let read = replica.state().read(|state| query::data(state, &ask));
-                    let read = read.expect("the state can be read");
-                    let DataFound::Reply(_, bytes) = read else {
-                        panic!("seed {seed}: {chunk:?} is lost: {read:?}");
-                    };
-                    assert!(
-                        bytes == *content,
-                        "seed {seed}: {chunk:?} reads back as written"
-                    );
-                }
+                let read = replica.state().read(|state| query::data(state, &ask));
+                let read = read.expect("the state can be read");
+                let DataFound::Reply(_, bytes) = read else {
+                    panic!("seed {seed}: {chunk:?} is lost: {read:?}");
+                };
+                assert!(
+                    bytes == *content,
+                    "seed {seed}: {chunk:?} reads back as written"
+                );
             }
         }
     });

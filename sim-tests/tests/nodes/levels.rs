@@ -141,9 +141,10 @@ fn an_old_mount_holds_the_level_back_through_failover_and_disconnection() {
             cluster.fabric.cut(&name(node), "laptop", false);
             cluster.until_ok(3).await;
         }
+        let origin = format!("from {}", cluster.fabric.ip("laptop"));
         let is_named = |status: &ClusterStatus| {
             assert_eq!(status.level.current, Level::SPLITS);
-            status.why.iter().any(|why| why.contains("from laptop"))
+            status.why.iter().any(|why| why.contains(&origin))
         };
         cluster.until("the mount is named", is_named).await;
         // Shorter and longer than a session's lifetime, each time under a new master.

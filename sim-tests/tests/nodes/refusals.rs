@@ -71,6 +71,12 @@ fn a_node_that_just_started_grants_no_vote_for_a_lease() {
         world.put(1, 1, Bytes::new()).await;
         world.kill(1).await;
         world.start(1).await;
+        // Node 2 backs off if it has dialled while node 1 was down.
+        for _ in 0..50 {
+            if world.nodes[&2].links().reach(NodeId(1)).await.is_none() {
+                time::sleep(Duration::from_millis(10)).await;
+            }
+        }
         let conn = world.nodes[&2]
             .links()
             .reach(NodeId(1))

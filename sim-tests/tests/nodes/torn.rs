@@ -6,7 +6,7 @@ use bytes::Bytes;
 use polyfs_store::memory::MemoryDir;
 
 use crate::support::world::*;
-use crate::support::{once, time};
+use crate::support::{each, once, time};
 
 const BLOCK: usize = 4096;
 
@@ -127,23 +127,21 @@ fn a_torn_replica_still_abstains_after_a_second_restart() {
 
 #[test]
 fn a_torn_replica_votes_again_once_it_has_caught_up() {
-    once(async || {
-        for seed in 2..6 {
-            let mut world = torn_world(seed, 1 + seed % 3).await;
-            world.put(99, 1, Bytes::new()).await;
-            let victim = 1 + seed % 3;
-            world.start(victim).await;
-            let replica = world.nodes[&victim].replica(GROUP).expect("it runs");
-            assert!(replica.is_held_back(), "seed {seed}");
-            let mut waited = 0;
-            while replica.is_held_back() {
-                time::sleep(Duration::from_millis(100)).await;
-                waited += 1;
-            }
-            assert!(waited < 30, "seed {seed}: {waited}");
-            assert!(!replica.is_held_back());
-            world.converge().await;
+    each(2..6, async |seed| {
+        let mut world = torn_world(seed, 1 + seed % 3).await;
+        world.put(99, 1, Bytes::new()).await;
+        let victim = 1 + seed % 3;
+        world.start(victim).await;
+        let replica = world.nodes[&victim].replica(GROUP).expect("it runs");
+        assert!(replica.is_held_back(), "seed {seed}");
+        let mut waited = 0;
+        while replica.is_held_back() {
+            time::sleep(Duration::from_millis(100)).await;
+            waited += 1;
         }
+        assert!(waited < 30, "seed {seed}: {waited}");
+        assert!(!replica.is_held_back());
+        world.converge().await;
     });
 }
 
@@ -151,38 +149,36 @@ fn a_torn_replica_votes_again_once_it_has_caught_up() {
 /// nothing is left of the log, and the replica knows no voters.
 #[test]
 fn a_replica_that_lost_acknowledged_entries_is_retired() {
-    once(async || {
-        for seed in 1..7 {
-            let mut world = World::new(seed).await;
-            for key in 0..20 {
-                world.put(key, key * 3, Bytes::from(vec![7; 1000])).await;
-            }
-            world.converge().await;
-            let victim = 1 + world.leader().expect("somebody leads") % NODES;
-            let id = world.nodes[&victim].replica(GROUP).expect("it runs").id();
-            world.kill(victim).await;
-            let dir = &world.dirs[&victim];
-            for _ in 0..3 {
-                forget(dir);
-            }
-            while seed > 3 && last_batch(dir).is_some_and(|last| last.sequence > 1) {
-                forget(dir);
-            }
-            world.start(victim).await;
-            let node = world.nodes[&victim].clone();
-            let mut waited = 0;
-            while node.replica(GROUP).is_some() {
-                time::sleep(Duration::from_millis(100)).await;
-                waited += 1;
-                assert!(waited < 30, "seed {seed}: it still speaks");
-            }
-            world.kill(victim).await;
-            world.start(victim).await;
-            let lost = world.nodes[&victim].lost();
-            let why = &lost[&(GROUP, id)];
-            assert!(why.contains("acknowledged entry"), "seed {seed}: {why}");
-            world.put(99, 1, Bytes::new()).await;
-            assert_eq!(world.get(7).await, Some(21));
+    each(1..7, async |seed| {
+        let mut world = World::new(seed).await;
+        for key in 0..20 {
+            world.put(key, key * 3, Bytes::from(vec![7; 1000])).await;
         }
+        world.converge().await;
+        let victim = 1 + world.leader().expect("somebody leads") % NODES;
+        let id = world.nodes[&victim].replica(GROUP).expect("it runs").id();
+        world.kill(victim).await;
+        let dir = &world.dirs[&victim];
+        for _ in 0..3 {
+            forget(dir);
+        }
+        while seed > 3 && last_batch(dir).is_some_and(|last| last.sequence > 1) {
+            forget(dir);
+        }
+        world.start(victim).await;
+        let node = world.nodes[&victim].clone();
+        let mut waited = 0;
+        while node.replica(GROUP).is_some() {
+            time::sleep(Duration::from_millis(100)).await;
+            waited += 1;
+            assert!(waited < 30, "seed {seed}: it still speaks");
+        }
+        world.kill(victim).await;
+        world.start(victim).await;
+        let lost = world.nodes[&victim].lost();
+        let why = &lost[&(GROUP, id)];
+        assert!(why.contains("acknowledged entry"), "seed {seed}: {why}");
+        world.put(99, 1, Bytes::new()).await;
+        assert_eq!(world.get(7).await, Some(21));
     });
 }

@@ -15,10 +15,10 @@ use polyfs_raft::log_driver::SharedLog;
 use polyfs_raft::types::{Entry, GroupCommand};
 use polyfs_runtime_sim::{SimAsync, SimRuntime};
 use polyfs_schema::limits::RAFT_ELECTION_MIN;
-use polyfs_store::state::{StateConfig, StateDb};
-use polyfs_store::wal::{self, LogConfig};
+use polyfs_store::state::StateDb;
+use polyfs_store::wal;
 
-use crate::support::world::{GROUP, World, name};
+use crate::support::world::{GROUP, World, name, store_config};
 use crate::support::{Fabric, data_dir, disk, each, once, time};
 
 /// openraft treats a durable vote as the completion of all earlier appends, and acknowledges them. An append whose
@@ -27,11 +27,11 @@ use crate::support::{Fabric, data_dir, disk, each, once, time};
 fn a_vote_never_overtakes_an_append() {
     once(async || {
         let dir = data_dir(&disk(5));
-        let config = LogConfig::default();
+        let config = store_config().log;
         wal::create(&*dir, &config, 9).expect("the disk works");
         let recovery = wal::recover(&*dir, &config).expect("the disk works");
         let recovery = recovery.expect("it was made");
-        let opened = StateDb::open(Arc::clone(&dir), StateConfig::default(), &[]);
+        let opened = StateDb::open(Arc::clone(&dir), store_config().state, &[]);
         let opened = opened.expect("the disk works");
         let log = recovery.start(&*dir, 1).expect("the disk works");
         let host = Fabric::default().host("node");

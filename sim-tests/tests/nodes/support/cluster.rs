@@ -27,7 +27,7 @@ use polyfs_schema::node::Peers;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{AllocateMode, Call, Handle, OpenFlags, Outcome, Reply};
 use polyfs_server::bootstrap::{self, Bootstrap};
-use polyfs_server::node::{Node, NodeError};
+use polyfs_server::node::{Node, NodeError, ReplicaStatus};
 use polyfs_store::memory::MemoryDir;
 
 use super::world::{address, name, start_node, store_config};
@@ -74,7 +74,12 @@ impl Cluster {
         };
         bootstrap::bootstrap(&cluster.nodes[&1], &options)
             .await
-            .expect("it is founded");
+            .expect("it is bootstrapped");
+        // The first entry of each group may still be on its way to the disk.
+        let is_committed = |replica: &ReplicaStatus| replica.applied.is_some();
+        while !cluster.nodes[&1].status().replicas.iter().all(is_committed) {
+            time::sleep(Duration::from_millis(1)).await;
+        }
         cluster
     }
 

@@ -1,6 +1,7 @@
 //! The simulated machines of a test and their faults, addressed by host name.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ pub(crate) struct Fabric {
 
 struct Host {
     machine: Machine,
+    ip: Ipv4Addr,
     /// The runtime of its current boot.
     runtime: Option<SimRuntime>,
 }
@@ -41,10 +43,13 @@ impl Default for Fabric {
 impl Fabric {
     fn with_host<T>(&self, name: &str, action: impl FnOnce(&mut Host) -> T) -> T {
         let mut hosts = self.hosts.lock();
-        let number = hosts.len() as u128;
+        let ip = Ipv4Addr::new(10, 0, 0, u8::try_from(hosts.len() + 1).expect("few hosts"));
         action(hosts.entry(name.to_owned()).or_insert_with(|| {
-            let machine = self.world.machine(name);
-            self.world.network().set_machine_id(&machine, number + 1);
+            let machine = self.world.machine_at(name, ip.into());
+            // `m1.a` is a container on `m1`.
+            let physical = name.bytes().take_while(|byte| *byte != b'.');
+            let id = physical.fold(0, |id, byte| (id << 8) | u128::from(byte));
+            self.world.network().set_machine_id(&machine, id);
             // The shortest delay: work starts at once and completes one timer tick later.
             let delay = Duration::from_nanos(1);
             for lane in LANES {
@@ -52,6 +57,7 @@ impl Fabric {
             }
             Host {
                 machine,
+                ip,
                 runtime: None,
             }
         }))
@@ -61,11 +67,19 @@ impl Fabric {
         self.with_host(name, |host| host.machine.clone())
     }
 
+    /// The address that its peers see.
+    pub(crate) fn ip(&self, name: &str) -> Ipv4Addr {
+        self.with_host(name, |host| host.ip)
+    }
+
     /// The runtime of a machine, which is booted if necessary.
     pub(crate) fn host(&self, name: &str) -> SimRuntime {
-        self.with_host(name, |Host { machine, runtime }| {
-            runtime.get_or_insert_with(|| machine.attach()).clone()
-        })
+        self.with_host(
+            name,
+            |Host {
+                 machine, runtime, ..
+             }| { runtime.get_or_insert_with(|| machine.attach()).clone() },
+        )
     }
 
     /// Closes a machine's connections and listeners, as the end of its process does.
