@@ -45,7 +45,7 @@ struct Region {
     /// Numbers requests, their slot uses and grants.
     sequence: u64,
     generation: u64,
-    answers: BTreeMap<u64, Answer>,
+    answers: SortedMap<u64, Answer>,
     recalls: Vec<Recall>,
 }
 
@@ -86,7 +86,7 @@ impl Region {
             now,
             sequence: 0,
             generation: 0,
-            answers: BTreeMap::new(),
+            answers: SortedMap::new(),
             recalls: Vec::new(),
         }
     }

@@ -139,7 +139,10 @@ fn run(regions: &mut Regions, op: MetaOp, mut race: Vec<Step>) -> Answer {
     }
     let later = Timestamp::default() + Duration::from_secs(1);
     for (_, state) in regions {
-        assert_eq!(intent::older_than(state, later, 9), Ok(BTreeSet::new()));
+        assert_eq!(
+            intent::older_than(state, later, 9),
+            Ok(polyfs_collections::SortedSet::new())
+        );
     }
     result.expect("the rename is answered")
 }
