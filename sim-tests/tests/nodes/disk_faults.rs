@@ -29,7 +29,7 @@ use crate::support::{Fabric, data_dir, disk, each, once, restarted, time};
 const REPLICA: ReplicaId = ReplicaId(11);
 
 /// Starts a standalone node. The error is its message.
-async fn open(dir: &MemoryDir) -> Result<Node<SimRuntime>, String> {
+pub(crate) async fn open(dir: &MemoryDir) -> Result<Node<SimRuntime>, String> {
     let host = Fabric::default().host("m1");
     let dir = data_dir(dir);
     let opened = Store::open(&host, Arc::clone(&dir), store_config()).await;
@@ -47,7 +47,7 @@ async fn open(dir: &MemoryDir) -> Result<Node<SimRuntime>, String> {
 }
 
 /// A standalone node with one group and some content.
-async fn alone(seed: u64) -> (MemoryDir, Node<SimRuntime>) {
+pub(crate) async fn alone(seed: u64) -> (MemoryDir, Node<SimRuntime>) {
     let dir = disk(seed);
     let node = open(&dir).await.expect("a new node starts");
     let made = node.create_replica(GROUP, REPLICA, |_| Ok(())).await;
@@ -85,7 +85,7 @@ async fn put(node: &Node<SimRuntime>, key: u64, value: u64) -> Result<(), String
 }
 
 /// Reads everything back, which must return the written data or an error.
-async fn check(node: &Node<SimRuntime>) -> Result<(), String> {
+pub(crate) async fn check(node: &Node<SimRuntime>) -> Result<(), String> {
     for _ in 0..200 {
         let applied = node.status().replicas.first().map(|r| (r.applied, r.last));
         if applied.is_some_and(|(applied, last)| applied == last && applied.is_some()) {
@@ -117,7 +117,7 @@ async fn check(node: &Node<SimRuntime>) -> Result<(), String> {
 }
 
 /// Stops the node, and returns its disk after a power cut.
-async fn stopped(dir: &MemoryDir, node: Node<SimRuntime>, seed: u64) -> MemoryDir {
+pub(crate) async fn stopped(dir: &MemoryDir, node: Node<SimRuntime>, seed: u64) -> MemoryDir {
     node.checkpoint().await.expect("the disk works");
     time::sleep(Duration::from_millis(50)).await;
     node.stop().await;
@@ -712,91 +712,6 @@ fn a_follower_with_a_full_disk_waits_for_space_and_catches_up() {
             world.dirs[&victim].set_capacity(1 << 40);
             world.converge().await;
             assert!(!world.nodes[&victim].status().log_stalled);
-        }
-    });
-}
-
-/// Without its state or its log, a member would consider itself empty, bootstrap again, or vote twice (P1).
-#[test]
-fn a_member_with_missing_files_refuses_to_start() {
-    once(async || {
-        use polyfs_store::disk::Dir as _;
-        for (seed, file) in [
-            (70, "state.redb"),
-            (71, "log-"),
-            (73, "data-"),
-            (74, "identity"),
-        ] {
-            let (dir, node) = alone(seed).await;
-            node.checkpoint().await.expect("the disk works");
-            node.stop().await;
-            drop(node);
-            for name in dir.list().expect("it lists") {
-                if name.starts_with(file) {
-                    dir.remove(&name).expect("it is there");
-                }
-            }
-            let error = open(&dir).await.err().expect("it does not start");
-            assert!(error.contains(file) && error.contains("missing"), "{error}");
-        }
-    });
-}
-
-/// The loss of any one segment is detected (P1).
-#[test]
-fn any_missing_log_segment_is_detected() {
-    once(async || {
-        use polyfs_store::disk::Dir as _;
-        let (dir, node) = alone(72).await;
-        let dir = stopped(&dir, node, 72).await;
-        let mut names = dir.list().expect("it lists");
-        names.retain(|name| name.starts_with("log-"));
-        assert!(names.len() > 2, "{names:?}");
-        for name in names {
-            let image = dir.image(&name);
-            dir.remove(&name).expect("it is there");
-            let error = open(&dir).await.err().expect("it does not start");
-            assert!(error.contains("log-"), "without {name}: {error}");
-            assert!(error.contains("empty one"), "without {name}: {error}");
-            dir.put_image(&name, image);
-        }
-        let node = open(&dir).await.expect("everything is back");
-        check(&node).await.expect("nothing is lost");
-        node.stop().await;
-    });
-}
-
-/// redb panics on some of these files. The node must still report why it cannot start.
-#[test]
-fn a_truncated_or_overwritten_database_is_reported_as_damaged() {
-    once(async || {
-        let (dir, node) = alone(75).await;
-        let dir = stopped(&dir, node, 75).await;
-        let image = dir.image("state.redb");
-        let mut dice = Dice::new(75);
-        for round in 0..40 {
-            let mut bad = image.clone();
-            let at = dice.below_len(image.len());
-            match round % 4 {
-                0 => bad.truncate(at),
-                1 => bad[at..].fill(0),
-                2 => bad[..at.min(4096)].fill(0xff),
-                _ => bad[at..].iter_mut().for_each(|byte| *byte ^= 0x5a),
-            }
-            dir.put_image("state.redb", bad);
-            match open(&dir).await {
-                Ok(node) => {
-                    // Only free pages were overwritten.
-                    let _ = check(&node).await;
-                    node.stop().await;
-                }
-                Err(error) => {
-                    assert!(
-                        error.contains("damaged") || error.contains("log"),
-                        "{error}"
-                    );
-                }
-            }
         }
     });
 }

@@ -23,6 +23,7 @@ mod levels;
 mod log;
 mod log_space;
 mod log_tail;
+mod missing_files;
 mod old_pages;
 mod outside;
 mod reads;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use syn::visit::{self, Visit};
 
+use super::exceptions::Exceptions;
 use super::names::is_test;
 use super::{Finding, Source};
 
@@ -17,7 +18,7 @@ type ModulePath = Vec<String>;
 /// For each module of one folder, the siblings that it imports.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
-pub(super) fn check(sources: &[Source], findings: &mut Vec<Finding>) {
+pub(super) fn check(sources: &[Source], exceptions: &mut Exceptions, findings: &mut Vec<Finding>) {
     let mut folders: BTreeMap<(&str, ModulePath), Graph> = BTreeMap::new();
     for source in sources.iter().filter(|source| !source.is_test()) {
         let Some(module) = module_path(source) else {
@@ -39,10 +40,12 @@ pub(super) fn check(sources: &[Source], findings: &mut Vec<Finding>) {
         }
     }
     for ((package, folder), graph) in &folders {
+        let folder = format!("{package}/src/{}", folder.join("/"));
+        let folder = folder.trim_end_matches('/');
         for cycle in cycles(graph) {
-            if cycle.len() > CYCLE_MODULES_MAX {
+            if cycle.len() > CYCLE_MODULES_MAX && Some(cycle.len()) > exceptions.cycle(folder) {
                 findings.push(Finding {
-                    file: format!("{package}/src/{}", folder.join("/")),
+                    file: folder.to_owned(),
                     line: 1,
                     text: format!(
                         "{} modules import each other, at most {CYCLE_MODULES_MAX} may: {}",
@@ -153,8 +156,13 @@ mod tests {
             let text = import.replace("NEXT", &format!("m{}", (index + 1) % modules));
             Source::parse(format!("core/a/src/{folder}m{index}.rs"), text).unwrap()
         };
-        let mut findings = Vec::new();
-        check(&(0..modules).map(source).collect::<Vec<_>>(), &mut findings);
+        let listed = "[[cycle]]\nfolder = \"core/a/src/listed\"\nmodules = 8\nreason = \"known\"";
+        let (mut exceptions, mut findings) = (Exceptions::parse(listed).unwrap(), Vec::new());
+        check(
+            &(0..modules).map(source).collect::<Vec<_>>(),
+            &mut exceptions,
+            &mut findings,
+        );
         findings
     }
 
@@ -165,6 +173,12 @@ mod tests {
         assert_eq!(ring("", 7, "fn f() { crate::NEXT::f() }").len(), 1);
         let nested = ring("part/", 7, "use super::NEXT::*;");
         assert_eq!(nested[0].file, "core/a/src/part");
+    }
+
+    #[test]
+    fn a_listed_cycle_may_not_grow() {
+        assert_eq!(ring("listed/", 8, "use super::NEXT;"), []);
+        assert_eq!(ring("listed/", 9, "use super::NEXT;").len(), 1);
     }
 
     #[test]

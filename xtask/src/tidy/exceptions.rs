@@ -18,6 +18,19 @@ const FILE: &str = "xtask/tidy-exceptions.toml";
 struct List {
     #[serde(default)]
     function: Vec<Function>,
+    #[serde(default)]
+    cycle: Vec<Cycle>,
+}
+
+/// A folder whose largest import cycle has more modules than the rule allows.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Cycle {
+    folder: String,
+    modules: usize,
+    reason: String,
+    #[serde(skip)]
+    used: bool,
 }
 
 /// A function that is longer than the rule allows.
@@ -61,12 +74,33 @@ impl Exceptions {
         Some(entry.lines)
     }
 
+    /// How many modules an import cycle in that folder may have, if it is listed.
+    pub(super) fn cycle(&mut self, folder: &str) -> Option<usize> {
+        let entry = self
+            .0
+            .cycle
+            .iter_mut()
+            .find(|entry| entry.folder == folder)?;
+        entry.used = true;
+        Some(entry.modules)
+    }
+
     /// Entries that nothing needed, and those without a reason.
     pub(super) fn report_unused(&self, findings: &mut Vec<Finding>) {
-        for entry in &self.0.function {
-            let advice = if !entry.used {
+        let functions = self
+            .0
+            .function
+            .iter()
+            .map(|it| (format!("{} in {}", it.name, it.file), it.used, &it.reason));
+        let cycles = self
+            .0
+            .cycle
+            .iter()
+            .map(|it| (format!("the cycle in {}", it.folder), it.used, &it.reason));
+        for (name, used, reason) in functions.chain(cycles) {
+            let advice = if !used {
                 "is no longer too long, or gone: delete its exception"
-            } else if entry.reason.trim().is_empty() {
+            } else if reason.trim().is_empty() {
                 "needs a reason for its exception"
             } else {
                 continue;
@@ -74,7 +108,7 @@ impl Exceptions {
             findings.push(Finding {
                 file: FILE.to_owned(),
                 line: 1,
-                text: format!("{} in {} {advice}", entry.name, entry.file),
+                text: format!("{name} {advice}"),
             });
         }
     }

@@ -103,7 +103,7 @@ pub(crate) fn check(workspace: &Workspace) -> Result<()> {
     let mut findings = dependencies::check(workspace);
     let sources = sources(workspace)?;
     crates::check(&sources, &mut findings);
-    cycles::check(&sources, &mut findings);
+    cycles::check(&sources, &mut exceptions, &mut findings);
     for source in &sources {
         schema::check(source, &mut findings);
         names::check(source, &mut findings);

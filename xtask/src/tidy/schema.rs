@@ -11,7 +11,7 @@ const CRATES: &[&str] = &["core", "node", "store", "runtime-tokio"];
 const EXCEPTIONS: &[&str] = &[
     "core/replication/src/history.rs",
     "core/replication/src/ids.rs",
-    "node/raft/src/state/record.rs",
+    "node/net/src/replica/record.rs",
     "node/raft/src/state/set_aside.rs",
 ];
 
