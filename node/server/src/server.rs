@@ -20,7 +20,7 @@ use polyfs_raft::replica::{AppendSender, Replica};
 use polyfs_replication::forwarding::PAYLOAD_BYTES_MIN;
 use polyfs_schema::master_rpc::{Joiner, MasterRequest};
 use polyfs_schema::planted;
-use polyfs_schema::security::Principal;
+use polyfs_schema::security::{Principal, PublicKey};
 
 use crate::compare;
 use crate::gateway::{Gateway, TokenCall};
@@ -158,19 +158,21 @@ impl<R: Runtime> Server<R> {
             .spawn(async move { to.reply(id, reply.await, Bytes::new()) });
     }
 
+    fn token_call(&self, token: PublicKey, from: &Arc<Conn>, id: u64, body: Call, payload: Bytes) {
+        let (from, conn) = (Arc::clone(from), Arc::clone(from));
+        let answer = Box::new(move |reply, payload| conn.reply(id, reply, payload));
+        let call = TokenCall {
+            from,
+            body,
+            payload,
+            answer,
+        };
+        self.gateway.call(token, call);
+    }
+
     fn call(&self, from: &Arc<Conn>, id: u64, body: Call, payload: Bytes) {
         if let Principal::Token(token) = from.principal() {
-            let (from, conn) = (Arc::clone(from), Arc::clone(from));
-            let answer = Box::new(move |reply, payload| conn.reply(id, reply, payload));
-            return self.gateway.call(
-                token,
-                TokenCall {
-                    from,
-                    body,
-                    payload,
-                    answer,
-                },
-            );
+            return self.token_call(token, from, id, body, payload);
         }
         match body {
             Call::Raft { ends, body } => match self.replica(from, &ends) {
