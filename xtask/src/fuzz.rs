@@ -15,7 +15,7 @@ use polyfs_processes::{self as process, Echo};
 /// `cargo xtask fuzz`.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// A target of fuzz/fuzz_targets [default: each in turn]
+    /// A target of harness/fuzz/fuzz_targets [default: each in turn]
     target: Option<String>,
     /// How long each runs
     #[arg(long, default_value_t = 60)]
@@ -23,7 +23,7 @@ pub(crate) struct Arguments {
     /// Targets side by side
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// Add to fuzz/corpus what reaches code that nothing there does
+    /// Add to harness/fuzz/corpus what reaches code that nothing there does
     #[arg(long)]
     keep: bool,
 }
