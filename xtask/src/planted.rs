@@ -264,8 +264,7 @@ mod tests {
                 "core",
                 "store",
                 "node",
-                "mirror",
-                "briefcase",
+                "sync",
             ])
             .unwrap();
         let switches = found

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_store::memory::MemoryDir;
+use polyfs_store::wal;
 
 use crate::support::world::*;
-use crate::support::{each, once, time};
+use crate::support::{data_dir, each, once, time};
 
 const BLOCK: usize = 4096;
 
@@ -68,6 +69,13 @@ pub(crate) fn forget(dir: &MemoryDir) {
     let mut last = last_batch(dir).expect("the log has a batch");
     last.image[last.at..last.end].fill(0);
     dir.put_image(&last.file, last.image);
+}
+
+/// The index of the group's last entry in the log.
+fn last_entry(dir: &MemoryDir) -> Option<u64> {
+    let log = wal::recover(&*data_dir(dir), &store_config().log).expect("the disk works");
+    let report = log.expect("there is a log").report;
+    Some(report.groups.get(&GROUP)?.entries?.last)
 }
 
 async fn torn_world(seed: u64, victim: u64) -> World {
@@ -159,7 +167,12 @@ fn a_replica_that_lost_acknowledged_entries_is_retired() {
         let id = world.nodes[&victim].replica(GROUP).expect("it runs").id();
         world.kill(victim).await;
         let dir = &world.dirs[&victim];
+        let acknowledged = last_entry(dir);
         for _ in 0..3 {
+            forget(dir);
+        }
+        // The last batches may hold only commit indices.
+        while last_entry(dir) == acknowledged {
             forget(dir);
         }
         while seed > 3 && last_batch(dir).is_some_and(|last| last.sequence > 1) {
