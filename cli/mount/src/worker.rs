@@ -58,7 +58,7 @@ pub(crate) fn run(options: &MountConfig) -> anyhow::Result<()> {
     with_keeper(async |keeper| work(options, keeper).await)
 }
 
-/// In a worker, leaves an error from before [`run`] to the keeper and exits. Does nothing in other processes.
+/// In a worker, leaves an error from before `run` to the keeper and exits. Does nothing in other processes.
 pub fn forward_error(error: &anyhow::Error) {
     if is_worker() {
         let _ = with_keeper(async |_| Failure::check(Some(Failure::of(error))));

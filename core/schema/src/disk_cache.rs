@@ -29,7 +29,7 @@ pub struct LookupId(pub u64);
 /// A client's request to its disk cache.
 #[derive(Clone, Debug)]
 pub enum CacheRequest {
-    /// Read a range, and pass the result to [`Client::on_cache_lookup`](crate::Client::on_cache_lookup).
+    /// Read a range, and pass the result to `Client::on_cache_lookup`.
     Lookup(LookupId, CacheRange),
     /// Store a range, or drop the request. Bytes that are missing at the end are zeros.
     Store(CacheRange, Bytes),

@@ -37,7 +37,7 @@
 //! | 0x31 | tombstone | place, ino, chunk number, version | data |
 //! | 0x32 | old chunk | place, ino, chunk number, version, era | data |
 //! | 0x33 | sealed block | place, ino, chunk number, version | data |
-//! | 0x50 to 0x5f | [old version](polyfs_region::old) of kind 0x10 to 0x1f | the rest of that key, era | meta |
+//! | 0x50 to 0x5f | old version of kind 0x10 to 0x1f | the rest of that key, era | meta |
 //!
 //! Kinds below 0x10 belong to the region as a whole: a split copies them to both halves. All others belong to a place.
 

@@ -1,4 +1,4 @@
-//! Byte-range lock tables for fcntl and, through [`polyfs_client::lock_layout`], flock.
+//! Byte-range lock tables for fcntl and, through `polyfs_client::lock_layout`, flock.
 //!
 //! Regions and clients that hold a delegation use the same rules for conflicts, splitting and merging.
 

@@ -340,7 +340,7 @@ pub struct CopySource {
 
 impl Call {
     /// syncfs(2), written as a sync of inode 0, which no file has. Waits until every earlier write through this mount is
-    /// durable or lost; [`polyfs_client::Client::write_losses`] tells which.
+    /// durable or lost; `polyfs_client::Client::write_losses` tells which.
     pub const SYNC_MOUNT: Self = Self::Sync {
         ino: Ino(0),
         handle: None,
