@@ -104,7 +104,7 @@ fn wire_formats_match_the_golden_bytes() {
 fn every_serialised_type_has_golden_bytes() {
     let sampled = &lines(stored_types) | &lines(wire_types);
     let (mut count, mut missing) = (0, Vec::new());
-    for file in fs::read_dir("src/schema").unwrap() {
+    for file in fs::read_dir("src").unwrap() {
         let path = file.unwrap().path();
         if path.is_dir() {
             continue;
