@@ -2,9 +2,9 @@
 //!
 //! Entries need no expiry: ownership never changes, and regions and the master refuse a session that has ended.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use polyfs_collections::SortedMap;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::security::{PublicKey, Rights};
 
@@ -36,15 +36,15 @@ struct Waiting<T> {
 /// The cache. `T` is the driver's representation of a call.
 #[derive(Debug)]
 pub struct SessionOwners<T> {
-    confirmed: SortedMap<(SessionId, PublicKey), Rights>,
-    waiting: SortedMap<PublicKey, Vec<Waiting<T>>>,
+    confirmed: BTreeMap<(SessionId, PublicKey), Rights>,
+    waiting: BTreeMap<PublicKey, Vec<Waiting<T>>>,
 }
 
 impl<T> Default for SessionOwners<T> {
     fn default() -> Self {
         Self {
-            confirmed: SortedMap::new(),
-            waiting: SortedMap::new(),
+            confirmed: BTreeMap::new(),
+            waiting: BTreeMap::new(),
         }
     }
 }

@@ -2,11 +2,11 @@
 //!
 //! It checks both ends of every Raft message against the connection's peer and the local replica (P1).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use polyfs_collections::SortedMap;
 use polyfs_net::conn::{Conn, Incoming, Peer};
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::replica::LogId;
@@ -35,7 +35,7 @@ pub struct Server<R: Runtime> {
     node: Node<R>,
     gateway: Arc<Gateway<R>>,
     /// Open append streams, by connection and stream.
-    streams: Mutex<SortedMap<(u64, u64), AppendStream<R>>>,
+    streams: Mutex<BTreeMap<(u64, u64), AppendStream<R>>>,
 }
 
 impl<R: Runtime> Server<R> {
@@ -93,8 +93,8 @@ impl<R: Runtime> Server<R> {
     ) -> Result<(), Refused> {
         let mut streams = self.streams.lock();
         let (sender, replica, fetcher) = match streams.entry((from.number(), stream)) {
-            polyfs_collections::Entry::Occupied(open) => open.into_mut(),
-            polyfs_collections::Entry::Vacant(free) => {
+            std::collections::btree_map::Entry::Occupied(open) => open.into_mut(),
+            std::collections::btree_map::Entry::Vacant(free) => {
                 let replica = self.replica(from, &ends)?;
                 free.insert((replica.open_stream(Arc::clone(from), stream), replica, None))
             }
