@@ -27,6 +27,8 @@ impl Level {
     pub const SNAPSHOTS: Self = Self(6);
     /// Sealed blocks, payload forwarding and link reports.
     pub const ERASURE: Self = Self(7);
+    /// Records of data that a recovery lost.
+    pub const INTEGRITY: Self = Self(8);
 }
 
 impl fmt::Display for Level {
@@ -48,7 +50,7 @@ impl Levels {
     /// The levels that this build supports.
     pub const BUILD: Self = Self {
         oldest: Level::FIRST,
-        newest: Level::ERASURE,
+        newest: Level::INTEGRITY,
     };
 
     /// Caps the range at `newest`, keeping at least the oldest level.
