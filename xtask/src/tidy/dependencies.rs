@@ -28,6 +28,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("schema", ""),
     ("docker", ""),
     ("fuse", "briefcase client collections driver schema"),
+    ("client-tests", ""),
     ("decoders", "master recovery schema"),
     ("fuzz", "args briefcase client decoders master mirror model net raft region schema server store"),
     ("model", "client master region schema"),

@@ -8,6 +8,8 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
+use polyfs_client::DEFERRED_QUEUE;
+use polyfs_client::port::Input;
 use polyfs_schema::acl::AclKind;
 use polyfs_schema::attr::{Attr, FileKind, NewInode, SetAttr, SetTime};
 use polyfs_schema::error::FsError;
@@ -20,9 +22,7 @@ use polyfs_schema::vfs::{
 use polyfs_schema::volume::VolumeSettings;
 
 use self::world::World;
-use super::real::ROOT;
-use crate::DEFERRED_QUEUE;
-use crate::port::Input;
+use crate::ROOT;
 
 const OWNER: LockOwner = LockOwner(1);
 

@@ -6,17 +6,18 @@ use alloc::{format, vec};
 use core::time::Duration;
 
 use bytes::Bytes;
+use polyfs_client::disk_cache::{CacheRequest, EntryKey, LookupId};
+use polyfs_client::port::Input;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::request::{MetaOp, MetaQuery, RequestBody};
 use polyfs_schema::vfs::{Call, OpenFlags, Reply};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 use super::world::World;
 use super::{ROOT, make, open};
-use crate::disk_cache::{CacheRequest, EntryKey, LookupId};
-use crate::port::Input;
-use crate::rng::Rng;
 
 const FILE_BYTES: usize = 10_000;
 const WRITER: usize = 0;
@@ -338,11 +339,12 @@ fn prefetches_fill_and_use_the_cache() {
 #[test]
 fn random_writes_crashes_and_damage_change_no_read() {
     for seed in polyfs_seeds::wanted(0..10) {
-        let (mut fixture, mut rng) = (Fixture::warm(), Rng::new(seed));
+        let (mut fixture, mut rng) = (Fixture::warm(), SplitMix64::seed_from_u64(seed));
+        let mut below = |bound: u64| rng.next_u64() % bound;
         let (mut mounts, mut byte) = ([WRITER, READER], 1);
         for _ in 0..100 {
-            let mount = &mut mounts[rng.below(2) as usize];
-            match rng.below(20) {
+            let mount = &mut mounts[below(2) as usize];
+            match below(20) {
                 0 => {
                     byte += 1;
                     fixture.write(*mount, byte);
@@ -359,15 +361,15 @@ fn random_writes_crashes_and_damage_change_no_read() {
                         .values_mut()
                         .filter(|entry| !entry.is_empty())
                     {
-                        let at = rng.below(entry.len() as u64) as usize;
-                        match rng.below(4) {
+                        let at = below(entry.len() as u64) as usize;
+                        match below(4) {
                             0 => entry.truncate(at),
                             _ => entry[at] ^= 0x80,
                         }
                     }
                 }
                 _ => {
-                    let (offset, size) = (rng.below(9) * 1024, 1 + rng.below(16_000));
+                    let (offset, size) = (below(9) * 1024, 1 + below(16_000));
                     let expected = vec![byte; size.min(FILE_BYTES as u64 - offset) as usize];
                     assert!(
                         fixture.read(*mount, offset, size as u32) == expected,

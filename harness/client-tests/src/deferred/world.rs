@@ -6,6 +6,8 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
+use polyfs_client::port::{self, CallId, MessageId};
+use polyfs_client::{Client, ClientConfig};
 use polyfs_region::leader::port::{Asker, Input, Output};
 use polyfs_region::leader::{Config, Leader};
 use polyfs_region::mem::MemKv;
@@ -21,9 +23,7 @@ use polyfs_schema::time::{Instant, Now, Timestamp};
 use polyfs_schema::vfs::{Call, Outcome};
 use polyfs_schema::volume::{Setting, VolumeSettings};
 
-use crate::port::{self, CallId, MessageId};
-use crate::tests::real::{ROOT, SALT};
-use crate::{Client, ClientConfig};
+use crate::{ROOT, SALT};
 
 const NODE: NodeId = NodeId(1);
 const STEP: Duration = Duration::from_millis(1);

@@ -10,6 +10,8 @@ use alloc::{format, vec};
 use core::time::Duration;
 
 use bytes::Bytes;
+use polyfs_client::Client;
+use polyfs_client::port::Input;
 use polyfs_master::snapshot::OldSweep;
 use polyfs_region::old::{SnapshotView, is_old};
 use polyfs_region::{self as region, audit};
@@ -27,9 +29,7 @@ use polyfs_schema::vfs::{
 use polyfs_schema::volume::{Setting, VolumeSettings};
 
 use self::world::{Packet, VOLUME, World, config};
-use super::real::ROOT;
-use crate::Client;
-use crate::port::Input;
+use crate::ROOT;
 
 type Tree = BTreeMap<String, Bytes>;
 

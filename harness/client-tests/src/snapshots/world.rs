@@ -6,6 +6,8 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
+use polyfs_client::port::{self, CallId, MessageId};
+use polyfs_client::{Client, ClientConfig};
 use polyfs_master::snapshot::{Cut, CutAction, SnapshotCatalog};
 use polyfs_region::leader::port::{Asker, Input, Output, Token};
 use polyfs_region::leader::{Config, Leader};
@@ -26,9 +28,7 @@ use polyfs_schema::split::{Birth, Split};
 use polyfs_schema::time::{Instant, Now, Timestamp};
 use polyfs_schema::vfs::{Call, Outcome};
 
-use crate::port::{self, CallId, MessageId};
-use crate::tests::real::{ROOT, SALT};
-use crate::{Client, ClientConfig};
+use crate::{ROOT, SALT};
 
 pub(super) const VOLUME: VolumeId = VolumeId::DEFAULT;
 const STEP: Duration = Duration::from_millis(1);
