@@ -14,6 +14,8 @@ pub(crate) fn polyfs(dir: &HostDir, settings: &Settings) -> Command {
     let mut command = Command::new(dir.path(Entry::Binary));
     command.env("POLYFS_SECRET_FILE", dir.path(Entry::Secret));
     command.env("POLYFS_WAYPOINT", settings.waypoints.join(","));
+    // The report of a loss belongs to the containers that share the mount.
+    command.env("POLYFS_SYNC_IGNORE_LOSSES", "1");
     command.stdin(Stdio::null()).kill_on_drop(true);
     command
 }

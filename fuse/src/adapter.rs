@@ -26,7 +26,7 @@ use crate::copy::RangeCopy;
 use crate::errno::errno;
 use crate::export::HandleLookup;
 use crate::requests::Caller;
-use crate::syncfs::IOCTL_SYNC;
+use crate::syncfs::{IOCTL_SYNC, IOCTL_WRITE_BACK};
 use crate::writes::Write;
 use crate::{capabilities, directories, privileges, xattrs};
 
@@ -420,6 +420,8 @@ impl Filesystem for Adapter {
     ) {
         if cmd == u32::from(IOCTL_SYNC) {
             self.mount_sync.ioctl(request, reply);
+        } else if cmd == u32::from(IOCTL_WRITE_BACK) {
+            self.mount_sync.write_back(request, reply);
         } else {
             reply.error(Errno::ENOTTY);
         }

@@ -52,5 +52,5 @@ pub use mount_flags::MountFlags;
 pub use mount_table::polyfs_around;
 pub use mountpoint::{MountError, check, device, owner, unmount};
 pub use session::{Mounted, Options};
-pub use syncfs::{SyncError, sync};
+pub use syncfs::{SyncError, sync, write_back};
 pub use users::mounts_of;

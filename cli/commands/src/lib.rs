@@ -126,8 +126,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Mount(options) => mount::run(options)?,
         Command::Umount(options) => shutdown::unmount(&options.mountpoint, options.lazy)?,
         Command::Reload { mountpoint } => reload::run(&mountpoint)?,
-        Command::Sync { mountpoint } => polyfs_fuse::sync(&mountpoint)
-            .with_context(|| format!("cannot sync {}", mountpoint.display()))?,
+        Command::Sync { mountpoint } => sync(&mountpoint)?,
         Command::Status(options) => return status::run(&options),
         Command::Mirror(options) => return mirror::run(options),
         Command::Fsck(options) => return fsck::run(&options),
@@ -143,4 +142,13 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// `polyfs sync`. The Docker plugin sets the variable, and may be of another release than this binary.
+fn sync(mountpoint: &std::path::Path) -> anyhow::Result<()> {
+    let synced = match std::env::var_os("POLYFS_SYNC_IGNORE_LOSSES") {
+        Some(value) if value == "1" => polyfs_fuse::write_back(mountpoint),
+        _ => polyfs_fuse::sync(mountpoint),
+    };
+    synced.with_context(|| format!("cannot sync {}", mountpoint.display()))
 }

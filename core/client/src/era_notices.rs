@@ -5,12 +5,11 @@ use polyfs_schema::ids::SessionId;
 use polyfs_schema::limits::ERA_HOLD;
 use polyfs_schema::master_rpc::MasterRequest;
 use polyfs_schema::snapshot::{EraNotice, SnapshotRequest};
-use polyfs_schema::vfs::Call;
 
 use super::calls::dispatch;
 use super::era::{FLUSH_CALL, Flush};
 use super::parts::Parts;
-use super::port::Output;
+use super::port::{Output, WRITE_BACK};
 use super::timers::Wake;
 
 pub(super) fn handle(parts: &mut Parts, session: SessionId, notice: EraNotice) {
@@ -26,11 +25,8 @@ pub(super) fn handle(parts: &mut Parts, session: SessionId, notice: EraNotice) {
             Some(Flush::Running(_)) => return,
             Some(Flush::Done(_)) | None => {
                 parts.env.era.flush = Some(Flush::Running(attempt));
-                parts
-                    .env
-                    .deadlines
-                    .start(now, FLUSH_CALL, &Call::SYNC_MOUNT);
-                return dispatch::start(parts, FLUSH_CALL, Call::SYNC_MOUNT);
+                parts.env.deadlines.start(now, FLUSH_CALL, &WRITE_BACK);
+                return dispatch::start(parts, FLUSH_CALL, WRITE_BACK);
             }
         },
         EraNotice::Hold(era) => {

@@ -14,6 +14,19 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Answer, Recall, Renewed, Request};
 use polyfs_schema::vfs::{Call, Outcome};
 
+/// Waits until every earlier change through the mount is durable or lost. Unlike [`Call::SYNC_MOUNT`], it neither returns
+/// nor consumes the report of a loss, which belongs to a program. Every sync that PolyFS starts by itself must use this.
+pub const WRITE_BACK: Call = Call::Sync {
+    ino: Ino(0),
+    handle: None,
+    data_only: true,
+};
+
+/// Whether a call covers every file of the mount.
+pub(crate) fn syncs_mount(call: &Call) -> bool {
+    *call == Call::SYNC_MOUNT || *call == WRITE_BACK
+}
+
 /// The driver's ID for a call. Each call gets exactly one outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallId(pub u64);

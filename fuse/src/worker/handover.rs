@@ -9,9 +9,10 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use fuser::INodeNo;
+use polyfs_client::port::WRITE_BACK;
 use polyfs_driver::ClientHandle;
 use polyfs_schema::place::Ino;
-use polyfs_schema::vfs::{Call, Handle};
+use polyfs_schema::vfs::Handle;
 
 use super::record::{MountInfo, Record};
 use crate::calls::Adapter;
@@ -140,16 +141,14 @@ impl Handover {
         self.poll("cached names to expire", || {
             Ok(names.is_empty().then_some(()))
         })?;
-        // While still serving: this shortens the pause. But it must not consume an error that a program is owed.
-        if client.write_losses() == self.state.reported_losses.load(Ordering::Relaxed) {
-            let (sender, synced) = mpsc::channel();
-            client.call(
-                Call::SYNC_MOUNT,
-                Box::new(move |outcome| drop(sender.send(outcome))),
-            );
-            self.poll("buffered writes", || Ok(synced.try_recv().ok()))?
-                .map_err(io::Error::other)?;
-        }
+        // While still serving: this shortens the pause.
+        let (sender, synced) = mpsc::channel();
+        client.call(
+            WRITE_BACK,
+            Box::new(move |outcome| drop(sender.send(outcome))),
+        );
+        self.poll("buffered writes", || Ok(synced.try_recv().ok()))?
+            .map_err(io::Error::other)?;
         self.drain()?;
         let (sender, suspended) = mpsc::channel();
         client.suspend(

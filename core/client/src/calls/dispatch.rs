@@ -20,7 +20,7 @@ use crate::ops::single::{Link, Lookup, Single, Stats};
 use crate::ops::sync_mount::SyncMount;
 use crate::ops::xattr::{GetAcl, ListXattrs};
 use crate::parts::Parts;
-use crate::port::CallId;
+use crate::port::{CallId, syncs_mount};
 use crate::tasks::{Continuation, Opening};
 
 /// The extended attribute that the kernel asks for at each write (P11).
@@ -316,7 +316,7 @@ fn content_call(parts: &mut Parts, id: CallId, call: Call) {
                 locking::on_last_close(parts, ino);
             }
         }
-        Call::Sync { .. } if call == Call::SYNC_MOUNT => {
+        Call::Sync { .. } if syncs_mount(&call) => {
             runner::start_call(parts, id, SyncMount(parts.files.used_files()))
         }
         Call::Sync {

@@ -35,6 +35,8 @@ pub(super) struct SyncWaiter {
     pub(super) of_all: bool,
     /// The handle whose pending error the reply consumes; `None` for all.
     pub(super) by: Option<Handle>,
+    /// It is the kernel's write-back of a mapped page. No program receives its error, so it consumes none.
+    pub(super) is_mapped: bool,
     /// It is a close(2), which frees its owner's locks next.
     pub(super) closes: Option<LockOwner>,
 }

@@ -219,6 +219,7 @@ pub(crate) fn flush(
                 reply: Reply::Done,
                 of_all: true,
                 by: Some(handle),
+                is_mapped: false,
                 closes: Some(owner),
             });
             follow_up::advance(cx, ino);

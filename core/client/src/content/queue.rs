@@ -228,6 +228,7 @@ pub(super) fn sync(
                 reply,
                 of_all: true,
                 by,
+                is_mapped: false,
                 closes: None,
             });
         }

@@ -77,7 +77,8 @@ fn time_out(cx: &mut ContentContext<'_>, ino: Ino, id: CallId) {
             // The kernel sees the write fail, but its data stays.
             pages::mark_stale(cx.files, ino);
         }
-        return replies::fail_sync(cx, ino, &waiter, FsError::Io);
+        // A program may retry after a timeout, so this error does not count as the report of a loss.
+        return replies::end_wait(cx, ino, &waiter, Err(FsError::Io));
     }
     let index = file.queue.iter().position(|call| call.id() == id);
     let call = index.and_then(|index| file.queue.remove(index));

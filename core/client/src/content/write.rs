@@ -111,6 +111,7 @@ pub(super) fn buffer(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) 
             reply: reply.clone(),
             of_all: false,
             by: Some(*handle),
+            is_mapped: *mapped,
             closes: None,
         });
     }

@@ -15,7 +15,7 @@ use super::{files, names, ownership};
 use crate::content::context::ContentContext;
 use crate::content::{deferred_files, replies};
 use crate::interrupts::Abandoned;
-use crate::port::{CallId, Output};
+use crate::port::{CallId, Output, WRITE_BACK, syncs_mount};
 
 /// A lease that an ordinary call ends after fewer inode changes cost more log entries than it saved.
 const USEFUL_CHANGES: u64 = 8;
@@ -43,10 +43,7 @@ pub(crate) fn admit(
         }
     }
     layer.calls.forget_finished(&cx.env.deadlines);
-    // A snapshot's sync must not consume an error that a program has yet to receive.
-    let answer = if id != crate::era::FLUSH_CALL
-        && let Some(error) = take_loss(layer, cx, &call)
-    {
+    let answer = if let Some(error) = take_loss(layer, cx, &call) {
         Err(Miss::Error(error))
     } else if layer.leases.is_abandoning() && !matches!(call, Call::ReleaseDir { .. }) {
         Err(Miss::Retry)
@@ -100,9 +97,15 @@ fn is_sync(cx: &ContentContext<'_>, call: &Call) -> bool {
     matches!(call, Call::Sync { .. })
 }
 
-/// The error with which a sync reports a discarded queue.
+/// Whether PolyFS makes the call for itself, so that no program receives its error.
+fn is_internal(call: &Call) -> bool {
+    *call == WRITE_BACK && !planted!("internal_sync_swallows_loss")
+}
+
+/// The error with which a program's sync reports a discarded queue. Nothing else consumes that report.
 fn take_loss(layer: &Deferral, cx: &mut ContentContext<'_>, call: &Call) -> Option<FsError> {
-    let error = is_sync(cx, call).then(|| deferred_files::take_queue_error(cx.files))?;
+    let reports = is_sync(cx, call) && !is_internal(call);
+    let error = reports.then(|| deferred_files::take_queue_error(cx.files))?;
     let Call::Sync { ino, handle, .. } = call else {
         return error;
     };
@@ -228,7 +231,7 @@ fn prepare_ordinary(
         }
         Call::Release { ino, owner, .. } => prepare_close(layer, cx, *ino, *owner),
         Call::Sync { ino, .. } => {
-            if *call == Call::SYNC_MOUNT {
+            if syncs_mount(call) {
                 // Only the content cache can collect the pages of a mapping.
                 for ino in cx.files.used_files() {
                     ownership::disown(layer, cx, ino);
@@ -416,13 +419,14 @@ pub(super) fn fail(layer: &mut Deferral, cx: &mut ContentContext<'_>, held: Held
     layer.calls.held.push(held);
 }
 
-/// After a loss, queries start over. Other held calls fail, since they may rely on lost changes or locks.
+/// After a loss, queries and internal syncs start over. Other held calls fail, since they may rely on lost changes or locks.
 pub(super) fn fail_all(layer: &mut Deferral, cx: &mut ContentContext<'_>, error: FsError) {
     for held in core::mem::take(&mut layer.calls.held) {
         if matches!(
             held.call,
             Call::Lookup { .. } | Call::GetAttr { .. } | Call::ReadDir { .. }
-        ) {
+        ) || is_internal(&held.call)
+        {
             layer.calls.held.push(Held {
                 after: None,
                 ..held

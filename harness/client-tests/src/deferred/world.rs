@@ -12,6 +12,7 @@ use polyfs_region::leader::port::{Asker, Input, Output};
 use polyfs_region::leader::{Config, Leader};
 use polyfs_region::mem::MemKv;
 use polyfs_region::{self as region, Root};
+use polyfs_schema::admin;
 use polyfs_schema::command::Descriptor;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, VolumeId};
@@ -19,6 +20,7 @@ use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine, ReplicaPlace};
 use polyfs_schema::place::Places;
 use polyfs_schema::request::{Answer, ChunkName, DataOp, DataReply, RequestBody, Space};
+use polyfs_schema::snapshot::{EraNotice, SnapshotRequest};
 use polyfs_schema::time::{Instant, Now, Timestamp};
 use polyfs_schema::vfs::{Call, Outcome};
 use polyfs_schema::volume::{Setting, VolumeSettings};
@@ -27,6 +29,14 @@ use crate::{ROOT, SALT};
 
 const NODE: NodeId = NodeId(1);
 const STEP: Duration = Duration::from_millis(1);
+
+fn config_of_mount() -> ClientConfig {
+    ClientConfig {
+        volume: "v".into(),
+        read_only: false,
+        write_back_bytes_max: 8 << 20,
+    }
+}
 
 pub(super) struct World {
     pub clients: Vec<Client>,
@@ -42,6 +52,8 @@ pub(super) struct World {
     /// The time between the deliveries of two requests.
     pub spacing: Duration,
     pub is_unmounted: bool,
+    /// The snapshot notices that mounts have acknowledged.
+    pub acknowledged: Vec<EraNotice>,
     state: MemKv,
     leader: Leader,
     chunks: BTreeMap<ChunkName, Vec<u8>>,
@@ -91,12 +103,7 @@ impl World {
         let mut leader = Leader::new(config, 1, now, &state).unwrap();
         leader.set_level(Level::BATCHES);
         let mount = |seed| {
-            let config = ClientConfig {
-                volume: "v".into(),
-                read_only: false,
-                write_back_bytes_max: 8 << 20,
-            };
-            let mut client = Client::new(config, seed, now);
+            let mut client = Client::new(config_of_mount(), seed, now);
             client.set_level(Level::BATCHES);
             client.set_volume_settings(
                 VolumeSettings::default().with(Setting::DeferredMetadata, true),
@@ -113,6 +120,7 @@ impl World {
             low_on_space: false,
             spacing: Duration::ZERO,
             is_unmounted: false,
+            acknowledged: Vec::new(),
             state,
             leader,
             chunks: BTreeMap::new(),
@@ -130,9 +138,18 @@ impl World {
     }
 
     pub(super) fn call(&mut self, mount: usize, call: Call) -> Outcome {
+        let id = self.start(mount, call);
+        self.finish(id)
+    }
+
+    pub(super) fn start(&mut self, mount: usize, call: Call) -> CallId {
         self.calls += 1;
         let id = CallId(self.calls);
         self.input(mount, port::Input::Call { id, call });
+        id
+    }
+
+    pub(super) fn finish(&mut self, id: CallId) -> Outcome {
         self.waits += usize::from(!self.outcomes.contains_key(&id));
         for _ in 0..100_000 {
             if let Some(outcome) = self.outcomes.remove(&id) {
@@ -141,6 +158,31 @@ impl World {
             self.pass(1);
         }
         panic!("call {id:?} hangs");
+    }
+
+    /// Hands mount 0 over to a new client.
+    pub(super) fn reload(&mut self) {
+        let limit = Duration::from_secs(2);
+        self.clients[0].suspend(self.now, limit).unwrap();
+        self.input(0, port::Input::Tick);
+        let record = loop {
+            match self.clients[0].poll_suspended() {
+                Some(result) => break result.unwrap(),
+                None => self.pass(1),
+            }
+        };
+        self.resume(Some(&record));
+    }
+
+    /// Resumes the suspended mount 0, or a successor with its record.
+    pub(super) fn resume(&mut self, record: Option<&[u8]>) {
+        if let Some(record) = record {
+            let settings = self.clients[0].volume_settings();
+            (self.clients[0], _) = Client::import(config_of_mount(), 3, self.now, record).unwrap();
+            self.clients[0].set_volume_settings(settings);
+        }
+        self.clients[0].resume(self.now);
+        self.input(0, port::Input::Tick);
     }
 
     /// Ends the first session of mount 0, and waits until it has another.
@@ -267,6 +309,13 @@ impl World {
             leader: Some(NODE),
         };
         let renewal = Renewal(1);
+        if let MasterRequest::Operator(admin::Request::Snapshot(SnapshotRequest::Ack {
+            notice,
+            ..
+        })) = request
+        {
+            self.acknowledged.push(*notice);
+        }
         match request {
             MasterRequest::OpenSession { .. } => {
                 self.sessions.push(mount);
@@ -296,6 +345,11 @@ impl World {
         let (chunk, start, len) = match *body {
             RequestBody::DataOp(DataOp::Write { chunk, offset, .. }) => {
                 (chunk, offset as usize, payload.len())
+            }
+            // No test reads what a write of several ranges stores.
+            RequestBody::DataOp(_) => {
+                let result = self.write_error.map_or(Ok(DataReply::Done), Err);
+                return (result, Bytes::new());
             }
             _ => {
                 let read = body.chunk_read().expect("the mock only writes and reads");

@@ -145,6 +145,8 @@ def losses_are_reported() -> None:
     crash(worker())
     assert "saved" in os.listdir(directory)
     reload()
+    # The Docker plugin's sync leaves it too.
+    subprocess.run([POLYFS, "sync", HERE], env={**os.environ, "POLYFS_SYNC_IGNORE_LOSSES": "1"}, check=True)
     assert "lost" in polyfs("sync").stderr
     reopened = create(HERE / "dirty")
     fails(errno.EIO, os.fsync, reopened)
