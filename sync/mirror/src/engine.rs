@@ -1,6 +1,7 @@
 //! Rounds of synchronisation, and the state that lasts between them.
 
 use std::{
+    collections::BTreeSet,
     io::{self, ErrorKind},
     mem,
     sync::Arc,
@@ -308,8 +309,13 @@ impl Engine {
         }));
         for problems in [&mut report.failed, &mut report.skipped] {
             problems.sort_by(|a, b| a.path.cmp(&b.path));
-            problems.dedup_by(|a, b| a.path == b.path);
         }
+        report.failed.dedup_by(|a, b| a.path == b.path);
+        // Invalid names are all reported under their directory.
+        let mut seen = BTreeSet::new();
+        report
+            .skipped
+            .retain(|it| seen.insert((it.path.clone(), it.reason.clone())));
         for path in unsettled {
             self.pending.add(path, Reason::Unsettled, now, delay);
         }

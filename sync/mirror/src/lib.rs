@@ -41,6 +41,7 @@ pub use options::{Hint, Options, Scope, Side};
 pub use path::{CONTROL_DIR, TreePath, printable};
 pub use poll::Poll;
 pub use remote::{
-    Attributes, Capabilities, Entry, Hash, Kind, Remote, Rename, Stability, Upload, Version, Writes,
+    Attributes, Capabilities, Entry, Hash, Kind, Remote, Rename, Stability, TreeListing, Upload,
+    Version, Writes,
 };
 pub use report::{Error, Event, Observer, Operation, Problem, Report};

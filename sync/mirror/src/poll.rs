@@ -1,12 +1,14 @@
 //! Finding changes on a side without a change feed, by comparing its listings with the base.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io,
     time::{Duration, Instant},
 };
 
-use crate::{Base, Hint, Kind, Side, TreePath, parallel, pass::is_fatal, tree::Tree};
+use crate::{
+    Base, Entry, Hint, Kind, Side, TreeListing, TreePath, parallel, pass::is_fatal, tree::Tree,
+};
 
 /// The result of [`crate::Engine::poll`].
 #[derive(Clone, Debug, Default)]
@@ -21,6 +23,8 @@ pub struct Poll {
 #[derive(Default)]
 pub(crate) struct Poller {
     queue: Vec<TreePath>,
+    /// The listings that the remote fetched at once for this walk.
+    prefetched: BTreeMap<TreePath, Vec<(Vec<u8>, Entry)>>,
 }
 
 impl Poller {
@@ -34,7 +38,13 @@ impl Poller {
         let (started, threads) = (Instant::now(), tree.capabilities.concurrency.max(1));
         // An error drops the walk, so the next call finds its hints again.
         let mut queue = std::mem::take(&mut self.queue);
+        let mut prefetched = std::mem::take(&mut self.prefetched);
         if queue.is_empty() {
+            match tree.remote.list_tree(base.len(), budget)? {
+                TreeListing::Unavailable => {}
+                TreeListing::Unfinished => return Ok(Poll::default()),
+                TreeListing::Complete(listings) => prefetched = listings,
+            }
             queue.push(TreePath::root());
         }
         let mut hints = Vec::new();
@@ -43,7 +53,7 @@ impl Poller {
                 threads,
                 &queue,
                 || started.elapsed() < budget,
-                |dir| compare(tree, side, base, dir),
+                |dir| compare(tree, side, base, dir, prefetched.get(dir)),
             );
             let dirs: Vec<_> = queue.drain(..listings.len()).collect();
             for (dir, listing) in dirs.into_iter().zip(listings) {
@@ -63,6 +73,9 @@ impl Poller {
                 }
             }
             if queue.is_empty() || started.elapsed() >= budget {
+                if !queue.is_empty() {
+                    self.prefetched = prefetched;
+                }
                 self.queue = queue;
                 return Ok(Poll {
                     hints,
@@ -79,9 +92,13 @@ fn compare(
     side: Side,
     base: &Base,
     dir: &TreePath,
+    prefetched: Option<&Vec<(Vec<u8>, Entry)>>,
 ) -> io::Result<(BTreeSet<TreePath>, Vec<TreePath>)> {
+    let listed = prefetched
+        .cloned()
+        .map_or_else(|| tree.remote.list(dir), Ok)?;
     let (mut changed, mut subdirs): (BTreeSet<_>, _) = (base.children(dir).collect(), Vec::new());
-    for (name, entry) in tree.remote.list(dir)? {
+    for (name, entry) in listed {
         let Some(path) = dir.join(name).ok().filter(|path| !path.is_control()) else {
             continue;
         };

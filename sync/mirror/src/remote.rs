@@ -1,6 +1,10 @@
 //! The interface to one side of a mirror.
 
-use std::io::{self, Read};
+use std::{
+    collections::BTreeMap,
+    io::{self, Read},
+    time::Duration,
+};
 
 use crate::TreePath;
 
@@ -193,6 +197,18 @@ pub enum Rename {
     Exchange,
 }
 
+/// The result of [`Remote::list_tree`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum TreeListing {
+    /// The directories must be listed one by one.
+    Unavailable,
+    /// The next call continues.
+    Unfinished,
+    /// The entries of each directory outside [`crate::CONTROL_DIR`].
+    Complete(BTreeMap<TreePath, Vec<(Vec<u8>, Entry)>>),
+}
+
 /// A file tree. Calls block, come from several threads, and never follow a symbolic link.
 ///
 /// The errors `NotConnected` and `TimedOut` end a round. Any other error concerns one path, which is reported and retried.
@@ -216,11 +232,22 @@ pub trait Remote: Send + Sync {
     /// All names in a directory except `.` and `..`, in any order. An incomplete listing must be an error.
     fn list(&self, dir: &TreePath) -> io::Result<Vec<(Vec<u8>, Entry)>>;
 
+    /// Lists the whole tree, where that takes fewer requests than a walk through the paths that the base knows. A call
+    /// works for about the given time. The result only yields hints, so it may be out of date.
+    fn list_tree(&self, _known_paths: usize, _budget: Duration) -> io::Result<TreeListing> {
+        Ok(TreeListing::Unavailable)
+    }
+
     /// The entry at a path, which may be the root. `None` if it or its parent directory certainly does not exist.
     fn stat(&self, path: &TreePath) -> io::Result<Option<Entry>>;
 
     /// Streams, from byte `offset`, the file or link that `list` or `stat` described as `entry`.
     fn read(&self, path: &TreePath, entry: &Entry, offset: u64) -> io::Result<Box<dyn Read + '_>>;
+
+    /// False once the tree has found that it cannot honour [`Upload::offset`]. Files are then written in one piece.
+    fn can_resume(&self) -> bool {
+        true
+    }
 
     /// Writes `content`, with a new mtime, and returns the resulting entry. Reads until end of file, since the last
     /// read fails if the source has changed. The result is `Settled` if any later write would change `mtime_ns`.

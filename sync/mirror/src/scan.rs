@@ -33,6 +33,13 @@ struct Candidate<'a> {
     listed: [Option<Entry>; 2],
 }
 
+/// Why a listed name is skipped, such as the rest of the S3 key `a//b`.
+fn not_a_path(dir: &TreePath, name: &[u8]) -> String {
+    let separator = if dir.is_root() { "" } else { "/" };
+    let name = String::from_utf8_lossy(name);
+    format!("\"{dir}{separator}{name}\" is not a valid path; rename it")
+}
+
 pub(crate) struct Scanner<'a> {
     pub pass: &'a Pass<'a>,
     pub base: &'a Base,
@@ -112,8 +119,8 @@ impl Scanner<'_> {
                 })?,
             };
             for (name, entry) in listing {
-                match visit.dir.join(name) {
-                    Err(error) => self.pass.skip(&visit.dir, &error.to_string()),
+                match visit.dir.join(&name) {
+                    Err(_) => self.pass.skip(&visit.dir, &not_a_path(&visit.dir, &name)),
                     Ok(path) if path.is_control() => {
                         if path != control_dir() {
                             self.pass.skip(&path, "the name is reserved for the mirror");

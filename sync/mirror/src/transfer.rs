@@ -153,7 +153,11 @@ impl Transfer<'_> {
             .temporary_dir
             .join(format!("{:x}", path_key(self.path)))?;
         tree.prepare_parents(&temporary)?;
-        let written = match self.write_segments(&mut temporary, self.pass.options.segment_bytes) {
+        let segment = match tree.remote.can_resume() {
+            true => self.pass.options.segment_bytes,
+            false => u64::MAX,
+        };
+        let written = match self.write_segments(&mut temporary, segment) {
             Err(error) if error.kind() == io::ErrorKind::NotSeekable => {
                 tree.remote.remove_file(&temporary)?;
                 temporary = tree
