@@ -1,4 +1,4 @@
-//! Mirror targets on SFTP, S3 and FTP servers (docs/design/mirrors.md).
+//! Mirror targets on SFTP, S3 and FTP servers (docs/mirror-targets.md).
 
 mod ftp;
 mod s3;

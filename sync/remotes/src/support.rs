@@ -81,10 +81,12 @@ pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Turns a refusal by the server into `None`, but keeps the loss of the connection.
+/// Turns a refusal by the server into `None`, but keeps the errors that end a round.
 pub(crate) fn unless_refused<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
-        Err(error) if error.kind() != ErrorKind::NotConnected => Ok(None),
+        Err(error) if !matches!(error.kind(), ErrorKind::NotConnected | ErrorKind::TimedOut) => {
+            Ok(None)
+        }
         result => result.map(Some),
     }
 }

@@ -13,7 +13,11 @@ use percent_encoding::percent_decode_str;
 use polyfs_mirror::{Directory, Remote, printable};
 use url::Url;
 
-use crate::{ftp::Ftp, s3::S3, sftp::Sftp};
+use crate::{
+    ftp::Ftp,
+    s3::{Addressing, S3},
+    sftp::Sftp,
+};
 
 /// Credentials and connection settings. Nothing else is consulted, except by `ssh` itself and for HTTP proxies.
 #[derive(Clone, Default)]
@@ -122,13 +126,17 @@ impl Target {
                 "unsupported target {other}://; use a directory (mount NFS or SMB first), sftp://, s3:// or ftp://"
             ),
         }
-        let known = |key: &str| url.scheme() == "s3" && matches!(key, "endpoint" | "region");
+        let known = |key: &str, value: &str| match key {
+            "endpoint" | "region" => !value.contains('@'),
+            "addressing" => Addressing::parse(value).is_some(),
+            _ => false,
+        };
         ensure!(
             url.fragment().is_none()
                 && url
                     .query_pairs()
-                    .all(|(key, value)| known(&key) && !value.contains('@')),
-            "the only URL parameters are endpoint and region, for s3://; {encode}"
+                    .all(|(key, value)| url.scheme() == "s3" && known(&key, &value)),
+            "the only URL parameters are endpoint, region and addressing (path or virtual), for s3://; {encode}"
         );
         let path = format!(
             "/{}",
@@ -182,18 +190,17 @@ impl Target {
             Location::Directory(path) => return Ok(Arc::new(Directory::new(path))),
             Location::Server(url, address) => (url, address.clone()),
         };
-        let mut settings = settings.clone();
+        let (mut settings, mut addressing) = (settings.clone(), None);
         for (key, value) in url.query_pairs() {
-            let setting = if key == "endpoint" {
-                &mut settings.s3_endpoint
-            } else {
-                &mut settings.s3_region
-            };
-            *setting = Some(value.into_owned());
+            match &*key {
+                "endpoint" => settings.s3_endpoint = Some(value.into_owned()),
+                "region" => settings.s3_region = Some(value.into_owned()),
+                _ => addressing = Addressing::parse(&value),
+            }
         }
         Ok(match url.scheme() {
             "sftp" => Arc::new(Sftp::new(address, settings.ssh_command)?),
-            "s3" => Arc::new(S3::new(&address, &settings)?),
+            "s3" => Arc::new(S3::new(&address, &settings, addressing)?),
             _ => Arc::new(Ftp::new(Address {
                 password: address.password.or(settings.ftp_password),
                 ..address
@@ -264,6 +271,7 @@ mod tests {
             "sftp://localhost",
             "s3://key:secret@bucket",
             "s3:///a",
+            "s3://bucket?addressing=dns",
             "ftp://me:secret#1@localhost/",
             "ftp://me:1/secret@localhost/",
             "ftp://localhost/a%0d%0ab",

@@ -1,6 +1,10 @@
-//! Unreachable servers, and a check of any real one.
+//! Unreachable servers, a check of any real one, and what the tests of each protocol share.
 
-use std::{io::ErrorKind, net::TcpListener, sync::Arc};
+use std::{
+    io::{self, ErrorKind},
+    net::{TcpListener, TcpStream},
+    sync::Arc,
+};
 
 use polyfs_mirror::{
     Base, Engine, Kind, Options, Remote, Scope, TreePath, conformance, memory::Memory,
@@ -33,18 +37,38 @@ fn a_server_that_hangs_up_is_an_outage_and_not_an_empty_tree() {
     }
 }
 
-fn engine(left: Arc<dyn Remote>, right: Arc<dyn Remote>) -> Engine {
-    Engine::new(
-        left,
-        right,
-        Base::default(),
-        Box::new(()),
-        Options::new("test"),
-    )
-    .unwrap()
+/// Serves each connection to a new loopback port on a thread of its own.
+pub(crate) fn listen(serve: impl Fn(TcpStream) -> io::Result<()> + Clone + Send + 'static) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let serve = serve.clone();
+            std::thread::spawn(move || stream.set_nodelay(true).and_then(|()| serve(stream)));
+        }
+    });
+    port
 }
 
-fn settle(engine: &mut Engine) {
+pub(crate) fn path(text: &str) -> TreePath {
+    TreePath::new(text).unwrap()
+}
+
+pub(crate) fn engine_with(
+    left: Arc<dyn Remote>,
+    right: Arc<dyn Remote>,
+    adjust: impl FnOnce(&mut Options),
+) -> Engine {
+    let mut options = Options::new("test");
+    adjust(&mut options);
+    Engine::new(left, right, Base::default(), Box::new(()), options).unwrap()
+}
+
+pub(crate) fn engine(left: Arc<dyn Remote>, right: Arc<dyn Remote>) -> Engine {
+    engine_with(left, right, |_| {})
+}
+
+pub(crate) fn settle(engine: &mut Engine) {
     let [first, second] = [(); 2].map(|()| engine.round(Scope::Full, &()).unwrap());
     assert!(
         first.is_complete() && second.changes() == 0,

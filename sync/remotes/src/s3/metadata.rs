@@ -1,80 +1,102 @@
-//! Types, modes and owners as object metadata: `mode` (with the type bits), `uid` and `gid`, in decimal.
+//! What S3 stores about an object. Types, modes and owners are `mode` (with the type bits), `uid` and `gid`, in decimal.
 
-use object_store::{Attribute, GetResult, ObjectMeta};
 use polyfs_mirror::{Attributes, Entry, Kind, Version};
+use reqwest::header::HeaderMap;
 
+use super::failure::{header, http_date};
 use crate::support::kind_of;
 
-const NAMES: [&str; 3] = ["mode", "uid", "gid"];
+const HEADERS: [&str; 3] = ["x-amz-meta-mode", "x-amz-meta-uid", "x-amz-meta-gid"];
 
-pub(super) fn encode(kind: Kind, attributes: Attributes) -> object_store::Attributes {
-    let mode = match kind {
-        Kind::Symlink => Some(0o120_777),
-        Kind::Directory => attributes.mode.map(|mode| mode | 0o040_000),
-        _ => attributes.mode.map(|mode| mode | 0o100_000),
-    };
-    let (uid, gid) = attributes.owner.unzip();
-    NAMES
-        .into_iter()
-        .zip([mode, uid, gid])
-        .filter_map(|(name, value)| Some((Attribute::Metadata(name.into()), value?.to_string())))
-        .collect()
+/// The mirror's own metadata of an object: the values of [`HEADERS`].
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Metadata([Option<u32>; 3]);
+
+impl Metadata {
+    pub(super) fn new(kind: Kind, attributes: Attributes) -> Self {
+        let mode = match kind {
+            Kind::Symlink => Some(0o120_777),
+            Kind::Directory => attributes.mode.map(|mode| mode | 0o040_000),
+            _ => attributes.mode.map(|mode| mode | 0o100_000),
+        };
+        let (uid, gid) = attributes.owner.unzip();
+        Self([mode, uid, gid])
+    }
+
+    pub(super) fn headers(self) -> Vec<(&'static str, String)> {
+        let pairs = HEADERS.into_iter().zip(self.0);
+        pairs
+            .filter_map(|(name, value)| Some((name, value?.to_string())))
+            .collect()
+    }
+
+    /// `mode:uid:gid`, with absent values empty.
+    pub(super) fn summary(self) -> String {
+        self.0
+            .map(|number| number.map(|n| n.to_string()).unwrap_or_default())
+            .join(":")
+    }
 }
 
-fn numbers(metadata: &object_store::Attributes) -> [Option<u32>; 3] {
-    NAMES.map(|name| {
-        metadata
-            .get(&Attribute::Metadata(name.into()))?
-            .parse()
-            .ok()
-    })
+/// An object as a HEAD request describes it.
+pub(super) struct Object {
+    pub size: u64,
+    /// The ETag, as the server wrote it.
+    pub tag: String,
+    mtime_seconds: i64,
+    pub metadata: Metadata,
+    /// Servers that keep objects in a filesystem also answer for its directories.
+    pub is_server_directory: bool,
 }
 
-/// `mode:uid:gid`, with absent values empty.
-pub(super) fn summary(metadata: &object_store::Attributes) -> String {
-    numbers(metadata)
-        .map(|number| number.map(|n| n.to_string()).unwrap_or_default())
-        .join(":")
+impl Object {
+    /// `None` if the size is missing.
+    pub(super) fn from_headers(headers: &HeaderMap) -> Option<Self> {
+        let size = header(headers, "content-length").parse().ok()?;
+        Some(Self {
+            size,
+            tag: header(headers, "etag").to_owned(),
+            mtime_seconds: http_date(header(headers, "last-modified")).unwrap_or(0),
+            metadata: Metadata(HEADERS.map(|name| header(headers, name).parse().ok())),
+            is_server_directory: size == 0
+                && header(headers, "content-type").ends_with("-directory"),
+        })
+    }
+
+    /// Whether another program stored it.
+    pub(super) fn is_foreign(&self) -> bool {
+        self.metadata == Metadata::default()
+    }
+
+    pub(super) fn entry(&self) -> Entry {
+        let [mode, uid, gid] = self.metadata.0;
+        Entry {
+            kind: mode
+                .map(kind_of)
+                .filter(|&kind| kind == Kind::Symlink)
+                .unwrap_or(Kind::File),
+            attributes: Attributes {
+                mode: mode.map(|mode| mode & 0o7777),
+                owner: uid.zip(gid),
+            },
+            ..brief(self.size, &self.tag, self.mtime_seconds)
+        }
+    }
 }
 
 /// Servers differ in whether listings quote the ETag.
-pub(super) fn version(tag: Option<&str>) -> Version {
-    Version::of(tag.unwrap_or_default().trim_matches('"').as_bytes())
+pub(super) fn version(tag: &str) -> Version {
+    Version::of(tag.trim_matches('"').as_bytes())
 }
 
 /// What a listing shows.
-pub(super) fn brief(object: &ObjectMeta) -> Entry {
-    let mtime_ns = object
-        .last_modified
-        .timestamp()
-        .saturating_mul(1_000_000_000);
+pub(super) fn brief(size: u64, tag: &str, mtime_seconds: i64) -> Entry {
     Entry {
-        mtime_ns,
-        ..Entry::new(Kind::File, object.size, version(object.e_tag.as_deref()))
+        mtime_ns: mtime_seconds.saturating_mul(1_000_000_000),
+        ..Entry::new(Kind::File, size, version(tag))
     }
 }
 
-pub(super) fn full(object: &GetResult) -> Entry {
-    let [mode, uid, gid] = numbers(&object.attributes);
-    let kind = mode
-        .map(kind_of)
-        .filter(|&kind| kind == Kind::Symlink)
-        .unwrap_or(Kind::File);
-    Entry {
-        kind,
-        attributes: Attributes {
-            mode: mode.map(|mode| mode & 0o7777),
-            owner: uid.zip(gid),
-        },
-        ..brief(&object.meta)
-    }
-}
-
-/// Servers that keep objects in a filesystem also answer for its directories.
-pub(super) fn is_server_directory(object: &GetResult) -> bool {
-    object.meta.size == 0
-        && object
-            .attributes
-            .get(&Attribute::ContentType)
-            .is_some_and(|value| value.ends_with("-directory"))
+pub(super) fn directory() -> Entry {
+    Entry::new(Kind::Directory, 0, Version::default())
 }

@@ -3,32 +3,47 @@
 //! Files are plain objects. A directory exists if it has objects, or a marker under the control directory.
 
 mod bucket;
+mod client;
+mod endpoint;
+mod failure;
+mod layout;
+mod listing;
 mod metadata;
 mod multipart;
+mod pager;
 #[cfg(test)]
 mod tests;
+mod throttle;
+mod tree_scan;
+mod xml;
 
 use std::{
-    collections::BTreeMap,
-    future,
+    collections::BTreeSet,
     io::{self, ErrorKind, Read},
+    time::Duration,
 };
 
-use anyhow::Context;
-use futures::TryStreamExt;
-use object_store::{GetResult, ObjectStoreExt, PutMode, PutPayload, UpdateVersion, path::Path};
+use bytes::Bytes;
+use parking_lot::Mutex;
 use polyfs_mirror::{
-    Attributes, CONTROL_DIR, Capabilities, Entry, Kind, Remote, Rename, TreePath, Upload, Version,
-    Writes,
+    Attributes, CONTROL_DIR, Capabilities, Entry, Kind, Remote, Rename, TreeListing, TreePath,
+    Upload, Writes,
 };
 
+pub(crate) use self::endpoint::Addressing;
 use self::{
-    bucket::Bucket,
+    bucket::{Bucket, Expected},
+    client::Client,
+    layout::{Layout, portable},
+    listing::Level,
+    metadata::{Metadata, Object, directory},
     multipart::{Multipart, PART_BYTES},
+    throttle::Timing,
+    tree_scan::TreeScanner,
 };
 use crate::{
     Settings,
-    support::{below, error, read_up_to, text, unless_refused},
+    support::{error, read_up_to, unless_refused},
     target::Address,
 };
 
@@ -39,105 +54,104 @@ const MAX_COPY_BYTES: u64 = 5_000_000_000;
 
 pub(crate) struct S3 {
     bucket: Bucket,
-    prefix: Path,
-}
-
-fn directory() -> Entry {
-    Entry::new(Kind::Directory, 0, Version::default())
-}
-
-fn parse_key(key: &str) -> io::Result<Path> {
-    // SeaweedFS would store the object under another name, possibly outside the prefix.
-    if key.contains('\\') {
-        return Err(error(
-            ErrorKind::InvalidFilename,
-            "some S3 servers turn a backslash in a name into a slash",
-        ));
-    }
-    let parsed = Path::parse(key)
-        .ok()
-        .filter(|_| !key.contains(['\u{fffe}', '\u{ffff}']));
-    parsed.ok_or_else(|| {
-        error(
-            ErrorKind::InvalidFilename,
-            "S3 listings cannot carry control characters in a name",
-        )
-    })
+    layout: Layout,
+    scanner: Mutex<TreeScanner>,
+    /// The paths that listings have shown as both an object and a prefix.
+    ambiguous: Mutex<BTreeSet<TreePath>>,
+    /// The directories listed in this round, whose children are therefore in `ambiguous` if they belong there.
+    listed: Mutex<BTreeSet<TreePath>>,
 }
 
 impl S3 {
-    pub(crate) fn new(address: &Address, settings: &Settings) -> anyhow::Result<Self> {
-        let prefix = Path::parse(&address.path).context("invalid S3 prefix")?;
+    /// Without `addressing`, the first request finds out which one the server accepts.
+    pub(crate) fn new(
+        address: &Address,
+        settings: &Settings,
+        addressing: Option<Addressing>,
+    ) -> anyhow::Result<Self> {
+        Self::with_timing(
+            &address.host,
+            &address.path,
+            settings,
+            addressing,
+            Timing::default(),
+        )
+    }
+
+    fn with_timing(
+        bucket: &str,
+        prefix: &str,
+        settings: &Settings,
+        addressing: Option<Addressing>,
+        timing: Timing,
+    ) -> anyhow::Result<Self> {
+        let layout = Layout::new(prefix)?;
+        let client = Client::new(bucket, &layout.prefix, settings, addressing, timing)?;
         Ok(Self {
-            bucket: Bucket::configure(&address.host, settings)?,
-            prefix,
+            bucket: Bucket::new(bucket, client, layout.probe()),
+            layout,
+            scanner: Mutex::default(),
+            ambiguous: Mutex::default(),
+            listed: Mutex::default(),
         })
     }
 
-    fn key(&self, path: &TreePath) -> io::Result<Path> {
-        parse_key(&below(self.prefix.as_ref(), path)?)
-    }
-
-    /// A key in the control directory that belongs to `path`.
-    fn control_key(&self, purpose: &str, path: &TreePath) -> io::Result<Path> {
-        parse_key(&format!(
-            "{}/{CONTROL_DIR}/{purpose}/{}",
-            self.prefix,
-            &blake3::hash(path.as_bytes()).to_hex()[..32]
-        ))
-    }
-
-    fn marker(&self, dir: &TreePath) -> io::Result<Path> {
-        parse_key(&format!(
-            "{}/{}",
-            self.control_key("dirs", &dir.parent().unwrap_or_default())?,
-            text(dir.name())?
-        ))
-    }
-
-    fn put_marker(&self, dir: &TreePath, attributes: Attributes, mode: PutMode) -> io::Result<()> {
+    fn put_marker(
+        &self,
+        dir: &TreePath,
+        attributes: Attributes,
+        expected: Expected,
+    ) -> io::Result<()> {
+        let (key, metadata) = (
+            self.layout.marker(dir)?,
+            Metadata::new(Kind::Directory, attributes),
+        );
         self.bucket
-            .put(
-                &self.marker(dir)?,
-                PutPayload::new(),
-                &metadata::encode(Kind::Directory, attributes),
-                mode,
-            )
+            .put(&key, Bytes::new(), metadata, expected)
             .map(drop)
     }
 
-    fn object(&self, key: &Path) -> io::Result<Option<GetResult>> {
-        Ok(self
-            .bucket
-            .head(key)?
-            .filter(|object| !metadata::is_server_directory(object)))
+    fn has_objects(&self, dir: &TreePath) -> io::Result<bool> {
+        listing::has_objects(&self.bucket.client, &self.layout.contents(dir)?)
     }
 
-    fn has_objects(&self, prefix: &Path) -> io::Result<bool> {
-        let mut objects = self
-            .bucket
-            .store
-            .list(Some(prefix))
-            .try_filter(|object| future::ready(object.location != *prefix));
-        Ok(self.bucket.call(objects.try_next())?.is_some())
+    fn note_ambiguous(&self, dir: &TreePath, entries: &[(Vec<u8>, Entry)]) {
+        let found = entries
+            .iter()
+            .filter(|(_, entry)| entry.kind == Kind::Special);
+        self.ambiguous
+            .lock()
+            .extend(found.filter_map(|(name, _)| dir.join(name).ok()));
     }
 
-    /// Fails unless the key has this version, and returns the condition for a put.
-    fn expect(&self, key: &Path, version: Option<Version>) -> io::Result<PutMode> {
-        let current = self.object(key)?.map(|object| object.meta);
-        if current
-            .as_ref()
-            .map(|object| metadata::brief(object).version)
-            != version
-        {
-            return Err(ErrorKind::AlreadyExists.into());
+    /// Fails if an object is also a prefix. Looking costs a listing, so that needs a reason for suspicion.
+    fn check_unambiguous(&self, path: &TreePath, object: &Object) -> io::Result<()> {
+        let is_unlisted = !self
+            .listed
+            .lock()
+            .contains(&path.parent().unwrap_or_default());
+        let is_suspect = self.ambiguous.lock().contains(path) || object.is_foreign() && is_unlisted;
+        if path.is_control() || !is_suspect {
+            return Ok(());
         }
-        Ok(current.map_or(PutMode::Create, |object| {
-            PutMode::Update(UpdateVersion {
-                e_tag: object.e_tag,
-                version: None,
-            })
-        }))
+        if !self.has_objects(path)? {
+            self.ambiguous.lock().remove(path);
+            return Ok(());
+        }
+        // A path that the mirror wrote has stopped following its source, which is worse than a skipped foreign key.
+        let is_foreign =
+            object.is_foreign() && self.bucket.head(&self.layout.marker(path)?)?.is_none();
+        Err(error(
+            if is_foreign {
+                ErrorKind::InvalidFilename
+            } else {
+                ErrorKind::InvalidData
+            },
+            format!(
+                "{} is both an object and a prefix; rename one",
+                self.layout.key(path)?
+            ),
+        ))
     }
 
     /// Copies an object through this machine.
@@ -171,8 +185,13 @@ impl Remote for S3 {
         }
     }
 
+    fn begin(&self) -> io::Result<()> {
+        self.listed.lock().clear();
+        Ok(())
+    }
+
     fn accepts(&self, path: &TreePath, _: Kind) -> io::Result<()> {
-        if self.key(path)?.as_ref().len() > MAX_KEY_BYTES {
+        if self.layout.key(path)?.len() > MAX_KEY_BYTES {
             return Err(error(
                 ErrorKind::InvalidFilename,
                 format!("the S3 key would be longer than {MAX_KEY_BYTES} bytes"),
@@ -182,109 +201,76 @@ impl Remote for S3 {
     }
 
     fn list(&self, dir: &TreePath) -> io::Result<Vec<(Vec<u8>, Entry)>> {
-        let (store, key, marker_dir) = (
-            &self.bucket.store,
-            self.key(dir)?,
-            self.control_key("dirs", dir)?,
+        let entries = listing::list(&self.bucket.client, &self.layout, dir)?;
+        let entries = Vec::from_iter(
+            entries
+                .into_iter()
+                .map(|(name, entry)| (name.into_bytes(), entry)),
         );
-        let both = futures::future::try_join(
-            store.list_with_delimiter(Some(&key)),
-            store.list_with_delimiter(Some(&marker_dir)),
-        );
-        let (listing, markers) = self.bucket.call(both)?;
-        let name = |key: &Path| key.filename().unwrap_or_default().as_bytes().to_vec();
-        let markers = markers
-            .objects
-            .iter()
-            .filter(|marker| marker.location != marker_dir);
-        let mut entries: BTreeMap<_, _> = markers
-            .map(|marker| (name(&marker.location), directory()))
-            .collect();
-        for prefix in &listing.common_prefixes {
-            // Some servers keep listing a prefix after its last object is gone.
-            if !entries.contains_key(&name(prefix))
-                && (prefix.filename() == Some(CONTROL_DIR) || self.has_objects(prefix)?)
-            {
-                entries.insert(name(prefix), directory());
+        self.note_ambiguous(dir, &entries);
+        self.listed.lock().insert(dir.clone());
+        Ok(entries)
+    }
+
+    fn list_tree(&self, known_paths: usize, budget: Duration) -> io::Result<TreeListing> {
+        let listing =
+            self.scanner
+                .lock()
+                .advance(&self.bucket.client, &self.layout, known_paths, budget)?;
+        if let TreeListing::Complete(dirs) = &listing {
+            for (dir, entries) in dirs {
+                self.note_ambiguous(dir, entries);
             }
         }
-        // A folder that a web console created lists as an object with the directory's own key.
-        for object in listing
-            .objects
-            .iter()
-            .filter(|object| object.location != key)
-        {
-            if entries
-                .insert(name(&object.location), metadata::brief(object))
-                .is_some()
-                && self.has_objects(&object.location)?
-            {
-                return Err(error(
-                    ErrorKind::InvalidData,
-                    format!(
-                        "{} is both an object and a prefix; rename one",
-                        object.location
-                    ),
-                ));
-            }
-        }
-        Ok(entries.into_iter().collect())
+        Ok(listing)
     }
 
     fn stat(&self, path: &TreePath) -> io::Result<Option<Entry>> {
-        let key = self.key(path)?;
         if path.is_root() {
-            return self.has_objects(&key).map(|_| Some(directory()));
+            return self.has_objects(path).map(|_| Some(directory()));
         }
-        if let Some(object) = self.object(&key)? {
-            return Ok(Some(metadata::full(&object)));
+        if let Some(object) = self.bucket.object(&self.layout.key(path)?)? {
+            return self
+                .check_unambiguous(path, &object)
+                .map(|()| Some(object.entry()));
         }
         if !path.is_control()
-            && let Some(marker) = self.bucket.head(&self.marker(path)?)?
+            && let Some(marker) = self.bucket.head(&self.layout.marker(path)?)?
         {
             return Ok(Some(Entry {
-                attributes: metadata::full(&marker).attributes,
+                attributes: marker.entry().attributes,
                 ..directory()
             }));
         }
         // The control directory always counts as present, which saves listing it.
-        Ok((path.as_bytes() == CONTROL_DIR.as_bytes() || self.has_objects(&key)?).then(directory))
+        Ok((path.as_bytes() == CONTROL_DIR.as_bytes() || self.has_objects(path)?).then(directory))
     }
 
     fn read(&self, path: &TreePath, entry: &Entry, offset: u64) -> io::Result<Box<dyn Read + '_>> {
-        let object = self.bucket.get(&self.key(path)?, offset)?;
-        if metadata::brief(&object.meta).version != entry.version {
-            return Err(error(
-                ErrorKind::StaleNetworkFileHandle,
-                "the object changed during the transfer",
-            ));
-        }
-        Ok(Box::new(self.bucket.reader(object)))
+        let key = self.layout.key(path)?;
+        Ok(Box::new(self.bucket.get(
+            &key,
+            Some(entry.version),
+            offset,
+        )?))
     }
 
     fn write(&self, path: &TreePath, upload: &Upload, content: &mut dyn Read) -> io::Result<Entry> {
         let (key, metadata) = (
-            self.key(path)?,
-            metadata::encode(upload.kind, upload.attributes),
+            self.layout.key(path)?,
+            Metadata::new(upload.kind, upload.attributes),
         );
-        let result = if upload.size > PART_BYTES {
-            let multipart = Multipart {
-                bucket: &self.bucket,
-                key: &key,
-                progress_key: self.control_key("uploads", path)?,
-            };
-            multipart.upload(upload.size, metadata, content, &|| {
-                self.expect(&key, upload.replaces).map(drop)
-            })?
+        let expected = Expected::from(upload.replaces);
+        let version = if upload.size > PART_BYTES {
+            Multipart::open(&self.bucket, &key, &self.layout.progress(path), metadata)?.finish(
+                upload.size,
+                content,
+                expected,
+            )?
         } else {
             let _permit = self.bucket.reserve(upload.size);
             let data = read_up_to(content, upload.size + 1)?;
-            let mode = if upload.replaces.is_some() {
-                self.expect(&key, upload.replaces)?
-            } else {
-                PutMode::Create
-            };
-            match self.bucket.put(&key, data.into(), &metadata, mode) {
+            match self.bucket.put(&key, data.into(), metadata, expected) {
                 Err(cause)
                     if cause.kind() == ErrorKind::AlreadyExists
                         && upload.replaces.is_none()
@@ -300,11 +286,7 @@ impl Remote for S3 {
         };
         Ok(Entry {
             attributes: upload.attributes,
-            ..Entry::new(
-                upload.kind,
-                upload.size,
-                metadata::version(result.e_tag.as_deref()),
-            )
+            ..Entry::new(upload.kind, upload.size, version)
         })
     }
 
@@ -312,20 +294,24 @@ impl Remote for S3 {
         if path.is_root() || path.is_control() {
             Ok(())
         } else {
-            self.put_marker(path, attributes, PutMode::Create)
+            self.put_marker(path, attributes, Expected::Absent)
         }
     }
 
     fn set_attributes(&self, path: &TreePath, new: Attributes) -> io::Result<()> {
+        // A prefix has no attributes.
+        if path.is_root() {
+            return Ok(());
+        }
         let entry = self.stat(path)?.ok_or(ErrorKind::NotFound)?;
         let attributes = Attributes {
             mode: new.mode.or(entry.attributes.mode),
             owner: new.owner.or(entry.attributes.owner),
         };
         if entry.is_dir() {
-            return self.put_marker(path, attributes, PutMode::Overwrite);
+            return self.put_marker(path, attributes, Expected::Anything);
         }
-        // The library's server-side copy cannot change metadata.
+        // A server-side copy could change the metadata, but not conditionally on every server.
         self.rewrite(path, &entry, path, attributes)
     }
 
@@ -333,36 +319,45 @@ impl Remote for S3 {
         if mode != Rename::NoReplace {
             return Err(ErrorKind::Unsupported.into());
         }
-        let (old, new) = (self.key(from)?, self.key(to)?);
-        let entry = metadata::full(&self.object(&old)?.ok_or(ErrorKind::NotFound)?);
-        self.expect(&new, None)?;
+        let (old, new) = (self.layout.key(from)?, self.layout.key(to)?);
+        let entry = self
+            .bucket
+            .object(&old)?
+            .ok_or(ErrorKind::NotFound)?
+            .entry();
         if entry.size > MAX_COPY_BYTES {
+            self.bucket.check(&new, Expected::Absent)?;
             self.rewrite(from, &entry, to, entry.attributes)?;
         } else {
-            self.bucket.call(self.bucket.bulk.copy(&old, &new))?;
+            self.bucket.copy(&old, &new)?;
         }
-        self.expect(&old, Some(entry.version))?;
-        self.bucket.delete(&old)
+        self.bucket.delete(&old, Some(entry.version))
     }
 
     fn remove_file(&self, path: &TreePath) -> io::Result<()> {
-        self.bucket.delete(&self.key(path)?)
+        self.bucket.delete(&self.layout.key(path)?, None)
     }
 
     fn remove_dir(&self, path: &TreePath) -> io::Result<()> {
-        if !self.list(path)?.is_empty() {
+        // Keys that are not paths stay, and so keep the prefix alive. Waiting for them would fail forever.
+        if self
+            .list(path)?
+            .iter()
+            .any(|(name, _)| path.join(name).is_ok())
+        {
             return Err(ErrorKind::DirectoryNotEmpty.into());
         }
         // SeaweedFS deletes an emptied directory later and by name, even if that is an object's by then. So the directory
         // must stay and reserve its name. Its empty subdirectories must go now, since each schedules another deletion.
-        let (bucket, key) = (&self.bucket, self.key(path)?);
-        let listing = bucket.call(bucket.store.list_with_delimiter(Some(&key)))?;
-        for prefix in &listing.common_prefixes {
-            if self.object(prefix)?.is_none() {
-                unless_refused(bucket.delete(prefix))?;
+        for name in Level::fetch(&self.bucket.client, &self.layout.contents(path)?)?.prefixes {
+            if let Ok(subdir) = portable(name.as_bytes()).and_then(|name| path.join(name))
+                && let key = self.layout.key(&subdir)?
+                && self.bucket.object(&key)?.is_none()
+            {
+                unless_refused(self.bucket.delete(&key, None))?;
             }
         }
-        self.bucket.delete(&self.marker(path)?)
+        self.bucket.delete(&self.layout.marker(path)?, None)
     }
 
     /// Every acknowledged request is durable.

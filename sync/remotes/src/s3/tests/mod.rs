@@ -1,22 +1,34 @@
-//! The S3 layout, on an in-memory object store.
+//! The S3 layout and uploads, on a server in memory.
+
+mod listings;
+mod requests;
+mod server;
 
 use std::sync::Arc;
 
-use object_store::memory::InMemory;
 use polyfs_mirror::{Base, Engine, Options, Scope, conformance, memory::Memory};
 
+use self::server::{Server, TIMING, tag};
 use super::*;
+use crate::tests::path;
 
 fn in_memory(prefix: &str) -> Arc<S3> {
-    let store = Arc::new(InMemory::new());
-    Arc::new(S3 {
-        bucket: Bucket::new(store.clone(), store).unwrap(),
-        prefix: prefix.into(),
-    })
+    Server::start().connect("127.0.0.1", prefix, None, TIMING)
 }
 
-fn path(text: &str) -> TreePath {
-    TreePath::new(text).unwrap()
+fn write(s3: &S3, name: &str, mut content: &[u8], replaces: Option<&Entry>) -> io::Result<Entry> {
+    let upload = Upload {
+        replaces: replaces.map(|entry| entry.version),
+        ..Upload::file(content.len() as u64)
+    };
+    s3.write(&path(name), &upload, &mut content)
+}
+
+/// Content that ends one byte into its last part.
+fn parts(count: usize) -> Vec<u8> {
+    let full =
+        (1..count).map(|it| vec![u8::try_from(it).unwrap(); usize::try_from(PART_BYTES).unwrap()]);
+    Vec::from_iter(full.chain([vec![0]])).concat()
 }
 
 #[test]
@@ -75,41 +87,41 @@ fn a_restore_has_links_owners_and_empty_directories() {
     );
     let marker = s3
         .bucket
-        .head(&"p/.polyfs-mirror/dirs/af1349b9f5f9a1a6a0404dea36dcc949/empty".into())
+        .head("p/.polyfs-mirror/dirs/af1349b9f5f9a1a6a0404dea36dcc949/empty")
         .unwrap()
         .unwrap();
-    assert_eq!(metadata::summary(&marker.attributes), "16840:5:6");
+    assert_eq!(marker.metadata.summary(), "16840:5:6");
 }
 
 #[test]
 fn an_upload_resumes_from_its_stored_progress() {
-    let part = read_up_to(&mut io::repeat(b'x'), PART_BYTES).unwrap();
+    let content = parts(2);
     // The stored part is short, so the object's size shows whether it was sent again.
-    for (hashed, expected) in [(&part[..], 5), (b"an older version", PART_BYTES + 1)] {
-        let (s3, file) = (in_memory(""), path("f"));
-        let (bucket, key, progress_key) = (
-            &s3.bucket,
-            s3.key(&file).unwrap(),
-            s3.control_key("uploads", &file).unwrap(),
+    for (hashed, expected) in [
+        (&content[..content.len() - 1], 5),
+        (b"an older version", PART_BYTES + 1),
+    ] {
+        let (server, file) = (Server::start(), path("f"));
+        let (s3, mut store) = (server.remote(), server.store.lock());
+        let progress_key = format!(
+            "p/.polyfs-mirror/uploads/{}",
+            &blake3::hash(b"f").to_hex()[..32]
         );
-        let id = bucket.call(bucket.store.create_multipart(&key)).unwrap();
-        bucket
-            .call(bucket.store.put_part(&key, &id, 0, "kept".into()))
-            .unwrap();
         let progress = format!(
-            r#"{{"format":1,"id":"{id}","metadata":"::","parts":{{"0":["{}",""]}}}}"#,
-            blake3::hash(hashed)
+            r#"{{"format":1,"id":"old","metadata":"::","parts":{{"0":["{}","{}"]}}}}"#,
+            blake3::hash(hashed),
+            tag(b"kept")
         );
-        bucket
-            .call(bucket.store.put(&progress_key, progress.into()))
-            .unwrap();
-        s3.write(
-            &file,
-            &Upload::file(PART_BYTES + 1),
-            &mut part.chain(&b"y"[..]),
-        )
-        .unwrap();
+        store
+            .uploads
+            .entry("old".into())
+            .or_default()
+            .1
+            .insert(1, b"kept".into());
+        store.put(&progress_key, progress.as_bytes());
+        drop(store);
+        write(&s3, "f", &content, None).unwrap();
         assert_eq!(s3.stat(&file).unwrap().unwrap().size, expected);
-        assert!(bucket.head(&progress_key).unwrap().is_none());
+        assert_eq!(server.content(&progress_key), None);
     }
 }
