@@ -8,12 +8,13 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    task::Poll,
     time::Duration,
 };
 
 use parking_lot::Mutex;
 use russh_sftp::{
-    client::{RawSftpSession, error::Error},
+    client::{Config, RawSftpSession, error::Error},
     protocol::{Packet, StatusCode},
 };
 use tokio::{
@@ -24,6 +25,7 @@ use tokio::{
     task::JoinHandle,
 };
 
+use super::adapter::{self, MAX_PACKET_BYTES};
 use crate::{support::error, target::Address};
 
 const REQUEST_TIMEOUT_SECONDS: u64 = 90;
@@ -73,10 +75,15 @@ impl Connection {
             .stderr(Stdio::piped())
             .spawn()?;
         let messages = tokio::spawn(last_messages(child.stderr.take().expect("piped")));
-        let session = RawSftpSession::new(tokio::io::join(
+        let stream = adapter::connect(
             child.stdout.take().expect("piped"),
             child.stdin.take().expect("piped"),
-        ));
+        );
+        let config = Config {
+            max_packet_len: MAX_PACKET_BYTES,
+            ..Config::default()
+        };
+        let session = RawSftpSession::new_with_config(stream, config);
         session.set_timeout(REQUEST_TIMEOUT_SECONDS / 3);
         let extensions = match session.init().await {
             Ok(version) => version.extensions.into_keys().collect(),
@@ -144,15 +151,23 @@ impl Connection {
         })
     }
 
-    /// Sends a request as soon as the window allows, without waiting.
+    /// Sends a request once the window allows, without waiting for the response. Requests leave in the order of
+    /// the calls, since some servers can only write a file from start to end.
     pub(super) fn start<T: Send + 'static>(
         &self,
         request: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Pending<T> {
-        let window = self.window.clone();
+        let mut request = Box::pin(request);
+        let (permit, early) = self.runtime.block_on(async {
+            let permit = self.window.clone().acquire_owned().await;
+            (permit, futures::poll!(&mut request))
+        });
         self.runtime.spawn(async move {
-            let _permit = window.acquire().await;
-            request.await
+            let _permit = permit;
+            match early {
+                Poll::Ready(response) => response,
+                Poll::Pending => request.await,
+            }
         })
     }
 
@@ -181,6 +196,10 @@ impl Connection {
         self.call(async {
             match self.session.extended(name, data).await? {
                 Packet::Status(status) if status.status_code == StatusCode::Ok => Ok(true),
+                // A gateway may announce what its storage then lacks.
+                Packet::Status(status) if status.status_code == StatusCode::OpUnsupported => {
+                    Ok(false)
+                }
                 Packet::Status(status) => Err(status.into()),
                 _ => Err(Error::UnexpectedPacket),
             }

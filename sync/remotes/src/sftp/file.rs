@@ -43,6 +43,22 @@ impl OpenFile {
         })
     }
 
+    /// Opens a new file for writing, in place of any file or link of this name.
+    pub(super) fn create(connection: &Arc<Connection>, name: &str) -> io::Result<Self> {
+        let flags = OpenFlags::WRITE | OpenFlags::CREATE | OpenFlags::TRUNCATE;
+        let exclusively = || Self::open(connection, name, flags | OpenFlags::EXCLUDE);
+        let opened = match exclusively() {
+            Err(_) if connection.call(connection.session.remove(name)).is_ok() => exclusively(),
+            opened => opened,
+        };
+        match opened {
+            Err(error) if error.kind() == ErrorKind::Unsupported => {
+                Self::open(connection, name, flags)
+            }
+            opened => opened,
+        }
+    }
+
     pub(super) fn open_dir(connection: &Arc<Connection>, name: &str) -> io::Result<Self> {
         let handle = connection.call(connection.session.opendir(name))?.handle;
         Ok(Self {
@@ -78,8 +94,11 @@ impl OpenFile {
         result
     }
 
-    /// Does nothing on a server without the extension.
+    /// Does nothing after the close, or on a server without the extension.
     pub(super) fn sync(&self) -> io::Result<()> {
+        if self.closed {
+            return Ok(());
+        }
         self.connection
             .extension("fsync@openssh.com", &[&self.handle])
             .map(drop)

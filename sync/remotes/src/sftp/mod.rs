@@ -1,7 +1,11 @@
 //! A directory on an SFTP server, reached through the system's `ssh`.
 
+mod adapter;
 mod connection;
 mod file;
+mod resume;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::BTreeSet,
@@ -33,6 +37,8 @@ use crate::{
 };
 
 const CONCURRENCY: usize = 16;
+/// A server that filters a listing may send a few responses without names.
+const MAX_EMPTY_RESPONSES: usize = 1000;
 
 pub(crate) struct Sftp {
     address: Address,
@@ -43,6 +49,8 @@ pub(crate) struct Sftp {
     real_dirs: Mutex<BTreeSet<TreePath>>,
     /// How far the server's clock is ahead, as the last write showed.
     skew_seconds: AtomicI64,
+    /// Whether the server can continue a file; `None` until one needs it.
+    resumes: Mutex<Option<bool>>,
     runtime: Runtime,
 }
 
@@ -67,6 +75,7 @@ impl Sftp {
             connection: Mutex::default(),
             real_dirs: Mutex::default(),
             skew_seconds: AtomicI64::new(0),
+            resumes: Mutex::default(),
             runtime: support::runtime()?,
         })
     }
@@ -112,7 +121,12 @@ impl Sftp {
     /// `asked` is the local time before the request.
     fn describe(&self, found: &FileAttributes, asked: i64) -> Entry {
         let (size, mtime) = (found.size.unwrap_or(0), found.mtime.unwrap_or(0));
-        let kind = found.permissions.map_or(Kind::Special, kind_of);
+        // A file of unknown size would be copied as an empty one.
+        let kind = found
+            .permissions
+            .map(kind_of)
+            .filter(|&kind| kind != Kind::File || found.size.is_some());
+        let kind = kind.unwrap_or(Kind::Special);
         let local_mtime = i64::from(mtime) - self.skew_seconds.load(Ordering::Relaxed);
         let stability = match found.mtime {
             None => Stability::Volatile,
@@ -168,6 +182,27 @@ impl Sftp {
             unless_refused(c.call(c.session.setstat(&name, change)))?;
         }
         Ok(())
+    }
+
+    /// Opens a file to write from `offset` on. Fails with `NotSeekable` if the server would not keep the bytes before.
+    fn reopen(&self, c: &Arc<Connection>, name: &str, offset: u64) -> io::Result<OpenFile> {
+        let mut resumes = self.resumes.lock();
+        let supported = match *resumes {
+            Some(known) => known,
+            None => *resumes.insert(resume::is_supported(c, &format!("{name}.probe"))?),
+        };
+        drop(resumes);
+        // Support may also depend on the file's size.
+        if supported
+            && let Some(file) = unless_refused(OpenFile::open(c, name, OpenFlags::WRITE))?
+            && c.call(c.session.lstat(name))?.attrs.size >= Some(offset)
+        {
+            return Ok(file);
+        }
+        Err(error(
+            ErrorKind::NotSeekable,
+            "the SFTP server cannot continue a file",
+        ))
     }
 
     fn write_link(&self, path: &TreePath, target: &str) -> io::Result<Entry> {
@@ -230,22 +265,51 @@ impl Remote for Sftp {
     fn list(&self, dir: &TreePath) -> io::Result<Vec<(Vec<u8>, Entry)>> {
         self.check_dir(dir)?;
         let ((c, name), asked) = (self.locate(dir)?, unix_seconds());
-        let (dir, mut entries) = (OpenFile::open_dir(&c, &name)?, Vec::new());
+        let (handle, mut files) = (OpenFile::open_dir(&c, &name)?, Vec::new());
+        let mut empty_responses = 0;
         loop {
-            let files = match c.call(c.session.readdir(&dir.handle)) {
-                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(entries),
+            let more = match c.call(c.session.readdir(&handle.handle)) {
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => break,
                 response => response?.files,
             };
-            let files = files
-                .into_iter()
-                .filter(|file| !matches!(&*file.filename, "." | ".."));
-            entries.extend(files.map(|file| {
-                (
-                    file.filename.into_bytes(),
-                    self.describe(&file.attrs, asked),
-                )
-            }));
+            empty_responses = if more.is_empty() {
+                empty_responses + 1
+            } else {
+                0
+            };
+            if empty_responses > MAX_EMPTY_RESPONSES {
+                return Err(error(
+                    ErrorKind::InvalidData,
+                    "the SFTP server's listing does not end",
+                ));
+            }
+            files.extend(more);
         }
+        // OpenSSH omits the entries that it cannot examine: all of them, in a directory without search permission.
+        if files.is_empty()
+            && let Err(error) = c.call(c.session.lstat(format!("{name}/.")))
+            && matches!(
+                error.kind(),
+                ErrorKind::PermissionDenied | ErrorKind::NotConnected
+            )
+        {
+            return Err(error);
+        }
+        files.retain(|file| !matches!(&*file.filename, "." | ".."));
+        let mut entries = Vec::new();
+        for mut file in files {
+            // Attributes are optional in a listing.
+            if file.attrs.size.is_none() || file.attrs.permissions.is_none() {
+                let found =
+                    unless_refused(c.call(c.session.lstat(format!("{name}/{}", file.filename))))?;
+                file.attrs = found.map_or(file.attrs, |found| found.attrs);
+            }
+            entries.push((
+                file.filename.into_bytes(),
+                self.describe(&file.attrs, asked),
+            ));
+        }
+        Ok(entries)
     }
 
     fn stat(&self, path: &TreePath) -> io::Result<Option<Entry>> {
@@ -271,24 +335,33 @@ impl Remote for Sftp {
         )))
     }
 
+    fn can_resume(&self) -> bool {
+        *self.resumes.lock() != Some(false)
+    }
+
     fn write(&self, path: &TreePath, upload: &Upload, content: &mut dyn Read) -> io::Result<Entry> {
         if upload.kind == Kind::Symlink {
             return self.write_link(path, text(&read_up_to(content, 1 << 16)?)?);
         }
         let (c, name) = self.locate(path)?;
-        let flags = if upload.offset == 0 {
-            OpenFlags::WRITE | OpenFlags::CREATE | OpenFlags::EXCLUDE
-        } else {
-            OpenFlags::WRITE
+        let mut file = match upload.offset {
+            0 => OpenFile::create(&c, &name)?,
+            offset => self.reopen(&c, &name, offset)?,
         };
-        let mut file = match OpenFile::open(&c, &name, flags) {
-            Err(_) if upload.offset == 0 && self.remove_file(path).is_ok() => {
-                OpenFile::open(&c, &name, flags)?
+        file.write(upload.offset, content)
+            .map_err(|cause| match cause.kind() {
+                ErrorKind::Unsupported if upload.offset > 0 => error(ErrorKind::NotSeekable, cause),
+                _ => cause,
+            })?;
+        let written = match unless_refused(c.call(c.session.fstat(&file.handle)))? {
+            Some(response) => response.attrs,
+            // On a gateway to an object store, the file exists only once it is closed.
+            None => {
+                file.sync()?;
+                file.close()?;
+                c.call(c.session.lstat(&name))?.attrs
             }
-            opened => opened?,
         };
-        file.write(upload.offset, content)?;
-        let written = c.call(c.session.fstat(&file.handle))?.attrs;
         if let Some(mtime) = written.mtime {
             self.skew_seconds
                 .store(i64::from(mtime) - unix_seconds(), Ordering::Relaxed);
@@ -349,10 +422,12 @@ impl Remote for Sftp {
             Rename::Exchange => return Err(ErrorKind::Unsupported.into()),
             Rename::Replace if replace()? => return Ok(()),
             Rename::Replace => drop(if_exists(self.remove_file(to))?),
-            // OpenSSH's plain rename links and unlinks, which would lose a file that a user saves in between.
-            Rename::NoReplace if !from.is_control() && self.stat(to)?.is_none() && replace()? => {
-                return Ok(());
+            // The plain rename of some servers, such as rclone's, replaces.
+            Rename::NoReplace if self.stat(to)?.is_some() => {
+                return Err(ErrorKind::AlreadyExists.into());
             }
+            // OpenSSH's links and unlinks, which would lose a file that a user saves in between.
+            Rename::NoReplace if !from.is_control() && replace()? => return Ok(()),
             Rename::NoReplace => {}
         }
         self.creating(to, c.call(c.session.rename(&old, &new)))
