@@ -1,4 +1,4 @@
-//! The lines of a `LIST` response.
+//! The lines of listings.
 //!
 //! suppaftp's parser for the Unix format drops leading spaces and rejects special files, so it only handles the DOS format here.
 
@@ -39,6 +39,20 @@ pub(super) fn parse(line: &str) -> Option<(String, Listed)> {
             Listed::new(kind, file.size() as u64),
         ))
     })
+}
+
+/// Whether a line of `MLSD` names an entry that every `LIST` should show.
+pub(super) fn is_visible_entry(line: &str) -> bool {
+    line.split_once(' ').is_some_and(|(facts, name)| {
+        let facts = facts.to_lowercase();
+        !name.starts_with('.') && !facts.contains("type=cdir") && !facts.contains("type=pdir")
+    })
+}
+
+/// Whether a line of `MLST` describes a symbolic link.
+pub(super) fn is_link(line: &str) -> bool {
+    let line = line.to_lowercase();
+    line.contains("type=os.unix=slink") || line.contains("type=os.unix=symlink")
 }
 
 fn parse_unix(line: &str) -> Option<(String, Listed)> {

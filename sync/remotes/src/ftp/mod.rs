@@ -2,6 +2,9 @@
 
 mod listing;
 mod pool;
+#[cfg(test)]
+mod tests;
+mod transfer;
 
 use std::{
     collections::BTreeMap,
@@ -14,20 +17,28 @@ use std::{
 
 use parking_lot::Mutex;
 use polyfs_mirror::{
-    Attributes, Capabilities, Entry, Kind, Remote, Rename, TreePath, Upload, Version,
+    Attributes, CONTROL_DIR, Capabilities, Entry, Kind, Remote, Rename, TreePath, Upload, Version,
 };
 use suppaftp::{FtpError, FtpStream, TlsStream, TransferStream};
 
 use self::{
     listing::Listed,
     pool::{Lease, MAX_CONNECTIONS, Pool},
+    transfer::Transfer,
 };
 use crate::{
     support::{below, error, if_exists, read_up_to, safe_mode, text, unless_refused},
     target::Address,
 };
 
-type Listing = BTreeMap<Vec<u8>, Listed>;
+/// Stands for the dot files of a server that hides them, so that a restore reports them. No file can have this name.
+const HIDDEN_NAMES: &str = ".* ";
+
+struct Listing {
+    entries: BTreeMap<Vec<u8>, Listed>,
+    /// The server's admission that entries are missing.
+    reservation: Option<String>,
+}
 
 pub(crate) struct Ftp {
     pool: Pool,
@@ -38,6 +49,12 @@ pub(crate) struct Ftp {
     listings: Mutex<BTreeMap<TreePath, Listing>>,
     /// Whether this server's listings include `.`.
     lists_dot: AtomicBool,
+    /// Whether `LIST -a` has ever shown anything.
+    lists_all: AtomicBool,
+    /// Whether the server refused the first `MLSD`.
+    lacks_mlsd: OnceLock<bool>,
+    /// Whether `MLST` works for the top directory.
+    has_mlst: OnceLock<bool>,
 }
 
 impl Ftp {
@@ -48,6 +65,9 @@ impl Ftp {
             root: OnceLock::new(),
             listings: Mutex::default(),
             lists_dot: AtomicBool::new(false),
+            lists_all: AtomicBool::new(false),
+            lacks_mlsd: OnceLock::new(),
+            has_mlst: OnceLock::new(),
         }
     }
 
@@ -68,16 +88,29 @@ impl Ftp {
         below(self.root.get_or_init(root), path)
     }
 
+    /// Lists the lease's current directory, with its dot files if the server can.
+    fn fetch_lines(&self, lease: &mut Lease<'_>, name: &str) -> io::Result<Transfer> {
+        let mut found = lease.call(|ftp| transfer::fetch(ftp, "LIST -a", name))?;
+        let shows_any = found.as_ref().is_some_and(|it| !it.lines.is_empty());
+        // Some servers take the option for a name. On the others, a plain LIST would lose the dot files.
+        if !self.lists_all.fetch_or(shows_any, Ordering::Relaxed) && !shows_any {
+            found = lease.call(|ftp| transfer::fetch(ftp, "LIST", name))?;
+        }
+        found.ok_or_else(|| {
+            error(
+                ErrorKind::Other,
+                format!("the FTP server refuses to list {name}"),
+            )
+        })
+    }
+
     fn fetch_listing(&self, dir: &TreePath) -> io::Result<Listing> {
         let name = self.name(dir)?;
         let mut lease = self.pool.lease()?;
         // An argument of LIST would be taken for a pattern.
         lease.call(|ftp| ftp.cwd(&name))?;
-        let lines = match unless_refused(lease.call(|ftp| ftp.list(Some("-a"))))? {
-            Some(lines) => lines,
-            None => lease.call(|ftp| ftp.list(None))?,
-        };
-        let mut entries = Listing::new();
+        let Transfer { lines, reservation } = self.fetch_lines(&mut lease, &name)?;
+        let mut entries = BTreeMap::new();
         for line in lines.iter().filter(|line| !line.starts_with("total ")) {
             let (name, listed) = listing::parse(line).ok_or_else(|| {
                 error(
@@ -96,6 +129,62 @@ impl Ftp {
             ));
         }
         entries.retain(|name, _| name != b"." && name != b"..");
+        Ok(Listing {
+            entries,
+            reservation,
+        })
+    }
+
+    /// The number of names without a leading dot in `MLSD`, or 0 if the server cannot tell.
+    fn count_entries(&self, dir: &TreePath) -> io::Result<usize> {
+        if self.lacks_mlsd.get() == Some(&true) {
+            return Ok(0);
+        }
+        let name = self.name(dir)?;
+        let found = self.pool.call(|ftp| {
+            ftp.cwd(&name)
+                .and_then(|()| transfer::fetch(ftp, "MLSD", &name))
+        })?;
+        self.lacks_mlsd.get_or_init(|| found.is_none());
+        Ok(found
+            .iter()
+            .flat_map(|it| &it.lines)
+            .filter(|line| listing::is_visible_entry(line))
+            .count())
+    }
+
+    /// A directory's entries, or an error if there is any sign that some are missing.
+    fn complete_listing(&self, dir: &TreePath) -> io::Result<BTreeMap<Vec<u8>, Listed>> {
+        // A limit on LIST need not be announced. The mirror's own directories change while they are listed.
+        let expected = if dir.is_control() {
+            0
+        } else {
+            self.count_entries(dir)?
+        };
+        let Listing {
+            mut entries,
+            reservation,
+        } = self.fetch_listing(dir)?;
+        let found = entries
+            .keys()
+            .filter(|name| !name.starts_with(b"."))
+            .count();
+        let shortfall =
+            (found < expected).then(|| format!("LIST shows {found} of {expected} names"));
+        if let Some(evidence) = reservation.or(shortfall) {
+            return Err(error(
+                ErrorKind::InvalidData,
+                format!(
+                    "the FTP server's listing is incomplete ({evidence}); raise its limit, which is LimitRecursion in Pure-FTPd"
+                ),
+            ));
+        }
+        if dir.is_root()
+            && !entries.contains_key(CONTROL_DIR.as_bytes())
+            && self.stat(&TreePath::new(CONTROL_DIR)?)?.is_some()
+        {
+            entries.insert(HIDDEN_NAMES.into(), Listed::new(Kind::File, 0));
+        }
         Ok(entries)
     }
 
@@ -113,7 +202,33 @@ impl Ftp {
         if !listings.contains_key(&dir) {
             listings.insert(dir.clone(), self.fetch_listing(&dir)?);
         }
-        Ok(listings[&dir].get(path.name()).cloned())
+        let Listing {
+            entries,
+            reservation,
+        } = &listings[&dir];
+        let (listed, is_partial) = (entries.get(path.name()).cloned(), reservation.is_some());
+        drop(listings);
+        if listed.is_some() || !is_partial {
+            return Ok(listed);
+        }
+        // The commands that find an unlisted name would follow a link.
+        let name = self.name(path)?;
+        let facts = unless_refused(self.pool.call(|ftp| ftp.mlst(Some(&name))))?;
+        Ok(facts
+            .filter(|line| listing::is_link(line))
+            .map(|_| Listed::new(Kind::Special, 0)))
+    }
+
+    /// Whether `MLST` shows that a name does not exist. That saves a failed `CWD`, which Pure-FTPd answers ever more slowly.
+    fn is_known_absent(&self, name: &str) -> io::Result<bool> {
+        let exists = |name| {
+            Ok::<_, io::Error>(unless_refused(self.pool.call(|ftp| ftp.mlst(name)))?.is_some())
+        };
+        if self.has_mlst.get().is_none() {
+            let works = exists(Some("/"))?;
+            self.has_mlst.get_or_init(|| works);
+        }
+        Ok(self.has_mlst.get() == Some(&true) && !exists(Some(name))?)
     }
 
     /// The server's name for a path that leads through no link.
@@ -125,7 +240,7 @@ impl Ftp {
     /// Updates the cached listing, and returns the previous line.
     fn note(&self, path: &TreePath, listed: Option<Listed>) -> Option<Listed> {
         let mut listings = self.listings.lock();
-        let listing = listings.get_mut(&path.parent()?)?;
+        let listing = &mut listings.get_mut(&path.parent()?)?.entries;
         match listed {
             Some(listed) => listing.insert(path.name().to_vec(), listed),
             None => listing.remove(path.name()),
@@ -204,6 +319,12 @@ impl Remote for Ftp {
     }
 
     fn accepts(&self, path: &TreePath, kind: Kind) -> io::Result<()> {
+        if path.as_bytes() == HIDDEN_NAMES.as_bytes() {
+            return Err(error(
+                ErrorKind::InvalidFilename,
+                "the FTP server hides the names that start with a dot; configure it to list them",
+            ));
+        }
         // Servers trim commands, and some take a backslash for a separator.
         let illegal = |name: &str| {
             name.contains(char::is_control)
@@ -229,8 +350,7 @@ impl Remote for Ftp {
         self.stat(dir)?
             .filter(Entry::is_dir)
             .ok_or(ErrorKind::NotFound)?;
-        let listing = self.fetch_listing(dir)?;
-        listing
+        self.complete_listing(dir)?
             .into_iter()
             .map(|(name, listed)| {
                 self.describe(dir.join(&name).ok().as_ref(), &listed)
@@ -244,6 +364,9 @@ impl Remote for Ftp {
             return Ok(None);
         };
         let name = self.name(path)?;
+        if listed.is_none() && !path.is_root() && self.is_known_absent(&name)? {
+            return Ok(None);
+        }
         // An unlisted name may be new, hidden, or another spelling of a listed one.
         if listed.is_none() && unless_refused(self.pool.call(|ftp| ftp.cwd(&name)))?.is_some() {
             listed = Some(Listed::new(Kind::Directory, 0));
@@ -311,7 +434,11 @@ impl Remote for Ftp {
         drop(lease);
         self.note(path, Some(Listed::new(Kind::File, upload.size)));
         self.set_attributes(path, upload.attributes)?;
-        self.stat(path)?.ok_or_else(|| ErrorKind::NotFound.into())
+        let entry = self.stat(path)?.ok_or(ErrorKind::NotFound)?;
+        if offset > 0 && entry.size != upload.size {
+            return Err(error(ErrorKind::NotSeekable, "the FTP server ignored REST"));
+        }
+        Ok(entry)
     }
 
     fn create_dir(&self, path: &TreePath, attributes: Attributes) -> io::Result<()> {
@@ -390,7 +517,8 @@ impl Remote for Ftp {
             .call(|ftp| ftp.cwd(root).and_then(|()| ftp.rmdir(name)))
         {
             Err(cause)
-                if cause.kind() == ErrorKind::Other && !self.fetch_listing(path)?.is_empty() =>
+                if cause.kind() == ErrorKind::Other
+                    && !self.fetch_listing(path)?.entries.is_empty() =>
             {
                 return Err(ErrorKind::DirectoryNotEmpty.into());
             }

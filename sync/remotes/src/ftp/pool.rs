@@ -122,7 +122,7 @@ impl Pool {
     }
 }
 
-fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+pub(super) fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
     socket.set_read_timeout(Some(PROGRESS_TIMEOUT))?;
     socket.set_write_timeout(Some(PROGRESS_TIMEOUT))?;
