@@ -30,13 +30,51 @@ const TOOLS: &[Tool] = &[
     },
 ];
 
-/// The mirror tests' S3 server, from conda-forge.
+/// One of the mirror tests' S3 servers, from conda-forge.
 const SEAWEEDFS: Tool = Tool {
     name: "seaweedfs",
     version: "4.18",
 };
-/// The Debian servers of the mirror and metrics tests. These are unpacked into the cache, since an installation would enable them on all interfaces.
-const SERVERS: &[&str] = &["openssh-server", "prometheus", "vsftpd"];
+/// A Debian server of the mirror and metrics tests. It is unpacked into the cache, since an installation would enable it on all interfaces.
+struct Server {
+    /// The first names the directory in the cache.
+    packages: &'static [&'static str],
+    /// A pattern for the dependencies to install. The others would start services of their own.
+    dependencies: &'static str,
+}
+
+const SERVERS: &[Server] = &[
+    Server {
+        packages: &["openssh-server"],
+        dependencies: ".",
+    },
+    Server {
+        packages: &["prometheus"],
+        dependencies: ".",
+    },
+    Server {
+        packages: &["vsftpd"],
+        dependencies: ".",
+    },
+    Server {
+        packages: &["pure-ftpd"],
+        dependencies: "^lib",
+    },
+    Server {
+        packages: &["rclone"],
+        dependencies: "^lib",
+    },
+    Server {
+        packages: &[
+            "radosgw",
+            "ceph-base",
+            "ceph-common",
+            "ceph-mon",
+            "ceph-osd",
+        ],
+        dependencies: "^lib",
+    },
+];
 
 /// Linters from PyPI, pinned for the same reason.
 const PYTHON_TOOLS: &[(&str, &str)] = &[("ruff", "0.17.8"), ("mypy", "2.5.0")];
@@ -81,11 +119,17 @@ pub(crate) fn install(packages: &[&str]) -> Result<()> {
 /// Installs [`SERVERS`] and [`SEAWEEDFS`] into the cache.
 fn test_servers() -> Result<()> {
     let script = r#"mkdir -p "$1"; work=$(mktemp -d -p "$1"); trap 'rm -rf "$work"' EXIT; cd "$work"
-        apt-get download "$2" || { apt-get update; apt-get download "$2"; }
-        DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 satisfy -y --no-install-recommends "$(dpkg-deb -f ./*.deb Depends)"
-        dpkg-deb -x ./*.deb tree; mv tree "../$2""#;
-    for name in SERVERS.iter().filter(|name| !cache().join(name).is_dir()) {
-        process::check(name, process::bash(script, &[cache()]).arg(name), APT_LIMIT)?;
+        apt-get download "${@:3}" || { apt-get update; apt-get download "${@:3}"; }
+        needed=$(for deb in ./*.deb; do dpkg-deb -f "$deb" Depends; done | sed 's/, /\n/g' | { grep "$2" || true; } | paste -sd,)
+        DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 satisfy -y --no-install-recommends "$needed"
+        for deb in ./*.deb; do dpkg-deb -x "$deb" tree; done; mv tree "../$3""#;
+    for server in SERVERS {
+        let name = server.packages[0];
+        if !cache().join(name).is_dir() {
+            let mut command = process::bash(script, &[cache()]);
+            command.arg(server.dependencies).args(server.packages);
+            process::check(name, &mut command, APT_LIMIT)?;
+        }
     }
     let weed = cache().join("bin/weed");
     ensure!(

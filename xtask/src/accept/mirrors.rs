@@ -1,4 +1,4 @@
-//! Acceptance tests for mirrors. Each runs one case of `scripts/mirrors.py` in its own namespaces.
+//! Acceptance tests for mirrors. Each runs one case of `scripts/mirrors.py` or `scripts/mirror_servers.py` in its own namespaces.
 
 use std::time::Duration;
 
@@ -40,6 +40,27 @@ pub(super) const FTP: Line = Line {
     ..DIRECTORY
 };
 
+pub(super) const PURE_FTPD: Line = Line {
+    id: "mirror-pure-ftpd",
+    title: "a mirror on Pure-FTPd restores its volume, and a truncated listing fails the restore",
+    run: |context| script(context, "mirror_servers.py", &["pure-ftpd"]),
+    ..DIRECTORY
+};
+
+pub(super) const RCLONE: Line = Line {
+    id: "mirror-rclone",
+    title: "one-way and two-way mirrors work on rclone's SFTP server, which cannot resume a file",
+    run: |context| script(context, "mirror_servers.py", &["rclone"]),
+    ..DIRECTORY
+};
+
+pub(super) const CEPH: Line = Line {
+    id: "mirror-ceph",
+    title: "one-way and two-way mirrors work on Ceph RGW with Object Lock, virtual hosts and foreign keys",
+    run: |context| script(context, "mirror_servers.py", &["ceph"]),
+    ..DIRECTORY
+};
+
 pub(super) const LOCK: Line = Line {
     id: "mirror-lock",
     title: "a mirror has one runner, which pauses in an outage and stops when replaced; status shows its lag",
@@ -78,6 +99,10 @@ pub(super) const BENCHMARK: Line = Line {
 };
 
 fn case(context: &Context, arguments: &[&str]) -> Result<Figure> {
+    script(context, "mirrors.py", arguments)
+}
+
+fn script(context: &Context, name: &str, arguments: &[&str]) -> Result<Figure> {
     let mut command = process::command("unshare");
     command.args([
         "--net",
@@ -87,7 +112,7 @@ fn case(context: &Context, arguments: &[&str]) -> Result<Figure> {
         "python3",
         "-B",
     ]);
-    command.arg(context.root.join("xtask/src/accept/scripts/mirrors.py"));
+    command.arg(context.root.join("xtask/src/accept/scripts").join(name));
     command
         .args([&context.binary, &install::cache()])
         .args(arguments);
