@@ -15,7 +15,7 @@ use polyfs_args::recovery_options::Recover as Options;
 use polyfs_cli_support::{output, progress};
 use polyfs_daemon::offline;
 use polyfs_net::links::cluster_at;
-use polyfs_recovery::{self as recovery, HeldShards, Inventory, Loss, Plan};
+use polyfs_recovery::{self as recovery, HeldShards, Inventory, Loss, Plan, Proposal};
 use polyfs_runtime_tokio::{TokioDir, TokioRuntime, lock_data_dir};
 
 use crate::prompt::{self, Confirmation};
@@ -50,7 +50,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
             output::print("An earlier recovery was interrupted. This run finishes it.")?;
             plan
         }
-        None => new_plan(options, inventories(&paths)?)?,
+        None => new_plan(options, &paths)?,
     };
     if options.dry_run {
         return output::print("Dry run: nothing was changed.");
@@ -170,13 +170,26 @@ fn import(files: &[PathBuf], local: &[Inventory]) -> anyhow::Result<Report> {
     Ok((all, shards))
 }
 
-fn new_plan(options: &Options, (mut survivors, mut shards): Report) -> anyhow::Result<Plan> {
+fn new_plan(options: &Options, paths: &BTreeSet<PathBuf>) -> anyhow::Result<Plan> {
+    let (mut survivors, mut shards) = inventories(paths)?;
     if !options.reports.is_empty() {
         (survivors, shards) = import(&options.reports, &survivors)?;
     }
-    let (plan, loss) = offline::plan_with_shards(&survivors, &shards)?;
+    let mut proposal = offline::propose(&survivors, &shards, None)?;
+    // Reports have no content, and every machine must reach the same plan from them.
+    if !proposal.salvageable.is_empty() && options.reports.is_empty() {
+        let images = paths.iter().map(|path| stopped_nodes::image(path));
+        let resealed = offline::resealed_layouts(images.collect::<Result<_, _>>()?)?;
+        proposal = offline::propose(&survivors, &shards, Some(&resealed))?;
+    }
+    let Proposal {
+        plan,
+        loss,
+        salvageable,
+        ..
+    } = proposal;
     cluster::block_on(check_unreachable(&plan, &loss))?;
-    output::print(&preview::text(&survivors, &loss))?;
+    output::print(&preview::text(&survivors, &loss, &salvageable))?;
     let empty = loss
         .groups
         .iter()
@@ -184,6 +197,10 @@ fn new_plan(options: &Options, (mut survivors, mut shards): Report) -> anyhow::R
     ensure!(
         !empty || options.discard_lost_regions || options.dry_run,
         "nothing was changed: some regions have no replica on these nodes. Include more survivors, or add --discard-lost-regions to give up their content"
+    );
+    ensure!(
+        salvageable.is_empty() || options.discard_lost_regions || options.dry_run,
+        "nothing was changed: the recovery would delete content that `polyfs salvage` may still read. Salvage with the data directories of all survivors on one machine, then add --discard-lost-regions"
     );
     Ok(plan)
 }

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use futures::future::LocalBoxFuture;
 use polyfs_raft::offline_error::OfflineError;
 use polyfs_raft::store::{Store, StoreConfig};
-use polyfs_recovery::{HeldShards, Inventory, Plan};
+use polyfs_recovery::{HeldShards, Inventory, Plan, ResealedLayouts};
 use polyfs_runtime_tokio::{ReadOnlyDir, ReadOnlyFile, TokioDir, TokioRuntime};
 use polyfs_schema::level::Level;
-pub use polyfs_server::offline::rebuild::plan_with_shards;
+pub use polyfs_server::offline::rebuild::{plan_with_shards, propose};
 use polyfs_server::offline::salvage::Salvage;
 pub use polyfs_server::offline::salvage::Sink;
 use polyfs_server::offline::{Image, held_shards, rebuild};
@@ -36,6 +36,13 @@ impl NodeImage {
         }
         Ok(inventory)
     }
+}
+
+/// The layouts of the blocks that were sealed again since a replica in `images` stopped.
+#[inline(never)]
+pub fn resealed_layouts(images: Vec<NodeImage>) -> Result<ResealedLayouts, OfflineError> {
+    let images: Vec<_> = images.into_iter().map(|image| image.0).collect();
+    polyfs_server::offline::resealed_layouts(&images)
 }
 
 /// The freshest replica of each region in some [`NodeImage`]s.

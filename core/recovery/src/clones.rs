@@ -42,6 +42,10 @@ impl Pins {
         Ok(())
     }
 
+    pub(super) fn snapshots(&self) -> impl Iterator<Item = VolumeEra> {
+        self.0.values().flatten().copied()
+    }
+
     pub(super) fn restore(self, catalog: &mut SnapshotCatalog) {
         for (volume, mut pins) in self.0 {
             pins.extend(catalog.pinned_by(Holder::Volume(volume)));

@@ -24,6 +24,7 @@ use alloc::vec::Vec;
 use alloc::{collections::BTreeMap, string::String};
 use core::hash::Hasher as _;
 
+pub use polyfs_region::offline::ResealedLayouts;
 use polyfs_schema::codec::{self, DecodeError};
 #[cfg(test)]
 use polyfs_schema::command::Descriptor;
@@ -40,7 +41,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use siphasher::sip::SipHasher13;
 
-pub use self::plan::{GroupPlan, Loss, LostGroup, Plan, PlanError, Seat, plan, plan_with_shards};
+pub use self::plan::{
+    GroupPlan, Loss, LostGroup, Plan, PlanError, Proposal, Seat, plan, plan_with_shards, propose,
+};
 pub use self::tiling::{Tile, tiles};
 
 const FILE_VERSION: u8 = 1;

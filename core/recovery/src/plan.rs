@@ -1,26 +1,31 @@
 //! Decides which groups are rebuilt, from which replica, and what may be lost.
 //!
-//! A data region that still has its quorum is left alone. Every other group restarts with its freshest replica as the
-//! only voter; that includes the master group and all metadata regions, because they are repaired together. The other
-//! survivors become learners, and keep their bytes until a snapshot has replaced them.
+//! A data region that still has its quorum is left alone, unless a repair changes it. Every other group restarts with its
+//! freshest replica as the only voter; that includes the master group and all metadata regions, because they are repaired
+//! together. The other survivors become learners, and keep their bytes until a snapshot has replaced them.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use polyfs_master::entry::Role;
 use polyfs_master::state::{Group, MasterState, Replica};
-use polyfs_region::offline::{self, Draft, Edits, Extract, Repairs, SurvivingShards};
+use polyfs_region::offline::{
+    self, Draft, Edits, Extract, RepairContext, Repairs, ResealedLayouts, SurvivingShards,
+};
+use polyfs_region::sealed;
 use polyfs_schema::command::Descriptor;
-use polyfs_schema::ids::{ClusterId, Epoch, GroupId, NodeId};
+use polyfs_schema::ids::{ClusterId, Epoch, GroupId, NodeId, VolumeId};
 use polyfs_schema::kv::KvError;
 use polyfs_schema::place::{Ino, Places};
 pub use polyfs_schema::recovery::{GroupPlan, Plan, Seat};
-use polyfs_schema::request::Space;
+use polyfs_schema::request::{ChunkName, Space};
 use thiserror::Error;
 
-use super::{HeldShards, Inventory, ReplicaSummary, master, tiles};
+use super::clones::Pins;
+use super::snapshots::Eras;
+use super::{HeldShards, Inventory, ReplicaSummary, digest, master, successor, tiles, volumes};
 
 /// A rebuilt group skips this many terms, so it outranks old members that went on electing.
 const TERM_GAP: u64 = 1 << 16;
@@ -34,6 +39,18 @@ pub struct Loss {
     pub groups: Vec<LostGroup>,
     /// The known damage to files.
     pub repairs: Repairs,
+}
+
+/// A plan with all that the operator must know before accepting it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Proposal {
+    /// The changes to the survivors.
+    pub plan: Plan,
+    /// Their cost.
+    pub loss: Loss,
+    /// The paths of files that lose a sealed block which `polyfs salvage` may read, but only before the recovery.
+    pub salvageable: Vec<Vec<u8>>,
 }
 
 /// A group without a quorum.
@@ -98,6 +115,19 @@ pub fn plan_with_shards(
     shards: &HeldShards,
     root: Ino,
 ) -> Result<(Plan, Loss), PlanError> {
+    propose(inventories, shards, None, root).map(|it| (it.plan, it.loss))
+}
+
+/// As [`plan_with_shards`]. `resealed` needs the content of shards, so it is known only if one machine has all survivors.
+///
+/// # Errors
+/// As [`PlanError`].
+pub fn propose(
+    inventories: &[Inventory],
+    shards: &HeldShards,
+    resealed: Option<&ResealedLayouts>,
+    root: Ino,
+) -> Result<Proposal, PlanError> {
     let mut survivors: Vec<&Inventory> = inventories.iter().collect();
     survivors.sort_by_key(|survivor| survivor.node);
     let all = candidates(&survivors);
@@ -121,77 +151,152 @@ pub fn plan_with_shards(
         home: survivors[0].node,
         is_mixed: survivors.iter().any(|it| it.cluster != old.header.cluster),
         rebuilt: Vec::new(),
+        positions: BTreeMap::new(),
         lost: Vec::new(),
     };
     planner.rebuild(GroupId::MASTER, None, &masters);
-    let (empty, mut drafts, mut groups) = (Extract::default(), Vec::new(), Vec::new());
-    let mut held = alloc::collections::BTreeSet::new();
-    let mut pins = super::clones::Pins::default();
-    let mut eras = super::snapshots::Eras::default();
-    let summaries: Vec<_> = all.iter().map(|it| it.summary).collect();
-    for space in [Space::Meta, Space::Data] {
-        for tile in tiles(space, &summaries) {
-            let sources: Vec<_> = tile.sources.iter().map(|index| all[*index]).collect();
-            let (group, descriptor) = planner.region(space, tile.places, &sources);
-            let extract = sources.first().map_or(&empty, |it| it.extract);
-            held.extend(super::volumes::held_by(extract)?);
-            eras.add(extract)?;
-            pins.add(extract)?;
-            drafts.push(Draft::new(descriptor, extract));
-            groups.push(group);
-        }
-    }
+    let empty = Extract::default();
+    let mut regions = Regions::choose(&mut planner, &all, &empty)?;
     if planner.lost.is_empty() {
         return Err(PlanError::NothingLost);
     }
-    let Planner {
-        mut state,
-        mut rebuilt,
-        lost,
-        ..
-    } = planner;
-    let is_stale = lost.iter().any(|it| it.space.is_none());
-    let volumes = super::volumes::reconcile(&mut state, &held, is_stale);
-    let mut shards = SurvivingShards::new(state.nodes.keys().copied(), shards);
-    for (draft, group) in drafts.iter_mut().zip(&groups) {
-        shards.reconcile(draft, rebuilt.iter().any(|it| it.group == *group))?;
+    let is_stale = planner.lost.iter().any(|it| it.space.is_none());
+    let volumes = volumes::reconcile(&mut planner.state, &regions.volumes, is_stale);
+    let mut context = RepairContext::new(planner.state.level);
+    context.eras = regions.eras.newest(&planner.state.snapshots);
+    regions.match_shards(&mut planner, shards, resealed, &mut context)?;
+    let seed = digest(&cluster.0.to_le_bytes());
+    let (repairs, salvageable) =
+        offline::repair_with(&mut regions.drafts, &volumes, &context, seed)?;
+    let mut kept = BTreeSet::new();
+    for (chosen, draft) in regions.chosen.iter().zip(regions.drafts) {
+        if planner.plan_of(chosen.group).is_none() && draft.changes_places() {
+            planner.rebuild(chosen.group, Some(&chosen.region), &chosen.sources);
+            // An older release would keep this group. Survivors that run it must not take the two plans for one.
+            planner.state.header.cluster = successor(cluster, seed);
+        }
+        match planner.plan_of(chosen.group) {
+            Some(group) => group.edits = draft.into_edits(),
+            None => kept.extend([chosen.group]),
+        }
     }
-    if shards.has_blocks {
-        state.catalog.add_erasure_policies(BTreeMap::new());
-    }
-    let repairs = offline::repair_labelled(
-        &mut drafts,
-        &volumes,
-        &shards.lost,
-        super::digest(&cluster.0.to_le_bytes()),
-    )?;
-    let mut drafts: BTreeMap<_, _> = groups.into_iter().zip(drafts).collect();
-    for group in &mut rebuilt {
-        group.edits = drafts
-            .remove(&group.group)
-            .map(Draft::into_edits)
-            .unwrap_or_default();
-    }
-    eras.reconcile(&mut state.snapshots, repairs.last_change);
+    let mut state = planner.state;
+    regions
+        .eras
+        .reconcile(&mut state.snapshots, repairs.last_change);
     // Regions keep the eras of a purged volume, so a new volume must not get its ID.
     let with_eras = state.snapshots.iter().map(|(id, _)| id);
     state.header.last_volume = with_eras.fold(state.header.last_volume, Ord::max);
-    pins.restore(&mut state.snapshots);
+    regions.pins.restore(&mut state.snapshots);
     master::record_event(&mut state, old.header.cluster, repairs.last_change);
-    let nodes = fenced_nodes(&survivors, &old, &state);
-    let plan = Plan {
-        cluster,
-        stores: survivors.iter().map(|it| it.store).collect(),
-        kept: drafts.into_keys().collect(),
-        rebuilt,
-        master: state.pieces().collect(),
-    };
-    let loss = Loss {
-        nodes,
-        groups: lost,
-        repairs,
-    };
-    Ok((plan, loss))
+    Ok(Proposal {
+        plan: Plan {
+            cluster: state.header.cluster,
+            stores: survivors.iter().map(|it| it.store).collect(),
+            kept,
+            rebuilt: planner.rebuilt,
+            master: state.pieces().collect(),
+        },
+        loss: Loss {
+            nodes: fenced_nodes(&survivors, &old, &state),
+            groups: planner.lost,
+            repairs,
+        },
+        salvageable,
+    })
+}
+
+/// A region of the recovered cluster.
+struct Chosen<'a> {
+    group: GroupId,
+    region: Descriptor,
+    /// Freshest first.
+    sources: Vec<Candidate<'a>>,
+}
+
+/// All regions of the recovered cluster, and what their freshest replicas know that the master may not.
+#[derive(Default)]
+struct Regions<'a> {
+    /// Metadata regions first, each space in order.
+    chosen: Vec<Chosen<'a>>,
+    /// In the same order.
+    drafts: Vec<Draft<'a>>,
+    volumes: BTreeSet<VolumeId>,
+    eras: Eras,
+    pins: Pins,
+}
+
+impl<'a> Regions<'a> {
+    fn choose(
+        planner: &mut Planner<'_>,
+        all: &[Candidate<'a>],
+        empty: &'a Extract,
+    ) -> Result<Self, KvError> {
+        let mut regions = Self::default();
+        let summaries: Vec<_> = all.iter().map(|it| it.summary).collect();
+        for space in [Space::Meta, Space::Data] {
+            for tile in tiles(space, &summaries) {
+                let sources: Vec<_> = tile.sources.iter().map(|index| all[*index]).collect();
+                let (group, region) = planner.region(space, tile.places, &sources);
+                let extract = sources.first().map_or(empty, |it| it.extract);
+                regions.volumes.extend(volumes::held_by(extract)?);
+                regions.eras.add(extract)?;
+                regions.pins.add(extract)?;
+                regions.drafts.push(Draft::new(region.clone(), extract));
+                regions.chosen.push(Chosen {
+                    group,
+                    region,
+                    sources,
+                });
+            }
+        }
+        for snapshot in regions.pins.snapshots() {
+            regions.eras.add_borrowed(snapshot);
+        }
+        Ok(regions)
+    }
+
+    /// Points the layouts at the surviving shards, and adds the blocks that are lost nevertheless to `context`.
+    fn match_shards(
+        &mut self,
+        planner: &mut Planner<'_>,
+        held: &HeldShards,
+        resealed: Option<&ResealedLayouts>,
+        context: &mut RepairContext,
+    ) -> Result<(), KvError> {
+        let mut shards = SurvivingShards::new(planner.state.nodes.keys().copied(), held);
+        if let Some(layouts) = resealed {
+            shards.set_resealed(layouts.clone());
+        }
+        for (draft, chosen) in self.drafts.iter_mut().zip(&self.chosen) {
+            shards.reconcile(draft, planner.plan_of(chosen.group).is_some())?;
+        }
+        if shards.has_blocks {
+            planner.state.catalog.add_erasure_policies(BTreeMap::new());
+        }
+        for chunk in &shards.lost {
+            if shards.unexamined().contains(chunk) || self.has_stale_pages(chunk)? {
+                context.salvageable.insert(*chunk);
+            }
+        }
+        context.lost_blocks = shards.lost;
+        Ok(())
+    }
+
+    /// Whether a replica has missed the sealing of a chunk. It drops the pages when it catches up.
+    fn has_stale_pages(&self, chunk: &ChunkName) -> Result<bool, KvError> {
+        let holds = |it: &&Chosen<'_>| {
+            it.region.space == Space::Data && it.region.places.contains(chunk.place())
+        };
+        for source in self.chosen.iter().filter(holds).flat_map(|it| &it.sources) {
+            if offline::has_chunk(source.extract, chunk)?
+                && sealed::block(source.extract, chunk)?.is_none_or(|it| it.layout.is_none())
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
 }
 
 fn candidates<'a>(survivors: &[&'a Inventory]) -> Vec<Candidate<'a>> {
@@ -227,10 +332,18 @@ struct Planner<'a> {
     /// The survivors have different cluster IDs, so they cannot form a quorum.
     is_mixed: bool,
     rebuilt: Vec<GroupPlan>,
+    /// Indexes into `rebuilt`.
+    positions: BTreeMap<GroupId, usize>,
     lost: Vec<LostGroup>,
 }
 
 impl Planner<'_> {
+    /// `None` for a group that is kept.
+    fn plan_of(&mut self, group: GroupId) -> Option<&mut GroupPlan> {
+        let index = *self.positions.get(&group)?;
+        self.rebuilt.get_mut(index)
+    }
+
     /// Whether the group could elect a leader. Its freshest survivor then has every committed entry.
     fn has_quorum(&self, group: GroupId, sources: &[Candidate<'_>]) -> bool {
         let freshest = sources.first().map(|it| it.summary);
@@ -322,6 +435,7 @@ impl Planner<'_> {
         self.state.groups.insert(group, record);
         let ends = sources.iter().map(|it| it.summary.last);
         let (term, index) = ends.fold((0, 0), |max, end| (end.0.max(max.0), end.1.max(max.1)));
+        self.positions.insert(group, self.rebuilt.len());
         self.rebuilt.push(GroupPlan {
             group,
             places: region.map(|it| it.places),

@@ -10,14 +10,19 @@ use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::snapshot::{Era, RegionEra, SNAPSHOTS_MAX, SnapshotInfo, VolumeEra};
 use polyfs_schema::time::Timestamp;
 
-/// The highest era and the newest list of each volume in any region.
+/// What the regions know of each volume's snapshots.
 #[derive(Debug, Default)]
-pub(super) struct Eras(BTreeMap<VolumeId, RegionEra>);
+pub(super) struct Eras {
+    /// The highest era and the newest list in any region.
+    known: BTreeMap<VolumeId, RegionEra>,
+    /// The snapshots that clones borrow from.
+    borrowed: BTreeSet<VolumeEra>,
+}
 
 impl Eras {
     pub(super) fn add(&mut self, region: &dyn KvRead) -> Result<(), KvError> {
         for (volume, found) in era::list(region, usize::MAX)? {
-            let known = self.0.entry(volume).or_default();
+            let known = self.known.entry(volume).or_default();
             known.era = known.era.max(found.era).max(found.list.until);
             if found.list.revision > known.list.revision {
                 known.list = found.list;
@@ -26,18 +31,38 @@ impl Eras {
         Ok(())
     }
 
+    /// A clone's bases may be all that is left of a snapshot: regions enter its era only when they are used.
+    pub(super) fn add_borrowed(&mut self, snapshot: VolumeEra) {
+        let known = self.known.entry(snapshot.volume).or_default();
+        known.era = known.era.max(snapshot.era.next());
+        self.borrowed.insert(snapshot);
+    }
+
+    /// For each volume, an era after all its snapshots, and the regions' newest list.
+    pub(super) fn newest(&self, catalog: &SnapshotCatalog) -> BTreeMap<VolumeId, RegionEra> {
+        let mut all = self.known.clone();
+        for (volume, table) in catalog.iter() {
+            let known = all.entry(volume).or_default();
+            known.era = known.era.max(table.era_for_new_session());
+        }
+        all
+    }
+
     /// Moves each table past the regions, drops the snapshots that they have swept, and names those that only they know.
     pub(super) fn reconcile(self, catalog: &mut SnapshotCatalog, created: Timestamp) {
-        for (volume, known) in self.0 {
+        for (volume, known) in self.known {
             let mut table = catalog.table(volume).clone();
             table.snapshots.retain(|era, _| !known.is_removed(*era));
             let first_unknown = table.era_for_new_session();
             let newest = known.newest_before(known.era);
             let possible = core::iter::successors(newest, |era: &Era| known.newest_before(*era));
-            for era in possible
-                .take_while(|era| *era >= first_unknown)
-                .take(SNAPSHOTS_MAX)
-            {
+            let unknown = possible.take_while(|era| *era >= first_unknown);
+            let borrowed = self.borrowed.iter().filter(|it| it.volume == volume);
+            let borrowed = borrowed.map(|it| it.era);
+            for era in unknown.take(SNAPSHOTS_MAX).chain(borrowed) {
+                if known.is_removed(era) || table.snapshots.contains_key(&era) {
+                    continue;
+                }
                 let (id, name) = (VolumeEra { volume, era }, format!("recovered-{}", era.0));
                 table.snapshots.insert(
                     era,

@@ -5,7 +5,8 @@ use alloc::vec;
 use polyfs_master::state::MasterState;
 use polyfs_schema::ids::Epoch;
 use polyfs_schema::place::{Bucket, Ino, PLACES, Place, Places};
-use polyfs_schema::request::Space;
+use polyfs_schema::request::{ChunkName, Space};
+use polyfs_schema::snapshot::{Era, VolumeEra};
 
 use super::*;
 
@@ -120,7 +121,6 @@ fn a_volume_that_the_master_has_lost_gets_a_name_and_keeps_its_id() {
 fn the_id_of_a_purged_volume_with_eras_is_not_reused() {
     use polyfs_region as region;
     use polyfs_region::mem::MemKv;
-    use polyfs_schema::snapshot::{Era, VolumeEra};
 
     let (volume, era, mut state) = (VolumeId(6), Era(5), MemKv::default());
     let mut only = survivor(1, 1, PLACES, (1, 1));
@@ -167,5 +167,132 @@ fn files_may_be_large_and_damage_is_detected() {
         flipped[at] ^= 1;
         assert!(from_file::<Inventory>("report", &flipped).is_err());
         assert!(from_file::<Inventory>("report", &bytes[..at]).is_err());
+    }
+}
+
+/// The only metadata region, with a file of volume 3 that borrows its chunk from snapshot 4 of volume 2.
+fn survivor_with_clone() -> (Inventory, ChunkName) {
+    use polyfs_region::mem::MemKv;
+    use polyfs_schema::clone::{Base, Origin};
+    use polyfs_schema::key::{self, Kind};
+    use polyfs_schema::kv::{Kv as _, KvRead as _};
+    use polyfs_schema::records::{Inode, RunRecord};
+    use polyfs_schema::stored::Stored as _;
+    use polyfs_schema::volume::chunk_version;
+
+    let (volume, ino, mut state) = (VolumeId(3), Ino(ROOT.0 + 1), MemKv::default());
+    let root = polyfs_region::Root {
+        ino: volume.root(),
+        salt: Default::default(),
+        mode: 0o700,
+        uid: 0,
+        gid: 0,
+        volume,
+        time: Default::default(),
+    };
+    let mut only = survivor(1, 1, PLACES, (1, 1));
+    let (summary, extract) = &mut only.replicas[0];
+    summary.group = GroupId(6);
+    let descriptor = summary.region.as_mut().unwrap();
+    descriptor.space = Space::Meta;
+    polyfs_region::bootstrap(&mut state, descriptor, Some(&root)).unwrap();
+    let directory = state.get(&key::of_inode(Kind::Inode, root.ino)).unwrap();
+    let file = Inode {
+        kind: polyfs_schema::attr::FileKind::Regular,
+        nlink: 1,
+        size: 5000,
+        mapped: 1,
+        ..Inode::from_stored(&directory.unwrap()).unwrap()
+    };
+    let run = RunRecord {
+        count: 1,
+        version: chunk_version(volume, 0),
+        written: false,
+    };
+    let origin = Origin {
+        snapshot: ORIGIN,
+        ino: Ino(ROOT.0 + 2),
+        version: chunk_version(ORIGIN.volume, 2),
+        written: true,
+    };
+    let (first, end) = (0, 1);
+    for (key, value) in [
+        (key::of_inode(Kind::Inode, ino), file.to_stored()),
+        (key::run(ino, 0), run.to_stored()),
+        (key::base(ino, 0), Base { first, end, origin }.to_stored()),
+    ] {
+        state.put(&key, &value).unwrap();
+    }
+    *extract = Extract::of(&state).unwrap();
+    (only, origin.chunk(0))
+}
+
+const ORIGIN: VolumeEra = VolumeEra {
+    volume: VolumeId(2),
+    era: Era(4),
+};
+
+#[test]
+fn a_snapshot_that_only_a_clone_knows_is_restored_pinned_and_spared_by_deletions() {
+    use polyfs_schema::key::{self, Kind};
+    use polyfs_schema::records::Chunk;
+    use polyfs_schema::snapshot::{Holder, RegionEra};
+    use polyfs_schema::stored::Stored as _;
+
+    let (meta, borrowed) = survivor_with_clone();
+    let mut data = survivor(2, 1, PLACES, (1, 1));
+    let chunk = Chunk {
+        fence: Fence(0),
+        written: true,
+        stage: Default::default(),
+    };
+    data.replicas[0].1.0 = vec![(key::chunk(Kind::Chunk, &borrowed), chunk.to_stored())];
+    let (plan, loss) = plan(&[meta, data], ROOT).unwrap();
+    assert_eq!(
+        (loss.repairs.freed_chunks, loss.repairs.incomplete.len()),
+        (1, 0)
+    );
+    let era = plan.rebuilt[1].edits.get(&key::era(ORIGIN.volume)).cloned();
+    let era = era.flatten().expect("deletions would carry no era");
+    assert_eq!(RegionEra::from_stored(&era).unwrap().era, Era(5));
+    let master = MasterState::from_pieces(plan.master).unwrap();
+    let pins = master.snapshots.pinned_by(Holder::Volume(VolumeId(3)));
+    assert_eq!(pins, [ORIGIN]);
+    assert_eq!(master.snapshots.table(ORIGIN.volume).era, Era(5));
+}
+
+#[test]
+fn a_data_region_with_a_quorum_is_rebuilt_only_if_a_repair_changes_it() {
+    let (mut node, _) = survivor_with_clone();
+    let mut data = survivor(1, 1, PLACES, (1, 1)).replicas.remove(0);
+    data.0.replica = ReplicaId(7);
+    data.0.voters = vec![[ReplicaId(7)].into()];
+    let mut old = master::blank(&node, ROOT);
+    let replica = polyfs_master::state::Replica {
+        node: node.node,
+        role: polyfs_master::entry::Role::Voter,
+    };
+    let group = polyfs_master::state::Group {
+        region: Some((Space::Data, Places::ALL)),
+        epoch: Epoch(1),
+        replicas: [(ReplicaId(7), replica)].into(),
+        version: 1,
+        split: Vec::new(),
+    };
+    old.groups.insert(GroupId(7), group);
+    node.master = old.pieces().collect();
+    let mut master = data.clone();
+    (master.0.group, master.0.region) = (GroupId::MASTER, None);
+    node.replicas.extend([data, master]);
+    // The borrowed chunk is missing. Below level 8, its placeholder needs a guard in the data region.
+    for (level, is_kept) in [(Level::INTEGRITY, true), (Level::ERASURE, false)] {
+        node.level = level;
+        let (plan, loss) = plan(core::slice::from_ref(&node), ROOT).unwrap();
+        assert_eq!((loss.repairs.incomplete.len(), loss.groups.len()), (1, 1));
+        assert_eq!(plan.kept.contains(&GroupId(7)), is_kept);
+        let rebuilt = plan.rebuilt.iter().find(|it| it.group == GroupId(7));
+        assert_eq!(rebuilt.is_none_or(|it| it.edits.is_empty()), is_kept);
+        let master = MasterState::from_pieces(plan.master).unwrap();
+        assert_eq!(master.header.cluster, plan.cluster);
     }
 }

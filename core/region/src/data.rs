@@ -21,7 +21,7 @@ use polyfs_schema::stored::Stored;
 use polyfs_schema::time::Timestamp;
 
 use super::sealed::changes::{Admission, Fill};
-use super::{era, old_pages, record, sealed};
+use super::{era, lost, old_pages, record, sealed};
 
 /// Each deletion examines this many old tombstones per new one, plus a fixed number, so that removal keeps pace with any
 /// batch size.
@@ -139,6 +139,7 @@ fn delete(state: &mut dyn Kv, time: Timestamp, chunks: &[ChunkName]) -> Result<A
         }
         state.delete_chunk(name)?;
         state.delete(&key::chunk(Kind::Chunk, name))?;
+        lost::release(state, name)?;
         record::write(state, &key::chunk(Kind::Tombstone, name), &time)?;
     }
     let limit = TOMBSTONES_PER_STEP + chunks.len() * TOMBSTONES_PER_NEW;
@@ -181,12 +182,18 @@ fn under_fence(
     }
     let before = chunk(state, name)?;
     let seen = before.map_or(Fence(0), |chunk| chunk.fence);
-    if fence < seen && !planted!("chunk_fence_unchecked") {
+    let is_tracked = lost::is_tracked(state, name)?;
+    let lifts_guard = is_tracked && seen == lost::GUARD_FENCE;
+    if fence < seen && !lifts_guard && !planted!("chunk_fence_unchecked") {
         return Ok(Answer::Refused(Refusal::Fenced));
     }
     // A block that snapshots keep outlives its chunk's tombstone.
     if !before.is_some_and(|it| it.written) && sealed::block(state, name)?.is_some() {
         return Ok(Answer::Refused(Refusal::Fenced));
+    }
+    // A placeholder is never sealed, so nothing below refuses the write.
+    if is_tracked && !lost::record_write(state, name, parts)? {
+        return Ok(Answer::Data(Err(FsError::Io)));
     }
     let stage = before.map_or(Stage::Active, |chunk| chunk.stage);
     let stage = match sealed::changes::before_write(state, name, stage, parts, fill)? {

@@ -46,6 +46,7 @@ mod invalidation;
 pub mod large_map;
 pub mod leader;
 pub(crate) mod lock;
+pub mod lost;
 pub mod map;
 pub mod mem;
 pub mod offline;

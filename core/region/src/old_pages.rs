@@ -23,7 +23,7 @@ use polyfs_schema::snapshot::Era;
 use polyfs_schema::stored::Stored;
 
 use super::data_result::DataFound;
-use super::{data, era, record, sealed};
+use super::{data, era, lost, record, sealed};
 
 const PAGE: u32 = 4096;
 const _: () = assert!(PAGE as usize == PAGE_BYTES);
@@ -241,7 +241,8 @@ pub fn read(state: &dyn KvRead, snapshot: Era, read: &ChunkRead) -> Result<DataF
         return Ok(DataFound::Error(FsError::Invalid));
     }
     let located = locate(state, snapshot, &chunk)?;
-    if located.is_none() && !absent_is_hole {
+    let is_lost = !lost::ranges(state, &chunk, Some(snapshot), offset..offset + len)?.is_empty();
+    if is_lost || located.is_none() && !absent_is_hole {
         return Ok(DataFound::Error(FsError::Io));
     }
     let layout = sealed::reads::layout_at(state, &chunk, snapshot)?;
@@ -321,6 +322,7 @@ pub fn sweep(state: &mut dyn Kv, places: Places, from: &[u8]) -> Result<Option<V
             state.delete_old_pages(&old)?;
         }
         state.delete(&key::old_chunk(&old))?;
+        lost::release(state, &old.chunk)?;
     }
     // The next batch starts with the version that its first ones may merge into.
     match versions.get(VERSIONS_PER_STEP - 1) {

@@ -22,7 +22,7 @@ use polyfs_schema::txn::TxnId;
 use polyfs_schema::vfs::DirEntry;
 
 use super::record;
-use super::{acl, content, data, entry, inode, intent, lock, orphan, runs, sealed, xattr};
+use super::{acl, content, data, entry, inode, intent, lock, lost, orphan, runs, sealed, xattr};
 
 pub use super::data_result::DataFound;
 
@@ -461,9 +461,14 @@ fn read(
     if !ChunkName::has_room_for(offset, len) {
         return Ok(DataFound::Error(FsError::Invalid));
     }
+    if !lost::ranges(state, name, None, offset..offset + len)?.is_empty() {
+        return Ok(DataFound::Error(FsError::Io));
+    }
     let chunk = data::chunk(state, name)?;
     let seen = chunk.map_or(Fence(0), |chunk| chunk.fence);
-    if fence < seen {
+    // fsck reads placeholders without a lease. After a recovery, every lease has a fence above 0.
+    let is_probe = fence == Fence(0) && lost::is_placeholder(name);
+    if fence < seen && !is_probe {
         return Ok(DataFound::Refused(Refusal::Fenced));
     }
     if fence > seen && !planted!("read_raises_no_fence") {

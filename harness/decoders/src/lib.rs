@@ -99,6 +99,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<polyfs_schema::erasure::SealCounters>("seal counters"),
     Decoder::of::<Vec<polyfs_schema::master_rpc::RegionLine>>("region map page"),
     Decoder::of::<polyfs_schema::shard::ShardRecord>("shard record"),
+    Decoder::of::<Vec<(u32, u32, polyfs_schema::snapshot::Era)>>("rewritten ranges"),
 ];
 
 /// All of them.

@@ -111,11 +111,19 @@ impl<R: Runtime> Router<R> {
         let mut bytes = None;
         if let Some(chunk) = query.chunk_read().map(|read| read.chunk) {
             let body = |_| RequestBody::from(query.clone());
-            if let Some((Answer::Data(Ok(reply)), payload, _)) = self
+            match self
                 .ask_within(READ_DEADLINE, Space::Data, chunk.place(), body)
                 .await
             {
-                bytes = self.shards.data_of(reply, payload).await;
+                Some((Answer::Data(Ok(reply)), payload, _)) => {
+                    bytes = self.shards.data_of(reply, payload).await;
+                }
+                Some((Answer::Data(Err(polyfs_schema::error::FsError::Io)), ..))
+                    if matches!(query, DataQuery::ReadBorrowed { .. }) =>
+                {
+                    bytes = Some(Bytes::new());
+                }
+                _ => {}
             }
         }
         Input::SourceRead { token, bytes }

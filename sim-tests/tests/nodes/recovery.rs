@@ -1,5 +1,6 @@
 //! Salvage, recovery and fsck after a quorum is lost.
 
+mod lost_chunks;
 mod sealed;
 
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ use polyfs_region::offline::InodeRecord;
 use polyfs_runtime_sim::SimDir;
 use polyfs_schema::place::Ino;
 use polyfs_server::offline::salvage::{Salvage, Sink};
-use polyfs_server::offline::{Image, held_shards, rebuild};
+use polyfs_server::offline::{Image, held_shards, rebuild, resealed_layouts};
 use polyfs_store::disk::Dir as _;
 
 use crate::support::cluster::Cluster;
@@ -93,14 +94,16 @@ fn salvage(dirs: &[Arc<SimDir>]) -> Copied {
 }
 
 fn plan(dirs: &[Arc<SimDir>]) -> Result<(Plan, Loss), PlanError> {
-    let (mut survivors, mut shards) = (Vec::new(), HeldShards::new());
+    let (mut survivors, mut shards, mut images) = (Vec::new(), HeldShards::new(), Vec::new());
     for dir in dirs {
         let image = Image::open(&**dir, &store_config()).expect("it opens");
         let inventory = image.inventory().expect("it is sound");
         shards.insert(inventory.node, held_shards(&image).expect("it is sound"));
         survivors.push(inventory);
+        images.push(image);
     }
-    rebuild::plan_with_shards(&survivors, &shards)
+    let resealed = resealed_layouts(&images).expect("it is sound");
+    rebuild::propose(&survivors, &shards, Some(&resealed)).map(|it| (it.plan, it.loss))
 }
 
 async fn pause(seconds: u64) {

@@ -5,7 +5,7 @@ use polyfs_recovery::{Inventory, Loss, LostGroup};
 use polyfs_schema::escape::escaped;
 use polyfs_schema::request::Space;
 
-pub(super) fn text(survivors: &[Inventory], loss: &Loss) -> String {
+pub(super) fn text(survivors: &[Inventory], loss: &Loss, salvageable: &[Vec<u8>]) -> String {
     let mut text = String::new();
     let mut section = |title: &str, lines: Vec<String>| {
         if !lines.is_empty() {
@@ -34,10 +34,14 @@ pub(super) fn text(survivors: &[Inventory], loss: &Loss) -> String {
     );
     let repairs = &loss.repairs;
     for (title, paths) in [
-        ("Paths that are lost", &repairs.removed),
+        ("Paths that are lost", &repairs.removed[..]),
         (
             "Paths that lose part of their content (reading a lost range fails with EIO)",
             &repairs.incomplete,
+        ),
+        (
+            "Paths whose lost content `polyfs salvage` may read, but only before the recovery (needs --discard-lost-regions)",
+            salvageable,
         ),
         (
             "Files and directories that lose their names, and move to",
@@ -51,7 +55,7 @@ pub(super) fn text(survivors: &[Inventory], loss: &Loss) -> String {
     }
     if repairs.freed_chunks > 0 {
         text += &format!(
-            "Up to {} MiB of content belongs to no surviving file, and will be deleted.\n",
+            "Up to {} MiB of content belongs to no surviving file, and will be deleted once no snapshot or clone reads it.\n",
             repairs.freed_chunks
         );
     }
@@ -61,7 +65,7 @@ pub(super) fn text(survivors: &[Inventory], loss: &Loss) -> String {
             utc(repairs.last_change)
         );
     }
-    text + "Changes that reached only the missing nodes may be lost, even if they were fsynced; they cannot be listed.\nRecently written files may hold older bytes or zeros.\n"
+    text + "Changes that reached only the missing nodes may be lost, even if they were fsynced; they cannot be listed.\nRecently written files, and their snapshots, may hold older bytes or zeros.\n"
 }
 
 fn group(lost: &LostGroup) -> String {

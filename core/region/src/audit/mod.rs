@@ -67,6 +67,7 @@ pub const KEYS_ONLY: &[Kind] = &[
 struct Counted {
     kind: FileKind,
     nlink: u32,
+    size: u64,
     mapped: u64,
     has_reservation: bool,
     parent: Ino,
@@ -212,6 +213,7 @@ impl Auditor {
                 let counted = Counted {
                     kind: inode.kind,
                     nlink: inode.nlink,
+                    size: inode.size,
                     mapped: inode.mapped,
                     has_reservation: inode.content == CONTENT_RESERVED,
                     parent: inode.parent,
@@ -443,6 +445,13 @@ impl Auditor {
     #[must_use]
     pub fn volume_of(&self, ino: Ino) -> Option<VolumeId> {
         self.inodes.get(&ino).map(|inode| inode.volume)
+    }
+
+    /// How many bytes of a chunk lie within its file.
+    #[must_use]
+    pub fn length_of(&self, chunk: &ChunkName) -> u32 {
+        let size = self.inodes.get(&chunk.ino).map_or(0, |inode| inode.size);
+        super::lost::length_within(size, chunk.number)
     }
 
     /// How many inodes were counted.

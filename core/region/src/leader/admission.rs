@@ -1,6 +1,7 @@
 //! Checks an arriving request, and routes it by its kind. Apply repeats the checks on which safety depends (P5).
 
 use polyfs_schema::command::Descriptor;
+use polyfs_schema::error::FsError;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::KvError;
 use polyfs_schema::level::Level;
@@ -17,7 +18,7 @@ use super::leases::returns;
 use super::parts::Parts;
 use super::pending::{Incoming, Query};
 use super::{copy, intents, operations, participant, queries, snapshot_reads};
-use crate::split;
+use crate::{lost, split};
 
 /// Starts a request, makes it wait, or refuses it.
 pub(super) fn admit(
@@ -100,6 +101,12 @@ fn route(parts: &mut Parts, cx: &mut LeaseContext<'_>, incoming: Incoming) -> Re
         }
         RequestBody::MetaQuery(_) | RequestBody::DataQuery(_) => {
             cx.env.schedule_query(Query::new(asker, incoming.request));
+        }
+        // Apply could not record which bytes are still lost.
+        RequestBody::DataOp(ref op)
+            if cx.env.level < Level::INTEGRITY && lost::is_written_by(op) =>
+        {
+            cx.env.respond(asker, Answer::Data(Err(FsError::Io)));
         }
         RequestBody::DataOp(DataOp::Copy { source, .. }) => {
             copy::start(cx.env, cx.state, incoming, copy::read_of(source))?;

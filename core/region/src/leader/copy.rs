@@ -114,6 +114,10 @@ pub(super) fn on_source_read(
         payload,
     };
     if let RequestBody::DataOp(DataOp::Unshare { len, .. }) = request.body {
+        if bytes.as_ref().is_some_and(Bytes::is_empty) {
+            env.respond(asker, Answer::Data(Err(FsError::Io)));
+            return Next::Done;
+        }
         // It is idempotent, so a failure needs no entry. The client keeps its writes and retries.
         let Some(bytes) = bytes.filter(|bytes| bytes.len() == len as usize) else {
             env.refuse(asker, Refusal::Busy);

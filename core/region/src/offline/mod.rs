@@ -2,10 +2,12 @@
 //!
 //! Surviving replicas may be from different moments, so nothing here assumes that regions agree with each other.
 
+mod content;
 mod namespace;
 mod patch;
 mod paths;
 mod repair;
+mod resealed;
 mod shards;
 #[cfg(test)]
 mod tests;
@@ -25,7 +27,8 @@ use polyfs_schema::txn::{Decision, TxnId};
 
 pub use self::patch::{Edits, Extract, Patch};
 pub use self::paths::Paths;
-pub use self::repair::{Draft, Repairs, repair, repair_labelled};
+pub use self::repair::{Draft, RepairContext, Repairs, repair, repair_labelled, repair_with};
+pub use self::resealed::{ResealedLayouts, is_resealed_shard, resealed_layout};
 pub use self::shards::SurvivingShards;
 pub use super::clone::bases::origin;
 use super::{data, entry, inode, intent, record, runs, session, txn, xattr};
@@ -175,6 +178,10 @@ fn decode<T: Stored>(value: &[u8]) -> Result<T, KvError> {
 
 fn number_in(key: &[u8], index: usize) -> Result<u64, KvError> {
     key::number(key, index).ok_or_else(|| KvError::Corrupt("a key is too short".into()))
+}
+
+fn chunk_in(key: &[u8]) -> Result<ChunkName, KvError> {
+    key::chunk_name(key).ok_or_else(|| KvError::Corrupt("truncated chunk key".into()))
 }
 
 fn ino_in(key: &[u8]) -> Result<Ino, KvError> {

@@ -2,23 +2,29 @@
 //!
 //! A stale metadata region would issue inode numbers, chunk versions and fences that a fresher data region already
 //! holds: a new file would show old bytes, or its writes would be refused. All three are moved past what survives.
+//!
+//! The repairs are changes in the newest era of each volume, so no snapshot sees them, and no deletion takes its data.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 
 use polyfs_schema::command::Descriptor;
-use polyfs_schema::ids::Fence;
+use polyfs_schema::ids::{Fence, VolumeId};
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv as _, KvError, KvRead as _};
+use polyfs_schema::level::Level;
 use polyfs_schema::master_state::Volume;
-use polyfs_schema::place::{Ino, Place, Salt};
+use polyfs_schema::place::{Ino, Place, Places, Salt};
 use polyfs_schema::planted;
 use polyfs_schema::request::{ChunkName, Run, Space};
+use polyfs_schema::snapshot::{RegionEra, VolumeEra};
 use polyfs_schema::time::Timestamp;
 
-use super::{Edits, Extract, Patch, Paths, all, decode, ino_in, namespace, number_in};
-use crate::{bootstrap, data, fences, garbage, inode, record, runs, session};
+use super::{Edits, Extract, Patch, all, chunk_in, content, decode, namespace};
+use crate::{
+    bootstrap, data, entry, era, fences, garbage, inode, lost, old, record, runs, session,
+};
 
 /// A region of the recovered cluster, while it is repaired.
 pub struct Draft<'a> {
@@ -32,6 +38,25 @@ impl<'a> Draft<'a> {
     pub fn new(region: Descriptor, source: &'a Extract) -> Self {
         let state = Patch::new(source);
         Self { region, state }
+    }
+
+    /// Whether the repair has changed more than the records of the region as a whole.
+    #[must_use]
+    pub fn changes_places(&self) -> bool {
+        let mut keys = self.state.edits.keys();
+        keys.any(|key| key::place_of(key).is_some())
+    }
+
+    /// Repeats the edits since `earlier` in a way that saves what they replace for snapshots.
+    fn preserve_since(&mut self, earlier: Edits) -> Result<(), KvError> {
+        let mut later = core::mem::replace(&mut self.state.edits, earlier);
+        later.retain(|key, value| self.state.edits.get(key) != Some(&*value));
+        old::preserving(&mut self.state, |state| {
+            later.iter().try_for_each(|(key, value)| match value {
+                Some(value) => state.put(key, value),
+                None => state.delete(key),
+            })
+        })
     }
 
     /// The edits that turn the source into this region.
@@ -56,6 +81,39 @@ pub struct Repairs {
     pub incomplete: Vec<Vec<u8>>,
     /// The number of chunks that no surviving file refers to. They are freed.
     pub freed_chunks: u64,
+}
+
+/// What a repair must know beyond the records of the regions.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RepairContext {
+    /// The feature level of the recovered cluster.
+    pub level: Level,
+    /// For each volume, an era after all its snapshots, and the newest list of them that a region has swept for.
+    pub eras: BTreeMap<VolumeId, RegionEra>,
+    /// The sealed chunks that have too few shards.
+    pub lost_blocks: BTreeSet<ChunkName>,
+    /// Those of them that `polyfs salvage` may be able to read before the recovery.
+    pub salvageable: BTreeSet<ChunkName>,
+}
+
+impl RepairContext {
+    /// A cluster without snapshots and lost blocks.
+    #[must_use]
+    pub const fn new(level: Level) -> Self {
+        Self {
+            level,
+            eras: BTreeMap::new(),
+            lost_blocks: BTreeSet::new(),
+            salvageable: BTreeSet::new(),
+        }
+    }
+
+    /// Whether a region may have freed this snapshot's data.
+    pub(super) fn is_swept(&self, snapshot: VolumeEra) -> bool {
+        let known = self.eras.get(&snapshot.volume);
+        known.is_some_and(|it| it.is_removed(snapshot.era))
+    }
 }
 
 /// The region that holds a place, among regions that tile a space in order.
@@ -92,6 +150,21 @@ pub fn repair_labelled(
     lost_blocks: &BTreeSet<ChunkName>,
     seed: u64,
 ) -> Result<Repairs, KvError> {
+    let mut context = RepairContext::new(Level::FIRST);
+    context.lost_blocks.clone_from(lost_blocks);
+    Ok(repair_with(drafts, volumes, &context, seed)?.0)
+}
+
+/// As [`repair_labelled`]. It also returns the paths of the files that read a block in [`RepairContext::salvageable`].
+///
+/// # Errors
+/// If the state cannot be accessed or is corrupt.
+pub fn repair_with(
+    drafts: &mut [Draft<'_>],
+    volumes: &[(String, Volume)],
+    context: &RepairContext,
+    seed: u64,
+) -> Result<(Repairs, Vec<Vec<u8>>), KvError> {
     let (mut repairs, mut decided, mut gaps) = (Repairs::default(), BTreeMap::new(), Vec::new());
     for Draft { region, state } in drafts.iter() {
         decided.extend(super::decisions(state, region.places)?);
@@ -101,6 +174,7 @@ pub fn repair_labelled(
     for Draft { region, state } in drafts.iter_mut() {
         if state.get(&key::descriptor())?.is_some() {
             super::finish_transactions(state, &decided)?;
+            split_fragments(state, region.places)?;
         } else if region.space == Space::Meta {
             gaps.push(region.places);
         }
@@ -113,44 +187,89 @@ pub fn repair_labelled(
     }
     let count = drafts.partition_point(|it| it.region.space == Space::Meta);
     let (meta, data) = drafts.split_at_mut(count);
-    repairs.freed_chunks = retire_chunk_names(meta, data)?;
+    repairs.freed_chunks = free_unreferenced_chunks(meta, data)?;
+    let mut earlier = Vec::new();
     for Draft { state, .. } in meta.iter_mut() {
+        // This frees only unlinked inodes. A report has their content only if the region has an era record.
         for id in session::alive(state)? {
-            crate::old::preserving(state, |state| session::end(state, id, false))?;
+            old::preserving(state, |state| session::end(state, id, false))?;
+        }
+        for (&volume, known) in &context.eras {
+            if !planted!("recovery_keeps_stale_eras") {
+                let era = known.era;
+                era::raise(state, VolumeEra { volume, era })?;
+            }
+        }
+        earlier.push(state.edits.clone());
+    }
+    retire_chunk_names(meta, data)?;
+    content::adopt_newer_chunks(meta, data)?;
+    let damaged = content::replace_missing_chunks(meta, data, context)?;
+    let paths = namespace::repair(meta, volumes, &gaps, Salt(seed), &mut repairs)?;
+    for (draft, earlier) in meta.iter_mut().zip(earlier) {
+        if !planted!("recovery_alters_snapshots") {
+            draft.preserve_since(earlier)?;
         }
     }
-    let paths = namespace::repair(meta, volumes, &gaps, Salt(seed), &mut repairs)?;
-    repairs
-        .incomplete
-        .extend(incomplete_files(meta, data, lost_blocks, &paths)?);
-    Ok(repairs)
+    let paths_of = |files: BTreeSet<Ino>| files.into_iter().map(|ino| paths.of(ino));
+    repairs.incomplete.extend(paths_of(damaged.incomplete));
+    Ok((repairs, paths_of(damaged.salvageable).collect()))
 }
 
-/// Keeps the names and fences of surviving chunks from being issued again. Returns how many chunks became garbage.
-fn retire_chunk_names(meta: &mut [Draft<'_>], data: &[Draft<'_>]) -> Result<u64, KvError> {
-    let (mut fence, mut freed) = (Fence(0), 0);
+/// Divides the directories of a replica that has missed a split, and so covers more than `kept`, as that split did.
+fn split_fragments(state: &mut Patch<'_>, kept: Places) -> Result<(), KvError> {
+    let Places { start, end } = record::descriptor(state)?.places;
+    for (at, end) in [(kept.end, end), (kept.start, kept.end)] {
+        if start < at && at < end {
+            entry::split_fragments(state, Places { start, end }, Place(at))?;
+            old::split_fragments(state, Places { start, end }, Place(at))?;
+        }
+    }
+    Ok(())
+}
+
+/// Turns the chunks that no file refers to into garbage. Returns how many of them have data.
+fn free_unreferenced_chunks(meta: &mut [Draft<'_>], data: &[Draft<'_>]) -> Result<u64, KvError> {
+    let mut freed = 0;
+    for Draft { region, state } in data {
+        for (key, value) in all(state, Kind::Chunk, region.places)? {
+            let chunk = chunk_in(&key)?;
+            let home = &mut at(meta, chunk.ino.place())?.state;
+            let run = Run {
+                first: chunk.number,
+                count: 1,
+                version: chunk.version,
+                written: true,
+            };
+            if !is_referenced(home, chunk.ino, &run)? {
+                garbage::add(home, chunk.ino, &[run])?;
+                freed += u64::from(decode::<data::Chunk>(&value)?.written);
+            }
+        }
+    }
+    Ok(freed)
+}
+
+/// Keeps the names and fences of surviving chunks from being issued again.
+fn retire_chunk_names(meta: &mut [Draft<'_>], data: &[Draft<'_>]) -> Result<(), KvError> {
+    let mut fence = Fence(0);
     for Draft { region, state } in data {
         for kind in [Kind::Chunk, Kind::Tombstone, Kind::OldChunk, Kind::Block] {
             for (key, value) in all(state, kind, region.places)? {
-                let (ino, first, version) =
-                    (ino_in(&key)?, number_in(&key, 1)?, number_in(&key, 2)?);
-                let home = &mut at(meta, ino.place())?.state;
-                if !planted!("recovery_reuses_chunk_names") {
-                    retire_version(home, ino, polyfs_schema::volume::change_number(version))?;
-                }
-                if kind != Kind::Chunk {
-                    continue;
-                }
-                fence = fence.max(decode::<data::Chunk>(&value)?.fence);
-                let run = Run {
-                    first,
-                    count: 1,
-                    version,
-                    written: true,
+                let chunk = chunk_in(&key)?;
+                // No file has issued the name of a placeholder, nor the fence that guards it.
+                let change = match lost::is_placeholder(&chunk) {
+                    true => 0,
+                    false => polyfs_schema::volume::change_number(chunk.version),
                 };
-                if !is_referenced(home, ino, &run)? {
-                    garbage::add(home, ino, &[run])?;
-                    freed += 1;
+                if !planted!("recovery_reuses_chunk_names") {
+                    retire_version(&mut at(meta, chunk.ino.place())?.state, chunk.ino, change)?;
+                }
+                if kind == Kind::Chunk
+                    && let seen = decode::<data::Chunk>(&value)?.fence
+                    && seen != lost::GUARD_FENCE
+                {
+                    fence = fence.max(seen);
                 }
             }
         }
@@ -158,7 +277,7 @@ fn retire_chunk_names(meta: &mut [Draft<'_>], data: &[Draft<'_>]) -> Result<u64,
     for draft in meta {
         fences::doubt_all_above(&mut draft.state, fence)?;
     }
-    Ok(freed)
+    Ok(())
 }
 
 fn retire_version(home: &mut Patch<'_>, ino: Ino, version: u64) -> Result<(), KvError> {
@@ -185,50 +304,4 @@ fn is_referenced(home: &Patch<'_>, ino: Ino, run: &Run) -> Result<bool, KvError>
     };
     let (_, freed) = garbage::decode(&key, &value)?;
     Ok(run.first < freed.first + freed.count)
-}
-
-fn incomplete_files(
-    meta: &[Draft<'_>],
-    data: &mut [Draft<'_>],
-    lost_blocks: &BTreeSet<ChunkName>,
-    paths: &Paths,
-) -> Result<Vec<Vec<u8>>, KvError> {
-    let mut files = BTreeSet::new();
-    for Draft { region, state } in meta {
-        for (key, value) in all(state, Kind::Run, region.places)? {
-            let (ino, run) = (ino_in(&key)?, runs::decode(&key, &value)?);
-            for number in
-                (run.first..run.first + run.count).take_while(|_| run.written || run.is_borrowed())
-            {
-                let chunk = ChunkName {
-                    ino,
-                    version: run.version,
-                    number,
-                };
-                let origin = if run.written {
-                    None
-                } else {
-                    super::origin(state, ino, number)?
-                };
-                let chunk = origin.map_or(chunk, |it| it.chunk(number));
-                let region = &at(data, chunk.place())?.state;
-                let is_lost = lost_blocks.contains(&chunk);
-                let survives = match origin {
-                    Some(it) => {
-                        !it.written
-                            || crate::old_pages::locate(region, it.snapshot.era, &chunk)?
-                                .is_some_and(|pages| {
-                                    !is_lost || pages.iter().all(|(_, old)| old.is_some())
-                                })
-                    }
-                    None => !is_lost && super::has_chunk(region, &chunk)?,
-                };
-                if !survives {
-                    files.insert(ino);
-                    break;
-                }
-            }
-        }
-    }
-    Ok(files.into_iter().map(|ino| paths.of(ino)).collect())
 }

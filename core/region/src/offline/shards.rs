@@ -6,7 +6,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use polyfs_collections::SortedMap;
-use polyfs_schema::erasure::{Block, Layout, Shard};
+use polyfs_schema::erasure::{Block, Layout, SealCounters, Shard, ShardId};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::KvError;
@@ -14,7 +14,7 @@ use polyfs_schema::planted;
 use polyfs_schema::recovery::HeldShards;
 use polyfs_schema::request::ChunkName;
 
-use super::{Draft, all, decode};
+use super::{Draft, ResealedLayouts, all, decode, is_resealed_shard};
 use crate::record;
 
 /// The surviving shards, and the blocks that they cannot restore.
@@ -24,6 +24,10 @@ pub struct SurvivingShards {
     listed: SortedMap<(ChunkName, u8), Vec<Shard>>,
     /// Survivors without a list are taken to hold what the layouts say.
     unlisted: BTreeSet<NodeId>,
+    /// `None` unless the content of all survivors' shards was examined.
+    resealed: Option<ResealedLayouts>,
+    /// The lost blocks of which a later encoding may survive.
+    unexamined: BTreeSet<ChunkName>,
     /// Whether any region has a sealed block.
     pub has_blocks: bool,
     /// The sealed chunks that have too few shards.
@@ -54,6 +58,17 @@ impl SurvivingShards {
         shards
     }
 
+    /// Adds the layouts that were derived from the content of all survivors' shards.
+    pub fn set_resealed(&mut self, layouts: ResealedLayouts) {
+        self.resealed = Some(layouts);
+    }
+
+    /// The lost blocks that have shards of a later encoding, whose content was not examined.
+    #[must_use]
+    pub const fn unexamined(&self) -> &BTreeSet<ChunkName> {
+        &self.unexamined
+    }
+
     /// Notes a region's lost blocks. Only a region that is rebuilt can take new layouts.
     ///
     /// # Errors
@@ -69,18 +84,43 @@ impl SurvivingShards {
             if is_rebuilt && !planted!("recovery_ignores_moved_shards") {
                 self.relink(chunk, &mut layout);
             }
-            let present = (0..=u8::MAX)
-                .zip(&layout.shards)
-                .filter(|(index, it)| self.has(chunk, *index, it));
-            if present.count() < usize::from(layout.data_shards) {
+            let resealed = self.resealed.as_ref().filter(|_| is_rebuilt);
+            if let Some(later) = resealed.and_then(|it| it.get(&(chunk, layout.hash)))
+                && !self.can_decode(chunk, &layout)
+                && !planted!("recovery_ignores_resealed_blocks")
+            {
+                layout = later.clone();
+            }
+            if !self.can_decode(chunk, &layout) {
                 self.lost.insert(chunk);
+                if is_rebuilt && self.resealed.is_none() && self.may_be_resealed(chunk, &layout) {
+                    self.unexamined.insert(chunk);
+                }
             }
             if block.layout.as_ref() != Some(&layout) {
+                retire_attempts(draft, &layout)?;
                 (block.layout, block.pending) = (Some(layout), None);
                 record::write(&mut draft.state, &key, &block)?;
             }
         }
         Ok(())
+    }
+
+    fn can_decode(&self, chunk: ChunkName, layout: &Layout) -> bool {
+        let shards = (0..=u8::MAX).zip(&layout.shards);
+        let present = shards.filter(|(index, it)| self.has(chunk, *index, it));
+        present.count() >= usize::from(layout.data_shards)
+    }
+
+    /// The narrowest code has two data shards.
+    fn may_be_resealed(&self, chunk: ChunkName, layout: &Layout) -> bool {
+        let later = layout.holders(chunk).filter(|(id, _)| {
+            self.copies(chunk, id.index).iter().any(|it| {
+                let attempt = it.attempt;
+                is_resealed_shard(layout, ShardId { attempt, ..*id }, it.hash)
+            })
+        });
+        layout.data_shards > 2 && later.count() >= 2
     }
 
     fn copies(&self, chunk: ChunkName, index: u8) -> &[Shard] {
@@ -115,6 +155,16 @@ impl SurvivingShards {
     }
 }
 
+/// Keeps a stale region from assigning the attempts of these shards again.
+fn retire_attempts(draft: &mut Draft<'_>, layout: &Layout) -> Result<(), KvError> {
+    let key = key::seal_counters();
+    let mut counters: SealCounters =
+        record::read(&draft.state, "seal counters", &key)?.unwrap_or_default();
+    let attempts = layout.shards.iter().map(|it| it.attempt);
+    counters.attempt = attempts.fold(counters.attempt, Ord::max);
+    record::write(&mut draft.state, &key, &counters)
+}
+
 #[cfg(test)]
 mod tests {
     use alloc::vec;
@@ -123,7 +173,7 @@ mod tests {
     use crate::offline::Extract;
     use crate::sealed;
     use polyfs_schema::command::Descriptor;
-    use polyfs_schema::erasure::{AttemptId, ContentHash, ShardId};
+    use polyfs_schema::erasure::{AttemptId, ContentHash};
     use polyfs_schema::ids::Epoch;
     use polyfs_schema::place::{Ino, Places};
     use polyfs_schema::request::Space;
@@ -178,6 +228,61 @@ mod tests {
                 Some((held[&NodeId(3)][0].0, NodeId(3)))
             );
             assert!(after.layout.unwrap().is_valid());
+        }
+    }
+
+    #[test]
+    fn a_stale_layout_is_replaced_by_a_narrower_one_of_the_same_bytes() {
+        let chunk = ChunkName {
+            ino: Ino(7),
+            version: 1,
+            number: 0,
+        };
+        let content: bytes::Bytes = (1..=251).cycle().take(40_000).collect();
+        let nodes = [1, 2, 3, 4, 5, 6].map(NodeId);
+        let (old, _) = crate::erasure::encode(&content, AttemptId(1), 4, &nodes).unwrap();
+        let (new, bytes) = crate::erasure::encode(&content, AttemptId(9), 2, &nodes[2..]).unwrap();
+        // One data shard and one parity shard survive.
+        let survivors = new.holders(chunk).zip(bytes).skip(1).step_by(2);
+        let found: Vec<_> = survivors.map(|((id, node), it)| (node, id, it)).collect();
+        let listed =
+            |(node, id, it): &(_, _, bytes::Bytes)| (*node, vec![(*id, ContentHash::of(it))]);
+        let held: HeldShards = found.iter().map(listed).collect();
+        let (derived, decoded) = crate::offline::resealed_layout(&old, &found).unwrap();
+        let hashes = |it: &Layout| Vec::from_iter(it.shards.iter().map(|it| it.hash));
+        assert!(decoded == content && derived.is_valid() && hashes(&derived) == hashes(&new));
+        let rewritten = Layout {
+            hash: ContentHash([0; 32]),
+            ..old.clone()
+        };
+        assert_eq!(crate::offline::resealed_layout(&rewritten, &found), None);
+        for is_examined in [false, true] {
+            let region = Descriptor {
+                space: Space::Data,
+                places: Places::ALL,
+                epoch: Epoch(1),
+            };
+            let source = Extract::default();
+            let mut draft = Draft::new(region, &source);
+            let block = Block {
+                layout: Some(old.clone()),
+                ..Block::default()
+            };
+            record::write(&mut draft.state, &key::chunk(Kind::Block, &chunk), &block).unwrap();
+            let mut shards = SurvivingShards::new(held.keys().copied(), &held);
+            if is_examined {
+                shards.set_resealed([((chunk, old.hash), derived.clone())].into());
+            }
+            shards.reconcile(&mut draft, true).unwrap();
+            assert_eq!(
+                shards.lost.is_empty(),
+                is_examined,
+                "a resealed block is lost"
+            );
+            assert_eq!(shards.unexamined().is_empty(), is_examined);
+            let after = sealed::block(&draft.state, &chunk).unwrap().unwrap();
+            let is_owned = |it: &(_, _, _)| after.owned(chunk).any(|owned| owned == (it.1, it.0));
+            assert_eq!(found.iter().all(is_owned), is_examined);
         }
     }
 }

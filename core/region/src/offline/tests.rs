@@ -1,5 +1,7 @@
 //! Repairs of regions that were copied at different moments of one history.
 
+mod content;
+
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
@@ -8,6 +10,7 @@ use polyfs_master::state::Volume;
 use polyfs_schema::attr::{FileKind, NewInode};
 use polyfs_schema::command::Descriptor;
 use polyfs_schema::ids::{Epoch, Fence, VolumeId};
+use polyfs_schema::level::Level;
 use polyfs_schema::place::{Bucket, PLACES, Place, Salt};
 use polyfs_schema::request::{DataOp, Space};
 use polyfs_schema::txn::{Step, TxnRecord};
@@ -42,6 +45,10 @@ fn descriptors() -> [Descriptor; 4] {
 }
 
 fn repaired(regions: &[MemKv]) -> (Vec<MemKv>, Repairs) {
+    repaired_with(regions, &RepairContext::new(Level::INTEGRITY))
+}
+
+fn repaired_with(regions: &[MemKv], context: &RepairContext) -> (Vec<MemKv>, Repairs) {
     let extracts: Vec<_> = regions.iter().map(|it| Extract::of(it).unwrap()).collect();
     let drafts = descriptors().into_iter().zip(&extracts);
     let mut drafts: Vec<_> = drafts.map(|(region, it)| Draft::new(region, it)).collect();
@@ -49,7 +56,8 @@ fn repaired(regions: &[MemKv]) -> (Vec<MemKv>, Repairs) {
         id: VolumeId(1),
         root: ROOT,
     };
-    let repairs = repair(&mut drafts, &[volume], SALT.0).unwrap();
+    let (repairs, _) =
+        repair_with(&mut drafts, &[("default".into(), volume)], context, SALT.0).unwrap();
     let mut after = regions.to_vec();
     for (state, draft) in after.iter_mut().zip(drafts) {
         for (key, value) in draft.into_edits() {

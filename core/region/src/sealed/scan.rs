@@ -55,6 +55,10 @@ pub fn candidates(
         if !record.written || record.stage == Stage::Sealed || !wanted(chunk.volume()) {
             continue;
         }
+        // Unsealing reads the whole block, which fails if any of it is lost.
+        if crate::lost::is_placeholder(&chunk) {
+            continue;
+        }
         // Shards store holes as zeros. Below two thirds, 2+2 takes more space than three replicas.
         let (stored, end) = extent(state, &chunk)?;
         if stored >= PAGES_MIN && 3 * stored >= 2 * end {

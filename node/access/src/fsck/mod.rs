@@ -22,12 +22,14 @@ use std::time::Duration;
 use polyfs_collections::SortedMap;
 use polyfs_net::runtime::Runtime;
 use polyfs_region::audit::{self, Census, Finding};
+use polyfs_region::lost;
 use polyfs_region::offline::Paths;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::key::Kind;
 use polyfs_schema::master_rpc::RegionLine;
 use polyfs_schema::place::{Ino, Place};
 use polyfs_schema::request::{ChunkName, ChunkState, Space};
+use polyfs_schema::snapshot::VolumeEra;
 use thiserror::Error;
 
 use crate::Access;
@@ -235,14 +237,19 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         let mut unclaimed: Vec<ChunkName> = unclaimed.collect();
         unclaimed.retain(|chunk| self.reader.gap(Space::Meta, chunk.ino.place()).is_none());
         let mut written: Vec<ChunkName> = census.written().collect();
-        self.check_borrowed(&census, &mut report).await?;
+        let origins = self.check_borrowed(&census, &mut report).await?;
         drop(census);
         written.sort_by_key(|chunk| (chunk.place(), *chunk));
         unclaimed.sort_by_key(|chunk| (chunk.place(), *chunk));
         let broken = self.verify("verifying chunks", &written).await?;
         report.verified = broken.len() as u64;
-        let broken = broken.into_iter();
-        let broken = broken.filter(|(_, state)| *state != ChunkState::Whole);
+        // A placeholder's intact pages say nothing about the rest of it.
+        let is_whole = |(chunk, state): &(ChunkName, ChunkState)| {
+            *state == ChunkState::Whole && !lost::is_placeholder(chunk)
+        };
+        let whole = broken.iter().filter(|it| is_whole(it)).map(|it| it.0);
+        let live = whole.collect();
+        let broken = broken.into_iter().filter(|it| !is_whole(it));
         let broken: Vec<ChunkName> = broken.map(|(chunk, _)| chunk).collect();
         self.settle(suspects, &mut report).await?;
         self.check_incomplete(&broken, &mut report).await?;
@@ -259,9 +266,10 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         for chunk in self.reader.verify_old_pages(progress).await? {
             report.findings.push(Finding::SnapshotDataDamaged { chunk });
         }
+        let present = snapshots::Present { live, origins };
         report
             .findings
-            .extend(snapshots::check(&mut self.reader).await?);
+            .extend(snapshots::check(&mut self.reader, present).await?);
         report.regions = self
             .reader
             .regions()
@@ -385,12 +393,12 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         Ok(census)
     }
 
-    /// A missing origin is damage if the file still borrows the chunk afterwards.
+    /// A missing origin is damage if the file still borrows the chunk afterwards. Returns the origins that are complete.
     async fn check_borrowed(
         &mut self,
         census: &Census,
         report: &mut Report,
-    ) -> Result<(), FsckError> {
+    ) -> Result<BTreeSet<(VolumeEra, ChunkName)>, FsckError> {
         let borrowed: Vec<_> = census.borrowed().collect();
         let (total, mut present) = (borrowed.len(), BTreeSet::new());
         for (done, (chunk, origin)) in borrowed.into_iter().enumerate() {
@@ -400,14 +408,17 @@ impl<'a, R: Runtime> Auditor<'a, R> {
             if present.contains(&source) {
                 continue;
             }
-            match self.reader.has_origin(chunk, origin).await? {
-                Some(true) => {
+            let len = census.length_of(&chunk);
+            match self.reader.probe_origin(chunk, origin, len).await? {
+                // A longer file may need more of it.
+                Some(Ok(())) if lost::is_placeholder(&source.1) => {}
+                Some(Ok(())) => {
                     present.insert(source);
                 }
                 None => {
                     self.unchecked.insert(chunk.ino);
                 }
-                Some(false) => {
+                Some(Err(_)) => {
                     if self
                         .map_of(chunk.ino)
                         .await?
@@ -419,7 +430,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
                 }
             }
         }
-        Ok(())
+        Ok(present)
     }
 
     /// Checks a written chunk that is incomplete. It counts only if the map names it both before and after the probe.
@@ -430,10 +441,19 @@ impl<'a, R: Runtime> Auditor<'a, R> {
     ) -> Result<(), FsckError> {
         for (done, chunk) in suspects.iter().enumerate() {
             self.tell("rechecking findings", done, Some(suspects.len()));
-            if !self.map_of(chunk.ino).await?.is_written(chunk) {
+            let map = self.map_of(chunk.ino).await?;
+            if !map.is_written(chunk) {
                 continue;
             }
-            let Some(state) = self.reader.verify(&[*chunk]).await?[0] else {
+            let mut state = self.reader.verify(&[*chunk]).await?[0];
+            if state == Some(ChunkState::Whole) && lost::is_placeholder(chunk) {
+                let probe = self.reader.probe_placeholder(*chunk, map.length_of(chunk));
+                state = probe.await?.map(|found| match found {
+                    Ok(()) => ChunkState::Whole,
+                    Err(_) => ChunkState::Absent,
+                });
+            }
+            let Some(state) = state else {
                 self.unchecked.insert(chunk.ino);
                 continue;
             };

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Reply;
-use polyfs_region::audit;
+use polyfs_region::{audit, lost};
 use polyfs_schema::erasure::{ErasureQuery, ErasureReply, Layout};
-use polyfs_schema::ids::{Renewal, SessionId};
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::{Fence, Renewal, SessionId};
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::CALL_DEADLINE;
@@ -401,21 +402,57 @@ impl<R: Runtime> Reader<R> {
         Err(FsckError::NoMaster)
     }
 
-    /// Whether the origin of a borrowed chunk exists; `None` in a skipped region.
-    pub(super) async fn has_origin(
+    /// Checks that the first `len` bytes of a chunk exist at a snapshot, for the file that has it as `chunk`. `None` in a
+    /// skipped region.
+    pub(super) async fn probe_origin(
         &mut self,
         chunk: ChunkName,
         origin: Origin,
-    ) -> Result<Option<bool>, FsckError> {
+        len: u32,
+    ) -> Result<Option<Result<(), FsError>>, FsckError> {
         let borrower = Borrower {
             ino: chunk.ino,
             at: None,
         };
-        let query = |_| RequestBody::from(origin.read(borrower, chunk.number, 0, 0));
-        let (answer, _) = self
-            .ask_or_skip(Space::Data, origin.chunk(chunk.number).place(), query)
-            .await?;
-        Ok(answer.map(|it| matches!(it, Answer::Data(Ok(_)))))
+        let source = origin.chunk(chunk.number);
+        // Any other chunk exists as a whole or not at all.
+        let len = if lost::is_placeholder(&source) {
+            len
+        } else {
+            0
+        };
+        let query = origin.read(borrower, chunk.number, 0, len);
+        self.probe(source.place(), query).await
+    }
+
+    /// Checks that the first `len` bytes of a placeholder were rewritten. `None` in a skipped region.
+    pub(super) async fn probe_placeholder(
+        &mut self,
+        chunk: ChunkName,
+        len: u32,
+    ) -> Result<Option<Result<(), FsError>>, FsckError> {
+        let query = DataQuery::Read {
+            chunk,
+            fence: Fence(0),
+            offset: 0,
+            len,
+            absent_is_hole: false,
+            led: None,
+        };
+        self.probe(chunk.place(), query).await
+    }
+
+    async fn probe(
+        &mut self,
+        place: Place,
+        query: DataQuery,
+    ) -> Result<Option<Result<(), FsError>>, FsckError> {
+        let body = |_| RequestBody::from(query.clone());
+        match self.ask_or_skip(Space::Data, place, body).await?.0 {
+            None => Ok(None),
+            Some(Answer::Data(result)) => Ok(Some(result.map(drop))),
+            Some(other) => Err(FsckError::Unexpected(format!("{other:?}"))),
+        }
     }
 
     /// The states of the first chunks, which are sorted by place: as many as one response covers, and at least one.

@@ -1,8 +1,14 @@
-//! Audits the metadata of snapshots. They never change, so one reading is conclusive.
+//! Audits the metadata of snapshots, and checks that their chunks exist. They never change, so one reading is conclusive.
+
+use std::collections::BTreeSet;
 
 use polyfs_net::runtime::Runtime;
 use polyfs_region::audit::{self, Census, Finding};
-use polyfs_schema::snapshot::{SnapshotError, SnapshotReply, SnapshotRequest};
+use polyfs_region::lost;
+use polyfs_schema::error::FsError;
+use polyfs_schema::request::ChunkName;
+use polyfs_schema::snapshot::{SnapshotError, SnapshotReply, SnapshotRequest, VolumeEra};
+use polyfs_schema::volume::Origin;
 
 use super::FsckError;
 use super::reader::{Reader, Record};
@@ -11,7 +17,18 @@ use crate::snapshot as admin;
 /// Each snapshot costs a scan of all metadata, so only the newest ones are audited.
 const AUDITED: u8 = 8;
 
-pub(super) async fn check<R: Runtime>(reader: &mut Reader<R>) -> Result<Vec<Finding>, FsckError> {
+/// The chunks that are known to exist, and so need no request. It has no placeholders.
+pub(super) struct Present {
+    /// Live chunks. A snapshot that has one as written reads it or its old pages.
+    pub(super) live: BTreeSet<ChunkName>,
+    /// Chunks at a snapshot.
+    pub(super) origins: BTreeSet<(VolumeEra, ChunkName)>,
+}
+
+pub(super) async fn check<R: Runtime>(
+    reader: &mut Reader<R>,
+    mut present: Present,
+) -> Result<Vec<Finding>, FsckError> {
     let mut findings = Vec::new();
     if !reader.skipped().is_empty() {
         return Ok(findings);
@@ -49,6 +66,48 @@ pub(super) async fn check<R: Runtime>(reader: &mut Reader<R>) -> Result<Vec<Find
                 what: found.released_text(),
             }
         }));
+        findings.extend(missing_chunks(reader, snapshot.id, &census, &mut present).await?);
+    }
+    Ok(findings)
+}
+
+async fn missing_chunks<R: Runtime>(
+    reader: &mut Reader<R>,
+    snapshot: VolumeEra,
+    census: &Census,
+    present: &mut Present,
+) -> Result<Vec<Finding>, FsckError> {
+    let mut needed = Vec::new();
+    for chunk in census.written().filter(|it| !present.live.contains(it)) {
+        let origin = Origin {
+            snapshot,
+            ino: chunk.ino,
+            version: chunk.version,
+            written: true,
+        };
+        needed.push((chunk, origin));
+    }
+    needed.extend(
+        census
+            .borrowed()
+            .filter_map(|(chunk, it)| Some((chunk, it?))),
+    );
+    needed.retain(|(chunk, _)| census.volume_of(chunk.ino) == Some(snapshot.volume));
+    let mut findings = Vec::new();
+    for (chunk, origin) in needed {
+        let source = (origin.snapshot, origin.chunk(chunk.number));
+        if present.origins.contains(&source) {
+            continue;
+        }
+        let len = census.length_of(&chunk);
+        match reader.probe_origin(chunk, origin, len).await? {
+            Some(Ok(())) if !lost::is_placeholder(&source.1) => {
+                present.origins.insert(source);
+            }
+            // Any other error means that the snapshot has been removed meanwhile.
+            Some(Err(FsError::Io)) => findings.push(Finding::SnapshotDataDamaged { chunk }),
+            Some(_) | None => {}
+        }
     }
     Ok(findings)
 }

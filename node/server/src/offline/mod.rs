@@ -11,4 +11,4 @@ mod shards;
 pub use polyfs_raft::offline_error::OfflineError;
 
 pub use self::image::Image;
-pub use self::shards::held_shards;
+pub use self::shards::{held_shards, resealed_layouts};

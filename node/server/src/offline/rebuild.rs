@@ -18,7 +18,10 @@ use polyfs_raft::log::encode_id;
 use polyfs_raft::state::{replay, unused_lineage};
 use polyfs_raft::store::StoreConfig;
 use polyfs_raft::{machines, sealed_file};
-use polyfs_recovery::{self as recovery, GroupPlan, HeldShards, Inventory, Loss, Plan, PlanError};
+use polyfs_recovery::{
+    self as recovery, GroupPlan, HeldShards, Inventory, Loss, Plan, PlanError, Proposal,
+    ResealedLayouts,
+};
 use polyfs_schema::ids::{GroupId, Lineage, NodeId};
 use polyfs_schema::key::Kind;
 use polyfs_schema::kv::{Kv as _, KvError, KvRead as _};
@@ -54,6 +57,18 @@ pub fn plan_with_shards(
     shards: &HeldShards,
 ) -> Result<(Plan, Loss), PlanError> {
     recovery::plan_with_shards(survivors, shards, bootstrap::ROOT)
+}
+
+/// As [`plan_with_shards`], with the [layouts of resealed blocks](super::resealed_layouts) if all survivors are on this machine.
+///
+/// # Errors
+/// As [`PlanError`].
+pub fn propose(
+    survivors: &[Inventory],
+    shards: &HeldShards,
+    resealed: Option<&ResealedLayouts>,
+) -> Result<Proposal, PlanError> {
+    recovery::propose(survivors, shards, resealed, bootstrap::ROOT)
 }
 
 fn identity_of(dir: &impl Dir) -> Result<StoreIdentity, OfflineError> {

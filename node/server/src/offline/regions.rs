@@ -7,7 +7,7 @@ use bytes::Bytes;
 use polyfs_recovery::{self as recovery, ReplicaSummary, Tile};
 use polyfs_region::erasure;
 use polyfs_region::offline::{self, Patch};
-use polyfs_region::{old_pages, sealed};
+use polyfs_region::{lost, old_pages, sealed};
 use polyfs_schema::erasure::{ContentHash, Layout};
 use polyfs_schema::ids::Lineage;
 use polyfs_schema::key::{self, Kind};
@@ -229,7 +229,29 @@ impl<'a, K: Disk> Regions<'a, K> {
         })
     }
 
-    /// Decodes a block. With too few shards, a lagging replica may still have its pages; otherwise the data shards remain.
+    /// Whether the freshest readable replica has data under this name.
+    pub(super) fn has_chunk(&self, name: &ChunkName) -> bool {
+        let found = self.first(Space::Data, name.place(), |source| {
+            offline::has_chunk(&source.state, name)
+        });
+        matches!(found, Ok((true, _)))
+    }
+
+    /// The ranges within a chunk's first `len` bytes that an earlier recovery lost.
+    pub(super) fn lost_ranges(
+        &self,
+        name: &ChunkName,
+        snapshot: Option<Era>,
+        len: u32,
+    ) -> Result<Vec<Range<u32>>, String> {
+        let found = self.first(Space::Data, name.place(), |source| {
+            lost::ranges(&source.state, name, snapshot, 0..len)
+        });
+        found.map(|(ranges, _)| ranges)
+    }
+
+    /// Decodes a block. With too few shards, a lagging replica may still have its pages, or the block may have been sealed
+    /// again; otherwise the data shards remain.
     fn read_block(&self, name: &ChunkName, layout: &Layout) -> ChunkParts {
         let shards = shards::gather(self.images, *name, layout);
         let whole = erasure::decode(layout, &shards).ok().or_else(|| {
@@ -237,7 +259,8 @@ impl<'a, K: Disk> Regions<'a, K> {
                 .filter_map(|it| it.state.read_chunk(name, 0, layout.length).ok()?)
                 .find(|bytes| ContentHash::of(bytes) == layout.hash)
         });
-        if let Some(bytes) = whole {
+        let resealed = || Some(shards::resealed(self.images, *name, layout)?.1);
+        if let Some(bytes) = whole.or_else(resealed) {
             return vec![(0, Ok(bytes))];
         }
         let page = |offset: u32| {

@@ -345,7 +345,8 @@ impl<K: Disk> Walk<'_, K> {
                         version: run.version,
                         number,
                     };
-                    let origin = match run.is_borrowed() {
+                    // The metadata may have missed that a clone got its own copy.
+                    let origin = match run.is_borrowed() && !self.regions.has_chunk(&chunk) {
                         true => self
                             .read("content", ino.place(), |state| {
                                 offline::origin(state, ino, number)
@@ -399,6 +400,16 @@ impl<K: Disk> Walk<'_, K> {
                 if whole.end == size && stored_end < size && !self.regions.has_quorum_for(chunk) {
                     self.sink
                         .uncertain_tail(&self.path.join(&b'/'), stored_end..size);
+                }
+                let len = polyfs_region::lost::length_within(size, chunk.number);
+                match self.regions.lost_ranges(chunk, snapshot, len) {
+                    Ok(ranges) => {
+                        for lost in ranges {
+                            let [from, to] = [lost.start, lost.end].map(|at| start + u64::from(at));
+                            gaps.add(from..to, "an earlier recovery lost them");
+                        }
+                    }
+                    Err(why) => gaps.add(whole.clone(), &why),
                 }
                 if is_stale {
                     gaps.add(whole, STALE);

@@ -10,6 +10,7 @@ use polyfs_master::operator::{Answer, Order, Request};
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::request::Space;
 use polyfs_schema::shard_health::ErasureStatus;
 
 use super::{dirs, grown, kill_all, pause, plan, recover, salvage, set};
@@ -171,5 +172,63 @@ fn a_holder_is_removed_only_after_its_drain_and_fsck_finds_lost_shards() {
             ]
         );
         until(&cluster, |it| it.lost_blocks == 1).await;
+    });
+}
+
+#[test]
+fn a_block_that_was_resealed_narrower_survives_with_a_stale_replica() {
+    once(async || {
+        let mut cluster = grown(1, 5).await;
+        let mount = cluster.mount(1).await;
+        mount.write(mount.root, "f", &content()).await;
+        set(&cluster, "replicas", "5").await;
+        erasure::set(&access(&cluster), "default", AFTER)
+            .await
+            .expect("five nodes suffice");
+        until(&cluster, |it| {
+            it.blocks == 1 && it.shards_on(NodeId(5)) == 1
+        })
+        .await;
+        pause(30).await;
+        // This copy of node 5 has replicas of all regions, with the 3+2 layout.
+        cluster.kill(5).await;
+        let [stale, running] = [0; 2].map(|it| crate::support::restarted(&cluster.dirs[&5], it));
+        cluster.dirs.insert(5, running);
+        cluster.start(5).await;
+        set(&cluster, "replicas", "3").await;
+        pause(20).await;
+        let (node, force) = (NodeId(5), false);
+        let drain = Request::Order(Order::Drain { node, force });
+        operate(&access(&cluster), &drain).await.unwrap();
+        until(&cluster, |it| it.blocks == 1 && it.drained.contains(&node)).await;
+        pause(30).await;
+        kill_all(&mut cluster).await;
+        cluster.dirs.insert(5, stale);
+        let open = |node| super::Image::open(&*dirs(&cluster, &[node])[0], &super::store_config());
+        let images = [1, 2, 5].map(|node| open(node).unwrap());
+        // Nodes 1 and 2 stand for holders without a replica of a data region.
+        let (mut survivors, mut shards) = (Vec::new(), super::HeldShards::new());
+        for image in &images {
+            let mut inventory = image.inventory().unwrap();
+            shards.insert(inventory.node, super::held_shards(image).unwrap());
+            inventory.replicas.retain(|(it, _)| {
+                inventory.node == node
+                    || it.region.as_ref().is_none_or(|it| it.space == Space::Meta)
+            });
+            survivors.push(inventory);
+        }
+        let blind = super::rebuild::propose(&survivors, &shards, None).unwrap();
+        assert_eq!(blind.salvageable, [b"/f"]);
+        let resealed = super::resealed_layouts(&images).unwrap();
+        let found = super::rebuild::propose(&survivors, &shards, Some(&resealed)).unwrap();
+        assert!(found.loss.repairs.incomplete.is_empty() && found.salvageable.is_empty());
+        drop(images);
+        let all = dirs(&cluster, &[1, 2, 5]);
+        super::rebuild::apply(&all, &found.plan, &super::store_config()).unwrap();
+        drop(all);
+        super::restart(&mut cluster, &[1, 2, 5]).await;
+        pause(30).await;
+        let mount = cluster.mount(1).await;
+        assert!(mount.read(mount.root, "f").await == content());
     });
 }

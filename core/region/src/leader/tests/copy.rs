@@ -154,3 +154,59 @@ fn a_token_needs_both_chunks_and_write_access() {
         assert_eq!(region.0.poll_source_read().is_some(), error.is_none());
     }
 }
+
+impl Destination {
+    fn operation(&mut self, op: DataOp, payload: &'static str) -> Option<Answer> {
+        let mut request = copy(1, 0, OWN, OWN);
+        request.body = RequestBody::DataOp(op);
+        self.give(Input::request(Asker(1), None, request, payload.into()))
+    }
+}
+
+#[test]
+fn a_clone_retries_an_unreachable_origin_but_not_a_lost_one() {
+    let origin = polyfs_schema::clone::Origin {
+        snapshot: polyfs_schema::snapshot::VolumeEra {
+            volume: VolumeId(3),
+            era: Default::default(),
+        },
+        ino: Ino(8),
+        version: 2,
+        written: true,
+    };
+    for (source, outcome) in [
+        (None, Answer::Refused(Refusal::Busy)),
+        (Some(""), Answer::Data(Err(FsError::Io))),
+    ] {
+        let mut region = Destination::new(Level::INTEGRITY);
+        let unshare = DataOp::Unshare {
+            chunk: chunk(OWN, 0),
+            fence: Fence(0),
+            origin,
+            len: 3,
+        };
+        assert_eq!(region.operation(unshare, ""), None);
+        assert_eq!(
+            (region.source_is(source), region.content()),
+            (outcome, None)
+        );
+    }
+}
+
+#[test]
+fn a_placeholder_takes_writes_only_from_level_8() {
+    for (level, outcome) in [
+        (Level::ERASURE, Answer::Data(Err(FsError::Io))),
+        (Level::INTEGRITY, DONE),
+    ] {
+        let write = DataOp::Write {
+            chunk: ChunkName {
+                version: crate::lost::CHANGE_NUMBERS.start,
+                ..chunk(OWN, 0)
+            },
+            fence: Fence(0),
+            offset: 0,
+        };
+        assert_eq!(Destination::new(level).operation(write, "x"), Some(outcome));
+    }
+}

@@ -1,0 +1,156 @@
+//! What programs and fsck see of a chunk that a recovery lost.
+
+use bytes::Bytes;
+use polyfs_schema::attr::SetAttr;
+use polyfs_schema::error::FsError;
+use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::request::Space;
+use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply};
+
+use super::*;
+use crate::support::cluster::Mount;
+use crate::support::handmade::FLAGS;
+
+const SIZE: u32 = 9000;
+
+/// One node that has lost its data regions, and with them the content of `f`.
+async fn recovered(newest: Level) -> Cluster {
+    let mut cluster = Cluster::bootstrap_with_levels(1, Levels::BUILD.up_to(newest)).await;
+    let mount = cluster.mount(1).await;
+    mount.write(mount.root, "f", &[7; SIZE as usize]).await;
+    kill_all(&mut cluster).await;
+    let dirs = dirs(&cluster, &[1]);
+    let image = Image::open(&*dirs[0], &store_config()).expect("it opens");
+    let mut inventory = image.inventory().expect("it is sound");
+    drop(image);
+    inventory
+        .replicas
+        .retain(|(it, _)| it.region.as_ref().is_none_or(|it| it.space == Space::Meta));
+    let (plan, loss) = rebuild::plan(&[inventory]).expect("regions are lost");
+    assert_eq!(loss.repairs.incomplete, [b"/f"]);
+    rebuild::apply(&dirs, &plan, &store_config()).expect("it is applied");
+    drop(dirs);
+    restart(&mut cluster, &[1]).await;
+    cluster
+}
+
+struct File {
+    mount: Mount,
+    ino: Ino,
+    handle: Handle,
+}
+
+impl File {
+    async fn open(cluster: &Cluster) -> Self {
+        let mount = cluster.mount(1).await;
+        let (dir, name) = (mount.root, "f".into());
+        let Ok(Reply::Attr(attr)) = mount.call(Call::Lookup { dir, name }).await else {
+            panic!("the file is gone");
+        };
+        let (ino, truncate) = (attr.ino, false);
+        let flags = OpenFlags { truncate, ..FLAGS };
+        let Ok(Reply::Opened(handle)) = mount.call(Call::Open { ino, flags }).await else {
+            panic!("the file does not open");
+        };
+        Self { mount, ino, handle }
+    }
+
+    async fn read(&self, offset: u32, size: u32) -> Result<Reply, FsError> {
+        let (ino, handle, offset) = (self.ino, self.handle, offset.into());
+        self.mount
+            .call(Call::Read {
+                ino,
+                handle,
+                offset,
+                size,
+            })
+            .await
+    }
+
+    async fn write(&self, offset: u32, data: &[u8]) -> Result<Reply, FsError> {
+        let write = Call::Write {
+            ino: self.ino,
+            handle: self.handle,
+            offset: Some(offset.into()),
+            data: Bytes::copy_from_slice(data),
+            mapped: false,
+        };
+        self.mount.call(write).await?;
+        let sync = Call::Sync {
+            ino: self.ino,
+            handle: Some(self.handle),
+            data_only: false,
+        };
+        self.mount.call(sync).await
+    }
+
+    async fn truncate(&self, size: u32) {
+        let call = Call::SetAttr {
+            ino: self.ino,
+            set: SetAttr::default(),
+            size: Some(size.into()),
+            handle: Some(self.handle),
+        };
+        self.mount.call(call).await.expect("it is truncated");
+    }
+}
+
+async fn findings(cluster: &Cluster) -> Vec<&'static str> {
+    let access = Access::inside(cluster.nodes[&1].clone());
+    let report = fsck::run(access, &|_| {}).await.expect("it serves");
+    report.findings.iter().map(|it| it.kind()).collect()
+}
+
+#[test]
+fn lost_bytes_fail_until_each_is_overwritten_or_truncated() {
+    once(async || {
+        let mut cluster = recovered(Level::INTEGRITY).await;
+        let file = File::open(&cluster).await;
+        file.write(SIZE, b"x").await.unwrap();
+        assert_eq!(file.read(SIZE, 1).await, Ok(Reply::Data("x".into())));
+        assert_eq!(file.read(0, SIZE).await, Err(FsError::Io));
+        file.truncate(100).await;
+        file.truncate(5000).await;
+        assert_eq!(file.read(100, 2).await, Ok(Reply::Data("\0\0".into())));
+        file.write(0, &[1; 99]).await.unwrap();
+        kill_all(&mut cluster).await;
+        assert_eq!(
+            salvage(&dirs(&cluster, &[1])).missing,
+            ["default/f: bytes 99..100: an earlier recovery lost them"]
+        );
+        restart(&mut cluster, &[1]).await;
+        let file = File::open(&cluster).await;
+        assert_eq!(file.read(99, 1).await, Err(FsError::Io));
+        assert_eq!(findings(&cluster).await, ["chunk-missing"]);
+        file.write(99, &[1]).await.unwrap();
+        assert_eq!(file.read(99, 2).await, Ok(Reply::Data("\x01\0".into())));
+        assert_eq!(findings(&cluster).await, [""; 0]);
+    });
+}
+
+#[test]
+fn an_overwrite_in_place_repairs_a_file() {
+    once(async || {
+        let cluster = recovered(Level::INTEGRITY).await;
+        let (file, content) = (File::open(&cluster).await, vec![1; SIZE as usize]);
+        file.write(0, &content).await.unwrap();
+        assert_eq!(file.read(0, SIZE).await, Ok(Reply::Data(content.into())));
+        assert_eq!(findings(&cluster).await, [""; 0]);
+    });
+}
+
+#[test]
+fn below_level_8_a_lost_chunk_refuses_writes_until_it_is_truncated() {
+    once(async || {
+        let cluster = recovered(Level::ERASURE).await;
+        let file = File::open(&cluster).await;
+        assert_eq!(file.write(SIZE, b"x").await, Err(FsError::Io));
+        assert_eq!(file.read(0, SIZE).await, Err(FsError::Io));
+        assert_eq!(findings(&cluster).await, ["chunk-missing"]);
+        let (file, content) = (File::open(&cluster).await, vec![1; SIZE as usize]);
+        file.truncate(0).await;
+        file.write(0, &content).await.unwrap();
+        assert_eq!(file.read(0, SIZE).await, Ok(Reply::Data(content.into())));
+        assert_eq!(findings(&cluster).await, [""; 0]);
+    });
+}
