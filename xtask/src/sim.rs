@@ -9,6 +9,7 @@ mod coverage;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -203,6 +204,9 @@ fn tests_of(floor: Floor, weather: Option<Weather>) -> Vec<String> {
     }
 }
 
+/// The failure of a test that is asked only for sequences that do not exist.
+const NO_SUCH_SEQUENCE: &str = "no such sequence";
+
 /// For one process, whatever it runs.
 const RANGE_LIMIT: Duration = Duration::from_secs(30 * 60);
 
@@ -260,6 +264,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         open: Mutex::new(pieces(&arguments.seeds, floor, arguments.jobs)),
         failed: Mutex::new(Vec::new()),
         coverage: Mutex::default(),
+        has_run: AtomicBool::new(false),
     };
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..arguments.jobs.max(1))
@@ -268,6 +273,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         let mut ended = workers.into_iter().map(|worker| worker.join());
         ended.try_for_each(|ended| ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })?;
+    ensure!(
+        swarm.has_run.into_inner(),
+        "no sequence has a number in {:?}",
+        arguments.seeds
+    );
     let failed = swarm
         .failed
         .into_inner()
@@ -339,6 +349,8 @@ struct Swarm {
     open: Mutex<VecDeque<Range<u64>>>,
     failed: Mutex<Vec<u64>>,
     coverage: Mutex<Coverage>,
+    /// Whether any seed exists. A range of sequences may extend beyond the last one.
+    has_run: AtomicBool,
 }
 
 impl Swarm {
@@ -354,6 +366,10 @@ impl Swarm {
                 return Ok(());
             };
             let finished = self.finder.attempt(&piece, Echo::Hide)?;
+            if finished.text.contains(NO_SUCH_SEQUENCE) {
+                continue;
+            }
+            self.has_run.store(true, Ordering::Relaxed);
             self.coverage
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
@@ -368,11 +384,8 @@ impl Swarm {
             }
             let mut found = Vec::new();
             for seed in piece.clone() {
-                if !self
-                    .finder
-                    .attempt(&(seed..seed + 1), Echo::Hide)?
-                    .success()
-                {
+                let alone = self.finder.attempt(&(seed..seed + 1), Echo::Hide)?;
+                if !alone.success() && !alone.text.contains(NO_SUCH_SEQUENCE) {
                     found.push(seed);
                     if self.fail_fast {
                         break;

@@ -21,6 +21,7 @@ use polyfs_model::linearize::{self, Verdict};
 use polyfs_model::marks::Marks;
 use polyfs_model::toy::{Config, MARKS, Tell, World};
 use polyfs_schema::vfs::Call;
+use polyfs_seeds::SeedQueue;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
@@ -46,19 +47,16 @@ const CALL_MAX_MOVING: Duration = Duration::from_secs(10);
 const CALL_MAX_ROUGH: Duration = Duration::from_secs(37);
 
 fn seeds(weather: Weather) -> Range<u64> {
-    if let Ok(seed) = std::env::var("POLYFS_SEED") {
-        let seed = seed.parse().expect("POLYFS_SEED is a number");
-        return seed..seed + 1;
-    }
-    let Ok(range) = std::env::var("POLYFS_SEEDS") else {
-        return match weather {
-            Weather::Rough | Weather::Stormy => ROUGH_SEEDS,
-            Weather::Regrown | Weather::Growing => REGROWN_SEEDS,
-            Weather::Calm | Weather::Crowded => SEEDS,
-        };
-    };
-    let (from, to) = range.split_once("..").expect("POLYFS_SEEDS is a..b");
-    from.parse().expect("a number")..to.parse().expect("a number")
+    polyfs_seeds::wanted(match weather {
+        Weather::Rough | Weather::Stormy => ROUGH_SEEDS,
+        Weather::Regrown | Weather::Growing => REGROWN_SEEDS,
+        Weather::Calm | Weather::Crowded => SEEDS,
+    })
+}
+
+/// Whether a single seed was requested, which need not reach every mark.
+fn is_replay() -> bool {
+    polyfs_seeds::requested().is_some_and(|it| it.end - it.start == 1)
 }
 
 /// A fault profile, as selected by `--weather`.
@@ -331,7 +329,7 @@ fn all_marked(marks: &Marks, weather: Weather) {
     if *marks != Marks::of(MARKS) {
         eprintln!("{marks}");
     }
-    let usual = std::env::var("POLYFS_SEED").is_err() && std::env::var("POLYFS_SEEDS").is_err();
+    let usual = polyfs_seeds::requested().is_none();
     let mut required = CALM_MARKS.to_vec();
     // The regrown profile has too few seeds to reach all the marks of the others.
     match weather {
@@ -418,10 +416,12 @@ fn failures_max() -> usize {
 
 /// Runs one of `PARTS` parts of the seeds, so that the parts run in parallel.
 fn part_passes(part: u64, weather: Weather) {
+    /// One for each fault profile.
+    static REQUESTED: [SeedQueue; 6] = [const { SeedQueue::new() }; 6];
     let mut failed = Vec::new();
     let mut marks = Marks::of(MARKS);
-    let part = seeds(weather).filter(|seed| seed % PARTS == part);
-    for seed in part {
+    let usual = seeds(weather).filter(move |seed| seed % PARTS == part);
+    for seed in REQUESTED[weather as usize].or(usual) {
         let result = std::panic::catch_unwind(AssertUnwindSafe(|| run(seed, weather, &mut marks)));
         let error = match result {
             Ok(Ok(())) => continue,
@@ -439,17 +439,16 @@ fn part_passes(part: u64, weather: Weather) {
     }
     assert!(
         failed.is_empty(),
-        "failed: {failed:?}; replay: POLYFS_SEED={} cargo test -p polyfs-model --test sim -- --nocapture",
-        failed[0]
+        "failed: {failed:?}; replay: POLYFS_SEED={} cargo test -p polyfs-model --test sim seeds_in_{} -- --nocapture",
+        failed[0],
+        weather.name()
     );
     all_marked(&marks, weather);
 }
 
 #[test]
 fn acls_temporary_files_and_whiteouts_are_linearizable() {
-    let is_chosen = ["POLYFS_SEED", "POLYFS_SEEDS"]
-        .iter()
-        .any(|name| std::env::var(name).is_ok());
+    let is_chosen = polyfs_seeds::requested().is_some();
     for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
         for seed in if is_chosen { seeds(weather) } else { 0..25 } {
             let mut world = World::new(config(seed, weather), seed);
@@ -465,7 +464,7 @@ fn acls_temporary_files_and_whiteouts_are_linearizable() {
 /// On a fast network, where changes complete while a name is cached.
 #[test]
 fn names_that_the_kernel_caches_are_linearizable() {
-    let count = std::env::var_os("POLYFS_SEEDS").map_or(12, |_| usize::MAX);
+    let count = polyfs_seeds::requested().map_or(12, |_| usize::MAX);
     let mut marks = Marks::of(MARKS);
     for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
         for seed in seeds(weather).take(count) {
@@ -489,13 +488,13 @@ fn names_that_the_kernel_caches_are_linearizable() {
         "cached name verified",
         "name resolved by the kernel",
     ] {
-        assert!(marks.times(mark) > 0, "not reached: {mark}");
+        assert!(is_replay() || marks.times(mark) > 0, "not reached: {mark}");
     }
 }
 
 #[test]
 fn batches_and_reserved_chunks_are_linearizable() {
-    let count = std::env::var_os("POLYFS_SEEDS").map_or(10, |_| usize::MAX);
+    let count = polyfs_seeds::requested().map_or(10, |_| usize::MAX);
     let mut unreached = vec![
         "batch with a create",
         "batch with attributes",
@@ -512,12 +511,15 @@ fn batches_and_reserved_chunks_are_linearizable() {
             unreached.retain(|mark| world.marks().times(mark) == 0);
         }
     }
-    assert!(unreached.is_empty(), "not reached: {unreached:?}");
+    assert!(
+        is_replay() || unreached.is_empty(),
+        "not reached: {unreached:?}"
+    );
 }
 
 #[test]
 fn prefetches_and_follower_reads_are_linearizable() {
-    let count = std::env::var_os("POLYFS_SEEDS").map_or(8, |_| usize::MAX);
+    let count = polyfs_seeds::requested().map_or(8, |_| usize::MAX);
     let mut marks = Marks::of(MARKS);
     for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
         for seed in seeds(weather).take(count) {
@@ -543,7 +545,10 @@ fn prefetches_and_follower_reads_are_linearizable() {
         "read served by a follower",
     ] {
         eprintln!("{mark}: {}", marks.times(mark));
-        assert!(marks.times(mark) > 0, "never happened: {mark}");
+        assert!(
+            is_replay() || marks.times(mark) > 0,
+            "never happened: {mark}"
+        );
     }
 }
 
@@ -558,7 +563,7 @@ fn past_failures_beyond_the_default_ranges_stay_fixed() {
 
 #[test]
 fn mounts_that_are_upgraded_under_load_stay_linearizable() {
-    let count = std::env::var_os("POLYFS_SEEDS").map_or(8, |_| usize::MAX);
+    let count = polyfs_seeds::requested().map_or(8, |_| usize::MAX);
     for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
         let mut upgrades = 0;
         for seed in seeds(weather).take(count) {
@@ -571,7 +576,7 @@ fn mounts_that_are_upgraded_under_load_stay_linearizable() {
             upgrades += world.marks().times("mount upgraded");
         }
         eprintln!("{}: {upgrades} upgrades", weather.name());
-        assert!(upgrades > 0);
+        assert!(is_replay() || upgrades > 0);
     }
 }
 

@@ -2,8 +2,10 @@
 
 use std::ops::Range;
 
+use parking_lot::Mutex;
 use polyfs_model::failure::said;
 use polyfs_model::marks::Marks;
+use polyfs_seeds::SeedQueue;
 use polyfs_sim_tests::cluster::{self, MARKS, Run};
 
 use crate::support;
@@ -16,8 +18,10 @@ const ELASTIC: Range<u64> = 300..308;
 /// a crash during a change of voters; a handing over to a node that had just died; the only voter cut off;
 /// an election and a handing over, each of which waited for a dead mount.
 const FOUND: [u64; 6] = [61, 319, 372, 415, 469, 459];
-/// The seeds are shared by so many tests, which run side by side.
+/// The default seeds have this many parts. The tests `seeds_N` share the first, and the others run nightly.
 const PARTS: u64 = 4;
+
+static REQUESTED: SeedQueue = SeedQueue::new();
 
 /// What each part of the default seeds must have met: a seed in two does. The rest is for `cargo xtask sim` to miss.
 const REQUIRED: [&str; 4] = [
@@ -67,16 +71,16 @@ fn judge(seed: u64, marks: &mut Marks) -> Result<(), String> {
     run.judge()
 }
 
-fn part(part: u64) {
+fn default_seeds(part: u64) -> impl Iterator<Item = u64> {
+    let all = DEFAULT.chain(ELASTIC).chain(FOUND);
+    all.filter(move |seed| seed % PARTS == part)
+}
+
+/// Runs the requested seeds, or else the `usual` ones.
+fn run(usual: impl Iterator<Item = u64> + 'static) -> Marks {
     support::show_log();
     let (mut failed, mut marks) = (Vec::new(), Marks::of(MARKS));
-    let more = ELASTIC
-        .chain(FOUND)
-        .filter(|_| support::wanted(DEFAULT) == DEFAULT);
-    for seed in support::wanted(DEFAULT)
-        .chain(more)
-        .filter(|seed| seed % PARTS == part)
-    {
+    for seed in REQUESTED.or(usual) {
         if failed.len() >= support::failures_max() {
             break;
         }
@@ -94,32 +98,65 @@ fn part(part: u64) {
         println!("{marks}");
     }
     assert!(failed.is_empty(), "seeds {failed:?} failed");
-    if support::wanted(DEFAULT) == DEFAULT {
+    marks
+}
+
+/// None of its tests is ignored, so each of them replays any seed.
+fn first_part(share: u64) {
+    static FINISHED: Mutex<Vec<Marks>> = Mutex::new(Vec::new());
+    let marks = run(default_seeds(0).filter(move |seed| seed / PARTS % PARTS == share));
+    let mut finished = FINISHED.lock();
+    finished.push(marks);
+    if finished.len() as u64 == PARTS && support::requested().is_none() {
+        let mut all = Marks::of(MARKS);
+        finished.iter().for_each(|it| all.add(it));
+        all_marked(&all);
+    }
+}
+
+fn nightly_part(part: u64) {
+    let marks = run(default_seeds(part));
+    if support::requested().is_none() {
         all_marked(&marks);
     }
 }
 
 #[test]
 fn seeds_0() {
-    part(0);
+    first_part(0);
 }
 
 #[test]
-#[ignore = "nightly"]
 fn seeds_1() {
-    part(1);
+    first_part(1);
 }
 
 #[test]
-#[ignore = "nightly"]
 fn seeds_2() {
-    part(2);
+    first_part(2);
+}
+
+#[test]
+fn seeds_3() {
+    first_part(3);
 }
 
 #[test]
 #[ignore = "nightly"]
-fn seeds_3() {
-    part(3);
+fn more_seeds_1() {
+    nightly_part(1);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn more_seeds_2() {
+    nightly_part(2);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn more_seeds_3() {
+    nightly_part(3);
 }
 
 /// In a child this runs the world; in the parent it does nothing.

@@ -29,7 +29,7 @@ fn crash_seeds_of_clusters() {
     println!("{marks}");
     assert!(failed.is_empty(), "seeds {failed:?} failed");
     assert!(
-        support::wanted(DEFAULT) != DEFAULT || marks.times("tail lost") > 0,
+        support::requested().is_some() || marks.times("tail lost") > 0,
         "no tail was lost"
     );
 }

@@ -46,7 +46,10 @@ fn seals_and_repairs() {
 #[test]
 #[ignore = "nightly"]
 fn many_more() {
-    let marks = run(0..40);
+    let marks = run(support::wanted(0..40));
+    if support::requested().is_some() {
+        return;
+    }
     for mark in MARKS.iter().flat_map(|(_, marks)| *marks) {
         assert!(marks.times(mark) > 0, "no seed has the mark {mark:?}");
     }

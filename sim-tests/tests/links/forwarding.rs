@@ -66,7 +66,9 @@ fn a_fast_leader_sends_every_copy() {
         mbit: 1000,
         ..slow(3, 16, Writer::Leader, Failure::None)
     };
-    assert!(run(1, fast).writer_sent >= 2.0);
+    for seed in support::wanted(1..2) {
+        assert!(run(seed, fast).writer_sent >= 2.0);
+    }
 }
 
 /// Any 20 consecutive seeds cover all combinations.

@@ -1,13 +1,14 @@
 //! Every sequence of up to two operations with a power cut at every write and sync; POLYFS_DEPTH=3 makes it three. A
 //! sequence's number stands where others have a seed: POLYFS_SEED=N tries one, POLYFS_SEEDS=A..B several (B excluded).
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use polyfs_sim_tests::sequences::{Effort, Sequences};
 
 use crate::support;
 
 /// The sequences are shared by so many tests, which run side by side.
 const PARTS: u64 = 8;
-const ALL: std::ops::Range<u64> = 1..u64::MAX;
 
 fn depth() -> usize {
     let asked = std::env::var("POLYFS_DEPTH").ok();
@@ -15,16 +16,29 @@ fn depth() -> usize {
 }
 
 fn part(part: u64) {
+    static IS_TAKEN: AtomicBool = AtomicBool::new(false);
     support::show_log();
-    let wanted = support::wanted(ALL);
-    // Who asks for some has shared them out already, and to list all costs more than to try a few.
-    let parts = if wanted == ALL { PARTS } else { 1 };
-    if part >= parts {
+    let requested = support::requested();
+    // The first test takes all requested sequences: listing them in every test costs more than running a few.
+    if requested.is_some() && IS_TAKEN.swap(true, Ordering::Relaxed) {
         return;
     }
     let mut sequences = Sequences::new(depth());
-    let own = sequences.part(part, parts).into_iter();
-    let own: Vec<u64> = own.filter(|number| wanted.contains(number)).collect();
+    let own = match requested {
+        Some(numbers) => Vec::from_iter(
+            sequences
+                .part(0, 1)
+                .into_iter()
+                .filter(|it| numbers.contains(it)),
+        ),
+        None => sequences.part(part, PARTS),
+    };
+    let count = sequences.count();
+    // `cargo xtask sim` matches this text.
+    assert!(
+        !own.is_empty(),
+        "no such sequence: at this POLYFS_DEPTH they have the numbers 1 to {count}"
+    );
     let (mut failed, mut all) = (Vec::new(), Effort::default());
     for number in &own {
         if failed.len() >= support::failures_max() {
@@ -41,7 +55,7 @@ fn part(part: u64) {
             }
         }
     }
-    println!("{} of {} sequences: {all:?}", own.len(), sequences.count());
+    println!("{} of {count} sequences: {all:?}", own.len());
     assert!(failed.is_empty(), "sequences {failed:?} failed");
 }
 

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::process::Command;
 
+pub(crate) use polyfs_seeds::{requested, wanted};
 pub(crate) use polyfs_sim_tests::logging::show_log;
 
 /// Set in a child: the seed it runs.
@@ -13,21 +14,6 @@ const EVENT: &str = "event ";
 const SAMPLE: usize = 3;
 /// A run has at least so many events.
 const EVENTS_MIN: usize = 10_000;
-
-/// POLYFS_SEED=N one, POLYFS_SEEDS=A..B several (B excluded), else `default`.
-pub(crate) fn wanted(default: Range<u64>) -> Range<u64> {
-    let number = |text: &str| text.trim().parse().expect("a seed is a number");
-    if let Ok(one) = std::env::var("POLYFS_SEED") {
-        return number(&one)..number(&one) + 1;
-    }
-    match std::env::var("POLYFS_SEEDS") {
-        Ok(several) => {
-            let (from, to) = several.split_once("..").expect("seeds are A..B");
-            number(from)..number(to)
-        }
-        Err(_) => default,
-    }
-}
 
 /// After so many failed seeds a test gives up: POLYFS_FAILURES, else never.
 pub(crate) fn failures_max() -> usize {

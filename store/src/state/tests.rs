@@ -47,17 +47,14 @@ fn checkpoint(db: &StateDb<MemoryDir>) {
         .unwrap();
 }
 
-/// The seeds to run: `POLYFS_SEEDS=from..to`, or a count starting at `POLYFS_SEED`, or else `default`.
+/// The requested seeds, or else the first `default`. Here `POLYFS_SEEDS` may also be a count, starting at `POLYFS_SEED`.
 fn seeds(default: u64) -> std::ops::Range<u64> {
-    let asked = std::env::var("POLYFS_SEEDS").unwrap_or_default();
-    if let Some((from, to)) = asked.split_once("..") {
-        return from.parse().expect("a number")..to.parse().expect("a number");
+    let read = |name| std::env::var(name).ok();
+    match read("POLYFS_SEEDS").and_then(|it| it.parse::<u64>().ok()) {
+        Some(count @ 1..) => {
+            let first = read("POLYFS_SEED").map_or(0, |_| polyfs_seeds::wanted(0..1).start);
+            first..first + count
+        }
+        _ => polyfs_seeds::wanted(0..default),
     }
-    let number = |name| {
-        std::env::var(name)
-            .ok()
-            .and_then(|value| value.parse::<u64>().ok())
-    };
-    let first = number("POLYFS_SEED").unwrap_or(0);
-    first..first + number("POLYFS_SEEDS").unwrap_or(default)
 }

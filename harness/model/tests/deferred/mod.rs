@@ -50,9 +50,7 @@ pub(crate) fn judge(world: &mut World, weather: Weather, marks: &mut Marks) -> R
 }
 
 fn passes(weather: Weather, required: &[&str]) {
-    let is_chosen = ["POLYFS_SEED", "POLYFS_SEEDS"]
-        .iter()
-        .any(|name| std::env::var(name).is_ok());
+    let is_chosen = polyfs_seeds::requested().is_some();
     let mut marks = Marks::of(DEFERRED_MARKS);
     let fails = |seed: &u64| {
         let mut world = World::new(config(*seed, weather), *seed);

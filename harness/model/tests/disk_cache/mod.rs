@@ -51,9 +51,7 @@ fn run(seed: u64, weather: Weather) -> Result<u64, String> {
 }
 
 fn passes(usual: Range<u64>) {
-    let is_chosen = ["POLYFS_SEED", "POLYFS_SEEDS"]
-        .iter()
-        .any(|name| std::env::var(name).is_ok());
+    let is_chosen = polyfs_seeds::requested().is_some();
     for weather in [Weather::Stormy, Weather::Regrown] {
         let mut hits = 0;
         let fails = |seed: &u64| {

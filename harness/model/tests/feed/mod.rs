@@ -38,9 +38,7 @@ fn findings(seed: u64, weather: Weather, marks: &mut Marks) -> Vec<String> {
 }
 
 fn passes(weather: Weather, required: &[&str]) {
-    let is_chosen = ["POLYFS_SEED", "POLYFS_SEEDS"]
-        .iter()
-        .any(|name| std::env::var(name).is_ok());
+    let is_chosen = polyfs_seeds::requested().is_some();
     let mut marks = Marks::of(FEED_MARKS);
     for seed in if is_chosen { seeds(weather) } else { 0..SEEDS } {
         let findings = findings(seed, weather, &mut marks);

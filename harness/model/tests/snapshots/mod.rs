@@ -45,9 +45,7 @@ fn run(seed: u64, weather: Weather) -> Result<Marks, String> {
 }
 
 fn passes(weather: Weather, usual: Range<u64>) {
-    let is_chosen = ["POLYFS_SEED", "POLYFS_SEEDS"]
-        .iter()
-        .any(|name| std::env::var(name).is_ok());
+    let is_chosen = polyfs_seeds::requested().is_some();
     let mut marks = Marks::of(MARKS);
     let fails = |seed: &u64| {
         let result = std::panic::catch_unwind(|| run(*seed, weather))

@@ -12,7 +12,6 @@ pub(crate) mod time;
 pub(crate) mod world;
 
 use std::cell::RefCell;
-use std::ops::Range;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
@@ -20,34 +19,27 @@ use polyfs_runtime_sim::{SimDir, World};
 use polyfs_store::memory::MemoryDir;
 
 pub(crate) use fabric::Fabric;
+pub(crate) use polyfs_seeds::wanted as seeds;
 
-/// `POLYFS_SEEDS=A..B` (B excluded) if it is set, else `default`.
-pub(crate) fn seeds(default: Range<u64>) -> Range<u64> {
-    let Ok(several) = std::env::var("POLYFS_SEEDS") else {
-        return default;
-    };
-    let (from, to) = several.split_once("..").expect("seeds are A..B");
-    parse_seed(from)..parse_seed(to)
-}
-
-fn parse_seed(text: &str) -> u64 {
-    text.trim().parse().expect("a seed is a number")
-}
-
-/// Runs a test with each seed, in a simulation of its own.
+/// Runs a test with each case, in a simulation of its own. A case is its own seed, unless [`seeds`] were requested and do
+/// not include it.
 pub(crate) fn each(
-    seeds: impl IntoIterator<Item = u64>,
+    cases: impl IntoIterator<Item = u64>,
     test: impl AsyncFnOnce(u64) + Clone + Send + 'static,
 ) {
-    for seed in seeds {
-        let test = test.clone();
-        run(seed, Box::new(move || Box::pin(test(seed))));
+    for case in cases {
+        let own = case..case + 1;
+        let others = polyfs_seeds::requested().filter(|it| !it.contains(&case));
+        for seed in others.unwrap_or(own) {
+            let test = test.clone();
+            run(seed, Box::new(move || Box::pin(test(case))));
+        }
     }
 }
 
-/// Runs a test with one seed: `POLYFS_SEED` if it is set, else 0.
+/// Runs a test with one seed: the first requested one, or else 0.
 pub(crate) fn once(test: impl AsyncFnOnce() + Send + 'static) {
-    let seed = std::env::var("POLYFS_SEED").map_or(0, |seed| parse_seed(&seed));
+    let seed = seeds(0..1).start;
     run(seed, Box::new(move || Box::pin(test())));
 }
 

@@ -21,13 +21,9 @@ use crate::memory::{MemoryDir, Rng};
 
 const LIFE: u64 = 0x1234_5678_9abc_def0;
 
-/// Which seeds to run: the first ones, or what `POLYFS_SEEDS=from..to` says, to repeat one or to run many.
+/// The requested seeds, or else the first `default`.
 fn seeds(default: u64) -> std::ops::Range<u64> {
-    let Ok(text) = std::env::var("POLYFS_SEEDS") else {
-        return 0..default;
-    };
-    let (from, to) = text.split_once("..").expect("from..to");
-    from.parse().expect("a number")..to.parse().expect("a number")
+    polyfs_seeds::wanted(0..default)
 }
 
 fn small() -> LogConfig {
