@@ -3,6 +3,8 @@
 //! Owns the progress bar, both presentations and the exit code: 1 when something is wrong or a region was not checked.
 //! The checks are core's.
 
+mod shards;
+
 use std::process::ExitCode;
 
 use indicatif::ProgressBar;
@@ -22,14 +24,15 @@ pub(crate) fn run(options: &CommonOptions) -> anyhow::Result<ExitCode> {
     let bar = progress::start("checking", "", options.json);
     let report = cluster::block_on(async {
         let access = cluster::reach(&options.cluster).await?;
-        Ok(checks::fsck(access, &|progress| show(&bar, progress)).await?)
+        let checked = checks::fsck(access.clone(), &|progress| show(&bar, progress)).await?;
+        Ok((checked, shards::RemovedShards::count(&access).await))
     });
     bar.finish_and_clear();
-    let (report, coverage) = report?;
+    let ((report, coverage), removed) = report?;
     let text = if options.json {
-        format!("{:#}", to_json(&report, &coverage))
+        format!("{:#}", removed.annotate_json(to_json(&report, &coverage)))
     } else {
-        for_people(&report, &coverage)
+        removed.annotate_text(for_people(&report, &coverage))
     };
     output::print(&text)?;
     Ok(

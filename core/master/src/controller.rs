@@ -419,7 +419,7 @@ impl Controller {
 }
 
 /// The first few of `items` for a message, and the number of the rest.
-fn abridged<T>(items: Vec<T>) -> List<T> {
+pub(crate) fn abridged<T>(items: Vec<T>) -> List<T> {
     List::abridged(items, NAMED_MAX)
 }
 

@@ -264,6 +264,33 @@ impl Layout {
         (!is_busy).then_some(node)
     }
 
+    /// The candidates in a zone where a group's replica may go.
+    fn candidates_by_zone(&self, group: usize, from: Option<usize>) -> Vec<usize> {
+        let keeps_apart = self.rules.zones >= self.groups[group].copies;
+        let mut nodes = self.candidates(group);
+        nodes.retain(|node| !keeps_apart || self.same_zone(group, from, *node) == 0);
+        nodes
+    }
+
+    /// Whether [`Self::pick`] finds a node, now or after other moves.
+    pub(super) fn has_target(&self, group: usize, from: Option<usize>) -> bool {
+        let nodes = self.candidates_by_zone(group, from);
+        nodes.into_iter().any(|node| self.can_take(group, node))
+    }
+
+    /// The nodes that could take a group's missing replica if they had the space. Empty if another node can.
+    pub(super) fn nodes_short_of_space(&self, group: usize) -> Vec<usize> {
+        if self.has_target(group, None) {
+            return Vec::new();
+        }
+        let GroupInfo {
+            holders, former, ..
+        } = &self.groups[group];
+        let mut nodes = self.candidates_by_zone(group, None);
+        nodes.retain(|it| self.nodes[*it].is_open && !holders.contains(it) && !former.contains(it));
+        nodes
+    }
+
     /// Plans a move of one of two replicas in the same zone to a zone that has none.
     pub(super) fn part_neighbours(&self, group: usize) -> Option<PlannedMove> {
         let known = &self.groups[group];

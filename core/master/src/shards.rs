@@ -2,6 +2,7 @@
 //!
 //! None of it is replicated. A new master treats every region as unknown until its leader has reported.
 
+mod obstacles;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -246,6 +247,8 @@ impl ShardLedger {
                 problems.push((Verdict::Ok, reason));
             }
         }
+        let obstacles = obstacles::find(self.stripes(state), holders);
+        problems.extend(obstacles.into_iter().map(|it| (Verdict::Ok, it)));
         let usable = holders
             .values()
             .filter(|it| it.0.state == HolderState::Up)

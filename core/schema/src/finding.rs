@@ -78,6 +78,8 @@ pub enum Finding {
         intact: u8,
         needed: u8,
     },
+    /// A member of the cluster did not respond, so its shards were not checked.
+    HolderUnreachable { node: NodeId, shards: u64 },
 }
 
 impl Finding {
@@ -106,6 +108,7 @@ impl Finding {
             Self::SnapshotDamaged { .. } => "snapshot-damaged",
             Self::ShardDamaged { .. } => "shard-damaged",
             Self::BlockLost { .. } => "block-lost",
+            Self::HolderUnreachable { .. } => "holder-unreachable",
             Self::Cycle { .. } => "cycle",
         }
     }
@@ -136,7 +139,9 @@ impl Finding {
             | Self::SnapshotDataDamaged { chunk }
             | Self::ChunkUnclaimed { chunk } => alloc::vec![chunk.ino],
             Self::Cycle { dirs } => dirs.clone(),
-            Self::SnapshotDamaged { .. } | Self::Undecodable { .. } => Vec::new(),
+            Self::SnapshotDamaged { .. }
+            | Self::Undecodable { .. }
+            | Self::HolderUnreachable { .. } => Vec::new(),
         }
     }
 
@@ -195,6 +200,9 @@ impl Finding {
                 needed,
             } => format!(
                 "{chunk:?} needs {needed} shards, but reachable nodes have only {intact} intact"
+            ),
+            Self::HolderUnreachable { node, shards } => format!(
+                "{node} is unreachable, so its {shards} shards were not checked and their blocks have less redundancy; see `polyfs status`"
             ),
             Self::NoFragment { dir } => format!("directory {dir:?} has entries but no fragment"),
             Self::Forgotten { ino } => return FindingText::Forgotten { inode: debug(ino) },

@@ -73,6 +73,18 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
             "Delete files or snapshots, raise --capacity, or add a node.",
             ADD_NODE.1,
         )),
+        HealthReason::NoSpaceForReplicas { .. } | HealthReason::NoSpaceForShards { .. } => warning((
+            "Free space or raise --capacity on those nodes, or add a node.",
+            ADD_NODE.1,
+        )),
+        HealthReason::NoNodeForShards { .. } => warning((
+            "Start the unreachable nodes, or add a node.",
+            ADD_NODE.1,
+        )),
+        HealthReason::BlocksDependOnZone { .. } => warning((
+            "If the count does not fall, start or add nodes with free space in the smaller zones.",
+            "polyfs status --watch",
+        )),
         HealthReason::ReplicasDiverged { .. } => error((
             "Stop the restored node on its machine.",
             "systemctl stop polyfs-node",

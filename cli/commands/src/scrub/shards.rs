@@ -23,12 +23,18 @@ impl ShardFindings {
     pub(super) async fn collect(&mut self, access: &ClusterAccess) {
         let report = checks::probe_shards(access.clone()).await;
         self.error = report.as_ref().err().map(ToString::to_string);
+        let mut unchecked = Vec::new();
         for finding in report.unwrap_or_default().findings {
             if let Finding::ShardDamaged { chunk, node } = finding {
                 self.damaged.entry(node).or_default().insert(chunk);
             } else if let Finding::BlockLost { chunk, .. } = finding {
                 self.lost.insert(chunk);
+            } else if let Finding::HolderUnreachable { node, shards } = finding {
+                unchecked.push(format!("{node} is unreachable, and holds {shards}"));
             }
+        }
+        if !unchecked.is_empty() {
+            self.error = Some(unchecked.join("; "));
         }
     }
 

@@ -5,6 +5,7 @@
 //! unreachable node degrades the cluster until it is dead and holds no replica. A replica that its node does not report is not
 //! live. A suspect one counts towards the quorum, but not towards redundancy.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use polyfs_collections::SortedMap;
@@ -87,6 +88,35 @@ impl Survey<'_> {
         (!waiting.is_empty() && !dead.is_empty()).then(|| (abridged(waiting), abridged(dead)))
     }
 
+    /// The groups whose next replica cannot be placed, or cannot catch up, for lack of space.
+    fn awaited_space(&self) -> Option<HealthReason> {
+        let (mut groups, mut sites, mut layout) = (Vec::new(), BTreeSet::new(), None);
+        for (index, info) in self.groups.iter().enumerate() {
+            let is_lacking = info.staying() < info.target_replicas;
+            let learner = info.replicas.iter().find(|held| held.is_catching_up());
+            if info.leader.is_none() || !is_lacking && learner.is_none() {
+                continue;
+            }
+            let layout = layout.get_or_insert_with(|| self.layout());
+            // A move to a full node is cancelled, and the master group needs no free space.
+            let stuck = learner.map(|held| held.site).filter(|site| {
+                layout.is_full(*site) && info.moving.is_none() && info.id != GroupId::MASTER
+            });
+            let short = match stuck {
+                _ if is_lacking => layout.nodes_short_of_space(index),
+                Some(site) if !layout.has_target(index, Some(site)) => Vec::from([site]),
+                _ => continue,
+            };
+            groups.extend((!short.is_empty()).then_some(info.id));
+            sites.extend(short);
+        }
+        let nodes = sites.into_iter().map(|site| self.nodes[site].id).collect();
+        (!groups.is_empty()).then(|| HealthReason::NoSpaceForReplicas {
+            groups: abridged(groups),
+            nodes: abridged(nodes),
+        })
+    }
+
     pub(super) fn health(&self) -> Health {
         let state = self.state;
         let (mut under_replicated, mut unavailable, mut single_vote, mut suspect) = (0, 0, 0, 0);
@@ -132,6 +162,7 @@ impl Survey<'_> {
         if let Some((groups, nodes)) = self.awaited_replacements() {
             reasons.push(HealthReason::NoReplacement { groups, nodes });
         }
+        reasons.extend(self.awaited_space());
         let mut all_reachable = true;
         for info in &self.nodes {
             let is_past = info.liveness == Liveness::Dead && info.placed == 0;

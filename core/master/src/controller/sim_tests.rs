@@ -15,6 +15,7 @@ mod elastic;
 mod home_nodes;
 mod large;
 mod leaders;
+mod space;
 mod voters;
 mod world;
 
@@ -55,7 +56,10 @@ fn every_group_grows_and_repairs_itself_safely() {
         }
     }
     assert!(failed.is_empty(), "seeds {failed:?} failed");
-    assert!(grew, "some worlds grow");
+    assert!(
+        grew || polyfs_seeds::requested().is_some(),
+        "some worlds grow"
+    );
 }
 
 /// P1: a replica that its node no longer reports is replaced, and does not count as live meanwhile.

@@ -1,6 +1,7 @@
 //! The ledger's verdicts on handmade reports.
 
 use alloc::format;
+use alloc::string::ToString as _;
 use polyfs_schema::ids::{BootNumber, ClusterId, StoreId, VolumeId};
 use polyfs_schema::place::Ino;
 use polyfs_schema::shard_health::Holder;
@@ -103,6 +104,24 @@ impl Master {
             .join("; ")
     }
 
+    fn reasons(&self) -> Vec<HealthReason> {
+        let problems = self.ledger.problems(self.now, &self.state, &self.holders);
+        problems
+            .iter()
+            .map(|it| HealthReason::decode(&it.1))
+            .collect()
+    }
+
+    fn codes(&self) -> Vec<&'static str> {
+        self.reasons().iter().map(HealthReason::code).collect()
+    }
+
+    fn set(&mut self, node: u64, state: HolderState) {
+        let (holder, is_alive) = self.holders.get_mut(&NodeId(node)).unwrap();
+        holder.state = state;
+        *is_alive = !matches!(state, HolderState::Unreachable | HolderState::Gone);
+    }
+
     fn kill(&mut self, node: u64) {
         self.holders.get_mut(&NodeId(node)).unwrap().1 = false;
     }
@@ -202,4 +221,58 @@ fn polling_continues_after_the_last_policy_is_turned_off() {
         .set_erasure_after(VolumeId::DEFAULT, None);
     master.state = MasterState::from_pieces(master.state.pieces()).unwrap();
     assert!(master.poll(&[], |_| ()).policies.is_empty());
+}
+
+#[test]
+fn a_drain_or_repair_that_waits_for_a_spare_node_says_why() {
+    use HolderState::{Draining, Full, Gone, Unreachable, Up};
+    for (holder, spare, expected) in [
+        (Up, Full, &[][..]),
+        (Draining, Up, &[]),
+        (Draining, Full, &["no_space_for_shards"]),
+        (Draining, Unreachable, &["no_node_for_shards"]),
+        (Draining, Gone, &[]),
+        (Unreachable, Full, &["blocks_degraded"]),
+        (Gone, Up, &["blocks_degraded"]),
+        (Gone, Full, &["blocks_degraded", "no_space_for_shards"]),
+        (Gone, Gone, &["blocks_degraded", "no_node_for_shards"]),
+    ] {
+        let mut master = Master::new(7);
+        master.poll(&[1, 2, 3, 4, 5, 6], |_| ());
+        master.set(6, holder);
+        master.set(7, spare);
+        assert_eq!(
+            master.codes(),
+            expected,
+            "holder {holder:?}, spare {spare:?}"
+        );
+    }
+}
+
+#[test]
+fn a_damaged_shard_on_a_full_node_names_that_node() {
+    let mut master = Master::new(6);
+    master.poll(&[1, 2, 3, 4, 5], |_| ());
+    assert_eq!(master.codes(), ["blocks_degraded"]);
+    master.set(6, HolderState::Full);
+    let Some(HealthReason::NoSpaceForShards { count, nodes }) = master.reasons().pop() else {
+        panic!("{:?}", master.reasons());
+    };
+    assert_eq!(
+        (count, nodes.to_string()),
+        (master.status().blocks, "n6".into())
+    );
+}
+
+#[test]
+fn three_shards_in_one_zone_are_reported_if_there_are_three_zones() {
+    let mut master = Master::new(10);
+    master.poll(&[1, 2, 3, 4, 5, 6], |_| ());
+    assert_eq!(master.codes(), [""; 0]);
+    master.poll(&[1, 2, 5, 6, 9, 10], |_| ());
+    assert_eq!(master.codes(), ["blocks_depend_on_zone"]);
+    for node in [3, 4, 7, 8] {
+        master.set(node, HolderState::Gone);
+    }
+    assert_eq!(master.codes(), [""; 0]);
 }

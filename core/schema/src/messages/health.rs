@@ -65,5 +65,13 @@ messages! {
             "not reached: {nodes}; start them again, but for those that were removed"
             => "unreachable: {nodes}; restart those that were not removed";
         LeaderlessRegions { regions: List<GroupId> } = "leaderless_regions", "regions without a leader: {regions}";
+        NoSpaceForReplicas { groups: List<GroupId>, nodes: List<NodeId> } = "no_space_for_replicas",
+            "the drain or repair of {groups} waits, because no suitable node has enough free space: free space on {nodes}, or add a node";
+        NoSpaceForShards { count: u64, nodes: List<NodeId> } = "no_space_for_shards",
+            "the drain or repair of {count} sealed blocks waits, because their only spare nodes are full or stalled: free space on {nodes}, or add a node";
+        NoNodeForShards { count: u64 } = "no_node_for_shards",
+            "the drain or repair of {count} sealed blocks waits, because no reachable node is free to take a shard: restart the missing nodes, or add a node";
+        BlocksDependOnZone { count: u64 } = "blocks_depend_on_zone",
+            "{count} sealed blocks have over two shards in one zone, and would be unreadable without it; they are spread out once the other zones have nodes with free space";
     }
 }

@@ -1,6 +1,7 @@
 //! Checks that the holders have the shards that the layouts name.
 //!
-//! A shard counts as missing only if its block has the same layout before and after the probe.
+//! A shard counts as missing only if its block has the same layout before and after the probe. A member that does not
+//! respond is one finding, however many shards it holds.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,6 +19,7 @@ use super::reader::Reader;
 use super::{FsckError, Progress, ROUNDS, Report};
 use crate::Access;
 use crate::shard::ShardClient;
+use crate::status::{ClusterView, look};
 use crate::volume::erasure;
 
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -42,7 +44,9 @@ pub(super) async fn check<R: Runtime>(
         client: ShardClient::new(reader.access.clone()),
         verify,
         unreachable: BTreeSet::new(),
+        skipped: SortedMap::new(),
     };
+    let mut unchecked = SortedMap::new();
     let (mut suspects, mut done) = (Suspects::new(), 0);
     for round in 0..ROUNDS {
         let (mut earlier, mut cursor) = (std::mem::take(&mut suspects), (Place(0), None));
@@ -62,12 +66,33 @@ pub(super) async fn check<R: Runtime>(
             done += page.len() as u64;
             suspects.extend(prober.suspects(page).await);
         }
+        // Later rounds repeat some of the first one's shards.
+        for (node, shards) in std::mem::take(&mut prober.skipped) {
+            unchecked.entry(node).or_insert(shards);
+        }
         if suspects.is_empty() {
             break;
         }
     }
     report.unsettled += suspects.len() as u64;
+    report
+        .findings
+        .extend(unreachable_members(&reader.access, unchecked).await);
     Ok(())
+}
+
+/// A removed node is no finding: nothing on it is left to check, and repair replaces its shards.
+async fn unreachable_members<R: Runtime>(
+    access: &Access<R>,
+    mut unchecked: SortedMap<NodeId, u64>,
+) -> Vec<Finding> {
+    if !unchecked.is_empty()
+        && let ClusterView::Cluster(status) = look(access).await
+    {
+        unchecked.retain(|node, _| status.nodes.iter().any(|it| it.id == *node));
+    }
+    let finding = |(node, shards)| Finding::HolderUnreachable { node, shards };
+    unchecked.into_iter().map(finding).collect()
 }
 
 struct Prober<R: Runtime> {
@@ -76,6 +101,8 @@ struct Prober<R: Runtime> {
     verify: bool,
     /// These nodes are not asked again, since each attempt may wait for a timeout.
     unreachable: BTreeSet<NodeId>,
+    /// The number of shards on each of them in the current round.
+    skipped: SortedMap<NodeId, u64>,
 }
 
 impl<R: Runtime> Prober<R> {
@@ -111,6 +138,11 @@ impl<R: Runtime> Prober<R> {
             self.unreachable.extend(response.is_none().then_some(node));
             states.extend(ids.into_iter().zip(response.unwrap_or_default()));
         }
+        for shard in page.iter().flat_map(|(_, layout)| &layout.shards) {
+            if self.unreachable.contains(&shard.node) {
+                *self.skipped.entry(shard.node).or_default() += 1;
+            }
+        }
         let judged = page.into_iter().filter_map(|(chunk, layout)| {
             let findings = judge(chunk, &layout, &states);
             (!findings.is_empty()).then_some((chunk, (layout, findings)))
@@ -119,7 +151,7 @@ impl<R: Runtime> Prober<R> {
     }
 }
 
-/// An unreachable holder is no finding while the block can be read without it.
+/// The findings about one block. `states` lacks the shards of unreachable holders.
 fn judge(
     chunk: ChunkName,
     layout: &Layout,

@@ -8,6 +8,7 @@ use polyfs_access::volume::erasure::{self, ErasureError};
 use polyfs_access::{fsck, shard_health};
 use polyfs_master::operator::{Answer, Order, Request};
 use polyfs_runtime_sim::SimRuntime;
+use polyfs_schema::finding::Finding;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::request::Space;
@@ -126,6 +127,24 @@ fn any_two_shards_are_salvaged_and_recovered_and_fewer_name_the_file() {
         pause(30).await;
         let mount = cluster.mount(3).await;
         assert!(mount.read(mount.root, "f").await == content());
+        assert_eq!(findings(&cluster).await, [""; 0]);
+    });
+}
+
+#[test]
+fn fsck_reports_a_holder_for_as_long_as_it_is_down() {
+    once(async || {
+        let mut cluster = sealed("3").await;
+        cluster.kill(4).await;
+        pause(10).await;
+        let (node, shards) = (NodeId(4), 1);
+        let expected = [Finding::HolderUnreachable { node, shards }];
+        let checked = fsck::run(access(&cluster), &|_| {}).await;
+        assert_eq!(checked.expect("it serves").findings, expected);
+        let probed = fsck::probe_shards(access(&cluster)).await;
+        assert_eq!(probed.expect("it serves").findings, expected);
+        cluster.start(4).await;
+        cluster.until_ok(5).await;
         assert_eq!(findings(&cluster).await, [""; 0]);
     });
 }
