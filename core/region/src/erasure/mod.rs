@@ -5,6 +5,7 @@ mod codec;
 mod collection;
 mod holders;
 mod layouts;
+mod repair;
 mod roster;
 mod schedule;
 mod survey;

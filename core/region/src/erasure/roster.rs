@@ -16,7 +16,7 @@ use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 /// The parity shards of every block, m.
 const PARITY: usize = 2;
 /// The shards of the narrowest block, 2+2, and of the widest, 4+2.
-const WIDTH_MIN: usize = 4;
+pub(super) const WIDTH_MIN: usize = 4;
 const WIDTH_MAX: usize = 6;
 /// With fewer zones, the Raft groups do not survive the loss of one either.
 const ZONES_MIN: usize = 3;
@@ -45,6 +45,10 @@ pub struct Roster {
     since: BTreeMap<NodeId, Instant>,
     /// The nodes whose grace period is over.
     overdue: BTreeSet<NodeId>,
+    /// When the members or their zones last changed.
+    members_since: Instant,
+    /// Whether that was at least [`GONE_GRACE`] ago.
+    is_settled: bool,
     revision: u64,
 }
 
@@ -66,19 +70,26 @@ impl Roster {
             since.insert(node, began);
             overdue.extend(is_overdue.then_some(node));
         }
-        self.revision += u64::from(!self.agrees_with(&plan) || overdue != self.overdue);
+        if !member_zones(&self.plan).eq(member_zones(&plan)) {
+            self.members_since = now;
+        }
+        let is_settled = now.since(self.members_since) >= GONE_GRACE;
+        self.revision += u64::from(
+            !self.agrees_with(&plan) || overdue != self.overdue || is_settled != self.is_settled,
+        );
+        self.is_settled = is_settled;
         (self.plan, self.since, self.overdue) = (plan, since, overdue);
     }
 
-    /// Whether a plan has the same policies and node states, so that tasks chosen with this roster may still begin.
+    /// Whether a plan has the same policies, node states and zones, so that tasks chosen with this roster may still begin.
     #[must_use]
     pub fn agrees_with(&self, plan: &SealPlan) -> bool {
         self.plan.policies == plan.policies
             && self.plan.nodes.len() == plan.nodes.len()
-            && plan
-                .nodes
-                .iter()
-                .all(|(node, it)| self.state(*node) == Some(it.state))
+            && plan.nodes.iter().all(|(node, new)| {
+                let old = self.plan.nodes.get(node);
+                old.is_some_and(|it| it.state == new.state && it.zone == new.zone)
+            })
     }
 
     /// Rises with every change that can give a region new work.
@@ -125,11 +136,12 @@ impl Roster {
 
     /// The nodes that stay in the cluster.
     pub(super) fn members(&self) -> impl Iterator<Item = NodeId> {
-        self.plan
-            .nodes
-            .keys()
-            .copied()
-            .filter(|it| !self.is_leaving(*it))
+        member_zones(&self.plan).map(|(node, _)| node)
+    }
+
+    /// Whether no node has joined, left or changed its zone for so long that no further one is expected.
+    pub(super) const fn is_settled(&self) -> bool {
+        self.is_settled
     }
 
     /// Whether blocks would be wider or safer once the nodes within their grace period are back.
@@ -144,7 +156,7 @@ impl Roster {
     }
 
     /// The most shards of a block on these nodes that survives the loss of any zone. `None` if there are too few zones.
-    fn zone_safe_width(&self, nodes: &[NodeId]) -> Option<usize> {
+    pub(super) fn zone_safe_width(&self, nodes: &[NodeId]) -> Option<usize> {
         let mut kept: Vec<NodeId> = Vec::new();
         let mut zones = 0;
         for node in nodes {
@@ -194,6 +206,12 @@ impl Roster {
             })
     }
 
+    /// Whether a block with shards on `node` and on `others` would be unreadable without that node's zone.
+    pub(super) fn crowds_zone(&self, node: NodeId, others: &[NodeId]) -> bool {
+        let holder = self.plan.nodes.get(&node);
+        holder.is_some_and(|it| self.count_in_zone(it, others) >= PARITY)
+    }
+
     fn count_in_zone(&self, of: &Holder, nodes: &[NodeId]) -> usize {
         if of.zone.is_empty() || planted!("shards_ignore_zones") {
             return 0;
@@ -201,6 +219,14 @@ impl Roster {
         let holders = nodes.iter().filter_map(|it| self.plan.nodes.get(it));
         holders.filter(|it| it.zone == of.zone).count()
     }
+}
+
+/// The nodes that stay in the cluster, with their zones.
+fn member_zones(plan: &SealPlan) -> impl Iterator<Item = (NodeId, &str)> {
+    let nodes = plan.nodes.iter();
+    nodes
+        .filter(|(_, it)| !matches!(it.state, HolderState::Draining | HolderState::Gone))
+        .map(|(node, it)| (*node, it.zone.as_str()))
 }
 
 /// A pseudo-random function of two numbers.

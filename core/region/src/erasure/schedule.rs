@@ -11,7 +11,7 @@ use polyfs_schema::request::ChunkState;
 use polyfs_schema::time::{Instant, Now, Timestamp};
 
 use super::roster::Roster;
-use super::survey::{Survey, Task};
+use super::survey::Survey;
 
 /// A region that changes is scanned eight times per `--erasure-after`, within these bounds.
 const SCAN_PAUSE_MIN: Duration = Duration::from_millis(500);
@@ -35,7 +35,7 @@ const BATCH_TIME: Duration = Duration::from_millis(1500);
 pub enum Priority {
     /// Shards must be rebuilt or moved.
     Repair,
-    /// Probes, marks and seals.
+    /// Probes, marks, seals, and moves out of crowded zones.
     Routine,
 }
 
@@ -89,11 +89,7 @@ impl Schedule {
         });
         self.scan_at = now + pause + times(SCAN_PAUSE_PER_SHARD, self.shards);
         // A repair that keeps failing must not starve the other regions.
-        let is_repair = self.backoff.is_zero()
-            && survey
-                .tasks
-                .iter()
-                .any(|it| matches!(it, Task::Replace(_) | Task::Rewrite(..)));
+        let is_repair = self.backoff.is_zero() && survey.has_repairs;
         let priority = if is_repair {
             Priority::Repair
         } else {

@@ -3,7 +3,6 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use polyfs_collections::CompactSort as _;
 use polyfs_schema::erasure::{AttemptId, Block, ErasureOp, Layout, Replacement, ShardId};
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::kv::{KvError, KvRead};
@@ -12,6 +11,7 @@ use polyfs_schema::request::ChunkName;
 use polyfs_schema::shard_health::{HolderState, RegionShards, Stripe};
 use polyfs_schema::time::Timestamp;
 
+use super::repair::{Remedy, RepairRules, Urgency};
 use super::roster::{Placement, Roster, mix};
 use crate::{self as region, sealed};
 
@@ -29,7 +29,7 @@ pub enum Task {
     Commit(ErasureOp),
     /// Rebuild shards.
     Replace(Vec<(Replacement, Layout)>),
-    /// Unseal blocks that are wider than the cluster, and seal them again if there is a placement.
+    /// Unseal blocks that are too wide for the nodes or zones, and seal them again if there is a placement.
     Rewrite(Vec<(ChunkName, Layout)>, Option<Placement>),
     /// Seal cold chunks.
     Seal(Vec<ChunkName>, Placement),
@@ -46,6 +46,8 @@ pub struct Survey {
     pub(super) missing: BTreeSet<ShardId>,
     /// When the next chunk becomes cold.
     pub(super) cold_at: Option<Timestamp>,
+    /// Whether a task replaces lost or draining shards. Spreading shards over zones does not count.
+    pub(super) has_repairs: bool,
 }
 
 /// The inputs of a scan. The leader must have no task running and no entry of a task in flight.
@@ -71,9 +73,9 @@ pub struct Surveyor {
 #[derive(Default)]
 struct Repairs {
     abandoned: BTreeMap<AttemptId, Vec<ChunkName>>,
-    /// Ordered by the number of shards that the block can still lose.
-    replacements: BTreeMap<(usize, ChunkName), (Replacement, Layout)>,
-    rewrites: Vec<(ChunkName, Layout)>,
+    replacements: BTreeMap<(Urgency, ChunkName), (Replacement, Layout)>,
+    rewrites: BTreeMap<(Urgency, ChunkName), (ChunkName, Layout)>,
+    is_urgent: bool,
 }
 
 impl Surveyor {
@@ -96,12 +98,15 @@ impl Surveyor {
             tasks: Vec::new(),
             missing: BTreeSet::new(),
             cold_at: None,
+            has_repairs: false,
         };
+        let rules = RepairRules::new(self.group, &self.roster, &self.missing);
         let mut repairs = Repairs::default();
         for_each_block(state, |chunk, block| {
             self.count(&mut survey, chunk, &block);
-            self.diagnose(&mut repairs, chunk, block);
+            self.diagnose(&rules, &mut repairs, chunk, block);
         })?;
+        survey.has_repairs = repairs.is_urgent;
         for (attempt, chunks) in repairs.abandoned {
             survey
                 .tasks
@@ -110,7 +115,7 @@ impl Surveyor {
         for batch in Vec::from_iter(repairs.replacements.into_values()).chunks(self.batch) {
             survey.tasks.push(Task::Replace(batch.to_vec()));
         }
-        for batch in repairs.rewrites.chunks(self.batch) {
+        for batch in Vec::from_iter(repairs.rewrites.into_values()).chunks(self.batch) {
             let placement = self.place(survey.tasks.len());
             survey.tasks.push(Task::Rewrite(batch.to_vec(), placement));
         }
@@ -151,7 +156,13 @@ impl Surveyor {
         *report.stripes.entry(stripe).or_default() += 1;
     }
 
-    fn diagnose(&self, repairs: &mut Repairs, chunk: ChunkName, block: Block) {
+    fn diagnose(
+        &self,
+        rules: &RepairRules<'_>,
+        repairs: &mut Repairs,
+        chunk: ChunkName,
+        block: Block,
+    ) {
         if let Some(pending) = block
             .pending
             .filter(|_| !planted!("abandoned_attempt_kept"))
@@ -165,68 +176,33 @@ impl Surveyor {
         let Some(layout) = block.layout.filter(|_| !planted!("repair_skipped")) else {
             return;
         };
-        let readable = layout
-            .holders(chunk)
-            .filter(|it| self.is_readable(*it))
-            .count();
-        let Some(spare) = readable.checked_sub(layout.data_shards.into()) else {
+        let Some((urgency, remedy)) = rules.remedy(chunk, &layout, block.deleted.is_some()) else {
             return;
         };
-        let (targets, limit) = (self.targets(chunk, &layout), self.batch * BATCHES_MAX);
-        if !targets.is_empty() {
-            let replacement = Replacement {
-                chunk,
-                sealed: layout.attempt,
-                targets,
-            };
-            repairs
-                .replacements
-                .insert((spare, chunk), (replacement, layout));
-            if repairs.replacements.len() > limit {
-                repairs.replacements.pop_last();
+        repairs.is_urgent |= urgency != Urgency::Spread;
+        let limit = self.batch * BATCHES_MAX;
+        match remedy {
+            Remedy::Replace(targets) => {
+                let sealed = layout.attempt;
+                let replacement = Replacement {
+                    chunk,
+                    sealed,
+                    targets,
+                };
+                repairs
+                    .replacements
+                    .insert((urgency, chunk), (replacement, layout));
+                if repairs.replacements.len() > limit {
+                    repairs.replacements.pop_last();
+                }
             }
-        } else if repairs.rewrites.len() < limit
-            && layout
-                .shards
-                .iter()
-                .any(|it| self.roster.must_vacate(it.node))
-            && self.roster.members().count() < layout.shards.len()
-            && !self.roster.awaits_nodes()
-        {
-            repairs.rewrites.push((chunk, layout));
-        }
-    }
-
-    fn is_readable(&self, (id, node): (ShardId, NodeId)) -> bool {
-        self.roster.serves(node) && !self.missing.contains(&id)
-    }
-
-    /// New holders for the shards that need them, as far as there are any.
-    fn targets(&self, chunk: ChunkName, layout: &Layout) -> Vec<(u8, NodeId)> {
-        let (mut targets, mut kept, mut moving) = (Vec::new(), Vec::new(), Vec::new());
-        for (id, node) in layout.holders(chunk) {
-            let is_missing = self.missing.contains(&id);
-            if self.roster.is_leaving(node)
-                || is_missing && self.roster.state(node) != Some(HolderState::Up)
-            {
-                moving.push((id, node));
-            } else {
-                kept.push(node);
-                targets.extend(is_missing.then_some((id.index, node)));
+            Remedy::Rewrite => {
+                repairs.rewrites.insert((urgency, chunk), (chunk, layout));
+                if repairs.rewrites.len() > limit {
+                    repairs.rewrites.pop_last();
+                }
             }
         }
-        // Lost shards get the spare nodes before those that a drain moves.
-        moving.compact_sort_by_key(|it| self.is_readable(*it));
-        for (id, _) in moving {
-            if let Some(node) = self
-                .roster
-                .choose(self.group, mix(layout.attempt.0, 0), &kept)
-            {
-                kept.push(node);
-                targets.push((id.index, node));
-            }
-        }
-        targets
     }
 
     fn find_cold_chunks(&self, state: &dyn KvRead, survey: &mut Survey) -> Result<(), KvError> {

@@ -1,6 +1,7 @@
 //! Placement, sealing and repair, with the real state machine.
 
 mod world;
+mod zones;
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;

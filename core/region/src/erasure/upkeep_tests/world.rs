@@ -1,6 +1,7 @@
 //! One data region, its leader's schedule, and holders that store only the IDs of shards.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -18,7 +19,7 @@ use polyfs_schema::request::{Answer, ChunkName, ChunkState, DataOp, DataReply, S
 use polyfs_schema::shard_health::{Holder, HolderState, RegionShards, SealPlan};
 use polyfs_schema::time::Now;
 
-use crate::erasure::{Outcome, Placement, Roster, Schedule, Surveyor, Task, shards_on};
+use crate::erasure::{Outcome, Placement, Priority, Roster, Schedule, Surveyor, Task, shards_on};
 use crate::mem::MemKv;
 use crate::{self as region, sealed};
 
@@ -86,13 +87,8 @@ impl World {
     }
 
     pub(super) fn set(&mut self, node: u64, state: HolderState) {
-        self.plan.nodes.insert(
-            NodeId(node),
-            Holder {
-                state,
-                ..holder("")
-            },
-        );
+        let known = self.plan.nodes.entry(NodeId(node));
+        known.or_insert_with(|| holder("")).state = state;
     }
 
     pub(super) fn apply(&mut self, op: DataOp, payload: Bytes) -> DataReply {
@@ -146,6 +142,18 @@ impl World {
             )
         };
         self.blocks().into_iter().map(health).collect()
+    }
+
+    /// For each block: the zones of its shards, sorted and joined.
+    pub(super) fn zones(&self) -> Vec<String> {
+        let zones = |(_, block): (ChunkName, Block)| {
+            let shards = block.layout.unwrap().shards;
+            let mut zones =
+                Vec::from_iter(shards.iter().map(|it| &self.plan.nodes[&it.node].zone[..]));
+            zones.sort_unstable();
+            zones.concat()
+        };
+        self.blocks().into_iter().map(zones).collect()
     }
 
     /// Begins an attempt, and stores its shards.
@@ -218,15 +226,27 @@ impl World {
                         self.content.clone(),
                     );
                 }
-                self.commit(ErasureOp::MarkIdle {
-                    chunks: chunks.clone(),
-                });
-                if let Some(placement) = placement {
+                // Chunks that only snapshots read cannot be marked, and stay replicated.
+                let marked = self.commit(ErasureOp::MarkIdle { chunks });
+                let DataReply::Erasure(ErasureReply::Changed(chunks)) = marked else {
+                    panic!("marking returned {marked:?}");
+                };
+                if let Some(placement) = placement.filter(|_| !chunks.is_empty()) {
                     self.seal(chunks, placement)?;
                 }
             }
         }
         Some(Outcome::Progressed)
+    }
+
+    /// Delivers the plan without letting time pass.
+    pub(super) fn update_roster(&mut self) {
+        self.roster
+            .update(self.now.mono, Arc::new(self.plan.clone()));
+    }
+
+    pub(super) fn priority(&self) -> Option<Priority> {
+        self.schedule.rank(self.now.mono).map(|it| it.0)
     }
 
     pub(super) fn scan(&mut self) -> Vec<Task> {
