@@ -19,6 +19,7 @@ pub mod forwarding;
 mod operator;
 mod plan;
 mod programs;
+pub mod replacement;
 pub mod shaped;
 pub mod snapshots;
 mod story;

@@ -2,13 +2,16 @@
 //!
 //! Owns the settings of a run. Deliberately places and cuts nothing: the master does.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 use polyfs_master::operator::{Answer, Order as Wish};
+use polyfs_schema::ids::NodeId;
 use polyfs_schema::limits::{MRG_REPLICAS_GOAL, REGION_REPLICAS_GOAL};
 
+use super::checkers::vacating;
 use super::programs::Order;
 use super::{Course, LOOK};
 
@@ -89,16 +92,57 @@ impl Course {
         self.set("region_size", SIZE_NEVER).await;
         self.set("replicas", REGION_REPLICAS_GOAL).await;
         self.set("master_replicas", MRG_REPLICAS_GOAL).await;
+        let mut removed = BTreeSet::new();
         for _ in 0..2 {
             self.world.sleep(PAUSE).await;
-            self.until("moves end", |course| {
-                let status = course.shared.status.lock();
-                status
-                    .1
-                    .as_ref()
-                    .is_some_and(|it| it.moves.is_empty() && it.regions.under_replicated == 0)
-            })
-            .await;
+            self.until_replicated(&mut removed).await;
         }
+    }
+
+    /// Waits until every group has all its replicas. Where only the operator can bring that about, it follows the advice of the
+    /// status and removes the node.
+    async fn until_replicated(&self, removed: &mut BTreeSet<NodeId>) {
+        let is_replicated = || {
+            let status = self.shared.status.lock();
+            let status = status.1.as_ref();
+            status.is_some_and(|it| it.moves.is_empty() && it.regions.under_replicated == 0)
+        };
+        let give_up = self.world.now() + super::PATIENCE;
+        while !is_replicated() {
+            if self.world.now() >= give_up {
+                self.despair("moves end");
+            }
+            if let Some(node) = self.irreplaceable_node().filter(|it| !removed.contains(it))
+                && let Answer::Done { .. } =
+                    self.order_master(Wish::Remove { node, force: false }).await
+            {
+                removed.insert(node);
+                *self.shared.removed.lock() += 1;
+            }
+            self.start_what_ended();
+            self.world.sleep(LOOK).await;
+        }
+    }
+
+    /// A member whose disk is gone for good, and whose voters no node is free to replace.
+    fn irreplaceable_node(&self) -> Option<NodeId> {
+        let running = Vec::from_iter(
+            self.shared
+                .nodes
+                .lock()
+                .values()
+                .map(|it| it.identity().node),
+        );
+        let status = self.shared.status.lock();
+        let status = status
+            .1
+            .as_ref()
+            .filter(|_| running.len() == self.plan.nodes)?;
+        let mut gone = status
+            .nodes
+            .iter()
+            .map(|it| it.id)
+            .filter(|it| !running.contains(it));
+        gone.find(|it| vacating::awaits_replacement(*it, status, &self.shared))
     }
 }

@@ -146,3 +146,21 @@ fn a_late_birth_overwrites_nothing() {
     };
     holds(&plan, 1..2, "split while a node lagged");
 }
+
+#[test]
+fn regions_keep_a_dead_voter_that_no_node_can_replace() {
+    support::show_log();
+    for seed in support::wanted(0..1) {
+        let run = cluster::replacement::lose_one_of_five_voters(seed);
+        assert_eq!(run.judge(), Ok(()), "seed {seed}\n{}", run.story);
+    }
+}
+
+#[test]
+fn the_advice_of_the_status_ends_the_wait_for_a_replacement() {
+    support::show_log();
+    for seed in support::wanted(0..1) {
+        let run = cluster::replacement::lose_the_fifth_node(seed);
+        assert_eq!(run.judge(), Ok(()), "seed {seed}\n{}", run.story);
+    }
+}

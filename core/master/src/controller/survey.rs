@@ -205,6 +205,8 @@ pub(super) struct Survey<'a> {
     pub(super) groups: Vec<GroupSurvey<'a>>,
     /// How many nodes are neither dead nor draining.
     pub(super) usable: usize,
+    /// How many of those are alive.
+    present: usize,
     /// How many are neither removed nor draining.
     pub(super) enrolled: usize,
 }
@@ -250,6 +252,10 @@ impl<'a> Survey<'a> {
             state,
             settings: state.chosen(),
             usable: nodes.iter().filter(|node| node.is_usable).count(),
+            present: nodes
+                .iter()
+                .filter(|node| node.is_usable && node.is_alive())
+                .count(),
             enrolled: nodes.iter().filter(|node| node.is_enrolled).count(),
             nodes,
             groups: Vec::new(),
@@ -325,15 +331,20 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// P2: a group grows with the usable nodes, but shrinks only with the settings and the enrolled nodes. A dead voter
-    /// that cannot be replaced keeps its vote: without it, fewer disks would acknowledge each write.
+    /// P2: a group grows with the live, usable nodes, but shrinks only with the settings and the enrolled nodes. A dead voter
+    /// that cannot be replaced keeps its vote: without it, fewer disks would acknowledge each write. So growth must not count
+    /// on an unreachable node, or it would use up the node that is to replace it.
     fn target_voters(&self, group: GroupId, current: usize) -> usize {
         let goal = self.goal(group);
         let kept = match planted!("dead_voter_dropped") {
             true => 1,
             false => (current | 1).min(target_voter_count(goal, self.enrolled)),
         };
-        target_voter_count(goal, self.usable).max(kept)
+        let present = match planted!("grows_with_unreachable_node") {
+            true => self.usable,
+            false => self.present,
+        };
+        target_voter_count(goal, present).max(kept)
     }
 
     /// P2: whether a quorum of a leader's voters has reported to this master, with no later term than the leader's. A

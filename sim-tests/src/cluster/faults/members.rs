@@ -1,10 +1,10 @@
 //! Nodes that leave, by an order or for good, and what goes wrong around a split.
 
 use polyfs_master::operator::{Answer, Order as Wish};
-use polyfs_master::status::{NodeLine, NodeState};
 use polyfs_schema::ids::{GroupId, NodeId};
 
 use super::Course;
+use crate::cluster::checkers::vacating;
 use crate::cluster::operator::DEAD_AFTER;
 use crate::cluster::programs::Order;
 
@@ -18,21 +18,12 @@ impl Course {
         Some(self.shared.nodes.lock().get(&number)?.identity().node)
     }
 
-    /// Whether a node holds nothing any more within so many seconds, except a voter of the master group that no node is free
-    /// to replace. If not, that breaks a law.
+    /// Whether a node loses every replica that it can within so many seconds. If not, that breaks an invariant.
     async fn is_emptied(&self, node: NodeId, seconds: u64) -> bool {
         let holds_nothing = || {
             let status = self.shared.status.lock();
-            status.1.as_ref().is_some_and(|status| {
-                let is_voter = |line: &NodeLine| status.mrg.members.contains(&line.id);
-                let is_dead = |line: &NodeLine| line.state == NodeState::Dead;
-                let lines = || status.nodes.iter();
-                let none_is_free =
-                    lines().any(is_dead) && lines().all(|line| is_voter(line) || is_dead(line));
-                lines().any(|line| {
-                    line.id == node && line.replicas == usize::from(none_is_free && is_voter(line))
-                })
-            })
+            let status = status.1.as_ref();
+            status.is_some_and(|status| vacating::is_vacated(node, status, &self.shared))
         };
         self.shared.status.lock().1 = None;
         let is_emptied = self.soon(seconds, holds_nothing).await;
@@ -79,7 +70,7 @@ impl Course {
     }
 
     /// Until its replicas are elsewhere. Then it comes back late, or its disk is gone for good.
-    pub(super) async fn lose(&self, number: usize) {
+    pub(in crate::cluster) async fn lose(&self, number: usize) {
         let Some(node) = self.id_of(number) else {
             return;
         };

@@ -50,6 +50,36 @@ fn a_dead_voter_stays_until_it_returns_or_is_replaced() {
     assert_voters(&world, 3, 3);
 }
 
+/// Four nodes, of which one comes back with an empty disk, are five members for a while.
+#[test]
+fn a_new_node_replaces_an_unreachable_voter_and_the_group_grows_only_if_that_returns() {
+    for (returns, master_voters) in [(false, 3), (true, 5)] {
+        let mut world = stable(1, 4);
+        let voter = world.voters(GroupId::MASTER).pop_first().expect("one");
+        let (_, lost) = world.created[&voter];
+        world.set("dead_after", "600s");
+        world.down.insert(lost, u64::MAX);
+        world.run(20);
+        join(&mut world, 5);
+        world.run(100);
+        assert!(world.state.dead.is_empty());
+        assert_eq!(
+            world.voters(GroupId::MASTER).len(),
+            3,
+            "it grew with an unreachable voter"
+        );
+        if returns {
+            world.down.clear();
+        } else {
+            world.set("dead_after", "30s");
+        }
+        world.run(20);
+        assert_eq!(world.settle(), Ok(()));
+        assert_eq!(world.voters(GroupId::MASTER).len(), master_voters);
+        assert_eq!(world.health().verdict, Verdict::Ok);
+    }
+}
+
 #[test]
 fn one_new_node_replaces_one_of_two_dead_voters() {
     let mut world = with_dead(5, &[2, 4]);
