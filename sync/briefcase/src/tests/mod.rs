@@ -24,11 +24,7 @@ const MIB: usize = 1 << 20;
 type Files = BTreeMap<String, Vec<u8>>;
 
 fn seeds(count: u64) -> impl Iterator<Item = StdRng> {
-    let range = std::env::var("POLYFS_SEEDS").map_or(0..count, |text| {
-        let (start, end) = text.split_once("..").unwrap();
-        start.parse().unwrap()..end.parse().unwrap()
-    });
-    range
+    polyfs_seeds::wanted(0..count)
         .inspect(|seed| println!("seed {seed}"))
         .map(StdRng::seed_from_u64)
 }

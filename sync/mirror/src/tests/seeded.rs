@@ -278,13 +278,8 @@ fn run(seed: u64, two_way: bool) {
     );
 }
 
-/// `POLYFS_SEEDS` is a range `A..B`.
 fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("POLYFS_SEEDS") else {
-        return 0..200;
-    };
-    let (first, end) = text.split_once("..").unwrap();
-    first.parse().unwrap()..end.parse().unwrap()
+    polyfs_seeds::wanted(0..200)
 }
 
 #[test]
