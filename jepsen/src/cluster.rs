@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
+use nix::unistd::Pid;
 use polyfs_processes::cluster::{Cluster as Driver, Host, Hosts, Options};
 use polyfs_processes::metadata::Metadata;
 use polyfs_processes::mount::{Mount, unmount};
@@ -96,6 +97,8 @@ impl Drop for Disks {
 /// A running cluster with its mounts.
 pub(crate) struct Cluster {
     mounts: Vec<Option<Mount>>,
+    /// The extra arguments of each mount.
+    mount_arguments: Vec<Vec<String>>,
     seats: Vec<Arc<Seat>>,
     pub(crate) driver: Driver,
     /// Dropped after the nodes that use them.
@@ -145,6 +148,7 @@ impl Cluster {
         };
         let mut cluster = Self {
             mounts: (0..mounts).map(|_| None).collect(),
+            mount_arguments: vec![Vec::new(); mounts],
             seats: (0..mounts).map(seat).collect(),
             driver,
             disks,
@@ -218,21 +222,42 @@ impl Cluster {
     /// Starts a mount, in place of a dead one if there is one.
     pub(crate) fn mount(&mut self, mount: usize) -> Result<()> {
         let host = Host::Client(mount);
-        self.mounts[mount] = Some(self.driver.mount_on(host, &mount_name(mount), &[])?);
+        let arguments: Vec<&str> = self.mount_arguments[mount]
+            .iter()
+            .map(String::as_str)
+            .collect();
+        self.mounts[mount] = Some(self.driver.mount_on(host, &mount_name(mount), &arguments)?);
         self.seats[mount].occupy();
         Ok(())
     }
 
+    /// Sets a mount's extra arguments for its later starts.
+    pub(crate) fn set_mount_arguments(&mut self, mount: usize, arguments: Vec<String>) {
+        self.mount_arguments[mount] = arguments;
+    }
+
+    /// The process that serves a mount.
+    pub(crate) fn worker(&self, mount: usize) -> Result<Pid> {
+        let running = self.mounts[mount].as_ref();
+        let id = running.context("the mount is not running")?.worker_id()?;
+        Ok(Pid::from_raw(id.try_into()?))
+    }
+
     /// Replaces an unused mount by one with empty caches.
     pub(crate) fn mount_fresh(&mut self, mount: usize) -> Result<()> {
+        self.unmount(mount)?;
+        self.mount(mount)
+    }
+
+    /// Stops an unused mount gracefully.
+    pub(crate) fn unmount(&mut self, mount: usize) -> Result<()> {
         let mut old = self.mounts[mount]
             .take()
             .context("the mount is not running")?;
         // The exit code reports lost writes, which the checkers judge.
         old.daemon()?.signal(Signal::SIGTERM)?;
         old.daemon()?.wait(START_LIMIT)?;
-        drop(old);
-        self.mount(mount)
+        Ok(())
     }
 
     /// Kills a mount's keeper and worker. Its clients get errors and close their files.
@@ -253,6 +278,11 @@ impl Cluster {
     /// Kills a node and deletes its data. The cluster keeps its old ID.
     pub(crate) fn wipe(&mut self, node: usize) -> Result<()> {
         self.driver.kill(node)?;
+        self.erase(node)
+    }
+
+    /// Deletes the data of a stopped node.
+    pub(crate) fn erase(&mut self, node: usize) -> Result<()> {
         std::fs::remove_dir_all(self.driver.data(node))?;
         std::fs::create_dir(self.driver.data(node))?;
         self.was_wiped = true;

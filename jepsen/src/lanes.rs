@@ -14,6 +14,8 @@ use polyfs_processes::{self as process, Echo};
 
 /// What a run takes beside its clients' work: the start, the faults' end, reading everything back, the verdict.
 const BESIDE_THE_WORK: Duration = Duration::from_secs(10 * 60);
+/// What the incidents and the recovery of the workload `features` may add to that.
+const FEATURES_EXTRA: Duration = Duration::from_secs(20 * 60);
 
 /// Names of a workload and a nemesis.
 pub(crate) type Pair = (&'static str, &'static str);
@@ -61,7 +63,11 @@ impl Lanes {
             let mut command = process::command(&self.program);
             command.args(&self.arguments);
             command.args(["--workload", workload, "--nemesis", nemesis, "--jobs", "1"]);
-            let finished = process::run(&mut command, self.limit, Echo::Hide)?;
+            let limit = match workload {
+                crate::features::NAME => self.limit + FEATURES_EXTRA,
+                _ => self.limit,
+            };
+            let finished = process::run(&mut command, limit, Echo::Hide)?;
             println!("{}", finished.text.trim_end());
             if !finished.success() {
                 self.bad.lock().push((workload, nemesis));

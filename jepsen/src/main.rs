@@ -8,6 +8,7 @@ mod cluster;
 mod descriptors;
 mod disk;
 mod errno;
+mod features;
 mod figures;
 mod files;
 mod lanes;
@@ -32,6 +33,7 @@ use nix::sys::stat::{Mode, umask};
 use polyfs_processes::metadata::Metadata;
 
 use client::Cache;
+use features::Feature;
 use figures::Figures;
 use lanes::Lanes;
 use nemesis::Nemesis;
@@ -104,6 +106,9 @@ struct Run {
     /// The volume's metadata mode: durable or deferred
     #[arg(long, default_value = "durable", value_name = "MODE")]
     metadata: Metadata,
+    /// For the workload `features`: use these instead of a random subset
+    #[arg(long, value_delimiter = ',', value_name = "LIST")]
+    features: Vec<Feature>,
     /// Leave the nodes' data of failed runs in place too: some GB each
     #[arg(long)]
     keep: bool,
@@ -113,6 +118,23 @@ struct Run {
     /// The polyfs to check [default: what `cargo build --release` has built]
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
+}
+
+/// What `--workload` names.
+#[derive(Clone, Copy)]
+enum Subject {
+    /// Clients on one volume, whose calls are recorded.
+    Calls(&'static Workload),
+    Features,
+}
+
+impl Subject {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Calls(workload) => workload.name,
+            Self::Features => features::NAME,
+        }
+    }
 }
 
 fn main() -> ExitCode {
@@ -140,6 +162,7 @@ fn list() {
     for workload in workloads::TABLE {
         println!("  {:<16} {}", workload.name, workload.about);
     }
+    println!("  {:<16} {}", features::NAME, features::ABOUT);
     println!("nemeses:");
     for nemesis in nemesis::TABLE {
         println!("  {:<16} {}", nemesis.name, nemesis.about);
@@ -193,7 +216,7 @@ fn all(arguments: &Run) -> Result<bool> {
     if let [(workload, nemesis)] = pairs[..] {
         return one(arguments, workload, nemesis, binary);
     }
-    let names = pairs.iter().map(|(of, under)| (of.name, under.name));
+    let names = pairs.iter().map(|(of, under)| (of.name(), under.name));
     let bad = Lanes::new(names, Duration::from_secs(arguments.seconds))?
         .run(arguments.jobs.min(pairs.len()))?;
     println!("{} runs, {} not good", pairs.len(), bad.len());
@@ -203,13 +226,15 @@ fn all(arguments: &Run) -> Result<bool> {
     Ok(bad.is_empty())
 }
 
-fn pairs(arguments: &Run) -> Result<Vec<(&'static Workload, &'static Nemesis)>> {
-    let workloads = named(
-        "workload",
-        workloads::TABLE,
-        &arguments.workload,
-        |one: &Workload| one.name,
-    )?;
+fn pairs(arguments: &Run) -> Result<Vec<(Subject, &'static Nemesis)>> {
+    ensure!(
+        arguments.features.is_empty() || arguments.workload == features::NAME,
+        "--features needs --workload {}",
+        features::NAME
+    );
+    let calls = workloads::TABLE.iter().copied().map(Subject::Calls);
+    let subjects: Vec<Subject> = calls.chain([Subject::Features]).collect();
+    let workloads = named("workload", &subjects, &arguments.workload, Subject::name)?;
     let table: Vec<&'static Nemesis> = nemesis::TABLE.iter().collect();
     let nemeses = named("nemesis", &table, &arguments.nemesis, |one| one.name)?;
     let each = |workload| nemeses.iter().map(move |nemesis| (workload, *nemesis));
@@ -218,14 +243,13 @@ fn pairs(arguments: &Run) -> Result<Vec<(&'static Workload, &'static Nemesis)>> 
 
 fn one(
     arguments: &Run,
-    workload: &'static Workload,
+    workload: Subject,
     nemesis: &'static Nemesis,
     binary: PathBuf,
 ) -> Result<bool> {
-    let name = format!("{}-{}-{}", workload.name, nemesis.name, arguments.seed);
+    let name = format!("{}-{}-{}", workload.name(), nemesis.name, arguments.seed);
     let home = arguments.out.join(name);
     let setup = Setup {
-        workload,
         nemesis,
         binary,
         home: home.join("cluster"),
@@ -243,11 +267,11 @@ fn one(
         slack: arguments.slack,
         seed: arguments.seed,
     };
-    run_and_judge(&setup, &home, arguments.keep)
+    run_and_judge(&setup, workload, &home, arguments)
 }
 
-fn run_and_judge(setup: &Setup, home: &Path, keep: bool) -> Result<bool> {
-    let name = format!("{} under {}", setup.workload.name, setup.nemesis.name);
+fn run_and_judge(setup: &Setup, workload: Subject, home: &Path, arguments: &Run) -> Result<bool> {
+    let name = format!("{} under {}", workload.name(), setup.nemesis.name);
     if home.exists() {
         disk::unmount_below(home)?;
         std::fs::remove_dir_all(home)
@@ -257,9 +281,12 @@ fn run_and_judge(setup: &Setup, home: &Path, keep: bool) -> Result<bool> {
     // Modes are what calls say; so all that is made meanwhile would be anybody's to change, could they reach it.
     DirBuilder::new().mode(0o700).create(&setup.home)?;
     let mask = umask(Mode::empty());
-    let outcome = run::run(setup);
+    let outcome = match workload {
+        Subject::Calls(workload) => run::run(setup, workload),
+        Subject::Features => features::run(setup, &arguments.features),
+    };
     umask(mask);
-    if !keep {
+    if !arguments.keep {
         cluster::remove_data(&setup.home)?;
     }
     let outcome = match outcome {
@@ -305,6 +332,10 @@ fn tell(outcome: &Outcome) {
 /// Judges a history anew.
 fn judge(path: &Path, workload: &str) -> Result<bool> {
     ensure!(workload != "all", "a history is of one workload: name it");
+    ensure!(
+        workload != features::NAME,
+        "the workload `{workload}` records no history"
+    );
     let workload = named("workload", workloads::TABLE, workload, |one: &Workload| {
         one.name
     })?[0];

@@ -120,6 +120,24 @@ impl Network {
         )
     }
 
+    /// The bytes that a machine has sent so far.
+    pub(crate) fn sent_bytes(&self, machine: Machine) -> Result<u64> {
+        let mut command = processes::command("ip");
+        command.args([
+            "-n",
+            &self.of(machine),
+            "-json",
+            "-stats",
+            "link",
+            "show",
+            "eth0",
+        ]);
+        let text = processes::check("ip", &mut command, LIMIT)?;
+        let links: serde_json::Value = serde_json::from_str(&text)?;
+        let bytes = links[0]["stats64"]["tx"]["bytes"].as_u64();
+        bytes.with_context(|| format!("ip printed no counter: {text}"))
+    }
+
     /// Everybody reaches everybody again, at full speed.
     pub(crate) fn heal(&self) -> Result<()> {
         for machine in self.all() {

@@ -22,15 +22,14 @@ use crate::verdict::{self, Anomaly};
 use crate::workloads::Workload;
 
 /// A fault lasts so long: longer than elections and leases, and sometimes longer than what the master takes for silence.
-const FAULT: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(8));
+pub(crate) const FAULT: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(8));
 /// ... and then all is well for so long.
-const CALM: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(4));
+pub(crate) const CALM: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(4));
 /// How long clients may take to end their last calls: a call has 30 s.
 const END_LIMIT: Duration = Duration::from_secs(45);
 
 /// What is to be run.
 pub(crate) struct Setup {
-    pub(crate) workload: &'static Workload,
     pub(crate) nemesis: &'static Nemesis,
     pub(crate) binary: PathBuf,
     /// Data, mounts, logs.
@@ -47,6 +46,22 @@ pub(crate) struct Setup {
     pub(crate) slack: u32,
     /// What is drawn by chance: the same calls and faults, though not at the same moments.
     pub(crate) seed: u64,
+}
+
+impl Setup {
+    /// The cluster to start.
+    pub(crate) fn plan(&self) -> Plan {
+        Plan {
+            binary: self.binary.clone(),
+            home: self.home.clone(),
+            nodes: self.nodes,
+            mounts: self.mounts,
+            own_disks: self.nemesis.fills_disks(),
+            secure: self.secure,
+            metadata: self.metadata,
+            cache: self.cache,
+        }
+    }
 }
 
 /// What came of it.
@@ -66,33 +81,23 @@ impl Outcome {
 }
 
 /// Runs it to its end.
-pub(crate) fn run(setup: &Setup) -> Result<Outcome> {
+pub(crate) fn run(setup: &Setup, workload: &'static Workload) -> Result<Outcome> {
     let log = Log::new();
-    let plan = Plan {
-        binary: setup.binary.clone(),
-        home: setup.home.clone(),
-        nodes: setup.nodes,
-        mounts: setup.mounts,
-        own_disks: setup.nemesis.fills_disks(),
-        secure: setup.secure,
-        metadata: setup.metadata,
-        cache: setup.cache,
-    };
-    let mut cluster = Cluster::start(&plan, &log)?;
+    let mut cluster = Cluster::start(&setup.plan(), &log)?;
     let seats = cluster.seats().to_vec();
     let mut first = seats[0].client(setup.clients)?;
-    (setup.workload.prepare)(&mut first);
+    (workload.prepare)(&mut first);
     drop(first);
-    let (began, threads) = (log.now(), begin(setup, &seats));
+    let (began, threads) = (log.now(), begin(setup, workload, &seats));
     let mut random = ChaCha8Rng::seed_from_u64(setup.seed);
     // Each workload meets other faults.
-    random.set_stream(setup.workload.name.bytes().map(u64::from).sum());
+    random.set_stream(workload.name.bytes().map(u64::from).sum());
     let suffered = suffer(setup, &mut cluster, &log, &mut random);
     log.worked(began);
     let mut findings = end(&seats, threads);
     suffered?;
     findings.extend(cluster.heal().err().map(|error| format!("{error:#}")));
-    findings.extend(read_back(setup, &mut cluster, &log)?);
+    findings.extend(read_back(setup, workload, &mut cluster, &log)?);
     findings.extend(
         cluster
             .driver
@@ -105,7 +110,7 @@ pub(crate) fn run(setup: &Setup) -> Result<Outcome> {
     findings.extend(verdict::gaps::too_long(&noted, setup.slack));
     findings.extend(verdict::alarms::in_logs(&setup.home)?);
     let root = seats[0].client(setup.clients + 1)?.root;
-    let anomalies = verdict::order(&noted.history, root, setup.workload.order);
+    let anomalies = verdict::order(&noted.history, root, workload.order);
     Ok(Outcome {
         noted,
         anomalies,
@@ -113,9 +118,9 @@ pub(crate) fn run(setup: &Setup) -> Result<Outcome> {
     })
 }
 
-fn begin(setup: &Setup, seats: &[Arc<Seat>]) -> Vec<JoinHandle<()>> {
+fn begin(setup: &Setup, workload: &'static Workload, seats: &[Arc<Seat>]) -> Vec<JoinHandle<()>> {
     let client = |number: usize| {
-        let (seat, workload) = (Arc::clone(&seats[number % seats.len()]), setup.workload);
+        let seat = Arc::clone(&seats[number % seats.len()]);
         let mut random = ChaCha8Rng::seed_from_u64(setup.seed);
         random.set_stream(number as u64 + 1);
         std::thread::spawn(move || {
@@ -127,7 +132,7 @@ fn begin(setup: &Setup, seats: &[Arc<Seat>]) -> Vec<JoinHandle<()>> {
     (0..setup.clients).map(client).collect()
 }
 
-fn between((least, most): (Duration, Duration), random: &mut ChaCha8Rng) -> Duration {
+pub(crate) fn between((least, most): (Duration, Duration), random: &mut ChaCha8Rng) -> Duration {
     least + (most - least).mul_f64(random.random())
 }
 
@@ -181,10 +186,15 @@ fn end(seats: &[Arc<Seat>], threads: Vec<JoinHandle<()>>) -> Vec<String> {
 }
 
 /// By a mount that has cached nothing.
-fn read_back(setup: &Setup, cluster: &mut Cluster, log: &Log) -> Result<Vec<String>> {
+fn read_back(
+    setup: &Setup,
+    workload: &Workload,
+    cluster: &mut Cluster,
+    log: &Log,
+) -> Result<Vec<String>> {
     cluster.mount_fresh(0)?;
     let mut last = cluster.seats()[0].client(setup.clients)?;
-    Ok((setup.workload.finish)(&mut last, &log.noted()))
+    Ok((workload.finish)(&mut last, &log.noted()))
 }
 
 /// Faults end before a call's deadline: they show as a pause, never as an error.

@@ -60,6 +60,11 @@ impl Seat {
         &self.path
     }
 
+    /// The mount that is there now.
+    pub(crate) fn mount(&self) -> Option<ClientId> {
+        *self.mounted.read()
+    }
+
     /// A client of the mount that is there now.
     pub(crate) fn client(&self, number: usize) -> Result<Client> {
         let mounted = self.mounted.read().context("nothing is mounted")?;

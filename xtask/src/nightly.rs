@@ -35,7 +35,7 @@ enum Part {
     Planted,
     /// Every target of the fuzzer
     Fuzz,
-    /// Real clusters: every workload under every nemesis
+    /// Real clusters: every workload, the mix of all features included, under every nemesis
     Jepsen,
     /// The mount tests on Debian's Linux 6.1 and 5.10, under QEMU
     Kernels,

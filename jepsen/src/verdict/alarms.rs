@@ -6,13 +6,22 @@ use anyhow::Result;
 
 /// The first such line of each log in a directory.
 pub(crate) fn in_logs(home: &Path) -> Result<Vec<String>> {
+    first_lines(home, is_alarm)
+}
+
+/// The same for panics alone.
+pub(crate) fn panics_in_logs(home: &Path) -> Result<Vec<String>> {
+    first_lines(home, is_panic)
+}
+
+fn first_lines(home: &Path, matches: fn(&str) -> bool) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(home)? {
         let path = entry?.path();
         if path.extension().is_some_and(|extension| extension == "log") {
             let text = std::fs::read(&path)?;
             let text = String::from_utf8_lossy(&text);
-            let line = text.lines().find(|line| is_alarm(line));
+            let line = text.lines().find(|line| matches(line));
             found.extend(line.map(|line| format!("{} says {line}", path.display())));
         }
     }
@@ -21,7 +30,11 @@ pub(crate) fn in_logs(home: &Path) -> Result<Vec<String>> {
 
 fn is_alarm(line: &str) -> bool {
     let mut first = line.split_whitespace().take(2);
-    first.any(|word| word == "ERROR" || word == "error:") || line.contains("panicked at")
+    first.any(|word| word == "ERROR" || word == "error:") || is_panic(line)
+}
+
+fn is_panic(line: &str) -> bool {
+    line.contains("panicked at")
 }
 
 #[cfg(test)]

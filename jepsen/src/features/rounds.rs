@@ -1,0 +1,240 @@
+//! The schedule of a run. In each round the writers work through one incident; then the cluster heals and is checked.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use nix::sched::{CloneFlags, unshare};
+use polyfs_processes::metadata::Metadata;
+use rand::seq::SliceRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
+
+use super::deployment::Deployment;
+use super::ledger::Damage;
+use super::selection::{Feature, Features};
+use super::{incidents, recovery};
+use crate::cluster::Cluster;
+use crate::log::{Log, Reach};
+use crate::run::{CALM, FAULT, Outcome, Setup, between};
+use crate::verdict::alarms;
+
+/// The longest pause between two steps of a writer.
+const PAUSE_MAX: Duration = Duration::from_millis(300);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Round {
+    Nemesis,
+    /// Makes a clone, then writes it under the nemesis.
+    Clone,
+    Restore,
+    Seal,
+    Split,
+    FullQuota,
+    PausedMount,
+    ClusterOutage,
+    Rollback,
+}
+
+/// The rounds that a feature requires.
+const REQUIRED: [(Feature, Round); 9] = [
+    (Feature::Clones, Round::Clone),
+    (Feature::Clones, Round::Clone),
+    (Feature::Restores, Round::Restore),
+    (Feature::Sealing, Round::Seal),
+    (Feature::Splits, Round::Split),
+    (Feature::Quotas, Round::FullQuota),
+    (Feature::Outages, Round::PausedMount),
+    (Feature::Outages, Round::ClusterOutage),
+    (Feature::Rollbacks, Round::Rollback),
+];
+
+/// Runs the workload with the `named` features, or else with those of its seed. It takes longer than `setup.span` if its features require that.
+pub(crate) fn run(setup: &Setup, named: &[Feature]) -> Result<Outcome> {
+    let mut random = ChaCha8Rng::seed_from_u64(setup.seed);
+    // Each cell of the nightly matrix meets other features.
+    let cell = setup
+        .nemesis
+        .name
+        .bytes()
+        .chain(setup.metadata.name().bytes());
+    random.set_stream(cell.fold(0, |hash: u64, byte| {
+        hash.wrapping_mul(31).wrapping_add(byte.into())
+    }));
+    let mut features = Features::draw(&mut random, setup.nodes, setup.nemesis.name);
+    if !named.is_empty() {
+        features = Features::named(named, setup.nodes, setup.nemesis.name)?;
+    }
+    if setup.metadata == Metadata::Deferred {
+        features.insert(Feature::Deferred);
+    }
+    println!("features: {features}");
+    let (log, mut plan) = (Log::new(), setup.plan());
+    plan.secure |= features.has(Feature::Tokens);
+    let mut deployment = Deployment::new(Cluster::start(&plan, &log)?, setup, features, &log)?;
+    let result = play(&mut deployment, &mut random);
+    drop(deployment);
+    let noted = log.noted();
+    let mut findings = noted.violations.clone();
+    findings.extend(result.err().map(|error| format!("{error:#}")));
+    // Lost writes and lost quorums are logged as errors, rightly.
+    findings.extend(alarms::panics_in_logs(&setup.home)?);
+    Ok(Outcome {
+        noted,
+        anomalies: Vec::new(),
+        findings,
+    })
+}
+
+fn play(deployment: &mut Deployment<'_>, random: &mut ChaCha8Rng) -> Result<()> {
+    let features = deployment.features.clone();
+    if features.has(Feature::Forwarding) {
+        incidents::start_forwarding(deployment)?;
+    }
+    let required = REQUIRED
+        .iter()
+        .filter(|(feature, _)| features.has(*feature));
+    let mut rounds: Vec<Round> = required.map(|(_, round)| *round).collect();
+    rounds.shuffle(random);
+    // The first round takes the snapshot that a clone needs.
+    rounds.push(Round::Nemesis);
+    let ends = Instant::now() + deployment.setup.span;
+    while let Some(round) = rounds
+        .pop()
+        .or((Instant::now() < ends).then_some(Round::Nemesis))
+    {
+        play_round(deployment, round, random).with_context(|| format!("round {round:?}"))?;
+        if !deployment.log.noted().violations.is_empty() {
+            return Ok(());
+        }
+    }
+    deployment.cluster.network().heal()?;
+    deployment.check_volumes()?;
+    deployment.check_snapshots("at the end", Damage::Nothing)?;
+    deployment.cluster.driver.fsck()?;
+    if features.has(Feature::DiskCache) {
+        incidents::check_cache_is_used(deployment)?;
+    }
+    if features.has(Feature::Recover) {
+        recovery::lose_quorum_and_recover(deployment, random).context("recovery")?;
+    }
+    Ok(())
+}
+
+fn play_round(
+    deployment: &mut Deployment<'_>,
+    round: Round,
+    random: &mut ChaCha8Rng,
+) -> Result<()> {
+    match round {
+        Round::Clone => deployment.clone_volume(random)?,
+        Round::Restore => deployment.restore_volume(random)?,
+        _ => {}
+    }
+    let mount = random.random_range(0..deployment.setup.mounts);
+    let idle = (round == Round::PausedMount).then_some(mount);
+    let acknowledged = deployment.log.noted().promises.len();
+    while_writing(deployment, idle, random.random(), |deployment| {
+        std::thread::sleep(between(CALM, random));
+        let (from, snapshots) = (
+            deployment.log.now(),
+            deployment.volume_of(mount).snapshots.len(),
+        );
+        let (what, reach) = match round {
+            Round::Nemesis | Round::Clone | Round::Restore => suffer(deployment, mount, random)?,
+            Round::Seal => (incidents::seal(deployment)?, Reach::Node),
+            Round::Split => (incidents::split(deployment)?, Reach::Node),
+            Round::FullQuota => (incidents::exhaust_quota(deployment)?, Reach::Node),
+            Round::PausedMount => (incidents::pause_mount(deployment, mount)?, Reach::Mount),
+            Round::ClusterOutage => (
+                incidents::stop_all_nodes(&mut deployment.cluster)?,
+                Reach::Majority,
+            ),
+            Round::Rollback => {
+                let node = deployment.cluster.master().unwrap_or(0);
+                (incidents::roll_back(deployment, node)?, Reach::Node)
+            }
+        };
+        println!("  {round:?}: {what}");
+        deployment.log.fault(what, reach, from);
+        deployment.cluster.ready()?;
+        deployment.cluster.heal()?;
+        if deployment.volume_of(mount).snapshots.len() == snapshots {
+            deployment.snapshot(mount)?;
+        }
+        let started = Instant::now();
+        while idle.is_none() && deployment.log.noted().promises.len() == acknowledged {
+            ensure!(
+                started.elapsed() < crate::cluster::HEAL_LIMIT,
+                "no fsync succeeds"
+            );
+            std::thread::sleep(PAUSE_MAX);
+        }
+        Ok(())
+    })?;
+    deployment.check_mounts_and_new_snapshots()
+}
+
+/// One fault of the nemesis, with a snapshot in its midst if the master has a quorum.
+fn suffer(
+    deployment: &mut Deployment<'_>,
+    mount: usize,
+    random: &mut ChaCha8Rng,
+) -> Result<(String, Reach)> {
+    let harm = (deployment.setup.nemesis.begin)(&mut deployment.cluster, random)?;
+    let ends = Instant::now() + between(FAULT, random);
+    if matches!(harm.reach, Reach::Node | Reach::Mount) && random.random() {
+        let _retried_after_the_fault = deployment.snapshot(mount);
+    }
+    std::thread::sleep(ends.saturating_duration_since(Instant::now()));
+    deployment.cluster.network().heal()?;
+    (harm.undo)(&mut deployment.cluster).with_context(|| format!("after {}", harm.what))?;
+    if deployment.features.has(Feature::Forwarding) {
+        incidents::throttle(&deployment.cluster)?;
+    }
+    Ok((harm.what, harm.reach))
+}
+
+/// Stops the writers when it is dropped, also by a panic.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Runs `body` while the writers of all mounts but `idle` work.
+pub(super) fn while_writing(
+    deployment: &mut Deployment<'_>,
+    idle: Option<usize>,
+    seed: u64,
+    body: impl FnOnce(&mut Deployment<'_>) -> Result<()>,
+) -> Result<()> {
+    let stop = &AtomicBool::new(false);
+    let mounts: Vec<usize> = (0..deployment.setup.mounts)
+        .filter(|mount| Some(*mount) != idle)
+        .collect();
+    let unshared = &std::sync::Barrier::new(mounts.len() + 1);
+    std::thread::scope(|scope| {
+        let _stop = StopOnDrop(stop);
+        for mount in mounts {
+            let (mut writer, mut random) =
+                (deployment.writer(mount), ChaCha8Rng::seed_from_u64(seed));
+            random.set_stream(mount as u64);
+            scope.spawn(move || {
+                // Otherwise every command would inherit this writer's files, and close them.
+                let own_table = unshare(CloneFlags::CLONE_FILES);
+                unshared.wait();
+                own_table.expect("a thread may have descriptors of its own");
+                while !stop.load(Ordering::Relaxed) {
+                    writer.step(&mut random);
+                    std::thread::sleep(PAUSE_MAX.mul_f64(random.random()));
+                }
+            });
+        }
+        // A writer's copy of a command's pipe would hide the end of its output.
+        unshared.wait();
+        body(deployment)
+    })
+}
