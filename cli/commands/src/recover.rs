@@ -186,10 +186,11 @@ fn new_plan(options: &Options, paths: &BTreeSet<PathBuf>) -> anyhow::Result<Plan
         plan,
         loss,
         salvageable,
+        outdated,
         ..
     } = proposal;
     cluster::block_on(check_unreachable(&plan, &loss))?;
-    output::print(&preview::text(&survivors, &loss, &salvageable))?;
+    output::print(&preview::text(&survivors, &loss, &salvageable, &outdated))?;
     let empty = loss
         .groups
         .iter()

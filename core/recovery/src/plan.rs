@@ -12,13 +12,14 @@ use core::cmp::Reverse;
 use polyfs_master::entry::Role;
 use polyfs_master::state::{Group, MasterState, Replica};
 use polyfs_region::offline::{
-    self, Draft, Edits, Extract, RepairContext, Repairs, ResealedLayouts, SurvivingShards,
+    self, DataSurvivor, Draft, Edits, Extract, RepairContext, Repairs, ResealedLayouts,
+    SurvivingShards,
 };
 use polyfs_region::sealed;
 use polyfs_schema::command::Descriptor;
 use polyfs_schema::ids::{ClusterId, Epoch, GroupId, NodeId, VolumeId};
 use polyfs_schema::kv::KvError;
-use polyfs_schema::place::{Ino, Places};
+use polyfs_schema::place::{Ino, Place, Places};
 pub use polyfs_schema::recovery::{GroupPlan, Plan, Seat};
 use polyfs_schema::request::{ChunkName, Space};
 use thiserror::Error;
@@ -51,6 +52,8 @@ pub struct Proposal {
     pub loss: Loss,
     /// The paths of files that lose a sealed block which `polyfs salvage` may read, but only before the recovery.
     pub salvageable: Vec<Vec<u8>>,
+    /// The paths of files that changed after the last entry of a data survivor, and so may hold older bytes.
+    pub outdated: Vec<Vec<u8>>,
 }
 
 /// A group without a quorum.
@@ -164,10 +167,10 @@ pub fn propose(
     let volumes = volumes::reconcile(&mut planner.state, &regions.volumes, is_stale);
     let mut context = RepairContext::new(planner.state.level);
     context.eras = regions.eras.newest(&planner.state.snapshots);
+    context.data_survivors = regions.data_survivors(&planner.lost)?;
     regions.match_shards(&mut planner, shards, resealed, &mut context)?;
     let seed = digest(&cluster.0.to_le_bytes());
-    let (repairs, salvageable) =
-        offline::repair_with(&mut regions.drafts, &volumes, &context, seed)?;
+    let (repairs, warnings) = offline::repair_with(&mut regions.drafts, &volumes, &context, seed)?;
     let mut kept = BTreeSet::new();
     for (chosen, draft) in regions.chosen.iter().zip(regions.drafts) {
         if planner.plan_of(chosen.group).is_none() && draft.changes_places() {
@@ -202,7 +205,8 @@ pub fn propose(
             groups: planner.lost,
             repairs,
         },
-        salvageable,
+        salvageable: warnings.salvageable,
+        outdated: warnings.outdated,
     })
 }
 
@@ -254,6 +258,33 @@ impl<'a> Regions<'a> {
             regions.eras.add_borrowed(snapshot);
         }
         Ok(regions)
+    }
+
+    /// What is known about the age of each data region that has a replica but no quorum.
+    fn data_survivors(&self, lost: &[LostGroup]) -> Result<BTreeMap<Place, DataSurvivor>, KvError> {
+        let mut nodes = BTreeMap::<NodeId, DataSurvivor>::new();
+        for chosen in &self.chosen {
+            let mut freshest = None;
+            for source in &chosen.sources {
+                let time = offline::last_entry_time(source.extract)?;
+                let node = nodes.entry(source.on.node).or_default();
+                node.is_behind |= time < *freshest.get_or_insert(time);
+                node.node_time = node.node_time.max(time);
+            }
+        }
+        let lost: BTreeSet<_> = lost.iter().map(|it| it.group).collect();
+        let mut survivors = BTreeMap::new();
+        for chosen in &self.chosen {
+            if let Some(source) = chosen.sources.first()
+                && chosen.region.space == Space::Data
+                && lost.contains(&chosen.group)
+            {
+                let mut survivor = nodes[&source.on.node];
+                survivor.is_behind |= source.summary.defect.is_some();
+                survivors.insert(Place(chosen.region.places.start), survivor);
+            }
+        }
+        Ok(survivors)
     }
 
     /// Points the layouts at the surviving shards, and adds the blocks that are lost nevertheless to `context`.

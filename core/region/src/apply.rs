@@ -102,6 +102,10 @@ fn execute(
         CommandBody::Meta(op) => meta(state, places, command, op),
         // A late duplicate of a write must not undo later writes (P6).
         CommandBody::Data(op) => once(state, command, |state| {
+            // A recovery compares this time with those of the files (P15).
+            if record::level(state)? >= Level::INTEGRITY {
+                super::clock::stamp(state, command.time)?;
+            }
             data::apply(state, command.time, op, payload)
         }),
         CommandBody::Unleased { .. } => {

@@ -1,4 +1,4 @@
-//! Which 4 KiB blocks of a file are allocated: the source of `st_blocks`. Reads never depend on it.
+//! Which 4 KiB blocks of a file are allocated: the source of `st_blocks`. Reads never depend on it, but a recovery does.
 //!
 //! A file without holes needs only a count in its inode. A sparse file also has one bitmap for each run of chunks that
 //! are filled alike, stored under the run's last chunk.
@@ -69,6 +69,24 @@ pub(super) fn punch(
         bytes.start.div_ceil(BLOCK_BYTES)..end,
         false,
     )
+}
+
+/// For each block of a chunk, whether it is known to be allocated.
+pub(super) fn allocated(
+    state: &dyn KvRead,
+    ino: Ino,
+    inode: &Inode,
+    chunk: u64,
+) -> Result<Vec<bool>, KvError> {
+    let spans = load(state, ino, chunk, chunk)?;
+    let span = spans.iter().find(|(chunks, _)| chunks.contains(&chunk));
+    let is_allocated = |(block, word): (u64, usize)| match inode.blocks {
+        Blocks::Untracked => false,
+        Blocks::Dense(end) => chunk * PER_CHUNK + block < end,
+        Blocks::Sparse(_) => span.is_some_and(|(_, it)| (it[word] >> (block % 64)) & 1 == 1),
+    };
+    let words = (0..).map(|block: usize| block / 64);
+    Ok((0..PER_CHUNK).zip(words).map(is_allocated).collect())
 }
 
 /// Deletes a file's bitmaps.

@@ -195,6 +195,13 @@ fn under_fence(
     if is_tracked && !lost::record_write(state, name, parts)? {
         return Ok(Answer::Data(Err(FsError::Io)));
     }
+    let mut missed = lost::MissedRanges::of(state, name)?;
+    if let Some(ranges) = missed {
+        missed = ranges.after_write(era::of(state, name.volume())?.era, parts);
+        if missed.is_none() {
+            return Ok(Answer::Data(Err(FsError::Io)));
+        }
+    }
     let stage = before.map_or(Stage::Active, |chunk| chunk.stage);
     let stage = match sealed::changes::before_write(state, name, stage, parts, fill)? {
         Admission::Unseal => return Ok(Answer::Refused(Refusal::Busy)),
@@ -205,6 +212,9 @@ fn under_fence(
             Stage::Active
         }
     };
+    if let Some(ranges) = missed {
+        ranges.store(state, name)?;
+    }
     let after = Chunk {
         fence,
         written: true,

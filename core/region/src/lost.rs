@@ -2,8 +2,9 @@
 //!
 //! Recovery gives each missing chunk a new name whose change number lies in a reserved range. All bytes of such a chunk are
 //! lost, apart from the ranges that its record lists as rewritten. The name alone carries the loss, so it survives in snapshots
-//! and clones, and through another loss of the data region.
+//! and clones, and through another loss of the data region. A chunk that survives in part keeps its name; see `missed`.
 
+mod missed;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +22,8 @@ use polyfs_schema::request::{ChunkName, DataOp};
 use polyfs_schema::snapshot::Era;
 use polyfs_schema::volume::change_number;
 
-use super::{era, record};
+pub(crate) use self::missed::MissedRanges;
+use super::{era, record, sealed};
 
 /// The change numbers of placeholders. Each recovery takes the next one.
 pub(crate) const CHANGE_NUMBERS: Range<u64> = 0xff_0000_0000..0xff_0100_0000;
@@ -85,12 +87,21 @@ pub fn ranges(
     snapshot: Option<Era>,
     within: Range<u32>,
 ) -> Result<Vec<Range<u32>>, KvError> {
-    if !is_placeholder(chunk) || planted!("lost_bytes_read_as_zeros") {
+    if planted!("lost_bytes_read_as_zeros") {
         return Ok(Vec::new());
+    }
+    if !is_placeholder(chunk) {
+        let missed = MissedRanges::of(state, chunk)?;
+        return Ok(missed.map_or_else(Vec::new, |it| it.within(snapshot, within)));
     }
     let all = rewritten(state, chunk)?;
     let is_visible = |(_, _, era): &&Rewritten| snapshot.is_none_or(|it| *era <= it);
     Ok(gaps(all.iter().filter(is_visible), within))
+}
+
+/// Whether a chunk may have lost bytes, at present or at a snapshot.
+pub(crate) fn is_affected(state: &dyn KvRead, chunk: &ChunkName) -> Result<bool, KvError> {
+    Ok(is_placeholder(chunk) || state.get(&key_of(chunk))?.is_some())
 }
 
 /// How many bytes of a chunk lie within a file of this size.
@@ -155,9 +166,12 @@ pub(crate) fn record_write(
     Ok(true)
 }
 
-/// Deletes a placeholder's record once neither the live chunk nor an old version of it exists.
+/// Deletes a chunk's record once neither the live chunk, nor an old version, nor a block of it exists.
 pub(crate) fn release(state: &mut dyn Kv, chunk: &ChunkName) -> Result<(), KvError> {
-    if !is_tracked(state, chunk)? || state.get(&key::chunk(Kind::Chunk, chunk))?.is_some() {
+    if state.get(&key_of(chunk))?.is_none()
+        || state.get(&key::chunk(Kind::Chunk, chunk))?.is_some()
+        || sealed::block(state, chunk)?.is_some()
+    {
         return Ok(());
     }
     let (from, to) = key::prefix(&key::chunk(Kind::OldChunk, chunk));

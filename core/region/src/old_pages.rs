@@ -241,7 +241,10 @@ pub fn read(state: &dyn KvRead, snapshot: Era, read: &ChunkRead) -> Result<DataF
         return Ok(DataFound::Error(FsError::Invalid));
     }
     let located = locate(state, snapshot, &chunk)?;
-    let is_lost = !lost::ranges(state, &chunk, Some(snapshot), offset..offset + len)?.is_empty();
+    // fsck asks with an empty read whether a chunk is complete.
+    let is_probe = len == 0 && !lost::is_placeholder(&chunk);
+    let end = if is_probe { u32::MAX } else { offset + len };
+    let is_lost = !lost::ranges(state, &chunk, Some(snapshot), offset..end)?.is_empty();
     if is_lost || located.is_none() && !absent_is_hole {
         return Ok(DataFound::Error(FsError::Io));
     }

@@ -437,13 +437,17 @@ pub fn data(state: &dyn KvRead, query: &DataQuery) -> Result<DataFound, KvError>
 
 /// Reads a whole chunk. If the store is entirely unreadable, the next entry reports that.
 fn verify(state: &dyn KvRead, chunk: &ChunkName) -> ChunkState {
+    // Whether the missed ranges matter depends on the file's size, so fsck follows up with a read.
+    let whole = || match lost::MissedRanges::of(state, chunk) {
+        Ok(None) => ChunkState::Whole,
+        Ok(Some(_)) => ChunkState::Absent,
+        Err(_) => ChunkState::Damaged,
+    };
     match state.verify_chunk(chunk) {
-        Ok(true) => ChunkState::Whole,
+        Ok(true) => whole(),
         // The holders verify a sealed chunk's shards.
         Ok(false) => match sealed::block(state, chunk) {
-            Ok(Some(block)) if block.layout.is_some() && block.deleted.is_none() => {
-                ChunkState::Whole
-            }
+            Ok(Some(block)) if block.layout.is_some() && block.deleted.is_none() => whole(),
             Ok(_) => ChunkState::Absent,
             Err(_) => ChunkState::Damaged,
         },
@@ -466,9 +470,8 @@ fn read(
     }
     let chunk = data::chunk(state, name)?;
     let seen = chunk.map_or(Fence(0), |chunk| chunk.fence);
-    // fsck reads placeholders without a lease. After a recovery, every lease has a fence above 0.
-    let is_probe = fence == Fence(0) && lost::is_placeholder(name);
-    if fence < seen && !is_probe {
+    // fsck reads chunks with lost bytes without a lease. After a recovery, every lease has a fence above 0.
+    if fence < seen && !(fence == Fence(0) && lost::is_affected(state, name)?) {
         return Ok(DataFound::Refused(Refusal::Fenced));
     }
     if fence > seen && !planted!("read_raises_no_fence") {

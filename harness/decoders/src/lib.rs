@@ -100,6 +100,15 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<Vec<polyfs_schema::master_rpc::RegionLine>>("region map page"),
     Decoder::of::<polyfs_schema::shard::ShardRecord>("shard record"),
     Decoder::of::<Vec<(u32, u32, polyfs_schema::snapshot::Era)>>("rewritten ranges"),
+    Decoder::of::<
+        Vec<(
+            u32,
+            u32,
+            polyfs_schema::snapshot::Era,
+            Option<polyfs_schema::snapshot::Era>,
+        )>,
+    >("missed ranges"),
+    Decoder::of::<Vec<(u32, u32)>>("held ranges"),
 ];
 
 /// All of them.

@@ -5,7 +5,12 @@ use polyfs_recovery::{Inventory, Loss, LostGroup};
 use polyfs_schema::escape::escaped;
 use polyfs_schema::request::Space;
 
-pub(super) fn text(survivors: &[Inventory], loss: &Loss, salvageable: &[Vec<u8>]) -> String {
+pub(super) fn text(
+    survivors: &[Inventory],
+    loss: &Loss,
+    salvageable: &[Vec<u8>],
+    outdated: &[Vec<u8>],
+) -> String {
     let mut text = String::new();
     let mut section = |title: &str, lines: Vec<String>| {
         if !lines.is_empty() {
@@ -42,6 +47,10 @@ pub(super) fn text(survivors: &[Inventory], loss: &Loss, salvageable: &[Vec<u8>]
         (
             "Paths whose lost content `polyfs salvage` may read, but only before the recovery (needs --discard-lost-regions)",
             salvageable,
+        ),
+        (
+            "Files that may hold older bytes (they changed near or after the last surviving write)",
+            outdated,
         ),
         (
             "Files and directories that lose their names, and move to",

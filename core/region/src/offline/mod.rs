@@ -3,6 +3,8 @@
 //! Surviving replicas may be from different moments, so nothing here assumes that regions agree with each other.
 
 mod content;
+mod held;
+mod missed_writes;
 mod namespace;
 mod patch;
 mod paths;
@@ -25,9 +27,13 @@ use polyfs_schema::stored::Stored;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::txn::{Decision, TxnId};
 
+pub use self::held::{extract, written_length};
+pub use self::missed_writes::DataSurvivor;
 pub use self::patch::{Edits, Extract, Patch};
 pub use self::paths::Paths;
-pub use self::repair::{Draft, RepairContext, Repairs, repair, repair_labelled, repair_with};
+pub use self::repair::{
+    Draft, RepairContext, Repairs, Warnings, repair, repair_labelled, repair_with,
+};
 pub use self::resealed::{ResealedLayouts, is_resealed_shard, resealed_layout};
 pub use self::shards::SurvivingShards;
 pub use super::clone::bases::origin;
@@ -122,6 +128,14 @@ pub fn chunk_runs(state: &dyn KvRead, ino: Ino, from: u64, to: u64) -> Result<Ve
 /// If the state cannot be accessed or is corrupt.
 pub fn has_chunk(state: &dyn KvRead, chunk: &ChunkName) -> Result<bool, KvError> {
     Ok(data::chunk(state, chunk)?.is_some_and(|it| it.written))
+}
+
+/// The time of the last entry that a replica has stamped. Data regions stamp theirs from level 8.
+///
+/// # Errors
+/// If the state cannot be accessed or is corrupt.
+pub fn last_entry_time(state: &dyn KvRead) -> Result<Option<Timestamp>, KvError> {
+    record::read(state, "clock", &key::clock())
 }
 
 /// The decided transactions that `places` coordinate.

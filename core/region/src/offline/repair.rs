@@ -21,6 +21,7 @@ use polyfs_schema::request::{ChunkName, Run, Space};
 use polyfs_schema::snapshot::{RegionEra, VolumeEra};
 use polyfs_schema::time::Timestamp;
 
+use super::missed_writes::{self, DataSurvivor};
 use super::{Edits, Extract, Patch, all, chunk_in, content, decode, namespace};
 use crate::{
     bootstrap, data, entry, era, fences, garbage, inode, lost, old, record, runs, session,
@@ -83,6 +84,16 @@ pub struct Repairs {
     pub freed_chunks: u64,
 }
 
+/// Paths that the operator must see before a repair, beyond those in [`Repairs`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Warnings {
+    /// The files that read a block in [`RepairContext::salvageable`].
+    pub salvageable: Vec<Vec<u8>>,
+    /// The files that changed after the last entry of a data survivor, and so may hold older bytes.
+    pub outdated: Vec<Vec<u8>>,
+}
+
 /// What a repair must know beyond the records of the regions.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -95,6 +106,8 @@ pub struct RepairContext {
     pub lost_blocks: BTreeSet<ChunkName>,
     /// Those of them that `polyfs salvage` may be able to read before the recovery.
     pub salvageable: BTreeSet<ChunkName>,
+    /// The data regions that have a replica but no quorum, by their first place.
+    pub data_survivors: BTreeMap<Place, DataSurvivor>,
 }
 
 impl RepairContext {
@@ -106,6 +119,7 @@ impl RepairContext {
             eras: BTreeMap::new(),
             lost_blocks: BTreeSet::new(),
             salvageable: BTreeSet::new(),
+            data_survivors: BTreeMap::new(),
         }
     }
 
@@ -155,7 +169,7 @@ pub fn repair_labelled(
     Ok(repair_with(drafts, volumes, &context, seed)?.0)
 }
 
-/// As [`repair_labelled`]. It also returns the paths of the files that read a block in [`RepairContext::salvageable`].
+/// As [`repair_labelled`]. It also returns the warnings.
 ///
 /// # Errors
 /// If the state cannot be accessed or is corrupt.
@@ -164,11 +178,11 @@ pub fn repair_with(
     volumes: &[(String, Volume)],
     context: &RepairContext,
     seed: u64,
-) -> Result<(Repairs, Vec<Vec<u8>>), KvError> {
+) -> Result<(Repairs, Warnings), KvError> {
     let (mut repairs, mut decided, mut gaps) = (Repairs::default(), BTreeMap::new(), Vec::new());
     for Draft { region, state } in drafts.iter() {
         decided.extend(super::decisions(state, region.places)?);
-        let clock: Option<Timestamp> = record::read(state, "clock", &key::clock())?;
+        let clock = super::last_entry_time(state)?.filter(|_| region.space == Space::Meta);
         repairs.last_change = repairs.last_change.max(clock.unwrap_or_default());
     }
     for Draft { region, state } in drafts.iter_mut() {
@@ -187,6 +201,7 @@ pub fn repair_with(
     }
     let count = drafts.partition_point(|it| it.region.space == Space::Meta);
     let (meta, data) = drafts.split_at_mut(count);
+    let outdated = missed_writes::mark(meta, data, context)?;
     repairs.freed_chunks = free_unreferenced_chunks(meta, data)?;
     let mut earlier = Vec::new();
     for Draft { state, .. } in meta.iter_mut() {
@@ -213,7 +228,11 @@ pub fn repair_with(
     }
     let paths_of = |files: BTreeSet<Ino>| files.into_iter().map(|ino| paths.of(ino));
     repairs.incomplete.extend(paths_of(damaged.incomplete));
-    Ok((repairs, paths_of(damaged.salvageable).collect()))
+    let warnings = Warnings {
+        salvageable: paths_of(damaged.salvageable).collect(),
+        outdated: paths_of(outdated).collect(),
+    };
+    Ok((repairs, warnings))
 }
 
 /// Divides the directories of a replica that has missed a split, and so covers more than `kept`, as that split did.

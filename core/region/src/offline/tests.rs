@@ -1,6 +1,7 @@
 //! Repairs of regions that were copied at different moments of one history.
 
 mod content;
+mod missed_writes;
 
 use alloc::vec::Vec;
 use alloc::{format, vec};
@@ -49,14 +50,22 @@ fn repaired(regions: &[MemKv]) -> (Vec<MemKv>, Repairs) {
 }
 
 fn repaired_with(regions: &[MemKv], context: &RepairContext) -> (Vec<MemKv>, Repairs) {
-    let extracts: Vec<_> = regions.iter().map(|it| Extract::of(it).unwrap()).collect();
+    let (after, repairs, _) = repaired_with_warnings(regions, context);
+    (after, repairs)
+}
+
+fn repaired_with_warnings(
+    regions: &[MemKv],
+    context: &RepairContext,
+) -> (Vec<MemKv>, Repairs, Warnings) {
+    let extracts: Vec<_> = regions.iter().map(|it| extract(it).unwrap()).collect();
     let drafts = descriptors().into_iter().zip(&extracts);
     let mut drafts: Vec<_> = drafts.map(|(region, it)| Draft::new(region, it)).collect();
     let volume = Volume {
         id: VolumeId(1),
         root: ROOT,
     };
-    let (repairs, _) =
+    let (repairs, warnings) =
         repair_with(&mut drafts, &[("default".into(), volume)], context, SALT.0).unwrap();
     let mut after = regions.to_vec();
     for (state, draft) in after.iter_mut().zip(drafts) {
@@ -68,7 +77,7 @@ fn repaired_with(regions: &[MemKv], context: &RepairContext) -> (Vec<MemKv>, Rep
         }
     }
     assert_eq!(audit::meta(&[&after[0], &after[1], &after[2]]), Ok(vec![]));
-    (after, repairs)
+    (after, repairs, warnings)
 }
 
 fn empty() -> Vec<MemKv> {

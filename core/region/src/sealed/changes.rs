@@ -173,6 +173,7 @@ pub(crate) fn sweep(state: &mut dyn Kv, cursor: &[u8]) -> Result<Option<Vec<u8>>
             && !planted!("blocks_not_swept")
         {
             records::remove(state, *chunk)?;
+            crate::lost::release(state, chunk)?;
         }
     }
     Ok(batch

@@ -56,7 +56,7 @@ pub fn candidates(
             continue;
         }
         // Unsealing reads the whole block, which fails if any of it is lost.
-        if crate::lost::is_placeholder(&chunk) {
+        if crate::lost::is_affected(state, &chunk)? {
             continue;
         }
         // Shards store holes as zeros. Below two thirds, 2+2 takes more space than three replicas.

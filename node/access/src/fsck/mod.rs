@@ -411,8 +411,8 @@ impl<'a, R: Runtime> Auditor<'a, R> {
             let len = census.length_of(&chunk);
             match self.reader.probe_origin(chunk, origin, len).await? {
                 // A longer file may need more of it.
-                Some(Ok(())) if lost::is_placeholder(&source.1) => {}
-                Some(Ok(())) => {
+                Some(Ok(false)) => {}
+                Some(Ok(true)) => {
                     present.insert(source);
                 }
                 None => {
@@ -446,8 +446,13 @@ impl<'a, R: Runtime> Auditor<'a, R> {
                 continue;
             }
             let mut state = self.reader.verify(&[*chunk]).await?[0];
-            if state == Some(ChunkState::Whole) && lost::is_placeholder(chunk) {
-                let probe = self.reader.probe_placeholder(*chunk, map.length_of(chunk));
+            // The lost bytes of either kind of chunk may all lie beyond the end of the file.
+            let doubtful = match lost::is_placeholder(chunk) {
+                true => ChunkState::Whole,
+                false => ChunkState::Absent,
+            };
+            if state == Some(doubtful) {
+                let probe = self.reader.probe_live(*chunk, map.length_of(chunk));
                 state = probe.await?.map(|found| match found {
                     Ok(()) => ChunkState::Whole,
                     Err(_) => ChunkState::Absent,

@@ -186,7 +186,10 @@ impl<R: Runtime> Reader<R> {
             let request = Request { header, body };
             let asked = self.access.request_once(target, request, PAGE_DEADLINE);
             match asked.await {
-                Some((Reply::Answer(Answer::Refused(refusal)), _)) => {
+                // No retry gets a probe past a fence.
+                Some((Reply::Answer(Answer::Refused(refusal)), _))
+                    if refusal != Refusal::Fenced =>
+                {
                     self.heed(at, refusal).await?;
                 }
                 Some((Reply::Answer(answer), _)) => return Ok((answer, places)),
@@ -403,30 +406,32 @@ impl<R: Runtime> Reader<R> {
     }
 
     /// Checks that the first `len` bytes of a chunk exist at a snapshot, for the file that has it as `chunk`. `None` in a
-    /// skipped region.
+    /// skipped region. `Ok(true)` means that the rest of the chunk exists too.
     pub(super) async fn probe_origin(
         &mut self,
         chunk: ChunkName,
         origin: Origin,
         len: u32,
-    ) -> Result<Option<Result<(), FsError>>, FsckError> {
+    ) -> Result<Option<Result<bool, FsError>>, FsckError> {
         let borrower = Borrower {
             ino: chunk.ino,
             at: None,
         };
         let source = origin.chunk(chunk.number);
-        // Any other chunk exists as a whole or not at all.
-        let len = if lost::is_placeholder(&source) {
-            len
-        } else {
-            0
-        };
-        let query = origin.read(borrower, chunk.number, 0, len);
-        self.probe(source.place(), query).await
+        let read = |len| origin.read(borrower, chunk.number, 0, len);
+        // An empty read of any other chunk fails if a part of it is lost, which may lie beyond `len`.
+        if !lost::is_placeholder(&source) {
+            let found = self.probe(source.place(), read(0)).await?;
+            if len == 0 || found != Some(Err(FsError::Io)) {
+                return Ok(found.map(|it| it.map(|()| true)));
+            }
+        }
+        let found = self.probe(source.place(), read(len)).await?;
+        Ok(found.map(|it| it.map(|()| false)))
     }
 
-    /// Checks that the first `len` bytes of a placeholder were rewritten. `None` in a skipped region.
-    pub(super) async fn probe_placeholder(
+    /// Checks that the first `len` bytes of a chunk are not lost. `None` in a skipped region.
+    pub(super) async fn probe_live(
         &mut self,
         chunk: ChunkName,
         len: u32,
@@ -451,6 +456,8 @@ impl<R: Runtime> Reader<R> {
         match self.ask_or_skip(Space::Data, place, body).await?.0 {
             None => Ok(None),
             Some(Answer::Data(result)) => Ok(Some(result.map(drop))),
+            // A chunk with lost ranges ignores its fence here, so this one is absent altogether.
+            Some(Answer::Refused(Refusal::Fenced)) => Ok(Some(Err(FsError::Io))),
             Some(other) => Err(FsckError::Unexpected(format!("{other:?}"))),
         }
     }

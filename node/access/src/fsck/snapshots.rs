@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use polyfs_net::runtime::Runtime;
 use polyfs_region::audit::{self, Census, Finding};
-use polyfs_region::lost;
 use polyfs_schema::error::FsError;
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::snapshot::{SnapshotError, SnapshotReply, SnapshotRequest, VolumeEra};
@@ -101,7 +100,7 @@ async fn missing_chunks<R: Runtime>(
         }
         let len = census.length_of(&chunk);
         match reader.probe_origin(chunk, origin, len).await? {
-            Some(Ok(())) if !lost::is_placeholder(&source.1) => {
+            Some(Ok(true)) => {
                 present.origins.insert(source);
             }
             // Any other error means that the snapshot has been removed meanwhile.

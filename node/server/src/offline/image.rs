@@ -230,7 +230,12 @@ impl<K: Disk> Image<K> {
                 master = machines::master_state(&state)?.pieces().collect();
                 replicas.push((summary.clone(), Extract::default()));
             } else {
-                replicas.push((summary.clone(), Extract::of(&state)?));
+                // Only level 8 can mark a part of a chunk as lost.
+                let extract = match self.level >= Level::INTEGRITY {
+                    true => region::offline::extract(&state)?,
+                    false => Extract::of(&state)?,
+                };
+                replicas.push((summary.clone(), extract));
             }
         }
         Ok(Inventory {

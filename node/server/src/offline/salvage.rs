@@ -414,9 +414,14 @@ impl<K: Disk> Walk<'_, K> {
                 if is_stale {
                     gaps.add(whole, STALE);
                 }
-                for (offset, bytes) in parts {
-                    let at = start + offset;
+                let mut parts = parts.into_iter().peekable();
+                while let Some((offset, bytes)) = parts.next() {
+                    let (at, next) = (start + offset, parts.peek().map(|it| it.0));
                     match bytes {
+                        // The padding before a gap is no content. It reads as zeros in the copy, like the gap.
+                        Ok(bytes) if next != Some(offset + bytes.len() as u64) => {
+                            self.write(at, &bytes[..offline::written_length(&bytes)], size)?;
+                        }
                         Ok(bytes) => self.write(at, &bytes, size)?,
                         Err(why) => gaps.add(at..size.min(at + PAGE_BYTES as u64), why),
                     }

@@ -129,6 +129,53 @@ fn lost_bytes_fail_until_each_is_overwritten_or_truncated() {
 }
 
 #[test]
+fn an_append_that_the_data_survivor_missed_fails_and_the_rest_stays_readable() {
+    once(async || {
+        let mut cluster = grown(1, 3).await;
+        let mount = cluster.mount(1).await;
+        mount.write(mount.root, "f", &[7; SIZE as usize]).await;
+        let padded = [[7; 5000], [0; 5000]].concat();
+        mount.write(mount.root, "complete", &padded).await;
+        pause(2).await;
+        cluster.kill(3).await;
+        pause(10).await;
+        let file = File::open(&cluster).await;
+        file.write(SIZE, &[8; SIZE as usize]).await.unwrap();
+        pause(2).await;
+        kill_all(&mut cluster).await;
+        // Node 1 contributes the current metadata, and node 3 the stale data.
+        let survivors = dirs(&cluster, &[1, 3]);
+        let open = |dir: &Arc<SimDir>| Image::open(&**dir, &store_config()).unwrap().inventory();
+        let mut inventories: Vec<_> = survivors.iter().map(|it| open(it).unwrap()).collect();
+        inventories[0]
+            .replicas
+            .retain(|(it, _)| it.region.as_ref().is_none_or(|it| it.space == Space::Meta));
+        let proposal = rebuild::propose(&inventories, &HeldShards::new(), None).unwrap();
+        assert_eq!(proposal.loss.repairs.incomplete, [b"/f"]);
+        assert!(proposal.outdated.contains(&b"/f".to_vec()));
+        rebuild::apply(&survivors, &proposal.plan, &store_config()).unwrap();
+        drop(survivors);
+        restart(&mut cluster, &[1, 3]).await;
+
+        let file = File::open(&cluster).await;
+        let held = Ok(Reply::Data(vec![7; SIZE as usize].into()));
+        assert_eq!(file.mount.read(file.mount.root, "complete").await, padded);
+        file.write(2 * SIZE, b"x").await.unwrap();
+        assert_eq!(file.read(0, SIZE).await, held);
+        for offset in [SIZE, 2 * SIZE - 1] {
+            assert_eq!(file.read(offset, 1).await, Err(FsError::Io));
+        }
+        assert_eq!(findings(&cluster).await, ["chunk-missing"]);
+        file.truncate(SIZE).await;
+        assert_eq!(findings(&cluster).await, [""; 0]);
+        assert_eq!(file.read(0, 2 * SIZE).await, held);
+        file.write(SIZE + 1, b"y").await.unwrap();
+        assert_eq!(file.read(SIZE, 9).await, Ok(Reply::Data("\0y".into())));
+        assert_eq!(findings(&cluster).await, [""; 0]);
+    });
+}
+
+#[test]
 fn an_overwrite_in_place_repairs_a_file() {
     once(async || {
         let cluster = recovered(Level::INTEGRITY).await;

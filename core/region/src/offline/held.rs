@@ -1,0 +1,90 @@
+//! Adds to an extract which bytes of each chunk its replica holds, since reports have no content.
+
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use polyfs_schema::codec;
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::old_pages::PageMask;
+use polyfs_schema::place::Places;
+use polyfs_schema::request::ChunkName;
+
+use super::{Extract, all, chunk_in};
+use crate::sealed;
+
+pub(super) const PAGE: u32 = 4096;
+const _: () = assert!(PAGE as usize == polyfs_schema::limits::PAGE_BYTES);
+
+/// The key kind of these records. They exist only in extracts.
+const KIND: u8 = 0xfe;
+const RECORD_NAME: &str = "held ranges";
+const RECORD_VERSION: u8 = 1;
+
+fn key_of(chunk: &ChunkName) -> Vec<u8> {
+    let mut key = key::chunk(Kind::Chunk, chunk);
+    key[0] = KIND;
+    key
+}
+
+/// How many bytes of some stored pages were certainly written. The zeros at the end of the last may be padding.
+#[must_use]
+pub fn written_length(pages: &[u8]) -> usize {
+    let last_page = pages.iter().rev().take(PAGE as usize - 1);
+    let padding = last_page.take_while(|byte| **byte == 0).count();
+    pages.len() - padding
+}
+
+/// As [`Extract::of`], with the ranges that the replica holds of each chunk that is not full.
+///
+/// # Errors
+/// If the state cannot be accessed or is corrupt.
+pub fn extract(state: &dyn KvRead) -> Result<Extract, KvError> {
+    let mut extract = Extract::of(state)?;
+    let chunks = all(&extract, Kind::Chunk, Places::ALL)?;
+    let chunks = chunks.iter().map(|(key, _)| chunk_in(key));
+    let chunks: Vec<_> = chunks.collect::<Result<_, _>>()?;
+    let mut records = Vec::new();
+    for (index, chunk) in chunks.iter().enumerate() {
+        let Some(pages) = state.stored_pages(chunk)? else {
+            continue;
+        };
+        // This saves a disk read for most chunks of large files.
+        if pages == PageMask::ALL
+            && let Some(next) = chunks.get(index + 1)
+            && (next.ino == chunk.ino && next.number > chunk.number)
+            && super::has_chunk(&extract, next)?
+        {
+            continue;
+        }
+        let mut held = Vec::new();
+        for run in pages.ranges() {
+            let [start, end] = [run.start, run.end].map(|page| u32::from(page) * PAGE);
+            // Reads of a damaged page fail anyway.
+            let last = state.read_chunk(chunk, end - PAGE, PAGE).ok().flatten();
+            let len = last.and_then(|it| u32::try_from(written_length(&it)).ok());
+            held.push((start, end - PAGE + len.unwrap_or(PAGE)));
+        }
+        let value = codec::encode_versioned(RECORD_VERSION, &held);
+        records.push((key_of(chunk), value));
+    }
+    // No stored key sorts after them.
+    extract.0.extend(records);
+    Ok(extract)
+}
+
+/// The sorted ranges that a replica holds of a chunk. `None` if it is full, or the extract does not tell.
+pub(super) fn ranges(
+    state: &dyn KvRead,
+    chunk: &ChunkName,
+) -> Result<Option<Vec<Range<u32>>>, KvError> {
+    if let Some(layout) = sealed::block(state, chunk)?.and_then(|it| it.layout) {
+        return Ok(Some(core::iter::once(0..layout.length).collect()));
+    }
+    let Some(value) = state.get(&key_of(chunk))? else {
+        return Ok(None);
+    };
+    let held: Vec<(u32, u32)> = codec::decode_versioned(RECORD_NAME, RECORD_VERSION, &value)?;
+    let held = held.into_iter().map(|(start, end)| start..end);
+    Ok(Some(held.collect()))
+}
