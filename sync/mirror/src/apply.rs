@@ -1,7 +1,7 @@
 //! Carrying out a plan in batches that share their syncs: stage, sync, journal intents, install, sync, record.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     io,
     time::{Duration, Instant},
 };
@@ -9,14 +9,22 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    Attributes, Error, Event, Hash, Kind, Operation, Side, TreePath,
-    base::{Change, Content, Intent},
-    install::{Installer, Staged},
+    Error, Event, Operation, Side, TreePath,
+    base::{Change, Content, Intent, Record},
+    commit::{commit, verify_trees},
+    copy::{Copy, Prepared, Staged},
+    eviction::{BLOCK_BYTES, Evictable},
+    install::Installer,
     journal::State,
+    links,
+    moves::{self, Origins},
     parallel,
-    pass::{Pass, verify_identity},
+    pass::Pass,
     plan::{Action, Item},
-    planted, transfer,
+    planted,
+    remote::is_full,
+    transfer::LARGE_BYTES,
+    trash::WatchList,
 };
 
 /// A batch starts no transfer after this time, so that files keep appearing over a slow link.
@@ -48,6 +56,17 @@ impl Step<'_> {
         Some(self.item.entries[to.other()]?.size)
     }
 
+    /// The side that it changes.
+    fn side(&self) -> Option<Side> {
+        match self.action {
+            Action::Copy(side)
+            | Action::CreateDir(side)
+            | Action::Remove(side)
+            | Action::Conflict(side) => Some(side),
+            _ => None,
+        }
+    }
+
     fn intent(&self, staged: Option<&Staged>) -> Option<Intent> {
         let (side, content) = match self.action {
             Action::Copy(to) => (
@@ -64,14 +83,26 @@ impl Step<'_> {
     }
 }
 
-/// Files about to be removed, by side, size and hash. A new file with the same content is renamed instead of copied.
-type Reusable<'a> = BTreeMap<(Side, u64), BTreeMap<Hash, Vec<&'a Item>>>;
+/// How far a pass has got in finding space.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// Steps run in parallel, and those that lack space are set aside.
+    First,
+    /// They run one at a time, so that a large file does not take the space of small ones.
+    Retry,
+    /// The trash has nothing left to give.
+    Last,
+}
 
 struct Applier<'a> {
     pass: &'a Pass<'a>,
-    reusable: Mutex<Reusable<'a>>,
+    origins: Origins<'a>,
+    watched: &'a WatchList,
+    phase: Phase,
     /// Directories that could not be created. Their names may belong to links or to other spellings.
     missing_dirs: Mutex<BTreeSet<TreePath>>,
+    /// The paths that failed for lack of space.
+    cramped: Mutex<BTreeSet<TreePath>>,
 }
 
 /// Applies the actions, or only reports them in a dry run.
@@ -80,6 +111,7 @@ pub(crate) fn apply(
     state: &mut State,
     items: &[Item],
     actions: &[Action],
+    watched: &WatchList,
 ) -> Result<(), Error> {
     let mut steps = Vec::new();
     for (item, &action) in items.iter().zip(actions) {
@@ -104,29 +136,42 @@ pub(crate) fn apply(
         steps.iter().for_each(|step| announce(pass, step));
         return Ok(());
     }
-    let applier = Applier {
+    let mut applier = Applier {
         pass,
-        reusable: Mutex::new(reusable(pass, &steps)),
+        origins: moves::find(pass, items, actions),
+        watched,
+        phase: Phase::First,
         missing_dirs: Mutex::default(),
+        cramped: Mutex::default(),
     };
     applier.record_resolved_intents(state, items)?;
-    let mut rest = &steps[..];
-    while !rest.is_empty() {
-        let mut bytes = 0_u64;
-        let batch = rest
-            .iter()
-            .take(pass.options.batch_files)
-            .take_while(|step| {
-                bytes = bytes.saturating_add(step.bytes().unwrap_or(0));
-                bytes <= pass.options.batch_bytes
-            });
-        let length = batch.count().max(1);
-        rest = &rest[applier.run_batch(state, &rest[..length])?..];
+    applier.run(state, &steps)?;
+    // A briefcase reclaims its space between rounds.
+    for side in Side::BOTH
+        .into_iter()
+        .filter(|&side| !pass.trees[side].is_transactional())
+    {
+        applier.retry_cramped(state, side, &steps)?;
     }
-    Ok(())
+    let unlinked = std::mem::take(&mut pass.outcome().unlinked);
+    links::restore(pass, state.base(), &unlinked);
+    commit(pass, state, Vec::new()).and_then(|()| pass.check())
 }
 
 fn announce(pass: &Pass<'_>, step: &Step<'_>) {
+    let (item, may_skip_trash) = (step.item, false);
+    let merge = (step.action == Action::Agree && item.content(Side::Left).is_some())
+        .then(|| {
+            pass.attempt(&item.path, || {
+                Installer {
+                    pass,
+                    item,
+                    may_skip_trash,
+                }
+                .merge()
+            })
+        })
+        .flatten();
     for side in Side::BOTH {
         let operation = match step.action {
             Action::Copy(s) if s == side => Operation::Copy,
@@ -134,8 +179,9 @@ fn announce(pass: &Pass<'_>, step: &Step<'_>) {
             Action::Remove(s) if s == side => Operation::Remove,
             Action::Conflict(s) if s == side => Operation::Conflict,
             Action::Agree
-                if step.item.attribute_changes(side, pass.options.two_way)
-                    != Attributes::default() =>
+                if merge
+                    .as_ref()
+                    .is_some_and(|it| it.wanted(side) != it.now[side]) =>
             {
                 Operation::SetAttributes
             }
@@ -157,31 +203,156 @@ fn announce(pass: &Pass<'_>, step: &Step<'_>) {
     }
 }
 
-fn reusable<'a>(pass: &Pass<'_>, steps: &[Step<'a>]) -> Reusable<'a> {
-    let mut files = Reusable::new();
-    for step in steps {
-        if let Action::Remove(side) = step.action
-            && let Some(Content {
-                kind: Kind::File,
-                size,
-                hash,
-            }) = step.item.content(side)
-            && step.item.is_unchanged(side)
-            && size > pass.options.segment_bytes / 256
-            && !pass.trees[side.other()].capabilities.slow_reads
-        {
-            files
-                .entry((side, size))
-                .or_default()
-                .entry(hash)
-                .or_default()
-                .push(step.item);
+impl<'a> Applier<'a> {
+    fn run(&self, state: &mut State, mut rest: &[Step<'_>]) -> Result<(), Error> {
+        let options = self.pass.options;
+        while !rest.is_empty() {
+            let mut bytes = 0_u64;
+            let batch = rest.iter().take(options.batch_files).take_while(|step| {
+                bytes = bytes.saturating_add(step.bytes().unwrap_or(0));
+                bytes <= options.batch_bytes
+            });
+            let length = batch.count().max(1);
+            rest = &rest[self.run_batch(state, &rest[..length])?..];
+        }
+        Ok(())
+    }
+
+    /// Repeats the steps that lacked space on one side, smallest first, and evicts trash for those that can then fit.
+    fn retry_cramped(
+        &mut self,
+        state: &mut State,
+        side: Side,
+        steps: &[Step<'_>],
+    ) -> Result<(), Error> {
+        let (pass, tree) = (self.pass, &self.pass.trees[side]);
+        let needed = |step: &Step<'_>| {
+            self.copy(step)
+                .map_or(0, |it| it.data_bytes())
+                .max(BLOCK_BYTES)
+        };
+        let is_cramped = |step: &&Step<'_>| {
+            step.side() == Some(side) && self.cramped.lock().contains(&step.item.path)
+        };
+        let mut waiting = Vec::from_iter(
+            steps
+                .iter()
+                .filter(is_cramped)
+                .map(|step| (needed(step), *step)),
+        );
+        if waiting.is_empty() {
+            return Ok(());
+        }
+        waiting.sort_by_key(|(bytes, _)| *bytes);
+        let mut trash = self.evictable(side)?;
+        // Some quotas do not show as free space, so each failure doubles what is evicted.
+        let mut least = 0;
+        while !waiting.is_empty() {
+            let space = tree.remote.space().ok().flatten();
+            let available = space.map(|it| it.available_bytes);
+            let budget = available.map_or(u64::MAX, |it| it.saturating_add(trash.bytes()));
+            let mut total = 0_u64;
+            let fitting = waiting.iter().take_while(|(bytes, _)| {
+                let fits = total.saturating_add(*bytes) <= budget;
+                total = total.saturating_add(if fits { *bytes } else { 0 });
+                fits
+            });
+            let count = fitting.count();
+            if count == 0 {
+                // Zeros or compression may still let a file fit. Finding out fills the tree, so each version gets one try.
+                let version = |step: &Step<'_>| Some(step.item.entries[side.other()]?.version);
+                let is_untried = |step: &Step<'_>| {
+                    step.bytes().is_none_or(|size| size <= LARGE_BYTES)
+                        || version(step).is_none_or(|it| {
+                            tree.too_large.lock().insert(step.item.path.clone(), it) != Some(it)
+                        })
+                };
+                waiting.retain(|(_, step)| is_untried(step));
+            }
+            let lacking = available.map_or(0, |it| total.saturating_sub(it));
+            // The control directory needs a few inodes too.
+            let files = space
+                .and_then(|it| it.files)
+                .map_or(0, |(free, _)| (count as u64 + 4).saturating_sub(free));
+            let lacking = lacking.max(trash.bytes_of(files));
+            let is_last = count == 0 || trash.bytes() == 0;
+            if !is_last {
+                trash
+                    .evict(lacking.max(least))
+                    .map_err(Error::Unavailable)?;
+            }
+            self.phase = if is_last { Phase::Last } else { Phase::Retry };
+            let tried =
+                Vec::from_iter(waiting.drain(..if is_last { waiting.len() } else { count }));
+            let paths = BTreeSet::from_iter(tried.iter().map(|(_, step)| &step.item.path));
+            pass.outcome()
+                .report
+                .failed
+                .retain(|it| !paths.contains(&it.path));
+            self.cramped.lock().retain(|it| !paths.contains(it));
+            self.missing_dirs.lock().retain(|it| !paths.contains(it));
+            let mut batch = Vec::from_iter(tried.iter().map(|(_, step)| *step));
+            batch.sort_by_key(Step::rank);
+            // Removals go first here, since they may free what the others need.
+            let (others, removals) =
+                batch.split_at(batch.partition_point(|it| !matches!(it.action, Action::Remove(_))));
+            for steps in [removals, others] {
+                tree.expect_space();
+                self.run(state, steps)?;
+            }
+            let failed = tried
+                .iter()
+                .filter(|(_, step)| !is_last && self.cramped.lock().contains(&step.item.path));
+            let failed = Vec::from_iter(failed.copied());
+            least = failed
+                .first()
+                .map_or(0, |(bytes, _)| (bytes / 4).max(least.saturating_mul(2)));
+            waiting.splice(..0, failed);
+        }
+        Ok(())
+    }
+
+    /// The trash that may go, without the files that users have written there.
+    fn evictable(&self, side: Side) -> Result<Evictable<'a>, Error> {
+        let (pass, tree) = (self.pass, &self.pass.trees[side]);
+        let mut trash = Evictable::list(tree).map_err(Error::Unavailable)?;
+        let mut written = self.watched.written(pass.trees);
+        let displaced = pass.outcome().displaced.clone();
+        written.extend(
+            displaced
+                .into_iter()
+                .filter(|it| it.is_written(pass.trees))
+                .map(|it| it.place),
+        );
+        trash.spare(|place| written.contains(place));
+        if tree.is_volume() && trash.bytes() > 0 {
+            // A volume credits the space of failed transfers about that late.
+            std::thread::sleep(pass.options.retry_delay);
+        }
+        Ok(trash)
+    }
+
+    fn copy<'s>(&'s self, step: &Step<'s>) -> Option<Copy<'s>> {
+        let (Action::Copy(to) | Action::CreateDir(to)) = step.action else {
+            return None;
+        };
+        let (pass, item) = (self.pass, step.item);
+        Some(Copy {
+            pass,
+            item,
+            to,
+            origin: self.origins.get(&item.path).copied(),
+        })
+    }
+
+    fn threads(&self) -> usize {
+        if self.phase == Phase::First {
+            self.pass.threads()
+        } else {
+            1
         }
     }
-    files
-}
 
-impl Applier<'_> {
     /// Records the outcome of old intents before new ones replace them.
     fn record_resolved_intents(&self, state: &mut State, items: &[Item]) -> Result<(), Error> {
         let mut changes = Vec::new();
@@ -193,18 +364,22 @@ impl Applier<'_> {
             changes.push(Change::Record(item.path.clone(), item.base));
         }
         if !changes.is_empty() {
-            self.verify_identities(state)?;
+            verify_trees(self.pass, state)?;
         }
-        self.commit(state, changes)
+        commit(self.pass, state, changes)
     }
 
     /// Returns the number of steps that it took on.
     fn run_batch(&self, state: &mut State, steps: &[Step<'_>]) -> Result<usize, Error> {
         let (pass, started) = (self.pass, Instant::now());
-        self.verify_identities(state)?;
+        verify_trees(pass, state)?;
         let proceed = || started.elapsed() < STAGING_TIME;
-        let staged = parallel::map_while(pass.threads(), steps, proceed, |step| {
-            self.attempt(step, || self.stage(step))
+        let staged = parallel::map_while(self.threads(), steps, proceed, |step| {
+            self.attempt(step, || {
+                self.copy(step)
+                    .map(|it| it.prepare(self.phase == Phase::First))
+                    .transpose()
+            })
         });
         pass.check()?;
         let taken = staged.len();
@@ -215,8 +390,9 @@ impl Applier<'_> {
             .collect();
 
         let mut intents = Vec::new();
-        for (step, staged) in &ready {
-            let Some(intent) = step.intent(staged.as_ref()) else {
+        for (step, prepared) in &ready {
+            let staged = prepared.as_ref().and_then(|it| it.staged.as_ref());
+            let Some(intent) = step.intent(staged) else {
                 continue;
             };
             if pass.options.two_way {
@@ -225,7 +401,7 @@ impl Applier<'_> {
             if !pass.trees[intent.side].is_transactional() {
                 intents.push(Change::Intent(step.item.path.clone(), intent));
             }
-            if let Some(renamed) = staged.as_ref().filter(|staged| !staged.path.is_control()) {
+            if let Some(renamed) = staged.filter(|staged| !staged.path.is_control()) {
                 intents.push(Change::Intent(
                     renamed.path.clone(),
                     Intent {
@@ -235,24 +411,18 @@ impl Applier<'_> {
                 ));
             }
         }
-        self.commit(state, intents)?;
+        commit(pass, state, intents)?;
 
         // Where `NoReplace` is a lookup and a rename, two spellings of one name must not race.
         let threads = if pass.trees.iter().any(|tree| tree.folds_case()) {
             1
         } else {
-            pass.threads()
+            self.threads()
         };
         let mut changes = Vec::new();
         for group in ready.chunk_by(|a, b| a.0.rank() == b.0.rank()) {
-            let records = parallel::map(threads, group, |(step, staged)| {
-                self.attempt(step, || {
-                    Installer {
-                        pass,
-                        item: step.item,
-                    }
-                    .run(step.action, staged.as_ref())
-                })
+            let records = parallel::map(threads, group, |(step, prepared)| {
+                self.attempt(step, || self.install(step, prepared.as_ref()))
             });
             for ((Step { item, action }, _), record) in group.iter().zip(records) {
                 let Some(record) =
@@ -274,20 +444,31 @@ impl Applier<'_> {
                 changes.push(Change::Record(item.path.clone(), record));
             }
         }
-        let committed = self.commit(state, changes);
+        let committed = commit(pass, state, changes);
         pass.check().and(committed).map(|()| taken)
     }
 
     /// Runs work for a step, unless its directory is missing.
     fn attempt<T>(&self, step: &Step<'_>, work: impl FnOnce() -> io::Result<T>) -> Option<T> {
         let path = &step.item.path;
-        let orphaned = path
+        let result = match path
             .parent()
-            .is_some_and(|dir| self.missing_dirs.lock().contains(&dir));
-        let result = if orphaned {
-            None
-        } else {
-            self.pass.attempt(path, work)
+            .filter(|dir| self.missing_dirs.lock().contains(dir))
+        {
+            Some(dir) => {
+                let mut cramped = self.cramped.lock();
+                if cramped.contains(&dir) {
+                    cramped.insert(path.clone());
+                }
+                None
+            }
+            None => self.pass.attempt(path, || {
+                work().inspect_err(|error| {
+                    if self.lacks_space(step, error) {
+                        self.cramped.lock().insert(path.clone());
+                    }
+                })
+            }),
         };
         if result.is_none() && matches!(step.action, Action::CreateDir(_)) {
             self.missing_dirs.lock().insert(path.clone());
@@ -295,43 +476,33 @@ impl Applier<'_> {
         result
     }
 
-    fn stage(&self, step: &Step<'_>) -> io::Result<Option<Staged>> {
-        let (Action::Copy(to) | Action::CreateDir(to)) = step.action else {
-            return Ok(None);
+    /// SFTP has one error for most causes, so the free space decides there.
+    fn lacks_space(&self, step: &Step<'_>, error: &io::Error) -> bool {
+        let is_low = |side: Side| {
+            let needed = step.bytes().unwrap_or(0).saturating_add(LARGE_BYTES);
+            self.pass.trees[side]
+                .available_bytes()
+                .is_some_and(|it| it < needed)
         };
-        let (pass, item) = (self.pass, step.item);
-        let installer = Installer { pass, item };
-        installer.check_collision(to)?;
-        if item.is_dir(to.other()) || !pass.trees[to].is_staged() {
-            return Ok(None);
+        let is_vague = |side: Side| {
+            self.pass.trees[side].capabilities.slow_reads && error.kind() == io::ErrorKind::Other
+        };
+        is_full(error)
+            || step
+                .side()
+                .is_some_and(|side| is_vague(side) && is_low(side))
+    }
+
+    fn install(&self, step: &Step<'_>, prepared: Option<&Prepared>) -> io::Result<Option<Record>> {
+        let installer = Installer {
+            pass: self.pass,
+            item: step.item,
+            may_skip_trash: self.phase == Phase::Last,
+        };
+        match self.copy(step).zip(prepared) {
+            Some((copy, prepared)) => installer.finish(&copy, prepared).map(Some),
+            None => installer.run(step.action),
         }
-        let transfer = installer.transfer(to);
-        let (source, key) = (transfer.source, (to, transfer.source.size));
-        if source.kind == Kind::File
-            && item.entries[to].is_none()
-            && self.reusable.lock().contains_key(&key)
-        {
-            let hash = source
-                .hash
-                .map_or_else(|| transfer::hash(pass, to.other(), &item.path, source), Ok)?;
-            let old = self
-                .reusable
-                .lock()
-                .get_mut(&key)
-                .and_then(|files| files.get_mut(&hash)?.pop());
-            if let Some(old) = old
-                && let Some(entry) = old.entries[to]
-            {
-                pass.observer.event(Event::Transferred(entry.size));
-                return Ok(Some(Staged {
-                    path: old.path.clone(),
-                    entry,
-                }));
-            }
-        }
-        transfer
-            .stage()
-            .map(|(path, entry)| Some(Staged { path, entry }))
     }
 
     /// If a side lost a recorded version in a power failure, that would look like a user's change.
@@ -340,20 +511,5 @@ impl Applier<'_> {
         if self.pass.options.two_way {
             self.pass.trees[Side::Left].mark_unsynced(path);
         }
-    }
-
-    fn verify_identities(&self, state: &State) -> Result<(), Error> {
-        Side::BOTH
-            .into_iter()
-            .try_for_each(|side| verify_identity(&self.pass.trees[side], side, state.base()))
-    }
-
-    fn commit(&self, state: &mut State, changes: Vec<Change>) -> Result<(), Error> {
-        self.pass
-            .trees
-            .iter()
-            .try_for_each(|tree| tree.sync())
-            .map_err(Error::Unavailable)?;
-        state.commit(changes)
     }
 }

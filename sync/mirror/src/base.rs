@@ -46,6 +46,25 @@ pub(crate) struct Observed {
     pub version: Option<Version>,
     /// Kept per side, so that a side that ignores a mode or owner does not send its own back.
     pub attributes: Attributes,
+    /// `None` if they have not been read yet.
+    pub xattrs: Option<Digests>,
+    /// A mount point has hidden the path since, so what is there now may be another file.
+    pub was_covered: bool,
+}
+
+/// Hashes of a path's extended attributes, which are zero if it has none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Digests {
+    pub acls: [u8; 8],
+    pub others: [u8; 8],
+}
+
+/// The counter that a tree had when the base last changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Generation {
+    /// Random, so that the mirrors of one tree count separately.
+    pub series: u64,
+    pub number: u64,
 }
 
 /// The agreed state of one path.
@@ -82,6 +101,11 @@ pub(crate) enum Change {
     Intent(TreePath, Intent),
     /// Sets [`Base::withheld_peak`].
     WithheldPeak(Option<u32>),
+    /// Replaces the path's record, and keeps its intent.
+    Amend(TreePath, Record),
+    Generation(Side, Generation),
+    /// Sets or removes an entry of [`Base::checked_dirs`].
+    Checked(Side, TreePath, Option<Version>),
 }
 
 /// The persistent state of a mirror. With an empty base, equal files are adopted and nothing is deleted.
@@ -92,6 +116,9 @@ pub struct Base {
     intents: BTreeMap<TreePath, Intent>,
     files: usize,
     withheld_peak: Option<u32>,
+    root: Option<Record>,
+    generations: [Option<Generation>; 2],
+    checked_dirs: [BTreeMap<TreePath, Version>; 2],
 }
 
 impl Base {
@@ -130,7 +157,29 @@ impl Base {
         let peak = self
             .withheld_peak
             .map(|files| Change::WithheldPeak(Some(files)));
-        format::encode(identities.chain(records).chain(intents).chain(peak))
+        let root = self
+            .root
+            .map(|it| Change::Record(TreePath::root(), Some(it)));
+        let sides = Side::BOTH.into_iter().flat_map(|side| {
+            let dirs = self.checked_dirs[side].iter();
+            dirs.map(move |(dir, version)| Change::Checked(side, dir.clone(), Some(*version)))
+                .chain(self.generations[side].map(|it| Change::Generation(side, it)))
+        });
+        format::encode(
+            identities
+                .chain(records)
+                .chain(intents)
+                .chain(peak)
+                .chain(root)
+                .chain(sides),
+        )
+    }
+
+    /// Whether two results of [`Self::encode`] have one format version. If not, a journal should store the new one
+    /// whole, so that an older release asks for an upgrade instead of reporting damage.
+    #[must_use]
+    pub fn is_same_format(old: &[u8], new: &[u8]) -> bool {
+        old.get(..format::HEADER_BYTES) == new.get(..format::HEADER_BYTES)
     }
 
     /// Reads the result of [`Self::encode`], followed by any deltas. Returns `InvalidData` for any damage.
@@ -150,6 +199,19 @@ impl Base {
             Change::Intent(path, intent) => {
                 self.intents.insert(path, intent);
             }
+            Change::Generation(side, generation) => self.generations[side] = Some(generation),
+            Change::Checked(side, dir, Some(version)) => {
+                self.checked_dirs[side].insert(dir, version);
+            }
+            Change::Checked(side, dir, None) => {
+                self.checked_dirs[side].remove(&dir);
+            }
+            Change::Amend(path, record) => {
+                let intent = self.intent(&path);
+                self.apply(Change::Record(path.clone(), Some(record)));
+                self.intents.extend(intent.map(|intent| (path, intent)));
+            }
+            Change::Record(path, new) if path.is_root() => self.root = new,
             Change::Record(path, new) => {
                 self.intents.remove(&path);
                 let old = match new {
@@ -170,6 +232,36 @@ impl Base {
 
     pub(crate) fn records(&self) -> &BTreeMap<TreePath, Record> {
         &self.records
+    }
+
+    /// Unlike [`Self::records`], this includes the root.
+    pub(crate) fn record(&self, path: &TreePath) -> Option<&Record> {
+        if path.is_root() {
+            self.root.as_ref()
+        } else {
+            self.records.get(path)
+        }
+    }
+
+    pub(crate) fn generation(&self, side: Side) -> Option<Generation> {
+        self.generations[side]
+    }
+
+    /// The version of each directory with twins when these were last distrusted.
+    pub(crate) fn checked_dirs(&self, side: Side) -> &BTreeMap<TreePath, Version> {
+        &self.checked_dirs[side]
+    }
+
+    /// The changes that note a mount point at `top`.
+    pub(crate) fn cover(&self, side: Side, top: &TreePath) -> Vec<Change> {
+        let below = self.records.range(top.clone()..top.subtree_end());
+        below
+            .filter(|(_, record)| !record.sides[side].was_covered)
+            .map(|(path, &(mut record))| {
+                record.sides[side].was_covered = true;
+                Change::Amend(path.clone(), record)
+            })
+            .collect()
     }
 
     pub(crate) fn intent(&self, path: &TreePath) -> Option<Intent> {

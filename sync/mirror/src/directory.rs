@@ -2,6 +2,9 @@
 //!
 //! Each path is resolved from the root's descriptor one component at a time with `O_NOFOLLOW`, so no link leads outside.
 
+mod mounts;
+mod xattrs;
+
 use std::{
     collections::BTreeSet,
     fs::{self, File, Permissions},
@@ -22,18 +25,20 @@ use nix::{
     libc,
     sys::{
         stat::{self, FileStat, Mode},
-        statfs,
+        statfs, statvfs,
     },
     unistd::{self, UnlinkatFlags},
 };
 use parking_lot::Mutex;
 
 use crate::{
-    Attributes, Capabilities, Entry, Kind, Remote, Rename, Stability, TreePath, Upload, Version,
-    parallel,
-    pass::{changed, unix_time},
+    Attributes, Capabilities, Entry, Inode, Kind, Remote, Rename, Space, Stability, TreePath,
+    Upload, Version, Xattrs, parallel,
+    pass::{changed, covered, is_fatal, unix_time},
+    sparse,
 };
 
+const DIRECTORY_HANDLE: OFlag = OFlag::O_PATH.union(OFlag::O_DIRECTORY);
 const SECOND_NS: i64 = 1_000_000_000;
 /// The coarsest timestamp resolution, which is FAT's.
 const TICK_NS: u64 = 2_000_000_000;
@@ -108,14 +113,34 @@ impl Directory {
 }
 
 impl Root {
-    /// The directory that contains `path`, and the name in it.
+    /// The directory that contains `path`, and the name in it. Fails below a mount point.
     fn locate<'a>(&self, path: &'a TreePath) -> io::Result<(Arc<File>, &'a [u8])> {
         let mut components = path.components();
         let name = components.next_back().unwrap_or(b".");
         let descend = |dir: Arc<File>, name| {
-            open_at(&dir, name, OFlag::O_PATH | OFlag::O_DIRECTORY).map(Arc::new)
+            let child = open_at(&dir, name, DIRECTORY_HANDLE)?;
+            self.check_mount(&child).map(|()| Arc::new(child))
         };
         Ok((components.try_fold(self.dir.clone(), descend)?, name))
+    }
+
+    fn check_mount(&self, dir: &File) -> io::Result<()> {
+        if mounts::differ(&self.dir, dir) {
+            Err(covered())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The names in a directory.
+    fn names(&self, path: &TreePath) -> io::Result<(File, Vec<Vec<u8>>)> {
+        let (dir, mut names) = (self.open(path, OFlag::O_DIRECTORY)?, Vec::new());
+        self.check_mount(&dir)?;
+        for child in Dir::from_fd(dir.try_clone()?.into())? {
+            names.push(child?.file_name().to_bytes().to_vec());
+        }
+        names.retain(|name| name != b"." && name != b"..");
+        Ok((dir, names))
     }
 
     fn open(&self, path: &TreePath, flags: OFlag) -> io::Result<File> {
@@ -133,7 +158,11 @@ impl Root {
             }
             result => result.map_err(name_error)?,
         };
-        Ok(self.describe(&status, i64::try_from(now.as_nanos()).unwrap_or(i64::MAX)))
+        let mut entry = self.describe(&status, i64::try_from(now.as_nanos()).unwrap_or(i64::MAX));
+        if name != b"." && mounts::is_mount_point(dir, name) {
+            entry.kind = Kind::Special;
+        }
+        Ok(entry)
     }
 
     fn describe(&self, status: &FileStat, now_ns: i64) -> Entry {
@@ -199,7 +228,9 @@ impl Root {
             Some(Errno::EACCES) => Ok(unistd::syncfs(&self.dir)?),
             // Links are synced with their directory, and some filesystems cannot sync a directory.
             Some(Errno::ELOOP | Errno::EINVAL | Errno::ENXIO | Errno::EOPNOTSUPP) => Ok(()),
-            _ => if_exists::<()>(Err(error)).map(drop),
+            _ => if_exists::<()>(Err(error))
+                .map(drop)
+                .map_err(|e| io::Error::new(e.kind(), format!("cannot sync {path}: {e}"))),
         }
     }
 }
@@ -262,6 +293,10 @@ fn apply_attributes(file: &File, attributes: Attributes) -> io::Result<()> {
         }
         None => false,
     };
+    if let Some((_, group)) = attributes.owner.filter(|_| !has_owner) {
+        // Otherwise the group's rights would go to the runner's own group.
+        if_permitted(fchown(file, None, Some(group)))?;
+    }
     let Some(mut mode) = attributes.mode else {
         return Ok(());
     };
@@ -295,14 +330,9 @@ fn write_content(file: &File, upload: &Upload, content: &mut dyn Read) -> io::Re
                 file.write_all_at(&[0], position - 1)
             };
         }
-        // Runs of zeros become holes.
-        if count < 1 << 16
-            || buffer[..count]
-                .chunks(4096)
-                .any(|page| *page != [0; 4096][..page.len()])
-        {
-            file.write_all_at(&buffer[..count], position)?;
-            written = position + count as u64;
+        for extent in sparse::extents(position, &buffer[..count]) {
+            written = position + extent.end as u64;
+            file.write_all_at(&buffer[extent.clone()], position + extent.start as u64)?;
         }
         position += count as u64;
         if position - flushed >= BUFFER_BYTES {
@@ -372,14 +402,26 @@ impl Remote for Directory {
 
     fn list(&self, path: &TreePath) -> io::Result<Vec<(Vec<u8>, Entry)>> {
         let root = self.root()?;
-        let dir = root.open(path, OFlag::O_DIRECTORY)?;
-        let mut entries = Vec::new();
-        for child in Dir::from_fd(dir.try_clone()?.into())? {
-            let name = child?.file_name().to_bytes().to_vec();
-            if name != b"."
-                && name != b".."
-                && let Some(entry) = if_exists(root.entry(&dir, &name))?
+        let (dir, names) = root.names(path)?;
+        let (mut entries, mut vanished) = (Vec::new(), BTreeSet::new());
+        let unknown = Entry::new(Kind::Special, 0, Version::default());
+        for name in names {
+            match if_exists(root.entry(&dir, &name)) {
+                Ok(Some(entry)) => entries.push((name, entry)),
+                Ok(None) => drop(vanished.insert(name)),
+                Err(error) if is_fatal(&error) => return Err(error),
+                Err(_) => entries.push((name, unknown)),
+            }
+        }
+        // A name that is still listed was not removed in between.
+        if !vanished.is_empty() {
+            for name in root
+                .names(path)?
+                .1
+                .into_iter()
+                .filter(|it| vanished.contains(it))
             {
+                let entry = root.entry(&dir, &name).unwrap_or(unknown);
                 entries.push((name, entry));
             }
         }
@@ -516,6 +558,52 @@ impl Remote for Directory {
     fn remove_dir(&self, path: &TreePath) -> io::Result<()> {
         let (dir, name) = self.root()?.locate(path)?;
         Ok(unistd::unlinkat(&dir, name, UnlinkatFlags::RemoveDir)?)
+    }
+
+    fn xattrs(&self, path: &TreePath) -> io::Result<Xattrs> {
+        let root = self.root()?;
+        if root.windows {
+            return Ok(Xattrs::new());
+        }
+        xattrs::read(&root.open(path, OFlag::O_RDONLY)?)
+    }
+
+    fn set_xattr(&self, path: &TreePath, name: &[u8], value: Option<&[u8]>) -> io::Result<()> {
+        let root = self.root()?;
+        if root.windows {
+            return Err(ErrorKind::Unsupported.into());
+        }
+        xattrs::set(&root.open(path, OFlag::O_RDONLY)?, name, value)
+    }
+
+    fn inode(&self, path: &TreePath) -> io::Result<Option<Inode>> {
+        let root = self.root()?;
+        let it = root.open(path, OFlag::O_PATH)?.metadata()?;
+        Ok((!root.windows)
+            .then(|| Inode::new(it.ino(), it.nlink(), it.blocks().saturating_mul(512))))
+    }
+
+    fn link(&self, from: &TreePath, to: &TreePath) -> io::Result<()> {
+        let root = self.root()?;
+        let ((from_dir, from), (to_dir, to)) = (root.locate(from)?, root.locate(to)?);
+        Ok(unistd::linkat(
+            &from_dir,
+            from,
+            &to_dir,
+            to,
+            AtFlags::empty(),
+        )?)
+    }
+
+    fn space(&self) -> io::Result<Option<Space>> {
+        let it = statvfs::fstatvfs(&self.root()?.dir)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(it.fragment_size());
+        // Some FUSE filesystems report nothing.
+        Ok((it.blocks() > 0).then(|| Space::new(bytes(it.blocks_available()), bytes(it.blocks()))))
+    }
+
+    fn has_weak_versions(&self) -> bool {
+        self.pinned.lock().as_ref().is_some_and(|root| root.windows)
     }
 
     fn sync(&self, paths: &[TreePath]) -> io::Result<()> {

@@ -3,99 +3,163 @@
 use std::io::{self, ErrorKind};
 
 use crate::{
-    Attributes, Entry, Operation, Rename, Side, Stability, TreePath,
-    base::{Content, Record},
-    pass::{Pass, changed},
+    Entry, Kind, Operation, Rename, Side, Stability, TreePath,
+    access::{Access, Merge},
+    base::{Content, Digests, Observed, Record},
+    copy::{Copy, Prepared, Staged},
+    pass::{Pass, Unlinked, changed, covered, is_fatal},
     plan::{self, Action, Item},
     planted,
-    transfer::Transfer,
+    remote::is_full,
+    removed_dirs,
     trash::{self, Category, Displaced},
 };
-
-/// A complete file on the receiving side, ready to be renamed into place.
-pub(crate) struct Staged {
-    /// A temporary file, or the old path of a renamed file.
-    pub path: TreePath,
-    /// Its entry, with the hash.
-    pub entry: Entry,
-}
 
 pub(crate) struct Installer<'a> {
     pub pass: &'a Pass<'a>,
     pub item: &'a Item,
+    /// Whether a file is deleted for good if the trash has no space even for its directory.
+    pub may_skip_trash: bool,
 }
 
 impl Installer<'_> {
-    /// Returns the path's new record.
-    pub(crate) fn run(
-        &self,
-        action: Action,
-        staged: Option<&Staged>,
-    ) -> io::Result<Option<Record>> {
+    /// Carries out an action other than a copy. Returns the path's new record.
+    pub(crate) fn run(&self, action: Action) -> io::Result<Option<Record>> {
         match action {
             Action::Agree => self.agree(),
-            Action::CreateDir(to) => self.create_dir(to).map(Some),
-            Action::Copy(to) => self.copy(to, staged).map(Some),
             Action::Remove(side) => self.remove(side).map(|()| None),
             Action::Conflict(side) => {
-                let path = &self.item.path;
-                self.verify(side)?;
+                let (path, entry) = (&self.item.path, self.entry(side));
+                // A growing file would never hold still, and the rename loses nothing.
+                if Some(self.stat(side)?)
+                    .is_none_or(|now| now.kind != entry.kind || now.size <= entry.size)
+                {
+                    self.verify(side)?;
+                }
                 self.pass.revisit(path);
-                trash::keep_as_conflict(self.pass, side, path, self.entry(side), path)
-                    .map(|()| None)
+                trash::keep_as_conflict(self.pass, side, path, entry, path).map(|()| None)
             }
-            Action::None | Action::Foreign | Action::Obstructed => Ok(self.item.base),
+            _ => Ok(self.item.base),
         }
     }
 
-    pub(crate) fn transfer(&self, to: Side) -> Transfer<'_> {
-        let source = self.entry(to.other());
-        let mut attributes = self
+    /// Gives a prepared file or directory its name. Returns the path's new record.
+    pub(crate) fn finish(&self, copy: &Copy<'_>, prepared: &Prepared) -> io::Result<Record> {
+        let (pass, item, to) = (self.pass, self.item, copy.to);
+        let (entry, digests) = self.place(copy, prepared).inspect_err(|error| {
+            if let Some(staged) = prepared
+                .staged
+                .as_ref()
+                .filter(|it| it.path.is_control() && !is_fatal(error))
+            {
+                drop(pass.trees[to].remote.remove_file(&staged.path));
+            }
+        })?;
+        let operation = if entry.is_dir() {
+            Operation::CreateDir
+        } else {
+            Operation::Copy
+        };
+        pass.applied(to, operation, &item.path);
+        let (mut entries, mut xattrs) = ([*copy.source(); 2], [Some(prepared.source.digests()); 2]);
+        (entries[to], xattrs[to]) = (entry, Some(digests));
+        let mut record = self.record(
+            Content::of(&entry).expect("copies are hashed"),
+            entries,
+            xattrs,
+        );
+        if let Some((side, old)) = prepared.outstanding {
+            // Without a version, the next pass reads the extended attributes again.
+            record.sides[side] = Observed {
+                version: None,
+                ..old
+            };
+            pass.revisit(&item.path);
+        }
+        Ok(record)
+    }
+
+    fn place(&self, copy: &Copy<'_>, prepared: &Prepared) -> io::Result<(Entry, Digests)> {
+        let (pass, item, to) = (self.pass, self.item, copy.to);
+        self.check_mount(to.other())?;
+        let (tree, wanted) = (&pass.trees[to], copy.final_access(prepared)?);
+        match &prepared.staged {
+            Some(staged) if staged.path.is_control() => {
+                let written = Entry {
+                    attributes: prepared.wanted.without_acl(),
+                    ..staged.entry
+                };
+                let digests = self.set_access(to, &staged.path, &written, &wanted)?;
+                Ok((self.install(to, staged)?, digests))
+            }
+            Some(moved) => {
+                let entry = self.install(to, moved)?;
+                if entry.kind == Kind::Symlink {
+                    return Ok((entry, Digests::default()));
+                }
+                let digests = self.set_access(to, &item.path, &entry, &wanted)?;
+                Ok((
+                    Entry {
+                        attributes: self.stat(to)?.attributes,
+                        ..entry
+                    },
+                    digests,
+                ))
+            }
+            None if copy.source().is_dir() => {
+                tree.remote.create_dir(&item.path, wanted.without_acl())?;
+                let created = Entry {
+                    attributes: wanted.without_acl(),
+                    ..*copy.source()
+                };
+                let digests = self.set_access(to, &item.path, &created, &wanted)?;
+                Ok((
+                    Some(self.stat(to)?)
+                        .filter(Entry::is_dir)
+                        .ok_or_else(changed)?,
+                    digests,
+                ))
+            }
+            None => {
+                let mut replaces = item.entries[to];
+                if self.must_preserve(to) && !tree.is_transactional() {
+                    self.verify(to)?;
+                    self.displace(to, Category::Preserved, None)?;
+                    replaces = None;
+                }
+                Ok((
+                    copy.transfer(&wanted).write_in_place(replaces)?,
+                    Digests::default(),
+                ))
+            }
+        }
+    }
+
+    /// Gives the path that `entry` describes the `wanted` metadata. Returns the digests of what it then has.
+    fn set_access(
+        &self,
+        side: Side,
+        path: &TreePath,
+        entry: &Entry,
+        wanted: &Access,
+    ) -> io::Result<Digests> {
+        let read = || Access::read(&*self.pass.trees[side].remote, path, entry);
+        let current = read()?;
+        let is_changed = current.change(self.pass, side, path, wanted)?;
+        Ok(if is_changed { read()? } else { current }.digests())
+    }
+
+    /// Fails if a mount point has appeared above the path since the scan, so that what it shows proves nothing.
+    fn check_mount(&self, side: Side) -> io::Result<()> {
+        match self
             .item
-            .copy_attributes(source, to, self.pass.options.two_way);
-        if self.pass.options.restore {
-            attributes = plan::without_set_id(attributes, source.kind);
-        }
-        if to == Side::Left && attributes.owner.is_none() {
-            // Otherwise a mirror that runs as root would create files that the directory's user cannot edit.
-            let remote = &self.pass.trees[to].remote;
-            let dir = self
-                .item
-                .path
-                .ancestors()
-                .find_map(|dir| remote.stat(&dir).ok()?);
-            attributes.owner = dir.and_then(|dir| dir.attributes.owner);
-        }
-        Transfer {
-            pass: self.pass,
-            to,
-            path: &self.item.path,
-            source,
-            attributes,
-        }
-    }
-
-    /// Fails if a new name is taken by another spelling.
-    pub(crate) fn check_collision(&self, to: Side) -> io::Result<()> {
-        let (tree, path) = (&self.pass.trees[to], &self.item.path);
-        if !tree.folds_case()
-            || self.item.entries[to].is_some()
-            || tree.remote.stat(path)?.is_none()
+            .path
+            .parent()
+            .filter(|dir| !dir.is_root() && !planted!("mirror_enters_mount_points"))
         {
-            return Ok(());
+            Some(dir) if self.pass.trees[side].remote.is_on_other_mount(&dir)? => Err(covered()),
+            _ => Ok(()),
         }
-        if tree
-            .remote
-            .list(&path.parent().unwrap_or_default())?
-            .iter()
-            .any(|(name, _)| name == path.name())
-        {
-            return Err(changed());
-        }
-        Err(io::Error::new(
-            ErrorKind::InvalidFilename,
-            "the name collides with another, because the other side ignores case; rename one of them",
-        ))
     }
 
     fn entry(&self, side: Side) -> &Entry {
@@ -119,8 +183,19 @@ impl Installer<'_> {
         }
     }
 
-    fn record(&self, content: Content, entries: [Entry; 2]) -> Record {
-        let record = plan::record(content, entries, self.item.base, self.pass.options.two_way);
+    fn record(
+        &self,
+        content: Content,
+        entries: [Entry; 2],
+        xattrs: [Option<Digests>; 2],
+    ) -> Record {
+        let record = plan::record(
+            content,
+            entries,
+            xattrs,
+            self.item.base,
+            self.pass.options.two_way,
+        );
         let unsettled = |side: Side| {
             record.sides[side].version.is_none() && entries[side].stability == Stability::Recent
         };
@@ -130,40 +205,47 @@ impl Installer<'_> {
         record
     }
 
-    fn record_copy(&self, to: Side, copy: Entry) -> Record {
-        let mut entries = [*self.entry(to.other()); 2];
-        entries[to] = copy;
-        self.record(Content::of(&copy).expect("copies are hashed"), entries)
+    /// The metadata of a path that both sides have with the same content.
+    pub(crate) fn merge(&self) -> io::Result<Merge> {
+        let read = |side: Side| {
+            Access::read(
+                &*self.pass.trees[side].remote,
+                &self.item.path,
+                self.entry(side),
+            )
+        };
+        let right = read(Side::Right)?;
+        let left = if self.pass.options.restore {
+            right.clone()
+        } else {
+            read(Side::Left)?
+        };
+        let old = self.item.base.map(|base| base.sides).unwrap_or_default();
+        Ok(Merge::new(
+            [left, right],
+            old,
+            self.entry(Side::Left).kind,
+            self.pass.options.two_way,
+        ))
     }
 
     fn agree(&self) -> io::Result<Option<Record>> {
         let Some(content) = self.item.content(Side::Left) else {
             return Ok(None);
         };
+        let (pass, path, merge) = (self.pass, &self.item.path, self.merge()?);
         let mut entries = Side::BOTH.map(|side| *self.entry(side));
+        let mut xattrs = merge.now.each_ref().map(|it| Some(it.digests()));
         for side in Side::BOTH {
-            let changes = self.item.attribute_changes(side, self.pass.options.two_way);
-            if changes != Attributes::default() {
-                let tree = &self.pass.trees[side];
-                tree.remote.set_attributes(&self.item.path, changes)?;
-                tree.mark_unsynced(&self.item.path);
-                entries[side].attributes = self.stat(side)?.attributes;
-                self.pass
-                    .applied(side, Operation::SetAttributes, &self.item.path);
+            let (tree, wanted) = (&pass.trees[side], merge.wanted(side));
+            if wanted != merge.now[side] && merge.now[side].change(pass, side, path, &wanted)? {
+                tree.mark_unsynced(path);
+                let now = Access::read(&*tree.remote, path, &self.stat(side)?)?;
+                (entries[side].attributes, xattrs[side]) = (now.attributes, Some(now.digests()));
+                pass.applied(side, Operation::SetAttributes, path);
             }
         }
-        Ok(Some(self.record(content, entries)))
-    }
-
-    fn create_dir(&self, to: Side) -> io::Result<Record> {
-        self.pass.trees[to]
-            .remote
-            .create_dir(&self.item.path, self.transfer(to).attributes)?;
-        let created = Some(self.stat(to)?)
-            .filter(Entry::is_dir)
-            .ok_or_else(changed)?;
-        self.pass.applied(to, Operation::CreateDir, &self.item.path);
-        Ok(self.record_copy(to, created))
+        Ok(Some(self.record(content, entries, xattrs)))
     }
 
     /// Whether a one-way mirror is about to displace a file that it did not write.
@@ -172,50 +254,62 @@ impl Installer<'_> {
         foreign && !self.pass.options.two_way && !planted!("mirror_destroys_foreign_file")
     }
 
-    fn copy(&self, to: Side, staged: Option<&Staged>) -> io::Result<Record> {
-        let (pass, item) = (self.pass, self.item);
-        let copy = match staged {
-            Some(staged) => self.install(to, staged).inspect_err(|error| {
-                if staged.path.is_control() && !crate::pass::is_fatal(error) {
-                    drop(pass.trees[to].remote.remove_file(&staged.path));
-                }
-            })?,
-            None if self.must_preserve(to) && !pass.trees[to].is_transactional() => {
-                self.verify(to)?;
-                self.displace(to, Category::Preserved, None)?;
-                self.transfer(to).write_in_place(None)?
-            }
-            None => self.transfer(to).write_in_place(item.entries[to])?,
+    /// Whether a file that is about to be renamed is unchanged. Renaming one of its other names changes its version.
+    fn is_intact(&self, side: Side, old: &Staged) -> io::Result<bool> {
+        let (tree, entry) = (&self.pass.trees[side], old.entry);
+        let is_same = |now: Entry| {
+            (now.kind, now.size, now.mtime_ns) == (entry.kind, entry.size, entry.mtime_ns)
         };
-        pass.applied(to, Operation::Copy, &item.path);
-        let mut record = self.record_copy(to, copy);
-        // The receiver's own attribute change must still travel the other way.
-        if let Some(base) = item.base
-            && item.attribute_changes(to.other(), pass.options.two_way) != Attributes::default()
+        Ok(tree.still_has(&old.path, &entry)?
+            || (tree.remote.stat(&old.path)?.is_some_and(is_same)
+                && tree.remote.inode(&old.path)?.is_some_and(|it| it.links > 1)))
+    }
+
+    /// Replaces a file in a two-way mirror, and notes if it has other names.
+    fn replace(&self, to: Side, staged: &Staged) -> io::Result<()> {
+        let path = &self.item.path;
+        // A target's hard links may stand for nothing but equal content.
+        let inode = if to == Side::Left {
+            self.pass.trees[to].remote.inode(path)?
+        } else {
+            None
+        };
+        self.displace(to, Category::Replaced, Some(&staged.path))?;
+        if let (Some(inode), Some(old), Some(new)) = (
+            inode.filter(|it| it.links > 1),
+            self.item.content(to),
+            Content::of(&staged.entry),
+        ) && (old.kind, new.kind) == (Kind::File, Kind::File)
         {
-            record.sides[to].attributes = base.sides[to].attributes;
-            pass.revisit(&item.path);
+            self.pass.outcome().unlinked.push(Unlinked {
+                path: path.clone(),
+                inode: inode.number,
+                old,
+                new,
+            });
         }
-        Ok(record)
+        Ok(())
     }
 
     fn install(&self, to: Side, staged: &Staged) -> io::Result<Entry> {
         let (tree, path) = (&self.pass.trees[to], &self.item.path);
         if self.item.entries[to].is_none() {
-            if !staged.path.is_control() && !tree.still_has(&staged.path, &staged.entry)? {
+            if !staged.path.is_control() && !self.is_intact(to, staged)? {
                 return Err(changed());
             }
-            tree.remote.rename(&staged.path, path, Rename::NoReplace)?;
-            if !staged.path.is_control() {
-                tree.remote
-                    .set_attributes(path, self.transfer(to).attributes)?;
-            }
+            tree.remote
+                .rename(&staged.path, path, Rename::NoReplace)
+                .inspect_err(|_| {
+                    if !staged.path.is_control() {
+                        tree.immovable.lock().insert(staged.path.clone());
+                    }
+                })?;
         } else {
             self.verify(to)?;
             if self.must_preserve(to) {
                 self.displace(to, Category::Preserved, Some(&staged.path))?;
             } else if self.pass.options.two_way && !planted!("mirror_discards_displaced") {
-                self.displace(to, Category::Replaced, Some(&staged.path))?;
+                self.replace(to, staged)?;
             } else {
                 tree.remote.rename(&staged.path, path, Rename::Replace)?;
             }
@@ -236,47 +330,36 @@ impl Installer<'_> {
         })
     }
 
-    /// Moves the file to the trash, and `replacement` to its path.
     fn displace(
         &self,
         side: Side,
         category: Category,
         replacement: Option<&TreePath>,
     ) -> io::Result<()> {
-        let (pass, path) = (self.pass, &self.item.path);
-        let (remote, place) = (
-            &pass.trees[side].remote,
-            trash::reserve(pass, side, category, path)?,
-        );
-        let mut installed = Ok(());
-        if let Some(replacement) = replacement {
-            // Exchanging with the temporary name would leave the displaced file where a restart deletes it.
-            remote.rename(replacement, &place, Rename::NoReplace)?;
-            match remote.rename(&place, path, Rename::Exchange) {
-                Err(error) if error.kind() == ErrorKind::Unsupported => {
-                    remote.rename(&place, replacement, Rename::NoReplace)?;
-                    remote.rename(path, &place, Rename::NoReplace)?;
-                    installed = remote.rename(replacement, path, Rename::NoReplace);
+        displace(
+            self.pass,
+            side,
+            &self.item.path,
+            self.entry(side),
+            category,
+            replacement,
+        )
+    }
+
+    /// Notes a target's directory for `--undelete` first. That must not keep a full target from deleting.
+    fn remove_dir(&self, side: Side, entry: &Entry) -> io::Result<()> {
+        let (tree, path) = (&self.pass.trees[side], &self.item.path);
+        if side == Side::Right && !tree.is_transactional() {
+            let access = Access::read(&*tree.remote, path, entry)?;
+            match removed_dirs::write(tree, self.pass.started, path, &access) {
+                Err(error) if is_fatal(&error) => return Err(error),
+                Err(error) => {
+                    tracing::warn!(%error, %path, "cannot note a directory's permissions in the trash")
                 }
-                result => result?,
-            }
-        } else {
-            remote.rename(path, &place, Rename::NoReplace)?;
-        }
-        if category == Category::Preserved {
-            pass.outcome().report.preserved.push(place);
-        } else if pass.options.two_way && pass.trees[side].is_staged() {
-            let mut displaced = Displaced {
-                side,
-                path: path.clone(),
-                place,
-                entry: *self.entry(side),
-            };
-            if pass.attempt(path, || displaced.check(pass)) != Some(false) {
-                pass.outcome().displaced.push(displaced);
+                Ok(()) => {}
             }
         }
-        installed
+        tree.remote.remove_dir(path)
     }
 
     fn remove(&self, side: Side) -> io::Result<()> {
@@ -288,18 +371,18 @@ impl Installer<'_> {
             // A listing can miss a file while an editor replaces it.
             return Err(changed());
         }
+        self.check_mount(side.other())?;
         match tree.remote.stat(path)? {
             None => {}
             Some(now) if now.kind != self.entry(side).kind => return Err(changed()),
-            Some(now) if now.is_dir() => tree.remote.remove_dir(path)?,
+            Some(now) if now.is_dir() => self.remove_dir(side, &now)?,
             Some(now) if now.version != self.entry(side).version => return Err(changed()),
             Some(_) if tree.is_transactional() => tree.remote.remove_file(path)?,
             Some(_) if self.must_preserve(side) => {
                 self.displace(side, Category::Preserved, None)?
             }
             Some(_) => match self.displace(side, Category::Deleted, None) {
-                // A full one-way target has no space even for the trash directory.
-                Err(error) if error.kind() == ErrorKind::StorageFull && !pass.options.two_way => {
+                Err(error) if is_full(&error) && self.may_skip_trash => {
                     tree.remote.remove_file(path)?
                 }
                 result => result?,
@@ -308,4 +391,49 @@ impl Installer<'_> {
         pass.applied(side, Operation::Remove, path);
         Ok(())
     }
+}
+
+/// Moves the file that `entry` describes to the trash, and `replacement` to its path.
+pub(crate) fn displace(
+    pass: &Pass<'_>,
+    side: Side,
+    path: &TreePath,
+    entry: &Entry,
+    category: Category,
+    replacement: Option<&TreePath>,
+) -> io::Result<()> {
+    let (remote, place) = (
+        &pass.trees[side].remote,
+        trash::reserve(pass, side, category, path)?,
+    );
+    let mut installed = Ok(());
+    if let Some(replacement) = replacement {
+        // Exchanging with the temporary name would leave the displaced file where a restart deletes it.
+        remote.rename(replacement, &place, Rename::NoReplace)?;
+        match remote.rename(&place, path, Rename::Exchange) {
+            Err(error) if error.kind() == ErrorKind::Unsupported => {
+                remote.rename(&place, replacement, Rename::NoReplace)?;
+                remote.rename(path, &place, Rename::NoReplace)?;
+                installed = remote.rename(replacement, path, Rename::NoReplace);
+            }
+            result => result?,
+        }
+    } else {
+        remote.rename(path, &place, Rename::NoReplace)?;
+    }
+    if category == Category::Preserved {
+        pass.outcome().report.preserved.push(place);
+    } else if pass.options.two_way && pass.trees[side].is_staged() {
+        let mut displaced = Displaced {
+            side,
+            path: path.clone(),
+            place,
+            entry: *entry,
+            is_replaced: category == Category::Replaced,
+        };
+        if pass.attempt(path, || displaced.check(pass)) != Some(false) {
+            pass.outcome().displaced.push(displaced);
+        }
+    }
+    installed
 }

@@ -45,6 +45,13 @@ impl State {
         &self.base
     }
 
+    /// Changes the base without storing that, for a dry run.
+    pub(crate) fn assume(&mut self, changes: Vec<Change>) {
+        changes
+            .into_iter()
+            .for_each(|change| self.base.apply(change));
+    }
+
     pub(crate) fn commit(&mut self, changes: Vec<Change>) -> Result<(), Error> {
         changes
             .iter()
@@ -72,6 +79,8 @@ pub struct FileJournal {
     file: Option<File>,
     length: usize,
     compact_length: usize,
+    /// Whether the file has the newest format version.
+    is_newest: bool,
     _lock: File,
 }
 
@@ -97,6 +106,7 @@ impl FileJournal {
             file: None,
             length: 0,
             compact_length: 0,
+            is_newest: false,
             _lock: lock,
         };
         // Compacting now keeps that cost out of the first change's latency.
@@ -129,8 +139,13 @@ impl FileJournal {
         fs::rename(&temporary, &self.path)?;
         File::open(self.path.parent().unwrap_or(&self.path))?.sync_all()?;
         (self.file, self.length, self.compact_length) = (Some(file), bytes.len(), bytes.len());
+        self.is_newest = is_newest(&bytes);
         Ok(())
     }
+}
+
+fn is_newest(encoded: &[u8]) -> bool {
+    !Base::is_same_format(encoded, &Base::default().encode())
 }
 
 fn create(path: &Path) -> io::Result<File> {
@@ -145,7 +160,8 @@ fn create(path: &Path) -> io::Result<File> {
 impl Journal for FileJournal {
     fn commit(&mut self, base: &Base, delta: &[u8]) -> io::Result<()> {
         self.length += delta.len();
-        match self.file.take() {
+        let needs_upgrade = !self.is_newest && is_newest(&base.encode());
+        match self.file.take().filter(|_| !needs_upgrade) {
             Some(mut file) if self.length < COMPACTION_FACTOR * self.compact_length + (1 << 20) => {
                 file.write_all(delta)?;
                 file.sync_data()?;

@@ -1,7 +1,7 @@
 //! The context of one scan, plan and apply, shared by its threads.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io::{self, ErrorKind},
     time::{Duration, SystemTime},
 };
@@ -9,8 +9,8 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
-    Base, Error, Event, Observer, Operation, Options, Problem, Report, Side, TreePath, identity,
-    planted, printable, trash::Displaced, tree::Tree,
+    Base, Error, Event, Observer, Operation, Options, Problem, Report, Side, TreePath,
+    base::Content, identity, planted, printable, trash::Displaced, tree::Tree,
 };
 
 /// The error for a path that changed after it was examined.
@@ -24,6 +24,14 @@ pub(crate) fn changed() -> io::Error {
 /// Whether an error ends the round.
 pub(crate) fn is_fatal(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotConnected | ErrorKind::TimedOut)
+}
+
+/// The error for a path that a mount point hides. The retry finds the mount point.
+pub(crate) fn covered() -> io::Error {
+    io::Error::new(
+        ErrorKind::ResourceBusy,
+        "another filesystem is mounted there",
+    )
 }
 
 pub(crate) fn unix_time() -> Duration {
@@ -41,17 +49,34 @@ pub(crate) fn verify_identity(tree: &Tree, side: Side, base: &Base) -> Result<()
     }
 }
 
+/// A file on the left that was replaced while it had other names.
+pub(crate) struct Unlinked {
+    pub path: TreePath,
+    /// The inode number of the old file, which is in the trash.
+    pub inode: u64,
+    pub old: Content,
+    pub new: Content,
+}
+
 /// What the passes of a round have found so far.
 #[derive(Default)]
 pub(crate) struct Outcome {
     pub report: Report,
     /// Subtrees for the next pass.
     pub again: BTreeSet<TreePath>,
-    /// Subtrees for the next pass if this one frees a name or space.
+    /// Subtrees for the next pass if this one frees a name.
     pub after_removals: Vec<TreePath>,
     /// Files to hash again once their versions have settled.
     pub unsettled: Vec<TreePath>,
     pub displaced: Vec<Displaced>,
+    /// Mount points and special files that the scan has met.
+    pub covered: Vec<(Side, TreePath)>,
+    /// Paths whose errors looked like an outage, with the reasons. The rest of the round leaves them out.
+    pub quarantined: BTreeMap<TreePath, String>,
+    /// Files that were replaced while they had other names.
+    pub unlinked: Vec<Unlinked>,
+    /// Whether a one-way mirror has recorded a change that its target's counter does not cover yet.
+    pub has_outdated_target: bool,
     fatal: Option<io::Error>,
 }
 
@@ -123,7 +148,7 @@ impl<'a> Pass<'a> {
         path: &TreePath,
         work: impl FnOnce() -> io::Result<T>,
     ) -> Option<T> {
-        if self.is_stopping() {
+        if self.is_stopping() || self.outcome().quarantined.contains_key(path) {
             return None;
         }
         work().map_err(|error| self.fail(path, error)).ok()
@@ -133,7 +158,14 @@ impl<'a> Pass<'a> {
         use ErrorKind as E;
         let mut outcome = self.outcome();
         if is_fatal(&error) || path.is_root() {
-            outcome.fatal.get_or_insert(error);
+            if outcome.fatal.is_none() && path.is_root() {
+                outcome.fatal = Some(error);
+            } else if outcome.fatal.is_none() {
+                outcome
+                    .quarantined
+                    .insert(path.clone(), printable(error.to_string().as_bytes()));
+                outcome.fatal = Some(io::Error::new(error.kind(), format!("{path}: {error}")));
+            }
             return;
         }
         let problem = Problem {
@@ -147,9 +179,7 @@ impl<'a> Pass<'a> {
             _ => outcome.report.failed.push(problem),
         }
         match error.kind() {
-            E::InvalidFilename | E::StorageFull | E::QuotaExceeded => {
-                outcome.after_removals.push(path.clone())
-            }
+            E::InvalidFilename => outcome.after_removals.push(path.clone()),
             E::StaleNetworkFileHandle
             | E::NotFound
             | E::AlreadyExists
@@ -160,6 +190,12 @@ impl<'a> Pass<'a> {
             }
             _ => {}
         }
+    }
+
+    /// Records a failure that does not keep the pass from the path.
+    pub(crate) fn report_failure(&self, path: &TreePath, reason: &str) {
+        let (path, reason) = (path.clone(), printable(reason.as_bytes()));
+        self.outcome().report.failed.push(Problem { path, reason });
     }
 
     /// Counts and announces a change.

@@ -22,6 +22,12 @@ impl Selection {
         }
     }
 
+    pub(crate) fn extend(&mut self, other: &Self) {
+        for (path, &recursive) in &other.0 {
+            *self.0.entry(path.clone()).or_default() |= recursive;
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    Attributes, Entry, Hash, Kind, Side, Stability, TreePath,
-    base::{Content, Intent, Observed, Record},
+    Entry, Hash, Side, Stability, TreePath,
+    base::{Content, Digests, Intent, Observed, Record},
     planted,
 };
 
@@ -16,6 +16,8 @@ pub(crate) struct Item {
     pub entries: [Option<Entry>; 2],
     /// The path could not be examined or cannot be carried, so it is left alone.
     pub blocked: bool,
+    /// The side that lacks the name, but ignores case and has another spelling of it.
+    pub collides: Option<Side>,
 }
 
 /// What to do with an item. A side is the one that changes.
@@ -74,6 +76,7 @@ impl Item {
         sides[intent.side] = Observed {
             version: None,
             attributes: entry.attributes,
+            ..Observed::default()
         };
         sides[intent.side.other()].version = None;
         self.base = match intent.content {
@@ -90,70 +93,13 @@ impl Item {
             _ => self.base,
         };
     }
-
-    /// The attributes that `to` must take from the other side.
-    pub(crate) fn attribute_changes(&self, to: Side, two_way: bool) -> Attributes {
-        let [Some(left), Some(right)] = self.entries else {
-            return Attributes::default();
-        };
-        if left.kind != right.kind || left.kind == Kind::Symlink {
-            return Attributes::default();
-        }
-        let now = [left.attributes, right.attributes];
-        let old = self
-            .base
-            .map(|base| base.sides)
-            .unwrap_or_default()
-            .map(|side| side.attributes);
-        let mode = merge(now.map(|a| a.mode), old.map(|a| a.mode), to, two_way);
-        let owner = merge(now.map(|a| a.owner), old.map(|a| a.owner), to, two_way);
-        restrict(Attributes { mode, owner }, left.kind, to)
-    }
-
-    /// The attributes of a copy of `source` on side `to`.
-    pub(crate) fn copy_attributes(&self, source: &Entry, to: Side, two_way: bool) -> Attributes {
-        let changes = self.attribute_changes(to, two_way);
-        let existing = self.entries[to].filter(|entry| two_way && entry.kind == source.kind);
-        let existing = existing.map(|entry| entry.attributes).unwrap_or_default();
-        let mode = changes.mode.or(existing.mode).or(source.attributes.mode);
-        let owner = changes.owner.or(existing.owner).or(source.attributes.owner);
-        restrict(Attributes { mode, owner }, source.kind, to)
-    }
-}
-
-fn merge<T: Copy + Eq>(
-    now: [Option<T>; 2],
-    old: [Option<T>; 2],
-    to: Side,
-    two_way: bool,
-) -> Option<T> {
-    let changed = Side::BOTH
-        .into_iter()
-        .find(|&side| now[side] != old[side])?;
-    let winner = if two_way { changed } else { Side::Left };
-    now[winner].filter(|_| winner != to && now[winner] != now[to])
-}
-
-/// Write access to a target must not yield a set-ID program in the volume.
-fn restrict(attributes: Attributes, kind: Kind, to: Side) -> Attributes {
-    match to {
-        Side::Left => without_set_id(attributes, kind),
-        Side::Right => attributes,
-    }
-}
-
-pub(crate) fn without_set_id(attributes: Attributes, kind: Kind) -> Attributes {
-    let mask = if kind == Kind::File { 0o1777 } else { 0o7777 };
-    Attributes {
-        mode: attributes.mode.map(|mode| mode & mask),
-        ..attributes
-    }
 }
 
 /// The record for two entries that both hold `content`.
 pub(crate) fn record(
     content: Content,
     entries: [Entry; 2],
+    xattrs: [Option<Digests>; 2],
     old: Option<Record>,
     two_way: bool,
 ) -> Record {
@@ -172,6 +118,8 @@ pub(crate) fn record(
         Observed {
             version: (trusted && !entry.is_dir()).then_some(entry.version),
             attributes: entry.attributes,
+            xattrs: xattrs[side],
+            was_covered: false,
         }
     });
     Record { content, sides }

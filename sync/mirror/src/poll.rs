@@ -7,7 +7,13 @@ use std::{
 };
 
 use crate::{
-    Base, Entry, Hint, Kind, Side, TreeListing, TreePath, parallel, pass::is_fatal, tree::Tree,
+    Base, Entry, Hint, Kind, Side, TreeListing, TreePath,
+    access::Access,
+    listing::{self, Listing},
+    parallel,
+    pass::is_fatal,
+    root,
+    tree::Tree,
 };
 
 /// The result of [`crate::Engine::poll`].
@@ -28,6 +34,10 @@ pub(crate) struct Poller {
 }
 
 impl Poller {
+    pub(crate) fn is_at_start(&self) -> bool {
+        self.queue.is_empty()
+    }
+
     pub(crate) fn poll(
         &mut self,
         tree: &Tree,
@@ -98,7 +108,16 @@ fn compare(
         .cloned()
         .map_or_else(|| tree.remote.list(dir), Ok)?;
     let (mut changed, mut subdirs): (BTreeSet<_>, _) = (base.children(dir).collect(), Vec::new());
-    for (name, entry) in listed {
+    let mut entries = Listing::from_iter(listed);
+    listing::correct(tree, base, dir, &mut entries, &Listing::new())?;
+    if let Some(record) = base
+        .record(dir)
+        .filter(|_| dir.is_root() && tree.is_staged())
+        && root::observe(&root::read(&*tree.remote)?) != record.sides[side]
+    {
+        changed.insert(dir.clone());
+    }
+    for (name, entry) in entries {
         let Some(path) = dir.join(name).ok().filter(|path| !path.is_control()) else {
             continue;
         };
@@ -109,7 +128,12 @@ fn compare(
         let known_dir = entry.is_dir() && record.content.kind == Kind::Directory;
         let same_attributes =
             tree.capabilities.brief_listings || entry.attributes == record.sides[side].attributes;
-        if (known_dir || record.matches(side, &entry)) && same_attributes {
+        let has_same_xattrs = || {
+            let now = Access::read(&*tree.remote, &path, &entry);
+            now.is_ok_and(|now| Some(now.digests()) == record.sides[side].xattrs)
+        };
+        let is_same = record.matches(side, &entry) || (known_dir && has_same_xattrs());
+        if is_same && same_attributes && !record.sides[side].was_covered {
             changed.remove(&path);
         }
         if known_dir {

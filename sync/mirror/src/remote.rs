@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    io::{self, Read},
+    io::{self, ErrorKind, Read},
     time::Duration,
 };
 
@@ -10,6 +10,57 @@ use crate::TreePath;
 
 /// The unkeyed BLAKE3 hash of a file's content or a symbolic link's target.
 pub type Hash = [u8; 32];
+
+/// Extended attributes by name. They include POSIX ACLs, in Linux's format.
+pub type Xattrs = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// How a file is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Inode {
+    /// Equal for the names of one file.
+    pub number: u64,
+    /// The number of those names.
+    pub links: u64,
+    /// The space that it occupies, which excludes holes.
+    pub allocated_bytes: u64,
+}
+
+impl Inode {
+    /// Describes a file.
+    #[must_use]
+    pub fn new(number: u64, links: u64, allocated_bytes: u64) -> Self {
+        Self {
+            number,
+            links,
+            allocated_bytes,
+        }
+    }
+}
+
+/// The capacity of a tree's filesystem or quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Space {
+    /// What the mirror can still write.
+    pub available_bytes: u64,
+    /// The whole capacity.
+    pub total_bytes: u64,
+    /// Under a quota on the number of files: how many more fit, and the quota.
+    pub files: Option<(u64, u64)>,
+}
+
+impl Space {
+    /// Describes a filesystem.
+    #[must_use]
+    pub fn new(available_bytes: u64, total_bytes: u64) -> Self {
+        Self {
+            available_bytes,
+            total_bytes,
+            files: None,
+        }
+    }
+}
 
 /// The type of a directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +71,8 @@ pub enum Kind {
     Directory,
     /// A symbolic link. It is read and written like a file whose content is the target.
     Symlink,
-    /// A socket, FIFO, device or mount point. It is reported and left alone.
+    /// A socket, FIFO, device or mount point. It is reported and left alone. In a listing, also an entry that cannot be
+    /// examined, for which [`Remote::stat`] gives the error.
     Special,
 }
 
@@ -211,7 +263,8 @@ pub enum TreeListing {
 
 /// A file tree. Calls block, come from several threads, and never follow a symbolic link.
 ///
-/// The errors `NotConnected` and `TimedOut` end a round. Any other error concerns one path, which is reported and retried.
+/// The errors `NotConnected` and `TimedOut` end a round, unless the tree responds again after [`Self::begin`]. Any
+/// other error concerns one path, which is reported and retried.
 pub trait Remote: Send + Sync {
     /// The tree's constant properties.
     fn capabilities(&self) -> Capabilities;
@@ -270,4 +323,59 @@ pub trait Remote: Send + Sync {
 
     /// Makes the content and the name, or the absence, of each path durable.
     fn sync(&self, paths: &[TreePath]) -> io::Result<()>;
+
+    /// Like [`Self::write`], for a file that is expected to have only `data_bytes` outside its holes.
+    fn write_sparse(
+        &self,
+        path: &TreePath,
+        upload: &Upload,
+        _data_bytes: u64,
+        content: &mut dyn Read,
+    ) -> io::Result<Entry> {
+        self.write(path, upload, content)
+    }
+
+    /// The extended attributes of a file or directory. A change of a file's must change its version.
+    fn xattrs(&self, _path: &TreePath) -> io::Result<Xattrs> {
+        Ok(Xattrs::new())
+    }
+
+    /// Sets or removes an extended attribute. Fails with `Unsupported` if the tree does not store or permit it.
+    fn set_xattr(&self, _path: &TreePath, _name: &[u8], _value: Option<&[u8]>) -> io::Result<()> {
+        Err(ErrorKind::Unsupported.into())
+    }
+
+    /// How a file is stored, if the tree shows that.
+    fn inode(&self, _path: &TreePath) -> io::Result<Option<Inode>> {
+        Ok(None)
+    }
+
+    /// Gives a file another name. Only used if [`Self::inode`] has shown several links.
+    fn link(&self, _from: &TreePath, _to: &TreePath) -> io::Result<()> {
+        Err(ErrorKind::Unsupported.into())
+    }
+
+    /// The tree's capacity, if it is known.
+    fn space(&self) -> io::Result<Option<Space>> {
+        Ok(None)
+    }
+
+    /// Whether a directory is, or lies below, a mount point inside the tree that is not shown as [`Kind::Special`].
+    fn is_on_other_mount(&self, _dir: &TreePath) -> io::Result<bool> {
+        Ok(false)
+    }
+
+    /// Whether versions consist of size and mtime alone, so that different files can share one. Does no I/O.
+    fn has_weak_versions(&self) -> bool {
+        let capabilities = self.capabilities();
+        capabilities.writes == Writes::Staged && capabilities.slow_reads
+    }
+}
+
+/// Whether an error means that a disk or quota is full.
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+    )
 }

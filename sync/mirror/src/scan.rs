@@ -6,7 +6,11 @@ use std::{
 };
 
 use crate::{
-    Base, Entry, Error, Event, Kind, Side, TreePath, parallel,
+    Base, Entry, Error, Event, Kind, Side, TreePath,
+    access::Access,
+    case::fold,
+    listing::{self, Listing},
+    parallel,
     pass::Pass,
     pending::Selection,
     plan::{self, Item},
@@ -16,6 +20,9 @@ use crate::{
 
 /// The directories whose listings are held at once.
 const DIRS_PER_STEP: usize = 64;
+
+/// The largest file with a weak version that is read once more before a two-way mirror replaces or deletes it.
+const RECHECKED_BYTES_MAX: u64 = 64 << 20;
 
 /// A directory to look into.
 struct Visit {
@@ -31,6 +38,7 @@ struct Candidate<'a> {
     parent: &'a Visit,
     path: TreePath,
     listed: [Option<Entry>; 2],
+    collides: Option<Side>,
 }
 
 /// Why a listed name is skipped, such as the rest of the S3 key `a//b`.
@@ -70,7 +78,10 @@ impl Scanner<'_> {
             }
             for chunk in candidates.chunks(4096) {
                 let examined = parallel::map(pass.threads(), chunk, |c| {
-                    pass.attempt(&c.path, || self.examine(c))
+                    pass.attempt(&c.path, || {
+                        let item = self.examine(c)?;
+                        Ok((self.is_up_to_date(&item)?, item))
+                    })
                 });
                 for (candidate, item) in chunk.iter().zip(examined) {
                     let blocked = || Item {
@@ -78,10 +89,11 @@ impl Scanner<'_> {
                         base: None,
                         entries: [None; 2],
                         blocked: true,
+                        collides: None,
                     };
-                    let item = item.unwrap_or_else(blocked);
+                    let (is_up_to_date, item) = item.unwrap_or_else(|| (false, blocked()));
                     queue.extend(self.descend(&item, candidate.parent));
-                    if !self.is_up_to_date(&item) {
+                    if !is_up_to_date {
                         items.push(item);
                     }
                 }
@@ -96,9 +108,50 @@ impl Scanner<'_> {
         Ok(items)
     }
 
-    /// Where case is ignored, only a listing shows which spelling exists.
+    /// Where case is ignored, only listings show which spellings exist.
     fn lists(&self, visit: &Visit, side: Side) -> bool {
-        visit.present[side] && (visit.recursive || self.pass.trees[side].folds_case())
+        visit.present[side] && (visit.recursive || self.pass.trees.iter().any(|it| it.folds_case()))
+    }
+
+    fn list(&self, dir: &TreePath, side: Side) -> io::Result<Listing> {
+        match self.pass.trees[side].remote.list(dir) {
+            Ok(entries) => Ok(entries.into_iter().collect()),
+            Err(_) if planted!("mirror_failed_listing_is_empty") => Ok(Listing::new()),
+            Err(e) => Err(io::Error::new(
+                e.kind(),
+                format!("cannot list the directory: {e}"),
+            )),
+        }
+    }
+
+    /// Both sides' corrected listings. That of a side which is not listed is empty.
+    fn listings(&self, visit: &Visit) -> io::Result<[Listing; 2]> {
+        let (dir, mut listings) = (&visit.dir, [Listing::new(), Listing::new()]);
+        let sides = || {
+            Side::BOTH
+                .into_iter()
+                .filter(|&side| self.lists(visit, side))
+        };
+        for side in sides() {
+            listings[side] = self.list(dir, side)?;
+        }
+        for side in sides() {
+            let (tree, mut own) = (&self.pass.trees[side], std::mem::take(&mut listings[side]));
+            let omitted =
+                listing::correct(tree, self.base, dir, &mut own, &listings[side.other()])?;
+            listings[side] = own;
+            // Once, it may be a race with an editor that replaces the file.
+            if let Some(path) = omitted.filter(|_| side == Side::Left || self.pass.options.two_way)
+                && !self.list(dir, side)?.contains_key(path.name())
+                && tree.remote.stat(&path)?.is_some()
+            {
+                let reason = format!(
+                    "the listing omits {path}, so new files may be missed; check the server's limits"
+                );
+                self.pass.report_failure(dir, &reason);
+            }
+        }
+        Ok(listings)
     }
 
     fn children<'v>(&self, visit: &'v Visit) -> io::Result<Vec<Candidate<'v>>> {
@@ -108,39 +161,83 @@ impl Scanner<'_> {
         } else {
             self.selection.children(&visit.dir).map(unseen).collect()
         };
-        for side in Side::BOTH
-            .into_iter()
-            .filter(|&side| self.lists(visit, side))
-        {
-            let listing = match self.pass.trees[side].remote.list(&visit.dir) {
-                Err(_) if planted!("mirror_failed_listing_is_empty") => Vec::new(),
-                result => result.map_err(|e| {
-                    io::Error::new(e.kind(), format!("cannot list the directory: {e}"))
-                })?,
-            };
+        let listings = self.listings(visit)?;
+        let folds = Side::BOTH.map(|side| self.pass.trees[side].folds_case());
+        let taken = Side::BOTH.map(|side| {
+            BTreeSet::from_iter(
+                listings[side]
+                    .keys()
+                    .filter(|_| folds[side])
+                    .map(|it| fold(it)),
+            )
+        });
+        // Removing one spelling frees the name for another.
+        let selected = BTreeSet::from_iter(
+            children
+                .keys()
+                .filter(|_| folds.contains(&true))
+                .map(|it| fold(it.name())),
+        );
+        for (side, listing) in Side::BOTH.into_iter().zip(listings) {
             for (name, entry) in listing {
                 match visit.dir.join(&name) {
                     Err(_) => self.pass.skip(&visit.dir, &not_a_path(&visit.dir, &name)),
                     Ok(path) if path.is_control() => {
-                        if path != control_dir() {
+                        if path != control_dir() && !folds[side] {
                             self.pass.skip(&path, "the name is reserved for the mirror");
                         }
                     }
-                    Ok(path) if visit.recursive || children.contains_key(&path) => {
+                    Ok(path) if visit.recursive || selected.contains(&fold(path.name())) => {
                         children.entry(path).or_default()[side] = Some(entry);
                     }
                     Ok(_) => {}
                 }
             }
         }
-        Ok(children
-            .into_iter()
-            .map(|(path, listed)| Candidate {
-                parent: visit,
-                path,
-                listed,
-            })
-            .collect())
+        let candidate = |(path, listed): (TreePath, [Option<Entry>; 2])| Candidate {
+            parent: visit,
+            collides: Side::BOTH.into_iter().find(|&side| {
+                folds[side] && listed[side].is_none() && taken[side].contains(&fold(path.name()))
+            }),
+            path,
+            listed,
+        };
+        Ok(children.into_iter().map(candidate).collect())
+    }
+
+    /// Fails for a special file or mount point, and for an entry that a listing could not describe.
+    fn check_kind(&self, side: Side, path: &TreePath, entry: &Entry) -> io::Result<()> {
+        let remote = &self.pass.trees[side].remote;
+        let reason = match entry.kind {
+            Kind::Special => match remote.stat(path)? {
+                Some(now) if now.kind != Kind::Special => return Err(crate::pass::changed()),
+                Some(_) => "sockets, FIFOs, devices and mount points are not mirrored",
+                None => "it is listed, but cannot be found under that name",
+            },
+            Kind::Directory
+                if !planted!("mirror_enters_mount_points") && remote.is_on_other_mount(path)? =>
+            {
+                "mount points are not mirrored"
+            }
+            _ => return Ok(()),
+        };
+        self.pass.outcome().covered.push((side, path.clone()));
+        Err(io::Error::new(io::ErrorKind::Unsupported, reason))
+    }
+
+    /// Hashes a file that is about to be replaced or deleted although only its size and mtime say that it is unchanged.
+    fn recheck(&self, item: &mut Item, side: Side) -> io::Result<()> {
+        let is_doomed = self.pass.options.two_way
+            && item.is_unchanged(side)
+            && !item.is_unchanged(side.other());
+        if let Some(entry) = item.entries[side].as_mut().filter(|_| is_doomed)
+            && self.pass.trees[side].remote.has_weak_versions()
+            && entry.size <= RECHECKED_BYTES_MAX
+            && item.base.is_some_and(|base| base.matches(side, entry))
+        {
+            entry.hash = Some(transfer::hash(self.pass, side, &item.path, entry)?);
+        }
+        Ok(())
     }
 
     fn examine(&self, candidate: &Candidate<'_>) -> io::Result<Item> {
@@ -158,18 +255,14 @@ impl Scanner<'_> {
             base,
             entries,
             blocked: false,
+            collides: candidate.collides,
         };
         if self.is_foreign(&item) {
             return Ok(item);
         }
         for side in Side::BOTH {
             let Some(entry) = entries[side] else { continue };
-            if entry.kind == Kind::Special {
-                return Err(io::Error::new(
-                    io::ErrorKind::Unsupported,
-                    "sockets, FIFOs, devices and mount points are not mirrored",
-                ));
-            }
+            self.check_kind(side, path, &entry)?;
             pass.trees[side].remote.accepts(path, Kind::File)?;
             if side == Side::Left || pass.options.two_way {
                 pass.trees[side.other()].accepts(path, entry.kind)?;
@@ -181,8 +274,21 @@ impl Scanner<'_> {
                 });
             }
         }
+        for side in Side::BOTH {
+            self.recheck(&mut item, side)?;
+        }
         if let Some(intent) = intent.filter(|_| !planted!("mirror_ignores_intent")) {
             item.resolve(intent, pass.options.two_way);
+        }
+        // The base may describe the files of a mount that is gone.
+        let is_doubtful = |side: Side| {
+            base.is_some_and(|it| it.sides[side].was_covered) && !item.is_unchanged(side)
+        };
+        if pass.options.two_way
+            && entries != [None, None]
+            && Side::BOTH.into_iter().any(is_doubtful)
+        {
+            item.base = None;
         }
         if pass.options.restore {
             match &mut item.entries {
@@ -217,7 +323,10 @@ impl Scanner<'_> {
                     attributes: record.sides[side].attributes,
                     ..entry
                 }),
-                None => tree.remote.stat(path)?,
+                None => match tree.remote.stat(path)? {
+                    None if self.pass.options.restore => return Err(crate::pass::changed()),
+                    found => found,
+                },
             };
         }
         Ok(found.map(|entry| Entry {
@@ -235,9 +344,11 @@ impl Scanner<'_> {
         let present = Side::BOTH.map(|side| item.is_dir(side));
         let has_children = (present.contains(&true) && !self.is_foreign(item))
             || self.base.children(&item.path).next().is_some();
-        let established = Side::BOTH
-            .into_iter()
-            .all(|side| present[side] && item.is_unchanged(side));
+        let established = Side::BOTH.into_iter().all(|side| {
+            present[side]
+                && item.is_unchanged(side)
+                && item.base.is_some_and(|it| !it.sides[side].was_covered)
+        });
         let recursive = parent.recursive || !established || self.selection.is_recursive(&item.path);
         let selected = || recursive || self.selection.children(&item.path).next().is_some();
         (has_children && !item.blocked && selected()).then(|| Visit {
@@ -247,23 +358,38 @@ impl Scanner<'_> {
         })
     }
 
-    fn is_up_to_date(&self, item: &Item) -> bool {
-        match (item.base, item.entries) {
-            _ if item.blocked || self.base.intent(&item.path).is_some() => false,
-            (None, [None, None]) => true,
-            (Some(base), [Some(left), Some(right)]) => {
-                let settled = |side| item.is_dir(side) || base.sides[side].version.is_some();
-                Side::BOTH
-                    .into_iter()
-                    .all(|side| item.is_unchanged(side) && settled(side))
-                    && plan::record(
-                        base.content,
-                        [left, right],
-                        item.base,
-                        self.pass.options.two_way,
-                    ) == base
-            }
-            _ => false,
+    fn is_up_to_date(&self, item: &Item) -> io::Result<bool> {
+        if self.base.intent(&item.path).is_some() {
+            return Ok(false);
         }
+        let (base, entries) = match (item.base, item.entries) {
+            (Some(base), [Some(left), Some(right)]) => (base, [left, right]),
+            (base, entries) => return Ok(base.is_none() && entries == [None, None]),
+        };
+        let xattrs = base.sides.map(|it| it.xattrs);
+        let is_settled = |side: Side| {
+            xattrs[side].is_some() && (item.is_dir(side) || base.sides[side].version.is_some())
+        };
+        if !Side::BOTH
+            .into_iter()
+            .all(|side| item.is_unchanged(side) && is_settled(side))
+            || plan::record(
+                base.content,
+                entries,
+                xattrs,
+                item.base,
+                self.pass.options.two_way,
+            ) != base
+        {
+            return Ok(false);
+        }
+        // A directory has no version that would show a change of its ACLs.
+        for side in Side::BOTH.into_iter().filter(|&side| item.is_dir(side)) {
+            let now = Access::read(&*self.pass.trees[side].remote, &item.path, &entries[side])?;
+            if Some(now.digests()) != xattrs[side] {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }

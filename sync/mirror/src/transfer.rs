@@ -9,7 +9,7 @@ use crate::{
     planted,
 };
 
-/// Hashes what it reads, and reports end of file only if that was exactly the expected version.
+/// Hashes what it reads, and reports end of file only if that was the expected version, which may have grown since.
 struct VerifiedReader<'a> {
     pass: &'a Pass<'a>,
     side: Side,
@@ -52,6 +52,53 @@ impl<'a> VerifiedReader<'a> {
         .map(drop)
     }
 
+    /// Whether the file has only been appended to, so that what was read is a state that it had.
+    ///
+    /// A second read must find the same bytes, and before them those of an earlier attempt at a shorter length.
+    fn has_only_grown(&self, now: &Entry) -> io::Result<bool> {
+        let tree = &self.pass.trees[self.side];
+        let read = (self.entry.size, Hash::from(self.hasher.finalize()));
+        if (self.entry.kind, now.kind) != (Kind::File, Kind::File)
+            || now.size <= read.0
+            || planted!("mirror_refuses_growth")
+        {
+            return Ok(false);
+        }
+        let earlier = tree.growing.lock().get(self.path).copied();
+        if let Some(earlier) = earlier.filter(|it| it.0 < read.0) {
+            let mut again =
+                VerifiedReader::open(self.pass, self.side, self.path, now, blake3::Hasher::new())?;
+            let mut matches = |(length, hash): (u64, Hash)| {
+                again
+                    .consume(length - again.hasher.count())
+                    .map(|()| again.hasher.finalize() == hash)
+            };
+            if matches(earlier)? && matches(read)? {
+                return Ok(true);
+            }
+        }
+        tree.growing.lock().insert(self.path.clone(), read);
+        Ok(false)
+    }
+
+    /// Checks the file after its last expected byte. `has_more` says that the read did not end there.
+    fn verify_end(&self, has_more: bool) -> io::Result<()> {
+        let tree = &self.pass.trees[self.side];
+        if tree.capabilities.stable_reads || planted!("mirror_copies_torn_read") {
+            return if has_more { Err(changed()) } else { Ok(()) };
+        }
+        let (old, now) = (
+            self.entry,
+            tree.remote.stat(self.path)?.ok_or_else(changed)?,
+        );
+        if !has_more && (now.kind, now.size, now.version) == (old.kind, old.size, old.version) {
+            tree.growing.lock().remove(self.path);
+        } else if !self.has_only_grown(&now)? {
+            return Err(changed());
+        }
+        Ok(())
+    }
+
     fn finish(mut self) -> io::Result<Hash> {
         if self.read(&mut [0])? != 0 {
             return Err(io::Error::other("the target stored only part of the file"));
@@ -71,19 +118,21 @@ impl Read for VerifiedReader<'_> {
                 "the round has ended",
             ));
         }
-        let count = inner.read(buffer)?;
-        let position = self.hasher.update(&buffer[..count]).count();
-        if position > self.entry.size {
+        let remaining = self.entry.size.saturating_sub(self.hasher.count());
+        if remaining == 0 {
+            let has_more = inner.read(&mut [0])? != 0;
+            // Some servers have few connections, and the checks need one.
+            self.inner = Some(Box::new(io::empty()));
+            self.verify_end(has_more)?;
+            self.inner = None;
+            return Ok(0);
+        }
+        let count = inner.take(remaining).read(buffer)?;
+        if count == 0 {
             return Err(changed());
         }
-        if count == 0 {
-            let tree = &self.pass.trees[self.side];
-            let stable = tree.capabilities.stable_reads || planted!("mirror_copies_torn_read");
-            if position < self.entry.size || !(stable || tree.still_has(self.path, self.entry)?) {
-                return Err(changed());
-            }
-            self.inner = None;
-        } else if self.counts_progress {
+        self.hasher.update(&buffer[..count]);
+        if self.counts_progress {
             self.pass.outcome().report.bytes += count as u64;
             self.pass.observer.event(Event::Transferred(count as u64));
         }
@@ -101,6 +150,17 @@ pub(crate) fn hash(
     let mut reader = VerifiedReader::open(pass, side, path, entry, blake3::Hasher::new())?;
     reader.consume(u64::MAX)?;
     reader.finish()
+}
+
+/// Smaller files are not worth a query about holes or free space.
+pub(crate) const LARGE_BYTES: u64 = 1 << 20;
+
+/// How much of a file is not in holes, at most.
+pub(crate) fn data_bytes(pass: &Pass<'_>, side: Side, path: &TreePath, entry: &Entry) -> u64 {
+    let inode = (entry.size > LARGE_BYTES).then(|| pass.trees[side].remote.inode(path).ok()?);
+    inode
+        .flatten()
+        .map_or(entry.size, |it| it.allocated_bytes.min(entry.size))
 }
 
 /// A copy of one file to side `to`.
@@ -137,9 +197,12 @@ impl Transfer<'_> {
             replaces: replaces.map(|entry| entry.version),
             ..self.upload()
         };
-        let written = self.pass.trees[self.to]
-            .remote
-            .write(self.path, &upload, &mut reader)?;
+        let written = self.pass.trees[self.to].remote.write_sparse(
+            self.path,
+            &upload,
+            data_bytes(self.pass, self.to.other(), self.path, self.source),
+            &mut reader,
+        )?;
         Ok(Entry {
             hash: Some(reader.finish()?),
             ..written

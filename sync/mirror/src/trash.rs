@@ -1,7 +1,7 @@
 //! Displaced files: where they go, how late writes to them are rescued, and when they expire.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     io::{self, ErrorKind},
     time::{Duration, Instant},
 };
@@ -105,9 +105,21 @@ pub(crate) struct Displaced {
     pub place: TreePath,
     /// What the mirror meant to displace.
     pub entry: Entry,
+    /// Whether a newer version took its place.
+    pub is_replaced: bool,
 }
 
 impl Displaced {
+    /// Whether it may differ from what the mirror meant to displace.
+    pub(crate) fn is_written(&self, trees: &[Tree; 2]) -> bool {
+        let differs =
+            |now: Entry| (now.size, now.mtime_ns) != (self.entry.size, self.entry.mtime_ns);
+        trees[self.side]
+            .remote
+            .stat(&self.place)
+            .map_or(true, |it| it.is_some_and(differs))
+    }
+
     /// Brings the file back as a conflict copy if it has changed. Returns whether it is still in the trash.
     pub(crate) fn check(&mut self, pass: &Pass<'_>) -> io::Result<bool> {
         let (remote, old) = (&pass.trees[self.side].remote, self.entry);
@@ -161,6 +173,15 @@ impl WatchList {
         self.0.drain(..self.0.len().saturating_sub(MAX_WATCHED));
     }
 
+    /// The watched files that have been written in the trash, and not yet brought back.
+    pub(crate) fn written(&self, trees: &[Tree; 2]) -> Vec<TreePath> {
+        let files = self.0.iter().map(|(file, ..)| file);
+        files
+            .filter(|it| it.is_written(trees))
+            .map(|it| it.place.clone())
+            .collect()
+    }
+
     pub(crate) fn is_due(&self, now: Instant) -> bool {
         self.0.iter().any(|(_, _, due)| *due <= now)
     }
@@ -168,13 +189,27 @@ impl WatchList {
     /// Checks the files that are due, for a bounded time so that a slow link does not delay the round.
     pub(crate) fn check(&mut self, pass: &Pass<'_>) {
         let now = Instant::now();
+        let mut seen = BTreeSet::new();
         self.0.retain_mut(|(file, checks, due)| {
+            let is_repeated = !seen.insert((file.side, file.path.clone()));
             if *due > now || now.elapsed() > Duration::from_millis(500) {
                 return true;
             }
             *checks += 1;
             *due = now + pass.options.retry_delay * (1 << *checks);
-            pass.attempt(&file.path.clone(), || file.check(pass)) != Some(false) && *checks < CHECKS
+            let is_intact = pass.attempt(&file.path.clone(), || file.check(pass));
+            // A log is replaced every few seconds by a longer copy, and all of those would fill the trash.
+            let is_log = pass.trees[file.side.other()]
+                .growing
+                .lock()
+                .contains_key(&file.path);
+            if is_intact == Some(true) && is_repeated && is_log && file.is_replaced {
+                return pass.trees[file.side]
+                    .remote
+                    .remove_file(&file.place)
+                    .is_err();
+            }
+            is_intact != Some(false) && *checks < CHECKS
         });
     }
 }
@@ -199,7 +234,7 @@ pub(crate) fn expire(
             continue;
         };
         let age = now.saturating_sub(trashed);
-        if age >= life && label == "deleted"
+        if age >= life && matches!(label, "deleted" | crate::removed_dirs::LABEL)
             || age >= life.min(REPLACED_LIFE) && label == "replaced"
         {
             // A file that was written in the trash stays for a full life after that write.

@@ -1,7 +1,7 @@
 //! One side of a mirror as the engine sees it: a remote, its properties and its control directory.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io::{self, ErrorKind},
     sync::Arc,
 };
@@ -9,8 +9,8 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    Attributes, CONTROL_DIR, Capabilities, Entry, Kind, Remote, TreePath, Writes,
-    checkpoint::Checkpoint,
+    Attributes, CONTROL_DIR, Capabilities, Entry, Hash, Kind, Remote, TreePath, Upload, Writes,
+    case::differ_in_case, checkpoint::Checkpoint, printable, remote::is_full,
 };
 
 pub(crate) fn control_dir() -> TreePath {
@@ -49,7 +49,28 @@ pub(crate) fn ensure_dir(remote: &dyn Remote, path: &TreePath) -> io::Result<()>
     }
 }
 
+/// How a tree's listings show a name.
+#[derive(Clone)]
+pub(crate) enum Spelling {
+    Verbatim,
+    Alias(Vec<u8>),
+    Hidden,
+    /// The tree cannot be written, which finding out needs.
+    Unknown,
+}
+
 pub(crate) struct Tree {
+    /// Whether the mirror may change it.
+    pub is_written: bool,
+    /// The length and hash of the start of each file that has grown while it was read.
+    pub growing: Mutex<BTreeMap<TreePath, (u64, Hash)>>,
+    /// Files that could not be renamed, so that the next attempt copies instead.
+    pub immovable: Mutex<BTreeSet<TreePath>>,
+    /// The version of each file that did not fit although all space was tried.
+    pub too_large: Mutex<BTreeMap<TreePath, crate::Version>>,
+    /// The names that were not listed verbatim when tried in `probe_dir`.
+    spellings: Mutex<BTreeMap<Vec<u8>, Spelling>>,
+    probe_dir: TreePath,
     pub remote: Arc<dyn Remote>,
     pub capabilities: Capabilities,
     /// Whether lookups ignore case; `None` until probed.
@@ -58,6 +79,8 @@ pub(crate) struct Tree {
     pub trash_dir: TreePath,
     /// Control directories known to exist in this round.
     prepared: Mutex<BTreeSet<TreePath>>,
+    /// Why the last of those could not be created, if for lack of space. A volume takes seconds to refuse each one.
+    refusal: Mutex<Option<ErrorKind>>,
     /// Paths that the next commit relies on.
     unsynced: Mutex<Vec<TreePath>>,
 }
@@ -72,10 +95,17 @@ impl Tree {
         Self {
             capabilities: remote.capabilities(),
             remote,
+            is_written: false,
+            growing: Mutex::default(),
+            immovable: Mutex::default(),
+            too_large: Mutex::default(),
+            spellings: Mutex::default(),
+            probe_dir: dir("names"),
             folds_case: None,
             temporary_dir: dir("tmp"),
             trash_dir: dir("trash"),
             prepared: Mutex::default(),
+            refusal: Mutex::default(),
             unsynced: Mutex::default(),
         }
     }
@@ -83,6 +113,7 @@ impl Tree {
     pub(crate) fn end(&mut self) {
         self.prepared.get_mut().clear();
         self.unsynced.get_mut().clear();
+        self.expect_space();
         self.remote.end();
     }
 
@@ -92,6 +123,84 @@ impl Tree {
 
     pub(crate) fn is_transactional(&self) -> bool {
         self.capabilities.writes == Writes::Transactional
+    }
+
+    /// Whether it is a filesystem or server whose ways are unknown, unlike a volume, bucket or briefcase.
+    pub(crate) fn is_foreign_filesystem(&self) -> bool {
+        self.is_staged() && self.capabilities.needs_identity
+    }
+
+    pub(crate) fn is_volume(&self) -> bool {
+        self.is_staged() && !self.capabilities.needs_identity
+    }
+
+    pub(crate) fn available_bytes(&self) -> Option<u64> {
+        Some(self.remote.space().ok()??.available_bytes)
+    }
+
+    /// Finds out how listings show a name, by creating it alone in a directory.
+    pub(crate) fn spelling(&self, name: &[u8]) -> io::Result<Spelling> {
+        let mut known = self.spellings.lock();
+        if let Some(spelling) = known.get(name) {
+            return Ok(spelling.clone());
+        }
+        let spelling = match self.is_written.then(|| self.try_name(name)) {
+            None => Spelling::Unknown,
+            Some(Err(error))
+                if is_full(&error) || error.kind() == ErrorKind::ReadOnlyFilesystem =>
+            {
+                Spelling::Unknown
+            }
+            Some(result) => result?,
+        };
+        if let Spelling::Alias(alias) = &spelling {
+            let (name, alias) = (printable(name), printable(alias));
+            tracing::warn!(%name, %alias, "the target lists a name differently; a restore would use the alias");
+        }
+        if matches!(spelling, Spelling::Alias(_) | Spelling::Hidden) {
+            known.insert(name.to_vec(), spelling.clone());
+        }
+        Ok(spelling)
+    }
+
+    /// The names that are known to be listed as something other than a change of case, with their aliases.
+    pub(crate) fn aliases(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let alias = |(name, spelling): (&Vec<u8>, &Spelling)| match spelling {
+            Spelling::Alias(alias) if !differ_in_case(alias, name) => {
+                Some((name.clone(), alias.clone()))
+            }
+            _ => None,
+        };
+        self.spellings.lock().iter().filter_map(alias).collect()
+    }
+
+    fn try_name(&self, name: &[u8]) -> io::Result<Spelling> {
+        let (remote, dir) = (&*self.remote, &self.probe_dir);
+        ensure_dir(remote, dir)?;
+        for (leftover, _) in remote.list(dir)? {
+            remote.remove_file(&dir.join(leftover)?)?;
+        }
+        let path = dir.join(name)?;
+        remote.write(&path, &Upload::file(0), &mut io::empty())?;
+        let listed = remote.list(dir)?.pop();
+        remote.remove_file(&path)?;
+        drop(remote.remove_dir(dir));
+        Ok(match listed {
+            None => Spelling::Hidden,
+            Some((listed, _)) if listed == name => Spelling::Verbatim,
+            Some((alias, _)) => Spelling::Alias(alias),
+        })
+    }
+
+    /// Removes the directories that the removal of `path` from this mirror's trash has emptied.
+    pub(crate) fn prune_trash(&self, path: &TreePath) {
+        let is_own = |dir: &TreePath| self.is_staged() && dir.starts_with(&self.trash_dir);
+        for dir in path.ancestors().take_while(is_own) {
+            self.prepared.lock().remove(&dir);
+            if self.remote.remove_dir(&dir).is_err() {
+                return;
+            }
+        }
     }
 
     pub(crate) fn folds_case(&self) -> bool {
@@ -126,6 +235,11 @@ impl Tree {
         }))
     }
 
+    /// Notes that space may have been freed.
+    pub(crate) fn expect_space(&self) {
+        *self.refusal.lock() = None;
+    }
+
     /// Creates the ancestors of a path in the control directory.
     pub(crate) fn prepare_parents(&self, path: &TreePath) -> io::Result<()> {
         let mut prepared = self.prepared.lock();
@@ -134,7 +248,12 @@ impl Tree {
             .take_while(|dir| !dir.is_root() && !prepared.contains(dir))
             .collect();
         for dir in missing.into_iter().rev() {
-            ensure_dir(&*self.remote, &dir)?;
+            if let Some(kind) = *self.refusal.lock() {
+                return Err(kind.into());
+            }
+            ensure_dir(&*self.remote, &dir).inspect_err(|error| {
+                *self.refusal.lock() = is_full(error).then(|| error.kind());
+            })?;
             self.mark_unsynced(&dir);
             prepared.insert(dir);
         }

@@ -8,12 +8,16 @@ use std::{
 };
 
 use crate::{
-    Attributes, Capabilities, Entry, Kind, Remote, Rename, TreePath, Upload, Version, base,
-    pass::unix_time, trash, tree::control_dir,
+    Attributes, Capabilities, Entry, Inode, Kind, Remote, Rename, TreePath, Upload, Version,
+    Xattrs, access::Access, base, pass::unix_time, removed_dirs, trash, tree::control_dir,
 };
 
 /// The trash directories with deleted files and their ages, newest first. An age can be ten minutes too high.
 pub fn deletions(target: &dyn Remote) -> io::Result<Vec<(Duration, TreePath)>> {
+    groups(target, "deleted")
+}
+
+fn groups(target: &dyn Remote, wanted: &str) -> io::Result<Vec<(Duration, TreePath)>> {
     let (mut found, now) = (Vec::new(), unix_time());
     if !target.stat(&control_dir())?.is_some_and(|it| it.is_dir()) {
         return Ok(found);
@@ -22,7 +26,8 @@ pub fn deletions(target: &dyn Remote) -> io::Result<Vec<(Duration, TreePath)>> {
         if entry.is_dir() && name.starts_with(b"trash-") {
             let dir = control_dir().join(name)?;
             for (name, entry) in target.list(&dir)? {
-                if let Some(("deleted", time)) = trash::parse_name(&name)
+                if let Some((label, time)) = trash::parse_name(&name)
+                    && label == wanted
                     && entry.is_dir()
                 {
                     found.push((now.saturating_sub(time), dir.join(&name)?));
@@ -39,6 +44,8 @@ pub struct Undeleted {
     target: Arc<dyn Remote>,
     /// Each added path's place in the trash, and its entry.
     added: BTreeMap<TreePath, (TreePath, Entry)>,
+    /// The extended attributes of added directories.
+    xattrs: BTreeMap<TreePath, Xattrs>,
 }
 
 impl Undeleted {
@@ -47,6 +54,7 @@ impl Undeleted {
         let mut view = Self {
             target,
             added: BTreeMap::new(),
+            xattrs: BTreeMap::new(),
         };
         let limit = within.saturating_add(Duration::from_secs(trash::GROUP_SECONDS));
         view.begin()?;
@@ -55,8 +63,34 @@ impl Undeleted {
                 .filter(|(age, _)| *age <= limit)
                 .try_for_each(|(_, dir)| view.add_tree(dir))
         });
+        let result = result.and_then(|()| view.apply_notes());
         view.end();
         result.map(|()| view)
+    }
+
+    /// Gives each added directory the metadata that it had when it was last removed.
+    fn apply_notes(&mut self) -> io::Result<()> {
+        let mut notes = BTreeMap::new();
+        for (_, group) in groups(&*self.target, removed_dirs::LABEL)? {
+            for (name, _) in self.target.list(&group)? {
+                let note = group.join(&name)?;
+                notes.entry(name).or_insert(note);
+            }
+        }
+        for (path, (_, entry)) in self.added.iter_mut().filter(|(_, it)| it.1.is_dir()) {
+            if let Some(note) = notes.get(removed_dirs::note_name(path).as_bytes()) {
+                let Access { attributes, xattrs } = removed_dirs::read(&*self.target, note)?;
+                entry.attributes.mode = attributes.mode.or(entry.attributes.mode);
+                entry.attributes.owner = attributes.owner.or(entry.attributes.owner);
+                self.xattrs.insert(path.clone(), xattrs);
+            }
+        }
+        Ok(())
+    }
+
+    /// Where the target has a path.
+    fn place<'a>(&'a self, path: &'a TreePath) -> &'a TreePath {
+        self.added.get(path).map_or(path, |(place, _)| place)
     }
 
     fn add_tree(&mut self, top: TreePath) -> io::Result<()> {
@@ -81,7 +115,7 @@ impl Undeleted {
         Ok(())
     }
 
-    /// The trash does not keep the attributes of directories, so they follow from their files.
+    /// The attributes of a directory without a note follow from its files.
     fn add_file(&mut self, path: TreePath, place: TreePath, entry: Entry) {
         let readers = entry
             .attributes
@@ -144,8 +178,24 @@ impl Remote for Undeleted {
     }
 
     fn read(&self, path: &TreePath, entry: &Entry, offset: u64) -> io::Result<Box<dyn Read + '_>> {
-        let place = self.added.get(path).map_or(path, |(place, _)| place);
-        self.target.read(place, entry, offset)
+        self.target.read(self.place(path), entry, offset)
+    }
+
+    fn xattrs(&self, path: &TreePath) -> io::Result<Xattrs> {
+        match self.added.get(path) {
+            Some((_, entry)) if entry.is_dir() => {
+                Ok(self.xattrs.get(path).cloned().unwrap_or_default())
+            }
+            _ => self.target.xattrs(self.place(path)),
+        }
+    }
+
+    fn inode(&self, path: &TreePath) -> io::Result<Option<Inode>> {
+        self.target.inode(self.place(path))
+    }
+
+    fn is_on_other_mount(&self, dir: &TreePath) -> io::Result<bool> {
+        self.target.is_on_other_mount(self.place(dir))
     }
 
     fn write(&self, _: &TreePath, _: &Upload, _: &mut dyn Read) -> io::Result<Entry> {

@@ -2,11 +2,13 @@
 
 use std::io;
 
-use super::{Base, Change, Content, Intent, Observed, Record};
+use super::{Base, Change, Content, Digests, Generation, Intent, Observed, Record};
 use crate::{Attributes, Identity, Kind, Side, TreePath, Version};
 
 const MAGIC: &[u8; 8] = b"PFSMBASE";
-const FORMAT: u8 = 1;
+/// The newest version. A base that needs none of its changes is written as version 1.
+const FORMAT: u8 = 2;
+pub(crate) const HEADER_BYTES: usize = MAGIC.len() + 1;
 
 pub(crate) fn damaged() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "the mirror's state is damaged")
@@ -14,7 +16,24 @@ pub(crate) fn damaged() -> io::Error {
 
 /// The header and a first frame.
 pub(crate) fn encode(changes: impl Iterator<Item = Change>) -> Vec<u8> {
-    append_frame([&MAGIC[..], &[FORMAT]].concat(), changes)
+    let mut format = 1;
+    let changes = changes.inspect(|change| format = format.max(version_of(change)));
+    let mut out = append_frame([&MAGIC[..], &[0]].concat(), changes);
+    out[MAGIC.len()] = format;
+    out
+}
+
+/// The first format version that has this change.
+fn version_of(change: &Change) -> u8 {
+    let is_plain = |side: &Observed| side.xattrs.is_none() && !side.was_covered;
+    match change {
+        Change::Record(_, Some(record)) if !record.sides.iter().all(is_plain) => 2,
+        Change::Identity(..)
+        | Change::Record(..)
+        | Change::Intent(..)
+        | Change::WithheldPeak(_) => 1,
+        Change::Amend(..) | Change::Generation(..) | Change::Checked(..) => 2,
+    }
 }
 
 pub(crate) fn append_frame(mut out: Vec<u8>, changes: impl Iterator<Item = Change>) -> Vec<u8> {
@@ -34,7 +53,7 @@ pub(crate) fn decode(bytes: &[u8]) -> io::Result<(Base, usize)> {
         .strip_prefix(MAGIC)
         .and_then(<[u8]>::split_first)
         .ok_or_else(damaged)?;
-    if format != FORMAT {
+    if !(1..=FORMAT).contains(&format) {
         let message = format!("the mirror's state has format {format}, which needs a newer polyfs");
         return Err(io::Error::new(io::ErrorKind::InvalidData, message));
     }
@@ -58,7 +77,7 @@ fn take_frame<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     (blake3::hash(payload) == <[u8; 32]>::take(input)?).then_some(payload)
 }
 
-trait Field: Sized {
+pub(crate) trait Field: Sized {
     fn put(&self, out: &mut Vec<u8>);
     fn take(input: &mut &[u8]) -> Option<Self>;
 }
@@ -130,6 +149,20 @@ impl Field for TreePath {
     }
 }
 
+impl Field for Vec<u8> {
+    fn put(&self, out: &mut Vec<u8>) {
+        u32::try_from(self.len())
+            .expect("extended attributes are bounded")
+            .put(out);
+        out.extend(self);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        let length = usize::try_from(u32::take(input)?).ok()?;
+        Some(input.split_off(..length)?.to_vec())
+    }
+}
+
 impl Field for Content {
     fn put(&self, out: &mut Vec<u8>) {
         out.push(self.kind as u8);
@@ -159,6 +192,7 @@ impl Field for Observed {
         Some(Self {
             version,
             attributes: Attributes { mode, owner },
+            ..Self::default()
         })
     }
 }
@@ -177,11 +211,50 @@ impl Field for Record {
     }
 }
 
+/// A record with the fields of version 2.
+struct Extended(Record);
+
+impl Field for Extended {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+        for side in &self.0.sides {
+            let present = |it: Digests| (it != Digests::default()).then_some((it.acls, it.others));
+            (side.xattrs.map(present), [u8::from(side.was_covered)]).put(out);
+        }
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        let mut record = Record::take(input)?;
+        for side in &mut record.sides {
+            let digests: Option<Option<_>> = Field::take(input)?;
+            side.xattrs = digests
+                .map(Option::unwrap_or_default)
+                .map(|(acls, others)| Digests { acls, others });
+            side.was_covered = one_of(input, &[false, true])?;
+        }
+        Some(Self(record))
+    }
+}
+
 impl Field for Change {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             Self::Identity(side, identity) => ([0, *side as u8], identity.0).put(out),
             Self::WithheldPeak(files) => ([3_u8], *files).put(out),
+            Self::Record(path, Some(record)) if version_of(self) == 2 => {
+                ([4_u8], (path.clone(), Extended(*record))).put(out);
+            }
+            Self::Amend(path, record) => ([5_u8], (path.clone(), Extended(*record))).put(out),
+            Self::Generation(side, it) => {
+                (
+                    [6, *side as u8],
+                    (it.series.to_le_bytes(), it.number.to_le_bytes()),
+                )
+                    .put(out);
+            }
+            Self::Checked(side, dir, version) => {
+                ([7, *side as u8], (dir.clone(), version.map(|it| it.0))).put(out);
+            }
             Self::Record(path, record) => {
                 out.push(1);
                 path.put(out);
@@ -210,6 +283,19 @@ impl Field for Change {
                 )
             }
             3 => Self::WithheldPeak(Field::take(input)?),
+            4 => Self::Record(Field::take(input)?, Some(Extended::take(input)?.0)),
+            5 => Self::Amend(Field::take(input)?, Extended::take(input)?.0),
+            6 => {
+                let side = one_of(input, &Side::BOTH)?;
+                let (series, number) = Field::take(input)?;
+                let [series, number] = [series, number].map(u64::from_le_bytes);
+                Self::Generation(side, Generation { series, number })
+            }
+            7 => {
+                let side = one_of(input, &Side::BOTH)?;
+                let (dir, version): (_, Option<_>) = Field::take(input)?;
+                Self::Checked(side, dir, version.map(Version))
+            }
             _ => return None,
         })
     }

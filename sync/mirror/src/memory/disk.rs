@@ -303,6 +303,7 @@ impl Disk {
         if !moved.is_empty() {
             self.make_room(to);
         }
+        let to = self.resolve(to);
         for (path, inode) in moved {
             let path = [to.as_bytes(), &path.as_bytes()[from.as_bytes().len()..]].concat();
             self.names

@@ -1,7 +1,11 @@
 //! Tests of the engine, and their fixture.
 
 mod directories;
+mod doubts;
 mod formats;
+mod permissions;
+mod progress;
+mod quirks;
 mod restores;
 mod scenarios;
 mod seeded;
@@ -10,13 +14,32 @@ use std::{io, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 
+use self::quirks::{Quirks, Quirky};
 use crate::{
-    Base, Engine, Journal, Options, Report, Scope, TreePath,
+    Base, Engine, Hint, Journal, Options, Report, Scope, TreePath,
     memory::{Memory, Traits},
 };
 
 fn path(text: &str) -> TreePath {
     TreePath::new(text).unwrap()
+}
+
+fn contents(tree: &Memory) -> Vec<String> {
+    tree.files()
+        .into_values()
+        .map(|bytes| String::from_utf8(bytes).unwrap())
+        .collect()
+}
+
+fn names(tree: &Memory) -> Vec<String> {
+    tree.files().keys().map(TreePath::to_string).collect()
+}
+
+fn hint(text: &str) -> [Hint; 1] {
+    [Hint {
+        path: path(text),
+        recursive: false,
+    }]
 }
 
 /// A journal whose bytes outlive the engine.
@@ -38,6 +61,8 @@ impl Journal for SharedJournal {
 struct Pair {
     left: Arc<Memory>,
     right: Arc<Memory>,
+    /// How the mirror sees the right.
+    quirks: Arc<Mutex<Quirks>>,
     journal: SharedJournal,
     options: Options,
 }
@@ -47,6 +72,7 @@ impl Pair {
         Self {
             left: Arc::new(Memory::new()),
             right: Arc::new(Memory::with_traits(traits)),
+            quirks: Arc::default(),
             journal: SharedJournal {
                 bytes: Arc::new(Mutex::new(Base::default().encode())),
                 fault: Arc::new(|| Ok(())),
@@ -65,12 +91,20 @@ impl Pair {
         let base = Base::decode(&self.journal.bytes.lock()).unwrap();
         Engine::new(
             self.left.clone(),
-            self.right.clone(),
+            Arc::new(Quirky {
+                inner: self.right.clone(),
+                quirks: self.quirks.clone(),
+            }),
             base,
             Box::new(self.journal.clone()),
             self.options.clone(),
         )
         .unwrap()
+    }
+
+    /// Discards the state, as `--reset` does.
+    fn reset(&self) {
+        *self.journal.bytes.lock() = Base::default().encode();
     }
 
     fn sync(&self) -> Report {

@@ -9,9 +9,9 @@ use std::{
     time::Duration,
 };
 
-use super::{Pair, path};
+use super::{Pair, contents, hint, path};
 use crate::{
-    Attributes, CONTROL_DIR, Error, Hint, Observer, Remote, Scope, Side, conformance,
+    Attributes, CONTROL_DIR, Error, Observer, Remote, Scope, Side, conformance,
     memory::{Memory, Traits},
     pass::unix_time,
     plan::conflict_name,
@@ -27,18 +27,12 @@ fn synced(two_way: bool, files: usize) -> Pair {
     pair
 }
 
-fn contents(tree: &Memory) -> Vec<String> {
-    tree.files()
-        .into_values()
-        .map(|bytes| String::from_utf8(bytes).unwrap())
-        .collect()
-}
-
-fn hint(text: &str) -> [Hint; 1] {
-    [Hint {
-        path: path(text),
-        recursive: false,
-    }]
+/// Whether the control directory holds nothing but the identity and the generation counter.
+fn is_tidy(tree: &Memory) -> bool {
+    let names = tree.list(&path(CONTROL_DIR)).unwrap();
+    names
+        .iter()
+        .all(|(name, _)| name == b"id" || name.starts_with(b"generation-"))
 }
 
 /// Counts the calls whose name starts with `name`, and disconnects the tree at call number `limit`.
@@ -266,7 +260,10 @@ fn a_hinted_round_costs_the_same_in_any_tree() {
         let mut engine = pair.start();
         engine.round(Scope::Full, &()).unwrap();
         pair.left.put("d/0", b"saved");
-        let lists = count_calls(&pair.left, "list", usize::MAX);
+        pair.left.set_hook(|call, dir| {
+            assert!(call != "list" || dir.is_control(), "{dir} was listed");
+            Ok(())
+        });
         let calls = count_calls(&pair.right, "", usize::MAX);
         assert_eq!(
             engine
@@ -275,7 +272,6 @@ fn a_hinted_round_costs_the_same_in_any_tree() {
                 .copied,
             [0, 1]
         );
-        assert_eq!(lists.load(Relaxed), 0);
         calls.load(Relaxed)
     });
     assert_eq!(small, large);
@@ -286,7 +282,8 @@ fn a_batch_shares_its_syncs() {
     let pair = synced(false, 0);
     (0..100).for_each(|n| pair.left.put(&format!("{n}/f"), b"x"));
     let syncs = count_calls(&pair.right, "sync", usize::MAX);
-    assert_eq!((pair.sync().copied, syncs.load(Relaxed)), ([0, 100], 2));
+    // The third is for the generation counter.
+    assert_eq!((pair.sync().copied, syncs.load(Relaxed)), ([0, 100], 3));
 }
 
 #[test]
@@ -315,7 +312,7 @@ fn a_large_file_resumes_unless_it_has_changed() {
             (report.resumed_bytes, report.bytes),
             (resumed, 100 - resumed)
         );
-        assert_eq!(pair.right.list(&path(CONTROL_DIR)).unwrap().len(), 1);
+        assert!(is_tidy(&pair.right));
     }
 }
 
@@ -338,7 +335,7 @@ fn a_busy_file_keeps_its_checkpoint_until_it_is_copied_or_deleted() {
         let report = engine.round(Scope::Hinted(&[]), &()).unwrap();
         assert_eq!(report.resumed_bytes, resumed);
         assert_eq!(pair.left.files(), pair.right.files());
-        assert_eq!(pair.right.list(&path(CONTROL_DIR)).unwrap().len(), 1);
+        assert!(is_tidy(&pair.right));
     }
 }
 

@@ -1,4 +1,7 @@
-//! The invariants of mirrors, checked over seeded edits, races, errors, kills and power failures.
+//! The invariants of mirrors, checked over seeded edits, races, errors, kills and power failures,
+//! on plain targets and on troubled ones.
+
+mod troubles;
 
 use std::{
     collections::BTreeSet,
@@ -22,6 +25,14 @@ struct World {
     rng: StdRng,
     trees: [Arc<Memory>; 2],
     two_way: bool,
+    /// The components of new paths.
+    names: &'static [&'static str],
+    /// A name that the target lists differently.
+    disguised: Option<&'static str>,
+    /// The number of calls that a throttling target still refuses, if it ever does.
+    throttled: Option<u32>,
+    /// The side on which a file named `log` grows whenever it is read.
+    logger: Option<Side>,
     /// Whether users act between the engine's calls.
     races: bool,
     faults: bool,
@@ -41,12 +52,13 @@ impl World {
         let existing = self.trees[side].files();
         if let Some(path) = existing
             .keys()
+            .filter(|path| path.as_bytes() != b"log")
             .nth(self.rng.random_range(0..=2 * existing.len()))
         {
             return path.to_string();
         }
         let depth = self.rng.random_range(1..=3);
-        Vec::from_iter((0..depth).map(|_| ["a", "b", "c.txt"][self.rng.random_range(0..3)]))
+        Vec::from_iter((0..depth).map(|_| self.names[self.rng.random_range(0..self.names.len())]))
             .join("/")
     }
 
@@ -56,6 +68,18 @@ impl World {
             self.pick_path(side),
             self.pick_path(side),
         );
+        // A name that only the target has ever had can reach the volume only as it is listed.
+        let is_disguised = |path: &str| path.split('/').any(|name| Some(name) == self.disguised);
+        let is_known = |name: &str| tree.files().contains_key(&path(name));
+        if side == Side::Right
+            && (is_disguised(&other)
+                || (is_disguised(&name) && !is_known(&name))
+                || tree.files().keys().any(|it| {
+                    it.starts_with(&path(&name)) && is_disguised(&it.to_string()[name.len()..])
+                }))
+        {
+            return;
+        }
         let mut gone = Vec::from_iter(tree.files().into_values());
         let mut touched = vec![&name];
         match self.rng.random_range(0..10) {
@@ -93,6 +117,21 @@ impl World {
         }
     }
 
+    fn append_to_log(&mut self, side: Side) {
+        let mut log = self.trees[side]
+            .files()
+            .remove(&path("log"))
+            .unwrap_or_default();
+        self.live.remove(&log);
+        log.extend(b"line");
+        self.trees[side].put("log", &log);
+        self.written.insert(log.clone());
+        self.live.insert(log);
+        if side == Side::Left {
+            self.hints.extend(super::hint("log"));
+        }
+    }
+
     fn act_anywhere(&mut self) {
         let side = if self.two_way && self.rng.random() {
             Side::Right
@@ -105,6 +144,25 @@ impl World {
     fn before_call(&mut self, call: String) -> io::Result<()> {
         if self.races && self.rng.random_ratio(1, 50) {
             self.act_anywhere();
+        }
+        if let Some(side) = self.logger.filter(|_| call.ends_with("read log")) {
+            self.append_to_log(side);
+        }
+        if let Some(calls) = self
+            .throttled
+            .as_mut()
+            .filter(|_| self.faults && call.starts_with("right"))
+        {
+            if self.rng.random_ratio(1, 200) {
+                *calls = self.rng.random_range(1..20);
+            }
+            if let Some(left) = calls.checked_sub(1) {
+                *calls = left;
+                self.history.push(format!("{call} throttled"));
+                return Err([ErrorKind::TimedOut, ErrorKind::ResourceBusy]
+                    [self.rng.random_range(0..2)]
+                .into());
+            }
         }
         self.killed |= self.faults && self.rng.random_ratio(1, 150);
         let result = if self.killed {
@@ -121,6 +179,23 @@ impl World {
         };
         self.history.push(format!("{call} {result:?}"));
         result
+    }
+
+    /// Returns whether the engine must restart, possibly after power failures.
+    fn may_crash(&mut self) -> bool {
+        if !(std::mem::take(&mut self.killed) || (self.faults && self.rng.random_ratio(1, 6))) {
+            return false;
+        }
+        self.history.push("restart".to_owned());
+        for side in Side::BOTH {
+            if self.rng.random() {
+                let lost = self.rng.random_range(0..6);
+                self.history
+                    .push(format!("power failure {side:?} undoes {lost} steps"));
+                self.trees[side].lose_power(lost);
+            }
+        }
+        true
     }
 
     fn require(&self, holds: bool, violation: &str) {
@@ -176,6 +251,18 @@ fn describe(tree: &Memory) -> String {
     .join(" ")
 }
 
+fn set_hooks(pair: &Pair, world: &Arc<Mutex<World>>) {
+    for (side, tree) in [("left", &pair.left), ("right", &pair.right)] {
+        let weak = Arc::downgrade(world);
+        tree.set_hook(move |call: &str, path: &TreePath| {
+            weak.upgrade()
+                .unwrap()
+                .lock()
+                .before_call(format!("{side} {call} {path}"))
+        });
+    }
+}
+
 fn set_up(seed: u64, two_way: bool) -> (Pair, Traits, Arc<Mutex<World>>) {
     let mut rng = StdRng::seed_from_u64(seed);
     let atomic = rng.random_ratio(1, 5);
@@ -191,6 +278,10 @@ fn set_up(seed: u64, two_way: bool) -> (Pair, Traits, Arc<Mutex<World>>) {
         rng,
         trees: [pair.left.clone(), pair.right.clone()],
         two_way,
+        names: &["a", "b", "c.txt"],
+        disguised: None,
+        throttled: None,
+        logger: None,
         races: seed & 1 != 0,
         faults: seed & 2 != 0,
         killed: false,
@@ -201,12 +292,7 @@ fn set_up(seed: u64, two_way: bool) -> (Pair, Traits, Arc<Mutex<World>>) {
     }));
     let weak = Arc::downgrade(&world);
     let before_call = move |call| weak.upgrade().unwrap().lock().before_call(call);
-    for (side, tree) in [("left", &pair.left), ("right", &pair.right)] {
-        let before_call = before_call.clone();
-        tree.set_hook(move |call: &str, path: &TreePath| {
-            before_call(format!("{side} {call} {path}"))
-        });
-    }
+    set_hooks(&pair, &world);
     pair.journal.fault = Arc::new(move || before_call("commit".to_owned()));
     (pair, traits, world)
 }
@@ -240,17 +326,7 @@ fn run(seed: u64, two_way: bool) {
         let result = round(&mut engine, &shared, &mut started);
         let mut world = shared.lock();
         world.require(result.is_ok() || world.faults, &format!("{result:?}"));
-        if std::mem::take(&mut world.killed) || (world.faults && world.rng.random_ratio(1, 6)) {
-            world.history.push("restart".to_owned());
-            for side in Side::BOTH {
-                if world.rng.random() {
-                    let lost = world.rng.random_range(0..6);
-                    world
-                        .history
-                        .push(format!("power failure {side:?} undoes {lost} steps"));
-                    world.trees[side].lose_power(lost);
-                }
-            }
+        if world.may_crash() {
             (engine, started) = (pair.start(), true);
         }
         if world.rng.random() {
