@@ -136,6 +136,12 @@ fn convert(cause: FtpError) -> io::Error {
             let kind = match response.status.code() {
                 421 | 425 | 426 | 530 => ErrorKind::NotConnected,
                 452 | 552 => ErrorKind::StorageFull,
+                // vsftpd's only response to a full disk.
+                451 if String::from_utf8_lossy(&response.body)
+                    .contains("Failure writing to local file") =>
+                {
+                    ErrorKind::StorageFull
+                }
                 400..600 => ErrorKind::Other,
                 // The responses are out of step with the commands.
                 _ => ErrorKind::NotConnected,

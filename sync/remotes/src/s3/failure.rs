@@ -133,6 +133,9 @@ impl Refusal {
             (_, "ExpiredToken") => {
                 replied(ErrorKind::NotConnected, "; restart with new credentials")
             }
+            (507, _) | (_, "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded") => {
+                replied(ErrorKind::QuotaExceeded, "")
+            }
             (404, _) => replied(ErrorKind::NotFound, ""),
             (412, _) => changed(),
             (401 | 403, _) => error(

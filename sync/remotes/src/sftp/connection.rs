@@ -179,6 +179,10 @@ impl Connection {
         })
     }
 
+    pub(super) fn has_extension(&self, name: &str) -> bool {
+        self.extensions.contains(name)
+    }
+
     /// Calls an extension whose arguments are strings. Returns whether the server has it.
     pub(super) fn extension(&self, name: &str, arguments: &[&str]) -> io::Result<bool> {
         if !self.extensions.contains(name) {

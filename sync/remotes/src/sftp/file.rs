@@ -6,10 +6,12 @@ use std::{
     sync::Arc,
 };
 
+use polyfs_mirror::sparse;
 use russh_sftp::protocol::{Data, FileAttributes, OpenFlags};
 
 use super::connection::{Connection, Pending, WINDOW};
-use crate::support::read_up_to;
+use super::filesystem::is_posix;
+use crate::support::{read_up_to, unless_refused};
 
 /// The largest request that every server accepts.
 const REQUEST_BYTES: u32 = 32 * 1024;
@@ -68,24 +70,55 @@ impl OpenFile {
         })
     }
 
-    pub(super) fn write(&self, mut offset: u64, content: &mut dyn Read) -> io::Result<()> {
+    fn resize(&self, size: u64) -> io::Result<()> {
+        let change = FileAttributes {
+            size: Some(size),
+            ..FileAttributes::empty()
+        };
+        self.connection
+            .call(self.connection.session.fsetstat(&self.handle, change))
+            .map(drop)
+    }
+
+    /// Writes from `offset` up to `size`. On a POSIX filesystem, pages of zeros become holes.
+    pub(super) fn write(
+        &self,
+        mut offset: u64,
+        size: u64,
+        content: &mut dyn Read,
+    ) -> io::Result<()> {
         let (connection, mut pending) = (&self.connection, VecDeque::new());
+        // An interrupted write may have left bytes where a hole belongs.
+        let makes_holes =
+            is_posix(connection) && (offset == 0 || unless_refused(self.resize(offset))?.is_some());
         let mut send = || loop {
             let data = read_up_to(content, REQUEST_BYTES.into())?;
-            let (session, handle, start) =
-                (connection.session.clone(), self.handle.clone(), offset);
             if data.is_empty() {
                 return Ok(());
             }
-            offset += data.len() as u64;
-            pending.push_back(
-                connection.start(async move { session.write(handle, start, data).await }),
-            );
-            if pending.len() >= WINDOW
-                && let Some(oldest) = pending.pop_front()
-            {
-                connection.finish(oldest)?;
+            let mut extents = if makes_holes {
+                sparse::extents(offset, &data)
+            } else {
+                Vec::from_iter(Some(0..data.len()))
+            };
+            let end = offset + data.len() as u64;
+            // The last byte sets the size.
+            if end == size && extents.last().is_none_or(|last| last.end < data.len()) {
+                extents.push(data.len() - 1..data.len());
             }
+            for extent in extents {
+                let (session, handle) = (connection.session.clone(), self.handle.clone());
+                let (start, part) = (offset + extent.start as u64, data[extent].to_vec());
+                pending.push_back(
+                    connection.start(async move { session.write(handle, start, part).await }),
+                );
+                if pending.len() >= WINDOW
+                    && let Some(oldest) = pending.pop_front()
+                {
+                    connection.finish(oldest)?;
+                }
+            }
+            offset = end;
         };
         let mut result = send();
         for request in pending {

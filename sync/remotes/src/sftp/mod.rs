@@ -3,6 +3,7 @@
 mod adapter;
 mod connection;
 mod file;
+mod filesystem;
 mod resume;
 #[cfg(test)]
 mod tests;
@@ -20,7 +21,8 @@ use std::{
 
 use parking_lot::Mutex;
 use polyfs_mirror::{
-    Attributes, Capabilities, Entry, Kind, Remote, Rename, Stability, TreePath, Upload, Version,
+    Attributes, Capabilities, Entry, Kind, Remote, Rename, Space, Stability, TreePath, Upload,
+    Version,
 };
 use russh_sftp::protocol::{FileAttributes, OpenFlags};
 use tokio::runtime::Runtime;
@@ -348,7 +350,7 @@ impl Remote for Sftp {
             0 => OpenFile::create(&c, &name)?,
             offset => self.reopen(&c, &name, offset)?,
         };
-        file.write(upload.offset, content)
+        file.write(upload.offset, upload.size, content)
             .map_err(|cause| match cause.kind() {
                 ErrorKind::Unsupported if upload.offset > 0 => error(ErrorKind::NotSeekable, cause),
                 _ => cause,
@@ -448,6 +450,14 @@ impl Remote for Sftp {
             }
             result => result.map(drop),
         }
+    }
+
+    fn space(&self) -> io::Result<Option<Space>> {
+        filesystem::space(&*self.connection()?, &self.root)
+    }
+
+    fn is_on_other_mount(&self, dir: &TreePath) -> io::Result<bool> {
+        filesystem::is_other_mount(&*self.connection()?, &self.root, &below(&self.root, dir)?)
     }
 
     /// `write` has already synced the content.
