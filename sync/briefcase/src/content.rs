@@ -29,10 +29,8 @@ pub(crate) fn copy_out(chunk: &[u8], start: usize, buffer: &mut [u8]) {
     buffer[length..].fill(0);
 }
 
-/// A chunk's address, or `None` if it is all zeros and so becomes a hole.
-pub(crate) fn address(chunk: &[u8]) -> Option<Digest> {
-    chunk
-        .iter()
-        .any(|&byte| byte != 0)
-        .then(|| Digest::of(chunk))
+/// A chunk's address and the bytes to store, which exclude final zeros. `None` if it is all zeros and so becomes a hole.
+pub(crate) fn address(chunk: &[u8]) -> Option<(Digest, &[u8])> {
+    let stored = &chunk[..=chunk.iter().rposition(|&byte| byte != 0)?];
+    Some((Digest::of(stored), stored))
 }

@@ -92,8 +92,8 @@ impl Draft {
         while let Some((&index, buffer)) = self.buffers.iter().find(|entry| Some(*entry.0) != keep)
         {
             match content::address(buffer) {
-                Some(digest) => {
-                    store.put_chunk(digest, buffer)?;
+                Some((digest, stored)) => {
+                    store.put_chunk(digest, stored)?;
                     self.node.chunks.insert(index, digest)
                 }
                 None => self.node.chunks.remove(&index),

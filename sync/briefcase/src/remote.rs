@@ -37,24 +37,25 @@ impl BriefcaseRemote {
             .inspect_err(|_| self.was_full.store(true, Ordering::Relaxed))
     }
 
-    /// Stores the content of `node`. Its first `new_bytes` are unlikely to be stored already.
-    fn import(&self, node: &mut Node, source: &mut dyn Read, new_bytes: u64) -> io::Result<()> {
+    /// Stores the content of `node`. About `new_bytes` of it are unlikely to be stored already.
+    fn import(&self, node: &mut Node, source: &mut dyn Read, mut new_bytes: u64) -> io::Result<()> {
         let (mut hasher, mut chunk) = (blake3::Hasher::new(), Vec::new());
         for index in 0.. {
             chunk.clear();
             let length = source.take(CHUNK_BYTES).read_to_end(&mut chunk)? as u64;
             hasher.update(&chunk);
-            if let Some(digest) = content::address(&chunk) {
+            if let Some((digest, stored)) = content::address(&chunk) {
                 let mut store = self.store.lock();
                 if !store.packs.contains(&digest) {
                     // A file that cannot fit must not take the space of those that can.
-                    self.check_space(&store, new_bytes.saturating_sub(node.size).max(length))?;
+                    self.check_space(&store, new_bytes.max(stored.len() as u64))?;
                     // A failure of the medium concerns all files, and this kind ends the round.
                     store
-                        .put_chunk(digest, &chunk)
+                        .put_chunk(digest, stored)
                         .map_err(|error| io::Error::new(ErrorKind::NotConnected, error))?;
                 }
                 node.chunks.insert(index, digest);
+                new_bytes = new_bytes.saturating_sub(stored.len() as u64);
             }
             node.size += length;
             if length < CHUNK_BYTES {
@@ -159,6 +160,21 @@ impl Remote for BriefcaseRemote {
     }
 
     fn write(&self, path: &TreePath, upload: &Upload, content: &mut dyn Read) -> io::Result<Entry> {
+        self.write_sparse(path, upload, upload.size, content)
+    }
+
+    fn inode(&self, path: &TreePath) -> io::Result<Option<mirror::Inode>> {
+        let chunks = self.store.lock().tree.get(path)?.chunks.len() as u64;
+        Ok(Some(mirror::Inode::new(0, 1, chunks * CHUNK_BYTES)))
+    }
+
+    fn write_sparse(
+        &self,
+        path: &TreePath,
+        upload: &Upload,
+        data_bytes: u64,
+        content: &mut dyn Read,
+    ) -> io::Result<Entry> {
         let old = self.stat(path)?;
         if old.map(|old| old.version) != upload.replaces {
             return Err(ErrorKind::AlreadyExists.into());
@@ -174,7 +190,10 @@ impl Remote for BriefcaseRemote {
         self.import(
             &mut node,
             content,
-            upload.size.saturating_sub(old.map_or(0, |old| old.size)),
+            upload
+                .size
+                .saturating_sub(old.map_or(0, |old| old.size))
+                .min(data_bytes),
         )?;
         let (mut store, written) = (self.store.lock(), entry(&node));
         store.tree.check_target(path, node.kind, true)?;

@@ -234,6 +234,13 @@ impl Briefcase {
 
     /// Sets a peer's base. Appending `delta` to the old one must be equivalent.
     pub(crate) fn set_base(&mut self, peer: &str, base: Vec<u8>, delta: &[u8]) {
+        if self
+            .base(peer)
+            .is_some_and(|old| !polyfs_mirror::Base::is_same_format(old, &base))
+        {
+            self.bases.remove(peer);
+            self.base_changes.push(Record::Forget(peer.to_owned()));
+        }
         let appended = if self.bases.contains_key(peer) {
             delta
         } else {

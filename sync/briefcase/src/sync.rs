@@ -32,7 +32,7 @@ impl Journal for ManifestJournal {
 /// # Errors
 /// If either side fails or the observer cancels. The next sync resumes.
 pub fn sync(
-    briefcase: Briefcase,
+    mut briefcase: Briefcase,
     peer: &Peer,
     options: Options,
     observer: &dyn Observer,
@@ -42,11 +42,20 @@ pub fn sync(
     } else {
         &peer.id
     };
-    let base = briefcase
+    let mut base = briefcase
         .base(id)
         .map(Base::decode)
         .transpose()
         .map_err(Error::Unavailable)?;
+    // The files of a directory that came back from a backup are no edits.
+    if let Some(known) = &base
+        && known
+            .is_ahead_of(Side::Left, &*peer.remote)
+            .map_err(Error::Unavailable)?
+    {
+        briefcase.forget(peer);
+        base = None;
+    }
     let remote = Arc::new(BriefcaseRemote::new(briefcase));
     let journal = Box::new(ManifestJournal {
         remote: Arc::clone(&remote),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use polyfs_mirror::Options;
+use polyfs_mirror::{Options, Remote as _, TreePath};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
@@ -157,6 +157,44 @@ fn a_stale_copy_of_a_directory_deletes_nothing() {
     .unwrap();
     sync(&copy);
     assert_eq!(fs::read(copy.join("new")).unwrap(), b"text");
+}
+
+#[test]
+fn a_directory_that_is_rolled_back_in_place_undoes_nothing() {
+    let (office, stick) = (Site::new("office"), Stick::new(64));
+    let counter = || {
+        let list = |dir: &TreePath| {
+            Vec::from_iter(
+                office
+                    .tree
+                    .list(dir)
+                    .unwrap()
+                    .into_iter()
+                    .map(|it| dir.join(it.0).unwrap()),
+            )
+        };
+        let dirs = list(&TreePath::new(polyfs_mirror::CONTROL_DIR).unwrap());
+        list(
+            dirs.iter()
+                .find(|it| it.name().starts_with(b"generation-"))
+                .unwrap(),
+        )[0]
+        .to_string()
+    };
+    office.tree.put("report", b"draft");
+    office.sync(&stick);
+    let old = counter();
+    office.tree.put("report", b"final");
+    office.tree.put("invoice", b"sent");
+    office.sync(&stick);
+    office.tree.move_to(&counter(), &old);
+    office.tree.put("report", b"draft");
+    office.tree.delete("invoice");
+    office.sync(&stick);
+    assert_eq!(
+        Vec::from_iter(office.files().into_values()),
+        [&b"sent"[..], b"draft", b"final"]
+    );
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Full sticks and reclaimed space.
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Seek as _, SeekFrom, Write as _};
 
 use rand::RngExt as _;
 
@@ -71,4 +71,24 @@ fn small_packs_and_old_manifests_do_not_accumulate() {
     }
     assert_eq!(stick.files().len(), 40);
     assert!(stick.image().files.len() < 30);
+}
+
+#[test]
+fn a_sparse_file_that_is_larger_than_the_stick_fits() {
+    let (scratch, stick) = (tempfile::tempdir().unwrap(), Stick::new(4));
+    let mut image = std::fs::File::create(scratch.path().join("image")).unwrap();
+    for index in 0..8 {
+        image.seek(SeekFrom::Start(index << 20)).unwrap();
+        image.write_all(&noise(index, 4096)).unwrap();
+    }
+    let peer = crate::Peer::directory(scratch.path(), false).unwrap();
+    let report = crate::sync(
+        stick.open().unwrap(),
+        &peer,
+        polyfs_mirror::Options::new("b"),
+        &(),
+    )
+    .unwrap();
+    assert!(report.is_complete(), "{report:?}");
+    assert!(stick.files()["image"] == std::fs::read(scratch.path().join("image")).unwrap());
 }
