@@ -10,6 +10,7 @@ mod progress;
 mod reader;
 mod rounds;
 mod runner;
+mod schedule;
 mod session;
 mod state;
 pub mod summary;
@@ -80,6 +81,9 @@ pub fn run(options: &MirrorConfig) -> anyhow::Result<ExitCode> {
     }
     let writable = (options.two_way || options.restore) && !options.dry_run;
     let connection = Connection::open(options.cluster.clone(), &options.volume, writable)?;
+    if !options.dry_run {
+        connection.tree().use_snapshots();
+    }
     let state = State::locate(options, &connection.identity(), &target)?;
     check_paths(options, &connection, &target, state.path())?;
     if options.dry_run {
@@ -169,14 +173,14 @@ fn check_source(source: &dyn Remote) -> anyhow::Result<Attributes> {
     let root = TreePath::root();
     let found = source
         .begin()
-        .and_then(|()| Ok((source.list(&root)?, source.stat(&root)?)));
+        .and_then(|()| Ok((source.list(&root)?, polyfs_mirror::root_attributes(source)?)));
     source.end();
-    let (children, entry) = found?;
+    let (children, attributes) = found?;
     ensure!(
         !children.is_empty(),
         "it is empty; check the path, and that it is mounted"
     );
-    Ok(entry.map(|it| it.attributes).unwrap_or_default())
+    Ok(attributes)
 }
 
 /// A running mirror trashes the first files of an `rm -rf` before it withholds the rest.

@@ -27,13 +27,13 @@ pub(crate) struct FileReader<F> {
     offset: u64,
     requests: VecDeque<PendingCall>,
     verified: Bytes,
-    /// Makes the error for a file that has changed.
-    on_change: F,
+    /// Makes the error for a file that has changed. Without it, the caller checks.
+    on_change: Option<F>,
 }
 
 impl<F: Fn() -> io::Error> FileReader<F> {
     /// Reads the version that `attr` describes, from `offset`.
-    pub(crate) fn new(file: OpenFile, attr: &Attr, offset: u64, on_change: F) -> Self {
+    pub(crate) fn new(file: OpenFile, attr: &Attr, offset: u64, on_change: Option<F>) -> Self {
         Self {
             file,
             version: version(attr),
@@ -63,8 +63,10 @@ impl<F: Fn() -> io::Error> FileReader<F> {
         };
         let block = request.data()?;
         // Each block is checked, because an interrupted transfer resumes after the blocks that it has received.
-        if version(&session.attr(ino)?) != self.version {
-            return Err((self.on_change)());
+        if let Some(on_change) = &self.on_change
+            && version(&session.attr(ino)?) != self.version
+        {
+            return Err(on_change());
         }
         Ok(block)
     }

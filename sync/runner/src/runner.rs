@@ -11,6 +11,7 @@ use crate::backlog::{Backlog, Change, Work};
 use crate::config::MirrorConfig;
 use crate::follower::Follower;
 use crate::rounds::{self, Rounds};
+use crate::schedule::{LISTING_SLICE, ListingSchedule};
 use crate::state::State;
 use crate::summary;
 
@@ -18,48 +19,7 @@ const RETRY_MIN: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(15);
 /// How often a waiting runner checks for signals and for its lock.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Listing the target delays the volume's changes by about this much.
-const LISTING_SLICE: Duration = Duration::from_millis(300);
 const CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(10);
-
-/// When to list the target.
-struct ListingSchedule {
-    pause_min: Duration,
-    /// The pause is at least this multiple of a listing's duration.
-    pause_factor: u32,
-    spent: Duration,
-    due: Instant,
-}
-
-impl ListingSchedule {
-    /// A one-way mirror lists its target only to repair it.
-    fn new(two_way: bool, is_directory: bool, now: Instant) -> Self {
-        let (seconds, pause_factor) = match (two_way, is_directory) {
-            (true, true) => (1, 5),
-            (true, false) => (5, 5),
-            (false, true) => (60, 100),
-            (false, false) => (600, 100),
-        };
-        let pause_min = Duration::from_secs(seconds);
-        Self {
-            pause_min,
-            pause_factor,
-            spent: Duration::ZERO,
-            due: now + pause_min,
-        }
-    }
-
-    fn record(&mut self, started: Instant, now: Instant, is_finished: bool) {
-        // The machine may have been asleep.
-        self.spent += now.since(started).min(LISTING_SLICE * 30);
-        if is_finished {
-            self.due = now
-                + self
-                    .pause_min
-                    .max(std::mem::take(&mut self.spent) * self.pause_factor);
-        }
-    }
-}
 
 pub(crate) struct Runner<'c> {
     rounds: Rounds<'c>,
@@ -107,7 +67,7 @@ impl<'c> Runner<'c> {
             if gives_up() {
                 continue;
             }
-            if connection.now() >= self.listing.due
+            if connection.now() >= self.listing.due()
                 && self.is_established
                 && !self.retry(Self::list_target)?
             {
@@ -174,8 +134,7 @@ impl<'c> Runner<'c> {
             .poll(Side::Right, LISTING_SLICE)
             .map_err(rounds::explain)?;
         let now = self.rounds.connection.now();
-        self.listing.record(started, now, poll.finished);
-        for hint in poll.hints {
+        for hint in self.listing.record(started, now, poll) {
             self.backlog.add(
                 now,
                 hint.path,
@@ -202,6 +161,9 @@ impl<'c> Runner<'c> {
         let is_settled = busy.is_empty();
         for path in busy {
             self.backlog.add_busy(now, path);
+        }
+        if report.copied[Side::Left] + report.removed[Side::Left] + report.updated[Side::Left] > 0 {
+            self.listing.note_activity(now);
         }
         let obstacle = summary::obstacle(&report);
         let is_news = obstacle.is_some() && obstacle != self.obstacle;

@@ -5,12 +5,12 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
 use polyfs_driver::ClientHandle;
-use polyfs_mirror::TreePath;
+use polyfs_mirror::{TreePath, Xattrs};
 use polyfs_schema::attr::{Attr, FileKind, Name};
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::CALL_DEADLINE;
 use polyfs_schema::place::{Cookie, Ino};
-use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
+use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply, XattrMode};
 
 /// Directory entries per request.
 const PAGE_ENTRIES: u32 = 256;
@@ -118,11 +118,11 @@ impl Session {
         }
     }
 
-    /// Visits a directory's entries.
+    /// Visits a directory's entries. One that cannot be looked up has no attributes.
     pub(crate) fn list(
         &self,
         path: &TreePath,
-        mut visit: impl FnMut(Name, &Attr),
+        mut visit: impl FnMut(Name, Option<&Attr>),
     ) -> io::Result<()> {
         let attr = self.lookup(path)?;
         if attr.kind != FileKind::Directory {
@@ -153,13 +153,55 @@ impl Session {
             let is_last = entries.is_empty();
             for (entry, lookup) in entries.into_iter().zip(lookups) {
                 cookie = entry.cookie;
-                if let Some(attr) = if_present(lookup.attr())? {
-                    visit(entry.name, &attr);
+                match if_present(lookup.attr()) {
+                    Ok(None) => {}
+                    Ok(Some(attr)) => visit(entry.name, Some(&attr)),
+                    Err(error) if error.kind() == ErrorKind::Other => visit(entry.name, None),
+                    Err(error) => return Err(error),
                 }
             }
             if is_last {
                 return Ok(());
             }
+        }
+    }
+
+    /// The extended attributes of an inode.
+    pub(crate) fn xattrs(&self, ino: Ino) -> io::Result<Xattrs> {
+        let Reply::Names(names) = self.call(Call::ListXattr { ino })? else {
+            return Err(unexpected());
+        };
+        let mut xattrs = Xattrs::new();
+        for name in names {
+            match self
+                .start(Call::GetXattr {
+                    ino,
+                    name: name.clone(),
+                })
+                .data()
+            {
+                Err(error) if is_absent_xattr(&error) => {}
+                value => drop(xattrs.insert(name, value?.to_vec())),
+            }
+        }
+        Ok(xattrs)
+    }
+
+    /// Sets or removes an extended attribute.
+    pub(crate) fn set_xattr(&self, ino: Ino, name: &[u8], value: Option<&[u8]>) -> io::Result<()> {
+        let (name, mode) = (name.to_vec(), XattrMode::Set);
+        let call = match value.map(bytes::Bytes::copy_from_slice) {
+            Some(value) => Call::SetXattr {
+                ino,
+                name,
+                value,
+                mode,
+            },
+            None => Call::RemoveXattr { ino, name },
+        };
+        match self.call(call) {
+            Err(error) if is_absent_xattr(&error) => Ok(()),
+            result => result.map(drop),
         }
     }
 
@@ -219,7 +261,11 @@ pub(crate) fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-fn unexpected() -> io::Error {
+fn is_absent_xattr(error: &io::Error) -> bool {
+    error.get_ref().and_then(|it| it.downcast_ref()) == Some(&FsError::NoData)
+}
+
+pub(crate) fn unexpected() -> io::Error {
     io::Error::other("unexpected response from the cluster")
 }
 

@@ -25,11 +25,17 @@ pub fn print(
         (false, true) => format!("dry run: {}", totals(report, labels)),
         (false, false) => totals(report, labels),
     })?;
-    Ok(if report.is_complete() {
+    Ok(if is_done(report, labels) {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
     })
+}
+
+/// A mirror reports what its target cannot store and goes on, but a restore is incomplete without it.
+fn is_done(report: &Report, labels: [&str; 2]) -> bool {
+    let is_restore = labels[Side::Right] == "volume";
+    report.is_complete() && (!is_restore || report.skipped.is_empty())
 }
 
 /// The main reason why a round is incomplete.
@@ -109,7 +115,7 @@ fn totals(report: &Report, labels: [&str; 2]) -> String {
     }
     if parts.is_empty() {
         parts.push(
-            if report.is_complete() {
+            if is_done(report, labels) {
                 "up to date"
             } else {
                 "nothing changed"
@@ -144,7 +150,7 @@ fn to_json(report: &Report, labels: [&str; 2], dry_run: bool) -> Value {
             .collect::<Value>()
     };
     let mut json = json!({
-        "done": report.is_complete(),
+        "done": is_done(report, labels),
         "dry_run": dry_run,
         "bytes": report.bytes,
         "resumed_bytes": report.resumed_bytes,
@@ -164,6 +170,20 @@ fn to_json(report: &Report, labels: [&str; 2], dry_run: bool) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_restore_that_skips_a_path_is_not_done() {
+        let skipped = vec![Problem {
+            path: TreePath::new("fifo").unwrap(),
+            reason: "special".into(),
+        }];
+        let report = Report {
+            skipped,
+            ..Report::default()
+        };
+        assert_eq!(to_json(&report, ["volume", "target"], false)["done"], true);
+        assert_eq!(to_json(&report, ["target", "volume"], false)["done"], false);
+    }
 
     #[test]
     fn a_successful_retry_adds_its_copies_and_clears_the_failure() {

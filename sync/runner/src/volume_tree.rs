@@ -2,19 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Read};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use polyfs_mirror::{
-    Attributes, Capabilities, Entry, Kind, Remote, Rename, Stability, TreePath, Upload, Version,
+    Attributes, Capabilities, Entry, Inode, Kind, Remote, Rename, Space, Stability, TreePath,
+    Upload, Version, Xattrs, sparse,
 };
 use polyfs_schema::attr::{Attr, FileKind, MODE_ALL, MODE_SGID, MODE_SUID, NewInode, SetAttr};
 use polyfs_schema::limits::{CHUNK_BYTES, NAME_BYTES_MAX};
 use polyfs_schema::place::Ino;
-use polyfs_schema::vfs::{Call, OpenFlags, RenameMode};
+use polyfs_schema::vfs::{Call, OpenFlags, RenameMode, Reply};
 
 use crate::reader::{FileReader, version};
-use crate::session::{OpenFile, Session, if_present};
+use crate::session::{OpenFile, Session, if_present, unexpected};
 
 /// One more than the longest link target, so that the cluster refuses a longer one.
 const LINK_BYTES_LIMIT: u64 = 4096;
@@ -29,8 +31,10 @@ pub(crate) struct VolumeTree {
     frozen: RwLock<BTreeMap<Ino, (Session, Attr)>>,
     /// Files that changed while they were read.
     busy: Mutex<BTreeSet<TreePath>>,
-    /// The client's count of lost writes when the round began.
+    /// The client's count of lost deferred changes when the round began.
     known_losses: Mutex<u64>,
+    /// Whether a file that changes during a read is noted for a snapshot. Otherwise the engine checks each read.
+    uses_snapshots: AtomicBool,
 }
 
 impl VolumeTree {
@@ -43,11 +47,17 @@ impl VolumeTree {
             frozen: RwLock::default(),
             busy: Mutex::default(),
             known_losses: Mutex::default(),
+            uses_snapshots: AtomicBool::new(false),
         })
     }
 
     pub(crate) const fn session(&self) -> &Session {
         &self.live
+    }
+
+    /// Promises that the caller retries busy files with [`Self::freeze`]. It must come before the engine is created.
+    pub(crate) fn use_snapshots(&self) {
+        self.uses_snapshots.store(true, Ordering::Relaxed);
     }
 
     /// Makes the engine compare the files with these versions by content.
@@ -119,8 +129,9 @@ impl VolumeTree {
         }
     }
 
+    /// A refused write does not count: the fsync of its own file reports it.
     fn losses(&self) -> u64 {
-        self.live.client.write_losses() + self.live.client.deferred_stats().losses
+        self.live.client.deferred_stats().losses
     }
 
     fn changed(&self, path: &TreePath) -> io::Error {
@@ -266,7 +277,7 @@ fn resize(file: &OpenFile, size: u64) -> io::Result<()> {
     file.session.call(call).map(drop)
 }
 
-/// Writes `content` durably at the file's end. Chunks of zeros become holes.
+/// Writes `content` durably at the file's end. Pages of zeros become holes.
 fn append(file: &OpenFile, upload: &Upload, content: &mut dyn Read) -> io::Result<()> {
     let (ino, handle) = (file.ino, file.handle);
     let (mut offset, mut ends_in_hole) = (upload.offset, false);
@@ -277,13 +288,14 @@ fn append(file: &OpenFile, upload: &Upload, content: &mut dyn Read) -> io::Resul
         if length == 0 {
             break;
         }
-        ends_in_hole = length == CHUNK_BYTES && block.iter().all(|byte| *byte == 0);
-        if !ends_in_hole {
+        let (extents, block) = (sparse::extents(offset, &block), Bytes::from(block));
+        ends_in_hole = extents.last().is_none_or(|last| last.end < block.len());
+        for extent in extents {
             file.session.call(Call::Write {
                 ino,
                 handle,
-                offset: Some(offset),
-                data: block.into(),
+                offset: Some(offset + extent.start as u64),
+                data: block.slice(extent),
                 mapped: false,
             })?;
         }
@@ -306,7 +318,7 @@ impl Remote for VolumeTree {
         Capabilities {
             concurrency: 16,
             needs_identity: false,
-            stable_reads: true,
+            stable_reads: self.uses_snapshots.load(Ordering::Relaxed),
             ..Capabilities::default()
         }
     }
@@ -328,8 +340,10 @@ impl Remote for VolumeTree {
 
     fn list(&self, dir: &TreePath) -> io::Result<Vec<(Vec<u8>, Entry)>> {
         let mut entries = Vec::new();
-        self.live
-            .list(dir, |name, attr| entries.push((name, self.entry(attr))))?;
+        let unknown = Entry::new(Kind::Special, 0, Version::default());
+        self.live.list(dir, |name, attr| {
+            entries.push((name, attr.map_or(unknown, |it| self.entry(it))))
+        })?;
         Ok(entries)
     }
 
@@ -344,7 +358,8 @@ impl Remote for VolumeTree {
         let live = self.live.lookup(path)?;
         let frozen = self.frozen.read().get(&live.ino).cloned();
         let (session, attr) = frozen.unwrap_or_else(|| (self.live.clone(), live));
-        if version(&attr) != entry.version {
+        let is_checked = self.uses_snapshots.load(Ordering::Relaxed);
+        if is_checked && version(&attr) != entry.version {
             return Err(self.changed(path));
         }
         if attr.kind == FileKind::Symlink {
@@ -354,9 +369,8 @@ impl Remote for VolumeTree {
             return Ok(Box::new(target));
         }
         let (file, path) = (session.open(&attr, false)?, path.clone());
-        Ok(Box::new(FileReader::new(file, &attr, offset, move || {
-            self.changed(&path)
-        })))
+        let on_change = is_checked.then_some(move || self.changed(&path));
+        Ok(Box::new(FileReader::new(file, &attr, offset, on_change)))
     }
 
     fn write(&self, path: &TreePath, upload: &Upload, content: &mut dyn Read) -> io::Result<Entry> {
@@ -419,6 +433,49 @@ impl Remote for VolumeTree {
                 victim: None,
             })
             .map(drop)
+    }
+
+    fn xattrs(&self, path: &TreePath) -> io::Result<Xattrs> {
+        self.live.xattrs(self.live.lookup(path)?.ino)
+    }
+
+    fn set_xattr(&self, path: &TreePath, name: &[u8], value: Option<&[u8]>) -> io::Result<()> {
+        self.live
+            .set_xattr(self.live.lookup(path)?.ino, name, value)
+    }
+
+    fn inode(&self, path: &TreePath) -> io::Result<Option<Inode>> {
+        let attr = self.live.lookup(path)?;
+        Ok(Some(Inode::new(
+            attr.ino.0,
+            attr.nlink.into(),
+            attr.allocated,
+        )))
+    }
+
+    fn link(&self, from: &TreePath, to: &TreePath) -> io::Result<()> {
+        let (ino, (to_dir, to_name)) = (self.live.lookup(from)?.ino, self.live.locate(to)?);
+        self.live
+            .call(Call::Link {
+                ino,
+                to_dir,
+                to_name,
+            })
+            .map(drop)
+    }
+
+    fn space(&self) -> io::Result<Option<Space>> {
+        let Reply::Stats(stats) = self.live.call(Call::StatFs)? else {
+            return Err(unexpected());
+        };
+        let mut space = Space::new(stats.bytes_free, stats.bytes_total);
+        let quota = self
+            .live
+            .client
+            .volume_stats()
+            .and_then(|it| it.quota.files);
+        space.files = quota.map(|files| (files.saturating_sub(stats.inodes_used), files));
+        Ok(Some(space))
     }
 
     /// Content is durable once it is written. Names may be deferred, and any fsync commits all of them.

@@ -75,6 +75,21 @@ pub(super) const GUARDS: Line = Line {
     ..DIRECTORY
 };
 
+pub(super) const FILESYSTEMS: Line = Line {
+    id: "mirror-filesystems",
+    title: "backups, mount points and changes of case delete nothing; ACLs, links and holes stay; the trash gives way",
+    packages: &[
+        "acl",
+        "exfat-fuse",
+        "exfatprogs",
+        "iproute2",
+        "openssh-client",
+        "python3",
+    ],
+    run: |context| script(context, "mirror_filesystems.py", &["filesystems"]),
+    ..DIRECTORY
+};
+
 pub(super) const LARGE: Line = Line {
     id: "mirror-large",
     title: "5,000 files compare equal on every kind of target after kill -9 in mid-transfer",

@@ -157,6 +157,7 @@ const TABLE: &[&Line] = &[
     &mirrors::CEPH,
     &mirrors::LOCK,
     &mirrors::GUARDS,
+    &mirrors::FILESYSTEMS,
     &live::POSTGRES,
     &bad_input::NETWORK,
     &bad_input::STRANGER,

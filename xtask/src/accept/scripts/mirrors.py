@@ -14,6 +14,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -482,7 +483,7 @@ def benchmark() -> None:
     passed("all targets are met")
 
 
-def main() -> None:
+def main(*more: Callable[[], None]) -> None:
     assert os.getpid() == 1, "run this in new namespaces"
     path = os.environ["PATH"]
     os.environ.clear()
@@ -490,6 +491,7 @@ def main() -> None:
     os.umask(0o022)
     sh("ip link set lo up; mount -t tmpfs -o mode=755 run /run; touch log server.log")
     cases = {it.__name__: it for it in (lock, guards, large, cleanup, benchmark)}
+    cases |= {it.__name__: it for it in more}
     try:
         (dict.fromkeys(TARGETS, tour) | cases)[CASE]()
     except Exception:
