@@ -148,7 +148,13 @@ pub(super) fn extend_write_back(cx: &mut ContentContext<'_>, ino: Ino) {
     };
     let start = back.dirty.pieces().next().map(|(offset, _)| offset);
     let follows = |end: Watermark| back.wanted > end.writes && start >= Some(end.size);
-    if !job.pipeline.open_end().is_some_and(follows)
+    // A write-back that does not grow the file leaves a truncation pending.
+    let may_grow = |end: &Watermark| file.content.cut.is_none_or(|cut| end.size > cut);
+    if !job
+        .pipeline
+        .open_end()
+        .filter(may_grow)
+        .is_some_and(follows)
         || back.in_flight.len() + back.dirty.len() < PIPELINE_BYTES_MIN
     {
         return;

@@ -173,7 +173,7 @@ fn plan_steps(content: &Content, copy: CopyCall, pieces: VecDeque<Piece>) -> Pla
         steps.pop_back();
     } else {
         plan::to_chunks(content, &mut steps);
-        plan::carry_out_cut(content, &mut steps);
+        plan::carry_out_cut(content, copy.end(), &mut steps);
         plan::allocate(content, &written, &mut steps);
         steps.push_back(Step::Data(pieces));
     }

@@ -124,9 +124,10 @@ pub(super) fn to_chunks(content: &Content, plan: &mut Plan) {
     plan.push_back(Step::Content(ContentOp::ToChunks));
 }
 
-/// Completes a pending truncation before the file grows.
-pub(super) fn carry_out_cut(content: &Content, plan: &mut Plan) {
-    let Some(cut) = content.cut else {
+/// Completes a pending truncation if the file grows, or a change that ends at `end` reaches beyond it. Other changes leave it
+/// pending, so they succeed even if the last chunk is lost.
+pub(super) fn carry_out_cut(content: &Content, end: u64, plan: &mut Plan) {
+    let Some(cut) = content.cut.filter(|cut| content.size.max(end) > *cut) else {
         return;
     };
     if planted!("cut_forgotten") {
@@ -245,7 +246,7 @@ pub(super) fn write_back(content: &Content, in_flight: &Dirty, may_defer_times: 
         return Plan::from([Step::Content(ContentOp::Times { mtime })]);
     }
     to_chunks(content, &mut plan);
-    carry_out_cut(content, &mut plan);
+    carry_out_cut(content, content.size, &mut plan);
     let pieces = cut_up(&over);
     let written = chunks_touched(&pieces);
     allocate(content, &written, &mut plan);
@@ -298,7 +299,7 @@ pub(super) fn set_size(content: &Content, size: u64) -> Plan {
         if size > inline_max() {
             to_chunks(content, &mut plan);
         }
-        carry_out_cut(content, &mut plan);
+        carry_out_cut(content, size, &mut plan);
     }
     plan.push_back(Step::Content(ContentOp::Truncate { size }));
     plan
@@ -381,7 +382,7 @@ pub(super) fn fallocate(content: &Content, offset: u64, len: u64, mode: Allocate
         return plan;
     }
     to_chunks(content, &mut plan);
-    carry_out_cut(content, &mut plan);
+    carry_out_cut(content, if zeroes { end } else { grown }, &mut plan);
     let mut now = content.clone();
     if !content.inline_bytes().is_empty() {
         now.map.set(polyfs_schema::request::Run {

@@ -98,7 +98,7 @@ pub(super) fn sync(net: &mut Net, client: usize, ino: Ino) {
     assert_eq!(outcome, Ok(Reply::Done));
 }
 
-fn set_size(net: &mut Net, client: usize, ino: Ino, size: u64) -> u64 {
+pub(super) fn set_size(net: &mut Net, client: usize, ino: Ino, size: u64) -> u64 {
     let call = Call::SetAttr {
         ino,
         set: SetAttr::default(),

@@ -35,3 +35,4 @@ mod replicated;
 mod slow_links;
 mod splits;
 mod times;
+mod truncation;

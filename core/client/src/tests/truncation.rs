@@ -1,0 +1,70 @@
+//! A pending truncation is completed before the file grows, and no earlier: its chunk may be lost.
+
+use alloc::vec;
+
+use polyfs_schema::limits::CHUNK_BYTES;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{AllocateMode, Call, Handle, Reply};
+
+use super::content::{create, read, set_size, start_sync, sync, write};
+use super::harness::Net;
+
+const SIZE: u64 = 9 * CHUNK_BYTES + 3;
+
+/// A file with data only in its last chunk, which was truncated to [`SIZE`].
+fn truncated() -> (Net, (Ino, Handle)) {
+    let mut net = Net::new(1, 1);
+    let file = create(&mut net, 0);
+    write(&mut net, 0, file, SIZE - 3, b"abcdefgh");
+    sync(&mut net, 0, file.0);
+    set_size(&mut net, 0, file.0, SIZE);
+    (net, file)
+}
+
+#[test]
+fn only_a_write_that_grows_the_file_completes_it() {
+    let (mut net, file) = truncated();
+    for (offset, cut) in [
+        (0, Some(SIZE)),
+        (1, Some(SIZE)),
+        (SIZE - 1, Some(SIZE)),
+        (SIZE + 2, None),
+    ] {
+        write(&mut net, 0, file, offset, b"x");
+        sync(&mut net, 0, file.0);
+        assert_eq!(net.cluster.inodes[&file.0].cut, cut, "offset {offset}");
+    }
+    assert_eq!(read(&mut net, 0, file, SIZE - 3, 9), &b"abx\0\0x"[..]);
+}
+
+#[test]
+fn only_an_allocation_that_grows_the_file_completes_it() {
+    let (mut net, file) = truncated();
+    for (mode, offset, len, cut) in [
+        (AllocateMode::Punch, 0, CHUNK_BYTES, Some(SIZE)),
+        (AllocateMode::Zero, 0, 5, Some(SIZE)),
+        (AllocateMode::KeepSize, SIZE, CHUNK_BYTES, Some(SIZE)),
+        (AllocateMode::Extend, SIZE - 1, 3, None),
+    ] {
+        let call = Call::Allocate {
+            ino: file.0,
+            handle: file.1,
+            offset,
+            len,
+            mode,
+        };
+        assert_eq!(net.call(0, call), Ok(Reply::Done));
+        assert_eq!(net.cluster.inodes[&file.0].cut, cut, "{mode:?}");
+    }
+    assert_eq!(read(&mut net, 0, file, SIZE - 3, 9), &b"abc\0\0"[..]);
+}
+
+#[test]
+fn an_append_does_not_join_a_write_back_that_leaves_it_pending() {
+    let (mut net, file) = truncated();
+    write(&mut net, 0, file, 0, &vec![1; 2 * CHUNK_BYTES as usize]);
+    start_sync(&mut net, file.0);
+    write(&mut net, 0, file, SIZE + 2, b"x");
+    sync(&mut net, 0, file.0);
+    assert_eq!(read(&mut net, 0, file, SIZE - 3, 9), &b"abc\0\0x"[..]);
+}
