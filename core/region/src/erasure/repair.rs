@@ -59,7 +59,7 @@ impl<'a> RepairRules<'a> {
         }
     }
 
-    /// `is_deleted`: only snapshots read the block, so a rewrite leaves it replicated.
+    /// `is_deleted`: only snapshots read the block, so a rewrite leaves it replicated for good. Zones never justify that.
     pub(super) fn remedy(
         &self,
         chunk: ChunkName,
@@ -81,7 +81,7 @@ impl<'a> RepairRules<'a> {
             if is_drain && self.awaits_nodes {
                 return None;
             }
-            match self.must_narrow(width) && (is_drain || spare > 0 && !is_deleted) {
+            match self.must_narrow(width) && !is_deleted && (is_drain || spare > 0) {
                 true => Remedy::Rewrite,
                 false => Remedy::Replace(targets),
             }
@@ -90,7 +90,7 @@ impl<'a> RepairRules<'a> {
         } else if layout.shards.iter().any(|it| roster.must_vacate(it.node)) {
             (roster.members().count() < width && !self.awaits_nodes).then_some(Remedy::Rewrite)?
         } else if readable == width {
-            return Some((Urgency::Spread, self.spread(layout)?));
+            return Some((Urgency::Spread, self.spread(layout, is_deleted)?));
         } else {
             return None;
         };
@@ -155,7 +155,7 @@ impl<'a> RepairRules<'a> {
     }
 
     /// Moves shards out of crowded zones. If that cannot suffice, it narrows the block once no more nodes are expected.
-    fn spread(&self, layout: &Layout) -> Option<Remedy> {
+    fn spread(&self, layout: &Layout, is_deleted: bool) -> Option<Remedy> {
         if self.safe_width.is_none() || planted!("crowded_zone_kept") {
             return None;
         }
@@ -173,7 +173,7 @@ impl<'a> RepairRules<'a> {
                 targets.push((index, node));
             }
         }
-        if is_crowded && self.must_narrow(nodes.len()) && self.roster.is_settled() {
+        if is_crowded && !is_deleted && self.must_narrow(nodes.len()) && self.roster.is_settled() {
             return Some(Remedy::Rewrite);
         }
         (!targets.is_empty()).then_some(Remedy::Replace(targets))

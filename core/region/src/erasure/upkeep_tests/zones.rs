@@ -116,19 +116,22 @@ fn no_block_is_narrowed_while_a_node_is_full() {
 }
 
 #[test]
-fn a_snapshots_block_waits_for_a_replacement_before_it_becomes_replicated() {
-    let mut world = sealed("aabbcc", "a");
-    let (volume, era) = (VolumeId::DEFAULT, Era::default());
-    let eras = [VolumeEra { volume, era }.next()];
-    world.apply(
-        DataOp::delete((0..CHUNKS).map(name).collect(), &eras),
-        Bytes::new(),
-    );
-    world.set(6, Gone);
-    world.run(GONE_GRACE.as_secs() - 5);
-    assert_zones(&world, "aaabbc");
-    world.run(10);
-    assert_eq!(world.health(), []);
+fn a_snapshots_block_stays_sealed_and_waits_for_a_node_in_another_zone() {
+    for state in [Gone, Draining] {
+        let mut world = sealed("aabbcc", "a");
+        let (volume, era) = (VolumeId::DEFAULT, Era::default());
+        let eras = [VolumeEra { volume, era }.next()];
+        world.apply(
+            DataOp::delete((0..CHUNKS).map(name).collect(), &eras),
+            Bytes::new(),
+        );
+        world.set(6, state);
+        world.run(GONE_GRACE.as_secs() + 60);
+        assert_zones(&world, "aaabbc");
+        join(&mut world, "c");
+        world.run(10);
+        assert_zones(&world, "aabbcc");
+    }
 }
 
 #[test]
