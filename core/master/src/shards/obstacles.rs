@@ -1,6 +1,6 @@
 //! Explains why sealed blocks are not repaired, drained or spread over zones. The leaders of their regions do that work.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use polyfs_schema::ids::NodeId;
@@ -12,6 +12,9 @@ use crate::controller::abridged;
 
 /// With fewer zones, no placement survives the loss of each.
 const ZONES_MIN: usize = 3;
+/// The shards of the widest block, and the most of them that one zone should have.
+const WIDTH_MAX: usize = 6;
+const ZONE_SHARE: usize = 2;
 /// The full nodes that are collected for one stripe, which bounds the work in a large cluster.
 const FULL_NODES_MAX: usize = 16;
 
@@ -25,7 +28,11 @@ pub(super) fn find<'a>(
         let nodes = holders.iter().filter(|(_, it)| it.0.state == state);
         Vec::from_iter(nodes.map(|(id, _)| *id))
     });
-    let has_zones = zone_count(up.iter().chain(&full).chain(&unreachable), holders) >= ZONES_MIN;
+    let members = [&up[..], &full, &unreachable].concat();
+    let has_zones = zone_count(members.iter(), holders) >= ZONES_MIN;
+    // As in the regions: blocks would be wider or safer with the nodes that are full or unreachable.
+    let awaits_nodes = up.len() < members.len().min(WIDTH_MAX)
+        || zone_safe_width(&up, holders) < zone_safe_width(&members, holders);
     let (mut no_space, mut no_node, mut crowded, mut full_spares) = (0, 0, 0, BTreeSet::new());
     for (stripe, blocks) in stripes {
         if quorum(stripe, holders).voters.len() < usize::from(stripe.needed) {
@@ -40,14 +47,23 @@ pub(super) fn find<'a>(
         };
         let is_degraded = has_holder(Gone) || stripe.holders.len() < usize::from(stripe.total);
         let is_spare = |node: &&NodeId| !stripe.holders.contains(node);
-        if !(is_degraded || has_holder(Draining)) || up.iter().any(|it| is_spare(&it)) {
+        // A drain waits for those nodes rather than crowd a zone or narrow the block. A lost shard goes anywhere.
+        let is_patient = awaits_nodes && !is_degraded;
+        let suits = |node: &&NodeId| {
+            is_spare(node) && !(is_patient && has_zones && would_crowd(stripe, node, holders))
+        };
+        if !(is_degraded || has_holder(Draining)) || up.iter().any(|it| suits(&it)) {
             continue;
         }
-        if full.iter().any(|it| is_spare(&it)) {
+        if full.iter().any(|it| suits(&it)) {
             no_space += blocks;
-            full_spares.extend(full.iter().filter(is_spare).take(FULL_NODES_MAX).copied());
-        } else if unreachable.iter().any(|it| is_spare(&it)) || !has_holder(Draining) {
-            // A drain without any spare node rewrites the block instead of waiting.
+            full_spares.extend(full.iter().filter(suits).take(FULL_NODES_MAX).copied());
+        } else if unreachable.iter().any(|it| suits(&it)) || !has_holder(Draining) {
+            no_node += blocks;
+        } else if is_patient && !full.is_empty() {
+            no_space += blocks;
+            full_spares.extend(full.iter().take(FULL_NODES_MAX).copied());
+        } else if is_patient {
             no_node += blocks;
         }
     }
@@ -68,6 +84,25 @@ fn zone<'a>(node: &NodeId, holders: &'a Holders) -> Option<&'a str> {
 
 fn zone_count<'a>(nodes: impl Iterator<Item = &'a NodeId>, holders: &Holders) -> usize {
     BTreeSet::from_iter(nodes.map(|it| zone(it, holders).ok_or(*it))).len()
+}
+
+/// The most shards of a block on these nodes that survives the loss of any zone. `None` if there are too few zones.
+fn zone_safe_width(nodes: &[NodeId], holders: &Holders) -> Option<usize> {
+    let mut sizes = BTreeMap::new();
+    for node in nodes {
+        *sizes.entry(zone(node, holders).ok_or(*node)).or_insert(0) += 1;
+    }
+    let width: usize = sizes.values().map(|size| ZONE_SHARE.min(*size)).sum();
+    (sizes.len() >= ZONES_MIN).then_some(width.min(WIDTH_MAX))
+}
+
+/// Whether the holders that stay already have the share of this node's zone.
+fn would_crowd(stripe: &Stripe, node: &NodeId, holders: &Holders) -> bool {
+    let shares_zone = |holder: &&NodeId| {
+        zone(holder, holders).is_some_and(|it| Some(it) == zone(node, holders))
+            && holders[*holder].0.state != HolderState::Draining
+    };
+    stripe.holders.iter().filter(shares_zone).count() >= ZONE_SHARE
 }
 
 /// Whether one zone has more shards than the block can lose.

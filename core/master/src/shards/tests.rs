@@ -276,3 +276,26 @@ fn three_shards_in_one_zone_are_reported_if_there_are_three_zones() {
     }
     assert_eq!(master.codes(), [""; 0]);
 }
+
+#[test]
+fn a_drain_that_waits_rather_than_crowd_a_zone_says_why() {
+    use HolderState::{Draining, Full, Gone, Unreachable, Up};
+    for (first, better, expected) in [
+        (Up, Up, &[][..]),
+        (Up, Full, &["no_space_for_shards"]),
+        (Up, Unreachable, &["no_node_for_shards"]),
+        // The block is rewritten narrower, once all its holders accept shards.
+        (Up, Gone, &[]),
+        (Full, Gone, &["no_space_for_shards"]),
+    ] {
+        let mut master = Master::new(8);
+        for ((holder, _), zone) in master.holders.values_mut().zip("bbaaccac".chars()) {
+            holder.zone = zone.into();
+        }
+        master.poll(&[1, 2, 3, 4, 5, 6], |_| ());
+        master.set(1, first);
+        master.set(6, Draining);
+        master.set(8, better);
+        assert_eq!(master.codes(), expected, "{first:?}, {better:?}");
+    }
+}
