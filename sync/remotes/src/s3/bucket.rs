@@ -176,10 +176,12 @@ impl Bucket {
         };
         if expected != Expected::Anything && !lacks_condition.load(Ordering::Relaxed) {
             let result = match expected {
-                Expected::Absent => self
-                    .client
-                    .send(&request.clone().header("if-none-match", "*"))
-                    .map(Some),
+                Expected::Absent => {
+                    // Some servers ignore the header without an error.
+                    check()?;
+                    let conditional = request.clone().header("if-none-match", "*");
+                    self.client.send(&conditional).map(Some)
+                }
                 _ => self.replace(&request, expected),
             };
             match result {

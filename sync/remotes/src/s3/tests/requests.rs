@@ -135,6 +135,24 @@ fn a_server_without_conditions_conforms() {
 }
 
 #[test]
+fn a_server_that_ignores_conditions_keeps_another_writers_object() {
+    let server = Server::start();
+    server.set_hook(|store, request| {
+        let mut request = request.clone();
+        request.headers.retain(|name, _| !name.starts_with("if-"));
+        Some(store.serve(&request))
+    });
+    let s3 = server.remote();
+    let first = write(&s3, "f", b"first", None).unwrap();
+    server.store.lock().put("p/f", b"theirs");
+    for replaces in [None, Some(&first)] {
+        let error = write(&s3, "f", b"ours", replaces).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::AlreadyExists);
+        assert_eq!(server.content("p/f").unwrap(), b"theirs");
+    }
+}
+
+#[test]
 fn every_upload_has_the_checksum_that_object_lock_requires() {
     let server = Server::start();
     server.set_hook(|_, request| {
