@@ -13,15 +13,19 @@ use polyfs_access::shard::ShardClient;
 use polyfs_collections::SortedMap;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
+use polyfs_region::erasure::ReadError;
 use polyfs_region::leader::port::{Input, Token};
+use polyfs_schema::erasure::SealedRead;
+use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{GroupId, NodeId, Renewal, SessionId};
 use polyfs_schema::limits::REQUEST_DEADLINE;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
 use polyfs_schema::place::{Place, Places};
 use polyfs_schema::request::{
-    Answer, Aside, ChunkName, DataOp, DataQuery, Header, MetaOp, MetaQuery, MetaReply, Refusal,
-    Request, RequestBody, Space,
+    Answer, Aside, ChunkName, ChunkState, DataOp, DataQuery, DataReply, Header, MetaOp, MetaQuery,
+    MetaReply, Refusal, Request, RequestBody, Space,
 };
+use polyfs_schema::shard::Reader;
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::txn::{Decision, TxnReply, TxnRequest};
@@ -108,25 +112,56 @@ impl<R: Runtime> Router<R> {
 
     /// Reads the source of a copy for the leader that asked under `token`.
     pub(crate) async fn read_source(self, token: Token, query: DataQuery) -> Input {
-        let mut bytes = None;
-        if let Some(chunk) = query.chunk_read().map(|read| read.chunk) {
-            let body = |_| RequestBody::from(query.clone());
-            match self
-                .ask_within(READ_DEADLINE, Space::Data, chunk.place(), body)
-                .await
-            {
-                Some((Answer::Data(Ok(reply)), payload, _)) => {
-                    bytes = self.shards.data_of(reply, payload).await;
-                }
-                Some((Answer::Data(Err(polyfs_schema::error::FsError::Io)), ..))
-                    if matches!(query, DataQuery::ReadBorrowed { .. }) =>
-                {
-                    bytes = Some(Bytes::new());
-                }
-                _ => {}
+        let bytes = self.source_bytes(&query).await;
+        Input::SourceRead { token, bytes }
+    }
+
+    /// Empty if the source is lost, and `None` if a retry may succeed.
+    async fn source_bytes(&self, query: &DataQuery) -> Option<Bytes> {
+        let place = query.chunk_read()?.chunk.place();
+        let body = |_| RequestBody::from(query.clone());
+        let ask = || self.ask_within(READ_DEADLINE, Space::Data, place, body);
+        let (sealed, payload) = match ask().await? {
+            (Answer::Data(Ok(DataReply::Sealed(sealed))), payload, _) => (sealed, payload),
+            (Answer::Data(Ok(_)), payload, _) => return Some(payload),
+            (Answer::Data(Err(FsError::Io)), ..) => {
+                return matches!(query, DataQuery::ReadBorrowed { .. }).then(Bytes::new);
+            }
+            _ => return None,
+        };
+        match self.shards.read(Reader::default(), &sealed, &payload).await {
+            Ok(fetched) => return Some(fetched.bytes),
+            Err(ReadError::Unavailable) if !self.lacks_shards_for_good(&sealed).await? => {
+                return None;
+            }
+            Err(_) => {}
+        }
+        // The shards may have moved during the read.
+        let (Answer::Data(Ok(DataReply::Sealed(current))), ..) = ask().await? else {
+            return None;
+        };
+        (current.layout == sealed.layout).then(Bytes::new)
+    }
+
+    /// Whether too many of a block's shards are missing, damaged, or on nodes that are no longer members.
+    async fn lacks_shards_for_good(&self, sealed: &SealedRead) -> Option<bool> {
+        let status = self.master_client.ask_master(MasterRequest::Status).await?;
+        let MasterReply::Status(status) = status else {
+            return None;
+        };
+        let (mut lost, mut probes) = (0, Vec::new());
+        for (id, node) in sealed.layout.holders(sealed.chunk) {
+            match status.nodes.iter().any(|it| it.id == node) {
+                true => probes.push(self.shards.probe(node, vec![id], false)),
+                false => lost += 1,
             }
         }
-        Input::SourceRead { token, bytes }
+        // Without a removed holder, the read has already told a loss from an outage.
+        if (1..=sealed.layout.parity_shards()).contains(&lost) {
+            let states = join_all(probes).await.into_iter().flatten().flatten();
+            lost += states.filter(|it| *it != ChunkState::Whole).count();
+        }
+        Some(lost > sealed.layout.parity_shards())
     }
 
     /// Sends a request that moves many records to a metadata region. Also returns that region's places.
@@ -134,7 +169,7 @@ impl<R: Runtime> Router<R> {
         &self,
         place: Place,
         body: RequestBody,
-    ) -> Option<(Result<MetaReply, polyfs_schema::error::FsError>, Places)> {
+    ) -> Option<(Result<MetaReply, FsError>, Places)> {
         match self
             .ask_within(READ_DEADLINE, Space::Meta, place, |_| body.clone())
             .await?

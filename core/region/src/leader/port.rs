@@ -73,7 +73,7 @@ pub enum Input {
     SourceRead {
         /// The read's token.
         token: Token,
-        /// The data, unless the read failed. It is empty if the origin of a borrowed chunk is lost.
+        /// The data, unless the read failed. It is empty if a sealed block, or the origin of a borrowed chunk, is lost.
         bytes: Option<Bytes>,
     },
     /// A client's lease renewal arrived. [`Output::Renewed`] follows once leadership is confirmed, because only a response

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use polyfs_collections::SortedMap;
 use polyfs_schema::command::{Applied, CommandBody};
 use polyfs_schema::erasure::{AttemptId, ErasureOp, ErasureReply};
+use polyfs_schema::error::FsError;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::planted;
 use polyfs_schema::request::{
@@ -109,6 +110,9 @@ impl UnsealGate {
         attempt: AttemptId,
         bytes: Option<Bytes>,
     ) {
+        if bytes.as_ref().is_some_and(Bytes::is_empty) {
+            return self.fail_for_good(env, chunk);
+        }
         // On a full disk, the payload would stall the log ahead of the entries that free space.
         let Some(bytes) = bytes.filter(|_| !env.is_disk_full) else {
             return self.fail(env, chunk);
@@ -135,6 +139,17 @@ impl UnsealGate {
     /// Refuses the waiting writes. Their slots are unused, so the clients retry.
     pub(super) fn fail(&mut self, env: &mut Env, chunk: ChunkName) {
         for write in self.take(chunk) {
+            env.refuse(write.asker, Refusal::Busy);
+        }
+    }
+
+    /// The block is lost, so the write that needed it fails. The others are retried, since they may replace all of it.
+    fn fail_for_good(&mut self, env: &mut Env, chunk: ChunkName) {
+        let mut writes = self.take(chunk).into_iter();
+        if let Some(first) = writes.next() {
+            env.respond(first.asker, Answer::Data(Err(FsError::Io)));
+        }
+        for write in writes {
             env.refuse(write.asker, Refusal::Busy);
         }
     }

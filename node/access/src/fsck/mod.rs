@@ -30,6 +30,7 @@ use polyfs_schema::master_rpc::RegionLine;
 use polyfs_schema::place::{Ino, Place};
 use polyfs_schema::request::{ChunkName, ChunkState, Space};
 use polyfs_schema::snapshot::VolumeEra;
+use polyfs_schema::volume::Origin;
 use thiserror::Error;
 
 use crate::Access;
@@ -238,6 +239,10 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         unclaimed.retain(|chunk| self.reader.gap(Space::Meta, chunk.ino.place()).is_none());
         let mut written: Vec<ChunkName> = census.written().collect();
         let origins = self.check_borrowed(&census, &mut report).await?;
+        let borrowed = census
+            .borrowed()
+            .filter_map(|(chunk, it)| Some((chunk, it?)));
+        let borrowed: Vec<_> = borrowed.collect();
         drop(census);
         written.sort_by_key(|chunk| (chunk.place(), *chunk));
         unclaimed.sort_by_key(|chunk| (chunk.place(), *chunk));
@@ -255,6 +260,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         self.check_incomplete(&broken, &mut report).await?;
         self.check_unclaimed(&unclaimed, &mut report).await?;
         shards::check(&mut self.reader, true, self.on_progress, &mut report).await?;
+        self.name_borrowers(borrowed, &mut report).await?;
         let (on_progress, stage) = (self.on_progress, "verifying snapshot data");
         let progress = |done: usize| {
             on_progress(Progress {
@@ -431,6 +437,43 @@ impl<'a, R: Runtime> Auditor<'a, R> {
             }
         }
         Ok(present)
+    }
+
+    /// Repeats the finding about each lost block for the files that still borrow it.
+    async fn name_borrowers(
+        &mut self,
+        borrowed: Vec<(ChunkName, Origin)>,
+        report: &mut Report,
+    ) -> Result<(), FsckError> {
+        let mut lost = SortedMap::new();
+        for finding in &report.findings {
+            if let Finding::BlockLost {
+                chunk,
+                intact,
+                needed,
+            } = *finding
+            {
+                lost.insert(chunk, (intact, needed));
+            }
+        }
+        for (chunk, origin) in borrowed {
+            let Some(&(intact, needed)) = lost.get(&origin.chunk(chunk.number)) else {
+                continue;
+            };
+            let map = self.map_of(chunk.ino).await?;
+            let (is_borrowed, len) = (
+                map.borrowed().any(|(it, _)| it == chunk),
+                map.length_of(&chunk),
+            );
+            if is_borrowed && self.reader.borrows_block(chunk, origin, len).await? {
+                report.findings.push(Finding::BlockLost {
+                    chunk,
+                    intact,
+                    needed,
+                });
+            }
+        }
+        Ok(())
     }
 
     /// Checks a written chunk that is incomplete. It counts only if the map names it both before and after the probe.

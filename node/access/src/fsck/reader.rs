@@ -430,6 +430,26 @@ impl<R: Runtime> Reader<R> {
         Ok(found.map(|it| it.map(|()| false)))
     }
 
+    /// Whether the first `len` bytes of a borrowed chunk come from a sealed block, and not only from old pages.
+    pub(super) async fn borrows_block(
+        &mut self,
+        chunk: ChunkName,
+        origin: Origin,
+        len: u32,
+    ) -> Result<bool, FsckError> {
+        let borrower = Borrower {
+            ino: chunk.ino,
+            at: None,
+        };
+        let body = |_| RequestBody::from(origin.read(borrower, chunk.number, 0, len));
+        let place = origin.chunk(chunk.number).place();
+        let (answer, _) = self.ask_or_skip(Space::Data, place, body).await?;
+        Ok(matches!(
+            answer,
+            Some(Answer::Data(Ok(DataReply::Sealed(_))))
+        ))
+    }
+
     /// Checks that the first `len` bytes of a chunk are not lost. `None` in a skipped region.
     pub(super) async fn probe_live(
         &mut self,

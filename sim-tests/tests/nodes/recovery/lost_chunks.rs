@@ -34,7 +34,7 @@ async fn recovered(newest: Level) -> Cluster {
     cluster
 }
 
-struct File {
+pub(super) struct File {
     mount: Mount,
     ino: Ino,
     handle: Handle,
@@ -42,7 +42,10 @@ struct File {
 
 impl File {
     async fn open(cluster: &Cluster) -> Self {
-        let mount = cluster.mount(1).await;
+        Self::open_in(cluster.mount(1).await).await
+    }
+
+    pub(super) async fn open_in(mount: Mount) -> Self {
         let (dir, name) = (mount.root, "f".into());
         let Ok(Reply::Attr(attr)) = mount.call(Call::Lookup { dir, name }).await else {
             panic!("the file is gone");
@@ -67,7 +70,7 @@ impl File {
             .await
     }
 
-    async fn write(&self, offset: u32, data: &[u8]) -> Result<Reply, FsError> {
+    pub(super) async fn write(&self, offset: u32, data: &[u8]) -> Result<Reply, FsError> {
         let write = Call::Write {
             ino: self.ino,
             handle: self.handle,

@@ -4,19 +4,23 @@ use std::time::Duration;
 
 use polyfs_access::Access;
 use polyfs_access::status::operate;
+use polyfs_access::volume::clones;
 use polyfs_access::volume::erasure::{self, ErasureError};
 use polyfs_access::{fsck, shard_health};
 use polyfs_master::operator::{Answer, Order, Request};
 use polyfs_runtime_sim::SimRuntime;
+use polyfs_schema::error::FsError;
 use polyfs_schema::finding::Finding;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::limits::CALL_DEADLINE;
 use polyfs_schema::request::Space;
 use polyfs_schema::shard_health::ErasureStatus;
 
+use super::lost_chunks::File;
 use super::{dirs, grown, kill_all, pause, plan, recover, salvage, set};
 use crate::support::cluster::Cluster;
-use crate::support::once;
+use crate::support::{once, time};
 
 const AFTER: Option<Duration> = Some(Duration::from_secs(1));
 
@@ -191,6 +195,39 @@ fn a_holder_is_removed_only_after_its_drain_and_fsck_finds_lost_shards() {
             ]
         );
         until(&cluster, |it| it.lost_blocks == 1).await;
+    });
+}
+
+#[test]
+fn a_lost_block_names_its_borrower_and_fails_writes_at_once() {
+    once(async || {
+        let mut cluster = sealed("5").await;
+        clones::create(&access(&cluster), "default", None, "copy", &|_| {})
+            .await
+            .expect("the cluster is up");
+        pause(20).await;
+        kill_all(&mut cluster).await;
+        let survivors = dirs(&cluster, &[4, 5]);
+        let (plan, _) = plan(&survivors).expect("a quorum is lost");
+        super::rebuild::apply(&survivors, &plan, &super::store_config()).unwrap();
+        drop(survivors);
+        // The cluster's health stays `unavailable` because of the block.
+        for node in [4, 5] {
+            cluster.start(node).await;
+        }
+        cluster.until("it serves", |it| it.nodes.len() == 2).await;
+        pause(60).await;
+        let report = fsck::run(access(&cluster), &|_| {}).await;
+        let mut lost = report.expect("it serves").findings;
+        lost.retain(|it| it.kind() == "block-lost");
+        assert_eq!(lost.len(), 2, "the file and its clone: {lost:?}");
+        assert_ne!(lost[0].subjects(), lost[1].subjects());
+        for volume in ["default", "copy"] {
+            let file = File::open_in(cluster.mount_volume(4, volume).await).await;
+            let began = time::Instant::now();
+            assert_eq!(file.write(0, b"x").await, Err(FsError::Io), "{volume}");
+            assert!(began.elapsed() < CALL_DEADLINE, "{volume} timed out");
+        }
     });
 }
 

@@ -275,8 +275,12 @@ impl Cluster {
     }
 
     pub(crate) async fn mount(&self, node: u64) -> Mount {
+        self.mount_volume(node, "default").await
+    }
+
+    pub(crate) async fn mount_volume(&self, node: u64, volume: &str) -> Mount {
         let config = ClientConfig {
-            volume: "default".into(),
+            volume: volume.into(),
             read_only: false,
             write_back_bytes_max: 64 << 20,
         };

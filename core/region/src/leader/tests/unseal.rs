@@ -155,6 +155,17 @@ fn a_failed_unseal_leaves_the_write_to_be_retried() {
 }
 
 #[test]
+fn a_lost_block_fails_a_partial_write_but_can_be_replaced() {
+    let mut region = Region::with_blocks(1);
+    assert_eq!(region.write(Some(0), 0, 0, "h"), []);
+    assert_eq!(region.write(Some(1), 0, 0, "healed"), []);
+    let lost = Answer::Data(Err(FsError::Io));
+    assert_eq!(region.block_is(Some("")), [lost, BUSY]);
+    assert_eq!(region.write(Some(1), 0, 0, "healed"), [DONE]);
+    assert_eq!(region.content(0), "healed");
+}
+
+#[test]
 fn an_unseal_does_not_revive_a_deleted_chunk() {
     let mut region = Region::with_blocks(1);
     region.write(Some(0), 0, 0, "h");
