@@ -38,6 +38,9 @@ pub struct Recover {
     /// Go on although some regions have no surviving replica: they start empty.
     #[arg(long)]
     pub discard_lost_regions: bool,
+    /// Go on although that deletes sealed blocks which can still be read. Run `polyfs salvage` first.
+    #[arg(long)]
+    pub discard_salvageable: bool,
 }
 
 #[derive(clap::Args, Debug)]

@@ -177,7 +177,7 @@ fn new_plan(options: &Options, paths: &BTreeSet<PathBuf>) -> anyhow::Result<Plan
     }
     let mut proposal = offline::propose(&survivors, &shards, None)?;
     // Reports have no content, and every machine must reach the same plan from them.
-    if !proposal.salvageable.is_empty() && options.reports.is_empty() {
+    if proposal.unexamined_blocks > 0 && options.reports.is_empty() {
         let images = paths.iter().map(|path| stopped_nodes::image(path));
         let resealed = offline::resealed_layouts(images.collect::<Result<_, _>>()?)?;
         proposal = offline::propose(&survivors, &shards, Some(&resealed))?;
@@ -187,10 +187,17 @@ fn new_plan(options: &Options, paths: &BTreeSet<PathBuf>) -> anyhow::Result<Plan
         loss,
         salvageable,
         outdated,
+        unexamined_blocks,
+        destroys_readable,
         ..
     } = proposal;
     cluster::block_on(check_unreachable(&plan, &loss))?;
     output::print(&preview::text(&survivors, &loss, &salvageable, &outdated))?;
+    if unexamined_blocks > 0 {
+        output::print(&format!(
+            "{unexamined_blocks} sealed blocks of files or snapshots may have been sealed again, narrower. Only a recovery with the data directories of all survivors on one machine, without --reports, can keep them."
+        ))?;
+    }
     let empty = loss
         .groups
         .iter()
@@ -199,11 +206,17 @@ fn new_plan(options: &Options, paths: &BTreeSet<PathBuf>) -> anyhow::Result<Plan
         !empty || options.discard_lost_regions || options.dry_run,
         "nothing was changed: some regions have no replica on these nodes. Include more survivors, or add --discard-lost-regions to give up their content"
     );
+    let is_at_risk = !salvageable.is_empty() || unexamined_blocks > 0;
     ensure!(
-        salvageable.is_empty() || options.discard_lost_regions || options.dry_run,
-        "nothing was changed: the recovery would delete content that `polyfs salvage` may still read. Salvage with the data directories of all survivors on one machine, then add --discard-lost-regions"
+        !is_at_risk || may_discard_blocks(options, destroys_readable),
+        "nothing was changed: the recovery would delete sealed blocks that may still be readable. With the data directories of all survivors on one machine, run `polyfs salvage` and recover there. Add --discard-salvageable to give up the blocks that remain"
     );
     Ok(plan)
+}
+
+/// `--discard-lost-regions` covers only the blocks that may be lost anyway.
+const fn may_discard_blocks(options: &Options, are_readable: bool) -> bool {
+    options.dry_run || options.discard_salvageable || options.discard_lost_regions && !are_readable
 }
 
 /// Refuses to fence out a node that is running: it may have a quorum, or newer data.
@@ -227,4 +240,30 @@ async fn check_unreachable(plan: &Plan, loss: &Loss) -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn readable_blocks_need_a_flag_of_their_own() {
+        for (discard_lost_regions, discard_salvageable, expected) in [
+            (false, false, [false, false]),
+            (true, false, [true, false]),
+            (false, true, [true, true]),
+        ] {
+            let options = Options {
+                data: Vec::new(),
+                export: None,
+                reports: Vec::new(),
+                dry_run: false,
+                yes: true,
+                discard_lost_regions,
+                discard_salvageable,
+            };
+            let allowed = [false, true].map(|it| may_discard_blocks(&options, it));
+            assert_eq!(allowed, expected);
+        }
+    }
 }

@@ -54,6 +54,11 @@ pub struct Proposal {
     pub salvageable: Vec<Vec<u8>>,
     /// The paths of files that changed after the last entry of a data survivor, and so may hold older bytes.
     pub outdated: Vec<Vec<u8>>,
+    /// The lost blocks that may survive in a narrower encoding, including those that only snapshots read. Planning with the
+    /// resealed layouts decides them.
+    pub unexamined_blocks: usize,
+    /// Whether some of the salvageable or unexamined content is known to be readable.
+    pub destroys_readable: bool,
 }
 
 /// A group without a quorum.
@@ -168,7 +173,7 @@ pub fn propose(
     let mut context = RepairContext::new(planner.state.level);
     context.eras = regions.eras.newest(&planner.state.snapshots);
     context.data_survivors = regions.data_survivors(&planner.lost)?;
-    regions.match_shards(&mut planner, shards, resealed, &mut context)?;
+    let shards = regions.match_shards(&mut planner, shards, resealed, &mut context)?;
     let seed = digest(&cluster.0.to_le_bytes());
     let (repairs, warnings) = offline::repair_with(&mut regions.drafts, &volumes, &context, seed)?;
     let mut kept = BTreeSet::new();
@@ -205,6 +210,9 @@ pub fn propose(
             groups: planner.lost,
             repairs,
         },
+        unexamined_blocks: shards.unexamined().len(),
+        destroys_readable: shards.has_decodable()
+            || !warnings.salvageable.is_empty() && context.salvageable != *shards.unexamined(),
         salvageable: warnings.salvageable,
         outdated: warnings.outdated,
     })
@@ -294,7 +302,7 @@ impl<'a> Regions<'a> {
         held: &HeldShards,
         resealed: Option<&ResealedLayouts>,
         context: &mut RepairContext,
-    ) -> Result<(), KvError> {
+    ) -> Result<SurvivingShards, KvError> {
         let mut shards = SurvivingShards::new(planner.state.nodes.keys().copied(), held);
         if let Some(layouts) = resealed {
             shards.set_resealed(layouts.clone());
@@ -310,8 +318,8 @@ impl<'a> Regions<'a> {
                 context.salvageable.insert(*chunk);
             }
         }
-        context.lost_blocks = shards.lost;
-        Ok(())
+        context.lost_blocks.clone_from(&shards.lost);
+        Ok(shards)
     }
 
     /// Whether a replica has missed the sealing of a chunk. It drops the pages when it catches up.

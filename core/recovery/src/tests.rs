@@ -296,3 +296,50 @@ fn a_data_region_with_a_quorum_is_rebuilt_only_if_a_repair_changes_it() {
         assert_eq!(master.header.cluster, plan.cluster);
     }
 }
+
+#[test]
+fn a_resealed_block_that_no_live_file_reads_is_still_to_be_examined() {
+    use polyfs_schema::erasure::{AttemptId, Block, ContentHash, Layout, Shard, ShardId};
+    use polyfs_schema::key::{self, Kind};
+    use polyfs_schema::stored::Stored as _;
+
+    let chunk = ChunkName {
+        ino: Ino(ROOT.0 + 2),
+        version: 1,
+        number: 0,
+    };
+    let shard = |index: u8| Shard {
+        node: NodeId(u64::from(index) + 1),
+        attempt: AttemptId(1),
+        hash: ContentHash([index; 32]),
+    };
+    let block = Block {
+        layout: Some(Layout {
+            attempt: AttemptId(1),
+            hash: ContentHash([9; 32]),
+            length: 16_384,
+            data_shards: 4,
+            shards: (0..6).map(shard).collect(),
+        }),
+        deleted: Some(Era(1)),
+        ..Block::default()
+    };
+    let mut data = survivor(1, 1, PLACES, (1, 1));
+    data.replicas[0].1.0 = vec![(key::chunk(Kind::Block, &chunk), block.to_stored())];
+    let later = |index| {
+        let attempt = AttemptId(2);
+        let id = ShardId {
+            chunk,
+            attempt,
+            index,
+        };
+        (id, ContentHash([8; 32]))
+    };
+    // Two shards suffice only if the later code is 2+2.
+    for (count, expected) in [(1, (0, false)), (2, (1, false)), (3, (1, true))] {
+        let held = HeldShards::from([(NodeId(1), (0..count).map(later).collect())]);
+        let found = propose(core::slice::from_ref(&data), &held, None, ROOT).unwrap();
+        assert!(found.salvageable.is_empty());
+        assert_eq!((found.unexamined_blocks, found.destroys_readable), expected);
+    }
+}

@@ -145,13 +145,18 @@ fn salvage_only_paths(output: &str) -> Vec<&str> {
 
 /// Also returns the command's output.
 fn recover(deployment: &Deployment<'_>, survivors: &[usize]) -> Result<(Damage, String)> {
-    const DISCARD: &str = "--discard-lost-regions";
     let (mut finished, mut damage) = (
         offline(deployment, &["recover", "--yes"], survivors)?,
         Damage::Content,
     );
-    if !finished.success() && finished.text.contains(DISCARD) {
-        finished = offline(deployment, &["recover", "--yes", DISCARD], survivors)?;
+    if !finished.success() && finished.text.contains("--discard-") {
+        let arguments = [
+            "recover",
+            "--yes",
+            "--discard-lost-regions",
+            "--discard-salvageable",
+        ];
+        finished = offline(deployment, &arguments, survivors)?;
         let loses_metadata =
             |line: &str| line.contains("NO SURVIVING REPLICA") && !line.contains("(file content)");
         if finished.text.lines().any(loses_metadata) {

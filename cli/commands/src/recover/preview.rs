@@ -45,7 +45,7 @@ pub(super) fn text(
             &repairs.incomplete,
         ),
         (
-            "Paths whose lost content `polyfs salvage` may read, but only before the recovery (needs --discard-lost-regions)",
+            "Paths whose lost content `polyfs salvage` may read, but only before the recovery (needs --discard-salvageable)",
             salvageable,
         ),
         (

@@ -28,6 +28,8 @@ pub struct SurvivingShards {
     resealed: Option<ResealedLayouts>,
     /// The lost blocks of which a later encoding may survive.
     unexamined: BTreeSet<ChunkName>,
+    /// Whether one of those has enough shards for any narrower code.
+    has_decodable: bool,
     /// Whether any region has a sealed block.
     pub has_blocks: bool,
     /// The sealed chunks that have too few shards.
@@ -69,6 +71,12 @@ impl SurvivingShards {
         &self.unexamined
     }
 
+    /// Whether one of the [unexamined](Self::unexamined) blocks has enough shards, whichever narrower code they have.
+    #[must_use]
+    pub const fn has_decodable(&self) -> bool {
+        self.has_decodable
+    }
+
     /// Notes a region's lost blocks. Only a region that is rebuilt can take new layouts.
     ///
     /// # Errors
@@ -93,8 +101,11 @@ impl SurvivingShards {
             }
             if !self.can_decode(chunk, &layout) {
                 self.lost.insert(chunk);
-                if is_rebuilt && self.resealed.is_none() && self.may_be_resealed(chunk, &layout) {
+                let later = self.later_shards(chunk, &layout);
+                // The narrowest code has two data shards.
+                if is_rebuilt && self.resealed.is_none() && layout.data_shards > 2 && later >= 2 {
                     self.unexamined.insert(chunk);
+                    self.has_decodable |= later + 1 >= usize::from(layout.data_shards);
                 }
             }
             if block.layout.as_ref() != Some(&layout) {
@@ -112,15 +123,15 @@ impl SurvivingShards {
         present.count() >= usize::from(layout.data_shards)
     }
 
-    /// The narrowest code has two data shards.
-    fn may_be_resealed(&self, chunk: ChunkName, layout: &Layout) -> bool {
+    /// The number of surviving shards of a later encoding.
+    fn later_shards(&self, chunk: ChunkName, layout: &Layout) -> usize {
         let later = layout.holders(chunk).filter(|(id, _)| {
             self.copies(chunk, id.index).iter().any(|it| {
                 let attempt = it.attempt;
                 is_resealed_shard(layout, ShardId { attempt, ..*id }, it.hash)
             })
         });
-        layout.data_shards > 2 && later.count() >= 2
+        later.count()
     }
 
     fn copies(&self, chunk: ChunkName, index: u8) -> &[Shard] {
