@@ -6,7 +6,7 @@ use crate::{
     Attributes, Entry, Kind, Remote, Side, TreePath, Xattrs,
     acl::{self, Acl},
     base::{Digests, Observed},
-    pass::Pass,
+    pass::{Pass, changed},
     planted,
 };
 
@@ -85,6 +85,54 @@ impl Access {
         }
     }
 
+    fn group(&self) -> Option<u32> {
+        self.attributes.owner.map(|(_, group)| group)
+    }
+
+    /// What is safe for an inode of another group: its members and others get only what both had.
+    /// A group that `is_private` has no member but the owner, and keeps its rights.
+    fn for_other_group(&self, is_private: bool) -> Self {
+        let mut safe = self.clone();
+        safe.attributes.mode = self.attributes.mode.map(|mode| {
+            let Some(acl) = self.acl().filter(Acl::is_extended) else {
+                let common = mode & (mode >> 3) & 7;
+                let group = if is_private {
+                    mode & 0o070
+                } else {
+                    common << 3
+                };
+                return (mode & 0o7700) | group | common;
+            };
+            let (acl, mode) = acl.for_other_group(mode);
+            if !is_private {
+                safe.xattrs.insert(acl::ACCESS.to_vec(), acl.encode());
+            }
+            mode
+        });
+        safe
+    }
+
+    /// Narrows permissions that are meant for the group `intended`, if the `actual` user and group have another.
+    fn narrow(&mut self, intended: Option<u32>, actual: Option<(u32, u32)>) {
+        if let Some((intended, (user, group))) = intended.zip(actual)
+            && group != intended
+        {
+            // By convention, a group with the ID of a user is that user's own.
+            *self = self.for_other_group(group == user);
+        }
+    }
+
+    /// Narrows the permissions if the inode did not get its group. `actual` is asked only if that could matter.
+    pub(crate) fn fit_group(
+        &mut self,
+        actual: impl FnOnce() -> io::Result<Attributes>,
+    ) -> io::Result<()> {
+        if self.group().is_some() && self.for_other_group(false) != *self {
+            self.narrow(self.group(), actual()?.owner);
+        }
+        Ok(())
+    }
+
     /// What a new copy takes.
     pub(crate) fn carried(&self) -> Self {
         let mut copy = self.clone();
@@ -143,7 +191,16 @@ impl Access {
         path: &TreePath,
         wanted: &Self,
     ) -> io::Result<bool> {
-        let remote = &pass.trees[side].remote;
+        let (remote, mut wanted) = (&pass.trees[side].remote, wanted.clone());
+        if pass.trees[side].is_foreign_filesystem()
+            && self.group().is_some_and(|it| Some(it) != wanted.group())
+        {
+            let owner = wanted.attributes.owner;
+            wanted.fit_group(|| {
+                remote.set_attributes(path, Attributes { mode: None, owner })?;
+                Ok(remote.stat(path)?.ok_or_else(changed)?.attributes)
+            })?;
+        }
         let set = |name: &[u8], value: Option<&[u8]>| match remote.set_xattr(path, name, value) {
             // A restore must not leave anything out silently.
             Err(error)
@@ -264,7 +321,12 @@ impl Merge {
             if to == Side::Left {
                 // Write access to a target must not yield a set-ID program in the volume.
                 wanted.drop_set_id(self.kind);
+            } else {
+                wanted.narrow(source.group(), wanted.attributes.owner);
             }
+        }
+        if to == Side::Left && wanted.attributes.owner != now[to].owner {
+            wanted.drop_set_id(self.kind);
         }
         wanted
     }

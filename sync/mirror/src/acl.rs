@@ -67,6 +67,19 @@ impl Acl {
         self
     }
 
+    /// The ACL and mode for an inode of another group, whose members get no more than others or a named group.
+    pub(crate) fn for_other_group(mut self, mode: u32) -> (Self, u32) {
+        let own = self.permissions(OWNING_GROUP).next().unwrap_or(0);
+        let least = self
+            .permissions(GROUP)
+            .fold(own & mode, |all, one| all & one);
+        for entry in self.0.iter_mut().filter(|it| it[0] == OWNING_GROUP) {
+            entry[2] = least.to_le_bytes()[0];
+        }
+        let mode = mode & (0o7770 | (own & (mode >> 3)));
+        (self.with_mode(mode), mode)
+    }
+
     /// The widest mode that, without the ACL, grants nobody more than `mode` does with it.
     ///
     /// A named user then counts as the group or as others, and a named group's member as others.
@@ -93,6 +106,21 @@ pub(crate) mod tests {
         ];
         let entries = entries.map(|(tag, permissions)| [tag, 0, permissions, 0, 7, 0, 0, 0]);
         Acl(entries.to_vec()).with_mode(mode).encode()
+    }
+
+    #[test]
+    fn another_group_loses_its_entry_and_named_users_keep_theirs() {
+        for (mode, group, expected, kept) in [
+            (0o660, 6, 0o660, 0),
+            (0o664, 6, 0o664, 4),
+            (0o664, 0, 0o660, 0),
+        ] {
+            let (acl, mode) = Acl::parse(&with_user(mode, group, 6)).for_other_group(mode);
+            assert_eq!(
+                (acl.encode(), mode),
+                (with_user(expected, kept, 6), expected)
+            );
+        }
     }
 
     #[test]

@@ -296,6 +296,7 @@ impl<'a> Applier<'a> {
             // Removals go first here, since they may free what the others need.
             let (others, removals) =
                 batch.split_at(batch.partition_point(|it| !matches!(it.action, Action::Remove(_))));
+            let before = pass.transferred();
             for steps in [removals, others] {
                 tree.expect_space();
                 self.run(state, steps)?;
@@ -303,7 +304,12 @@ impl<'a> Applier<'a> {
             let failed = tried
                 .iter()
                 .filter(|(_, step)| !is_last && self.cramped.lock().contains(&step.item.path));
-            let failed = Vec::from_iter(failed.copied());
+            let mut failed = Vec::from_iter(failed.copied());
+            if failed.iter().all(|(_, step)| step.bytes().is_some()) {
+                // Where the limit is hidden, no more was free than the failed transfers got through.
+                let limit = (pass.transferred() - before).saturating_add(trash.bytes());
+                failed.retain(|(bytes, _)| *bytes <= limit);
+            }
             least = failed
                 .first()
                 .map_or(0, |(bytes, _)| (bytes / 4).max(least.saturating_mul(2)));

@@ -4,7 +4,9 @@ pub(crate) mod format;
 
 use std::{collections::BTreeMap, io, ops::Bound};
 
-use crate::{Attributes, Entry, Hash, Identity, Kind, Side, Stability, TreePath, Version};
+use crate::{
+    Attributes, Entry, Hash, Identity, Kind, Side, Stability, TreePath, Version, history::History,
+};
 
 /// What a path holds, regardless of side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,8 +50,9 @@ pub(crate) struct Observed {
     pub attributes: Attributes,
     /// `None` if they have not been read yet.
     pub xattrs: Option<Digests>,
-    /// A mount point has hidden the path since, so what is there now may be another file.
+    /// A mount point has hidden the path since, or a backup has replaced it, so what is there now may be another file.
     pub was_covered: bool,
+    pub history: Option<History>,
 }
 
 /// Hashes of a path's extended attributes, which are zero if it has none.

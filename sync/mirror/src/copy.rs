@@ -191,6 +191,10 @@ impl Copy<'_> {
         }
         if !self.origin.is_some_and(|it| it.is_movable) {
             wanted.for_new_content();
+            // Set-ID bits that only the copy has were granted to its old content.
+            if merge.now[from].attributes.mode.unwrap_or(0) & 0o6000 == 0 {
+                wanted.drop_set_id(merge.kind);
+            }
         }
         Ok((wanted, outstanding))
     }

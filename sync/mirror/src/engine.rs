@@ -17,7 +17,7 @@ use crate::{
     checkpoint::{Checkpoint, path_key},
     claim, commit, eviction, generation,
     guard::Guard,
-    identity,
+    history, identity,
     journal::State,
     listing,
     pass::{Outcome, Pass, is_fatal, unix_time, verify_identity},
@@ -385,7 +385,10 @@ impl Engine {
         if is_rolled_back
             || (self.has_outdated_target && (is_full || self.next_advance <= Instant::now()))
         {
-            self.advance_target(is_rolled_back)?;
+            // A file that was not repaired would revert the volume's in a two-way run.
+            if !is_rolled_back || outcome.lock().is_complete() {
+                self.advance_target(is_rolled_back)?;
+            }
             (self.has_outdated_target, self.next_advance) =
                 (false, Instant::now() + ADVANCE_INTERVAL);
         }
@@ -504,7 +507,7 @@ fn scan(
     let mut has_learnt = !pass.options.two_way;
     loop {
         let base = state.base();
-        let items = Scanner {
+        let mut items = Scanner {
             pass,
             base,
             selection,
@@ -530,6 +533,11 @@ fn scan(
         has_learnt = true;
         relisted.iter().for_each(|dir| selection.add(dir, true));
         if distrusted.is_empty() && relisted.is_empty() {
+            for side in Side::BOTH {
+                if pass.options.two_way && pass.trees[side].is_foreign_filesystem() {
+                    commit::commit(pass, state, history::distrust_returned(&mut items, side))?;
+                }
+            }
             return Ok(items);
         }
         for change in &distrusted {

@@ -152,7 +152,9 @@ pub(crate) fn keep_headroom(tree: &Tree, needed: impl FnOnce() -> Vec<TreePath>)
         let mut trash = Evictable::list(tree)?;
         let needed = needed();
         trash.spare(|place| needed.contains(place));
-        trash.evict(trash.bytes_of(files).max(lacking))?;
+        // A small trash would add nothing to what a large, nearly full cluster still has.
+        let helps = trash.bytes() >= space.available_bytes / HEADROOM_DIVISOR;
+        trash.evict(trash.bytes_of(files).max(if helps { lacking } else { 0 }))?;
     }
     Ok(())
 }

@@ -72,6 +72,7 @@ impl Installer<'_> {
             // Without a version, the next pass reads the extended attributes again.
             record.sides[side] = Observed {
                 version: None,
+                history: record.sides[side].history,
                 ..old
             };
             pass.revisit(&item.path);
@@ -82,13 +83,18 @@ impl Installer<'_> {
     fn place(&self, copy: &Copy<'_>, prepared: &Prepared) -> io::Result<(Entry, Digests)> {
         let (pass, item, to) = (self.pass, self.item, copy.to);
         self.check_mount(to.other())?;
-        let (tree, wanted) = (&pass.trees[to], copy.final_access(prepared)?);
+        let (tree, mut wanted) = (&pass.trees[to], copy.final_access(prepared)?);
+        // A path from a briefcase has no group, and takes its directory's only where it may.
+        let has_group = !prepared.is_new || prepared.source.attributes.owner.is_some();
         match &prepared.staged {
             Some(staged) if staged.path.is_control() => {
                 let written = Entry {
                     attributes: prepared.wanted.without_acl(),
                     ..staged.entry
                 };
+                if has_group {
+                    wanted.fit_group(|| Ok(staged.entry.attributes))?;
+                }
                 let digests = self.set_access(to, &staged.path, &written, &wanted)?;
                 Ok((self.install(to, staged)?, digests))
             }
@@ -112,6 +118,9 @@ impl Installer<'_> {
                     attributes: wanted.without_acl(),
                     ..*copy.source()
                 };
+                if has_group && tree.is_foreign_filesystem() {
+                    wanted.fit_group(|| Ok(self.stat(to)?.attributes))?;
+                }
                 let digests = self.set_access(to, &item.path, &created, &wanted)?;
                 Ok((
                     Some(self.stat(to)?)

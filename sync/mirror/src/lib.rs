@@ -17,6 +17,7 @@ mod engine;
 mod eviction;
 mod generation;
 mod guard;
+mod history;
 pub mod identity;
 mod install;
 mod journal;
@@ -37,6 +38,7 @@ mod removed_dirs;
 mod report;
 mod root;
 mod scan;
+mod similar;
 pub mod sparse;
 #[cfg(test)]
 mod tests;

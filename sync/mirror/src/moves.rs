@@ -6,7 +6,7 @@ use crate::{
     Hash, Kind, Side, TreePath, parallel,
     pass::Pass,
     plan::{Action, Item},
-    transfer,
+    similar, transfer,
 };
 
 /// The path that a new one had before a user renamed it.
@@ -67,6 +67,13 @@ pub(crate) fn find<'a>(pass: &Pass<'_>, items: &'a [Item], actions: &[Action]) -
         matcher.match_files(pass, &replaced);
         if pass.options.two_way {
             matcher.match_directories();
+        }
+        if to == Side::Left {
+            let [old, new] =
+                [&matcher.old, &matcher.new].map(|all| all.values().map(|it| it.0).collect());
+            for (new, old) in similar::pairs(pass, old, new) {
+                matcher.pair(new, old, false);
+            }
         }
         origins.append(&mut matcher.origins);
     }

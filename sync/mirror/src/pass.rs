@@ -80,6 +80,13 @@ pub(crate) struct Outcome {
     fatal: Option<io::Error>,
 }
 
+impl Outcome {
+    /// Whether no path has failed or awaits another pass.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.report.failed.is_empty() && self.quarantined.is_empty() && self.again.is_empty()
+    }
+}
+
 pub(crate) struct Pass<'a> {
     pub trees: &'a [Tree; 2],
     pub options: &'a Options,
@@ -107,6 +114,12 @@ impl<'a> Pass<'a> {
 
     pub(crate) fn outcome(&self) -> MutexGuard<'_, Outcome> {
         self.outcome.lock()
+    }
+
+    /// The bytes that the round's transfers have read or resumed, also those that failed.
+    pub(crate) fn transferred(&self) -> u64 {
+        let report = &self.outcome().report;
+        report.bytes.saturating_add(report.resumed_bytes)
     }
 
     pub(crate) fn threads(&self) -> usize {

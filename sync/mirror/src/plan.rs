@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use crate::{
     Entry, Hash, Side, Stability, TreePath,
     base::{Content, Digests, Intent, Observed, Record},
+    history::History,
     planted,
 };
 
@@ -79,6 +80,18 @@ impl Item {
             ..Observed::default()
         };
         sides[intent.side.other()].version = None;
+        if let Some(source) = self.entries[Side::Right].filter(|_| intent.side == Side::Left) {
+            // The left has kept its own metadata, so the right's must not look new. Only lost rights still travel.
+            let known = &mut sides[Side::Right].attributes;
+            let mode = known.mode.or(entry.attributes.mode).unwrap_or(0);
+            known.mode = source.attributes.mode.map(|now| now | mode);
+            known.owner = source.attributes.owner;
+        }
+        for side in Side::BOTH {
+            sides[side].history = intent
+                .content
+                .and_then(|content| History::after(self.base, side, content, &self.entries[side]?));
+        }
         self.base = match intent.content {
             Some(content) if Some(content) == Content::of(&entry) => {
                 Some(Record { content, sides })
@@ -120,6 +133,7 @@ pub(crate) fn record(
             attributes: entry.attributes,
             xattrs: xattrs[side],
             was_covered: false,
+            history: History::after(old, side, content, entry),
         }
     });
     Record { content, sides }

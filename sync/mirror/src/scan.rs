@@ -9,6 +9,7 @@ use crate::{
     Base, Entry, Error, Event, Kind, Side, TreePath,
     access::Access,
     case::fold,
+    history,
     listing::{self, Listing},
     parallel,
     pass::Pass,
@@ -267,7 +268,9 @@ impl Scanner<'_> {
             if side == Side::Left || pass.options.two_way {
                 pass.trees[side.other()].accepts(path, entry.kind)?;
             }
-            if item.needs_hash(side, intent) {
+            let may_have_returned =
+                pass.options.two_way && entry.hash.is_none() && history::is_older(&item, side);
+            if item.needs_hash(side, intent) || may_have_returned {
                 item.entries[side] = Some(Entry {
                     hash: Some(transfer::hash(pass, side, path, &entry)?),
                     ..entry

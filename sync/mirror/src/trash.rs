@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::{
-    Entry, Operation, Rename, Side, Stability, TreePath,
+    Attributes, Entry, Kind, Operation, Rename, Side, Stability, TreePath,
     pass::{Pass, changed},
     plan, planted, transfer,
     tree::Tree,
@@ -123,7 +123,7 @@ impl Displaced {
     /// Brings the file back as a conflict copy if it has changed. Returns whether it is still in the trash.
     pub(crate) fn check(&mut self, pass: &Pass<'_>) -> io::Result<bool> {
         let (remote, old) = (&pass.trees[self.side].remote, self.entry);
-        let Some(now) = remote.stat(&self.place)? else {
+        let Some(mut now) = remote.stat(&self.place)? else {
             return Ok(false);
         };
         let intact = (now.kind, now.size, now.mtime_ns) == (old.kind, old.size, old.mtime_ns)
@@ -143,6 +143,15 @@ impl Displaced {
                 break;
             }
             dir = next;
+        }
+        if now.kind == Kind::File
+            && Some(&dir) != self.path.parent().as_ref()
+            && let Some(mode) = now.attributes.mode.filter(|it| it & 0o077 != 0)
+        {
+            // The removed directory may have been all that kept it private.
+            let mode = Some(mode & 0o700);
+            remote.set_attributes(&self.place, Attributes { mode, owner: None })?;
+            now = remote.stat(&self.place)?.ok_or_else(changed)?;
         }
         let now = if now.is_dir() {
             Entry {

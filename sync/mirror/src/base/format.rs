@@ -3,7 +3,7 @@
 use std::io;
 
 use super::{Base, Change, Content, Digests, Generation, Intent, Observed, Record};
-use crate::{Attributes, Identity, Kind, Side, TreePath, Version};
+use crate::{Attributes, Identity, Kind, Side, TreePath, Version, history::History};
 
 const MAGIC: &[u8; 8] = b"PFSMBASE";
 /// The newest version. A base that needs none of its changes is written as version 1.
@@ -25,7 +25,8 @@ pub(crate) fn encode(changes: impl Iterator<Item = Change>) -> Vec<u8> {
 
 /// The first format version that has this change.
 fn version_of(change: &Change) -> u8 {
-    let is_plain = |side: &Observed| side.xattrs.is_none() && !side.was_covered;
+    let is_plain =
+        |side: &Observed| side.xattrs.is_none() && !side.was_covered && side.history.is_none();
     match change {
         Change::Record(_, Some(record)) if !record.sides.iter().all(is_plain) => 2,
         Change::Identity(..)
@@ -219,7 +220,11 @@ impl Field for Extended {
         self.0.put(out);
         for side in &self.0.sides {
             let present = |it: Digests| (it != Digests::default()).then_some((it.acls, it.others));
-            (side.xattrs.map(present), [u8::from(side.was_covered)]).put(out);
+            let flags = u8::from(side.was_covered) | (u8::from(side.history.is_some()) << 1);
+            (side.xattrs.map(present), [flags]).put(out);
+            if let Some(it) = side.history {
+                (it.mtime_ns.to_le_bytes(), it.earlier.to_le_bytes()).put(out);
+            }
         }
     }
 
@@ -230,7 +235,14 @@ impl Field for Extended {
             side.xattrs = digests
                 .map(Option::unwrap_or_default)
                 .map(|(acls, others)| Digests { acls, others });
-            side.was_covered = one_of(input, &[false, true])?;
+            let flags = one_of(input, &[0_u8, 1, 2, 3])?;
+            side.was_covered = flags & 1 != 0;
+            if flags & 2 != 0 {
+                side.history = Some(History {
+                    mtime_ns: i64::from_le_bytes(Field::take(input)?),
+                    earlier: u64::from_le_bytes(Field::take(input)?),
+                });
+            }
         }
         Some(Self(record))
     }

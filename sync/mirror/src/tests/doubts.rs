@@ -275,3 +275,36 @@ fn an_edit_that_keeps_size_and_mtime_is_not_overwritten() {
     assert_eq!(pair.sync().conflicts.len(), 1);
     assert_eq!(contents(&pair.left), ["3", "2"]);
 }
+
+#[test]
+fn a_target_that_was_only_partly_repaired_stays_doubtful() {
+    let mut pair = Pair::new(false, Traits::default());
+    pair.left.put("report", b"draft");
+    pair.sync();
+    let backup = back_up(&pair.right);
+    pair.left.put("report", b"the final");
+    pair.sync();
+    restore(&pair.right, &backup, true);
+    pair.quirks.lock().broken = Some((path("report"), std::io::ErrorKind::Other));
+    assert!(!pair.sync().is_complete());
+    pair.quirks.lock().broken = None;
+    pair.options.two_way = true;
+    pair.start().round(Scope::Full, &()).unwrap_err();
+    assert_eq!(contents(&pair.left), ["the final"]);
+}
+
+#[test]
+fn a_late_write_that_outlives_its_directory_is_private() {
+    let pair = Pair::new(true, Traits::default());
+    pair.left.put("private/f", b"old");
+    pair.left.put("other", b"other");
+    let mut engine = pair.start();
+    engine.round(Scope::Full, &()).unwrap();
+    pair.right.delete("private");
+    engine.round(Scope::Full, &()).unwrap();
+    let place = pair.left.trash().into_keys().next().unwrap();
+    pair.left.put(&place.to_string(), b"late write");
+    let rescued = &engine.round(Scope::Full, &()).unwrap().conflicts[0];
+    let entry = crate::Remote::stat(&*pair.left, rescued).unwrap().unwrap();
+    assert_eq!(entry.attributes.mode, Some(0o700));
+}

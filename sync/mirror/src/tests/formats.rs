@@ -185,3 +185,26 @@ fn a_torn_journal_opens_at_its_last_commit() {
         ErrorKind::InvalidData
     );
 }
+
+#[test]
+fn golden_bytes_of_a_history() {
+    let history = Some(crate::history::History {
+        mtime_ns: 5,
+        earlier: 6,
+    });
+    let record = Record {
+        content: Content::DIRECTORY,
+        sides: [
+            Observed::default(),
+            Observed {
+                history,
+                ..Observed::default()
+            },
+        ],
+    };
+    let mut base = Base::default();
+    base.apply(Change::Record(path("a"), Some(record)));
+    let bytes = base.encode();
+    assert!(bytes[..bytes.len() - 32].ends_with(b"\0\0\0\x02\x05\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0"));
+    assert_eq!((bytes[8], Base::decode(&bytes).unwrap()), (2, base));
+}

@@ -3,6 +3,7 @@
 mod directories;
 mod doubts;
 mod formats;
+mod owners;
 mod permissions;
 mod progress;
 mod quirks;

@@ -356,3 +356,37 @@ fn holes_stay_holes() {
     assert!(fs::read(site.at("left/image")).unwrap() == fs::read(site.at("right/image")).unwrap());
     assert!(fs::metadata(site.at("right/image")).unwrap().blocks() * 512 < 1 << 20);
 }
+
+#[test]
+fn a_backup_without_the_control_directory_reverts_nothing() {
+    for (side, other) in [("left", "right"), ("right", "left")] {
+        let site = Site::new(None);
+        let (report, invoice) = (format!("{side}/report"), format!("{side}/invoice"));
+        let read = |name: &str| fs::read_to_string(site.at(&format!("{other}/{name}"))).unwrap();
+        // An edit back to an earlier content is no restore.
+        for content in ["draft", "second", "draft", "the final"] {
+            std::thread::sleep(Duration::from_millis(10));
+            site.put(&report, content, 0o644);
+            assert_eq!(
+                (site.sync().conflicts.len(), read("report")),
+                (0, content.into())
+            );
+        }
+        site.put(&invoice, "sent", 0o644);
+        site.sync();
+        site.put(&report, "draft", 0o644);
+        let file = File::options().write(true).open(site.at(&report)).unwrap();
+        file.set_modified(std::time::SystemTime::now() - Duration::from_secs(60))
+            .unwrap();
+        fs::remove_file(site.at(&invoice)).unwrap();
+        let conflicts = site.sync().conflicts;
+        assert_eq!(conflicts.len(), 1, "the other side was reverted");
+        let mut kept = [
+            read("report"),
+            read(&conflicts[0].to_string()),
+            read("invoice"),
+        ];
+        kept.sort();
+        assert_eq!(kept, ["draft", "sent", "the final"]);
+    }
+}

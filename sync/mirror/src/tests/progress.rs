@@ -138,3 +138,32 @@ fn the_copies_of_a_growing_log_do_not_pile_up_in_the_trash() {
     }
     assert_eq!(pair.left.trash().len(), 2);
 }
+
+#[test]
+fn a_file_that_exceeds_a_hidden_quota_leaves_the_trash_alone() {
+    let mut pair = Pair::new(false, Traits::default());
+    pair.options.segment_bytes = 4 << 20;
+    pair.left.put("old", b"old");
+    pair.sync();
+    pair.left.delete("old");
+    pair.left.put("film", &vec![1; 2 << 20]);
+    pair.quirks.lock().capacity = Some(3);
+    pair.quirks.lock().hides_capacity = true;
+    assert_eq!((pair.sync().failed.len(), pair.right.trash().len()), (1, 1));
+}
+
+#[test]
+fn a_nearly_full_volume_keeps_a_trash_that_would_not_help() {
+    for (capacity, kept) in [(330, 1), (302, 0)] {
+        let pair = Pair::new(false, Traits::default());
+        (0..300).for_each(|n| pair.right.put(&n.to_string(), b"own"));
+        pair.right.put(
+            ".polyfs-mirror/trash-test/deleted-9000000000.0/f",
+            b"deleted",
+        );
+        pair.quirks.lock().is_volume = true;
+        pair.quirks.lock().capacity = Some(capacity);
+        pair.sync();
+        assert_eq!(pair.right.trash().len(), kept);
+    }
+}

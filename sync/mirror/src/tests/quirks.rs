@@ -25,6 +25,10 @@ pub(super) struct Quirks {
     pub capacity: Option<usize>,
     /// Whether the capacity is unknown until a write fails.
     pub hides_capacity: bool,
+    /// Every path gets this user and group, as from a runner without privileges.
+    pub forced_owner: Option<(u32, u32)>,
+    /// Whether it poses as a volume.
+    pub is_volume: bool,
     /// Reading, replacing or removing this path fails.
     pub broken: Option<(TreePath, ErrorKind)>,
     /// A directory, and the tree that is mounted on it.
@@ -108,7 +112,8 @@ impl Quirky {
         }
     }
 
-    fn describe(&self, path: &TreePath, entry: Entry) -> Entry {
+    fn describe(&self, path: &TreePath, mut entry: Entry) -> Entry {
+        entry.attributes.owner = self.quirks().forced_owner.or(entry.attributes.owner);
         if !self.quirks().has_weak_versions {
             return entry;
         }
@@ -142,7 +147,10 @@ impl Quirky {
 
 impl Remote for Quirky {
     fn capabilities(&self) -> Capabilities {
-        self.inner.capabilities()
+        Capabilities {
+            needs_identity: !self.quirks().is_volume,
+            ..self.inner.capabilities()
+        }
     }
 
     fn list(&self, dir: &TreePath) -> io::Result<Vec<(Vec<u8>, Entry)>> {

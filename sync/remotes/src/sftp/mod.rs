@@ -163,12 +163,23 @@ impl Sftp {
             .owner
             .filter(|_| wanted.owner != current.attributes.owner)
         {
-            let change = FileAttributes {
-                uid: Some(uid),
-                gid: Some(gid),
-                ..FileAttributes::empty()
+            let chown = |uid| {
+                let change = FileAttributes {
+                    uid: Some(uid),
+                    gid: Some(gid),
+                    ..FileAttributes::empty()
+                };
+                unless_refused(c.call(c.session.setstat(&name, change)))
             };
-            unless_refused(c.call(c.session.setstat(&name, change)))?;
+            // A user who may not give a file away may still be in its group.
+            if chown(uid)?.is_none()
+                && let Some((own, _)) = current
+                    .attributes
+                    .owner
+                    .filter(|it| it.0 != uid && it.1 != gid)
+            {
+                chown(own)?;
+            }
         }
         let permissions = wanted
             .mode
