@@ -4,6 +4,7 @@
 mod clusters;
 mod deferred;
 mod erasure;
+mod features;
 mod links;
 mod scenarios;
 mod sequences;

@@ -29,6 +29,8 @@ enum Part {
     Nodes,
     /// 500 seeds of clusters of whole nodes, 200 of them elastic
     Clusters,
+    /// 500 seeds of clusters with all features
+    Features,
     /// Every sequence of three operations, with every power cut
     Sequences,
     /// Every planted bug
@@ -88,6 +90,7 @@ impl Part {
             Self::Controller => swarm(Floor::Controller, None, 0..5_000),
             Self::Nodes => swarm(Floor::Node, None, 1..201),
             Self::Clusters => swarm(Floor::Cluster, None, 0..500),
+            Self::Features => swarm(Floor::Features, None, 0..500),
             Self::Sequences => swarm(Floor::Sequence, Some(3), 1..SEQUENCES_END),
             Self::Planted => planted::run(&planted::Arguments::ALL),
             Self::Fuzz => fuzz::run(&fuzz::Arguments::each(FUZZ_SECONDS)),

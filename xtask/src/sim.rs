@@ -101,6 +101,8 @@ pub(crate) enum Floor {
     Node,
     /// Clusters of whole nodes on a simulated runtime
     Cluster,
+    /// Clusters in which a random subset of all features acts on the same data, often ending in `recover`
+    Features,
     /// Short sequences of operations on a whole node, with a power cut at every write and sync; a seed is the number of one
     Sequence,
 }
@@ -140,7 +142,7 @@ impl Floor {
         match self {
             Self::Machine => "polyfs-model",
             Self::Controller => "polyfs-master",
-            Self::Node | Self::Cluster | Self::Sequence => "polyfs-sim-tests",
+            Self::Node | Self::Cluster | Self::Features | Self::Sequence => "polyfs-sim-tests",
         }
     }
 
@@ -148,7 +150,7 @@ impl Floor {
     fn target(self) -> &'static str {
         match self {
             Self::Controller => LIB,
-            Self::Machine | Self::Node | Self::Cluster | Self::Sequence => "sim",
+            Self::Machine | Self::Node | Self::Cluster | Self::Features | Self::Sequence => "sim",
         }
     }
 
@@ -158,6 +160,7 @@ impl Floor {
             Self::Controller => "controller",
             Self::Node => "node",
             Self::Cluster => "cluster",
+            Self::Features => "features",
             Self::Sequence => "sequence",
         }
     }
@@ -167,6 +170,7 @@ impl Floor {
         match self {
             Self::Machine => seeds >= 4_000,
             Self::Controller | Self::Cluster => seeds >= 500,
+            Self::Features => seeds >= 200,
             Self::Node | Self::Sequence => false,
         }
     }
@@ -174,7 +178,7 @@ impl Floor {
     /// How many seeds one process may run.
     fn seeds_per_process(self) -> u64 {
         match self {
-            Self::Machine | Self::Controller | Self::Node | Self::Cluster => 1,
+            Self::Machine | Self::Controller | Self::Node | Self::Cluster | Self::Features => 1,
             // What a node that lost its power had in memory stays there.
             Self::Sequence => 250,
         }
@@ -200,6 +204,7 @@ fn tests_of(floor: Floor, weather: Option<Weather>) -> Vec<String> {
         (Floor::Controller, _) => vec!["regions_split_and_move_safely".into()],
         (Floor::Node, _) => vec!["seeds".into(), "--exact".into()],
         (Floor::Cluster, _) => vec!["clusters::seeds_".into()],
+        (Floor::Features, _) => vec!["features::seeds".into(), "--exact".into()],
         (Floor::Sequence, _) => vec!["sequences::seeds_".into()],
     }
 }
@@ -532,7 +537,9 @@ mod tests {
             let name = &tests_of(Floor::Machine, Some(*weather))[0];
             assert!(machine.contains(&format!("\nfn {name}")), "{name}");
         }
-        assert!(source("polyfs-sim-tests", "sim.rs").contains("\nfn seeds()"));
+        for floor in ["sim.rs", "features/mod.rs"] {
+            assert!(source("polyfs-sim-tests", floor).contains("\nfn seeds()"));
+        }
         for floor in ["clusters/mod.rs", "sequences/mod.rs"] {
             assert!(source("polyfs-sim-tests", floor).contains("\nfn seeds_0()"));
         }

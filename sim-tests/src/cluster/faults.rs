@@ -302,9 +302,17 @@ impl Course {
     }
 
     /// As [`Self::some_faults`], with the node that the first fault hits.
-    pub(super) async fn some_faults_at(&self, mut first: Option<usize>) {
+    pub(super) async fn some_faults_at(&self, first: Option<usize>) {
+        let began = self.world.now();
+        if self.fault_round(first).await {
+            self.judge_gap(began).await;
+        }
+    }
+
+    /// Injects one round of faults. Returns whether the bound on failover applies to it.
+    pub(super) async fn fault_round(&self, mut first: Option<usize>) -> bool {
         let mut atlas = Atlas::default();
-        let (mut together, mut is_of_one, began) = (Vec::new(), false, self.world.now());
+        let (mut together, mut is_of_one) = (Vec::new(), false);
         let count = [1, 1, 1, 2, 3, 4][self.below(6)];
         for _ in 0..if self.plan.singly { 1 } else { count } {
             let fault = self.plan.mix[self.below(self.plan.mix.len())];
@@ -317,11 +325,7 @@ impl Course {
                     if !is_first {
                         self.world.sleep(delay).await;
                     }
-                    self.note(format!("{fault:?} of node {number}"));
-                    let struck = self.shared.story.strikes(fault, number);
-                    self.strike(fault, number).await;
-                    self.shared.story.is_over(struck);
-                    self.note(format!("{fault:?} of node {number} is over"));
+                    self.inject(fault, number).await;
                 });
             }
         }
@@ -329,9 +333,16 @@ impl Course {
             self.shared.seen.mark("several faults at a time");
         }
         join_all(together).await;
-        if is_of_one {
-            self.judge_gap(began).await;
-        }
+        is_of_one
+    }
+
+    /// Injects one fault, and records it in the story.
+    pub(super) async fn inject(&self, fault: Fault, number: usize) {
+        self.note(format!("{fault:?} of node {number}"));
+        let struck = self.shared.story.strikes(fault, number);
+        self.strike(fault, number).await;
+        self.shared.story.is_over(struck);
+        self.note(format!("{fault:?} of node {number} is over"));
     }
 
     /// The node that a fault hits, if it hits one: often a leader.

@@ -23,6 +23,7 @@ pub mod replacement;
 pub mod shaped;
 pub mod snapshots;
 mod story;
+pub mod testbed;
 pub mod tokens;
 pub mod volumes;
 

@@ -90,7 +90,7 @@ pub(super) async fn waypoint(runtime: SimRuntime) {
 
 /// A small store that keeps as many spare segments as a large one: with fewer a log takes itself for full from the first
 /// time that its disk has no room for another one.
-fn config(plan: &Plan) -> StoreConfig {
+pub(super) fn config(plan: &Plan) -> StoreConfig {
     let mut config = small();
     config.log.segments_spare = 2;
     if plan.fills {

@@ -82,6 +82,16 @@ impl Laws {
         self.0.lock().break_one(what);
     }
 
+    /// Forgets the votes, terms and entries of a cluster that `recover` has replaced. Violations stay.
+    pub(in crate::cluster) fn begin_new_cluster(&self) {
+        let mut known = self.0.lock();
+        *known = Known {
+            lives: known.lives,
+            broken: std::mem::take(&mut known.broken),
+            ..Known::default()
+        };
+    }
+
     /// A node has come up: its replicas remember what they promised, and from now on its votes are watched. It was
     /// `started` at that time or before. Nobody expects it to remember anything if its disk has lost it. Returns what looks at its leaders.
     pub(in crate::cluster) fn came_up(

@@ -19,7 +19,7 @@ use std::sync::LazyLock;
 
 use polyfs_net::log_event::{LogEvent, REPLICA_DESTROYED};
 
-use super::Run;
+use super::{Fault, Run};
 use crate::verdict;
 
 impl Run {
@@ -38,21 +38,22 @@ impl Run {
         if self.plan.nodes < 3 || self.plan.fills || !self.disturbed.is_empty() {
             alarms = alarms.without(LogEvent::WritesLost);
         }
-        alarms.judge(&self.expected_alarms())
+        alarms.judge(&expected_alarms(&self.struck))
     }
+}
 
-    fn expected_alarms(&self) -> Vec<&'static str> {
-        static DESTROYED: LazyLock<String> =
-            LazyLock::new(|| format!("{REPLICA_DESTROYED} while execute state machine command"));
-        let alarms = self.struck.iter().flat_map(|fault| fault.alarms());
-        let mut expected: Vec<_> = alarms.copied().collect();
-        // That is how openraft's worker is stopped, when a replica is moved away.
-        expected.push(DESTROYED.as_str());
-        if !self.struck.is_empty() {
-            // A leader was deposed in either step of a change of voters; its successor is told anew, or finishes it.
-            expected.push("step error: has to forward request");
-            expected.push("step error: log entry discarded on leader change");
-        }
-        expected
+/// The texts of the errors that may be logged after these faults.
+pub(super) fn expected_alarms(struck: &[Fault]) -> Vec<&'static str> {
+    static DESTROYED: LazyLock<String> =
+        LazyLock::new(|| format!("{REPLICA_DESTROYED} while execute state machine command"));
+    let alarms = struck.iter().flat_map(|fault| fault.alarms());
+    let mut expected: Vec<_> = alarms.copied().collect();
+    // That is how openraft's worker is stopped, when a replica is moved away.
+    expected.push(DESTROYED.as_str());
+    if !struck.is_empty() {
+        // A leader was deposed in either step of a change of voters; its successor is told anew, or finishes it.
+        expected.push("step error: has to forward request");
+        expected.push("step error: log entry discarded on leader change");
     }
+    expected
 }

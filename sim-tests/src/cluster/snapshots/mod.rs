@@ -5,7 +5,7 @@
 mod commands;
 pub(super) mod driver;
 pub(super) mod nemesis;
-mod process;
+pub(super) mod process;
 mod watcher;
 
 use std::cell::Cell;

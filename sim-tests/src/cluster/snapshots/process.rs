@@ -14,12 +14,16 @@ use crate::cluster::{Course, LOOK, programs};
 
 type Job = Box<dyn FnOnce(Access<SimRuntime>) -> BoxFuture<'static, ()> + Send>;
 
-/// It exits when the last clone is dropped.
+/// A process with access to the cluster. It exits when the last clone is dropped.
 #[derive(Clone)]
-pub(in crate::cluster) struct Process(mpsc::UnboundedSender<Job>);
+pub struct Process(mpsc::UnboundedSender<Job>);
 
 impl Process {
-    pub(super) fn start(course: &Course, machine: &Machine, principal: Principal) -> Self {
+    pub(in crate::cluster) fn start(
+        course: &Course,
+        machine: &Machine,
+        principal: Principal,
+    ) -> Self {
         let (sender, jobs) = mpsc::unbounded::<Job>();
         let (jobs, waypoints) = (Mutex::new(Some(jobs)), programs::waypoints(&course.plan));
         course.world.network().set_principal(machine, principal);
@@ -42,10 +46,11 @@ impl Process {
         Self(sender)
     }
 
-    pub(in crate::cluster) async fn run<T, F>(
-        self,
-        job: impl FnOnce(Access<SimRuntime>) -> F + Send + 'static,
-    ) -> T
+    /// Runs a job on the process's machine, beside its other jobs.
+    ///
+    /// # Panics
+    /// If the machine crashes first.
+    pub async fn run<T, F>(self, job: impl FnOnce(Access<SimRuntime>) -> F + Send + 'static) -> T
     where
         T: Send + 'static,
         F: Future<Output = T> + Send,

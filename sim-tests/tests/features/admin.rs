@@ -1,0 +1,216 @@
+//! The admin commands, repeated as an operator would while the cluster is unavailable. Each panics if it keeps failing.
+
+use std::cell::RefCell;
+use std::fmt::Debug;
+use std::time::Duration;
+
+use polyfs_access::volume::clones::{self, CloneError};
+use polyfs_access::volume::{self, erasure};
+use polyfs_access::{Access, fsck, security, snapshot, status};
+use polyfs_master::operator::{Answer, Order, Request};
+use polyfs_region::audit::Finding;
+use polyfs_runtime_sim::{SimRuntime, World};
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::security::{NewToken, Principal, PublicKey, TokenRequest};
+use polyfs_schema::snapshot::{SnapshotError, SnapshotInfo, VolumeEra};
+use polyfs_schema::volume::{Quota, Setting, VolumeError, VolumeInfo, VolumeOptions};
+use polyfs_sim_tests::cluster::testbed::{Process, Testbed};
+
+/// Longer than any fault, and than the sessions of crashed mounts.
+const PATIENCE: Duration = Duration::from_secs(60);
+const PAUSE: Duration = Duration::from_millis(300);
+
+pub(super) struct Admin {
+    world: World,
+    process: RefCell<Process>,
+}
+
+impl Admin {
+    pub(super) fn start(bed: &Testbed) -> Self {
+        let process = bed.start_process(&bed.guests()[0], Principal::Cluster);
+        Self {
+            world: bed.world().clone(),
+            process: process.into(),
+        }
+    }
+
+    /// Connects to the cluster that `recover` has made. The old process must have crashed.
+    pub(super) fn restart(&self, bed: &Testbed) {
+        self.process.swap(&Self::start(bed).process);
+    }
+
+    async fn retry<A, T, E, F>(
+        &self,
+        command: &str,
+        arguments: A,
+        attempt: impl Fn(Access<SimRuntime>, A) -> F + Copy + Send + 'static,
+    ) -> T
+    where
+        A: Clone + Debug + Send + 'static,
+        T: Send + 'static,
+        E: Debug + Send + 'static,
+        F: Future<Output = Result<T, E>> + Send,
+    {
+        let deadline = self.world.now() + PATIENCE;
+        loop {
+            let (process, copy) = (self.process.borrow().clone(), arguments.clone());
+            match process.run(move |access| attempt(access, copy)).await {
+                Ok(value) => return value,
+                Err(error) => assert!(
+                    self.world.now() < deadline,
+                    "{command} {arguments:?} keeps failing: {error:?}"
+                ),
+            }
+            self.world.sleep(PAUSE).await;
+        }
+    }
+
+    pub(super) async fn order(&self, order: Order) -> Answer {
+        let send = |access, order| async move {
+            let answer = status::operate(&access, &Request::Order(order)).await;
+            answer.ok_or("the master is unreachable")
+        };
+        let answer = self.retry("order", order.clone(), send).await;
+        tracing::info!("{order:?}: {answer:?}");
+        answer
+    }
+
+    pub(super) async fn set(&self, name: &str, value: impl ToString) {
+        let (name, value) = (name.into(), value.to_string());
+        let answer = self.order(Order::Set { name, value }).await;
+        assert!(matches!(answer, Answer::Done { .. }), "{answer:?}");
+    }
+
+    pub(super) async fn volumes(&self) -> Vec<VolumeInfo> {
+        let list = |access, ()| async move { volume::list(&access).await };
+        self.retry("volume list", (), list).await
+    }
+
+    pub(super) async fn volume(&self, name: &str) -> VolumeInfo {
+        let find = |access, name: String| async move { volume::find(&access, &name).await };
+        self.retry("volume find", name.to_owned(), find).await
+    }
+
+    /// Creates a volume unless it exists, and sets its metadata mode.
+    pub(super) async fn create_volume(&self, name: &str, is_deferred: bool) -> VolumeInfo {
+        let create = |access, (name, is_deferred): (String, bool)| async move {
+            let created = volume::create(&access, &name, &VolumeOptions::default()).await?;
+            let choices = [(Setting::DeferredMetadata, is_deferred)];
+            volume::configure(&access, &created, &choices).await
+        };
+        let arguments = (name.to_owned(), is_deferred);
+        self.retry("volume create", arguments, create).await
+    }
+
+    pub(super) async fn set_quota(&self, name: &str, quota: Quota) {
+        let set = |access, (name, quota): (String, Quota)| async move {
+            volume::set_quota(&access, &volume::find(&access, &name).await?, quota).await
+        };
+        self.retry("volume set", (name.to_owned(), quota), set)
+            .await;
+    }
+
+    pub(super) async fn enable_sealing(&self, name: &str) {
+        let set = |access, name: String| async move {
+            erasure::set(&access, &name, Some(Duration::from_secs(1))).await
+        };
+        self.retry("volume set", name.to_owned(), set).await;
+    }
+
+    pub(super) async fn remove_and_bring_back(&self, name: &str) {
+        let remove =
+            |access, name: String| async move { volume::remove(&access, &name, false).await };
+        self.retry("volume remove", name.to_owned(), remove).await;
+        let restore =
+            |access, name: String| async move { volume::restore(&access, &name, &name).await };
+        self.retry("volume restore", name.to_owned(), restore).await;
+    }
+
+    /// Returns once the volume is no longer listed.
+    pub(super) async fn purge(&self, id: VolumeId) {
+        let purge = |access, id| async move {
+            let all = volume::list(&access).await?;
+            let Some(found) = all.iter().find(|it| it.id == id) else {
+                return Ok(());
+            };
+            volume::remove(&access, &found.record.name, true).await?;
+            Err(VolumeError::Exists(found.record.name.clone()))
+        };
+        self.retry("volume remove --now", id, purge).await;
+    }
+
+    pub(super) async fn snapshots(&self, volume: VolumeId) -> Vec<SnapshotInfo> {
+        let list = |access, volume| async move { snapshot::list(&access, volume).await };
+        self.retry("snapshot list", volume, list).await
+    }
+
+    pub(super) async fn create_snapshot(&self, volume: VolumeId, name: &str) -> VolumeEra {
+        let create = |access, (volume, name): (VolumeId, String)| async move {
+            match snapshot::create(&access, volume, &name).await {
+                Err(SnapshotError::Exists(_)) => snapshot::find(&access, volume, &name).await,
+                result => result,
+            }
+        };
+        let arguments = (volume, name.to_owned());
+        self.retry("snapshot create", arguments, create).await.id
+    }
+
+    pub(super) async fn remove_snapshot(&self, id: VolumeEra) {
+        let remove = |access, id| async move { snapshot::remove(&access, id).await };
+        self.retry("snapshot remove", id, remove).await;
+    }
+
+    pub(super) async fn clone_volume(
+        &self,
+        source: &str,
+        snapshot: Option<&str>,
+        name: &str,
+    ) -> VolumeInfo {
+        let clone = |access, (source, snapshot, name): (String, Option<String>, String)| async move {
+            match clones::create(&access, &source, snapshot.as_deref(), &name, &|_| ()).await {
+                Err(CloneError::Exists(_)) => Ok(volume::find(&access, &name).await?),
+                result => result,
+            }
+        };
+        let arguments = (source.into(), snapshot.map(Into::into), name.into());
+        self.retry("volume clone", arguments, clone).await
+    }
+
+    /// Returns the volume that has replaced `old`.
+    pub(super) async fn restore(&self, old: VolumeId, name: &str, snapshot: &str) -> VolumeInfo {
+        let restore = |access, (old, name, snapshot): (VolumeId, String, String)| async move {
+            match volume::find(&access, &name).await? {
+                replaced if replaced.id != old => Ok(replaced),
+                _ => clones::restore(&access, &name, &snapshot, &|_| ()).await,
+            }
+        };
+        let arguments = (old, name.into(), snapshot.into());
+        self.retry("snapshot restore", arguments, restore).await
+    }
+
+    pub(super) async fn create_token(&self, volume: &str) -> PublicKey {
+        let random = self.world.random().to_le_bytes();
+        let key = PublicKey(std::array::from_fn(|at| random[at % random.len()]));
+        let token = NewToken {
+            key,
+            issuer: PublicKey([0; 32]),
+            volume: volume.into(),
+            read_only: false,
+        };
+        let create = |access, token| async move {
+            security::request(&access, TokenRequest::Create(token)).await
+        };
+        self.retry("token create", token, create).await;
+        key
+    }
+
+    pub(super) async fn fsck(&self) -> Vec<Finding> {
+        let audit = |access, ()| async move {
+            match fsck::run(access, &|_| ()).await {
+                Ok(report) if report.unsettled == 0 => Ok(report.findings),
+                other => Err(other),
+            }
+        };
+        self.retry("fsck", (), audit).await
+    }
+}

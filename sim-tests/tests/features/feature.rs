@@ -1,0 +1,151 @@
+//! The features that a seed may draw, and the coverage marks of their combinations.
+
+use polyfs_model::marks::Table;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Feature {
+    /// Without it, the work starts in `default`.
+    Volumes,
+    Quotas,
+    Tokens,
+    Deferred,
+    Snapshots,
+    Clones,
+    Restores,
+    Sealing,
+    DiskCache,
+    Forwarding,
+    Splits,
+    Outages,
+    LongOutages,
+    Rollbacks,
+    Recover,
+}
+
+/// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
+pub(super) const ODDS: &[(Feature, u64)] = &[
+    (Feature::Volumes, 70),
+    (Feature::Quotas, 40),
+    (Feature::Tokens, 50),
+    (Feature::Deferred, 50),
+    (Feature::Snapshots, 70),
+    (Feature::Clones, 70),
+    (Feature::Restores, 40),
+    (Feature::Sealing, 45),
+    (Feature::DiskCache, 50),
+    (Feature::Forwarding, 15),
+    (Feature::Splits, 35),
+    (Feature::Outages, 30),
+    (Feature::LongOutages, 12),
+    (Feature::Rollbacks, 12),
+    (Feature::Recover, 60),
+];
+
+/// The features that every seed has: `POLYFS_FEATURES=Clones,Recover`, else none.
+pub(super) fn forced() -> Vec<Feature> {
+    let all = ODDS.iter().map(|it| it.0);
+    let find = |name: &str| {
+        let found = (all.clone()).find(|it| format!("{it:?}").eq_ignore_ascii_case(name));
+        found.unwrap_or_else(|| {
+            panic!(
+                "POLYFS_FEATURES: {name} is none of {:?}",
+                Vec::from_iter(all.clone())
+            )
+        })
+    };
+    let names = std::env::var("POLYFS_FEATURES").unwrap_or_default();
+    names.split_terminator(',').map(find).collect()
+}
+
+pub(super) const MARKS: &Table = &[
+    (
+        "volumes",
+        &[
+            "volume removed and brought back",
+            "origin of a clone purged",
+            "all space returned",
+        ],
+    ),
+    ("quotas", &["quota enforced", "quota enforced on a clone"]),
+    (
+        "tokens",
+        &[
+            "token refused for another volume",
+            "clone read with a token",
+            "restored volume mounted with the old token",
+        ],
+    ),
+    (
+        "deferred",
+        &[
+            "mount crashed with deferred changes",
+            "deferred changes lost",
+            "snapshot between a loss and its report",
+        ],
+    ),
+    (
+        "snapshots",
+        &[
+            "snapshot during a write",
+            "snapshot of a clone",
+            "snapshot of a sealed file",
+            "snapshot removed",
+        ],
+    ),
+    (
+        "clones",
+        &[
+            "clone of a clone",
+            "clone of a sealed file",
+            "first write to a cloned file",
+            "first write to a clone of a sealed file",
+            "volume restored",
+        ],
+    ),
+    (
+        "sealing",
+        &["write to a sealed file", "holder of shards drained"],
+    ),
+    (
+        "disk cache",
+        &[
+            "read from the disk cache",
+            "snapshot read from the disk cache",
+        ],
+    ),
+    ("forwarding", &["payload forwarded"]),
+    (
+        "splits",
+        &[
+            "data region split",
+            "metadata region split",
+            "split with clones",
+            "split with sealed blocks",
+        ],
+    ),
+    (
+        "outages",
+        &[
+            "writes kept through a long outage",
+            "conflicting writes reported as lost",
+            "node rolled back",
+            "action during a fault",
+        ],
+    ),
+    (
+        "recover",
+        &[
+            "recovered from a lagging replica",
+            "recovered without a data region",
+            "recovered without a metadata region",
+            "recovered with sealed blocks",
+            "recovered snapshot read",
+            "recovered clone that was never mounted",
+            "damaged file named by fsck",
+            "append to a damaged file",
+            "first write to a recovered clone",
+            "clone of a damaged file",
+            "all space returned after recover",
+        ],
+    ),
+];

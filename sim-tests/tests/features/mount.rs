@@ -1,0 +1,414 @@
+//! A real client on a machine of its own, and the calls that programs make through it.
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::channel::oneshot;
+use futures::future::join_all;
+use polyfs_client::ClientConfig;
+use polyfs_driver::{self as driver, ClientHandle, OpenClientError};
+use polyfs_runtime_sim::Machine;
+use polyfs_schema::attr::{Attr, FileKind, NewInode, SetAttr};
+use polyfs_schema::error::FsError;
+use polyfs_schema::limits::{PAGE_BYTES, WRITE_BACK_BYTES_MAX};
+use polyfs_schema::place::{Cookie, Ino};
+use polyfs_schema::security::Principal;
+use polyfs_schema::vfs::{
+    AllocateMode, Call, Handle, LockOwner, OpenFlags, Outcome, RenameMode, Reply,
+};
+use polyfs_sim_tests::cluster::testbed::Process;
+
+use super::cluster::Cluster;
+use super::feature::Feature;
+use super::model::{CHUNK, Edit, FileId, Found, Listing};
+
+/// The number of pages that are tried in a chunk that returns EIO.
+const PROBES: usize = 6;
+/// The default of 30 s for each lost block would take most of a run's time.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
+const READ_ONLY: OpenFlags = OpenFlags {
+    write: false,
+    ..OpenFlags::READ_WRITE
+};
+
+/// A range of a file, and the result of reading it.
+type Part = (Range<usize>, Result<Bytes, FsError>);
+
+#[derive(Clone, Copy)]
+pub(super) struct OpenFile {
+    pub(super) ino: Ino,
+    handle: Handle,
+}
+
+/// Its machine loses power when it is dropped.
+pub(super) struct Mount {
+    cluster: Rc<Cluster>,
+    process: Process,
+    root: Ino,
+    pub(super) machine: Machine,
+    pub(super) client: ClientHandle,
+}
+
+fn new_inode(kind: FileKind, uid: FileId) -> NewInode {
+    NewInode {
+        kind,
+        mode: 0o755,
+        uid,
+        gid: 0,
+        rdev: 0,
+        target: Bytes::new(),
+    }
+}
+
+impl Mount {
+    pub(super) async fn open(
+        cluster: &Rc<Cluster>,
+        principal: Principal,
+        volume: &str,
+        snapshot: Option<&str>,
+    ) -> Result<Self, OpenClientError> {
+        let machine = cluster.idle_guests.borrow_mut().remove(0);
+        let process = cluster.bed.start_process(&machine, principal);
+        let config = ClientConfig {
+            volume: volume.into(),
+            read_only: false,
+            write_back_bytes_max: WRITE_BACK_BYTES_MAX,
+        };
+        let (snapshot, journal) = (snapshot.map(str::to_owned), cluster.journal.clone());
+        let cache = (cluster.has(Feature::DiskCache)).then(|| cluster.disk_cache.clone());
+        let opened = process.clone().run(|access| async move {
+            let (opened, mark) = match snapshot {
+                Some(name) => (
+                    driver::open_snapshot(access.clone(), config, &name).await,
+                    "snapshot read from the disk cache",
+                ),
+                None => (
+                    driver::open_through(access.clone(), config).await,
+                    "read from the disk cache",
+                ),
+            };
+            if let (Some(cache), Ok((client, _))) = (cache, &opened) {
+                cache.attach(&access, client.clone(), journal, mark);
+            }
+            opened
+        });
+        let (client, root) = opened.await.inspect_err(|_| release(cluster, &machine))?;
+        Ok(Self {
+            cluster: Rc::clone(cluster),
+            process,
+            root,
+            machine,
+            client,
+        })
+    }
+
+    pub(super) async fn unmount(self) {
+        let (client, (done, unmounted)) = (self.client.clone(), oneshot::channel::<()>());
+        let begin = |_| async move { client.unmount(Box::new(|| drop(done))) };
+        self.process.clone().run(begin).await;
+        let _ = unmounted.await;
+    }
+
+    /// Shortens the timeout of all further calls, if some of them are bound to fail.
+    pub(super) async fn shorten_timeout_if(&self, expects_failures: bool) {
+        if expects_failures {
+            let client = self.client.clone();
+            let shorten = |_| async move { client.set_timeout(Some(SHORT_TIMEOUT)) };
+            self.process.clone().run(shorten).await;
+        }
+    }
+
+    async fn call(&self, call: Call) -> Outcome {
+        let (client, (done, outcome)) = (self.client.clone(), oneshot::channel());
+        let begin = |_| async move {
+            client.call(call, Box::new(move |outcome| drop(done.send(outcome))));
+        };
+        self.process.clone().run(begin).await;
+        outcome.await.expect("the client completes every call")
+    }
+
+    async fn attr(&self, call: Call) -> Result<Attr, FsError> {
+        match self.call(call).await? {
+            Reply::Attr(attr) => Ok(attr),
+            other => panic!("expected attributes: {other:?}"),
+        }
+    }
+
+    async fn handle(&self, call: Call) -> Result<Handle, FsError> {
+        match self.call(call).await? {
+            Reply::Opened(handle) => Ok(handle),
+            other => panic!("expected a handle: {other:?}"),
+        }
+    }
+
+    async fn resolve(&self, path: &str) -> Result<Ino, FsError> {
+        let mut dir = self.root;
+        for name in path.split('/').skip(1) {
+            let name = name.into();
+            dir = self.attr(Call::Lookup { dir, name }).await?.ino;
+        }
+        Ok(dir)
+    }
+
+    /// The directory and the last component of a path.
+    async fn parent(&self, path: &str) -> Result<(Ino, Vec<u8>), FsError> {
+        let (dir, name) = path.rsplit_once('/').expect("a path starts with a slash");
+        Ok((self.resolve(dir).await?, name.into()))
+    }
+
+    pub(super) async fn make_dir(&self, path: &str) -> Result<(), FsError> {
+        let ((dir, name), new) = (self.parent(path).await?, new_inode(FileKind::Directory, 0));
+        self.call(Call::Make { dir, name, new }).await.map(drop)
+    }
+
+    pub(super) async fn create(&self, path: &str, id: FileId) -> Result<OpenFile, FsError> {
+        let (dir, name) = self.parent(path).await?;
+        let call = Call::Create {
+            dir,
+            name,
+            new: new_inode(FileKind::Regular, id),
+            flags: OpenFlags::READ_WRITE,
+        };
+        match self.call(call).await? {
+            Reply::Created(Attr { ino, .. }, handle) => Ok(OpenFile { ino, handle }),
+            other => panic!("expected a new file: {other:?}"),
+        }
+    }
+
+    async fn open_inode(&self, ino: Ino, flags: OpenFlags) -> Result<OpenFile, FsError> {
+        let handle = self.handle(Call::Open { ino, flags }).await?;
+        Ok(OpenFile { ino, handle })
+    }
+
+    pub(super) async fn open_file(&self, path: &str) -> Result<OpenFile, FsError> {
+        self.open_inode(self.resolve(path).await?, OpenFlags::READ_WRITE)
+            .await
+    }
+
+    pub(super) async fn fsync(&self, file: OpenFile) -> Result<(), FsError> {
+        let call = Call::Sync {
+            ino: file.ino,
+            handle: Some(file.handle),
+            data_only: false,
+        };
+        self.call(call).await.map(drop)
+    }
+
+    pub(super) async fn close(&self, OpenFile { ino, handle }: OpenFile) -> Result<(), FsError> {
+        let owner = LockOwner(1);
+        let flushed = self.call(Call::Flush { ino, handle, owner }).await;
+        let owner = None;
+        let released = self.call(Call::Release { ino, handle, owner }).await;
+        flushed.and(released).map(drop)
+    }
+
+    /// Changes an open file, without an fsync.
+    pub(super) async fn apply(
+        &self,
+        OpenFile { ino, handle }: OpenFile,
+        path: &str,
+        edit: &Edit,
+    ) -> Result<(), FsError> {
+        let write = |offset, data: &Bytes| Call::Write {
+            ino,
+            handle,
+            offset,
+            data: data.clone(),
+            mapped: false,
+        };
+        let call = match edit {
+            Edit::Create(_) => return Ok(()),
+            Edit::Write(offset, data) => write(Some(*offset as u64), data),
+            Edit::Append(data) => write(None, data),
+            Edit::Punch(range) => Call::Allocate {
+                ino,
+                handle,
+                offset: range.start as u64,
+                len: range.len() as u64,
+                mode: AllocateMode::Punch,
+            },
+            Edit::Truncate(size) => Call::SetAttr {
+                ino,
+                set: SetAttr::default(),
+                size: Some(*size as u64),
+                handle: Some(handle),
+            },
+            Edit::Rename(to) => {
+                let ((dir, name), (to_dir, to_name)) =
+                    (self.parent(path).await?, self.parent(to).await?);
+                Call::Rename {
+                    dir,
+                    name,
+                    to_dir,
+                    to_name,
+                    mode: RenameMode::NoReplace,
+                    victim: None,
+                }
+            }
+            Edit::Delete => {
+                let (dir, name) = self.parent(path).await?;
+                Call::Unlink { dir, name }
+            }
+        };
+        self.call(call).await.map(drop)
+    }
+
+    /// Opens or creates a file, edits it, syncs it and closes it.
+    pub(super) async fn save(
+        &self,
+        path: &str,
+        id: FileId,
+        edits: &[Edit],
+    ) -> Result<Ino, FsError> {
+        let file = match edits.first() {
+            Some(Edit::Create(_)) => self.create(path, id).await?,
+            _ => self.open_file(path).await?,
+        };
+        let saved = async {
+            for edit in edits {
+                self.apply(file, path, edit).await?;
+            }
+            self.fsync(file).await
+        };
+        saved.await.and(self.close(file).await).map(|()| file.ino)
+    }
+
+    /// Reads every directory and file.
+    pub(super) async fn list(&self) -> Listing {
+        let (mut listing, mut files) = (Listing::default(), Vec::new());
+        let root = self.attr(Call::GetAttr { ino: self.root }).await;
+        let mut pending = vec![(String::new(), root)];
+        while let Some((path, attr)) = pending.pop() {
+            let visited = async {
+                let attr = attr?;
+                listing.allocated += attr.allocated;
+                if attr.kind != FileKind::Directory {
+                    files.push((path.clone(), attr));
+                    return Ok(());
+                }
+                listing.dirs.insert(path.clone());
+                for name in self.names(attr.ino).await? {
+                    let (dir, child) = (attr.ino, format!("{path}/{}", name.escape_ascii()));
+                    pending.push((child, self.attr(Call::Lookup { dir, name }).await));
+                }
+                Ok::<_, FsError>(())
+            };
+            if let Err(error) = visited.await {
+                listing.errors.push((path, error));
+            }
+        }
+        files.sort_by(|one, other| one.0.cmp(&other.0));
+        self.shorten_timeout_if(self.cluster.may_lack_shards.get())
+            .await;
+        let contents = join_all(files.iter().map(|(_, attr)| self.read_file(attr))).await;
+        for ((path, attr), content) in files.into_iter().zip(contents) {
+            match content {
+                Ok(found) => (listing.files.entry(attr.uid).or_insert(found).paths).push(path),
+                Err(error) => listing.errors.push((path, error)),
+            }
+        }
+        listing
+    }
+
+    async fn names(&self, ino: Ino) -> Result<Vec<Vec<u8>>, FsError> {
+        let handle = self.handle(Call::OpenDir { ino }).await?;
+        let (mut names, mut cookie) = (Vec::new(), Cookie::START);
+        loop {
+            let call = Call::ReadDir {
+                ino,
+                handle,
+                cookie,
+                limit: 100,
+                plus: self.cluster.one_in(2),
+            };
+            let Reply::Entries(entries) = self.call(call).await? else {
+                panic!("expected entries");
+            };
+            let Some(last) = entries.last() else { break };
+            cookie = last.cookie;
+            names.extend(entries.into_iter().map(|it| it.name));
+        }
+        self.call(Call::ReleaseDir { handle }).await?;
+        names.retain(|name| name != b"." && name != b"..");
+        Ok(names)
+    }
+
+    async fn read_file(&self, attr: &Attr) -> Result<Found, FsError> {
+        let size = usize::try_from(attr.size).expect("files are small");
+        let mut found = Found {
+            paths: Vec::new(),
+            ino: attr.ino,
+            size,
+            parts: Vec::new(),
+            failed: Vec::new(),
+        };
+        let file = self.open_inode(attr.ino, READ_ONLY).await?;
+        let chunks = (0..size)
+            .step_by(CHUNK)
+            .map(|start| start..size.min(start + CHUNK));
+        for parts in join_all(chunks.map(|chunk| self.read_chunk(file, chunk))).await {
+            for (range, result) in parts? {
+                match result {
+                    Ok(bytes) => found.parts.push((range.start, bytes)),
+                    Err(FsError::Io) => found.failed.push(range),
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        self.close(file).await.map(|()| found)
+    }
+
+    async fn read(&self, file: OpenFile, range: Range<usize>) -> Result<Bytes, FsError> {
+        let call = Call::Read {
+            ino: file.ino,
+            handle: file.handle,
+            offset: range.start as u64,
+            size: range.len().try_into().expect("a read is within a chunk"),
+        };
+        match self.call(call).await? {
+            Reply::Data(bytes) if bytes.len() == range.len() => Ok(bytes),
+            _ => panic!("short read: {range:?} of {:?}", file.ino),
+        }
+    }
+
+    /// Reads a chunk. If that fails, it tries evenly spaced pages instead, from the first to the last.
+    async fn read_chunk(&self, file: OpenFile, chunk: Range<usize>) -> Result<Vec<Part>, FsError> {
+        let whole = self.read(file, chunk.clone()).await;
+        if whole != Err(FsError::Io) {
+            return Ok(vec![(chunk, whole)]);
+        }
+        let direct = OpenFlags {
+            direct: true,
+            ..READ_ONLY
+        };
+        let file = self.open_inode(file.ino, direct).await?;
+        let last = (chunk.len() - 1) / PAGE_BYTES;
+        let mut pages: Vec<_> = (0..PROBES)
+            .map(|probe| chunk.start + last * probe / (PROBES - 1) * PAGE_BYTES)
+            .map(|start| start..chunk.end.min(start + PAGE_BYTES))
+            .collect();
+        pages.dedup();
+        let results = join_all(pages.iter().map(|page| self.read(file, page.clone()))).await;
+        let mut parts = Vec::from_iter(pages.into_iter().zip(results));
+        if parts.iter().all(|(_, result)| result.is_ok()) {
+            parts.push((chunk, whole));
+        }
+        self.close(file).await.map(|()| parts)
+    }
+}
+
+fn release(cluster: &Cluster, machine: &Machine) {
+    machine.crash();
+    cluster.idle_guests.borrow_mut().push(machine.clone());
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        // The simulation cannot be used while it unwinds.
+        if !std::thread::panicking() {
+            release(&self.cluster, &self.machine);
+        }
+    }
+}
