@@ -212,6 +212,7 @@ pub fn propose(
         },
         unexamined_blocks: shards.unexamined().len(),
         destroys_readable: shards.has_decodable()
+            || !shards.underused().is_empty()
             || !warnings.salvageable.is_empty() && context.salvageable != *shards.unexamined(),
         salvageable: warnings.salvageable,
         outdated: warnings.outdated,
@@ -314,7 +315,10 @@ impl<'a> Regions<'a> {
             planner.state.catalog.add_erasure_policies(BTreeMap::new());
         }
         for chunk in &shards.lost {
-            if shards.unexamined().contains(chunk) || self.has_stale_pages(chunk)? {
+            if shards.unexamined().contains(chunk)
+                || shards.underused().contains(chunk)
+                || self.has_stale_pages(chunk)?
+            {
                 context.salvageable.insert(*chunk);
             }
         }

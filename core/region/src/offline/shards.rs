@@ -30,6 +30,8 @@ pub struct SurvivingShards {
     unexamined: BTreeSet<ChunkName>,
     /// Whether one of those has enough shards for any narrower code.
     has_decodable: bool,
+    /// See [`Self::underused`].
+    underused: BTreeSet<ChunkName>,
     /// Whether any region has a sealed block.
     pub has_blocks: bool,
     /// The sealed chunks that have too few shards.
@@ -77,6 +79,12 @@ impl SurvivingShards {
         self.has_decodable
     }
 
+    /// The lost blocks that have shards which `polyfs salvage` can use, but which their layouts cannot name.
+    #[must_use]
+    pub const fn underused(&self) -> &BTreeSet<ChunkName> {
+        &self.underused
+    }
+
     /// Notes a region's lost blocks. Only a region that is rebuilt can take new layouts.
     ///
     /// # Errors
@@ -101,6 +109,9 @@ impl SurvivingShards {
             }
             if !self.can_decode(chunk, &layout) {
                 self.lost.insert(chunk);
+                if self.has_useful_unnamed_shard(chunk, &layout) {
+                    self.underused.insert(chunk);
+                }
                 let later = self.later_shards(chunk, &layout);
                 // The narrowest code has two data shards.
                 if is_rebuilt && self.resealed.is_none() && layout.data_shards > 2 && later >= 2 {
@@ -121,6 +132,20 @@ impl SurvivingShards {
         let shards = (0..=u8::MAX).zip(&layout.shards);
         let present = shards.filter(|(index, it)| self.has(chunk, *index, it));
         present.count() >= usize::from(layout.data_shards)
+    }
+
+    /// Whether a surviving shard that the layout does not name holds data, or completes the block. A layout names each node
+    /// once, but a node may still have the shard of a cancelled attempt beside its own.
+    fn has_useful_unnamed_shard(&self, chunk: ChunkName, layout: &Layout) -> bool {
+        let (mut surviving, mut has_data) = (0, false);
+        for (index, shard) in (0..=u8::MAX).zip(&layout.shards) {
+            let is_named = self.has(chunk, index, shard);
+            let has_copy = (self.copies(chunk, index).iter()).any(|it| it.hash == shard.hash);
+            surviving += usize::from(is_named || has_copy);
+            has_data |= !is_named && has_copy && index < layout.data_shards;
+        }
+        (has_data || surviving >= usize::from(layout.data_shards))
+            && !planted!("recovery_drops_unnamed_shards")
     }
 
     /// The number of surviving shards of a later encoding.
@@ -239,6 +264,55 @@ mod tests {
                 Some((held[&NodeId(3)][0].0, NodeId(3)))
             );
             assert!(after.layout.unwrap().is_valid());
+        }
+    }
+
+    #[test]
+    fn a_second_shard_on_one_node_makes_a_lost_block_salvageable() {
+        let chunk = ChunkName {
+            ino: Ino(7),
+            version: 1,
+            number: 0,
+        };
+        let content: bytes::Bytes = (1..=251).cycle().take(40_000).collect();
+        let nodes = [1, 2, 3, 4, 5].map(NodeId);
+        // The last node survives, with its own parity shard and perhaps one from a cancelled attempt.
+        for (data_shards, extra, is_salvageable) in [
+            (2, None, false),
+            (2, Some(2), true),
+            (3, Some(3), false),
+            (3, Some(0), true),
+        ] {
+            let nodes = &nodes[..usize::from(data_shards) + 2];
+            let (layout, _) =
+                crate::erasure::encode(&content, AttemptId(2), data_shards, nodes).unwrap();
+            let shard = |attempt, index: u8| {
+                let id = ShardId {
+                    chunk,
+                    attempt: AttemptId(attempt),
+                    index,
+                };
+                (id, layout.shards[usize::from(index)].hash)
+            };
+            let mut own = vec![shard(2, data_shards + 1)];
+            own.extend(extra.map(|index| shard(1, index)));
+            let held = HeldShards::from([(nodes[nodes.len() - 1], own)]);
+            let region = Descriptor {
+                space: Space::Data,
+                places: Places::ALL,
+                epoch: Epoch(1),
+            };
+            let source = Extract::default();
+            let mut draft = Draft::new(region, &source);
+            let block = Block {
+                layout: Some(layout.clone()),
+                ..Block::default()
+            };
+            record::write(&mut draft.state, &key::chunk(Kind::Block, &chunk), &block).unwrap();
+            let mut shards = SurvivingShards::new(held.keys().copied(), &held);
+            shards.reconcile(&mut draft, true).unwrap();
+            assert!(shards.lost.contains(&chunk));
+            assert_eq!(shards.underused().contains(&chunk), is_salvageable);
         }
     }
 
