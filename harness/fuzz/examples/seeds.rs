@@ -30,6 +30,14 @@ fn main() -> std::io::Result<()> {
     write("mirror", "changes", changes)?;
     let messages = include_bytes!("../../../core/schema/testdata/messages.txt");
     write("messages", "released", messages)?;
+    for name in ["gnu", "libarchive", "pax-0.0", "pax-1.0"] {
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../sync/transfer/testdata");
+        write(
+            "tar",
+            name,
+            &std::fs::read(folder.join(format!("{name}.tar")))?,
+        )?;
+    }
     write_values()?;
     write_frames()?;
     write_log()?;

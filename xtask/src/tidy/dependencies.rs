@@ -12,7 +12,7 @@ use crate::workspace::{Package, Workspace};
 const ALLOWED: &[(&str, &str)] = &[
     ("cli", "cli-support commands fuse mount runtime-tokio store"),
     ("args", "master schema"),
-    ("commands", "access args briefcase cli-support connect console daemon docker driver fuse master mirror mirror-runner mount net recovery region runtime-tokio schema"),
+    ("commands", "access args briefcase cli-support client connect console daemon docker driver fuse master mirror mirror-runner mount net recovery region runtime-tokio schema transfer"),
     ("connect", "access client driver net runtime-tokio schema"),
     ("daemon", "access net raft recovery runtime-tokio schema server store"),
     ("mount", "access cli-support client connect driver fuse net runtime-tokio schema"),
@@ -30,7 +30,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("fuse", "briefcase client collections driver schema"),
     ("client-tests", ""),
     ("decoders", "master recovery schema"),
-    ("fuzz", "args briefcase client decoders master mirror model net raft region schema server store"),
+    ("fuzz", "args briefcase client decoders master mirror model net raft region schema server store transfer"),
     ("model", "client master region schema"),
     ("processes", ""),
     ("seeds", ""),
@@ -50,6 +50,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("mirror", ""),
     ("remotes", "mirror"),
     ("mirror-runner", "access briefcase cli-support client connect driver fuse master mirror net region remotes runtime-tokio schema"),
+    ("transfer", "driver schema"),
     ("xtask", "processes"),
 ];
 

@@ -1,0 +1,247 @@
+//! Builds a tree in a filesystem from a stream, which need not be trustworthy.
+//!
+//! Paths are resolved one name at a time, and never through a symbolic link. An existing file is unlinked, never
+//! opened. Directories get their metadata last, innermost first, so their times stay and nothing inherits their ACLs.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, Read};
+use std::sync::Arc;
+
+use polyfs_schema::limits::SYMLINK_BYTES_MAX;
+
+use crate::error::invalid;
+use crate::pool::Pool;
+use crate::stream::{PIECE_BYTES, read_piece};
+use crate::{Entry, EntryPath, Error, Kind, Layout, Metadata, Sink};
+
+/// A file with no more data than this is buffered, and written by the pool.
+const BUFFERED_BYTES_MAX: u64 = 512 << 10;
+
+/// A filesystem that an [`Extractor`] writes. No method follows a symbolic link, and those that create a name fail with
+/// `AlreadyExists` if it is taken.
+pub(crate) trait Filesystem: Send + Sync + 'static {
+    type Dir: Clone + Send + 'static;
+    type File: Send + 'static;
+    /// How many entries are stored at a time.
+    const THREADS: usize;
+
+    fn root(&self) -> Self::Dir;
+    /// Fails with `NotFound` or `NotADirectory`.
+    fn open_dir(&self, dir: &Self::Dir, name: &[u8]) -> io::Result<Self::Dir>;
+    /// Creates a directory with the attributes that it keeps if the stream has no entry for it.
+    fn make_dir(&self, dir: &Self::Dir, name: &[u8]) -> io::Result<Self::Dir>;
+    fn finish_dir(&self, dir: &Self::Dir, metadata: &Metadata) -> io::Result<()>;
+    fn create(&self, dir: &Self::Dir, name: &[u8]) -> io::Result<Self::File>;
+    fn write(&self, file: &Self::File, offset: u64, data: Vec<u8>) -> io::Result<()>;
+    fn set_size(&self, file: &Self::File, size: u64) -> io::Result<()>;
+    fn finish_file(&self, file: Self::File, metadata: &Metadata) -> io::Result<()>;
+    /// Creates a symbolic link, device, FIFO or socket.
+    fn make_node(&self, dir: &Self::Dir, name: &[u8], entry: &Entry) -> io::Result<()>;
+    fn link(&self, from: (&Self::Dir, &[u8]), dir: &Self::Dir, name: &[u8]) -> io::Result<()>;
+    /// Fails for a directory.
+    fn unlink(&self, dir: &Self::Dir, name: &[u8]) -> io::Result<()>;
+    /// Makes everything durable.
+    fn sync(&self) -> io::Result<()>;
+}
+
+pub(crate) struct Extractor<F: Filesystem> {
+    filesystem: Arc<F>,
+    pool: Pool,
+    /// The directories of the last path, outermost first. No directory is ever removed, so they stay valid.
+    open: Vec<(Vec<u8>, F::Dir)>,
+    directories: BTreeMap<EntryPath, Metadata>,
+}
+
+impl<F: Filesystem> Extractor<F> {
+    pub(crate) fn new(filesystem: F) -> io::Result<Self> {
+        Ok(Self {
+            filesystem: Arc::new(filesystem),
+            pool: Pool::new(F::THREADS)?,
+            open: Vec::new(),
+            directories: BTreeMap::new(),
+        })
+    }
+
+    /// Opens the directory that consists of the first `depth` names of `path`, creating those that are missing.
+    fn enter(&mut self, path: &EntryPath, depth: usize) -> Result<F::Dir, Error> {
+        let names = path.names();
+        let (mut dir, mut end) = (self.filesystem.root(), 0);
+        for (level, name) in names[..depth].iter().enumerate() {
+            end += name.len() + usize::from(level > 0);
+            if self.open.get(level).is_none_or(|(open, _)| open != name) {
+                self.open.truncate(level);
+                self.pool.wait_for(&path.as_bytes()[..end])?;
+                let is_entry = level + 1 == names.len();
+                let opened = open_or_make(&*self.filesystem, &dir, name, is_entry);
+                self.open
+                    .push((name.to_vec(), opened.map_err(Error::writing(path))?));
+            }
+            dir = self.open[level].1.clone();
+        }
+        Ok(dir)
+    }
+
+    fn add_file(
+        &mut self,
+        (dir, name): (F::Dir, Vec<u8>),
+        Entry { path, metadata, .. }: &Entry,
+        layout: &Layout,
+        data: &mut dyn Read,
+    ) -> Result<(), Error> {
+        let (filesystem, metadata) = (Arc::clone(&self.filesystem), metadata.clone());
+        let create = move |fs: &F| replace(fs, &dir, &name, || fs.create(&dir, &name));
+        let (mut created, mut buffered) = (None, Vec::new());
+        if layout.data_bytes() > BUFFERED_BYTES_MAX {
+            created = Some(create(&filesystem).map_err(Error::writing(path))?);
+        }
+        for (offset, length) in layout.pieces(PIECE_BYTES) {
+            let piece = read_piece(path, data, length)?;
+            match &created {
+                Some(file) => filesystem
+                    .write(file, offset, piece)
+                    .map_err(Error::writing(path))?,
+                None => buffered.push((offset, piece)),
+            }
+        }
+        let size = layout.size();
+        let ends_in_hole = layout.extents().last().map_or(0, |it| it.end) < size;
+        let job = move || {
+            let file = created.map_or_else(|| create(&filesystem), Ok)?;
+            for (offset, piece) in buffered {
+                filesystem.write(&file, offset, piece)?;
+            }
+            if ends_in_hole {
+                filesystem.set_size(&file, size)?;
+            }
+            filesystem.finish_file(file, &metadata)
+        };
+        self.pool.start(path, Box::new(job))
+    }
+
+    fn link(&self, target: &EntryPath, dir: &F::Dir, name: &[u8]) -> io::Result<()> {
+        let (filesystem, names) = (&*self.filesystem, target.names());
+        let (last, parents) = names.split_last().ok_or(ErrorKind::IsADirectory)?;
+        let from = parents.iter().try_fold(filesystem.root(), |dir, name| {
+            filesystem.open_dir(&dir, name)
+        })?;
+        replace(filesystem, dir, name, || {
+            filesystem.link((&from, last), dir, name)
+        })
+    }
+}
+
+impl<F: Filesystem> Sink for Extractor<F> {
+    fn add(&mut self, entry: &Entry, data: &mut dyn Read) -> Result<(), Error> {
+        let (path, names) = (&entry.path, entry.path.names());
+        let failed = Error::writing(path);
+        check(entry).map_err(&failed)?;
+        if entry.kind == Kind::Directory {
+            self.enter(path, names.len())?;
+            self.directories
+                .insert(path.clone(), entry.metadata.clone());
+            return Ok(());
+        }
+        let Some(name) = names.last().map(|name| name.to_vec()) else {
+            return Err(failed(invalid("the root must be a directory")));
+        };
+        let dir = self.enter(path, names.len() - 1)?;
+        self.pool.wait_for(path.as_bytes())?;
+        match &entry.kind {
+            Kind::File(layout) => self.add_file((dir, name), entry, layout, data),
+            Kind::HardLink(target) => {
+                self.pool.wait_for(target.as_bytes())?;
+                let linked = match target == path {
+                    // GNU tar links a file to itself if it is named twice. The name must exist.
+                    true => match self.filesystem.link((&dir, &name), &dir, &name) {
+                        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+                        result => result,
+                    },
+                    false => self.link(target, &dir, &name),
+                };
+                linked.map_err(|cause| match cause.kind() {
+                    ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::IsADirectory => {
+                        let text = format!("its link target {target} is not an earlier file");
+                        failed(invalid(text))
+                    }
+                    _ => failed(cause),
+                })
+            }
+            _ => {
+                let (fs, entry) = (Arc::clone(&self.filesystem), entry.clone());
+                let job = move || replace(&*fs, &dir, &name, || fs.make_node(&dir, &name, &entry));
+                self.pool.start(path, Box::new(job))
+            }
+        }
+    }
+
+    fn finish(&mut self) -> Result<(), Error> {
+        self.pool.wait_for_all()?;
+        // A path sorts after its parent, which therefore still allows access when the path is opened.
+        while let Some((path, metadata)) = self.directories.pop_last() {
+            if path.is_root() {
+                // A local root keeps other users out until here.
+                self.pool.wait_for_all()?;
+            }
+            let dir = self.enter(&path, path.names().len())?;
+            let filesystem = Arc::clone(&self.filesystem);
+            let job = move || filesystem.finish_dir(&dir, &metadata);
+            self.pool.start(&path, Box::new(job))?;
+        }
+        self.pool.wait_for_all()?;
+        let synced = self.filesystem.sync();
+        synced.map_err(|cause| Error::Write(EntryPath::default(), cause))
+    }
+}
+
+/// Rejects the values that the kernel would never pass to a filesystem.
+fn check(Entry { kind, metadata, .. }: &Entry) -> io::Result<()> {
+    let is_invalid = |text: &[u8]| text.is_empty() || text.contains(&0);
+    match kind {
+        Kind::Symlink(target) if is_invalid(target) || target.len() > SYMLINK_BYTES_MAX => Err(
+            invalid("the link target is empty, contains NUL or exceeds 4095 bytes"),
+        ),
+        _ if metadata.uid == u32::MAX || metadata.gid == u32::MAX => {
+            Err(invalid("4294967295 is not a valid user or group ID"))
+        }
+        _ if metadata.xattrs.keys().any(|name| is_invalid(name)) => {
+            Err(invalid("an extended attribute has an invalid name"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A directory's own entry replaces a file of that name. A path that merely leads through the file is an error.
+fn open_or_make<F: Filesystem>(
+    filesystem: &F,
+    dir: &F::Dir,
+    name: &[u8],
+    is_entry: bool,
+) -> io::Result<F::Dir> {
+    match filesystem.open_dir(dir, name) {
+        Err(error) if error.kind() == ErrorKind::NotFound => filesystem.make_dir(dir, name),
+        Err(error) if error.kind() == ErrorKind::NotADirectory && is_entry => {
+            filesystem.unlink(dir, name)?;
+            filesystem.make_dir(dir, name)
+        }
+        Err(error) if error.kind() == ErrorKind::NotADirectory => Err(invalid(format!(
+            "{} is not a directory, and symbolic links are not followed",
+            String::from_utf8_lossy(name)
+        ))),
+        result => result,
+    }
+}
+
+/// Runs `create`, and again after unlinking an earlier entry of that name.
+fn replace<F: Filesystem, T>(
+    filesystem: &F,
+    dir: &F::Dir,
+    name: &[u8],
+    create: impl Fn() -> io::Result<T>,
+) -> io::Result<T> {
+    match create() {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+            filesystem.unlink(dir, name).and_then(|()| create())
+        }
+        result => result,
+    }
+}

@@ -1,0 +1,22 @@
+//! Copies a whole file tree, with all its metadata, between volumes, local directories and tar streams.
+//!
+//! A [`Source`] sends a stream of [`Entry`] values to a [`Sink`], and [`copy`] connects any two. All calls block. The
+//! constructors return trait objects, so the data path is compiled in this crate.
+#![warn(missing_docs)]
+
+pub mod directory;
+mod entry;
+mod error;
+mod extract;
+mod pool;
+mod recording;
+mod stream;
+pub mod tar;
+#[cfg(test)]
+mod tests;
+pub mod volume;
+mod walk;
+
+pub use entry::{Device, Entry, EntryPath, Kind, Layout, Metadata, PathError};
+pub use error::Error;
+pub use stream::{Sink, Source, Totals, copy, measure};

@@ -1,0 +1,33 @@
+//! Volumes as sources and sinks, through a client and without a mount.
+//!
+//! The client's executor must run on another thread than the copy.
+
+mod reader;
+mod session;
+mod writer;
+
+use std::io;
+
+use polyfs_driver::ClientHandle;
+use polyfs_schema::place::Ino;
+use polyfs_schema::volume::VolumeOptions;
+
+use self::session::Session;
+use crate::extract::Extractor;
+use crate::walk::Walker;
+use crate::{Sink, Source};
+
+/// Reads the tree below `root`. It must not change, so the client should be one of a snapshot.
+pub fn reader(client: ClientHandle, root: Ino) -> Box<dyn Source> {
+    Box::new(Walker(reader::VolumeTree(Session::new(client, root))))
+}
+
+/// Writes into the empty directory `root`. The owner, group and mode in `options` override those of the root's entry.
+pub fn writer(
+    client: ClientHandle,
+    root: Ino,
+    options: VolumeOptions,
+) -> io::Result<Box<dyn Sink>> {
+    let destination = writer::Destination::new(Session::new(client, root), options)?;
+    Ok(Box::new(Extractor::new(destination)?))
+}

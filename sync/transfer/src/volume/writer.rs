@@ -1,0 +1,230 @@
+//! Creates files in a volume.
+
+use std::io::{self, ErrorKind};
+
+use bytes::Bytes;
+use polyfs_schema::acl::{Acl, AclKind};
+use polyfs_schema::attr::{FileKind, NewInode, SetAttr, SetTime};
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply, XattrMode};
+use polyfs_schema::volume::VolumeOptions;
+
+use super::session::{OpenFile, Session, unexpected};
+use crate::extract::Filesystem;
+use crate::{Entry, Kind, Metadata};
+
+pub(super) struct Destination {
+    session: Session,
+    options: VolumeOptions,
+    /// The root's initial user and group. Directories without an entry keep them.
+    owner: (u32, u32),
+}
+
+impl Destination {
+    pub(super) fn new(session: Session, options: VolumeOptions) -> io::Result<Self> {
+        let root = session.attr(Call::GetAttr { ino: session.root })?;
+        Ok(Self {
+            session,
+            options,
+            owner: (root.uid, root.gid),
+        })
+    }
+
+    const fn new_inode(&self, kind: FileKind, mode: u16) -> NewInode {
+        NewInode {
+            kind,
+            mode,
+            uid: self.owner.0,
+            gid: self.owner.1,
+            rdev: 0,
+            target: Bytes::new(),
+        }
+    }
+
+    fn make(&self, dir: Ino, name: &[u8], new: NewInode) -> io::Result<Ino> {
+        let name = name.to_vec();
+        Ok(self.session.attr(Call::Make { dir, name, new })?.ino)
+    }
+
+    /// A change of owner removes file capabilities, so extended attributes come last.
+    fn apply(&self, ino: Ino, metadata: &Metadata, has_mode: bool) -> io::Result<()> {
+        let set = SetAttr {
+            mode: has_mode.then_some(metadata.mode),
+            uid: Some(metadata.uid),
+            gid: Some(metadata.gid),
+            atime: Some(SetTime::To(metadata.atime)),
+            mtime: Some(SetTime::To(metadata.mtime)),
+            clear_sgid: false,
+        };
+        self.session.call(Call::SetAttr {
+            ino,
+            set,
+            size: None,
+            handle: None,
+        })?;
+        for (name, value) in &metadata.xattrs {
+            self.session.call(Call::SetXattr {
+                ino,
+                name: name.clone(),
+                value: Bytes::copy_from_slice(value),
+                mode: XattrMode::Set,
+            })?;
+        }
+        Ok(())
+    }
+
+    /// The root's metadata with the options that were given.
+    fn overridden(&self, metadata: &Metadata) -> Metadata {
+        let mut root = metadata.clone();
+        root.uid = self.options.uid.unwrap_or(root.uid);
+        root.gid = self.options.gid.unwrap_or(root.gid);
+        root.mode = self.options.mode.unwrap_or(root.mode);
+        // Setting an access ACL also sets the mode.
+        if let Some(value) = root.xattrs.get_mut(AclKind::Access.xattr())
+            && let Some(acl) = Acl::parse(value)
+        {
+            *value = acl.with_mode(root.mode).to_vec();
+        }
+        root
+    }
+
+    fn fsync(&self, ino: Ino, handle: Option<Handle>) -> io::Result<()> {
+        let call = Call::Sync {
+            ino,
+            handle,
+            data_only: false,
+        };
+        self.session.call(call).map(drop)
+    }
+}
+
+impl Filesystem for Destination {
+    type Dir = Ino;
+    type File = OpenFile;
+    const THREADS: usize = 32;
+
+    fn root(&self) -> Ino {
+        self.session.root
+    }
+
+    fn open_dir(&self, &dir: &Ino, name: &[u8]) -> io::Result<Ino> {
+        let name = name.to_vec();
+        match self.session.attr(Call::Lookup { dir, name })? {
+            found if found.kind == FileKind::Directory => Ok(found.ino),
+            _ => Err(ErrorKind::NotADirectory.into()),
+        }
+    }
+
+    fn make_dir(&self, dir: &Ino, name: &[u8]) -> io::Result<Ino> {
+        self.make(*dir, name, self.new_inode(FileKind::Directory, 0o755))
+    }
+
+    fn finish_dir(&self, &dir: &Ino, metadata: &Metadata) -> io::Result<()> {
+        match dir == self.session.root {
+            true => self.apply(dir, &self.overridden(metadata), true),
+            false => self.apply(dir, metadata, true),
+        }
+    }
+
+    fn create(&self, &dir: &Ino, name: &[u8]) -> io::Result<OpenFile> {
+        let call = Call::Create {
+            dir,
+            name: name.to_vec(),
+            new: self.new_inode(FileKind::Regular, 0o600),
+            flags: OpenFlags {
+                exclusive: true,
+                ..OpenFlags::READ_WRITE
+            },
+        };
+        let Reply::Created(attr, handle) = self.session.call(call)? else {
+            return Err(unexpected());
+        };
+        Ok(OpenFile {
+            session: self.session.clone(),
+            ino: attr.ino,
+            handle,
+        })
+    }
+
+    fn write(&self, file: &OpenFile, offset: u64, data: Vec<u8>) -> io::Result<()> {
+        let length = data.len();
+        let call = Call::Write {
+            ino: file.ino,
+            handle: file.handle,
+            offset: Some(offset),
+            data: data.into(),
+            mapped: false,
+        };
+        match self.session.call(call)? {
+            Reply::Written(written) if written as usize == length => Ok(()),
+            _ => Err(ErrorKind::WriteZero.into()),
+        }
+    }
+
+    fn set_size(&self, file: &OpenFile, size: u64) -> io::Result<()> {
+        let call = Call::SetAttr {
+            ino: file.ino,
+            set: SetAttr::default(),
+            size: Some(size),
+            handle: Some(file.handle),
+        };
+        self.session.call(call).map(drop)
+    }
+
+    /// The fsync reports a failed write-back with its cause, such as a quota.
+    fn finish_file(&self, file: OpenFile, metadata: &Metadata) -> io::Result<()> {
+        self.fsync(file.ino, Some(file.handle))?;
+        self.apply(file.ino, metadata, true)
+    }
+
+    fn make_node(&self, dir: &Ino, name: &[u8], entry: &Entry) -> io::Result<()> {
+        let (kind, rdev, target) = match &entry.kind {
+            Kind::Symlink(target) => (FileKind::Symlink, 0, &target[..]),
+            Kind::Fifo => (FileKind::Fifo, 0, &[][..]),
+            Kind::Socket => (FileKind::Socket, 0, &[][..]),
+            Kind::CharDevice(device) => (FileKind::CharDevice, device.encode()?, &[][..]),
+            Kind::BlockDevice(device) => (FileKind::BlockDevice, device.encode()?, &[][..]),
+            Kind::Directory | Kind::File(_) | Kind::HardLink(_) => {
+                unreachable!("these types have their own methods")
+            }
+        };
+        let has_mode = kind != FileKind::Symlink;
+        let new = NewInode {
+            rdev,
+            target: Bytes::copy_from_slice(target),
+            ..self.new_inode(kind, if has_mode { 0 } else { 0o777 })
+        };
+        self.apply(self.make(*dir, name, new)?, &entry.metadata, has_mode)
+    }
+
+    fn link(&self, from: (&Ino, &[u8]), dir: &Ino, name: &[u8]) -> io::Result<()> {
+        let target = self.session.attr(Call::Lookup {
+            dir: *from.0,
+            name: from.1.to_vec(),
+        })?;
+        if target.kind == FileKind::Directory {
+            return Err(ErrorKind::IsADirectory.into());
+        }
+        let call = Call::Link {
+            ino: target.ino,
+            to_dir: *dir,
+            to_name: name.to_vec(),
+        };
+        self.session.call(call).map(drop)
+    }
+
+    fn unlink(&self, &dir: &Ino, name: &[u8]) -> io::Result<()> {
+        let name = name.to_vec();
+        self.session.call(Call::Unlink { dir, name }).map(drop)
+    }
+
+    /// Any fsync commits all deferred changes. Another thread's may have consumed the report of a loss.
+    fn sync(&self) -> io::Result<()> {
+        self.fsync(self.session.root, None)?;
+        self.session.call(Call::SYNC_MOUNT)?;
+        match self.session.has_lost_changes() {
+            true => Err(io::Error::other("the volume could not save some changes")),
+            false => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Turns a filesystem's tree into a stream: depth first, sorted by name, with each directory before its content.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+
+use crate::{Entry, EntryPath, Error, Kind, Metadata, Sink, Source};
+
+/// A filesystem that a [`Walker`] reads. It never follows symbolic links.
+pub(crate) trait Tree: Send {
+    /// A name that has been listed.
+    type Node;
+
+    fn root(&self) -> io::Result<Self::Node>;
+    /// A directory's entries in any order, without `.` and `..`.
+    fn list(&self, directory: &Self::Node) -> io::Result<Vec<(Vec<u8>, Self::Node)>>;
+    /// The identity of an inode that has several names and is not a directory.
+    fn link_id(&self, node: &Self::Node) -> Option<(u64, u64)>;
+    fn metadata(&self, node: &Self::Node) -> io::Result<Metadata>;
+    /// The node's type, and a file's data.
+    fn open(&self, node: &Self::Node) -> io::Result<(Kind, Box<dyn Read>)>;
+}
+
+pub(crate) struct Walker<T>(pub(crate) T);
+
+impl<T: Tree> Source for Walker<T> {
+    fn send_to(&mut self, sink: &mut dyn Sink) -> Result<(), Error> {
+        let (tree, root) = (&self.0, EntryPath::default());
+        let mut pending = vec![(tree.root().map_err(Error::reading(&root))?, root)];
+        let mut first_names = BTreeMap::new();
+        while let Some((node, path)) = pending.pop() {
+            let failed = Error::reading(&path);
+            let first_name = tree
+                .link_id(&node)
+                .map(|id| &*first_names.entry(id).or_insert_with(|| path.clone()));
+            let (kind, mut data): (_, Box<dyn Read>) = match first_name {
+                Some(first) if *first != path => {
+                    (Kind::HardLink(first.clone()), Box::new(io::empty()))
+                }
+                _ => tree.open(&node).map_err(&failed)?,
+            };
+            let entry = Entry {
+                path: path.clone(),
+                kind,
+                metadata: tree.metadata(&node).map_err(&failed)?,
+            };
+            sink.add(&entry, &mut data)?;
+            if entry.kind == Kind::Directory {
+                let mut children = tree.list(&node).map_err(&failed)?;
+                children.sort_unstable_by(|a, b| b.0.cmp(&a.0));
+                for (name, child) in children {
+                    let joined = path.clone().join(&name).map_err(io::Error::other);
+                    pending.push((child, joined.map_err(&failed)?));
+                }
+            }
+        }
+        Ok(())
+    }
+}
