@@ -12,6 +12,7 @@ pub mod recovery_options;
 pub mod schedule_options;
 pub mod security_options;
 pub mod snapshot_options;
+pub mod transfer_options;
 pub mod units;
 pub mod values;
 pub mod volume_options;

@@ -13,6 +13,7 @@ use polyfs_schema::volume::{Quota, Setting, VolumeOptions, check_name};
 
 use super::units;
 use crate::CommonOptions;
+use crate::transfer_options::{Export, Import};
 
 /// A smaller quota is almost certainly a number without its unit.
 const SIZE_MIN: u64 = 8 << 10;
@@ -23,6 +24,10 @@ pub enum VolumeCommand {
     Create(Create),
     /// Create a writable copy of a volume or snapshot that shares its file data.
     Clone(CloneVolume),
+    /// Create a volume from a directory or a tar archive. It appears only when it is complete.
+    Import(Import),
+    /// Copy a snapshot of a volume to a directory or a tar archive, also while the volume is in use.
+    Export(Export),
     /// List the volumes with their usage, quotas and mounts.
     #[command(visible_alias = "ls")]
     List {
@@ -213,7 +218,7 @@ pub fn snapshot_name(text: &str) -> Result<String, String> {
     name(text).map_err(|_| SnapshotError::InvalidName.to_string())
 }
 
-fn source(text: &str) -> Result<(String, Option<String>), String> {
+pub(crate) fn source(text: &str) -> Result<(String, Option<String>), String> {
     match text.split_once('@') {
         Some((volume, snapshot)) => Ok((name(volume)?, Some(snapshot_name(snapshot)?))),
         None => Ok((name(text)?, None)),

@@ -41,6 +41,7 @@ mod status;
 mod stopped_nodes;
 mod token;
 mod top;
+mod transfer;
 mod up;
 mod volume;
 mod watch;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use polyfs_access::volume;
 use polyfs_access::volume::clones::{self, CloneError, Overrides, Progress};
 use polyfs_access::volume::erasure::{self, ErasureError};
+use polyfs_access::volume::staging::shown_phase;
 use polyfs_args::CommonOptions;
 use polyfs_args::volume_options::{
     CloneVolume, Create, ErasureAfter, Limits, Modes, VolumeCommand, bare_name,
@@ -16,10 +17,13 @@ use polyfs_cli_support::format::{bytes, table};
 use polyfs_cli_support::output::{self, usage};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::snapshot::SnapshotError;
-use polyfs_schema::volume::{Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeSettings};
+use polyfs_schema::volume::{
+    Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeOptions, VolumeSettings,
+};
 use serde_json::{Value, json};
 
 use crate::cluster::{self, ClusterAccess};
+use crate::transfer::{Failure, export, import};
 
 /// The options of all volumes that are not in their records.
 pub(crate) struct Settings {
@@ -82,6 +86,10 @@ fn metadata_mode(settings: &Settings, id: VolumeId) -> &'static str {
 
 pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
     let common = match command {
+        VolumeCommand::Import(options) => {
+            return report(&options.create.target.common, import::run(options));
+        }
+        VolumeCommand::Export(options) => return export::run(options),
         VolumeCommand::Set {
             limits: Limits {
                 size: None,
@@ -144,6 +152,9 @@ async fn execute(
 ) -> anyhow::Result<(Value, String)> {
     let access = &cluster::reach(&common.cluster).await?;
     let changed = match command {
+        VolumeCommand::Import(_) | VolumeCommand::Export(_) => {
+            unreachable!("`run` passes these to their own modules")
+        }
         VolumeCommand::List { all, .. } => {
             let mut listing = Listing::fetch(access).await?;
             let volumes = &mut listing.volumes;
@@ -197,7 +208,7 @@ async fn execute(
 }
 
 /// Refuses an erasure policy before the volume is created. A repeated command may add a missing one.
-async fn check_erasure(
+pub(crate) async fn check_erasure(
     access: &ClusterAccess,
     name: &str,
     modes: &Modes,
@@ -219,7 +230,7 @@ async fn check_erasure(
     }
 }
 
-async fn set_erasure(
+pub(crate) async fn set_erasure(
     access: &ClusterAccess,
     volume: VolumeInfo,
     modes: &Modes,
@@ -231,15 +242,18 @@ async fn set_erasure(
 }
 
 /// A new root belongs to the caller, as a new directory would.
+pub(crate) fn owned_by_caller(mut options: VolumeOptions) -> VolumeOptions {
+    let caller = std::fs::metadata("/proc/self").ok();
+    options.uid = options.uid.or(caller.as_ref().map(|it| it.uid()));
+    options.gid = options.gid.or(caller.as_ref().map(|it| it.gid()));
+    options
+}
+
 async fn create(access: &ClusterAccess, create: &Create) -> Result<VolumeInfo, CloneError> {
     let (name, mut options) = (&create.target.name, create.options());
     match volume::find(access, name).await {
         Ok(_) => {}
-        Err(VolumeError::NotFound(_)) => {
-            let caller = std::fs::metadata("/proc/self").ok();
-            options.uid = options.uid.or(caller.as_ref().map(|it| it.uid()));
-            options.gid = options.gid.or(caller.as_ref().map(|it| it.gid()));
-        }
+        Err(VolumeError::NotFound(_)) => options = owned_by_caller(options),
         Err(error) => return Err(error.into()),
     }
     let choices = create.modes.choices();
@@ -283,6 +297,9 @@ pub(crate) fn progress_bar(common: &CommonOptions) -> impl Fn(Progress) + Sync +
 }
 
 fn code(error: &anyhow::Error) -> &'static str {
+    if let Some(failure) = error.downcast_ref::<Failure>() {
+        return failure.code;
+    }
     match error.downcast_ref() {
         Some(ErasureError::Volume(error)) => return volume_code(Some(error)),
         Some(_) => return "refused",
@@ -386,7 +403,7 @@ pub(crate) fn to_json(
     json!({
         "name": record.name,
         "id": id.0,
-        "state": record.phase.word(),
+        "state": shown_phase(record).word(),
         "size": record.quota.bytes,
         "files": record.quota.files,
         "metadata": metadata_mode(settings, *id),
@@ -420,7 +437,7 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
     {
         let state = match record.phase.purge_at() {
             Some(at) => format!("removed, kept until {}", utc(at)),
-            None => record.phase.word().into(),
+            None => shown_phase(record).word().into(),
         };
         let [size, files] = limits(record.quota);
         table.add_row([

@@ -54,6 +54,7 @@ mod sharing;
 mod snapshots;
 mod space;
 mod suites;
+mod transfer;
 mod tree;
 mod up;
 mod upgrade;
@@ -129,6 +130,7 @@ const TABLE: &[&Line] = &[
     &locks::OUTAGE,
     &sharing::CONTENDED,
     &volumes::VOLUMES,
+    &transfer::IMPORT_EXPORT,
     &snapshots::COMMANDS,
     &snapshots::SCHEDULE,
     &erasure::BASIC,

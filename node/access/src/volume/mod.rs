@@ -7,6 +7,7 @@ pub mod clones;
 pub mod erasure;
 pub mod history;
 pub mod schedule;
+pub mod staging;
 
 use std::time::Duration;
 

@@ -1,0 +1,35 @@
+//! The arguments of `polyfs volume import` and `polyfs volume export`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::CommonOptions;
+use crate::volume_options::{self, Create};
+
+// The root's options default to those in the source, so their help differs from that of `volume create`.
+#[derive(Args, Debug)]
+#[command(
+    mut_arg("uid", |it| it.help("The numeric owner of the root directory [default: as in the source]")),
+    mut_arg("gid", |it| it.help("The numeric group of the root directory [default: as in the source]")),
+    mut_arg("mode", |it| it.help("The permissions of the root directory, such as 750 [default: as in the source]"))
+)]
+pub struct Import {
+    #[command(flatten)]
+    pub create: Create,
+    /// A directory, an uncompressed tar file, or `-` for a tar stream on standard input.
+    pub source: PathBuf,
+}
+
+/// `polyfs volume export`.
+#[derive(Args, Debug)]
+pub struct Export {
+    /// The volume as it is now, or one of its snapshots.
+    #[arg(value_name = "VOLUME[@SNAPSHOT]", value_parser = volume_options::source)]
+    pub source: (String, Option<String>),
+    /// A new or empty directory, a new file named *.tar, or `-` for a tar stream on standard output.
+    #[arg(default_value = "-")]
+    pub destination: PathBuf,
+    #[command(flatten)]
+    pub common: CommonOptions,
+}
