@@ -59,11 +59,13 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_schema::attr::Attr;
+use polyfs_schema::ids::SessionId;
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::vfs::{CallContext, Handle, LockOwner, LockRange};
 use polyfs_schema::volume::VolumeSettings;
+use polyfs_schema::writer::WriterRefusal;
 
 use self::calls::signals;
 pub use self::content::cache::DEFERRED_QUEUE;
@@ -98,6 +100,15 @@ impl Client {
             parts,
             handover: Handover::default(),
         }
+    }
+
+    /// Creates the successor of a crashed client whose [latest session](Self::latest_session) was `previous`. It is the same
+    /// mount to an exclusive volume. If that mount was fenced, it emits [`Output::Refused`] and then fails all calls.
+    #[must_use]
+    pub fn after_crash(config: ClientConfig, previous: SessionId, seed: u64, now: Now) -> Self {
+        let mut client = Self::new(config, seed, now);
+        client.parts.session.follow(previous);
+        client
     }
 
     /// Creates a read-only client of a snapshot. If there is none of that name, [`Output::Refused`] names `VOLUME@NAME`.
@@ -318,8 +329,20 @@ impl Client {
 
     /// The open session.
     #[must_use]
-    pub fn session_id(&self) -> Option<polyfs_schema::ids::SessionId> {
+    pub fn session_id(&self) -> Option<SessionId> {
         self.parts.session.live().map(|live| live.id)
+    }
+
+    /// The mount's latest session, even if it has ended.
+    #[must_use]
+    pub const fn latest_session(&self) -> Option<SessionId> {
+        self.parts.session.latest()
+    }
+
+    /// Why an exclusive volume has refused this client. It explains an [`Output::Refused`].
+    #[must_use]
+    pub const fn writer_refusal(&self) -> Option<&WriterRefusal> {
+        self.parts.session.refusal()
     }
 
     /// Begins a handover: finishes running calls, writes back, and returns delegations and the leases of closed files.

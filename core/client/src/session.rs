@@ -16,6 +16,7 @@ use polyfs_schema::planted;
 use polyfs_schema::snapshot::{SnapshotReply, SnapshotRequest, VolumeEra};
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::FsStats;
+use polyfs_schema::writer::{OpenWriter, WriterRefusal};
 
 use super::env::Env;
 use super::ids::TaskId;
@@ -77,6 +78,10 @@ pub(super) struct Session {
     root: Option<Ino>,
     /// The last session that became a holder of the mounted snapshot.
     pinned: Option<SessionId>,
+    /// The mount's latest session, open or not. It proves the mount's writer epoch (P16).
+    latest: Option<SessionId>,
+    /// Why the master refused the last open request, if the volume is or was exclusive.
+    refusal: Option<WriterRefusal>,
 }
 
 impl Session {
@@ -93,6 +98,8 @@ impl Session {
             map_version: 0,
             root: None,
             pinned: None,
+            latest: None,
+            refusal: None,
         }
     }
 
@@ -140,15 +147,8 @@ impl Session {
         match self.stage {
             Stage::Opening => {
                 self.opening_since.get_or_insert(now);
-                self.send_once(
-                    env,
-                    Purpose::Open,
-                    MasterRequest::OpenSession {
-                        volume: env.config.volume.clone(),
-                        read_only: env.config.read_only,
-                        nonce: self.nonce,
-                    },
-                );
+                let request = self.open_request(env);
+                self.send_once(env, Purpose::Open, request);
             }
             Stage::Open(live) => {
                 if let Some(name) = env.era.snapshot().filter(|_| self.pinned != Some(live.id)) {
@@ -185,6 +185,23 @@ impl Session {
         }
         if self.map_wanted {
             self.send_once(env, Purpose::Map, MasterRequest::Map);
+        }
+    }
+
+    /// States the epoch only when the master asks for it: the feature level known here may be out of date.
+    fn open_request(&self, env: &Env) -> MasterRequest {
+        let (volume, nonce) = (env.config.volume.clone(), self.nonce);
+        match self.refusal {
+            None => MasterRequest::OpenSession {
+                volume,
+                read_only: env.config.read_only,
+                nonce,
+            },
+            Some(_) => MasterRequest::OpenWriter(OpenWriter {
+                volume,
+                nonce,
+                previous: self.latest,
+            }),
         }
     }
 
@@ -304,6 +321,7 @@ impl Session {
                 }
             }
             MasterReply::NoVolume => self.on_refused(env),
+            MasterReply::WriterRefused(refusal) => self.on_writer_refused(env, refusal),
             MasterReply::Map { version, lines } => {
                 // A newer version may have been announced since.
                 self.map_wanted = version < self.map_version;
@@ -335,6 +353,7 @@ impl Session {
             return None;
         }
         self.stage = Stage::Open(live);
+        (self.latest, self.refusal) = (Some(live.id), None);
         // A retry returns the session that the first request opened.
         if let Some(sent) = self.opening_since.take() {
             self.confirmed(sent);
@@ -426,11 +445,46 @@ impl Session {
         let SessionRecord { id, renewal, root } = record;
         self.stage = Stage::Open(Live { id, renewal, root });
         self.root = Some(root);
+        self.latest = Some(id);
     }
 
-    /// Whether the volume was removed, or the token revoked, while it was mounted.
+    /// Continues the writer epoch of a crashed predecessor, whose latest session was `previous`.
+    pub(super) const fn follow(&mut self, previous: SessionId) {
+        self.latest = Some(previous);
+    }
+
+    pub(super) const fn latest(&self) -> Option<SessionId> {
+        self.latest
+    }
+
+    pub(super) const fn refusal(&self) -> Option<&WriterRefusal> {
+        self.refusal.as_ref()
+    }
+
+    /// Whether the volume was removed, the token revoked, or the mount fenced, while it was mounted.
     pub(super) const fn is_denied(&self) -> bool {
         matches!(self.stage, Stage::Denied)
+    }
+
+    fn on_writer_refused(&mut self, env: &mut Env, refusal: WriterRefusal) {
+        if !matches!(self.stage, Stage::Opening) {
+            return;
+        }
+        match self.refusal.insert(refusal) {
+            WriterRefusal::EpochRequired => self.drive(env),
+            WriterRefusal::Held { .. } if self.root.is_some() => {
+                env.timers.set(env.now.mono + MASTER_PAUSE, Wake::Session);
+            }
+            // The caller of a new mount decides how long to wait.
+            WriterRefusal::Held { .. } => {
+                self.on_refused(env);
+                env.out.push_back(Output::Gone);
+            }
+            WriterRefusal::Fenced => {
+                self.on_refused(env);
+                self.stage = Stage::Denied;
+            }
+        }
     }
 
     fn on_refused(&mut self, env: &mut Env) {

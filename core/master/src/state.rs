@@ -11,6 +11,7 @@ mod snapshots;
 #[cfg(test)]
 mod tests;
 pub mod tokens;
+pub mod writers;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -32,6 +33,7 @@ use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::{Phase, VolumeEntry};
 
 pub use self::groups::SPLIT_CHILDREN_MAX;
+use self::writers::Applicant;
 #[cfg(test)]
 use super::entry::Why;
 use super::entry::{Entry, Reply, Role};
@@ -332,7 +334,8 @@ impl MasterState {
                 volume,
                 read_only,
                 nonce,
-            } => self.create_session(&volume, read_only, nonce),
+            } => self.create_session(&Applicant::plain(None, &volume, nonce), read_only),
+            Entry::CreateWriter { token, request } => writers::open(self, token, &request),
             Entry::EndSession { session } => match self.sessions.get_mut(&session) {
                 Some(session) => {
                     session.ended = true;
@@ -426,6 +429,10 @@ impl MasterState {
         if let Some(other) = self.header.dissolved {
             return Reply::Dissolved(other);
         }
+        let adoption = match writers::adoption(self, &entry) {
+            Ok(adoption) => adoption,
+            Err(error) => return Reply::VolumeChanged(Err(error)),
+        };
         let is_mounted = |id| {
             self.sessions
                 .values()
@@ -438,6 +445,9 @@ impl MasterState {
         Reply::VolumeChanged(result.map(|outcome| {
             let (id, record) = (outcome.id, outcome.record);
             self.header.wrote = true;
+            if let Some(epoch) = adoption {
+                self.catalog.set_writer_epoch(id, epoch);
+            }
             if record.name != crate::volume::DEFAULT_NAME {
                 self.volumes.retain(|_, volume| volume.id != id);
                 if record.phase == Phase::Ready {
@@ -489,13 +499,14 @@ impl MasterState {
         Reply::Volume(id, root)
     }
 
-    fn create_session(&mut self, volume: &str, read_only: bool, nonce: u64) -> Reply {
+    fn create_session(&mut self, applicant: &Applicant<'_>, read_only: bool) -> Reply {
         if let Some(other) = self.header.dissolved {
             return Reply::Dissolved(other);
         }
-        let Some(volume) = self.volumes.get(volume) else {
+        let Some(volume) = self.volumes.get(applicant.volume) else {
             return Reply::NotFound;
         };
+        let nonce = applicant.nonce;
         let same = self.sessions.iter().find(|(_, session)| {
             session.nonce == nonce
                 && session.volume == volume.id
@@ -508,13 +519,17 @@ impl MasterState {
         if self.sessions.len() >= TABLE_MAX {
             return Reply::TooLarge;
         }
-        self.header.wrote |= !read_only;
-        if !read_only {
-            self.snapshots.session_opened(volume.id);
+        if !read_only && let Some(refusal) = writers::refusal(self, applicant) {
+            return Reply::WriterRefused(refusal);
         }
+        self.header.wrote |= !read_only;
         self.header.last_session.0 += 1;
         let id = self.header.last_session;
         let (volume, root) = (volume.id, volume.root);
+        if !read_only {
+            self.snapshots.session_opened(volume);
+            writers::admitted(self, applicant, volume, id);
+        }
         self.sessions.insert(
             id,
             Session {
@@ -600,6 +615,7 @@ impl MasterState {
             .map(|(id, v)| Piece::Setting(id.clone(), v.clone()));
         let moves = self.moves.iter().map(|(id, v)| Piece::Move(*id, *v));
         let absences = self.absences.iter();
+        let epochs = self.catalog.writer_epochs().iter();
         let dead = self.dead.iter().map(|id| Piece::Dead(*id));
         let removed = self.removed.iter().map(|(id, v)| Piece::Removed(*id, *v));
         let events = self.events.iter().map(|(n, v)| Piece::Event(*n, v.clone()));
@@ -640,6 +656,7 @@ impl MasterState {
                     .cloned()
                     .map(Piece::ErasurePolicies),
             )
+            .chain(epochs.map(|(id, v)| Piece::WriterEpoch(*id, *v)))
             .chain(sessions)
             .chain(settings)
             .chain(self.tokens.iter().map(|(k, v)| Piece::Token(*k, v.clone())))
@@ -678,6 +695,7 @@ impl MasterState {
                 Piece::Clone(id, value) => state.catalog.insert_clone(id, value),
                 Piece::VolumeRecord(id, value) => state.catalog.insert(id, value),
                 Piece::VolumeSettings(id, value) => state.catalog.configure(id, value),
+                Piece::WriterEpoch(id, value) => state.catalog.set_writer_epoch(id, value),
                 Piece::Volume(id, value) => drop(state.volumes.insert(id, value)),
                 Piece::Session(id, value) => drop(state.sessions.insert(id, value)),
                 Piece::Setting(id, value) => drop(state.settings.insert(id, value)),

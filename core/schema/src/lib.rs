@@ -78,3 +78,4 @@ mod viewed;
 pub mod volume;
 pub mod waypoint;
 pub mod wire;
+pub mod writer;

@@ -270,6 +270,13 @@ pub enum Entry {
         /// When each absence ended, oldest first.
         ends: Vec<Timestamp>,
     },
+    /// [`Self::CreateSession`] for a writable mount that states its epoch. Level 8.
+    CreateWriter {
+        /// The token that will own the session, unless the mount has the cluster secret.
+        token: Option<super::security::PublicKey>,
+        /// The mount's request.
+        request: super::writer::OpenWriter,
+    },
 }
 
 impl Entry {
@@ -340,4 +347,6 @@ pub enum Reply {
     VolumeChanged(Result<(VolumeId, super::volume::VolumeRecord), super::volume::VolumeError>),
     /// The result of [`Entry::Snapshot`].
     Snapshot(Result<(), super::snapshot::SnapshotError>),
+    /// The volume does not admit this writable session.
+    WriterRefused(super::writer::WriterRefusal),
 }

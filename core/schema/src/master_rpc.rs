@@ -11,6 +11,7 @@ use super::ids::{BootNumber, Epoch, GroupId, NodeId, Renewal, ReplicaId, Session
 use super::place::{Ino, Places};
 use super::status::ClusterStatus;
 use super::vfs::FsStats;
+use super::writer::{OpenWriter, WriterRefusal};
 
 /// The location of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +73,8 @@ pub enum MasterRequest {
     Join(Joiner),
     /// An admin request.
     Operator(admin::Request),
+    /// [`Self::OpenSession`] after [`WriterRefusal::EpochRequired`]. Level 8.
+    OpenWriter(OpenWriter),
 }
 
 /// A store's join request.
@@ -148,4 +151,6 @@ pub enum MasterReply {
         /// The stamp for its changes.
         era: super::snapshot::VolumeEra,
     },
+    /// The volume does not admit this writable session. Level 8.
+    WriterRefused(WriterRefusal),
 }

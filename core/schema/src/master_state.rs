@@ -160,6 +160,8 @@ pub enum Piece {
     ErasurePolicies(BTreeMap<VolumeId, core::time::Duration>),
     /// When a node's recent absences ended, unless it had none. Level 7.
     Absences(NodeId, Vec<super::time::Timestamp>),
+    /// The writer epoch of a volume that is or was exclusive. Level 8.
+    WriterEpoch(VolumeId, super::writer::WriterEpoch),
 }
 
 impl Group {

@@ -220,12 +220,30 @@ pub enum VolumeRequest {
     ErasurePolicies,
     /// The summary of all sealed blocks. Level 7.
     ErasureStatus,
+    /// The writers of all exclusive volumes. Level 8.
+    Writers,
 }
 
 impl VolumeRequest {
     /// The feature level that introduced it.
     #[must_use]
     pub const fn level(&self) -> Level {
+        // An earlier master would store this setting without enforcing it.
+        if let Self::Propose(
+            VolumeEntry::CreateWith { settings, .. }
+            | VolumeEntry::Change {
+                change: VolumeChange::Configure(settings),
+                ..
+            },
+        )
+        | Self::Clone(CloneEntry::Create(NewClone { settings, .. })) = self
+            && settings.has(Setting::Exclusive)
+        {
+            return Level::INTEGRITY;
+        }
+        if matches!(self, Self::Writers) {
+            return Level::INTEGRITY;
+        }
         if matches!(
             self,
             Self::ErasurePolicies
@@ -291,6 +309,8 @@ pub enum VolumeReply {
     ErasurePolicies(BTreeMap<VolumeId, Duration>),
     /// `None` if no volume has ever had an erasure policy. Level 7.
     ErasureStatus(Option<super::shard_health::ErasureStatus>),
+    /// The host of the writable mount of each exclusive volume that has one. Level 8.
+    Writers(BTreeMap<VolumeId, String>),
 }
 
 /// A volume as an operator sees it.
@@ -416,4 +436,17 @@ pub enum VolumeError {
         "this volume option needs feature level 5; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
     )]
     SettingsUnsupported,
+    /// The cluster's feature level is too low for exclusive volumes. It is never sent.
+    #[error(
+        "exclusive volumes need feature level 8; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
+    )]
+    ExclusiveUnsupported,
+    /// It has several writable sessions, so it cannot become exclusive. Level 8.
+    #[error("volume {name} has several writable mounts, on {}; unmount all but one first (a crashed mount expires after 10 s)", hosts.join(", "))]
+    SeveralWriters {
+        /// The volume.
+        name: String,
+        /// The host of each writable mount.
+        hosts: Vec<String>,
+    },
 }

@@ -14,4 +14,26 @@ pub enum OpenClientError {
     /// The snapshot cannot be mounted.
     #[error(transparent)]
     Snapshot(#[from] polyfs_schema::snapshot::SnapshotError),
+    /// The volume is exclusive, and another mount can still write.
+    #[error("volume {volume} is exclusive, and {}", held_by(host, *is_ending))]
+    Held {
+        /// The volume's name.
+        volume: String,
+        /// The host of the other mount.
+        host: String,
+        /// That mount has ended, but some region has yet to record that.
+        is_ending: bool,
+    },
+}
+
+fn held_by(host: &str, is_ending: bool) -> String {
+    if is_ending {
+        format!(
+            "not every region has recorded the end of its last writer, on {host}; `polyfs status` shows unavailable regions"
+        )
+    } else {
+        format!(
+            "is mounted for writing on {host}; unmount it there first (a crashed mount expires after 10 s)"
+        )
+    }
 }

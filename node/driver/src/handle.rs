@@ -16,6 +16,7 @@ use polyfs_schema::volume::VolumeStats;
 use crate::Inner;
 use crate::losses::Losses;
 use crate::statfs::Statfs;
+use crate::writer::{self, OnFenced, OnSession};
 
 /// Receives the outcome of a call.
 pub type Done = Box<dyn FnOnce(Outcome) + Send>;
@@ -223,6 +224,27 @@ impl ClientHandle {
     pub fn on_unsaved(&self, callback: OnUnsaved) {
         self.0.inner().lock().on_unsaved = Some(callback);
         self.0.update(&mut |inner, _| inner.client.track_unsaved());
+    }
+
+    /// Sets a callback for the mount's latest session and each later one, which [`crate::reopen_through`] needs after a crash.
+    /// It runs under a lock and must not block.
+    pub fn on_session(&self, callback: OnSession) {
+        let inner = &mut *self.0.inner().lock();
+        inner.writer.set_on_session(callback);
+        inner.writer.poll(&inner.client);
+    }
+
+    /// Whether this mount has lost its exclusive volume, so that all calls fail for good.
+    #[must_use]
+    pub fn is_fenced(&self) -> bool {
+        writer::is_fenced(&self.0.inner().lock().client)
+    }
+
+    /// Sets a callback for when [`Self::is_fenced`] holds, which may be at once. It runs under a lock and must not block.
+    pub fn on_fenced(&self, callback: OnFenced) {
+        let inner = &mut *self.0.inner().lock();
+        inner.writer.set_on_fenced(callback);
+        inner.writer.poll(&inner.client);
     }
 
     /// Records that a crashed predecessor lost writes to these files. The next fsync of each fails.

@@ -16,6 +16,7 @@ mod mount_settings;
 mod sealed_reads;
 mod snapshot;
 mod statfs;
+mod writer;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -44,6 +45,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::Request;
 use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::vfs::{Call, CallContext, Handle, Outcome};
+use polyfs_schema::writer::WriterRefusal;
 
 pub use self::error::OpenClientError;
 use self::handle::Calls;
@@ -54,6 +56,8 @@ use self::losses::Losses;
 use self::sealed_reads::SealedReads;
 pub use self::snapshot::open_snapshot;
 use self::statfs::Statfs;
+use self::writer::WriterWatch;
+pub use self::writer::{OnFenced, OnSession};
 
 /// The interval between ticks while the client has no timer.
 const IDLE: Duration = Duration::from_secs(1);
@@ -63,7 +67,7 @@ const LINK_SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// Opens a client that reaches the cluster through `node`, in this process.
 ///
 /// # Errors
-/// When there is no such volume, or the node stops.
+/// When there is no such volume, another mount holds it exclusively, or the node stops.
 pub async fn open<R: Runtime>(
     node: impl LocalNode<R>,
     config: ClientConfig,
@@ -74,7 +78,7 @@ pub async fn open<R: Runtime>(
 /// Opens a client that reaches the cluster through `access`. Completes once the master has opened its session.
 ///
 /// # Errors
-/// When there is no such volume, or the process stops.
+/// When there is no such volume, another mount holds it exclusively, or the process stops.
 pub async fn open_through<R: Runtime>(
     access: Access<R>,
     config: ClientConfig,
@@ -86,8 +90,46 @@ pub async fn open_through<R: Runtime>(
     let handle = start(&access, client, Some(mounted));
     match wait.await {
         Ok(Ok(root)) => Ok((handle, root)),
-        Ok(Err(_)) => Err(OpenClientError::NoVolume(volume)),
+        Ok(Err(_)) => Err(open_error(&handle, volume)),
         Err(oneshot::Canceled) => Err(OpenClientError::Stopped),
+    }
+}
+
+/// As [`open_through`], for a mount whose client has crashed. `previous` is that client's latest session, and `root` its
+/// volume's root. If the mount was fenced, the new client fails all calls.
+///
+/// # Errors
+/// As [`open_through`].
+pub async fn reopen_through<R: Runtime>(
+    access: Access<R>,
+    config: ClientConfig,
+    previous: SessionId,
+    root: Ino,
+) -> Result<(ClientHandle, Ino), OpenClientError> {
+    let volume = config.volume.clone();
+    let (mounted, wait) = oneshot::channel();
+    let (seed, now) = (access.runtime().random(), access.runtime().now());
+    let client = Client::after_crash(config, previous, seed, now);
+    let handle = start(&access, client, Some(mounted));
+    match wait.await {
+        Ok(Ok(root)) => Ok((handle, root)),
+        Ok(Err(_)) if handle.is_fenced() => Ok((handle, root)),
+        Ok(Err(_)) => Err(open_error(&handle, volume)),
+        Err(oneshot::Canceled) => Err(OpenClientError::Stopped),
+    }
+}
+
+/// Why the master refused a client's first session.
+fn open_error(handle: &ClientHandle, volume: String) -> OpenClientError {
+    match handle.0.inner().lock().client.writer_refusal().cloned() {
+        Some(WriterRefusal::Held {
+            host, is_ending, ..
+        }) => OpenClientError::Held {
+            volume,
+            host,
+            is_ending,
+        },
+        _ => OpenClientError::NoVolume(volume),
     }
 }
 
@@ -136,6 +178,7 @@ fn start<R: Runtime>(
         mounted,
         suspended: None,
         on_unsaved: None,
+        writer: WriterWatch::default(),
         disk_cache: None,
         gone: Vec::new(),
         over: false,
@@ -174,6 +217,7 @@ struct Inner {
     over: bool,
     suspended: Option<Suspended>,
     on_unsaved: Option<OnUnsaved>,
+    writer: WriterWatch,
     disk_cache: Option<disk_cache::Submit>,
     /// Invalidates attributes in the kernel. It is called in the order of the client's outputs.
     drop_attr: Option<InodeCallback>,
@@ -442,6 +486,7 @@ impl Inner {
                 on_unsaved(ino, unsaved);
             }
         }
+        self.writer.poll(&self.client);
         let mut effects = Vec::new();
         while let Some(output) = self.client.poll_output() {
             match output {
@@ -459,7 +504,11 @@ impl Inner {
                 }
                 Output::Refused { volume } if self.mounted.is_none() => {
                     let volume = String::from_utf8_lossy(&volume);
-                    tracing::warn!(%volume, "the volume was removed or the token was revoked; all calls fail until it is mounted again");
+                    if writer::is_fenced(&self.client) {
+                        tracing::error!(%volume, "this mount is fenced: it lost its exclusive volume while it was disconnected; all calls fail until it is mounted again");
+                    } else {
+                        tracing::warn!(%volume, "the volume was removed or the token was revoked; all calls fail until it is mounted again");
+                    }
                 }
                 Output::Refused { volume } => {
                     effects.extend(

@@ -193,6 +193,7 @@ fn key(piece: &Piece) -> Vec<u8> {
         Piece::Move(id, _) => (0x07, id.0.to_be_bytes().to_vec()),
         Piece::Mirror(key, _) => (0x19, codec::encode(key)),
         Piece::Absences(id, _) => (0x2a, id.0.to_be_bytes().to_vec()),
+        Piece::WriterEpoch(id, _) => (0x2c, id.0.to_be_bytes().to_vec()),
         Piece::Dead(id) => (0x08, id.0.to_be_bytes().to_vec()),
         Piece::Removed(id, _) => (0x09, id.0.to_be_bytes().to_vec()),
         Piece::Event(number, _) => (0x0a, number.to_be_bytes().to_vec()),

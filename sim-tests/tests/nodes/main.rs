@@ -10,6 +10,7 @@ mod support;
 mod bursts;
 mod digests;
 mod disk_faults;
+mod exclusive;
 mod failed_syncs;
 mod failover;
 mod failures;

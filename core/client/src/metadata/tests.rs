@@ -369,6 +369,7 @@ impl Mount {
                         | MasterRequest::Stats
                         | MasterRequest::Status
                         | MasterRequest::Join(_)
+                        | MasterRequest::OpenWriter(_)
                         | MasterRequest::Operator(_) => MasterReply::Renewed {
                             renewal: Renewal(1),
                             map: 0,

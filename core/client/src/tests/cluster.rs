@@ -220,6 +220,7 @@ impl Cluster {
             MasterRequest::Stats
             | MasterRequest::Status
             | MasterRequest::Join(_)
+            | MasterRequest::OpenWriter(_)
             | MasterRequest::Operator(_) => MasterReply::Stats(FsStats::default()),
         }
     }

@@ -59,7 +59,7 @@ fn replace(net: &mut Net) {
     net.clients[0] = import(net, &record).unwrap();
 }
 
-fn upgrade(net: &mut Net) {
+pub(super) fn upgrade(net: &mut Net) {
     replace(net);
     resume(net);
 }

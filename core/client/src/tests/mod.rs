@@ -15,6 +15,7 @@ mod content;
 mod copy;
 mod deadlines;
 mod denied;
+mod exclusive;
 mod handles;
 mod handover;
 mod harness;

@@ -14,6 +14,7 @@ use polyfs_schema::security::{NewToken, PublicKey, Rights, TokenEntry, TokenLine
 use polyfs_schema::time::Timestamp;
 
 use super::MasterState;
+use super::writers::Applicant;
 use crate::entry::{Entry, Reply};
 
 /// The most tokens in a cluster, including recently revoked ones. Their list must fit into one frame.
@@ -33,7 +34,12 @@ pub(super) fn apply(state: &mut MasterState, entry: TokenEntry) -> Reply {
             volume,
             read_only,
             nonce,
-        } => open_session(state, token, &volume, read_only, nonce),
+        } => open_session(
+            state,
+            token,
+            &Applicant::plain(Some(token), &volume, nonce),
+            read_only,
+        ),
     }
 }
 
@@ -80,14 +86,13 @@ fn revoke(state: &mut MasterState, key: PublicKey, at: Timestamp) -> Reply {
     Reply::Done
 }
 
-fn open_session(
+pub(super) fn open_session(
     state: &mut MasterState,
     key: PublicKey,
-    volume: &str,
+    applicant: &Applicant<'_>,
     read_only: bool,
-    nonce: u64,
 ) -> Reply {
-    let id = state.volumes.get(volume).map(|volume| volume.id);
+    let id = state.volumes.get(applicant.volume).map(|volume| volume.id);
     let Some(rights) = rights(state, key, None).filter(|rights| Some(rights.volume) == id) else {
         return Reply::NotFound;
     };
@@ -96,7 +101,7 @@ fn open_session(
         return Reply::TooLarge;
     }
     let newest = state.header.last_session;
-    let reply = state.create_session(volume, read_only || rights.read_only, nonce);
+    let reply = state.create_session(applicant, read_only || rights.read_only);
     if let Reply::Session(session, _) = reply {
         // The nonce of another mount's session must not hand that session over.
         if session <= newest && !owned.contains(&session) {
@@ -172,7 +177,8 @@ mod tests {
     }
 
     fn open(state: &mut MasterState, key: PublicKey, nonce: u64) -> Option<SessionId> {
-        let Reply::Session(session, _) = open_session(state, key, "default", false, nonce) else {
+        let applicant = Applicant::plain(Some(key), "default", nonce);
+        let Reply::Session(session, _) = open_session(state, key, &applicant, false) else {
             return None;
         };
         Some(session)

@@ -20,6 +20,7 @@ use polyfs_schema::volume::check_name;
 use polyfs_schema::volume::{
     Phase, VolumeChange, VolumeEntry, VolumeError, VolumeRecord, VolumeSettings,
 };
+use polyfs_schema::writer::WriterEpoch;
 
 /// The name of [`VolumeId::DEFAULT`].
 pub const DEFAULT_NAME: &str = "default";
@@ -51,6 +52,8 @@ pub struct Catalog {
     clones: BTreeMap<VolumeId, CloneRecord>,
     schedules: BTreeMap<VolumeId, Schedule>,
     erasure: Option<BTreeMap<VolumeId, Duration>>,
+    /// An epoch outlasts the setting, so that a fenced mount stays fenced.
+    writer_epochs: BTreeMap<VolumeId, WriterEpoch>,
 }
 
 impl Default for Catalog {
@@ -61,6 +64,7 @@ impl Default for Catalog {
             clones: BTreeMap::new(),
             schedules: BTreeMap::new(),
             erasure: None,
+            writer_epochs: BTreeMap::new(),
         }
     }
 }
@@ -159,6 +163,14 @@ impl Catalog {
         } else if let Some(all) = &mut self.erasure {
             all.remove(&id);
         }
+    }
+
+    pub(crate) const fn writer_epochs(&self) -> &BTreeMap<VolumeId, WriterEpoch> {
+        &self.writer_epochs
+    }
+
+    pub(crate) fn set_writer_epoch(&mut self, id: VolumeId, epoch: WriterEpoch) {
+        self.writer_epochs.insert(id, epoch);
     }
 
     /// A volume's settings.
@@ -321,6 +333,7 @@ impl Catalog {
         self.configure(id, settings);
         if forgets {
             self.clones.remove(&id);
+            self.writer_epochs.remove(&id);
             self.schedules.remove(&id);
         } else if let VolumeChange::Schedule(new) = change {
             self.set_schedule(id, new.clone());

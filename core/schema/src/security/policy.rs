@@ -44,9 +44,10 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
             | MasterRequest::Operator(admin::Request::Volume(
                 VolumeRequest::Stats { session } | VolumeRequest::Settings(Some(session)),
             )) => Permission::InSession(*session),
-            MasterRequest::OpenSession { .. } | MasterRequest::Map | MasterRequest::Stats => {
-                Permission::Granted
-            }
+            MasterRequest::OpenSession { .. }
+            | MasterRequest::OpenWriter(_)
+            | MasterRequest::Map
+            | MasterRequest::Stats => Permission::Granted,
             MasterRequest::Operator(admin::Request::Token(TokenRequest::Rights {
                 token, ..
             })) if *token == key => Permission::Granted,

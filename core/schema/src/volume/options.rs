@@ -24,6 +24,8 @@ pub fn check_name(name: &str) -> Result<(), VolumeError> {
 pub enum Setting {
     /// Metadata changes become durable in order, at the latest at an fsync.
     DeferredMetadata = 0,
+    /// The cluster admits one writable mount, and each new one fences its predecessor. Level 8.
+    Exclusive = 1,
 }
 
 impl VolumeSettings {

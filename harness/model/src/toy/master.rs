@@ -93,6 +93,7 @@ impl Master {
             MasterRequest::Stats
             | MasterRequest::Status
             | MasterRequest::Join(_)
+            | MasterRequest::OpenWriter(_)
             | MasterRequest::Operator(_) => MasterReply::Stats(FsStats::default()),
         }
     }

@@ -59,7 +59,7 @@ pub async fn create<R: Runtime>(
 /// [`create`] with settings turned on or off.
 ///
 /// # Errors
-/// As [`create`], and when a setting is turned on below feature level 5.
+/// As [`create`], and when a setting is turned on below its feature level.
 pub async fn create_with<R: Runtime>(
     access: &Access<R>,
     name: &str,
@@ -112,6 +112,20 @@ pub async fn settings<R: Runtime>(
     }
 }
 
+/// The host of the writable mount of each exclusive volume that has one.
+///
+/// # Errors
+/// When the cluster is unavailable.
+pub async fn writers<R: Runtime>(
+    access: &Access<R>,
+) -> Result<BTreeMap<VolumeId, String>, VolumeError> {
+    match request(access, VolumeRequest::Writers).await {
+        Ok(VolumeReply::Writers(all)) => Ok(all),
+        Err(VolumeError::ExclusiveUnsupported) => Ok(BTreeMap::new()),
+        _ => Err(VolumeError::Unavailable),
+    }
+}
+
 /// A volume's settings after these choices, if they change anything.
 async fn changed_settings<R: Runtime>(
     access: &Access<R>,
@@ -128,7 +142,8 @@ async fn changed_settings<R: Runtime>(
 /// Turns settings on or off, and waits as long as healthy mounts need to follow.
 ///
 /// # Errors
-/// As [`set_quota`], and when a setting is turned on below feature level 5.
+/// As [`set_quota`], when a setting is turned on below its feature level, and when a volume with several writable mounts
+/// is made exclusive.
 pub async fn configure<R: Runtime>(
     access: &Access<R>,
     volume: &VolumeInfo,
@@ -275,9 +290,10 @@ pub(super) async fn request<R: Runtime>(
         match access.ask_master(next).await {
             Some(MasterReply::Operator(Answer::Volume(reply))) => return Ok(reply),
             Some(MasterReply::Status(status)) if status.level.current < request.level() => {
-                return Err(match request.level() == Level::VOLUMES {
-                    true => VolumeError::Unsupported,
-                    false => VolumeError::SettingsUnsupported,
+                return Err(match request.level() {
+                    Level::VOLUMES => VolumeError::Unsupported,
+                    Level::INTEGRITY => VolumeError::ExclusiveUnsupported,
+                    _ => VolumeError::SettingsUnsupported,
                 });
             }
             Some(MasterReply::Status(_)) => is_supported = true,

@@ -11,7 +11,9 @@ pub mod staging;
 
 use std::time::Duration;
 
-pub use admin::{configure, create, create_with, find, list, remove, restore, set_quota, settings};
+pub use admin::{
+    configure, create, create_with, find, list, remove, restore, set_quota, settings, writers,
+};
 
 /// The time between a node's usage reports.
 pub const REPORT_INTERVAL: Duration = Duration::from_millis(500);

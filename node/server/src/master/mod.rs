@@ -26,12 +26,13 @@ use polyfs_master::entry::{Entry, Reply as Applied};
 use polyfs_master::operator::{Answer, Request};
 use polyfs_master::sessions::{Input, Output};
 use polyfs_master::settings;
+use polyfs_master::state::writers::{self, Applicant};
 use polyfs_net::conn::Answerer;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Reply;
 use polyfs_schema::heartbeat::{Heard, Heartbeat};
 use polyfs_schema::ids::{Renewal, SessionId};
-use polyfs_schema::level::Levels;
+use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest, RegionLine};
 use polyfs_schema::planted;
 use polyfs_schema::security::{PublicKey, TokenEntry};
@@ -127,14 +128,9 @@ impl<R: Runtime> Master<R> {
                 read_only,
                 nonce,
             } => {
-                if let Some(token) = token {
-                    // An invalid token must not cause log entries. Below level 4 there is no valid one.
-                    self.leader.read_index().await?;
-                    if polyfs_master::state::tokens::rights(&*self.leader.state()?, token, None)
-                        .is_none()
-                    {
-                        return Some(MasterReply::NoVolume);
-                    }
+                let applicant = Applicant::plain(token, &volume, nonce);
+                if !read_only && let Some(refusal) = self.refuse_writer(&applicant).await? {
+                    return Some(refusal);
                 }
                 let entry = match token {
                     Some(token) => Entry::Token(TokenEntry::OpenSession {
@@ -149,25 +145,17 @@ impl<R: Runtime> Master<R> {
                         nonce,
                     },
                 };
-                match self.leader.propose(entry).await? {
-                    Applied::Session(session, root) => {
-                        self.leader.with_sessions(|sessions, now, _| {
-                            sessions.handle_input(now, Input::Created(session));
-                        })?;
-                        let renewal = self.admit(session, mount).await?;
-                        Some(snapshots::opened(
-                            &*self.leader.state()?,
-                            session,
-                            renewal,
-                            root,
-                        ))
-                    }
-                    Applied::NotFound => Some(MasterReply::NoVolume),
-                    other => {
-                        tracing::warn!(?other, "cannot open a session");
-                        None
-                    }
+                self.open_session(token, mount, entry).await
+            }
+            // An earlier replica could not decode the entry.
+            MasterRequest::OpenWriter(_) if self.leader.state()?.level < Level::INTEGRITY => None,
+            MasterRequest::OpenWriter(request) => {
+                let applicant = Applicant::writer(token, &request);
+                if let Some(refusal) = self.refuse_writer(&applicant).await? {
+                    return Some(refusal);
                 }
+                let entry = Entry::CreateWriter { token, request };
+                self.open_session(token, mount, entry).await
             }
             MasterRequest::Renew { session, .. } => {
                 volumes::note_host(&self.leader, session, &mount.address);
@@ -211,6 +199,51 @@ impl<R: Runtime> Master<R> {
             MasterRequest::Join(joiner) => self.join(joiner).await,
             MasterRequest::Operator(request) => {
                 self.operate(request).await.map(MasterReply::Operator)
+            }
+        }
+    }
+
+    /// The refusal that apply would give, if any. A mount that waits for an exclusive volume must not cause log entries.
+    async fn refuse_writer(&self, applicant: &Applicant<'_>) -> Option<Option<MasterReply>> {
+        let refusal = || writers::refusal(&*self.leader.state()?, applicant);
+        if refusal().is_none() {
+            return Some(None);
+        }
+        self.leader.read_index().await?;
+        match refusal() {
+            Some(refusal) => volumes::writer_refused(&self.leader, refusal).map(Some),
+            None => Some(None),
+        }
+    }
+
+    /// Proposes an entry that creates a session.
+    async fn open_session(
+        self: &Arc<Self>,
+        token: Option<PublicKey>,
+        mount: MountInfo,
+        entry: Entry,
+    ) -> Option<MasterReply> {
+        if let Some(token) = token {
+            // An invalid token must not cause log entries. Below level 4 there is no valid one.
+            self.leader.read_index().await?;
+            if polyfs_master::state::tokens::rights(&*self.leader.state()?, token, None).is_none() {
+                return Some(MasterReply::NoVolume);
+            }
+        }
+        match self.leader.propose(entry).await? {
+            Applied::Session(session, root) => {
+                self.leader.with_sessions(|sessions, now, _| {
+                    sessions.handle_input(now, Input::Created(session));
+                })?;
+                let renewal = self.admit(session, mount).await?;
+                let state = self.leader.state()?;
+                Some(snapshots::opened(&state, session, renewal, root))
+            }
+            Applied::NotFound => Some(MasterReply::NoVolume),
+            Applied::WriterRefused(refusal) => volumes::writer_refused(&self.leader, refusal),
+            other => {
+                tracing::warn!(?other, "cannot open a session");
+                None
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use polyfs_collections::SortedMap;
-use polyfs_master::state::MasterState;
+use polyfs_master::state::{MasterState, writers};
 use polyfs_master::volume::UsageLedger;
 use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::request::Space;
@@ -72,11 +72,25 @@ impl VolumeView {
         )
     }
 
+    pub(super) fn writers(&self, state: &MasterState) -> VolumeReply {
+        let live = state.sessions.iter().filter(|(_, it)| {
+            !it.read_only && !it.ended && writers::is_exclusive(state, it.volume)
+        });
+        let hosts = live.map(|(id, it)| (it.volume, self.host(*id).to_owned()));
+        VolumeReply::Writers(hosts.collect())
+    }
+
     pub(super) fn changed(&self, state: &MasterState, mut result: Changed) -> VolumeReply {
         if let Err(VolumeError::Mounted { name, hosts }) = &mut result
             && let Some(volume) = state.volumes.get(name)
         {
             *hosts = self.mounts(state, volume.id);
+        }
+        if let Err(VolumeError::SeveralWriters { name, hosts }) = &mut result
+            && let Some(volume) = state.volumes.get(name)
+        {
+            let live = writers::live(state, volume.id);
+            *hosts = live.map(|id| self.host(id).to_owned()).collect();
         }
         VolumeReply::Changed(result.map(|(id, record)| self.describe(state, id, &record)))
     }

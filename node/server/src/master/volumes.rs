@@ -12,11 +12,13 @@ use polyfs_master::state::MasterState;
 use polyfs_master::volume::{Expiry, Sweep};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::{SessionId, VolumeId};
+use polyfs_schema::master_rpc::MasterReply;
 use polyfs_schema::time::Instant;
 use polyfs_schema::volume::{
     Phase, VolumeChange, VolumeEntry, VolumeError, VolumeRecord, VolumeReply, VolumeRequest,
     VolumeStats,
 };
+use polyfs_schema::writer::WriterRefusal;
 
 use super::volume_view::Changed;
 use crate::master::leader::MasterLeader;
@@ -47,6 +49,17 @@ pub(super) fn note_host<R: Runtime>(master: &MasterLeader<R>, session: SessionId
             .to_owned(),
     };
     with_view(master, |view, _, _| view.hosts.insert(session, host));
+}
+
+/// The response to a refused writer, with the holder's host.
+pub(super) fn writer_refused<R: Runtime>(
+    master: &MasterLeader<R>,
+    mut refusal: WriterRefusal,
+) -> Option<MasterReply> {
+    if let WriterRefusal::Held { session, host, .. } = &mut refusal {
+        *host = with_view(master, |view, _, _| view.host(*session).to_owned())?;
+    }
+    Some(MasterReply::WriterRefused(refusal))
 }
 
 /// Whether a session's volume is so close to its quota that buffered writes may not fit.
@@ -132,6 +145,7 @@ pub(super) async fn respond<R: Runtime>(
         VolumeRequest::Clones => Some(VolumeReply::Clones(
             master.state()?.catalog.clones().clone(),
         )),
+        VolumeRequest::Writers => with_view(master, |view, state, _| view.writers(state)),
         VolumeRequest::Stats { session } => stats(master, session),
         VolumeRequest::Report(report) => with_view(master, |view, state, now| {
             let last = state.header.last_volume;

@@ -1,0 +1,53 @@
+//! The records and messages of exclusive volumes, which admit one writable mount (P16). All of them need feature level 8.
+
+use alloc::string::String;
+
+use serde::{Deserialize, Serialize};
+
+use super::ids::SessionId;
+
+/// The sessions of a volume's current writer. Session IDs only rise, so any one of them proves a mount's epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriterEpoch {
+    /// The writable sessions from this one on belong to the epoch.
+    pub first: SessionId,
+    /// So does this earlier one, which was the only writer when the volume became exclusive.
+    pub adopted: Option<SessionId>,
+}
+
+impl WriterEpoch {
+    /// Whether a writable session of the volume belongs to this epoch.
+    #[must_use]
+    pub fn includes(self, session: SessionId) -> bool {
+        session >= self.first || self.adopted == Some(session)
+    }
+}
+
+/// A request for a writable session that states the mount's epoch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenWriter {
+    /// The volume's name.
+    pub volume: String,
+    /// A random number from the client that deduplicates retries.
+    pub nonce: u64,
+    /// The mount's latest session. `None` for a new mount, which starts a new epoch.
+    pub previous: Option<SessionId>,
+}
+
+/// Why the master refused a writable session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WriterRefusal {
+    /// The volume is or was exclusive: repeat the request as an [`OpenWriter`].
+    EpochRequired,
+    /// Another mount can still write.
+    Held {
+        /// That mount's session.
+        session: SessionId,
+        /// Its host. Hosts are not replicated: the master that responds adds it.
+        host: String,
+        /// The session has ended, but some region has yet to record that.
+        is_ending: bool,
+    },
+    /// A later epoch has begun, so this mount never gets a session again.
+    Fenced,
+}
