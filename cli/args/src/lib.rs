@@ -424,7 +424,7 @@ pub struct Mount {
     pub mounting: MountOptions,
     #[command(flatten)]
     pub cache: CacheOptions,
-    /// Retry for this long until the cluster responds, for example at boot.
+    /// Retry for this long until the cluster responds, for example at boot, and until an exclusive volume is free.
     #[arg(long, value_name = "DURATION", default_value = "0", allow_hyphen_values = true, value_parser = values::duration)]
     pub wait: std::time::Duration,
     /// Append logs to this file instead of writing them to stderr.

@@ -3,7 +3,7 @@
 use std::path::{Component, PathBuf};
 use std::time::Duration;
 
-use clap::builder::{PathBufValueParser, TypedValueParser as _};
+use clap::builder::{BoolishValueParser, PathBufValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand, ValueEnum};
 use polyfs_master::volume::DEFAULT_NAME;
 use polyfs_schema::attr::MODE_ALL;
@@ -37,7 +37,12 @@ pub enum VolumeCommand {
         #[command(flatten)]
         common: CommonOptions,
     },
-    /// Change a volume's quota, metadata mode, erasure coding or schedule of snapshots, also while it is mounted.
+    /// Show one volume's usage, options and mounts.
+    Show {
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Change a volume's quota, metadata mode, exclusivity, erasure coding or schedule of snapshots, also while it is mounted.
     Set {
         #[command(flatten)]
         target: Target,
@@ -154,6 +159,9 @@ pub struct Modes {
     /// When creates, renames, deletes and attribute changes become durable.
     #[arg(long, value_name = "MODE", ignore_case = true)]
     pub metadata: Option<MetadataMode>,
+    /// Admit only one writable mount at a time, as a database needs. `--exclusive=false` shares the volume again.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
+    pub exclusive: Option<bool>,
     /// Take snapshots regularly and keep so many: such as 15m:4, hourly:24,daily:7 or `none`.
     #[arg(long, value_name = "RULES", value_parser = super::schedule_options::schedule)]
     pub schedule: Option<Schedule>,
@@ -173,10 +181,11 @@ pub enum MetadataMode {
 
 impl Modes {
     pub fn choices(&self) -> Vec<(Setting, bool)> {
-        Vec::from_iter(
-            self.metadata
-                .map(|mode| (Setting::DeferredMetadata, mode == MetadataMode::Deferred)),
-        )
+        let metadata = self
+            .metadata
+            .map(|mode| (Setting::DeferredMetadata, mode == MetadataMode::Deferred));
+        let exclusive = self.exclusive.map(|is_on| (Setting::Exclusive, is_on));
+        metadata.into_iter().chain(exclusive).collect()
     }
 }
 

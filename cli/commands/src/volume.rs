@@ -29,13 +29,37 @@ use crate::transfer::{Failure, export, import};
 pub(crate) struct Settings {
     flags: BTreeMap<VolumeId, VolumeSettings>,
     erasure: BTreeMap<VolumeId, Duration>,
+    /// The host that holds each exclusive volume.
+    writers: BTreeMap<VolumeId, String>,
 }
 
 impl Settings {
     pub(crate) async fn fetch(access: &ClusterAccess) -> Result<Self, VolumeError> {
         let (flags, erasure) =
             tokio::try_join!(volume::settings(access), erasure::policies(access))?;
-        Ok(Self { flags, erasure })
+        let writers = match flags.values().any(|it| it.has(Setting::Exclusive)) {
+            true => volume::writers(access).await?,
+            false => BTreeMap::new(),
+        };
+        Ok(Self {
+            flags,
+            erasure,
+            writers,
+        })
+    }
+
+    fn is_exclusive(&self, id: VolumeId) -> bool {
+        self.flags
+            .get(&id)
+            .is_some_and(|it| it.has(Setting::Exclusive))
+    }
+
+    fn access_text(&self, id: VolumeId) -> String {
+        match self.writers.get(&id) {
+            Some(host) => format!("exclusive to {host}"),
+            None if self.is_exclusive(id) => "exclusive".into(),
+            None => "shared".into(),
+        }
     }
 
     /// A volume's erasure policy in the largest unit that divides it.
@@ -98,13 +122,14 @@ pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
             modes:
                 Modes {
                     metadata: None,
+                    exclusive: None,
                     schedule: None,
                     erasure_after: None,
                 },
             ..
         } => {
             return Err(usage(
-                "nothing to set: give --size, --files, --metadata, --schedule or --erasure-after",
+                "nothing to set: give --size, --files, --metadata, --exclusive, --schedule or --erasure-after",
             ));
         }
         VolumeCommand::Clone(CloneVolume {
@@ -120,6 +145,7 @@ pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
             common
         }
         VolumeCommand::Create(Create { target, .. })
+        | VolumeCommand::Show { target }
         | VolumeCommand::Set { target, .. }
         | VolumeCommand::Remove { target, .. }
         | VolumeCommand::Restore { target, .. } => &target.common,
@@ -162,6 +188,7 @@ async fn execute(
             volumes.sort_by(|a, b| a.record.name.cmp(&b.record.name));
             return Ok((listing.to_json(), to_table(&listing)));
         }
+        VolumeCommand::Show { target } => return show(access, &target.name).await,
         VolumeCommand::Clone(options) => {
             check_erasure(access, &options.name, &options.modes).await?;
             set_erasure(access, clone(access, options).await?, &options.modes).await?
@@ -205,6 +232,17 @@ async fn execute(
         json!({ "done": true, "volume": to_json(&changed, &settings) }),
         summary(&changed, &settings),
     ))
+}
+
+/// Looks the volume up in the list, because only that waits for usage reports after a failover.
+async fn show(access: &ClusterAccess, label: &str) -> anyhow::Result<(Value, String)> {
+    let mut listing = Listing::fetch(access).await?;
+    listing.volumes.retain(|it| it.record.label(it.id) == label);
+    let Some(volume) = listing.volumes.first() else {
+        return Err(VolumeError::NotFound(label.into()).into());
+    };
+    let json = json!({ "done": true, "volume": to_json(volume, &listing.settings) });
+    Ok((json, to_table(&listing)))
 }
 
 /// Refuses an erasure policy before the volume is created. A repeated command may add a missing one.
@@ -327,7 +365,7 @@ const fn snapshot_code(error: &SnapshotError) -> &'static str {
 const fn volume_code(error: Option<&VolumeError>) -> &'static str {
     match error {
         Some(VolumeError::NotFound(_)) => "not_found",
-        Some(VolumeError::Mounted { .. }) => "mounted",
+        Some(VolumeError::Mounted { .. } | VolumeError::SeveralWriters { .. }) => "mounted",
         Some(VolumeError::Exists(_) | VolumeError::NameTaken(_)) => "exists",
         Some(VolumeError::Unavailable) | None => "unavailable",
         Some(_) => "refused",
@@ -368,12 +406,17 @@ fn summary(volume: &VolumeInfo, settings: &Settings) -> String {
             } else {
                 ""
             };
+            let exclusive = if settings.is_exclusive(volume.id) {
+                ", exclusive"
+            } else {
+                ""
+            };
             let erasure = settings
                 .erasure_text(volume.id)
                 .map(|after| format!(", erasure after: {after}"))
                 .unwrap_or_default();
             format!(
-                "volume {name} is ready (size limit: {size}, file limit: {files}{mode}{erasure})"
+                "volume {name} is ready (size limit: {size}, file limit: {files}{mode}{exclusive}{erasure})"
             )
         }
         None => format!("volume {name} is removed, and its data is being deleted"),
@@ -407,6 +450,8 @@ pub(crate) fn to_json(
         "size": record.quota.bytes,
         "files": record.quota.files,
         "metadata": metadata_mode(settings, *id),
+        "exclusive": settings.is_exclusive(*id),
+        "writer": settings.writers.get(id),
         "erasure_after_seconds": settings.erasure.get(id).map(Duration::as_secs),
         "used_bytes": usage.bytes,
         "used_files": usage.files,
@@ -426,6 +471,7 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
         "file limit",
         "metadata",
         "erasure after",
+        "access",
         "mounted on",
     ]);
     for VolumeInfo {
@@ -449,6 +495,7 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
             files,
             metadata_mode(settings, *id).into(),
             settings.erasure_text(*id).unwrap_or_else(|| "off".into()),
+            settings.access_text(*id),
             mounts.join(", "),
         ]);
     }

@@ -1,11 +1,19 @@
 //! Opens filesystem clients. The client driver is instantiated here and nowhere else.
 
+use std::time::{Duration, Instant};
+
 use futures::future::LocalBoxFuture;
 use polyfs_client::{ClientConfig, ImportError};
 use polyfs_driver::{ClientHandle, OpenClientError};
+use polyfs_schema::ids::SessionId;
 use polyfs_schema::place::Ino;
 
 use crate::cluster::ClusterAccess;
+
+/// How often a waiting writer asks for an exclusive volume.
+const HELD_INTERVAL: Duration = Duration::from_millis(250);
+/// How much longer a writer waits for one that has already ended. All regions normally record that within a second.
+const ENDING_GRACE: Duration = Duration::from_secs(8);
 
 /// Resolves to a client and the root directory of its volume.
 pub type Opening = LocalBoxFuture<'static, Result<(ClientHandle, Ino), OpenClientError>>;
@@ -14,6 +22,51 @@ pub type Opening = LocalBoxFuture<'static, Result<(ClientHandle, Ino), OpenClien
 #[inline(never)]
 pub fn open(access: ClusterAccess, config: ClientConfig) -> Opening {
     Box::pin(polyfs_driver::open_through(access, config))
+}
+
+/// Opens a session for a mount whose client has crashed. See [`polyfs_driver::reopen_through`].
+#[inline(never)]
+pub fn reopen(
+    access: ClusterAccess,
+    config: ClientConfig,
+    previous: SessionId,
+    root: Ino,
+) -> Opening {
+    Box::pin(polyfs_driver::reopen_through(
+        access, config, previous, root,
+    ))
+}
+
+/// Repeats `open` while it fails with [`OpenClientError::Held`], until `end` if there is one. Logs each new holder.
+pub async fn wait_for_volume<T>(
+    end: Option<Instant>,
+    mut open: impl AsyncFnMut() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let mut logged = None;
+    loop {
+        let error = match open().await {
+            Ok(opened) => return Ok(opened),
+            Err(error) => error,
+        };
+        let Some(OpenClientError::Held {
+            host, is_ending, ..
+        }) = error.downcast_ref()
+        else {
+            return Err(error);
+        };
+        let grace = if *is_ending {
+            ENDING_GRACE
+        } else {
+            Duration::ZERO
+        };
+        if end.is_some_and(|end| Instant::now() >= end + grace) {
+            return Err(error);
+        }
+        if !is_ending && logged.replace(host.clone()).as_ref() != Some(host) {
+            tracing::warn!("waiting: {error}");
+        }
+        tokio::time::sleep(HELD_INTERVAL).await;
+    }
 }
 
 /// Opens a read-only session on the snapshot `name` of a volume.

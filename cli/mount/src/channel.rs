@@ -61,6 +61,8 @@ pub(crate) enum Report {
     Saving { unmounted: bool },
     /// Write-back needs more time.
     StillSaving,
+    /// The mount has lost its exclusive volume for good.
+    Fenced,
     /// Its last message.
     Finished(Option<Failure>),
 }

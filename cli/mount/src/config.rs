@@ -37,7 +37,7 @@ pub struct MountConfig {
     pub cache_dir: Option<PathBuf>,
     /// The size of the disk cache in bytes, unless it is the default.
     pub cache_size: Option<u64>,
-    /// How long to wait for the cluster at the start.
+    /// How long to wait at the start for the cluster, and for another writer to leave an exclusive volume.
     pub wait: Duration,
     /// Environment variables that a worker needs to derive the same configuration from the keeper's arguments.
     pub worker_environment: Vec<(&'static str, String)>,

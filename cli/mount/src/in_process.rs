@@ -91,8 +91,16 @@ async fn mount_and_serve(
         read_only: false,
         write_back_bytes_max: WRITE_BACK_BYTES_MAX,
     };
+    let is_held = std::cell::Cell::new(false);
     let mut opening = std::pin::pin!(async {
-        let opened = client::open(access.clone(), config).await;
+        // The node must keep serving, so the mount waits for an exclusive volume without a limit.
+        let opened = client::wait_for_volume(None, async || {
+            is_held.set(false);
+            let opened = client::open(access.clone(), config.clone()).await;
+            is_held.set(opened.is_err());
+            Ok(opened?)
+        })
+        .await;
         access.await_level().await;
         opened
     });
@@ -102,9 +110,9 @@ async fn mount_and_serve(
             () = end.wait() => return Ok(Ended::Signalled),
             exit = &mut node_ended => return Err(exit.reason),
             opened = &mut opening => break opened?,
-            () = tokio::time::sleep(WARN_INTERVAL) => tracing::warn!(
-                "not mounted yet: the cluster has no quorum; start the nodes that polyfs status lists as unreachable"
-            ),
+            () = tokio::time::sleep(WARN_INTERVAL) => if !is_held.get() {
+                tracing::warn!("not mounted yet: the cluster has no quorum; start the nodes that polyfs status lists as unreachable");
+            },
         }
     };
     settings.apply(&client);

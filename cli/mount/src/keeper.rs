@@ -212,6 +212,11 @@ impl Keeper {
                     (is_saving, self.is_stopping) = (true, true);
                     self.inputs.announce_saving(unmounted).await;
                 }
+                Some(Report::Fenced) => {
+                    // The mount stays attached, so that programs cannot write to the local disk instead.
+                    let line = format!("fenced {}", self.connection.info().path().display());
+                    let _closed = output::print(&escaped(&line).to_string());
+                }
                 Some(Report::StillSaving) => unmount::extend_stop_timeout(),
                 Some(Report::Finished(failure)) => match Failure::check(failure) {
                     Err(error) if !is_saving => {

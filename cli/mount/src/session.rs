@@ -16,6 +16,7 @@ use polyfs_driver::ClientHandle;
 use polyfs_net::find::FindError;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
+use polyfs_schema::ids::SessionId;
 use polyfs_schema::limits::WRITE_BACK_BYTES_MAX;
 use polyfs_schema::place::Ino;
 use polyfs_schema::snapshot::SnapshotError;
@@ -68,23 +69,29 @@ pub(crate) async fn open(
 ) -> anyhow::Result<(ClusterAccess, ClientHandle, Ino, Ino)> {
     let end = Instant::now() + options.wait;
     let access = reach(&options.cluster, end).await?;
-    let (client, root) = open_session(options, &access, end).await?;
+    let open = async || open_session(options, &access, end, None).await;
+    let (client, root) = client::wait_for_volume(Some(end), open).await?;
     let directory = resolve_subdir(&client, root, options.subdir.as_deref()).await?;
     Ok((access, client, root, directory))
 }
 
+/// `crashed` has the latest session of the worker that this one follows, and its volume's root.
 pub(crate) async fn open_session(
     options: &MountConfig,
     access: &ClusterAccess,
     end: Instant,
+    crashed: Option<(SessionId, Ino)>,
 ) -> anyhow::Result<(ClientHandle, Ino)> {
     let config = client_config(options, access).await?;
     let deadline = access.links().deadline(MASTER_DEADLINE);
     let opened = async {
         token::check(access, &config).await?;
-        anyhow::Ok(match &options.snapshot {
-            Some(name) => client::open_snapshot(access.clone(), config, name.clone()).await?,
-            None => client::open(access.clone(), config).await?,
+        anyhow::Ok(match (&options.snapshot, crashed) {
+            (Some(name), _) => client::open_snapshot(access.clone(), config, name.clone()).await?,
+            (None, Some((previous, root))) => {
+                client::reopen(access.clone(), config, previous, root).await?
+            }
+            (None, None) => client::open(access.clone(), config).await?,
         })
     };
     let left = end.saturating_duration_since(Instant::now());

@@ -17,6 +17,7 @@ use polyfs_connect::executor;
 use polyfs_fuse::Mounted;
 use polyfs_fuse::worker::{Connection, Handover, Record, Worker};
 use polyfs_runtime_tokio::Credentials;
+use polyfs_schema::ids::SessionId;
 use tokio::task::spawn_blocking;
 
 use crate::channel::{Attached, Channel, Command, Failure, Inheritance, Report};
@@ -198,8 +199,14 @@ async fn recover(
     attached: Attached,
 ) -> anyhow::Result<Worker> {
     let access = reach_again(options, &inheritance).await?;
-    let (client, root) =
-        session::open_session(options, &access, Instant::now() + CONNECT_LIMIT).await?;
+    let connection = Connection::from_parts(inheritance.info, attached.pair()?);
+    // A mount that cannot prove its epoch counts as fenced: no epoch includes the cluster's own session.
+    let previous = connection.latest_session()?.unwrap_or(SessionId::CLUSTER);
+    let (end, crashed) = (
+        Instant::now() + CONNECT_LIMIT,
+        (previous, inheritance.volume_root),
+    );
+    let (client, root) = session::open_session(options, &access, end, Some(crashed)).await?;
     if root != inheritance.volume_root {
         // An open session would prevent the removal of the new volume.
         let (sender, closed) = std::sync::mpsc::channel::<()>();
@@ -213,7 +220,6 @@ async fn recover(
     options.client.apply(&client);
     disk_cache::start(options, &client, access.cluster()).await;
     reporter::start(&client, &access, options);
-    let connection = Connection::from_parts(inheritance.info, attached.pair()?);
     Ok(Worker::recover(
         &client,
         connection,
@@ -259,6 +265,10 @@ async fn adopt(
 async fn serve(mounted: Mounted, handover: Arc<Handover>, keeper: &Keeper) -> anyhow::Result<()> {
     let watched = Arc::clone(&handover);
     let mut ended = spawn_blocking(move || watched.wait_until_unmounted());
+    let (on_fenced, mut fenced) = tokio::sync::mpsc::unbounded_channel();
+    mounted
+        .client()
+        .on_fenced(Box::new(move || on_fenced.send(()).unwrap_or(())));
     let unmounted = loop {
         tokio::select! {
             biased;
@@ -268,6 +278,7 @@ async fn serve(mounted: Mounted, handover: Arc<Handover>, keeper: &Keeper) -> an
                 _ => {}
             },
             _ = &mut ended => break true,
+            Some(()) = fenced.recv() => keeper.report(&Report::Fenced),
         }
     };
     keeper.report(&Report::Saving { unmounted });

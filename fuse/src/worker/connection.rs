@@ -6,6 +6,7 @@ use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt as _;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use polyfs_schema::ids::SessionId;
 
 use super::journal::Journal;
 use super::record::MountInfo;
@@ -70,6 +71,14 @@ impl Connection {
     /// If the journal cannot be read.
     pub fn unsaved_files(&self) -> io::Result<usize> {
         Ok(Journal::load(&self.journal)?.unsaved().len())
+    }
+
+    /// A dead worker's latest session, which proves the mount's writer epoch. `None` if its release did not record that.
+    ///
+    /// # Errors
+    /// If the journal cannot be read.
+    pub fn latest_session(&self) -> io::Result<Option<SessionId>> {
+        Ok(Journal::load(&self.journal)?.session())
     }
 
     /// Replies EIO to the queued requests.

@@ -8,6 +8,7 @@ use std::os::unix::fs::FileExt as _;
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use polyfs_collections::SortedMap;
+use polyfs_schema::ids::SessionId;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::Handle;
 
@@ -21,6 +22,8 @@ const WRITABLE: u64 = 1 << 2;
 const LOCKED: u64 = 1 << 3;
 const DAMAGED: u64 = 1 << 4;
 const LISTING: u64 = 1 << 5;
+/// The slot's second word is a session ID.
+const SESSION: u64 = 1 << 6;
 
 /// An open regular file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +38,7 @@ pub(super) struct OpenFile {
     pub(super) reopened: Option<Handle>,
 }
 
-/// The open files, and the inodes with unsaved writes.
+/// The open files, the inodes with unsaved writes, and the mount's latest session.
 #[derive(Debug)]
 pub(super) struct Journal {
     slots: Slots,
@@ -43,6 +46,7 @@ pub(super) struct Journal {
     unsaved: SortedMap<Ino, usize>,
     /// Open directories that use the kernel's cached listing.
     listings: SortedMap<Handle, (usize, Ino)>,
+    session: Option<(usize, SessionId)>,
 }
 
 #[derive(Debug)]
@@ -88,7 +92,7 @@ impl Journal {
         file.read_exact_at(&mut bytes, 0)?;
         let (slots, _) = bytes.as_chunks::<8>().0.as_chunks::<4>();
         let (mut files, mut unsaved, mut free) = (SortedMap::new(), SortedMap::new(), Vec::new());
-        let mut listings = SortedMap::new();
+        let (mut listings, mut session) = (SortedMap::new(), None);
         for (index, slot) in slots.iter().enumerate() {
             let [flags, ino, handle, reopened] = slot.map(u64::from_le_bytes);
             if flags & OPEN != 0 {
@@ -104,6 +108,8 @@ impl Journal {
                 unsaved.insert(Ino(ino), index);
             } else if flags & LISTING != 0 {
                 listings.insert(Handle(handle), (index, Ino(ino)));
+            } else if flags & SESSION != 0 {
+                session = Some((index, SessionId(ino)));
             } else {
                 free.push(index);
             }
@@ -118,7 +124,20 @@ impl Journal {
             files,
             unsaved,
             listings,
+            session,
         })
+    }
+
+    pub(super) fn session(&self) -> Option<SessionId> {
+        self.session.map(|(_, session)| session)
+    }
+
+    pub(super) fn set_session(&mut self, session: SessionId) {
+        let index = self
+            .session
+            .map_or_else(|| self.slots.allocate(), |(index, _)| index);
+        self.slots.write(index, [SESSION, session.0, 0, 0]);
+        self.session = Some((index, session));
     }
 
     pub(super) fn listings(&self) -> Vec<(Ino, Handle)> {
@@ -222,13 +241,15 @@ mod tests {
             journal.put_file(Handle(step % 7), file);
             journal.remove_file(Handle(step % 11));
             journal.set_unsaved(Ino(step % 5), step % 3 != 0);
+            journal.set_session(SessionId(step));
             let next = Journal::load(&memory).unwrap();
+            assert_eq!(next.session(), Some(SessionId(step)));
             assert_eq!(
                 (next.files(), next.unsaved()),
                 (journal.files(), journal.unsaved())
             );
             journal = next;
         }
-        assert!(journal.slots.len <= 7 + 5);
+        assert!(journal.slots.len <= 7 + 5 + 1);
     }
 }

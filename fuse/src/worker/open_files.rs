@@ -9,6 +9,7 @@ use std::fs::File;
 use std::io;
 
 use parking_lot::Mutex;
+use polyfs_schema::ids::SessionId;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, Outcome, Reply};
 
@@ -99,6 +100,10 @@ impl OpenFiles {
     /// Call before the kernel learns that this handle may use its cached listing.
     pub(crate) fn add_listing(&self, dir: Ino, handle: Handle) {
         self.journal.lock().add_listing(dir, handle);
+    }
+
+    pub(super) fn set_session(&self, session: SessionId) {
+        self.journal.lock().set_session(session);
     }
 
     pub(crate) fn set_unsaved(&self, ino: Ino, is_unsaved: bool) {

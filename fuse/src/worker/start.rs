@@ -125,6 +125,10 @@ impl Worker {
     pub fn serve(mut self) -> io::Result<(Mounted, Handover, Connection)> {
         let files = Arc::new(OpenFiles::load(&self.connection.journal, self.generation)?);
         self.parts.requests.track(Arc::clone(&files));
+        let journal = Arc::clone(&files);
+        self.parts
+            .client
+            .on_session(Box::new(move |session| journal.set_session(session)));
         if self.follows_crash {
             self.apply_crash(&files);
             // The crashed worker's cached names are unknown, so they must expire.

@@ -57,7 +57,8 @@ impl Connection {
         };
         let (access, session, end) = executor.block_on(async {
             let access = cluster::reach(address).await?;
-            let session = open_session(client::open(access.clone(), config.clone())).await?;
+            let open = async || open_session(client::open(access.clone(), config.clone())).await;
+            let session = client::wait_for_volume(Some(std::time::Instant::now()), open).await?;
             access.await_level().await;
             anyhow::Ok((access, session, signals::listen()?))
         })?;
@@ -65,6 +66,10 @@ impl Connection {
         access
             .runtime()
             .spawn(stop_on_signal(end, Arc::clone(&stopping)));
+        let (spawner, name) = (executor.clone(), config.volume.clone());
+        session.client.on_fenced(Box::new(move || {
+            drop(spawner.spawn(async move { exit_fenced(&name) }))
+        }));
         let volume = session.attr(session.root)?.volume;
         let tree = Arc::new(VolumeTree::new(session)?);
         Ok(Self {
@@ -183,5 +188,13 @@ async fn stop_on_signal(mut end: signals::ShutdownSignals, stopping: Arc<AtomicB
     stopping.store(true, Ordering::Relaxed);
     let _ = tokio::time::timeout(STOP_TIMEOUT, end.wait()).await;
     output::notice("polyfs: interrupted; run the command again to resume");
+    std::process::exit(1);
+}
+
+/// No call of a fenced session can ever succeed, so retrying rounds would be pointless.
+fn exit_fenced(volume: &str) {
+    output::notice(&format!(
+        "polyfs: another writer took the exclusive volume {volume} during an outage; run the command again when it is free"
+    ));
     std::process::exit(1);
 }

@@ -22,6 +22,7 @@ mod durability;
 mod elastic;
 mod entries;
 mod erasure;
+mod exclusive;
 mod faults;
 mod files;
 mod fixture;
@@ -131,6 +132,7 @@ const TABLE: &[&Line] = &[
     &sharing::CONTENDED,
     &volumes::VOLUMES,
     &transfer::IMPORT_EXPORT,
+    &exclusive::EXCLUSIVE,
     &snapshots::COMMANDS,
     &snapshots::SCHEDULE,
     &erasure::BASIC,
