@@ -40,6 +40,8 @@ pub(crate) struct Response {
     pub(crate) mount_epoch: String,
     /// IDs of the requested containers that have a dead mount.
     pub(crate) disconnected: Vec<String>,
+    /// IDs of the requested containers whose mount has lost its exclusive volume. They may also be disconnected.
+    pub(crate) fenced: Vec<String>,
 }
 
 /// How far the plugin has got with its settings.

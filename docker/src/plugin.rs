@@ -10,6 +10,7 @@ mod mounts;
 mod process;
 mod reconciler;
 mod service;
+mod users;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -111,6 +112,10 @@ async fn serve_agent(
         let exchange = async {
             let (mut stream, _) = socket.accept().await?;
             let Request { mut containers } = control::receive(&mut stream).await?;
+            let fenced = containers
+                .iter()
+                .filter(|container| mounts.is_fenced(container));
+            let fenced = fenced.map(|container| container.id.clone()).collect();
             containers.retain(|container| mounts.is_disconnected(container));
             let response = Response {
                 progress: progress.borrow().clone(),
@@ -119,6 +124,7 @@ async fn serve_agent(
                     .into_iter()
                     .map(|container| container.id)
                     .collect(),
+                fenced,
             };
             control::send(&mut stream, &response).await
         };

@@ -1,4 +1,6 @@
 //! Restarts containers whose mount has died. They would otherwise stay "Up" and get ENOTCONN forever.
+//!
+//! A container whose mount was fenced is stopped instead: its successor runs elsewhere.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,7 +9,7 @@ use anyhow::Result;
 use bollard::Docker;
 use futures::future::join_all;
 
-use crate::control::{self, Container, Request};
+use crate::control::{self, Container, Request, Response};
 use crate::engine::{self, found};
 use crate::host_dir::HostDir;
 
@@ -55,20 +57,73 @@ async fn restart_disconnected(docker: &Docker, dir: &HostDir) -> Result<()> {
             request.containers.push(Container { id, pid, volumes });
         }
     }
-    let disconnected = control::call(dir, &request).await?.disconnected;
-    let restarts = disconnected
-        .iter()
-        .map(|id| restart(docker, id, tasks.contains(id)));
-    join_all(restarts).await.into_iter().collect()
+    let response = control::call(dir, &request).await?;
+    let remedies = remedies(&response, &tasks).map(|(id, remedy)| apply(docker, id, remedy));
+    join_all(remedies).await.into_iter().collect()
 }
 
-async fn restart(docker: &Docker, id: &str, is_task: bool) -> Result<()> {
-    tracing::info!(container = id, "mount died; restarting the container");
-    // Swarm replaces a task that fails. Restarting it here as well would run it twice.
-    if is_task {
-        found(docker.kill_container(id, None).await)?;
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Remedy {
+    Restart,
+    /// Swarm replaces a task that fails. Restarting it here as well would run it twice.
+    KillTask,
+    /// A restart could take the volume back from the successor. No restart policy follows a kill.
+    KillFenced,
+}
+
+fn remedies<'a>(
+    response: &'a Response,
+    tasks: &BTreeSet<String>,
+) -> impl Iterator<Item = (&'a str, Remedy)> {
+    let ids: BTreeSet<_> = response
+        .fenced
+        .iter()
+        .chain(&response.disconnected)
+        .collect();
+    ids.into_iter().map(move |id| {
+        let remedy = if response.fenced.contains(id) {
+            Remedy::KillFenced
+        } else if tasks.contains(id) {
+            Remedy::KillTask
+        } else {
+            Remedy::Restart
+        };
+        (id.as_str(), remedy)
+    })
+}
+
+async fn apply(docker: &Docker, id: &str, remedy: Remedy) -> Result<()> {
+    if remedy == Remedy::KillFenced {
+        tracing::warn!(container = id, "mount was fenced; stopping the container");
     } else {
+        tracing::info!(container = id, "mount died; restarting the container");
+    }
+    if remedy == Remedy::Restart {
         found(docker.restart_container(id, None).await)?;
+    } else {
+        found(docker.kill_container(id, None).await)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fenced_container_is_stopped_and_never_restarted() {
+        let tasks = BTreeSet::from(["task".to_owned()]);
+        let json = r#"{"disconnected":["db","task","web"],"fenced":["db"]}"#;
+        let response: Response = serde_json::from_str(json).unwrap();
+        assert_eq!(
+            Vec::from_iter(remedies(&response, &tasks)),
+            [
+                ("db", Remedy::KillFenced),
+                ("task", Remedy::KillTask),
+                ("web", Remedy::Restart)
+            ]
+        );
+        let older: Response = serde_json::from_str(r#"{"disconnected":["db"]}"#).unwrap();
+        assert!(remedies(&older, &tasks).eq([("db", Remedy::Restart)]));
+    }
 }

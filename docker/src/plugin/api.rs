@@ -74,7 +74,10 @@ impl Driver {
                 json!({"Volume": self.describe(&volume)})
             }
             "/VolumeDriver.Path" => json!({"Mountpoint": self.mounts.path(&name)}),
-            "/VolumeDriver.Mount" => json!({"Mountpoint": self.mounts.acquire(&name, id).await?}),
+            "/VolumeDriver.Mount" => {
+                let is_shared = || self.catalog.is_shared(&name);
+                json!({"Mountpoint": self.mounts.acquire(&name, &id, is_shared).await?})
+            }
             "/VolumeDriver.Unmount" => {
                 self.mounts.release(&name, &id).await;
                 json!({})

@@ -16,16 +16,19 @@ use crate::command;
 use crate::host_dir::{Entry, HostDir};
 
 /// The driver options, each a flag of `polyfs volume create`.
-const OPTIONS: [&str; 8] = [
+const OPTIONS: [&str; 9] = [
     "size",
     "files",
     "uid",
     "gid",
     "mode",
     "metadata",
+    EXCLUSIVE,
     "schedule",
     "erasure-after",
 ];
+/// An option, and a key of `polyfs volume list --json`.
+const EXCLUSIVE: &str = "exclusive";
 /// The option that names a volume or snapshot to clone.
 const FROM: &str = "from";
 /// Docker waits two minutes for a new volume. The cluster finishes a longer copy by itself.
@@ -47,6 +50,12 @@ pub(super) struct Volume {
     pub(super) created: Option<String>,
     #[serde(flatten)]
     pub(super) details: serde_json::Map<String, serde_json::Value>,
+}
+
+impl Volume {
+    fn is_shared(&self) -> bool {
+        !self.details.is_empty() && self.details.get(EXCLUSIVE) != Some(&true.into())
+    }
 }
 
 /// The output of a volume command that failed.
@@ -94,6 +103,12 @@ impl Catalog {
 
     pub(super) fn contains(&self, name: &str) -> bool {
         self.state.borrow().volumes.contains_key(name)
+    }
+
+    /// Whether the volume is known to admit several containers. A bare name, saved or just created, does not tell.
+    pub(super) fn is_shared(&self, name: &str) -> bool {
+        let state = self.state.borrow();
+        state.volumes.get(name).is_some_and(Volume::is_shared)
     }
 
     pub(super) async fn get(&self, name: &str) -> Option<Volume> {
@@ -262,7 +277,11 @@ fn flags(options: &BTreeMap<String, String>) -> Result<Vec<String>> {
             "unknown volume option {key:?}; the options are {}, {FROM}",
             OPTIONS.join(", ")
         );
-        Ok(format!("--{key}={value}"))
+        // `-o exclusive` has an empty value.
+        Ok(match key == EXCLUSIVE && value.is_empty() {
+            true => format!("--{key}"),
+            false => format!("--{key}={value}"),
+        })
     };
     options.iter().map(flag).collect()
 }
@@ -284,8 +303,19 @@ mod tests {
             ["--schedule=1h:24,1d:7"]
         );
         assert_eq!(flag("erasure_after", "7d").unwrap(), ["--erasure-after=7d"]);
+        assert_eq!(flag("exclusive", "").unwrap(), ["--exclusive"]);
+        assert_eq!(flag("exclusive", "false").unwrap(), ["--exclusive=false"]);
         let error = flag("config", "file").unwrap_err().to_string();
         assert!(error.contains("size, files, uid, gid, mode"), "{error}");
+    }
+
+    #[test]
+    fn a_volume_is_shared_only_if_the_cluster_has_said_so() {
+        let is_shared = |json| serde_json::from_str::<Volume>(json).unwrap().is_shared();
+        assert!(is_shared(r#"{"name":"a","id":2,"exclusive":false}"#));
+        assert!(is_shared(r#"{"name":"a","id":2}"#), "an earlier release");
+        assert!(!is_shared(r#"{"name":"a","id":2,"exclusive":true}"#));
+        assert!(!entry("a".into()).1.is_shared());
     }
 
     #[test]

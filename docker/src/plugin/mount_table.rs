@@ -33,8 +33,14 @@ pub(super) fn device_at(path: &Path) -> Option<String> {
     Some(mounts.find(|mount| mount.mount_point == path)?.majmin)
 }
 
-/// The devices and mount points of the PolyFS mounts in all mount namespaces.
-pub(super) struct HostMounts(Vec<(String, PathBuf)>);
+/// The short ID of the container in whose cgroup a process runs.
+fn container_id(cgroups: &str) -> Option<&str> {
+    let mut words = cgroups.rsplit(|it: char| !it.is_ascii_hexdigit());
+    words.find(|word| word.len() == 64)?.get(..12)
+}
+
+/// The devices and mount points of the PolyFS mounts in all mount namespaces, each with a process that sees it.
+pub(super) struct HostMounts(Vec<(String, PathBuf, i32)>);
 
 impl HostMounts {
     pub(super) fn read() -> anyhow::Result<Self> {
@@ -47,7 +53,7 @@ impl HostMounts {
             {
                 namespaces.extend(namespace);
                 let mounts = mounts.into_iter();
-                all.extend(mounts.map(|mount| (mount.majmin, mount.mount_point)));
+                all.extend(mounts.map(|mount| (mount.majmin, mount.mount_point, process.pid)));
             }
         }
         Ok(Self(all))
@@ -56,9 +62,23 @@ impl HostMounts {
     /// Whether `device`, which the plugin mounted at `path`, is also mounted elsewhere. Copies made by mount propagation
     /// do not count; they keep the unique name of the directory.
     pub(super) fn is_bound(&self, device: &str, path: &Path) -> bool {
-        self.0
+        self.binders(device, path).next().is_some()
+    }
+
+    /// The short ID of a container that has bound `device`.
+    pub(super) fn container_of(&self, device: &str, path: &Path) -> Option<String> {
+        self.binders(device, path).find_map(|pid| {
+            let cgroups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+            container_id(&cgroups).map(String::from)
+        })
+    }
+
+    fn binders(&self, device: &str, path: &Path) -> impl Iterator<Item = i32> {
+        let binds = self
+            .0
             .iter()
-            .any(|(other, at)| other == device && at.file_name() != path.file_name())
+            .filter(move |(other, at, _)| other == device && at.file_name() != path.file_name());
+        binds.map(|(_, _, pid)| *pid)
     }
 }
 
@@ -67,16 +87,29 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_container_is_named_by_its_cgroup() {
+        let id = "0123456789abcdef".repeat(4);
+        for cgroups in [
+            format!("0::/../docker-{id}.scope\n"),
+            format!("3:cpu:/docker/{id}\n0::/\n"),
+        ] {
+            assert_eq!(container_id(&cgroups), Some("0123456789ab"));
+        }
+        assert_eq!(container_id("0::/system.slice/docker.service\n"), None);
+    }
+
+    #[test]
     fn only_a_bind_mount_is_a_use() {
         let mut mounts = HostMounts(vec![
             (
                 "0:50".into(),
                 "/var/lib/docker/plugins/p/propagated-mount/f00d".into(),
+                1,
             ),
-            ("0:51".into(), "/data".into()),
+            ("0:51".into(), "/data".into(), 2),
         ]);
         assert!(!mounts.is_bound("0:50", Path::new("/mnt/f00d")));
-        mounts.0.push(("0:50".into(), "/data".into()));
+        mounts.0.push(("0:50".into(), "/data".into(), 3));
         assert!(mounts.is_bound("0:50", Path::new("/mnt/f00d")));
     }
 }

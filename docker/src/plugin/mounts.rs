@@ -1,4 +1,5 @@
-//! The host's mounts: one `polyfs mount` process per volume in use, shared by its containers.
+//! The host's mounts: one `polyfs mount` process per volume in use, shared by its containers unless the volume is
+//! exclusive.
 //!
 //! Each mount gets a new directory, which is deleted with it. A path that Docker still holds then fails to resolve,
 //! instead of giving a container an empty local directory.
@@ -10,17 +11,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, bail};
 use futures::future::join_all;
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::MOUNT_ROOT;
 use super::mount_table::{self, HostMounts};
 use super::process::Process;
+use super::users::Users;
 use crate::command;
 use crate::control::Container;
 use crate::host_dir::{Entry, HostDir};
@@ -28,7 +30,9 @@ use crate::settings::Settings;
 
 /// Docker abandons a mount request after 120 s.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(90);
-const WAIT_FLAG: &str = "--wait=80s";
+/// How long a container waits for the cluster, and for an exclusive volume.
+const WAIT: Duration = Duration::from_secs(80);
+const HELD_INTERVAL: Duration = Duration::from_millis(500);
 /// Together these stay below the 60 s that Docker allows for an unmount request.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
 const STOP_GRACE: Duration = Duration::from_secs(15);
@@ -52,8 +56,7 @@ struct Mount {
     keeper: Process,
     directory: Directory,
     device: String,
-    /// Docker's mount IDs. One can occur twice: `docker cp` reuses that of the container.
-    users: Vec<String>,
+    users: Users,
     requested_at: Instant,
     release: String,
     upgrade: Option<Upgrade>,
@@ -70,6 +73,30 @@ struct Upgrade {
 impl Mount {
     fn is_bound(&self, host: &HostMounts) -> bool {
         host.is_bound(&self.device, &self.directory.0)
+    }
+
+    /// Adds a user, unless the volume is exclusive and another container has it.
+    fn admit(&mut self, user: &str, is_shared: bool) -> bool {
+        let now = Instant::now();
+        let is_bound = || {
+            HostMounts::read().map_or(true, |host| host.is_bound(&self.device, &self.directory.0))
+        };
+        let is_admitted = is_shared || self.users.admit_alone(user, now, is_bound);
+        if is_admitted {
+            self.users.add(user, now);
+            self.requested_at = now;
+        }
+        is_admitted
+    }
+
+    /// Names the container that has the mount.
+    fn holder(&self) -> String {
+        let host = HostMounts::read().ok();
+        let id = host.and_then(|host| host.container_of(&self.device, &self.directory.0));
+        id.map_or_else(
+            || "another container".into(),
+            |id| format!("container {id}"),
+        )
     }
 
     fn may_be_unused(&self) -> bool {
@@ -101,6 +128,8 @@ impl Mount {
 pub(super) struct Mounts {
     dir: HostDir,
     table: Mutex<BTreeMap<String, Mount>>,
+    /// Mounts that have lost their exclusive volume. They stay until their containers have stopped.
+    fenced: Mutex<Vec<Mount>>,
     /// Serialises mounting and unmounting per volume. Volumes never wait for each other.
     locks: Mutex<BTreeMap<String, Weak<AsyncMutex<()>>>>,
     instance: String,
@@ -116,6 +145,7 @@ impl Mounts {
         Ok(Self {
             dir,
             table: Mutex::default(),
+            fenced: Mutex::default(),
             locks: Mutex::default(),
             instance: crate::unique_id()?,
             deaths: AtomicU64::new(0),
@@ -126,36 +156,62 @@ impl Mounts {
         Some(self.table.lock().get(name)?.directory.0.clone())
     }
 
-    /// Adds a user to the volume's mount, which is started if necessary.
-    pub(super) async fn acquire(self: &Arc<Self>, name: &str, user: String) -> Result<PathBuf> {
+    /// Adds a user to the volume's mount, which is started if necessary. Waits while another container has an exclusive volume.
+    pub(super) async fn acquire(
+        self: &Arc<Self>,
+        name: &str,
+        user: &str,
+        is_shared: impl Fn() -> bool,
+    ) -> Result<PathBuf> {
+        let end = Instant::now() + WAIT;
         let acquire = async {
-            let _guard = self.lock(name).await;
-            self.discard_dead();
-            if self.path(name).is_none() {
-                let mount = self.start(name).await?;
-                let (mounts, keeper) = (self.clone(), mount.keeper.clone());
-                self.table.lock().insert(name.into(), mount);
-                tokio::spawn(async move {
-                    keeper.exited().await;
-                    mounts.discard_dead();
-                });
+            loop {
+                let guard = self.lock(name).await;
+                let is_new = self.ensure_started(name, end).await?;
+                let is_shared = is_new || is_shared();
+                {
+                    let mut table = self.table.lock();
+                    let mount = table.get_mut(name).context("the mount has exited")?;
+                    if mount.admit(user, is_shared) {
+                        return Ok(mount.directory.0.clone());
+                    }
+                    if Instant::now() >= end {
+                        let holder = mount.holder();
+                        bail!(
+                            "volume {name} is exclusive, and {holder} on this host uses it; stop that one first"
+                        );
+                    }
+                }
+                drop(guard);
+                sleep(HELD_INTERVAL).await;
             }
-            let mut table = self.table.lock();
-            let mount = table.get_mut(name).context("the mount has exited")?;
-            mount.users.push(user);
-            mount.requested_at = Instant::now();
-            Ok(mount.directory.0.clone())
         };
         let late = |_| anyhow!("the cluster is unavailable; run `polyfs status` for the cause");
         timeout(MOUNT_TIMEOUT, acquire).await.map_err(late)?
     }
 
+    /// Returns whether the mount is new. The caller holds the volume's lock.
+    async fn ensure_started(self: &Arc<Self>, name: &str, end: Instant) -> Result<bool> {
+        self.discard_dead();
+        if self.path(name).is_some() {
+            return Ok(false);
+        }
+        let mount = self
+            .start(name, end.saturating_duration_since(Instant::now()))
+            .await?;
+        let (mounts, keeper) = (self.clone(), mount.keeper.clone());
+        self.table.lock().insert(name.into(), mount);
+        tokio::spawn(async move {
+            keeper.failed().await;
+            mounts.discard_dead();
+        });
+        Ok(true)
+    }
+
     /// Removes a user, known or not. Saves the mount's writes, and stops it if it is now unused.
     pub(super) async fn release(&self, name: &str, user: &str) {
-        if let Some(mount) = self.table.lock().get_mut(name)
-            && let Some(index) = mount.users.iter().position(|other| other == user)
-        {
-            mount.users.swap_remove(index);
+        if let Some(mount) = self.table.lock().get_mut(name) {
+            mount.users.remove(user);
         }
         self.save_and_stop(name, |mount| mount.users.is_empty())
             .await;
@@ -164,13 +220,14 @@ impl Mounts {
     /// Drops all users. Docker removes only a volume that no container refers to, so any that remain are stale.
     pub(super) async fn release_all(&self, name: &str) {
         if let Some(mount) = self.table.lock().get_mut(name) {
-            mount.users.clear();
+            mount.users = Users::default();
         }
         self.release(name, "").await;
     }
 
     /// Stops the mounts that Docker did not release, or that could not be saved when it did.
     pub(super) async fn sweep(&self, exists: impl Fn(&str) -> bool) {
+        self.stop_fenced().await;
         let has_candidates = self.table.lock().values().any(Mount::may_be_unused);
         let Some(Ok(host)) = has_candidates.then(HostMounts::read) else {
             return;
@@ -191,6 +248,20 @@ impl Mounts {
             }
         }))
         .await;
+    }
+
+    /// Stops the fenced mounts that no container has any more.
+    async fn stop_fenced(&self) {
+        let has_any = !self.fenced.lock().is_empty();
+        let Some(Ok(host)) = has_any.then(HostMounts::read) else {
+            return;
+        };
+        let unused: Vec<_> = self
+            .fenced
+            .lock()
+            .extract_if(.., |mount| !mount.is_bound(&host))
+            .collect();
+        join_all(unused.iter().map(|mount| mount.keeper.stop(STOP_GRACE))).await;
     }
 
     /// Has the keepers replace their workers with `release`. Returns whether all have done so.
@@ -220,9 +291,19 @@ impl Mounts {
         !has_all && !devices.is_empty()
     }
 
+    /// Whether the container has a mount that has lost its exclusive volume.
+    pub(super) fn is_fenced(&self, container: &Container) -> bool {
+        let devices = mount_table::devices_of(container.pid);
+        self.fenced
+            .lock()
+            .iter()
+            .any(|mount| devices.contains(&mount.device))
+    }
+
     pub(super) async fn stop(&self) {
-        let mounts = std::mem::take(&mut *self.table.lock());
-        join_all(mounts.values().map(|mount| mount.keeper.stop(STOP_GRACE))).await;
+        let mut mounts = std::mem::take(&mut *self.fenced.lock());
+        mounts.extend(std::mem::take(&mut *self.table.lock()).into_values());
+        join_all(mounts.iter().map(|mount| mount.keeper.stop(STOP_GRACE))).await;
     }
 
     async fn lock(&self, name: &str) -> OwnedMutexGuard<()> {
@@ -236,12 +317,16 @@ impl Mounts {
         lock.lock_owned().await
     }
 
-    async fn start(&self, name: &str) -> Result<Mount> {
+    async fn start(&self, name: &str, wait: Duration) -> Result<Mount> {
         let settings = Settings::load(&self.dir)?;
         let directory = Directory(Path::new(MOUNT_ROOT).join(crate::unique_id()?));
         fs::create_dir(&directory.0)?;
         let mut command = command::polyfs(&self.dir, &settings);
-        command.args(["mount", WAIT_FLAG, &format!("--volume={name}")]);
+        command.args([
+            "mount",
+            &format!("--wait={}s", wait.as_secs()),
+            &format!("--volume={name}"),
+        ]);
         command
             .arg("--config")
             .arg(self.dir.path(Entry::MountConfig));
@@ -254,7 +339,7 @@ impl Mounts {
             keeper,
             device: mount_table::device_at(&directory.0).context("the mount has disappeared")?,
             directory,
-            users: Vec::new(),
+            users: Users::default(),
             requested_at: Instant::now(),
             release: settings.release,
             upgrade: None,
@@ -263,8 +348,14 @@ impl Mounts {
 
     fn discard_dead(&self) {
         let mut table = self.table.lock();
-        for (volume, _) in table.extract_if(.., |_, mount| !mount.keeper.is_running()) {
-            tracing::error!(volume, "mount exited unexpectedly");
+        let has_failed = |keeper: &Process| keeper.is_fenced() || !keeper.is_running();
+        for (volume, mount) in table.extract_if(.., |_, mount| has_failed(&mount.keeper)) {
+            if mount.keeper.is_fenced() {
+                tracing::error!(volume, "mount was fenced; its container will be stopped");
+                self.fenced.lock().push(mount);
+            } else {
+                tracing::error!(volume, "mount exited unexpectedly");
+            }
             self.deaths.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -23,6 +23,8 @@ struct State {
     /// Lines on standard output. The first is `ready` or `mounted`.
     lines: usize,
     last_line: String,
+    /// A mount has printed `fenced`.
+    is_fenced: bool,
     error: Option<String>,
     exited: bool,
 }
@@ -48,6 +50,7 @@ impl Process {
         tokio::spawn(relay(name.into(), stdout, sender.clone(), |state, line| {
             state.lines += 1;
             state.last_line = line.into();
+            state.is_fenced |= line.starts_with("fenced ");
         }));
         let errors = tokio::spawn(relay(name.into(), stderr, sender.clone(), |state, line| {
             if let Some(message) = error_message(line) {
@@ -86,6 +89,18 @@ impl Process {
             bail!(state.error.clone().unwrap_or_default());
         }
         Ok(())
+    }
+
+    pub(super) fn is_fenced(&self) -> bool {
+        self.state.borrow().is_fenced
+    }
+
+    /// Waits until a mount is fenced or has exited.
+    pub(super) async fn failed(&self) {
+        let mut state = self.state.clone();
+        let _killed = state
+            .wait_for(|state| state.is_fenced || state.exited)
+            .await;
     }
 
     /// Waits until it has exited, and returns the reason.
@@ -145,4 +160,23 @@ async fn reap(
         state.error.get_or_insert(status);
         state.exited = true;
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_fenced_mount_fails_while_it_keeps_running() {
+        let mut command = Command::new("sh");
+        command.args([
+            "-c",
+            "echo mounted /m; echo fenced /m; echo upgrade-failed; exec sleep 600",
+        ]);
+        let keeper = Process::spawn("mount", &mut command).unwrap();
+        keeper.failed().await;
+        keeper.printed(3).await.unwrap();
+        assert!(keeper.is_fenced() && keeper.is_running());
+        keeper.stop(Duration::from_secs(60)).await;
+    }
 }
