@@ -3,7 +3,7 @@
 //! The checker's invariant (P16): after a new writer's first operation, no change of an earlier epoch is applied. Each
 //! writer changes only its own directory, so its successor's first sight of that directory must be final.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -115,6 +115,8 @@ struct Writer {
     /// The length of the log at its last successful fsync.
     synced_bytes: Cell<usize>,
     is_stopped: Cell<bool>,
+    /// The calls that failed, for the message of a failed test.
+    failures: RefCell<Vec<(usize, &'static str, FsError)>>,
 }
 
 impl Writer {
@@ -132,13 +134,28 @@ impl Writer {
         let Ok(Reply::Created(attr, handle)) = mount.call(create).await else {
             panic!("{host} cannot create its log")
         };
+        // With deferred metadata, an outage would otherwise discard the directory and the log.
+        let sync = Call::Sync {
+            ino: attr.ino,
+            handle: Some(handle),
+            data_only: false,
+        };
+        assert_eq!(mount.call(sync).await, Ok(Reply::Done));
         Self {
             mount,
             dir,
             log: (attr.ino, handle),
             synced_bytes: Cell::new(0),
             is_stopped: Cell::new(false),
+            failures: RefCell::default(),
         }
+    }
+
+    async fn succeeds(&self, step: usize, name: &'static str, call: Call) -> bool {
+        let error = self.mount.call(call).await.err();
+        let failure = error.map(|error| (step, name, error));
+        self.failures.borrow_mut().extend(failure);
+        error.is_none()
     }
 
     async fn run(&self) {
@@ -151,19 +168,20 @@ impl Writer {
                 data: vec![7; RECORD_BYTES].into(),
                 mapped: false,
             };
-            let is_written = self.mount.call(write).await.is_ok();
+            let is_written = self.succeeds(step, "write", write).await;
             step += 1;
             let sync = Call::Sync {
                 ino,
                 handle: Some(handle),
                 data_only: false,
             };
-            if step % 3 == 0 && is_written && self.mount.call(sync).await.is_ok() {
+            if step % 3 == 0 && is_written && self.succeeds(step, "fsync", sync).await {
                 self.synced_bytes.set(step * RECORD_BYTES);
             }
             let (dir, name) = (self.dir, step.to_string().into());
             let new = inode(FileKind::Directory);
-            let _may_fail = self.mount.call(Call::Make { dir, name, new }).await;
+            self.succeeds(step, "mkdir", Call::Make { dir, name, new })
+                .await;
             time::sleep(PAUSE).await;
         }
     }
@@ -226,7 +244,11 @@ async fn defend(cluster: &mut Cluster, writer: &Writer, host: &str, fault: Fault
     fault.heal(cluster, host);
     let begin = time::Instant::now();
     while writer.synced_bytes.get() == synced_bytes {
-        assert!(begin.elapsed() < 4 * TAKEOVER_MAX, "{host} did not resume");
+        assert!(
+            begin.elapsed() < 4 * TAKEOVER_MAX,
+            "{host} did not resume: {:?}",
+            writer.failures.borrow()
+        );
         time::sleep(PAUSE).await;
     }
 }
