@@ -462,7 +462,9 @@ pub(crate) fn to_json(
 }
 
 fn to_table(Listing { volumes, settings }: &Listing) -> String {
-    let mut table = table(&[
+    // Scripts read the released columns by position.
+    let shows_access = volumes.iter().any(|it| settings.is_exclusive(it.id));
+    let mut headers = vec![
         "name",
         "state",
         "used",
@@ -471,9 +473,10 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
         "file limit",
         "metadata",
         "erasure after",
-        "access",
         "mounted on",
-    ]);
+    ];
+    headers.extend(shows_access.then_some("access"));
+    let mut table = table(&headers);
     for VolumeInfo {
         id,
         record,
@@ -486,7 +489,7 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
             None => shown_phase(record).word().into(),
         };
         let [size, files] = limits(record.quota);
-        table.add_row([
+        let mut row = vec![
             record.label(*id),
             state,
             bytes(usage.bytes),
@@ -495,9 +498,10 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
             files,
             metadata_mode(settings, *id).into(),
             settings.erasure_text(*id).unwrap_or_else(|| "off".into()),
-            settings.access_text(*id),
             mounts.join(", "),
-        ]);
+        ];
+        row.extend(shows_access.then(|| settings.access_text(*id)));
+        table.add_row(row);
     }
     table.to_string()
 }
