@@ -129,6 +129,7 @@ impl Catalog {
     }
 
     /// Succeeds if the volume exists, whatever its options, as Docker itself does for a name that it knows.
+    /// Only a request for an exclusive volume fails on a shared one, because its user relies on having one writer.
     pub(super) async fn create(
         &self,
         name: &str,
@@ -144,6 +145,10 @@ impl Catalog {
         let deadline = Instant::now() + START_WAIT;
         while let Some(failure) = self.run(&arguments, limit).await? {
             match failure.code.as_str() {
+                "exists" if asks_for_exclusive(options) => {
+                    self.require_exclusive(name).await?;
+                    break;
+                }
                 "exists" => break,
                 "unavailable" if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
                 _ => bail!(failure.why),
@@ -153,6 +158,17 @@ impl Catalog {
             state.volumes.extend([entry(name.into())]);
             state.changed_at = Some(Instant::now());
         });
+        Ok(())
+    }
+
+    async fn require_exclusive(&self, name: &str) -> Result<()> {
+        let arguments = ["volume", "list", "--json"];
+        let output = command::output(&self.dir, &arguments, COMMAND_TIMEOUT).await?;
+        let volumes: Vec<Volume> = serde_json::from_slice(&command::checked(output)?)?;
+        ensure!(
+            !volumes.iter().any(|it| it.name == name && it.is_shared()),
+            "volume {name} exists and is not exclusive; run `polyfs volume set {name} --exclusive`"
+        );
         Ok(())
     }
 
@@ -237,6 +253,14 @@ impl Catalog {
     }
 }
 
+/// The command has already refused a value that is no boolean.
+fn asks_for_exclusive(options: &BTreeMap<String, String>) -> bool {
+    options.get(EXCLUSIVE).is_some_and(|value| {
+        let value = value.trim().to_ascii_lowercase();
+        !["false", "f", "no", "n", "off", "0"].contains(&value.as_str())
+    })
+}
+
 /// A volume of which only the name is known.
 fn entry(name: String) -> (String, Volume) {
     (
@@ -316,6 +340,14 @@ mod tests {
         assert!(is_shared(r#"{"name":"a","id":2}"#), "an earlier release");
         assert!(!is_shared(r#"{"name":"a","id":2,"exclusive":true}"#));
         assert!(!entry("a".into()).1.is_shared());
+    }
+
+    #[test]
+    fn only_a_true_value_asks_for_an_exclusive_volume() {
+        let asks = |value: &str| asks_for_exclusive(&[(EXCLUSIVE.into(), value.into())].into());
+        assert_eq!(["", "true", "Yes"].map(asks), [true; 3]);
+        assert_eq!(["false", "OFF", "0"].map(asks), [false; 3]);
+        assert!(!asks_for_exclusive(&BTreeMap::new()));
     }
 
     #[test]
