@@ -19,7 +19,7 @@ pub(super) const IMPORT_EXPORT: Line = Line {
 };
 
 fn run(context: &Context) -> Result<Figure> {
-    let cluster = Cluster::whole(&context.binary, &context.scratch, 1)?;
+    let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
     let arguments = [context.binary.as_os_str(), cluster.waypoint.as_ref()];
     let script = include_str!("scripts/transfer.sh");
     let output = context.bash("import and export", script, &arguments, LIMIT)?;
