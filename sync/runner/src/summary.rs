@@ -61,7 +61,7 @@ pub(crate) fn add_retry(total: &mut Report, retry: Report) {
 
 fn held_deletes(report: &Report, is_mirror: bool) -> Option<String> {
     let undo = if is_mirror {
-        "; to bring a volume's files back, stop the mirror and run it with --restore --undelete TIME"
+        "; to bring a volume's files back, stop the mirror and run it with --restore --undelete TIME; to bring back those of a two-way target, with --once --reset"
     } else {
         ""
     };
