@@ -238,10 +238,7 @@ fn prepare_ordinary(
                 }
             }
             ownership::seal(layer, cx, *ino);
-            // A synced file outlives a discarded queue, even if it is empty. So its later writes must not join the queue.
-            if let Some(inode) = layer.inodes.get_mut(*ino) {
-                inode.is_writable = false;
-            }
+            layer.inodes.note_sync(*ino);
             if planted!("deferred_fsync_skips_queue") {
                 0
             } else {

@@ -228,6 +228,13 @@ impl Inodes {
         Some((data, mtime))
     }
 
+    /// A synced file outlives a discarded queue, even if it is empty. So its later writes must not join the queue.
+    pub(super) fn note_sync(&mut self, ino: Ino) {
+        if let Some(inode) = self.get_mut(ino) {
+            inode.is_writable = false;
+        }
+    }
+
     /// Records the region's attributes after a file's creation or a change of its content.
     pub(super) fn note_content_commit(&mut self, attr: &Attr) {
         let leaving = self.leaving.get_mut(&attr.ino).map(|(_, inode)| inode);
