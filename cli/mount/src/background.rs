@@ -2,10 +2,12 @@
 //!
 //! Until then the child exits with its parent, and its stderr goes to a memfd that the parent prints after a failure. Once
 //! mounted, the child detaches from its parent, terminal and working directory.
+//!
+//! The process that mounts stays in the caller's process group until it has done so: while an automounter runs the mount
+//! helper, the kernel lets only the automounter's group into the mount point.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Seek as _};
-use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
@@ -13,7 +15,7 @@ use anyhow::{Context as _, bail, ensure};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
-use nix::unistd::{dup2_stderr, getppid};
+use nix::unistd::{Pid, dup2_stderr, getppid, setpgid};
 use polyfs_cli_support::output::{self, USAGE};
 
 /// Holds the parent's process ID in the child. The child has the same arguments and configuration file, and must not start
@@ -25,7 +27,7 @@ pub fn is_child() -> bool {
     std::env::var_os(IN_BACKGROUND).is_some()
 }
 
-/// Starts the same command in a new process group, and waits until it has mounted.
+/// Starts the same command again, and waits until it has mounted.
 pub fn start() -> anyhow::Result<()> {
     start_with_input(Stdio::null())
 }
@@ -64,7 +66,6 @@ fn start_child(stdin: Stdio, stderr: File) -> anyhow::Result<Child> {
         .stdin(stdin)
         .stdout(Stdio::piped())
         .stderr(stderr)
-        .process_group(0)
         .spawn();
     child.context("cannot start the mount process")
 }
@@ -113,7 +114,19 @@ pub fn exit_with_parent() -> anyhow::Result<()> {
 /// Detaches from the parent and the terminal after mounting. From then on, logs go only to `--log-file`.
 pub fn detach() -> anyhow::Result<()> {
     set_pdeathsig(None)?;
+    lead_group()?;
     leave_terminal()
+}
+
+/// Moves the child into a process group of its own.
+pub(crate) fn lead_group() -> anyhow::Result<()> {
+    let own = Pid::this();
+    setpgid(own, own).context("cannot start a process group")
+}
+
+/// Moves a worker into the group that its keeper leads.
+pub(crate) fn join_parent_group() -> anyhow::Result<()> {
+    setpgid(Pid::this(), getppid()).context("cannot join the keeper's process group")
 }
 
 /// Gives up the working directory and stderr.

@@ -40,6 +40,10 @@ async fn keep(options: &MountConfig) -> anyhow::Result<()> {
     let (mut end, upgrade_signal) = (signals::listen()?, signal(SignalKind::user_defined2())?);
     let launcher = Launcher::new(options.worker_environment.clone())?;
     let mut worker = launcher.start(Binary::Current, None)?;
+    if background::is_child() {
+        // The worker has inherited the caller's group, and follows once it has mounted.
+        background::lead_group()?;
+    }
     worker.send(&Command::Mount, &[]);
     let mut is_stopping = false;
     let (inheritance, attached) = loop {

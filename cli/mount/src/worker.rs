@@ -149,6 +149,9 @@ async fn mount(options: &MountConfig, keeper: &Keeper) -> anyhow::Result<()> {
     flags.source.clone_from(&options.source);
     let (mounted, handover, connection) =
         spawn_blocking(move || Worker::mount(&client, root, &path, &flags)).await??;
+    if background::is_child() {
+        background::join_parent_group()?;
+    }
     leave_terminal()?;
     let inheritance = Inheritance {
         info: connection.info().clone(),

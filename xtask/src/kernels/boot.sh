@@ -20,7 +20,7 @@ cp -r "$here/../accept/scripts" "$here/guest.sh" /bin/busybox "$initramfs"
 install -m 755 "$here/init.sh" "$initramfs/init"
 strip -o "$initramfs/polyfs" "$binary"
 cp -a /etc/alternatives /etc/ld.so.cache "$initramfs/etc"
-find "$kernel" -regextype egrep -regex '.*/(virtio[^/]*|9p[^/]*|(net_)?failover|netfs|fscache|fuse)\.ko' \
+find "$kernel" -regextype egrep -regex '.*/(virtio[^/]*|9p[^/]*|(net_)?failover|netfs|fscache|fuse|autofs4)\.ko' \
   -exec cp -t "$initramfs/modules" {} +
 cd "$initramfs"
 ln -s usr/{bin,lib,lib64,sbin} .
@@ -28,7 +28,7 @@ find . | ./busybox cpio -o -H newc >../initramfs.cpio
 
 accelerator=tcg
 [ -w /dev/kvm ] && accelerator=kvm
-qemu-system-x86_64 -accel "$accelerator" -cpu Westmere -smp $(($(nproc) > 2 ? 2 : 1)) -m 1536 \
+qemu-system-x86_64 -accel "${POLYFS_QEMU_ACCEL:-$accelerator}" -cpu Westmere -smp $(($(nproc) > 2 ? 2 : 1)) -m 1536 \
   -nodefaults -nic user,model=virtio-net-pci,ipv6=off -display none -serial stdio -no-reboot \
   -kernel "$kernel"/boot/vmlinuz-* -initrd ../initramfs.cpio \
   -append "console=ttyS0 quiet panic=-1 no_timer_check mitigations=off cryptomgr.notests -- $host:7790 $*" \

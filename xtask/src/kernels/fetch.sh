@@ -1,10 +1,11 @@
 #!/bin/bash
 # Usage: fetch.sh SUITE DIRECTORY
-# Unpacks a Debian suite's kernel and FUSE, virtio and 9p modules into DIRECTORY/root. Uses the host's Debian mirror
-# and leaves the host's package lists alone. Exits with 3 if the mirror does not have the kernel.
+# Unpacks a Debian suite's kernel and FUSE, autofs, virtio and 9p modules into DIRECTORY/root. Uses the host's Debian
+# mirror and leaves the host's package lists alone. Exits with 3 if the mirror does not have the kernel.
 set -euo pipefail
 suite=$1
-[ -d "$2/root" ] && exit 0
+compgen -G "$2/root/lib/modules/*/kernel/fs/autofs" >/dev/null && exit 0
+rm -rf "$2/root"
 mkdir -p "$2/apt/lists/partial"
 cd "$2/apt"
 trap 'rm -rf ../apt' EXIT
@@ -22,6 +23,6 @@ apt-get "${apt[@]}" download "$package" || exit 3
 
 mkdir root
 dpkg-deb --fsys-tarfile ./*.deb |
-  tar -x -C root --wildcards './boot/vmlinuz-*' '*/drivers/virtio/*' '*/net/9p/*' '*/kernel/fs/[9fn]*' \
+  tar -x -C root --wildcards './boot/vmlinuz-*' '*/drivers/virtio/*' '*/net/9p/*' '*/kernel/fs/[9afn]*' \
     '*/virtio_net.ko' '*failover.ko'
 mv root ..

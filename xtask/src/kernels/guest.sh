@@ -19,6 +19,7 @@ run() {
   case $1 in
     posix-tour) mkdir /tmp/a/tour && bash -euo pipefail /scripts/posix-tour.sh /tmp/a/tour ;;
     mount-crash) python3 /scripts/mount-crash.py /polyfs "$waypoint" "$(mktemp -d)" ;;
+    automount) (cd "$(mktemp -d)" && python3 /scripts/automount.py autofs /polyfs "$waypoint") ;;
     keeper-*) keeper "${1#keeper-}" ;;
     *) mkdir "/tmp/a/$1" && python3 "/scripts/$1.py" "/tmp/a/$1" "/tmp/b/$1" ;;
   esac
@@ -30,7 +31,7 @@ for point in /tmp/a /tmp/b; do
   /polyfs mount "$point" --waypoint "$waypoint" --wait 120 --daemon --log-file /tmp/mounts.log
 done
 
-[ $# -gt 0 ] || set -- page-cache mount-crash keeper-crash keeper-upgrade locks timestamps posix-tour two-mounts
+[ $# -gt 0 ] || set -- page-cache mount-crash keeper-crash keeper-upgrade locks timestamps posix-tour two-mounts automount
 failed=0
 for test; do
   SECONDS=0
