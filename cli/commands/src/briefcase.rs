@@ -11,7 +11,7 @@ use bytesize::ByteSize;
 use indicatif::ProgressBar;
 use polyfs_args::briefcase_options::{BriefcaseCommand, BriefcaseSync, Location};
 use polyfs_briefcase::{Briefcase, Folder, Peer};
-use polyfs_cli_support::output;
+use polyfs_cli_support::{container, output};
 use polyfs_mirror::Options;
 use polyfs_mirror_runner::{Connection, Progress, summary};
 
@@ -28,6 +28,7 @@ pub(crate) fn connects(command: &BriefcaseCommand) -> bool {
 pub(crate) fn run(command: &BriefcaseCommand) -> anyhow::Result<ExitCode> {
     // A core dump would leave the key on this machine.
     nix::sys::prctl::set_dumpable(false)?;
+    destinations(command).try_for_each(container::require_persistent)?;
     let success = |()| ExitCode::SUCCESS;
     let (verb, location, result) = match command {
         BriefcaseCommand::Init(location) => ("create", location, init(location).map(success)),
@@ -42,6 +43,20 @@ pub(crate) fn run(command: &BriefcaseCommand) -> anyhow::Result<ExitCode> {
         }
     };
     result.with_context(|| failure(verb, location))
+}
+
+/// The local directories in which the command stores files.
+fn destinations(command: &BriefcaseCommand) -> impl Iterator<Item = &Path> {
+    let (briefcase, directory) = match command {
+        BriefcaseCommand::Init(location) => (Some(location), None),
+        BriefcaseCommand::Sync(options) => (Some(&options.location), options.dir.as_deref()),
+        BriefcaseCommand::Mount(options) if !options.read_only => (Some(&options.location), None),
+        BriefcaseCommand::Mount(_) | BriefcaseCommand::Verify { .. } => (None, None),
+    };
+    briefcase
+        .map(|it| it.path.as_path())
+        .into_iter()
+        .chain(directory)
 }
 
 fn failure(verb: &str, location: &Location) -> String {

@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use polyfs_args::recovery_options::Salvage as Options;
-use polyfs_cli_support::output;
-use polyfs_cli_support::paths;
+use polyfs_cli_support::{container, output, paths};
 use polyfs_daemon::offline::{self, SalvageSource};
 
 use self::destination::Destination;
 use crate::stopped_nodes;
 
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
+    container::require_persistent(&options.to)?;
     let (paths, to) = (
         stopped_nodes::directories(&options.data)?,
         paths::real(&options.to),

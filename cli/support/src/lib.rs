@@ -1,5 +1,6 @@
 //! Terminal output, signals and other small pieces that the commands, the mount and the mirror runner share.
 
+pub mod container;
 pub mod format;
 pub mod output;
 pub mod paths;

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, ensure};
 use polyfs_access::volume;
 use polyfs_cli_support::output::{self, usage};
-use polyfs_cli_support::paths;
+use polyfs_cli_support::{container, paths};
 use polyfs_connect::cluster;
 use polyfs_connect::executor;
 use polyfs_master::mirrors::{MirrorKey, MirrorMode};
@@ -52,6 +52,9 @@ pub fn run(options: &MirrorConfig) -> anyhow::Result<ExitCode> {
     }
     let target = Target::parse(&options.target).map_err(|error| usage(output::explain(&error)))?;
     check_not_briefcase(&target)?;
+    if let Some(directory) = target.directory().filter(|_| !options.restore) {
+        container::require_persistent(directory)?;
+    }
     let mut remote = target.open(&Settings::from_env())?;
     if let Some(within) = options.undelete {
         let view = Undeleted::open(remote, within);

@@ -11,7 +11,7 @@ use polyfs_access::snapshot;
 use polyfs_access::volume::{self, history};
 use polyfs_args::transfer_options::Export;
 use polyfs_cli_support::output::{self, usage};
-use polyfs_cli_support::signals;
+use polyfs_cli_support::{container, signals};
 use polyfs_connect::client;
 use polyfs_schema::escape::escaped;
 use polyfs_transfer::{EntryPath, Sink, Source, Totals, directory, tar};
@@ -143,6 +143,9 @@ pub(crate) fn run(options: &Export) -> anyhow::Result<()> {
 /// Returns the result as JSON and as text.
 async fn execute(options: &Export, format: Format) -> anyhow::Result<(Value, String)> {
     let ((name, named), path) = (&options.source, &options.destination);
+    if matches!(format, Format::TarFile | Format::Directory) {
+        container::require_persistent(path)?;
+    }
     let access = &cluster::reach(&options.common.cluster).await?;
     let source = volume::find(access, name).await?;
     let found = match named {

@@ -1,0 +1,62 @@
+//! Refuses to write a copy into the container that runs the PolyFS image, where it would vanish with that container.
+
+use std::fs::{self, File};
+use std::os::fd::AsRawFd as _;
+use std::path::Path;
+
+use crate::output::usage;
+use crate::paths;
+
+/// Only the image has this file; docker/rootfs.sh writes it.
+const IMAGE_MARKER: &str = "/etc/polyfs-runtime";
+/// The filesystems that Docker creates for each container.
+const EPHEMERAL: [&str; 3] = ["/", "/dev", "/dev/shm"];
+
+/// Checks a local destination, which need not exist yet. Outside the image, every path passes.
+///
+/// # Errors
+/// A usage error if `path` is on the container's own filesystem, instead of a volume or bind mount.
+pub fn require_persistent(path: &Path) -> anyhow::Result<()> {
+    if !Path::new(IMAGE_MARKER).exists() || !is_on_any(path, &EPHEMERAL) {
+        return Ok(());
+    }
+    Err(usage(format!(
+        "{} is in this container's own filesystem, and would be lost with the container; name a path on a volume or \
+         bind mount (docker run -v HOST_DIR:DIR), or run the host's own command: POLYFS_DIR/polyfs-docker/polyfs, \
+         by default in /var/lib",
+        path.display()
+    )))
+}
+
+/// Whether the deepest existing directory of `path` is on the same mount as one of `directories`.
+fn is_on_any(path: &Path, directories: &[&str]) -> bool {
+    let real = paths::real(path);
+    let directory = real.ancestors().find(|ancestor| ancestor.is_dir());
+    directory.and_then(mount_id).is_some_and(|id| {
+        let mut ids = directories.iter().map(|it| mount_id(Path::new(it)));
+        ids.any(|other| other == Some(id))
+    })
+}
+
+/// Device numbers would not do: with some storage drivers, the root and a bind mount share one.
+fn mount_id(directory: &Path) -> Option<u64> {
+    let file = File::open(directory).ok()?;
+    let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
+    let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?;
+    id.trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_belongs_to_the_mount_where_it_would_be_created() {
+        let is_on_root = |path| is_on_any(Path::new(path), &["/"]);
+        assert!(is_on_root("/no such/directory"));
+        assert!(is_on_root("/proc/../no such"));
+        assert!(is_on_root("/proc/self/root/no such"), "a symbolic link");
+        assert!(!is_on_root("/proc/no such/directory"));
+        assert!(!is_on_root("/proc/version"));
+    }
+}
