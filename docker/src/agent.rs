@@ -3,6 +3,7 @@
 //! It is not on the data path, so volumes keep working while it is stopped or replaced.
 
 mod discovery;
+mod exclusive;
 mod install;
 mod registration;
 mod restarts;
@@ -87,6 +88,7 @@ async fn serve(config: &Config) -> Result<Infallible> {
         }
     });
     let mut agent = Agent::install(config, docker.clone(), dir.clone()).await?;
+    tokio::spawn(exclusive::watch(docker.clone(), dir.clone()));
     tokio::spawn(restarts::watch(docker, dir));
     let mut logged = None;
     loop {

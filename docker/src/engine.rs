@@ -29,6 +29,17 @@ pub(crate) fn found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     }
 }
 
+/// Kills a container, unless it has already stopped. No restart policy follows a kill.
+pub(crate) async fn kill(docker: &Docker, id: &str) -> Result<()> {
+    match docker.kill_container(id, None).await {
+        Err(Error::DockerResponseServerError {
+            status_code: 404 | 409,
+            ..
+        }) => Ok(()),
+        result => Ok(result?),
+    }
+}
+
 /// The names of a container's PolyFS volumes.
 pub(crate) fn volumes_of(container: &ContainerSummary) -> Vec<String> {
     let is_ours = |driver: &str| driver.trim_end_matches(":latest") == PLUGIN;

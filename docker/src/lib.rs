@@ -10,6 +10,7 @@ mod control;
 mod engine;
 mod host_dir;
 mod log_file;
+mod options;
 pub mod plugin;
 mod settings;
 mod uninstall;

@@ -5,10 +5,12 @@
 mod api;
 mod catalog;
 mod health;
+mod leaked_masks;
 mod mount_table;
 mod mounts;
 mod process;
 mod reconciler;
+mod root_options;
 mod service;
 mod users;
 
@@ -26,6 +28,7 @@ use crate::log_file;
 use catalog::Catalog;
 use mounts::Mounts;
 use reconciler::Reconciler;
+use root_options::RootMarks;
 
 /// Where the plugin sees the host directory.
 pub const HOST_DIR: &str = "/state";
@@ -58,10 +61,12 @@ async fn serve(dir: HostDir) -> Result<()> {
     let api_socket = listen(&Path::new(SOCKET_DIR).join(SOCKET_NAME))?;
     let control_socket = listen(&dir.path(Entry::ControlSocket))?;
     tracing::info!("plugin started");
+    leaked_masks::remove();
     let catalog = Catalog::start(dir.clone());
     let mounts = Arc::new(Mounts::new(dir.clone())?);
     let (progress, progress_receiver) = watch::channel(Progress::default());
-    let router = api::router(catalog.clone(), mounts.clone());
+    let marks = Arc::new(RootMarks::default());
+    let router = api::router(catalog.clone(), mounts.clone(), marks.clone());
     tokio::spawn(axum::serve(api_socket, router).into_future());
     tokio::spawn(serve_agent(
         control_socket,
@@ -73,6 +78,7 @@ async fn serve(dir: HostDir) -> Result<()> {
         loop {
             tokio::time::sleep(UPKEEP_INTERVAL).await;
             reopen_log(&dir);
+            marks.sweep(|name, path| mounts.is_unbound(name, path));
             mounts.sweep(|name| catalog.contains(name)).await;
         }
     };

@@ -453,6 +453,12 @@ pub(crate) fn to_json(
         "exclusive": settings.is_exclusive(*id),
         "writer": settings.writers.get(id),
         "erasure_after_seconds": settings.erasure.get(id).map(Duration::as_secs),
+        // A recovered volume has lost these options with its creation time.
+        "root": record.created.map(|_| json!({
+            "uid": record.root.uid,
+            "gid": record.root.gid,
+            "mode": format!("{:04o}", record.root.mode),
+        })),
         "used_bytes": usage.bytes,
         "used_files": usage.files,
         "mounts": mounts,

@@ -16,6 +16,8 @@ use crate::engine::{PLUGIN, found};
 use crate::host_dir::{Entry, HostDir};
 use crate::plugin::{HOST_DIR, MOUNT_ROOT, SOCKET_NAME};
 
+const BACKING_DEVICES: &str = "/sys/devices/virtual/bdi";
+
 /// Makes sure that the plugin runs on the host directory `source`.
 pub(super) async fn ensure(docker: &Docker, source: &Path) -> Result<()> {
     if let Some(plugin) = found(docker.inspect_plugin(PLUGIN).await)? {
@@ -49,7 +51,8 @@ pub(super) async fn ensure(docker: &Docker, source: &Path) -> Result<()> {
 }
 
 fn configuration(source: &Path) -> Value {
-    let bind = |name: &str, source: &str, destination: &str| json!({"name": name, "source": source, "destination": destination, "type": "bind", "options": ["rbind"], "settable": []});
+    // Binds are shared by default, so Docker's masks and any other mount in the plugin would appear on the host.
+    let bind = |name: &str, source: &str, destination: &str| json!({"name": name, "source": source, "destination": destination, "type": "bind", "options": ["rbind", "rslave"], "settable": []});
     json!({
         "description": "PolyFS shared volumes",
         "documentation": "See docs/docker.md in the PolyFS sources",
@@ -66,7 +69,7 @@ fn configuration(source: &Path) -> Value {
         "mounts": [
             bind("state", &source.to_string_lossy(), HOST_DIR),
             // For the read-ahead setting. The rest of /sys stays read-only.
-            bind("read-ahead", "/sys/devices/virtual", "/sys/devices/virtual"),
+            bind("read-ahead", BACKING_DEVICES, BACKING_DEVICES),
         ],
     })
 }

@@ -101,7 +101,7 @@ async fn apply(docker: &Docker, id: &str, remedy: Remedy) -> Result<()> {
     if remedy == Remedy::Restart {
         found(docker.restart_container(id, None).await)?;
     } else {
-        found(docker.kill_container(id, None).await)?;
+        engine::kill(docker, id).await?;
     }
     Ok(())
 }

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::catalog::{Catalog, Volume};
 use super::mounts::Mounts;
+use super::root_options::{self, RootMarks};
 
 /// The arguments of all methods.
 #[derive(Default, Deserialize)]
@@ -37,12 +38,15 @@ impl Request {
 struct Driver {
     catalog: Arc<Catalog>,
     mounts: Arc<Mounts>,
+    marks: Arc<RootMarks>,
 }
 
-pub(super) fn router(catalog: Arc<Catalog>, mounts: Arc<Mounts>) -> Router {
-    Router::new()
-        .fallback(handle)
-        .with_state(Driver { catalog, mounts })
+pub(super) fn router(catalog: Arc<Catalog>, mounts: Arc<Mounts>, marks: Arc<RootMarks>) -> Router {
+    Router::new().fallback(handle).with_state(Driver {
+        catalog,
+        mounts,
+        marks,
+    })
 }
 
 async fn handle(State(driver): State<Driver>, uri: Uri, body: Bytes) -> (StatusCode, Json<Value>) {
@@ -76,16 +80,26 @@ impl Driver {
             "/VolumeDriver.Path" => json!({"Mountpoint": self.mounts.path(&name)}),
             "/VolumeDriver.Mount" => {
                 let is_shared = || self.catalog.is_shared(&name);
-                json!({"Mountpoint": self.mounts.acquire(&name, &id, is_shared).await?})
+                let path = self.mounts.acquire(&name, &id, is_shared).await?;
+                let options = self.catalog.root_options(&name).await;
+                self.marks.on_mount(&name, &id, &path, options).await;
+                json!({"Mountpoint": path})
             }
             "/VolumeDriver.Unmount" => {
+                self.marks.on_unmount(&name, &id).await;
                 self.mounts.release(&name, &id).await;
                 json!({})
             }
             "/VolumeDriver.Create" => {
-                self.catalog
-                    .create(&name, &opts.unwrap_or_default())
-                    .await?;
+                let options = opts.unwrap_or_default();
+                self.catalog.create(&name, &options).await?;
+                if root_options::KEYS
+                    .iter()
+                    .any(|key| options.contains_key(*key))
+                {
+                    let root = self.catalog.root_options(&name).await;
+                    root.warn_of_defaults(&name, &options);
+                }
                 json!({})
             }
             "/VolumeDriver.Remove" => {

@@ -12,8 +12,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::root_options::{self, RootOptions};
 use crate::command;
 use crate::host_dir::{Entry, HostDir};
+use crate::options::{EXCLUSIVE, asks_for_exclusive};
 
 /// The driver options, each a flag of `polyfs volume create`.
 const OPTIONS: [&str; 9] = [
@@ -27,8 +29,6 @@ const OPTIONS: [&str; 9] = [
     "schedule",
     "erasure-after",
 ];
-/// An option, and a key of `polyfs volume list --json`.
-const EXCLUSIVE: &str = "exclusive";
 /// The option that names a volume or snapshot to clone.
 const FROM: &str = "from";
 /// Docker waits two minutes for a new volume. The cluster finishes a longer copy by itself.
@@ -111,6 +111,15 @@ impl Catalog {
         state.volumes.get(name).is_some_and(Volume::is_shared)
     }
 
+    pub(super) async fn root_options(&self, name: &str) -> RootOptions {
+        let volume = || self.state.borrow().volumes.get(name).cloned();
+        if volume().is_none_or(|volume| volume.details.is_empty()) {
+            self.await_refresh(UNKNOWN_WAIT).await;
+        }
+        let root = volume().and_then(|mut volume| volume.details.remove("root"));
+        RootOptions::parse(&root.unwrap_or_default())
+    }
+
     pub(super) async fn get(&self, name: &str) -> Option<Volume> {
         // Every cluster has the volume `default`, so an empty list means that this host has never had one.
         let is_new_host = self.state.borrow().volumes.is_empty();
@@ -145,7 +154,7 @@ impl Catalog {
         let deadline = Instant::now() + START_WAIT;
         while let Some(failure) = self.run(&arguments, limit).await? {
             match failure.code.as_str() {
-                "exists" if asks_for_exclusive(options) => {
+                "exists" if asks_for_exclusive(options.get(EXCLUSIVE)) => {
                     self.require_exclusive(name).await?;
                     break;
                 }
@@ -253,14 +262,6 @@ impl Catalog {
     }
 }
 
-/// The command has already refused a value that is no boolean.
-fn asks_for_exclusive(options: &BTreeMap<String, String>) -> bool {
-    options.get(EXCLUSIVE).is_some_and(|value| {
-        let value = value.trim().to_ascii_lowercase();
-        !["false", "f", "no", "n", "off", "0"].contains(&value.as_str())
-    })
-}
-
 /// A volume of which only the name is known.
 fn entry(name: String) -> (String, Volume) {
     (
@@ -276,7 +277,7 @@ fn create_command(name: &str, options: &BTreeMap<String, String>) -> Result<Vec<
     let mut options = options.clone();
     let source = options.remove(FROM);
     if source.is_some()
-        && let Some(key) = ["uid", "gid", "mode"]
+        && let Some(key) = root_options::KEYS
             .into_iter()
             .find(|key| options.contains_key(*key))
     {
@@ -340,14 +341,6 @@ mod tests {
         assert!(is_shared(r#"{"name":"a","id":2}"#), "an earlier release");
         assert!(!is_shared(r#"{"name":"a","id":2,"exclusive":true}"#));
         assert!(!entry("a".into()).1.is_shared());
-    }
-
-    #[test]
-    fn only_a_true_value_asks_for_an_exclusive_volume() {
-        let asks = |value: &str| asks_for_exclusive(&[(EXCLUSIVE.into(), value.into())].into());
-        assert_eq!(["", "true", "Yes"].map(asks), [true; 3]);
-        assert_eq!(["false", "OFF", "0"].map(asks), [false; 3]);
-        assert!(!asks_for_exclusive(&BTreeMap::new()));
     }
 
     #[test]

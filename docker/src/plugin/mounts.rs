@@ -156,6 +156,13 @@ impl Mounts {
         Some(self.table.lock().get(name)?.directory.0.clone())
     }
 
+    /// Whether the volume is mounted at `path`, and no container has it.
+    pub(super) fn is_unbound(&self, name: &str, path: &Path) -> bool {
+        self.table.lock().get(name).is_some_and(|mount| {
+            mount.directory.0 == path && HostMounts::read().is_ok_and(|host| !mount.is_bound(&host))
+        })
+    }
+
     /// Adds a user to the volume's mount, which is started if necessary. Waits while another container has an exclusive volume.
     pub(super) async fn acquire(
         self: &Arc<Self>,
