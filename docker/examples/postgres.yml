@@ -5,17 +5,13 @@
 #
 # Services on the network db_default reach it at postgres:5432.
 #
-# KEEP THE ENTRYPOINT if you adapt this file. During a partition Swarm starts a second instance while the first is still
-# running, and without single-writer.sh the two can corrupt the database.
+# KEEP THE OPTION `exclusive` if you adapt this file. During a partition Swarm starts a second instance while the first is
+# still running, and on a shared volume the two can corrupt the database.
 version: "3.8"
 
 services:
   postgres:
     image: postgres:17
-    # PostgreSQL's own lock file does not work across containers. This script keeps two instances off the same data.
-    entrypoint: bash /single-writer.sh /var/lib/postgresql/data/lock docker-entrypoint.sh
-    command: postgres
-    configs: [single-writer.sh]
     environment:
       PGDATA: /var/lib/postgresql/data/pgdata
       POSTGRES_PASSWORD_FILE: /run/secrets/postgres-password
@@ -24,6 +20,7 @@ services:
     stop_grace_period: 1m
     volumes:
       - data:/var/lib/postgresql/data
+      - exclusive-check:/mnt/exclusive-check
     deploy:
       replicas: 1
       endpoint_mode: dnsrr
@@ -32,10 +29,12 @@ services:
 volumes:
   data:
     driver: polyfs
-    driver_opts: {size: 20GB}
-
-configs:
-  single-writer.sh: {file: ./single-writer.sh}
+    driver_opts: {size: 20GB, exclusive: "true", metadata: deferred}
+  # Stays empty, and a new stack can do without it. If `data` already exists, a PolyFS without exclusive volumes would
+  # ignore its options. It cannot create this volume, so PostgreSQL does not start there unprotected.
+  exclusive-check:
+    driver: polyfs
+    driver_opts: {exclusive: "true"}
 
 secrets:
   postgres-password: {external: true}

@@ -22,7 +22,7 @@ volumes:
   uploads:
     driver: polyfs
     # 101 is the image's nginx user.
-    driver_opts: {size: 10GB, uid: "101", gid: "101"}
+    driver_opts: {size: 10GB, uid: "101", gid: "101", metadata: deferred}
 
 configs:
   site: {file: ./uploads.conf}
