@@ -13,6 +13,7 @@ mod accept;
 mod api;
 mod bench;
 mod ci;
+mod docker28;
 mod fuzz;
 mod image;
 mod install;

@@ -45,6 +45,8 @@ enum Part {
     Upgrade,
     /// The acceptance tests that `accept --list` marks as long
     Accept,
+    /// The Docker and Swarm tests on Docker 28, where a power-off discards unsynced writes
+    Docker28,
     /// Deferred metadata: 4,000 seeds of core's machines in each weather
     DeferredMachines,
     /// Deferred metadata: 500 seeds of clusters
@@ -98,6 +100,7 @@ impl Part {
             Self::Kernels => kernels::run(&arguments.kernels),
             Self::Upgrade => upgrade(arguments),
             Self::Accept => accept::long(),
+            Self::Docker28 => accept::on_docker28(arguments.kernels.binary.clone()),
             Self::DeferredMachines => sim::run(&sim::Arguments::deferred(Floor::Machine, 0..4_000)),
             Self::DeferredClusters => sim::run(&sim::Arguments::deferred(Floor::Cluster, 0..500)),
             Self::DeferredJepsen => real_clusters(Metadata::Deferred),

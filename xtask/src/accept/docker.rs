@@ -17,9 +17,12 @@ pub(super) const SINGLE: Line = Line {
     packages: &[
         "binutils",
         "busybox-static",
+        "ca-certificates",
         "docker-compose",
         "docker.io",
+        "e2fsprogs",
         "iproute2",
+        "openssh-client",
         "python3",
     ],
     limit: Duration::from_secs(600),
@@ -40,11 +43,14 @@ pub(super) const SWARM: Line = Line {
     packages: &[
         "binutils",
         "busybox-static",
+        "ca-certificates",
         "curl",
         "docker.io",
+        "e2fsprogs",
         "iproute2",
         "iptables",
         "nginx",
+        "openssh-client",
         "postgresql",
         "python3",
     ],
@@ -59,7 +65,7 @@ pub(super) const MANAGERS: Line = Line {
     ..SWARM
 };
 
-fn script(context: &Context, file: &str, case: &str) -> Result<Figure> {
+pub(super) fn script(context: &Context, file: &str, case: &str) -> Result<Figure> {
     let work = context.directory("d")?;
     image::build(&context.root, &context.binary, &work.join("polyfs.tar"))?;
     let mut command = process::command("unshare");
@@ -72,6 +78,7 @@ fn script(context: &Context, file: &str, case: &str) -> Result<Figure> {
         "-B",
     ]);
     command.arg(context.root.join("xtask/src/accept/scripts").join(file));
+    command.env("POLYFS_CACHE", crate::install::cache());
     let output = process::check(case, command.arg(case).current_dir(work), LIMIT)?;
     let checks = output.lines().filter(|line| line.starts_with("ok "));
     let figures = output

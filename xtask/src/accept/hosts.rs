@@ -56,6 +56,13 @@ pub(super) const UNIT: Line = Line {
     ..VALUES
 };
 
+pub(super) const PROCESS_GROUP: Line = Line {
+    id: "host-automount",
+    title: "the mount helper mounts within an automounter's process group, and then leaves it",
+    run: |context| script_case(context, "automount.py", "groups"),
+    ..VALUES
+};
+
 fn case(context: &Context, name: &str) -> Result<Figure> {
     script_case(context, "hosts.py", name)
 }

@@ -17,6 +17,7 @@ mod databases;
 mod deferred;
 mod disk_cache;
 mod docker;
+mod docker_volumes;
 mod doctor;
 mod durability;
 mod elastic;
@@ -74,6 +75,7 @@ pub(crate) use polyfs_processes::inspect::is_mounted;
 pub(crate) use polyfs_processes::{cluster, mount};
 pub(crate) use runner::{LineArguments, run_line};
 
+use crate::docker28;
 use crate::workspace::Workspace;
 
 /// One acceptance line.
@@ -172,12 +174,14 @@ const TABLE: &[&Line] = &[
     &bad_usage::MOUNTS,
     &bad_usage::LOSSES,
     &docker::SINGLE,
+    &docker_volumes::OPTIONS,
     &hosts::VALUES,
     &hosts::NAMES,
     &hosts::BTRFS,
     &hosts::FALLOCATE,
     &hosts::MOUNTPOINT,
     &hosts::UNIT,
+    &hosts::PROCESS_GROUP,
     &doctor::HOST,
     &doctor::CLUSTER,
     &doctor::PROGRESS,
@@ -226,6 +230,9 @@ const LONG: &[&Line] = &[
     &docker::FAULTS,
     &docker::SWARM,
     &docker::MANAGERS,
+    &docker_volumes::EXCLUSIVE,
+    &docker_volumes::FAILOVER,
+    &docker_volumes::MIRRORS,
     &elastic::SMALL,
     &controller::LARGE,
     &outage::QUORUM_LONG,
@@ -296,6 +303,9 @@ pub(crate) struct Arguments {
     /// The volume's metadata mode: durable, or deferred, which runs only the suites and mount tests
     #[arg(long, default_value = "durable", value_name = "MODE")]
     metadata: Metadata,
+    /// Run only the tests with Docker engines, on Docker 28, which is downloaded if necessary
+    #[arg(long)]
+    docker28: bool,
 }
 
 /// The Debian packages that the lines use.
@@ -309,21 +319,39 @@ pub(crate) fn packages() -> Vec<&'static str> {
 
 /// Runs the long lines.
 pub(crate) fn long() -> Result<()> {
-    all_pass(LONG, Metadata::Durable)
+    all_pass(LONG, &runner::Options::default())
 }
 
 /// Runs the suites and mount tests with deferred metadata.
 pub(crate) fn on_deferred_volumes() -> Result<()> {
-    all_pass(DEFERRED, Metadata::Deferred)
-}
-
-fn all_pass(lines: &[&'static Line], metadata: Metadata) -> Result<()> {
     let options = runner::Options {
-        metadata,
+        metadata: Metadata::Deferred,
         ..runner::Options::default()
     };
+    all_pass(DEFERRED, &options)
+}
+
+/// Runs every test that has Docker engines on Docker 28.
+pub(crate) fn on_docker28(binary: Option<PathBuf>) -> Result<()> {
+    let options = runner::Options {
+        binary,
+        docker28: Some(docker28::install()?),
+        ..runner::Options::default()
+    };
+    let all = TABLE.iter().chain(LONG).copied();
+    all_pass(
+        &Vec::from_iter(all.filter(|line| uses_docker(line))),
+        &options,
+    )
+}
+
+fn uses_docker(line: &Line) -> bool {
+    line.packages.contains(&"docker.io")
+}
+
+fn all_pass(lines: &[&'static Line], options: &runner::Options) -> Result<()> {
     let workspace = Workspace::load()?;
-    let outcomes = runner::run(&workspace, lines, &options)?;
+    let outcomes = runner::run(&workspace, lines, options)?;
     runner::print_table(&outcomes);
     let shared = workspace.shared();
     let available = |line: &&&Line| suites::absent(line.id, &shared).is_none();
@@ -385,7 +413,9 @@ fn chosen(pattern: &str) -> Vec<&'static Line> {
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let pattern = arguments.only.as_deref().unwrap_or_default();
     let applies = |line: &&Line| {
-        arguments.metadata == Metadata::Durable || DEFERRED.iter().any(|it| it.id == line.id)
+        let is_deferred = DEFERRED.iter().any(|it| it.id == line.id);
+        (arguments.metadata == Metadata::Durable || is_deferred)
+            && (!arguments.docker28 || uses_docker(line))
     };
     let mut lines = chosen(pattern);
     lines.retain(applies);
@@ -408,6 +438,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         binary: arguments.binary.clone(),
         old_binary: None,
         metadata: arguments.metadata,
+        docker28: arguments.docker28.then(docker28::install).transpose()?,
         keep: arguments.keep,
         quiet: arguments.json,
         // Long tests measure, so each needs the machine to itself.

@@ -32,6 +32,8 @@ pub(super) struct Options {
     pub(super) old_binary: Option<PathBuf>,
     /// The mode of each new default volume.
     pub(super) metadata: Metadata,
+    /// Where Docker 28 is unpacked, if the test hosts are to run it instead of the installed engine.
+    pub(super) docker28: Option<PathBuf>,
     /// Leave work directories.
     pub(super) keep: bool,
     /// Print nothing while running.
@@ -263,6 +265,9 @@ fn attempt(line: &Line, binary: &Path, scratch: &Path, options: &Options) -> Res
         .arg(scratch)
         .env(Metadata::VARIABLE, options.metadata.name())
         .env(orphans::MARK, scratch);
+    if let Some(root) = &options.docker28 {
+        command.env(crate::docker28::VARIABLE, root);
+    }
     if let Some(old) = &options.old_binary {
         command.arg("--old-binary").arg(old);
     }

@@ -2,6 +2,9 @@
 
 The calling script is the first process of new PID, mount and network namespaces, so no
 packet leaves it and all hosts end with it. Its working directory holds polyfs.tar.
+
+With POLYFS_DOCKER_ROOT, the hosts run the Docker that is unpacked there, and have disks that
+lose their unsynced writes at a power-off.
 """
 
 import contextlib
@@ -15,17 +18,23 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+from docker_disks import Disk
+
 STACKS = Path(__file__).resolve().parents[4] / "docker"
 WORK = Path.cwd()
 CGROUP = f"polyfs-test-{uuid.uuid4()}"
 STARTED = time.monotonic()
+DOCKER_ROOT = os.environ.get("POLYFS_DOCKER_ROOT", "")
 ENVIRONMENT = {
-    "PATH": "/usr/sbin:/usr/bin:/sbin:/bin",
+    "PATH": (DOCKER_ROOT and f"{DOCKER_ROOT}/clients:")
+    + "/usr/sbin:/usr/bin:/sbin:/bin",
+    "DOCKER_ROOT": DOCKER_ROOT,
     "HOME": str(WORK),
     "DOCKER_SERVICE_PREFER_OFFLINE_IMAGE": "1",
     "COMPOSE_HTTP_TIMEOUT": "180",
 }
 SWITCH = """
+mount --make-rshared /
 ip link set lo up
 ip link add switch type bridge
 ip addr add 10.77.0.254/24 dev switch
@@ -43,6 +52,7 @@ mount --bind lib /var/lib
 resolver=$(readlink -m /etc/resolv.conf)
 case $resolver in /run/*) install -D /dev/null $resolver ;; esac
 mount --bind etc/resolv.conf $resolver
+[ -z "$DOCKER_ROOT" ] || mount --bind "$DOCKER_ROOT/usr" /usr
 mount --make-rshared /
 echo started
 exec >&2
@@ -99,7 +109,7 @@ def timed(what: str, limit: float = float("inf")) -> Iterator[None]:
 
 
 class Host:
-    def __init__(self, number: int, flags: str) -> None:
+    def __init__(self, number: int, flags: str, has_disk: bool = False) -> None:
         self.number, self.address = number, f"10.77.0.{number}"
         self.name = f"host{number}"
         self.home = WORK / self.name
@@ -110,10 +120,12 @@ class Host:
         self.machine: subprocess.Popen[bytes] | None = None
         self.pid = 0
         sh(f"mkdir -p {self.name}/{{etc,lib}}")
+        self.disk = Disk(self.home / "lib") if has_disk or DOCKER_ROOT else None
         (self.home / "etc/resolv.conf").write_text("nameserver 10.77.0.254\n")
 
     def power_on(self) -> None:
         unshare = ["unshare", "--net", "--uts", "--pid", "--mount-proc", "--kill-child"]
+        unshare.append("--propagation=slave")  # Or it would pin the other hosts' disks.
         with open(self.home / "engine.log", "ab") as log:
             self.machine = machine = subprocess.Popen(
                 [*unshare, "bash", "-euc", INIT, "init", str(self.number), self.flags],
@@ -131,13 +143,17 @@ class Host:
         machine.stdin.close()
 
     def power_off(self) -> None:
-        """Cuts the link first, so peers see no reset. The disk keeps unsynced writes."""
+        """Cuts the link first, so peers see no reset. Only a `Disk` loses writes."""
         if self.machine:
             attempt(f"ip link del {self.name}")
+            if self.disk:
+                self.disk.fail()
             if self.pid:
                 os.kill(self.pid, signal.SIGKILL)
             self.machine.wait(120)
             self.machine, self.pid = None, 0
+            if self.disk:
+                self.disk.recover()
 
     def await_engine(self) -> None:
         until(f"{self.name} has booted", lambda: self.poll("docker version"))
@@ -188,6 +204,12 @@ class Host:
     def load_images(self) -> None:
         self.await_engine()
         self.sh("docker load -i polyfs.tar; tar c -C app . | docker import - app")
+        self.sync()
+
+    def sync(self) -> None:
+        """Docker does not sync images, so an early power-off would damage them."""
+        if self.disk:
+            sh(f"sync -f {self.name}/lib")
 
 
 def build_app() -> None:
@@ -199,12 +221,14 @@ def build_app() -> None:
 
 
 @contextlib.contextmanager
-def network(count: int, flags: str = "") -> Iterator[list[Host]]:
+def network(
+    count: int, flags: str = "", has_disks: bool = False
+) -> Iterator[list[Host]]:
     """Yields hosts on one switch, all powered off."""
     assert os.getpid() == 1, "run this under `unshare --net --pid --mount-proc --fork`"
     sh(SWITCH)
     build_app()
-    hosts = [Host(number + 1, flags) for number in range(count)]
+    hosts = [Host(number + 1, flags, has_disks) for number in range(count)]
     try:
         yield hosts
     except BaseException:
@@ -212,5 +236,6 @@ def network(count: int, flags: str = "") -> Iterator[list[Host]]:
         raise
     finally:
         for host in hosts:
+            host.disk = None
             host.power_off()
         attempt(f"find /sys/fs/cgroup/{{,*/}}{CGROUP} -type d -delete")

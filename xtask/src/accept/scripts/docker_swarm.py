@@ -78,7 +78,9 @@ def load_servers(host: Host) -> None:
     host.sh(
         "docker import -c 'CMD [\"nginx\"]' servers.tar nginx:stable"
     )
-    host.sh("docker tag nginx:stable postgres:17")
+    entrypoint = """-c 'ENTRYPOINT ["docker-entrypoint.sh"]' -c 'CMD ["postgres"]'"""
+    host.sh(f"docker import {entrypoint} servers.tar postgres:17")
+    host.sync()
 
 
 def await_health(hosts: list[Host]) -> None:
@@ -138,10 +140,12 @@ def await_downloads(hosts: list[Host]) -> None:
 class Database:
     """The PostgreSQL example, and the number of commits that it has acknowledged."""
 
-    def __init__(self, hosts: list[Host]) -> None:
+    def __init__(
+        self, hosts: list[Host], stack: str = "$STACKS/examples/postgres.yml"
+    ) -> None:
         Path("publish.yml").write_text(PUBLISH)
         hosts[0].sh("echo test | docker secret create postgres-password -")
-        hosts[0].sh(f'{DEPLOY} -c "$STACKS/examples/postgres.yml" -c publish.yml db')
+        hosts[0].sh(f'{DEPLOY} -c "{stack}" -c publish.yml db')
         self.host, self.commits = hosts[0], 0
         self.find(hosts)
         sh(self.client("pgbench -i"))
@@ -197,11 +201,10 @@ def partition(hosts: list[Host], database: Database) -> None:
     run, isolated = database.load(), database.host
     sh(f"ip link set {isolated.name} nomaster")
     database.find([host for host in hosts if host is not isolated])
-    assert "postgres:" not in isolated.sh("on_host busybox ps -o args")
-    passed("the partitioned instance has stopped itself")
     sh(f"ip link set {isolated.name} master switch")
     await_health(hosts)
     until("its mount stops", lambda: not isolated.processes("--volume=db_data"))
+    assert "postgres:" not in isolated.sh("on_host busybox ps -o args")
     database.verify(run)
 
 

@@ -1,0 +1,257 @@
+"""Fails the host of the PostgreSQL example in three ways, under load: docker_failover.py.
+
+Clients keep their connections to the old instance, so any commit that it still
+acknowledges is noticed.
+"""
+
+import contextlib
+import itertools
+import json
+import os
+import signal
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import NamedTuple
+
+from docker_hosts import Host, network, passed, sh, timed, until
+from docker_swarm import (
+    BACKGROUND,
+    DEPLOY,
+    POSTGRES,
+    SECRET,
+    SERVERS,
+    STACK,
+    Database,
+    await_health,
+    form,
+    load_servers,
+)
+
+TAKEOVER_SECONDS = 15
+# The example as it was released, on a shared volume.
+RELEASED = """
+version: "3.8"
+services:
+  postgres:
+    image: postgres:17
+    entrypoint: bash /single-writer.sh /var/lib/postgresql/data/lock docker-entrypoint.sh
+    command: postgres
+    configs: [single-writer.sh]
+    environment:
+      PGDATA: /var/lib/postgresql/data/pgdata
+      POSTGRES_PASSWORD_FILE: /run/secrets/postgres-password
+    secrets: [postgres-password]
+    stop_signal: SIGINT
+    stop_grace_period: 1m
+    volumes: ["data:/var/lib/postgresql/data"]
+    deploy: {replicas: 1, endpoint_mode: dnsrr, update_config: {order: stop-first}}
+volumes: {data: {driver: polyfs, driver_opts: {size: 20GB}}}
+configs: {single-writer.sh: {file: "$STACKS/examples/single-writer.sh"}}
+secrets: {postgres-password: {external: true}}
+"""
+Fault = Callable[[Host, list[Host]], AbstractContextManager[None]]
+
+
+class Commit(NamedTuple):
+    number: int
+    host: Host
+    instance: str
+    sent: float
+    acknowledged: float
+
+
+class Ledger:
+    """Inserts numbered rows at every host that accepts them, and records the commits."""
+
+    def __init__(self, hosts: list[Host], database: Database) -> None:
+        sh(database.client("psql -c 'create table ledger (n int primary key)'"))
+        self.commits: list[Commit] = []
+        self.numbers = itertools.count()
+        for host in hosts:
+            threading.Thread(target=self.write, args=[host], daemon=True).start()
+
+    def write(self, host: Host) -> None:
+        server = (
+            f"host={host.address} user=postgres connect_timeout=5 keepalives_idle=3"
+        )
+        command = [f"{POSTGRES}/psql", "-qAtXv", "ON_ERROR_STOP=1", server]
+        pipe, null = subprocess.PIPE, subprocess.DEVNULL
+        while True:
+            with (
+                contextlib.suppress(BrokenPipeError),
+                subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=null) as psql,
+            ):
+                while self.insert(host, psql):
+                    time.sleep(0.1)
+            time.sleep(2)
+
+    def insert(self, host: Host, psql: subprocess.Popen[bytes]) -> bool:
+        assert psql.stdin and psql.stdout
+        number, sent = next(self.numbers), time.monotonic()
+        # psql runs the query only if the insert has been acknowledged.
+        sql = f"insert into ledger values ({number});\nselect pg_postmaster_start_time();\n"
+        psql.stdin.write(sql.encode())
+        psql.stdin.flush()
+        if instance := psql.stdout.readline().decode():
+            self.commits.append(Commit(number, host, instance, sent, time.monotonic()))
+        return bool(instance)
+
+    def await_commits(self, host: Host) -> None:
+        start = len(self.commits)
+        until(
+            f"{host.name} acknowledges commits",
+            lambda: sum(it.host is host for it in self.commits[start:]) >= 10,
+        )
+
+    def verify(self, database: Database) -> None:
+        commits = self.commits.copy()
+        rows = sh(database.client("psql -Atc 'select n from ledger'")).split()
+        lost = {it.number for it in commits} - set(map(int, rows))
+        assert not lost, f"acknowledged rows are lost: {sorted(lost)}"
+        terms: dict[str, list[Commit]] = {}
+        for commit in sorted(commits, key=lambda it: it.sent):
+            terms.setdefault(commit.instance, []).append(commit)
+        for old, new in itertools.pairwise(terms.values()):
+            assert old[-1].sent < new[0].acknowledged, (old[-1], new[0])
+        passed(f"{len(terms)} instances took turns; all {len(commits)} rows are there")
+
+
+@contextlib.contextmanager
+def partition(host: Host, others: list[Host]) -> Iterator[None]:
+    """Frames between the two sides go to an address that nobody has."""
+    pairs = [(host, it) for it in others] + [(it, host) for it in others]
+    for source, target in pairs:
+        entry = f"{target.address} dev eth0 lladdr 02:00:00:77:ff:ff nud permanent"
+        sh(f"nsenter -t {source.pid} -n ip neigh replace {entry}")
+    yield
+    for source, target in pairs:
+        sh(f"nsenter -t {source.pid} -n ip neigh del {target.address} dev eth0")
+
+
+def stop_descendants(pid: int) -> Iterator[int]:
+    for task in Path(f"/proc/{pid}/task").glob("*/children"):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            for child in map(int, task.read_text().split()):
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(child, signal.SIGSTOP)
+                    yield child
+                yield from stop_descendants(child)
+
+
+@contextlib.contextmanager
+def freeze(host: Host, _others: list[Host]) -> Iterator[None]:
+    """The host's kernel keeps all connections open."""
+    stopped = [*stop_descendants(host.pid), *stop_descendants(host.pid)]
+    yield
+    for pid in reversed(stopped):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGCONT)
+
+
+@contextlib.contextmanager
+def power_off(host: Host, _others: list[Host]) -> Iterator[None]:
+    canary = host.home / "lib/unsynced"
+    canary.write_text("lost")
+    host.power_off()
+    assert not canary.exists() or not canary.read_text()
+    yield
+    host.power_on()
+
+
+def has_postgres(host: Host) -> bool:
+    return "postgres:" in host.sh("on_host busybox ps -o args")
+
+
+def take_over(host: Host) -> float:
+    """Starts the probe. Returns when the plugin had mounted the volume for it."""
+
+    def mounts() -> int:
+        return (host.state / "plugin.log").read_text().count("[mount db_data] mounted")
+
+    earlier, start = mounts(), BACKGROUND.submit(host.sh, "docker start probe")
+    while mounts() == earlier and not start.done():
+        time.sleep(0.05)
+    mounted = time.monotonic()
+    start.result()
+    return mounted
+
+
+def survive(
+    fault: Fault, hosts: list[Host], database: Database, ledger: Ledger
+) -> float:
+    """Returns the seconds until another host could mount the volume."""
+    name, failed = fault.__name__, database.host
+    others = [host for host in hosts if host is not failed]
+    # Swarm takes longer than PolyFS to give up on a host, so this container comes first.
+    probe = "--name probe --network none --mount source=db_data,target=/data,volume-driver=polyfs"
+    others[0].sh(f"docker create {probe} app true")
+    run = database.load()
+    ledger.await_commits(failed)
+    began = time.monotonic()
+    with fault(failed, others):
+        taken = take_over(others[0])
+        print(f"figure {name}: mounted after {taken - began:.1f} s", flush=True)
+        database.find(others)
+        print(
+            f"figure PostgreSQL up after {time.monotonic() - began:.0f} s", flush=True
+        )
+        ledger.await_commits(database.host)
+    await_health(hosts)
+    until("the old instance is gone", lambda: not has_postgres(failed))
+    until("its mount has ended", lambda: not failed.processes("--volume=db_data"))
+    late = [it for it in ledger.commits if it.host is failed and it.sent > taken]
+    assert not late, f"the old instance committed after the takeover: {late}"
+    database.verify(run)
+    ledger.verify(database)
+    others[0].sh("docker rm probe")
+    return taken - began
+
+
+def migrate(hosts: list[Host]) -> Database:
+    def volume() -> dict[str, object]:
+        shown = json.loads(hosts[0].sh("polyfs volume show db_data --json"))
+        return dict(shown["volume"])
+
+    Path("released.yml").write_text(RELEASED)
+    database = Database(hosts, "released.yml")
+    assert not volume()["exclusive"]
+    hosts[0].sh(f'{DEPLOY} -c "$STACKS/examples/postgres.yml" -c publish.yml db')
+    until("the new file makes the old volume exclusive", lambda: volume()["exclusive"])
+    database.find(hosts)
+    assert not database.host.poll("docker ps --no-trunc | grep single-writer")
+    hosts[0].sh("polyfs volume set db_data --metadata deferred")
+    return database
+
+
+def failover(hosts: list[Host]) -> None:
+    sh(SERVERS)
+    form(hosts, "manager")
+    for host in hosts:
+        load_servers(host)
+    hosts[0].sh(f"{SECRET}; {STACK}")
+    await_health(hosts)
+    database = migrate(hosts)
+    ledger, takeovers = Ledger(hosts, database), []
+    for fault in power_off, partition, freeze:
+        failed = database.host
+        takeovers.append(survive(fault, hosts, database, ledger))
+
+    # The last host was fenced while it ran. A new instance there has nothing cached.
+    with timed("move back"):
+        constraint = f"--constraint-add node.hostname=={failed.name}"
+        hosts[0].sh(f"docker service update -d {constraint} db_postgres")
+        database.find([failed])
+    ledger.await_commits(failed)
+    ledger.verify(database)
+    sh(database.client("pg_amcheck --heapallindexed --parent-check"))
+    passed("the returning host mounts the volume again, and pg_amcheck is clean")
+    assert max(takeovers) <= TAKEOVER_SECONDS, takeovers
+
+
+if __name__ == "__main__":
+    with network(3, has_disks=True) as all_hosts:
+        failover(all_hosts)

@@ -1,0 +1,102 @@
+"""Deploys the mirror examples on a swarm of one host: docker_mirrors.py.
+
+The servers run beside the switch, from the tools in POLYFS_CACHE.
+"""
+
+import asyncio
+import contextlib
+import os
+import ssl
+import threading
+from pathlib import Path
+
+import mirror_targets
+from docker_hosts import Host, network, passed, sh, until
+from docker_swarm import DEPLOY, SHARED, deploy, form
+from mirror_targets import Bucket, Tree
+
+SERVER = "10.77.0.254"
+TOOLS = Path(os.environ["POLYFS_CACHE"])
+AUTHORITY = """
+version: "3.8"
+services: {mirror: {configs: [{source: authority, target: /etc/ssl/certs/private.pem}]}}
+configs: {authority: {external: true}}
+"""
+
+
+def await_files(what: str, target: Tree, expected: dict[str, bytes]) -> None:
+    mirror_targets.until(what, lambda: target.files() == expected, pause=1)
+    passed(what)
+
+
+def sftp(host: Host) -> None:
+    target = Tree("sftp/copy")
+    sh("for key in server user; do ssh-keygen -qt ed25519 -N '' -f $key; done")
+    words = f"""serve sftp sftp --addr {SERVER}:2022 --key server --config rclone.conf
+        --authorized-keys user.pub --cache-dir cache --dir-cache-time 0"""
+    mirror_targets.start(TOOLS / "rclone/usr/bin/rclone", *words.split())
+    host.sh(f"""docker secret create mirror-key user
+        echo "[{SERVER}]:2022 $(cat server.pub)" | docker config create mirror-known-hosts -
+        export VOLUME=shared TARGET=sftp://me@{SERVER}:2022/copy
+        {DEPLOY} -c "$STACKS/examples/mirror-sftp.yml" sftp""")
+    await_files("the volume is mirrored over SFTP", target, {"hello": b"hello\n"})
+
+    # A mirror that had lost its state would delete nothing.
+    host.sh("docker service scale -d sftp_mirror=0")
+    until("the mirror stops", lambda: not host.sh("docker ps -q -f name=sftp_mirror"))
+    host.sh(f"docker run --rm {SHARED} app sh -c 'rm /data/hello; echo new >/data/new'")
+    host.sh("docker service scale -d sftp_mirror=1")
+    await_files("a new task continues from the state", target, {"new": b"new\n"})
+    host.sh("docker stack rm sftp")
+
+
+async def terminate_tls() -> None:
+    """Serves the bucket with TLS."""
+
+    async def relay(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
+        with contextlib.suppress(OSError), contextlib.closing(sink):
+            while data := await source.read(1 << 16):
+                sink.write(data)
+                await sink.drain()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        responses, requests = await asyncio.open_connection(*Bucket.HOST.split(":"))
+        await asyncio.gather(relay(reader, requests), relay(responses, writer))
+
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain("tls.pem", "tls.key")
+    server = await asyncio.start_server(serve, SERVER, 8443, ssl=context)
+    await server.serve_forever()
+
+
+def s3(host: Host) -> None:
+    target = Bucket(TOOLS)
+    new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+    sh(f"""{new} -subj /CN=authority -keyout ca.key -out ca.pem
+        {new} -subj /CN=server -keyout tls.key -out tls.pem -CA ca.pem -CAkey ca.key \
+            -addext subjectAltName=IP:{SERVER} -addext basicConstraints=CA:FALSE""")
+    threading.Thread(target=asyncio.run, args=[terminate_tls()], daemon=True).start()
+    Path("keys.env").write_text(f"""AWS_ENDPOINT_URL=https://{SERVER}:8443
+        AWS_ACCESS_KEY_ID={Bucket.KEY}\nAWS_SECRET_ACCESS_KEY={Bucket.SECRET}\n""")
+    Path("authority.yml").write_text(AUTHORITY)
+    host.sh("docker secret create mirror-s3 keys.env")
+    stack = f'VOLUME=shared TARGET={target.url} {DEPLOY} -c "$STACKS/examples/mirror-s3.yml"'
+    host.sh(f"{stack} s3")
+    log = "docker service logs s3_mirror 2>&1"
+    until("an unknown authority is refused", lambda: "UnknownIssuer" in host.poll(log))
+    host.sh(f"docker config create authority ca.pem; {stack} -c authority.yml s3")
+    await_files("the volume is mirrored to S3 with TLS", target, {"new": b"new\n"})
+    assert Bucket.SECRET not in host.sh("docker service inspect s3_mirror")
+
+
+if __name__ == "__main__":
+    with network(1) as (only,):
+        form([only], "manager")
+        deploy(only)
+        try:
+            sftp(only)
+            s3(only)
+        except AssertionError:
+            logs = "for it in $(docker ps -aq -f name=mirror); do docker logs $it; done"
+            print(only.attempt(logs).stderr[-2000:])
+            raise
