@@ -100,6 +100,10 @@ pub trait Dir: Send + Sync + 'static {
     fn sync(&self) -> Result<(), DiskError>;
     /// The free and total space of the directory's filesystem.
     fn space(&self) -> Result<Space, DiskError>;
+    /// The free space that the store leaves to other programs. It counts as full when only this much is left.
+    fn headroom_bytes(&self) -> u64 {
+        0
+    }
     /// Whether the filesystem supports [`Disk::punch`].
     fn can_punch(&self) -> bool {
         true

@@ -89,6 +89,7 @@ struct Machine {
     names_durable: BTreeMap<String, u64>,
     names_pending: Vec<NameChange>,
     capacity: Option<u64>,
+    headroom_bytes: u64,
     operations: u64,
     cut_at: Option<u64>,
     syncs: u64,
@@ -173,6 +174,11 @@ impl MemoryDir {
     /// Limits the sum of all files' lengths, less the holes that `set_len` made, in bytes.
     pub fn set_capacity(&self, bytes: u64) {
         self.lock().capacity = Some(bytes);
+    }
+
+    /// Sets [`Dir::headroom_bytes`] until the next restart.
+    pub fn set_headroom(&self, bytes: u64) {
+        self.lock().headroom_bytes = bytes;
     }
 
     /// Until the next restart, the filesystem does not support hole punching.
@@ -624,6 +630,10 @@ impl Dir for MemoryDir {
 
     fn can_punch(&self) -> bool {
         !self.lock().cannot_punch
+    }
+
+    fn headroom_bytes(&self) -> u64 {
+        self.lock().headroom_bytes
     }
 
     fn space(&self) -> Result<Space, DiskError> {

@@ -192,14 +192,14 @@ impl<R: Runtime> SharedState<R> {
         self.inner.db.is_sparse() && !self.reserve_only()
     }
 
-    /// The space for file data: free space in the data files and on the disk, without the reserve, up to the node's
-    /// capacity.
+    /// The space for file data: free space in the data files and on the disk, without the reserve and the headroom, up
+    /// to the node's capacity.
     #[must_use]
     pub fn room(&self) -> DiskSpace {
         let usage = self.inner.db.data().usage();
-        let disk = self.inner.db.reserve().free_beyond().unwrap_or(0);
+        let in_data = usage.free - usage.holes;
+        let free = self.reserve().usable(in_data).unwrap_or(in_data);
         let capacity = self.inner.capacity.load(Ordering::Acquire);
-        let free = usage.free - usage.holes + disk;
         DiskSpace {
             total: (usage.used + free).min(capacity),
             free: free.min(capacity.saturating_sub(usage.used)),

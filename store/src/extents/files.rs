@@ -496,10 +496,22 @@ impl<D: Dir> DataFiles<D> {
         loop {
             let taken = self.space().take(count);
             match taken {
-                Some(run) => return Ok(run),
+                Some(run) => return self.admit(run),
                 None => self.grow(count)?,
             }
         }
+    }
+
+    /// Keeps a run that was just taken, unless it is a hole that the disk's headroom forbids filling.
+    fn admit(&self, run: BlockRun) -> Result<BlockRun, StoreError> {
+        let is_unbacked = self.space().is_unbacked(run);
+        if let Some(reserve) = self.reserve.get().filter(|_| is_unbacked)
+            && let Err(error) = reserve.admit_data(u64::from(run.count) * BLOCK)
+        {
+            self.space().put_back(run);
+            return Err(StoreError::Disk(error));
+        }
+        Ok(run)
     }
 
     /// Allocates `count` fresh pages in as few runs as possible, and records them as mapped in `changes`.
@@ -530,14 +542,15 @@ impl<D: Dir> DataFiles<D> {
                 None if space.has_spare_pieces() => space.take_some(count),
                 found => found,
             };
+            drop(space);
             if let Some(run) = run {
-                return Ok(run);
+                return self.admit(run);
             }
         }
         match self.take(count) {
             Err(StoreError::Disk(DiskError::Full)) => {
                 let some = self.space().take_some(count);
-                some.ok_or(StoreError::Disk(DiskError::Full))
+                self.admit(some.ok_or(StoreError::Disk(DiskError::Full))?)
             }
             other => other,
         }
@@ -596,9 +609,16 @@ impl<D: Dir> DataFiles<D> {
         let old = if Some(file) == last { old } else { 0 };
         // The rest of the file may be smaller than the request. The caller then retries.
         let count = count.min(file_blocks - old);
-        let step = blocks_of(self.config.step_bytes)
+        let mut step = blocks_of(self.config.step_bytes)
             .max(count)
             .min(file_blocks - old);
+        if let Some(reserve) = self.reserve.get()
+            && reserve.reaches_headroom(u64::from(step) * BLOCK)
+        {
+            step = count;
+            let admitted = reserve.admit_data(u64::from(count) * BLOCK);
+            admitted.map_err(StoreError::Disk)?;
+        }
         let disk = self.file(file).expect("the file was found or made");
         let allocate = |blocks: u32| {
             disk.disk

@@ -2,7 +2,11 @@
 //!
 //! A ballast file occupies the reserve. Callers decide which requests to reject while the disk is full. The database
 //! draws on the ballast when it must grow on a full disk, because after ENOSPC redb cannot even commit deletions.
+//!
+//! The directory's *headroom* is free space that belongs to other programs. The disk counts as full when only that is
+//! left. The database and the log may still grow into it, so deletes work however little of it remains.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use polyfs_schema::limits::{RESERVE_BYTES_MAX, RESERVE_BYTES_MIN, RESERVE_PART};
@@ -39,7 +43,9 @@ impl Default for ReserveConfig {
 }
 
 impl ReserveConfig {
-    fn bytes(&self, total: u64) -> u64 {
+    /// The reserve's size on a disk of `total` bytes.
+    #[must_use]
+    pub fn bytes(&self, total: u64) -> u64 {
         (total / self.part)
             .min(self.bytes_max)
             .max(self.bytes_min)
@@ -74,6 +80,8 @@ pub struct Reserve<D: Dir> {
     ballast: Mutex<D::Disk>,
     bytes: u64,
     step: u64,
+    /// The bytes of headroom that file data has taken since the disk last had space.
+    overdrawn: AtomicU64,
 }
 
 impl<D: Dir> Reserve<D> {
@@ -101,17 +109,45 @@ impl<D: Dir> Reserve<D> {
             ballast: Mutex::new(disk),
             bytes,
             step,
+            overdrawn: AtomicU64::new(0),
         };
         while reserve.refill_step()? {}
         Ok(reserve)
     }
 
-    /// Bytes free on the disk beyond the reserve.
+    /// Bytes free on the disk beyond the reserve and the headroom.
     ///
     /// # Errors
     /// I/O errors.
     pub fn free_beyond(&self) -> Result<u64, DiskError> {
-        Ok(self.dir.space()?.free)
+        self.usable(0)
+    }
+
+    /// The bytes that new data may take; `free_in_data` is the free space inside the data files.
+    ///
+    /// # Errors
+    /// I/O errors.
+    pub fn usable(&self, free_in_data: u64) -> Result<u64, DiskError> {
+        let free = self.dir.space()?.free.saturating_add(free_in_data);
+        Ok(free.saturating_sub(self.dir.headroom_bytes()))
+    }
+
+    /// Whether taking this much more of the disk would reach into the headroom.
+    pub(crate) fn reaches_headroom(&self, bytes: u64) -> bool {
+        self.dir.headroom_bytes() > 0 && self.free_beyond().is_ok_and(|free| free < bytes)
+    }
+
+    /// Permits file data to take this much more of the disk. Of the headroom it gets as much as [`Share::Data`] gets of
+    /// the ballast, for writes that were already accepted. Without this limit a follower would fill its host.
+    pub(crate) fn admit_data(&self, bytes: u64) -> Result<(), DiskError> {
+        if !self.reaches_headroom(bytes) {
+            return Ok(());
+        }
+        let add = |taken: u64| Some(taken + bytes).filter(|sum| *sum <= self.bytes / 4);
+        let added = self
+            .overdrawn
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, add);
+        added.map(drop).map_err(|_| DiskError::Full)
     }
 
     /// How large the reserve is meant to be, in bytes.
@@ -166,6 +202,10 @@ impl<D: Dir> Reserve<D> {
         if step == 0 || self.dir.space()?.free < step {
             return Ok(false);
         }
+        // The first quarter has priority over the headroom: without it, deletes fail once others have filled the disk.
+        if held >= self.bytes / 4 && self.reaches_headroom(step) {
+            return Ok(false);
+        }
         match ballast.allocate(held, step) {
             Ok(()) => Ok(true),
             Err(DiskError::Full) => Ok(false),
@@ -174,7 +214,7 @@ impl<D: Dir> Reserve<D> {
     }
 
     /// How full the disk is; `free_in_data` is the free space inside the data files. The level is `Reserve` if the
-    /// ballast is incomplete or less than a step is free outside it.
+    /// ballast is incomplete or less than a step, or than the headroom, is free outside it.
     ///
     /// # Errors
     /// I/O errors.
@@ -193,7 +233,11 @@ impl<D: Dir> Reserve<D> {
         } else {
             self.bytes / 2
         };
-        let normal = missing <= tolerated && spare >= self.step + missing;
+        let least = self.step.max(self.dir.headroom_bytes());
+        let normal = missing <= tolerated && spare >= least.saturating_add(missing);
+        if normal {
+            self.overdrawn.store(0, Ordering::Release);
+        }
         Ok(if normal {
             SpaceLevel::Normal
         } else {

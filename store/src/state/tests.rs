@@ -4,6 +4,7 @@ mod basics;
 mod corruption;
 mod crash;
 mod defrag;
+mod headroom;
 mod merged;
 mod moved_pages;
 mod threads;
