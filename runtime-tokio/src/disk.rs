@@ -20,6 +20,7 @@ use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode, Space};
 
 use crate::errno::disk_error;
 use crate::filesystem::{Limitations, is_unsupported};
+use crate::headroom::{Headroom, is_own_filesystem};
 use crate::precedence::{self, Precedence};
 
 /// What O_DIRECT asks of offsets, lengths and buffers, in bytes.
@@ -34,6 +35,7 @@ pub(crate) const PUNCH_HOLE: libc::c_int = libc::FALLOC_FL_PUNCH_HOLE | libc::FA
 pub struct TokioDir {
     inner: Arc<Inner>,
     limitations: Limitations,
+    headroom_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -65,6 +67,7 @@ impl TokioDir {
         let path = path.to_owned();
         Ok(Self {
             limitations: Limitations::default(),
+            headroom_bytes: 0,
             inner: Arc::new(Inner {
                 path,
                 handle,
@@ -84,6 +87,16 @@ impl TokioDir {
         // Files may have been replaced: a power cut must not bring the old ones back.
         dir.sync()?;
         Ok(dir)
+    }
+
+    /// Sets [`Dir::headroom_bytes`], which is otherwise 0, from the filesystem's current size.
+    ///
+    /// # Errors
+    /// When that size can't be read.
+    pub fn with_headroom(mut self, headroom: Headroom) -> Result<Self, DiskError> {
+        let is_shared = !is_own_filesystem(&self.inner.path);
+        self.headroom_bytes = headroom.bytes(self.space()?.total, is_shared);
+        Ok(self)
     }
 
     fn path_of(&self, name: &str) -> PathBuf {
@@ -166,6 +179,10 @@ impl Dir for TokioDir {
     fn space(&self) -> Result<Space, DiskError> {
         let space = space_at(&self.inner.path).map_err(|error| self.failed(&error))?;
         Ok(self.limitations.usable(space))
+    }
+
+    fn headroom_bytes(&self) -> u64 {
+        self.headroom_bytes
     }
 
     fn can_punch(&self) -> bool {

@@ -90,7 +90,7 @@ pub fn filesystem_flaws(scratch: &File) -> Vec<FilesystemFlaw> {
     )
 }
 
-fn mount_of(file: &File) -> Option<MountInfo> {
+pub(crate) fn mount_of(file: &File) -> Option<MountInfo> {
     let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
     let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?;
     let table = fs::read("/proc/self/mountinfo").ok()?;

@@ -31,9 +31,12 @@ pub struct Agent {
     /// Mount the existing cluster with these waypoints, and store nothing on this host.
     #[arg(long, value_name = "ADDR", env = "POLYFS_WAYPOINT", value_delimiter = ',', value_parser = values::waypoint_address)]
     pub waypoint: Vec<String>,
-    /// Disk space to offer on this host, such as 500GB [default: the whole disk].
+    /// Disk space to offer on this host, such as 500GB [default: the whole disk, less the headroom].
     #[arg(long, value_name = "SIZE", env = "POLYFS_CAPACITY", value_parser = values::capacity)]
     pub capacity: Option<u64>,
+    /// Free space to leave on this host's disk, such as 20GB, 15% or 0 [default: 10%, at most 5GiB].
+    #[arg(long, value_name = "SIZE|PERCENT", env = "POLYFS_HEADROOM", value_parser = values::headroom)]
+    pub headroom: Option<values::Headroom>,
     /// Serve the web console, /metrics and /healthz at HOST or HOST:PORT [default port: 7780].
     #[arg(long, value_name = "ADDR", env = "POLYFS_HTTP", value_parser = values::http_listen)]
     pub http: Option<String>,

@@ -153,6 +153,10 @@ pub struct Up {
     /// Where to keep data [default: /var/lib/polyfs as root, else ~/.local/share/polyfs].
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
+    /// The free space to leave for other programs, such as 20GB, 15% or 0 [default: 10%, at most 5GiB; 0 if the data
+    /// directory is the mount point of its own disk].
+    #[arg(long, value_name = "SIZE|PERCENT", allow_hyphen_values = true, value_parser = values::headroom)]
+    pub headroom: Option<values::Headroom>,
     /// How many nodes to run, all in this process.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     pub nodes: u16,
@@ -318,9 +322,13 @@ pub struct NodeOptions {
     /// Clear the remembered zone.
     #[arg(long, conflicts_with = "zone")]
     pub no_zone: bool,
-    /// The disk space to use, such as 500GB or 2TiB, at least 256MiB [default: the whole disk].
+    /// The disk space to use, such as 500GB or 2TiB, at least 256MiB [default: the whole disk, less the headroom].
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true, value_parser = values::capacity)]
     pub capacity: Option<u64>,
+    /// The free space to leave for other programs, such as 20GB, 15% or 0 [default: 10%, at most 5GiB; 0 if the data
+    /// directory is the mount point of its own disk].
+    #[arg(long, value_name = "SIZE|PERCENT", allow_hyphen_values = true, value_parser = values::headroom)]
+    pub headroom: Option<values::Headroom>,
     /// Keep the cluster at or below this feature level, so that a downgrade stays possible.
     #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(u16).range(1..))]
     pub max_feature_level: Option<u16>,

@@ -220,9 +220,59 @@ pub fn capacity(text: &str) -> Result<u64, String> {
     Ok(bytes)
 }
 
+/// A value of `--headroom`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Headroom {
+    /// Of the disk's size.
+    Percent(u8),
+    Bytes(u64),
+}
+
+impl std::fmt::Display for Headroom {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Percent(percent) => write!(f, "{percent}%"),
+            Self::Bytes(bytes) => write!(f, "{bytes}"),
+        }
+    }
+}
+
+/// The free space that a node leaves. A size below 1 MB is almost certainly a number without its unit.
+pub fn headroom(text: &str) -> Result<Headroom, String> {
+    if let Some(number) = text.trim().strip_suffix('%') {
+        return match number.trim().parse() {
+            Ok(percent @ 0..=90) => Ok(Headroom::Percent(percent)),
+            _ => Err("write a whole percentage from 0% to 90%, or a size such as 20GB".into()),
+        };
+    }
+    if matches!(&text.trim().to_ascii_lowercase()[..], "none" | "off") {
+        return Ok(Headroom::Bytes(0));
+    }
+    match units::size(text)? {
+        bytes @ (0 | 1_000_000..=CAPACITY_BYTES_MAX) => Ok(Headroom::Bytes(bytes)),
+        _ => Err("write a size such as 20GB, a percentage such as 15%, or 0".into()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn headroom_is_a_size_or_a_percentage() {
+        for (text, value) in [
+            (" 15 %", Headroom::Percent(15)),
+            ("2GiB", Headroom::Bytes(2 << 30)),
+            ("0", Headroom::Bytes(0)),
+            ("None", Headroom::Bytes(0)),
+        ] {
+            assert_eq!(headroom(text), Ok(value));
+            assert_eq!(headroom(&value.to_string()), Ok(value));
+        }
+        for bad in ["", "%", "10", "0.1", "100%", "-5%", "-1G", "2EiB", "lots"] {
+            assert!(headroom(bad).is_err(), "{bad}");
+        }
+    }
 
     #[test]
     fn a_missing_port_gets_the_default() {

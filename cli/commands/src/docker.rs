@@ -27,6 +27,8 @@ fn config(options: Agent, credentials: &CredentialOptions) -> agent::Config {
     config.secret_file = credentials.secret_file.clone();
     config.waypoints = options.waypoint;
     config.node_flags.extend(capacity);
+    let headroom = options.headroom.map(|value| format!("--headroom={value}"));
+    config.node_flags.extend(headroom);
     let http = options.http.map(|address| format!("--http={address}"));
     config.node_flags.extend(http);
     config.mount_flags.extend(timeout);

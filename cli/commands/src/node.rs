@@ -6,7 +6,7 @@ use polyfs_cli_support::output::usage;
 use polyfs_cli_support::signals;
 use polyfs_daemon::node::{self, JoinConfig, JoinError, RunningNode};
 use polyfs_mount::in_process::{Ended, UnmountedWithLoss};
-use polyfs_runtime_tokio::TokioRuntime;
+use polyfs_runtime_tokio::{Headroom, TokioRuntime};
 use polyfs_schema::level::Level;
 
 use crate::http::Http;
@@ -40,6 +40,7 @@ async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
     let mut opened = node::open(
         &runtime,
         &options.data,
+        headroom(options.headroom),
         &options.listen,
         advertise.as_deref(),
     )
@@ -67,6 +68,15 @@ async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
     let result = run_until_stopped(&mut *running, options, &mut end).await;
     running.stop().await;
     result
+}
+
+/// The setting that `--headroom` selects.
+pub(crate) const fn headroom(flag: Option<values::Headroom>) -> Headroom {
+    match flag {
+        None => Headroom::Automatic,
+        Some(values::Headroom::Percent(percent)) => Headroom::Percent(percent),
+        Some(values::Headroom::Bytes(bytes)) => Headroom::Bytes(bytes),
+    }
 }
 
 /// `--advertise`, with the port of `--listen` if it has none.

@@ -341,7 +341,7 @@ fn cluster_text(status: &ClusterStatus) -> String {
     let members: Vec<String> = status.mrg.members.iter().map(ToString::to_string).collect();
     let regions = &status.regions;
     format!(
-        "cluster {}: {}\n{}\n{table}\n\nmaster group: {}\nfeature level: {}\nregions: {} metadata, {} data; {} groups under-replicated, {} unavailable{}",
+        "cluster {}: {}\n{}\n{table}\n\nmaster group: {}\nfeature level: {}\nregions: {} metadata, {} data; {} groups under-replicated, {} unavailable{}{}",
         status.cluster_id,
         word(status.health),
         reasons(&status.reasons()),
@@ -352,7 +352,20 @@ fn cluster_text(status: &ClusterStatus) -> String {
         regions.under_replicated,
         regions.unavailable,
         moves_text(&status.moves),
+        String::from_iter(status.nodes.iter().filter_map(space_warning)),
     )
+}
+
+/// A line for a node that has used 90% of its space, which is earlier than the master reports it as nearly full.
+fn space_warning(line: &NodeLine) -> Option<String> {
+    let free = line.capacity_bytes.saturating_sub(line.used_bytes);
+    (free < line.capacity_bytes / 10).then(|| {
+        format!(
+            "\nwarning: node {} has only {} left for files; free space on its disk, add a node, or change its --headroom or --capacity",
+            line.id,
+            bytes(free)
+        )
+    })
 }
 
 fn level_text(level: &LevelStatus) -> String {

@@ -86,13 +86,13 @@ async fn start_nodes(
     addresses: &Addresses,
     data: &Path,
 ) -> anyhow::Result<Vec<Box<dyn RunningNode>>> {
-    let mut opened = Vec::new();
+    let (mut opened, headroom) = (Vec::new(), crate::node::headroom(options.headroom));
     for number in 0..options.nodes {
         let data = match number {
             0 => data.to_path_buf(),
             _ => data.join(node_directory(number)),
         };
-        opened.push(node::open(runtime, &data, &addresses.node(number)?, None).await?);
+        opened.push(node::open(runtime, &data, headroom, &addresses.node(number)?, None).await?);
     }
     let is_new = !opened.iter().any(|node| node.is_member());
     // Without `--listen` no other machine can be bootstrapping, so the waypoint's start-up delay can be skipped.

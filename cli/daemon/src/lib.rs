@@ -9,4 +9,5 @@ mod credentials;
 pub mod handle;
 pub mod node;
 pub mod offline;
+mod sizing;
 pub mod waypoint;

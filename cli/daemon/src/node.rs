@@ -9,9 +9,9 @@ use anyhow::{Context as _, anyhow, bail};
 use futures::future::LocalBoxFuture;
 use polyfs_net::Runtime as _;
 use polyfs_net::runtime::{Listener as _, Net};
-use polyfs_raft::store::{Store, StoreConfig};
+use polyfs_raft::store::Store;
 use polyfs_raft::{identity, machines};
-use polyfs_runtime_tokio::{Lock, TokioDir, TokioRuntime, lock_data_dir};
+use polyfs_runtime_tokio::{Headroom, Lock, TokioDir, TokioRuntime, lock_data_dir};
 use polyfs_schema::ids::{ClusterId, NodeId};
 use polyfs_schema::level::Level;
 use polyfs_server::bootstrap::{self, Bootstrap};
@@ -20,8 +20,8 @@ pub use polyfs_server::join::{JoinConfig, JoinError};
 use polyfs_server::node::Node;
 use polyfs_store::disk::Dir as _;
 
-use crate::credentials;
 use crate::handle::{self, NodeHandle};
+use crate::{credentials, sizing};
 
 /// The bytes that a new node writes immediately: the log's first files and the reserve.
 const FREE_BYTES_MIN: u64 = 768 << 20;
@@ -70,11 +70,12 @@ pub trait RunningNode {
 pub fn open<'a>(
     runtime: &'a TokioRuntime,
     data: &'a Path,
+    headroom: Headroom,
     listen: &'a str,
     advertise: Option<&'a str>,
 ) -> LocalBoxFuture<'a, anyhow::Result<Box<dyn OpenedNode>>> {
     Box::pin(async move {
-        let opened = Opened::new(runtime, data, listen, advertise).await?;
+        let opened = Opened::new(runtime, data, headroom, listen, advertise).await?;
         Ok(Box::new(opened) as Box<dyn OpenedNode>)
     })
 }
@@ -94,6 +95,7 @@ impl Opened {
     async fn new(
         runtime: &TokioRuntime,
         data: &Path,
+        headroom: Headroom,
         listen: &str,
         advertise: Option<&str>,
     ) -> anyhow::Result<Self> {
@@ -123,10 +125,13 @@ impl Opened {
             }
             None => bound,
         };
+        let context = || format!("the data directory {}", data.display());
         let dir = TokioDir::open_data_dir(data)
-            .with_context(|| format!("the data directory {}", data.display()))?;
+            .and_then(|dir| dir.with_headroom(headroom))
+            .with_context(context)?;
+        let config = sizing::store_config(&dir).with_context(context)?;
         let dir = Arc::new(dir);
-        let store = Store::open(runtime, Arc::clone(&dir), StoreConfig::default())
+        let store = Store::open(runtime, Arc::clone(&dir), config)
             .await
             .with_context(|| describe(data))?;
         credentials::persist_mode(|marker| data.join(marker))?;

@@ -170,6 +170,7 @@ const TABLE: &[&Line] = &[
     &bad_input::MOUNTPOINT,
     &bad_input::DATA,
     &bad_input::FULL,
+    &space::HEADROOM,
     &bad_usage::FLAGS,
     &bad_usage::MOUNTS,
     &bad_usage::LOSSES,

@@ -1,4 +1,4 @@
-//! The line about a cluster whose disks run full: first one of four, then all.
+//! Acceptance tests for full disks: one of four and then all, and a disk that a node shares with its host.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -32,6 +32,27 @@ pub(super) const FULL: Line = Line {
     limit: Duration::from_secs(900),
     run: full,
 };
+
+pub(super) const HEADROOM: Line = Line {
+    id: "headroom",
+    title: "a node leaves headroom on a shared disk: status warns, df agrees with ENOSPC, and deletes work inside it",
+    needs: Needs::Mount,
+    packages: &["fuse3", "iproute2"],
+    limit: Duration::from_secs(600),
+    run: headroom,
+};
+
+fn headroom(context: &Context) -> Result<Figure> {
+    std::fs::write(
+        context.scratch.join("headroom.sh"),
+        include_str!("scripts/headroom.sh"),
+    )?;
+    let script = r#"unshare --mount --net bash headroom.sh "$1""#;
+    let limit = Duration::from_secs(540);
+    let output = context.bash("headroom", script, &[&context.binary], limit)?;
+    let more = "of 1000 left free at ENOSPC, with a headroom of 100";
+    Ok(Figure::count(output.trim().parse()?, "MiB", more))
+}
 
 /// Bytes that a filesystem has left.
 fn free(path: &Path) -> Result<u64> {
