@@ -89,14 +89,22 @@ impl TokioDir {
         Ok(dir)
     }
 
-    /// Sets [`Dir::headroom_bytes`], which is otherwise 0, from the filesystem's current size.
+    /// Sets [`Dir::headroom_bytes`], which is otherwise 0, from the filesystem's current size. The margin that
+    /// [`Dir::space`] hides on a copy-on-write filesystem counts towards it.
     ///
     /// # Errors
     /// When that size can't be read.
     pub fn with_headroom(mut self, headroom: Headroom) -> Result<Self, DiskError> {
         let is_shared = !is_own_filesystem(&self.inner.path);
-        self.headroom_bytes = headroom.bytes(self.space()?.total, is_shared);
+        let total = self.space()?.total;
+        let margin = self.limitations.margin_bytes(total);
+        self.headroom_bytes = headroom.bytes(total, is_shared).saturating_sub(margin);
         Ok(self)
+    }
+
+    /// Lowers [`Dir::headroom_bytes`] to at most `bytes`.
+    pub fn limit_headroom(&mut self, bytes: u64) {
+        self.headroom_bytes = self.headroom_bytes.min(bytes);
     }
 
     fn path_of(&self, name: &str) -> PathBuf {

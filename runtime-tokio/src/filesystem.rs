@@ -20,7 +20,7 @@ const COPY_ON_WRITE: [(i128, &str); 3] = [
     (0x3434, "NILFS"),
 ];
 /// Where no space can be reserved, the disk counts as full with this much left, or an eighth of it if that is less.
-const HEADROOM_BYTES_MAX: u64 = 1 << 30;
+const MARGIN_BYTES_MAX: u64 = 1 << 30;
 /// The free space assumed on a filesystem that reports no size.
 const UNKNOWN_SIZE_BYTES: u64 = 16 << 30;
 
@@ -66,12 +66,18 @@ impl Limitations {
     pub(crate) fn usable(&self, mut space: Space) -> Space {
         if space.total == 0 {
             (space.free, space.total) = (UNKNOWN_SIZE_BYTES, UNKNOWN_SIZE_BYTES);
-        } else if self.copy_on_write {
-            space.free = space
-                .free
-                .saturating_sub(HEADROOM_BYTES_MAX.min(space.total / 8));
+        } else {
+            space.free = space.free.saturating_sub(self.margin_bytes(space.total));
         }
         space
+    }
+
+    /// The free space that [`Self::usable`] hides on a filesystem of this size.
+    pub(crate) fn margin_bytes(&self, total_bytes: u64) -> u64 {
+        match self.copy_on_write {
+            true => MARGIN_BYTES_MAX.min(total_bytes / 8),
+            false => 0,
+        }
     }
 }
 
@@ -178,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copy_on_write_keeps_headroom_and_an_unknown_size_is_not_full() {
+    fn copy_on_write_keeps_a_margin_and_an_unknown_size_is_not_full() {
         let usable_mib = |copy_on_write, free: u64, total: u64| {
             let limitations = Limitations {
                 copy_on_write,

@@ -23,9 +23,6 @@ use polyfs_store::disk::Dir as _;
 use crate::handle::{self, NodeHandle};
 use crate::{credentials, sizing};
 
-/// The bytes that a new node writes immediately: the log's first files and the reserve.
-const FREE_BYTES_MIN: u64 = 768 << 20;
-
 type TokioListener = <<TokioRuntime as polyfs_net::Runtime>::Net as Net>::Listener;
 
 /// A node that has opened its data directory and listens, but has not contacted its cluster.
@@ -126,10 +123,8 @@ impl Opened {
             None => bound,
         };
         let context = || format!("the data directory {}", data.display());
-        let dir = TokioDir::open_data_dir(data)
-            .and_then(|dir| dir.with_headroom(headroom))
-            .with_context(context)?;
-        let config = sizing::store_config(&dir).with_context(context)?;
+        let dir = sizing::open_data_dir(data, headroom).with_context(context)?;
+        let config = sizing::store_config(dir.space().with_context(context)?.total);
         let dir = Arc::new(dir);
         let store = Store::open(runtime, Arc::clone(&dir), config)
             .await
@@ -265,11 +260,11 @@ impl Running {
 fn describe(data: &Path) -> String {
     let free = TokioDir::open(data).and_then(|dir| dir.space());
     match free {
-        Ok(space) if space.free < FREE_BYTES_MIN => format!(
+        Ok(space) if space.free < sizing::new_node_bytes(space.total) => format!(
             "the data in {}, on a disk with {} MiB free (a new node needs {} MiB)",
             data.display(),
             space.free >> 20,
-            FREE_BYTES_MIN >> 20
+            sizing::new_node_bytes(space.total) >> 20
         ),
         _ => format!("the data in {}", data.display()),
     }

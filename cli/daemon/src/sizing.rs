@@ -1,34 +1,93 @@
-//! Fits a node's log and reserve to its disk, and checks that a new node has space for them.
+//! Fits a node's log, reserve and headroom to its disk, and checks that a new node has space for them.
+
+use std::fs::OpenOptions;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
 
 use anyhow::ensure;
 use polyfs_raft::store::{STATE_FILE, StoreConfig};
-use polyfs_runtime_tokio::TokioDir;
+use polyfs_runtime_tokio::{Headroom, TokioDir};
 use polyfs_store::disk::Dir as _;
 
 /// A disk below this size gets log segments of half the size, and a reserve in proportion to it.
 const SMALL_DISK_BYTES: u64 = 40 << 30;
 /// The first step by which data files grow, and as much again for the database.
 const WORKING_BYTES: u64 = 128 << 20;
+/// The file that holds the largest automatic headroom that the node has had, in decimal bytes.
+const HEADROOM_FILE: &str = ".headroom";
 
-/// The sizes for the store in `dir`. An existing log keeps its segments.
-pub(crate) fn store_config(dir: &TokioDir) -> anyhow::Result<StoreConfig> {
-    let (space, headroom) = (dir.space()?, dir.headroom_bytes());
+/// The sizes for a store on a disk of `total_bytes`. An existing log keeps its segments.
+pub(crate) fn store_config(total_bytes: u64) -> StoreConfig {
     let mut config = StoreConfig::default();
     config.state.reserve.part = SMALL_DISK_BYTES / config.state.reserve.bytes_max;
-    if space.total < SMALL_DISK_BYTES {
+    if total_bytes < SMALL_DISK_BYTES {
         config.log.segment_bytes /= 2;
     }
-    // A new node that is full from the start could not even create the root directory.
-    if headroom > 0 && !dir.list()?.iter().any(|name| name == STATE_FILE) {
-        let log = config.log.segment_bytes * config.log.segments_initial as u64;
-        let needed = log + config.state.reserve.bytes(space.total) + WORKING_BYTES;
+    config
+}
+
+/// The free space that a new node needs on a disk of `total_bytes`, without the headroom.
+pub(crate) fn new_node_bytes(total_bytes: u64) -> u64 {
+    let config = store_config(total_bytes);
+    let log = config.log.segment_bytes * config.log.segments_initial as u64;
+    log + config.state.reserve.bytes(total_bytes) + WORKING_BYTES
+}
+
+/// Opens the locked data directory `data` with its headroom.
+pub(crate) fn open_data_dir(data: &Path, headroom: Headroom) -> anyhow::Result<TokioDir> {
+    let mut dir = TokioDir::open_data_dir(data)?.with_headroom(headroom)?;
+    let (space, wanted) = (dir.space()?, dir.headroom_bytes());
+    if wanted == 0 {
+        return Ok(dir);
+    }
+    let is_new = !dir.list()?.iter().any(|name| name == STATE_FILE);
+    let needed = if is_new {
+        new_node_bytes(space.total)
+    } else {
+        0
+    };
+    let spare = space.free.saturating_sub(needed);
+    if headroom == Headroom::Automatic {
+        dir.limit_headroom(automatic_headroom(data, wanted, spare));
+    } else {
+        // A new node that is full from the start could not even create the root directory.
         ensure!(
-            space.free.saturating_sub(headroom) >= needed,
+            !is_new || spare >= wanted,
             "its disk has {} MiB free, but a new node needs {} MiB and leaves {} MiB for other programs; free some space, or lower --headroom (POLYFS_HEADROOM in Docker)",
             space.free >> 20,
             needed >> 20,
-            headroom >> 20
+            wanted >> 20
         );
     }
-    Ok(config)
+    Ok(dir)
+}
+
+/// A default must not make a node full, as it would at an upgrade on a crowded disk. So the headroom starts at half of the
+/// spare space at most. Later starts only raise it: otherwise each would give away half of what is left.
+fn automatic_headroom(data: &Path, wanted_bytes: u64, spare_bytes: u64) -> u64 {
+    let path = data.join(HEADROOM_FILE);
+    let text = std::fs::read_to_string(&path).unwrap_or_default();
+    let earlier = text.trim().parse().unwrap_or(0);
+    let bytes = wanted_bytes.min(u64::max(earlier, spare_bytes / 2));
+    if bytes > earlier {
+        let mut options = OpenOptions::new();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        let saved = options.open(&path).and_then(|mut file| {
+            file.write_all(format!("{bytes}\n").as_bytes())?;
+            file.sync_all()
+        });
+        if let Err(error) = saved {
+            tracing::warn!(path = %path.display(), %error, "cannot save the headroom");
+        }
+    }
+    if bytes < wanted_bytes {
+        tracing::warn!(
+            "the disk of {} is nearly full, so this node leaves only {} MiB for other programs instead of {} MiB; free some space and restart it, or set --headroom (POLYFS_HEADROOM in Docker)",
+            data.display(),
+            bytes >> 20,
+            wanted_bytes >> 20
+        );
+    }
+    bytes
 }

@@ -70,7 +70,7 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
             &format!("polyfs node drain {node} --wait"),
         )),
         HealthReason::DiskFull { .. } => error((
-            "Delete files or snapshots, add a node, raise --capacity or lower --headroom.",
+            "Delete files or snapshots, free space on that disk, add a node, raise --capacity or lower --headroom.",
             ADD_NODE.1,
         )),
         HealthReason::NoSpaceForReplicas { .. } | HealthReason::NoSpaceForShards { .. } => warning((

@@ -348,7 +348,8 @@ def managers(hosts: list[Host]) -> None:
     third.kill("polyfs", "node", how=signal.SIGSTOP)
     until("a node is down", lambda: old.status()["health"] == "degraded")
     new.sh(
-        "docker service update -d --update-parallelism 0 --env-add POLYFS_CAPACITY=9GB polyfs_agent"
+        "docker service update -d --update-parallelism 0 --env-add POLYFS_CAPACITY=9GB"
+        " --env-add POLYFS_HEADROOM=1% polyfs_agent"
     )
     log = "docker logs $(docker ps -q -f name=agent) 2>&1"
     until("an update waits for it", lambda: "is down; start or remove" in old.poll(log))
@@ -357,6 +358,7 @@ def managers(hosts: list[Host]) -> None:
     until(
         "the update continues", lambda: old.processes("node", "--capacity=9000000000")
     )
+    assert old.processes("node", "--headroom=1%")
 
 
 if __name__ == "__main__":

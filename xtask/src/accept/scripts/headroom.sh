@@ -27,6 +27,7 @@ stop() {
 free_mib() { df -B1M --output=avail "$1" | tail -1 | tr -d ' '; }
 store() { dd if=block of="m/$1" bs=1M conv=fsync status=none 2>said; }
 is_full() { [ "$(free_mib m)" = 0 ]; }
+has_space() { [ "$(free_mib m)" -ge 100 ]; }
 warns() { "$polyfs" status >report && grep -q 'warning: node n1 has only' report; }
 
 ip link set lo up
@@ -45,13 +46,15 @@ if warns; then exit 1; fi
 count=0
 while [ $((count * 4)) -lt $((offered * 92 / 100)) ]; do store $((++count)); done
 soon warns
-while store $((count + 1)); do count=$((count + 1)); done
+rm m/{2..30}
+soon has_space
+if dd if=/dev/zero of=m/big bs=1M count=2000 conv=fsync status=none 2>said; then exit 1; fi
 grep -q 'No space' said
-[ $((count * 4)) -le $((offered + 70)) ]
+[ $(((count - 29) * 4 + $(stat -c %s m/big) / 1048576)) -le $((offered + 140)) ]
 soon is_full
 left=$(free_mib disk)
-[ "$left" -ge 30 ]
-rm m/{2..30}
+[ "$left" -ge 50 ]
+rm m/big
 soon store 2
 stop
 
@@ -67,4 +70,20 @@ soon store new
 cmp block m/1
 "$polyfs" fsck >/dev/null
 stop
+
+# An upgrade on a crowded disk gets a smaller headroom instead of a full node. A restart does not lower it again.
+rm disk/data/.headroom
+start --headroom 0
+stop
+fallocate -l $(($(free_mib disk) - 90))M disk/other
+start
+store upgraded
+grep -q 'leaves only 4[0-9] MiB' up.log
+stop
+lowered=$(cat disk/data/.headroom)
+fallocate -l 40M disk/more
+start
+cmp block m/upgraded
+stop
+[ "$(cat disk/data/.headroom)" -ge "$lowered" ]
 echo "$left"
