@@ -206,6 +206,16 @@ impl<R: Runtime> SharedState<R> {
         }
     }
 
+    /// The most file data that the node could hold. Inside the headroom that is less than it holds now.
+    #[must_use]
+    pub fn data_limit_bytes(&self) -> u64 {
+        let (usage, reserve) = (self.inner.db.data().usage(), self.reserve());
+        let usable = reserve.usable(usage.used + usage.free - usage.holes);
+        let limit = usable.and_then(|bytes| Ok(bytes.saturating_sub(reserve.missing_bytes()?)));
+        let capacity = self.inner.capacity.load(Ordering::Acquire);
+        limit.unwrap_or(0).min(capacity)
+    }
+
     /// The bytes of overwritten or deleted file data that only the log or a reader still pins.
     #[must_use]
     pub fn kept_by_log(&self) -> u64 {
@@ -219,7 +229,7 @@ impl<R: Runtime> SharedState<R> {
     /// I/O errors.
     pub async fn look_at_space(&self) -> Result<(), StoreError> {
         let mut level = self.inner.db.space_level()?;
-        let was_full = self.reserve_only();
+        let was_full = self.inner.reserve_only.load(Ordering::Acquire);
         if level == SpaceLevel::Reserve {
             // Set before the refill, which may wait for a checkpoint: writes accepted meanwhile would have to fit the
             // reserve.
@@ -247,7 +257,8 @@ impl<R: Runtime> SharedState<R> {
     /// Whether the disk is full except for the reserve. Only requests that free space are accepted then (P10).
     #[must_use]
     pub fn reserve_only(&self) -> bool {
-        self.inner.reserve_only.load(Ordering::Acquire)
+        // A fast writer could use up the allowance of the headroom before the next `look_at_space`.
+        self.inner.reserve_only.load(Ordering::Acquire) || self.reserve().is_overdrawn()
     }
 
     /// As [`Self::reserve_only`], but false while the reserve is only being refilled from free space in the data files.

@@ -77,6 +77,13 @@ impl Dir for SimDir {
         }
     }
 
+    fn headroom_bytes(&self) -> u64 {
+        match &self.0 {
+            Backend::Drive(dir) => dir.headroom_bytes(),
+            Backend::Memory(dir) => dir.headroom_bytes(),
+        }
+    }
+
     fn can_punch(&self) -> bool {
         match &self.0 {
             Backend::Drive(dir) => dir.can_punch(),

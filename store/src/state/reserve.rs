@@ -137,17 +137,37 @@ impl<D: Dir> Reserve<D> {
         self.dir.headroom_bytes() > 0 && self.free_beyond().is_ok_and(|free| free < bytes)
     }
 
-    /// Permits file data to take this much more of the disk. Of the headroom it gets as much as [`Share::Data`] gets of
-    /// the ballast, for writes that were already accepted. Without this limit a follower would fill its host.
+    /// Permits file data to take this much more of the disk. Writes that were already accepted may borrow a quarter of
+    /// the remaining headroom, and at least what [`Share::Data`] gets of the ballast. Without this limit a follower
+    /// would fill its host.
     pub(crate) fn admit_data(&self, bytes: u64) -> Result<(), DiskError> {
         if !self.reaches_headroom(bytes) {
             return Ok(());
         }
-        let add = |taken: u64| Some(taken + bytes).filter(|sum| *sum <= self.bytes / 4);
+        let (free, headroom) = (self.dir.space()?.free, self.dir.headroom_bytes());
+        let add = |taken: u64| {
+            let allowance = headroom.min(free.saturating_add(taken)).max(self.bytes) / 4;
+            Some(taken + bytes).filter(|sum| *sum <= allowance)
+        };
         let added = self
             .overdrawn
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, add);
         added.map(drop).map_err(|_| DiskError::Full)
+    }
+
+    /// Whether file data has borrowed from the headroom since [`Self::space_level`] last found free space.
+    #[must_use]
+    pub fn is_overdrawn(&self) -> bool {
+        self.overdrawn.load(Ordering::Acquire) > 0
+    }
+
+    /// The bytes that the ballast lacks.
+    ///
+    /// # Errors
+    /// I/O errors.
+    pub fn missing_bytes(&self) -> Result<u64, DiskError> {
+        let ballast = self.ballast.lock().expect("nothing panics under this lock");
+        Ok(self.bytes.saturating_sub(ballast.len()?))
     }
 
     /// How large the reserve is meant to be, in bytes.
@@ -167,8 +187,7 @@ impl<D: Dir> Reserve<D> {
     /// # Errors
     /// I/O errors.
     pub fn is_whole(&self) -> Result<bool, DiskError> {
-        let ballast = self.ballast.lock().expect("nothing panics under this lock");
-        Ok(ballast.len()? >= self.bytes)
+        Ok(self.missing_bytes()? == 0)
     }
 
     /// Gives a step of the ballast back to the disk; false when there is none left.
@@ -214,27 +233,20 @@ impl<D: Dir> Reserve<D> {
     }
 
     /// How full the disk is; `free_in_data` is the free space inside the data files. The level is `Reserve` if the
-    /// ballast is incomplete or less than a step, or than the headroom, is free outside it.
+    /// ballast is incomplete or less than a step is free outside it and the headroom.
     ///
     /// # Errors
     /// I/O errors.
     pub fn space_level(&self, free_in_data: u64) -> Result<SpaceLevel, DiskError> {
-        let held = self
-            .ballast
-            .lock()
-            .expect("nothing panics under this lock")
-            .len()?;
-        let spare = self.dir.space()?.free.saturating_add(free_in_data);
+        let (missing, spare) = (self.missing_bytes()?, self.usable(free_in_data)?);
         // Without hole punching, what data files took from the ballast never returns. Their free space then stands in for up
         // to half of it; otherwise a disk that was full once would refuse writes for ever.
-        let missing = self.bytes.saturating_sub(held);
         let tolerated = if self.can_reclaim() {
             0
         } else {
             self.bytes / 2
         };
-        let least = self.step.max(self.dir.headroom_bytes());
-        let normal = missing <= tolerated && spare >= least.saturating_add(missing);
+        let normal = missing <= tolerated && spare >= self.step + missing;
         if normal {
             self.overdrawn.store(0, Ordering::Release);
         }

@@ -8,12 +8,15 @@ use std::time::Duration;
 
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_schema::planted;
+use polyfs_store::disk::Dir as _;
 use polyfs_store::wal::{Found, NewSegment, Pressure};
 
 use super::{DISK_FULL_PAUSE, Inner};
 
 /// The retry interval after a failed read. Batches wait for each attempt.
 const CARRY_PAUSE: Duration = Duration::from_secs(1);
+/// A log works with this many segments, so only these may come out of the disk's headroom.
+const SEGMENTS_NEEDED: usize = 4;
 
 impl<R: Runtime> Inner<R> {
     /// Copies the oldest segment's live records to the end of the log, so that the segment can be reused (P10).
@@ -76,6 +79,11 @@ impl<R: Runtime> Inner<R> {
     /// by itself on a full disk, because a full log has no batches to trigger it.
     async fn grow(self: Arc<Self>, segment: NewSegment) {
         while !self.stopped.load(Ordering::Acquire) {
+            if self.is_inside_headroom() {
+                self.log_state.lock().index.stop_growing();
+                self.wait_until_short().await;
+                continue;
+            }
             let lane = Arc::clone(&self);
             // Not on the checkpoint lane: the log may have no other segment left.
             let grown = self.runtime.blocking(Lane::Read, move || {
@@ -91,6 +99,15 @@ impl<R: Runtime> Inner<R> {
             self.wait_until_short().await;
         }
         self.growing.store(false, Ordering::Release);
+    }
+
+    /// Whether another segment would come out of the disk's headroom. The log never shrinks, and a follower that cannot
+    /// apply its entries would grow it to its limit.
+    fn is_inside_headroom(&self) -> bool {
+        let headroom = self.dir.headroom_bytes();
+        headroom > 0
+            && self.log_state.lock().index.segments() >= SEGMENTS_NEEDED
+            && self.dir.space().is_ok_and(|space| space.free < headroom)
     }
 
     /// Waits until the log is short of space again. Until then, any freed disk space is left to other users.

@@ -68,26 +68,29 @@ fn the_disk_is_full_at_the_headroom_and_accepted_writes_take_little_of_it() {
     let db = open(&dir);
     assert_eq!(db.reserve().usable(0), Ok(free(&dir) - 8 * MIB));
     let chunks = write_until_refused(&db);
-    assert!((8 * MIB - RESERVE / 4..8 * MIB).contains(&free(&dir)));
+    assert!((6 * MIB..7 * MIB).contains(&free(&dir)));
+    assert!(db.reserve().is_overdrawn());
     assert_eq!(db.space_level(), Ok(SpaceLevel::Reserve));
     assert_eq!(db.reserve().usable(0), Ok(0));
     assert_eq!(db.reserve().is_whole(), Ok(true));
     delete(&db, chunks);
     assert_eq!(db.space_level(), Ok(SpaceLevel::Normal));
+    assert!(!db.reserve().is_overdrawn());
     write(&db, 0).unwrap();
 }
 
 #[test]
-fn filling_holes_does_not_take_the_headroom() {
+fn filling_holes_takes_only_a_quarter_of_the_headroom() {
     let dir = disk(0);
     let db = open(&dir);
     (0..100).try_for_each(|chunk| write(&db, chunk)).unwrap();
     delete(&db, 100);
     db.data().punch_free(u64::MAX).unwrap();
     assert!(db.data().usage().holes > 5 * MIB);
-    dir.set_headroom(free(&dir));
+    let headroom = free(&dir);
+    dir.set_headroom(headroom);
     let written = u64::from(write_until_refused(&db)) * 60_000;
-    assert!((1..MIB).contains(&written), "{written}");
+    assert!((1..headroom / 4 + MIB / 4).contains(&written), "{written}");
 }
 
 #[test]
