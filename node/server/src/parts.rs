@@ -222,7 +222,8 @@ impl<R: Runtime> Parts<R> {
         self.master.spawn_tasks();
         master_client.set_local(Arc::<Master<R>>::downgrade(&self.master));
         context.spawn(Arc::clone(&self.heartbeats).run());
-        runtime.spawn(Checkpointer::new(context).run(LogCompactor::new(context, groups, marks)));
+        let compactor = LogCompactor::new(context, groups, marks, &self.full_nodes);
+        runtime.spawn(Checkpointer::new(context).run(compactor));
         let disk_monitor = DiskMonitor::new(context, groups);
         context.spawn(Arc::clone(&disk_monitor).watch_stalls());
         context.spawn(disk_monitor.announce_full());

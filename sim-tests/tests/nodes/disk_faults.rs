@@ -623,6 +623,25 @@ fn a_leader_refuses_writes_for_which_no_quorum_has_space() {
     });
 }
 
+/// A voter that is only busy or restarting must not turn another's full disk into ENOSPC.
+#[test]
+fn writes_wait_for_a_slow_voter_that_has_space() {
+    once(async || {
+        let world = World::new(53).await;
+        world.put(0, 0, Bytes::new()).await;
+        let leader = world.leader().expect("somebody leads");
+        let (full, slow) = (1 + leader % NODES, 1 + (leader + 1) % NODES);
+        world.nodes[&full].offer_at_most(0);
+        time::sleep(Duration::from_secs(3)).await;
+        world.fabric.freeze(&name(slow));
+        for (seconds, refusal) in [(4, Refusal::Busy), (15, Refusal::ReserveOnly)] {
+            time::sleep(Duration::from_secs(seconds)).await;
+            let answer = ask(&world.nodes[&leader], content(GROWS)).await;
+            assert_eq!(answer, Reply::Answer(Answer::Refused(refusal)));
+        }
+    });
+}
+
 /// The followers have free space and are a quorum, so no client gets ENOSPC.
 #[test]
 fn a_leader_with_a_full_disk_transfers_leadership() {

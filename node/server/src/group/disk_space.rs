@@ -3,6 +3,8 @@
 //! Counts the voters with free space, and transfers leadership to one of them. [`polyfs_raft::full`] defines which
 //! requests need space.
 
+use core::time::Duration;
+
 use openraft_rt::Instant as _;
 use openraft_rt::watch::WatchReceiver as _;
 use polyfs_collections::SortedMap;
@@ -17,7 +19,10 @@ use polyfs_schema::request::{DataOp, Refusal, Request, RequestBody};
 use super::Driver;
 
 /// A voter that has not responded for this long does not count as having space.
-const RESPONSE_TIMEOUT: core::time::Duration = core::time::Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Until a voter with space has been unresponsive for this long, writes wait for it instead of failing with ENOSPC. It
+/// may only be busy or restarting. This is half of a mount's default timeout.
+const SLOW_VOTER_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl<R: Runtime> Driver<R> {
     /// P10: refuses a request if the leader's disk or log is full, or the disks of too many voters are.
@@ -30,13 +35,19 @@ impl<R: Runtime> Driver<R> {
         let (state, now) = (self.replica.state(), self.runtime.now().mono);
         let full = state.reserve_only();
         if full || !self.full_nodes.all(now).is_empty() {
-            let with_space = self.voters_with_space();
-            if 2 * with_space.len() <= state.voters().len() {
-                return Some(match now.since(self.led_since) < RESPONSE_TIMEOUT {
-                    // Not all voters have responded to this leader yet.
-                    true => Refusal::Busy,
-                    false => Refusal::ReserveOnly,
-                });
+            let (with_space, half) = (
+                self.voters_with_space(RESPONSE_TIMEOUT),
+                state.voters().len() / 2,
+            );
+            if with_space.len() <= half {
+                // Not all voters may have responded to a new leader yet.
+                let is_new = now.since(self.led_since) < RESPONSE_TIMEOUT;
+                return Some(
+                    match is_new || self.voters_with_space(SLOW_VOTER_TIMEOUT).len() > half {
+                        true => Refusal::Busy,
+                        false => Refusal::ReserveOnly,
+                    },
+                );
             }
             if full {
                 return Some(self.transfer_leadership(&with_space));
@@ -62,18 +73,18 @@ impl<R: Runtime> Driver<R> {
         }) == Ok(true)
     }
 
-    /// The responsive voters with free space, each with its matched index.
+    /// The voters with free space that have responded within `timeout`, each with its matched index.
     ///
     /// Without a quorum of them, payloads would wait for space, and so would the later entries that free it. One full
     /// disk of three stops nothing, since the others form a quorum.
-    fn voters_with_space(&self) -> SortedMap<ReplicaId, u64> {
+    fn voters_with_space(&self, timeout: Duration) -> SortedMap<ReplicaId, u64> {
         let full = self.full_nodes.all(self.runtime.now().mono);
         let (group, own) = (self.replica.group(), self.replica.id());
         let metrics = self.replica.metrics();
         let metrics = metrics.borrow_watched();
         let is_responsive = |voter: ReplicaId| {
             let acked = metrics.heartbeat.as_ref()?.get(&voter.0)?.as_ref()?;
-            Some(acked.elapsed() < RESPONSE_TIMEOUT)
+            Some(acked.elapsed() < timeout)
         };
         let matched = |voter: ReplicaId| {
             let matched = metrics.replication.as_ref()?.get(&voter.0)?.as_ref()?;
@@ -110,7 +121,8 @@ impl<R: Runtime> Driver<R> {
         let target = to.iter().max_by_key(|(_, matched)| **matched);
         let target = target.filter(|(_, matched)| **matched + CATCH_UP_ENTRIES >= last);
         let Some(target) = target.map(|(target, _)| target.0) else {
-            return Refusal::ReserveOnly;
+            // They catch up, since this leader accepts no more writes.
+            return Refusal::Busy;
         };
         self.runtime.spawn(async move {
             drop(raft.trigger().transfer_leader(target).await);

@@ -11,9 +11,10 @@ use openraft_rt::Instant as _;
 use openraft_rt::watch::WatchReceiver as _;
 use polyfs_net::replica::LogId;
 use polyfs_net::runtime::Runtime;
+use polyfs_raft::full::FullNodes;
 use polyfs_raft::types::TypeConfig;
 use polyfs_replication::forwarding::LOG_RETENTION;
-use polyfs_schema::ids::GroupId;
+use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::limits::{FOLLOWER_KEEPS_LOG, RAFT_ELECTION_MIN};
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
@@ -43,22 +44,29 @@ struct Span {
     slowest: Option<u64>,
     /// The same for the members that have responded recently.
     slowest_responsive: Option<u64>,
+    /// The same for those of them whose disks are not full.
+    slowest_with_space: Option<u64>,
 }
 
 impl Span {
-    fn of<R: Runtime>(metrics: &RaftMetrics<TypeConfig<R>>) -> Self {
+    fn of<R: Runtime>(
+        metrics: &RaftMetrics<TypeConfig<R>>,
+        is_full: &dyn Fn(ReplicaId) -> bool,
+    ) -> Self {
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index());
         let is_responsive = |member: &u64| {
             let acked = metrics.heartbeat.as_ref()?.get(member)?.as_ref()?;
             Some(acked.elapsed() < RESPONSE_TIMEOUT)
         };
         let members = || metrics.replication.iter().flat_map(BTreeMap::iter);
-        let alive = members().filter(|(member, _)| is_responsive(member) == Some(true));
+        let alive = || members().filter(|(member, _)| is_responsive(member) == Some(true));
+        let with_space = alive().filter(|(member, _)| !is_full(ReplicaId(**member)));
         Self {
             applied: index(metrics.last_applied),
             purged: index(metrics.purged),
             slowest: members().map(|(_, matched)| index(*matched)).min(),
-            slowest_responsive: alive.map(|(_, matched)| index(*matched)).min(),
+            slowest_responsive: alive().map(|(_, matched)| index(*matched)).min(),
+            slowest_with_space: with_space.map(|(_, matched)| index(*matched)).min(),
         }
     }
 
@@ -69,6 +77,13 @@ impl Span {
         let all_have = self.slowest.unwrap_or(u64::MAX).min(self.applied);
         let old = self.is_long().then(|| self.applied - LOG_ENTRIES_KEPT);
         old.unwrap_or(0).max(wanted.min(all_have))
+    }
+
+    /// The index up to which the log is purged to protect the leader's own free space.
+    fn needed_by_no_healthy_member(&self) -> u64 {
+        self.slowest_with_space
+            .unwrap_or(u64::MAX)
+            .min(self.applied)
     }
 
     /// Whether the log is too long, and no responsive member lags by more than the entries that a purge keeps.
@@ -105,6 +120,7 @@ pub(crate) struct LogCompactor<R: Runtime> {
     context: Arc<Context<R>>,
     groups: Arc<Groups<R>>,
     marks: Arc<ReplicaMarks<R>>,
+    full_nodes: Arc<FullNodes>,
     history: AppliedHistory,
 }
 
@@ -113,11 +129,13 @@ impl<R: Runtime> LogCompactor<R> {
         context: &Arc<Context<R>>,
         groups: &Arc<Groups<R>>,
         marks: &Arc<ReplicaMarks<R>>,
+        full_nodes: &Arc<FullNodes>,
     ) -> Self {
         Self {
             context: Arc::clone(context),
             groups: Arc::clone(groups),
             marks: Arc::clone(marks),
+            full_nodes: Arc::clone(full_nodes),
             history: AppliedHistory::default(),
         }
     }
@@ -141,9 +159,14 @@ impl<R: Runtime> LogCompactor<R> {
         };
         // Creating a segment costs as much I/O as writing one, and every start reads it.
         let in_the_way = self.context.log().in_the_way();
+        let full_nodes = self.full_nodes.all(now);
         for group in self.groups.all() {
             let (id, replica) = (group.replica().group(), group.replica());
-            let span = Span::of(&replica.metrics().borrow_watched());
+            let is_full = |member| {
+                let node = || self.context.links().node_of(id, member);
+                !full_nodes.is_empty() && node().is_some_and(|node| full_nodes.contains(&node))
+            };
+            let span = Span::of(&replica.metrics().borrow_watched(), &is_full);
             reached.insert(id, span.applied);
             let spare = span.spare(match kept > KEPT_BYTES_MAX {
                 true => span.applied,
@@ -152,6 +175,10 @@ impl<R: Runtime> LogCompactor<R> {
             let spare = match span.slowest {
                 _ if tight => span.applied,
                 None if can_keep => spare.min(self.history.settled(now, keep, id)),
+                // Otherwise one full or dead member would fill the leader's disk too, and the quorum would lack space.
+                Some(_) if !can_keep && kept > KEPT_BYTES_MAX => {
+                    spare.max(span.needed_by_no_healthy_member())
+                }
                 None | Some(_) => spare,
             };
             if spare > span.purged && replica.is_shelved() {
@@ -178,6 +205,7 @@ mod tests {
             purged,
             slowest: Some(0),
             slowest_responsive,
+            slowest_with_space: slowest_responsive,
         };
         span.is_long()
     }
