@@ -14,6 +14,7 @@
 mod absences;
 mod admin;
 mod decide;
+mod formation;
 pub mod health;
 mod leaders;
 mod level;
@@ -21,6 +22,7 @@ mod members;
 mod mounts;
 mod moves;
 mod quorums;
+mod shortages;
 #[cfg(test)]
 mod sim_tests;
 mod splits;
@@ -36,7 +38,8 @@ use core::time::Duration;
 
 use polyfs_collections::{CompactSort as _, SortedMap};
 pub use polyfs_schema::heartbeat::{
-    Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport, ReplicaTerms, Weight,
+    Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport, ReplicaTerms, SpaceShortage,
+    Weight,
 };
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId, SessionId};
 use polyfs_schema::limits::DEAD_AFTER;
@@ -87,6 +90,8 @@ pub enum Input {
     Unmounted(SessionId),
     /// A node has measured its uplink as slow, in bytes per second. Repeated with each heartbeat.
     SlowUplink(NodeId, u64),
+    /// A node's replicas wait for disk space. Repeated with each heartbeat, after its vitals.
+    Shortage(NodeId, SpaceShortage),
 }
 
 /// An output of the controller. It may be lost, and is repeated while it is needed.
@@ -118,6 +123,8 @@ pub struct Controller {
     mounts: mounts::Mounts,
     uplinks: uplinks::Uplinks,
     absences: absences::PendingAbsences,
+    formation: formation::Formation,
+    shortages: shortages::Shortages,
     /// Each region's last reported size. A new leader takes a while to measure it.
     weights: SortedMap<GroupId, Weight>,
     /// Splits that were reported since the last pass and are not in the state.
@@ -178,6 +185,8 @@ impl Controller {
             mounts: mounts::Mounts::NONE,
             uplinks: uplinks::Uplinks::NONE,
             absences: absences::PendingAbsences::NONE,
+            formation: formation::Formation::NONE,
+            shortages: shortages::Shortages::NONE,
             weights: SortedMap::new(),
             splits: SortedMap::new(),
             receiving: SortedMap::new(),
@@ -199,6 +208,7 @@ impl Controller {
             Input::MountOverdue => self.overdue.extend(now.mono),
             Input::Vitals(node, vitals) => self.record_vitals(now, node, vitals),
             Input::SlowUplink(node, rate) => self.uplinks.record(now.mono, node, rate),
+            Input::Shortage(node, shortage) => self.shortages.record(node, shortage),
             Input::Terms(node, terms) => drop(self.replica_terms.insert(node, terms)),
             Input::Mount(session, info) => self.mounts.record(now.mono, session, info),
             Input::Unmounted(session) => self.mounts.unmounted(session),
@@ -209,7 +219,7 @@ impl Controller {
             }
         }
         if now.mono >= self.next_pass {
-            self.next_pass = now.mono + PASS_INTERVAL;
+            self.next_pass = self.formation.next_pass(now.mono, state);
             self.run_pass(now.mono, state);
             let absences = self.absences.entries(now.wall, state);
             self.outputs
@@ -224,12 +234,18 @@ impl Controller {
             self.absences.record(node, now.wall);
         }
         self.vitals.insert(node, vitals);
+        self.shortages.clear(node);
     }
 
     fn record_report(&mut self, now: Instant, state: &MasterState, report: NodeReport) {
         let NodeReport { node, mut replicas } = report;
         replicas.compact_sort_by_key(|held| held.group);
         let before = self.heartbeats.remove(&node).map(|(_, before)| before);
+        if before.is_none()
+            && let Some(pass) = self.formation.node_arrived(now, state)
+        {
+            self.next_pass = self.next_pass.min(pass);
+        }
         let before = before.unwrap_or_default();
         if !led(&before).eq(led(&replicas)) {
             self.note_new_leaders(now, node, &replicas);
@@ -308,7 +324,11 @@ impl Controller {
             .retain(|_, at| now.since(*at) < leaders::NEW_LEADER_PERIOD);
         let survey = survey::Survey::new(self, now, state, None);
         let (faults, receiving) = (survey.faults(), survey.receiving());
-        let (outputs, transferred) = decide::Plan::new(&survey).decide();
+        let (planned, transferred) = decide::Plan::new(&survey).decide();
+        // These come first, because the plan's last entries raise the versions of groups.
+        let (mut outputs, rebuilds) = self.shortages.plan(&survey);
+        outputs.extend(planned);
+        self.shortages.commit(rebuilds);
         (self.faults, self.receiving, self.outputs) = (faults, receiving, outputs.into());
         for (group, target) in transferred {
             self.transferred.insert(group, (now, target));
@@ -329,6 +349,12 @@ impl Controller {
     #[must_use]
     pub const fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         Some((self.next_pass, "run the next pass"))
+    }
+
+    /// Whether a new cluster is getting its first replicas. Passes are then far less than [`PASS_INTERVAL`] apart.
+    #[must_use]
+    pub const fn is_forming(&self) -> bool {
+        self.formation.is_active()
     }
 
     /// A node's liveness.

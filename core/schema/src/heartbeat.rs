@@ -54,6 +54,15 @@ pub struct Weight {
     pub load: u32,
 }
 
+/// The replicas that a node has no space for.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SpaceShortage {
+    /// The replicas that cannot store an entry or a snapshot.
+    pub blocked: BTreeSet<ReplicaId>,
+    /// The most file data that the node could hold. Inside its headroom that is less than it holds now.
+    pub limit_bytes: u64,
+}
+
 /// One replica on a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ReplicaReport {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::batch::BatchedRequest;
 use super::handshake::{Hello, HelloRefusal, NodeIdentity};
-use super::heartbeat::{Directive, Heard, Heartbeat, ReplicaTerms};
+use super::heartbeat::{Directive, Heard, Heartbeat, ReplicaTerms, SpaceShortage};
 use super::ids::{Epoch, GroupId, NodeId, SessionId};
 use super::lease::{LeaseFrame, Recall, Renewed};
 use super::level::Levels;
@@ -262,6 +262,8 @@ pub enum Call<R: RaftTypes> {
     HeartbeatWithUplink(Heartbeat, ReplicaTerms, u64),
     /// To any node: a request to its shard store. Level 7.
     Shard(super::shard::ShardRequest),
+    /// As `HeartbeatWithUplink`, from a node whose replicas wait for disk space. The uplink need not be slow. Level 8.
+    HeartbeatWithShortage(Heartbeat, ReplicaTerms, Option<u64>, SpaceShortage),
 }
 
 /// A node's cached view of the cluster.

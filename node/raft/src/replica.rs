@@ -533,6 +533,12 @@ impl<R: Runtime> Replica<R> {
         self.stage.received()
     }
 
+    /// Whether a snapshot for this replica has recently failed for lack of disk space.
+    #[must_use]
+    pub fn snapshot_lacks_space(&self) -> bool {
+        self.stage.lacks_space()
+    }
+
     /// Deletes any incomplete snapshot, because the replica is being destroyed.
     pub async fn drop_staged(&self) {
         self.stage.close().await;

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::SnapshotPiece;
@@ -16,7 +17,8 @@ use polyfs_schema::ids::{GroupId, Lineage};
 use polyfs_schema::key::Kind;
 use polyfs_schema::limits::{CHUNK_BYTES, FRAME_HEADER_BYTES_MAX, PAGE_BYTES};
 use polyfs_schema::planted;
-use polyfs_store::disk::Dir;
+use polyfs_schema::time::Instant;
+use polyfs_store::disk::{Dir, DiskError};
 use polyfs_store::state::{LineageState, RegionKv, StateView, StoreError};
 
 use super::holding::Holding;
@@ -81,6 +83,8 @@ pub(super) const ROUND_TRIP_PER_PIECE: Duration = Duration::from_millis(20);
 pub(super) const PIECES_AHEAD_MAX: u64 = 5;
 /// A piece that has overtaken its predecessor at the receiver checks for it this often.
 const REORDER_PAUSE: Duration = Duration::from_millis(5);
+/// A piece that found the disk full is remembered this long, which spans the start of the sender's next attempt.
+const DISK_FULL_KEPT: Duration = Duration::from_secs(20);
 /// The most key-value pairs in one piece.
 const PAIRS_MAX: usize = 256;
 /// Their most bytes, since they travel in a frame's header. One pair is far smaller.
@@ -251,6 +255,8 @@ pub(super) struct SnapshotReceiver<R: Runtime> {
     closed: AtomicBool,
     /// The bytes received of the current snapshot.
     received: AtomicU64,
+    /// When a piece last found the disk full, unless a snapshot was completed since.
+    disk_full_at: Mutex<Option<Instant>>,
 }
 
 impl<R: Runtime> SnapshotReceiver<R> {
@@ -261,12 +267,19 @@ impl<R: Runtime> SnapshotReceiver<R> {
             staging: futures::lock::Mutex::new(None),
             closed: AtomicBool::new(false),
             received: AtomicU64::new(0),
+            disk_full_at: Mutex::new(None),
         }
     }
 
     /// The bytes received of an incomplete snapshot.
     pub(super) fn received(&self) -> u64 {
         self.received.load(Ordering::Relaxed)
+    }
+
+    /// Whether a snapshot has recently failed for lack of disk space.
+    pub(super) fn lacks_space(&self) -> bool {
+        let at = *self.disk_full_at.lock();
+        at.is_some_and(|at| self.runtime.now().mono.since(at) < DISK_FULL_KEPT)
     }
 
     /// Deletes the staged snapshot, and rejects all later ones.
@@ -334,8 +347,12 @@ impl<R: Runtime> SnapshotReceiver<R> {
         );
         let _turn = self.state.turn().await;
         let mut batch = self.state.db().begin()?;
-        take_in(&mut batch.lineage(staging.lineage)?, &piece, payload)?;
-        batch.commit()?;
+        let taken = take_in(&mut batch.lineage(staging.lineage)?, &piece, payload);
+        let stored = taken.and_then(|()| batch.commit());
+        if stored == Err(StoreError::Disk(DiskError::Full)) {
+            *self.disk_full_at.lock() = Some(self.runtime.now().mono);
+        }
+        stored?;
         self.state.mark_changed();
         staging.pieces += 1;
         self.received
@@ -356,6 +373,7 @@ impl<R: Runtime> SnapshotReceiver<R> {
             staging.last == meta.last_log_id && whole
         })?;
         self.received.store(0, Ordering::Relaxed);
+        *self.disk_full_at.lock() = None;
         Some(SnapshotOf::<R> {
             meta,
             snapshot: Snapshot::Staged(staged.lineage),

@@ -4,24 +4,27 @@
 //! controller decides when a node is down.
 
 use core::time::Duration;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt::watch::WatchReceiver as _;
-use polyfs_master::controller::{LeaderReport, NodeReport, ReplicaReport, ReplicaTerms, Weight};
+use polyfs_master::controller::{
+    LeaderReport, NodeReport, ReplicaReport, ReplicaTerms, SpaceShortage, Weight,
+};
 use polyfs_master::peers;
 use polyfs_master::status::Vitals;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 pub use polyfs_schema::heartbeat::{Heard, Heartbeat};
 use polyfs_schema::level::Level;
-use polyfs_schema::limits::FAST_RATE;
+use polyfs_schema::limits::{FAST_RATE, PAGE_BYTES};
 
 use crate::context::Context;
 use crate::group::Group;
 use crate::groups::{Groups, leader_report};
 use crate::level;
-use crate::master_client::{MasterClient, REDIRECTS_MAX};
+use crate::master_client::{HeartbeatExtras, MasterClient, REDIRECTS_MAX};
 use crate::peers::PeerStore;
 use crate::replicas::marks::ReplicaMarks;
 
@@ -30,6 +33,20 @@ pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(500);
 /// The interval for a node with many replicas, nearly all quiescent. It is well within the 2 s after which a node
 /// ignores directives.
 const QUIET_HEARTBEAT_EVERY: Duration = Duration::from_millis(1250);
+/// The interval while the master of a new cluster waits for the effects of a directive.
+const FORMING_HEARTBEAT_EVERY: Duration = Duration::from_millis(40);
+
+/// The oldest call that can carry these parts.
+fn call_for(heartbeat: Heartbeat, extras: HeartbeatExtras) -> Call {
+    match (extras.terms, extras.slow_uplink, extras.shortage) {
+        (None, ..) => Call::Heartbeat(heartbeat),
+        (Some(terms), None, None) => Call::HeartbeatWithTerms(heartbeat, terms),
+        (Some(terms), Some(rate), None) => Call::HeartbeatWithUplink(heartbeat, terms, rate),
+        (Some(terms), rate, Some(shortage)) => {
+            Call::HeartbeatWithShortage(heartbeat, terms, rate, shortage)
+        }
+    }
+}
 
 /// Sends a node's heartbeats, and handles those that it receives.
 pub(crate) struct Heartbeats<R: Runtime> {
@@ -67,6 +84,8 @@ impl<R: Runtime> Heartbeats<R> {
         let room = self.context.room();
         // Free space in the data files does not count while the node refuses writes.
         let free = if self.context.is_full() { 0 } else { room.free };
+        // A full node without data would otherwise have no capacity, which the master takes for unknown.
+        let total = room.total.max(PAGE_BYTES as u64);
         Heartbeat {
             report: NodeReport {
                 node: self.context.identity().node,
@@ -75,8 +94,8 @@ impl<R: Runtime> Heartbeats<R> {
             vitals: Vitals {
                 version: env!("CARGO_PKG_VERSION").into(),
                 address: self.context.address(),
-                used_bytes: room.total - free.min(room.total),
-                capacity_bytes: room.total,
+                used_bytes: total - free.min(total),
+                capacity_bytes: total,
                 log_stalled: self.context.is_log_stalled(),
                 write_time: self.context.log_write_time(),
                 inodes,
@@ -109,6 +128,26 @@ impl<R: Runtime> Heartbeats<R> {
             .filter(|rate| is_understood && *rate < FAST_RATE)
     }
 
+    /// The replicas that wait for disk space, if there are any and every master can decode the report.
+    fn shortage(&self) -> Option<SpaceShortage> {
+        if self.context.links().gate().level() < Some(Level::INTEGRITY) {
+            return None;
+        }
+        let (waiting, groups) = (
+            self.context.log().groups_waiting_for_space(),
+            self.groups.all(),
+        );
+        let replicas = groups.iter().map(Group::replica);
+        let blocked: BTreeSet<_> = replicas
+            .filter(|replica| waiting.contains(&replica.group()) || replica.snapshot_lacks_space())
+            .map(polyfs_raft::replica::Replica::id)
+            .collect();
+        (!blocked.is_empty()).then(|| SpaceShortage {
+            blocked,
+            limit_bytes: self.context.state().data_limit_bytes(),
+        })
+    }
+
     fn report_of(&self, group: &Group<R>) -> ReplicaReport {
         let (replica, state) = (group.replica(), group.replica().state());
         let region = state.descriptor();
@@ -138,18 +177,13 @@ impl<R: Runtime> Heartbeats<R> {
     }
 
     /// Handles another node's heartbeat, or redirects it to the master.
-    pub(crate) fn receive(
-        &self,
-        heartbeat: Heartbeat,
-        terms: Option<ReplicaTerms>,
-        slow_uplink: Option<u64>,
-    ) -> Heard {
+    pub(crate) fn receive(&self, heartbeat: Heartbeat, extras: HeartbeatExtras) -> Heard {
         let knows = heartbeat.knows;
         let groups = peers::reported_groups(&heartbeat.report);
         if let Some(heard) = self
             .master_client
             .local()
-            .and_then(|master| master.handle_heartbeat(heartbeat, terms, slow_uplink))
+            .and_then(|master| master.handle_heartbeat(heartbeat, extras))
         {
             return heard;
         }
@@ -172,6 +206,11 @@ impl<R: Runtime> Heartbeats<R> {
     pub(crate) async fn run(self: Arc<Self>) {
         while !self.context.is_stopped() {
             self.send().await;
+            let now = self.context.runtime().now().mono;
+            if self.master_client.contact().expects_changes(now) {
+                self.context.runtime().sleep(FORMING_HEARTBEAT_EVERY).await;
+                continue;
+            }
             let rest = self.context.runtime().rest(
                 match self.context.replica_context().lull.is_mostly_quiescent() {
                     true => QUIET_HEARTBEAT_EVERY,
@@ -190,15 +229,15 @@ impl<R: Runtime> Heartbeats<R> {
                 return;
             };
             let (heartbeat, told) = (self.heartbeat(), self.context.runtime().now().mono);
-            let uplink = self.slow_uplink();
+            let extras = HeartbeatExtras {
+                terms: self.replica_terms(),
+                slow_uplink: self.slow_uplink(),
+                shortage: self.shortage(),
+            };
             let heard = if node == me {
-                Some(self.receive(heartbeat, self.replica_terms(), uplink))
+                Some(self.receive(heartbeat, extras))
             } else {
-                let call = match (self.replica_terms(), uplink) {
-                    (Some(terms), Some(rate)) => Call::HeartbeatWithUplink(heartbeat, terms, rate),
-                    (Some(terms), None) => Call::HeartbeatWithTerms(heartbeat, terms),
-                    (None, _) => Call::Heartbeat(heartbeat),
-                };
+                let call = call_for(heartbeat, extras);
                 match self.master_client.ask_node(node, call).await {
                     Some(Reply::Heard(heard)) => Some(heard),
                     _ => None,

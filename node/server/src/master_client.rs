@@ -8,7 +8,7 @@ use futures::channel::oneshot;
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
-use polyfs_master::controller::ReplicaTerms;
+use polyfs_master::controller::{ReplicaTerms, SpaceShortage};
 use polyfs_net::conn::Answerer;
 use polyfs_net::notify::Notify;
 use polyfs_net::runtime::Runtime;
@@ -29,6 +29,18 @@ pub(crate) const REDIRECTS_MAX: usize = 4;
 /// A node that has had no heartbeat accepted for this long treats the master's messages as stale.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A node sends frequent heartbeats for this long after [`Contact::expect_changes`].
+const CHANGES_EXPECTED_FOR: Duration = Duration::from_millis(800);
+
+/// The parts of a heartbeat that later feature levels have added.
+#[derive(Default)]
+pub(crate) struct HeartbeatExtras {
+    pub(crate) terms: Option<ReplicaTerms>,
+    /// The bytes per second of a slow uplink.
+    pub(crate) slow_uplink: Option<u64>,
+    pub(crate) shortage: Option<SpaceShortage>,
+}
+
 /// The state of a node's contact with the master.
 #[derive(Default)]
 pub(crate) struct Contact(Mutex<ContactState>, Notify);
@@ -40,12 +52,23 @@ struct ContactState {
     /// When the last heartbeat that the master accepted was sent.
     taken: Option<Instant>,
     is_removed: bool,
+    changes_expected_until: Instant,
 }
 
 impl Contact {
     /// Sends the next heartbeat without delay.
     pub(crate) fn hurry(&self) {
         self.1.notify();
+    }
+
+    /// Sends heartbeats frequently for a moment, because the master waits for the effects of a directive.
+    pub(crate) fn expect_changes(&self, now: Instant) {
+        self.0.lock().changes_expected_until = now + CHANGES_EXPECTED_FOR;
+        self.hurry();
+    }
+
+    pub(crate) fn expects_changes(&self, now: Instant) -> bool {
+        now < self.0.lock().changes_expected_until
     }
 
     /// Waits for [`Self::hurry`].
@@ -240,10 +263,5 @@ pub(crate) trait LocalMaster: Send + Sync {
     fn handle_request(self: Arc<Self>, request: MasterRequest, answer: Answerer);
 
     /// Handles a heartbeat; `None` if this node does not lead group 0.
-    fn handle_heartbeat(
-        &self,
-        heartbeat: Heartbeat,
-        terms: Option<ReplicaTerms>,
-        slow_uplink: Option<u64>,
-    ) -> Option<Heard>;
+    fn handle_heartbeat(&self, heartbeat: Heartbeat, extras: HeartbeatExtras) -> Option<Heard>;
 }

@@ -24,6 +24,8 @@ use polyfs_schema::security::{Principal, PublicKey};
 
 use crate::compare;
 use crate::gateway::{Gateway, TokenCall};
+use crate::heartbeat::Heartbeat;
+use crate::master_client::HeartbeatExtras;
 use crate::node::Node;
 use crate::rollback::quarantine;
 
@@ -256,6 +258,7 @@ impl<R: Runtime> Server<R> {
             Call::Heartbeat(_)
             | Call::HeartbeatWithTerms(..)
             | Call::HeartbeatWithUplink(..)
+            | Call::HeartbeatWithShortage(..)
             | Call::Direct(_)
             | Call::SealPlan(_)
             | Call::EndSessions { .. } => {
@@ -302,27 +305,25 @@ impl<R: Runtime> Server<R> {
         let Peer::Node(peer) = from.peer() else {
             return from.reply(id, Reply::Refused(Refused::NotYours), Bytes::new());
         };
+        let heard = |heartbeat: Heartbeat, terms, slow_uplink, shortage| {
+            if heartbeat.report.node != peer.node {
+                return Reply::Refused(Refused::NotYours);
+            }
+            let extras = HeartbeatExtras {
+                terms,
+                slow_uplink,
+                shortage,
+            };
+            Reply::Heard(self.node.parts.heartbeats.receive(heartbeat, extras))
+        };
         let reply = match body {
-            Call::Heartbeat(heartbeat) if heartbeat.report.node == peer.node => {
-                Reply::Heard(self.node.parts.heartbeats.receive(heartbeat, None, None))
+            Call::Heartbeat(heartbeat) => heard(heartbeat, None, None, None),
+            Call::HeartbeatWithTerms(heartbeat, terms) => heard(heartbeat, Some(terms), None, None),
+            Call::HeartbeatWithUplink(heartbeat, terms, rate) => {
+                heard(heartbeat, Some(terms), Some(rate), None)
             }
-            Call::HeartbeatWithTerms(heartbeat, terms) if heartbeat.report.node == peer.node => {
-                Reply::Heard(
-                    self.node
-                        .parts
-                        .heartbeats
-                        .receive(heartbeat, Some(terms), None),
-                )
-            }
-            Call::HeartbeatWithUplink(heartbeat, terms, rate)
-                if heartbeat.report.node == peer.node =>
-            {
-                Reply::Heard(
-                    self.node
-                        .parts
-                        .heartbeats
-                        .receive(heartbeat, Some(terms), Some(rate)),
-                )
+            Call::HeartbeatWithShortage(heartbeat, terms, rate, shortage) => {
+                heard(heartbeat, Some(terms), rate, Some(shortage))
             }
             Call::CheckPosition(seen) => {
                 Reply::Position(self.node.parts.rollback.check(peer.node, seen))

@@ -13,7 +13,7 @@ use polyfs_store::disk::Dir;
 use polyfs_store::memory::MemoryDir;
 
 use crate::support::cluster::Cluster;
-use crate::support::{disk, once, time};
+use crate::support::{disk, each, once, time};
 
 /// The content of a numbered file: inline for some numbers, in chunks for others.
 fn content(number: usize) -> Vec<u8> {
@@ -65,6 +65,29 @@ fn two_joins_give_three_replicas_and_the_first_node_may_fail() {
         for group in cluster.groups() {
             assert_eq!(cluster.assert_same(group).await, 3, "{group}");
         }
+    });
+}
+
+#[test]
+fn a_new_cluster_is_replicated_within_two_seconds_and_places_each_replica_once() {
+    each(0..6, async |seed| {
+        let (nodes, master_replicas) = if seed < 4 { (3, 3) } else { (5, 5) };
+        let mut cluster = Cluster::bootstrap(seed).await;
+        for _ in 1..nodes {
+            time::sleep(Duration::from_millis(seed * 40)).await;
+            cluster.join().await;
+        }
+        let (_, took) = cluster.until_ok(nodes).await;
+        println!("{nodes} nodes are replicated after {took:?}");
+        assert!(nodes > 3 || took <= Duration::from_secs(2), "{took:?}");
+        time::sleep(Duration::from_secs(30)).await;
+        let state = cluster.state(1);
+        assert_eq!(
+            state.header.last_replica,
+            ReplicaId(master_replicas + 4 * 3)
+        );
+        let has_region = |node: &polyfs_server::node::Node<_>| node.groups().len() > 1;
+        assert!(cluster.nodes.values().all(has_region));
     });
 }
 

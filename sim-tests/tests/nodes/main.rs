@@ -19,6 +19,7 @@ mod formats;
 mod fsck;
 mod groups;
 mod growth;
+mod headroom;
 mod hibernation;
 mod levels;
 mod log;

@@ -3,7 +3,7 @@
 //! A group is unavailable if it has no reachable leader or no quorum. It is under-replicated if it has fewer live voters than
 //! its target, which is at least the setting `replicas` however few nodes there are: a single node is always degraded. An
 //! unreachable node degrades the cluster until it is dead and holds no replica. A replica that its node does not report is not
-//! live. A suspect one counts towards the quorum, but not towards redundancy.
+//! live. One that is suspect or waits for disk space counts towards the quorum, but not towards redundancy.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -131,9 +131,10 @@ impl Survey<'_> {
                     .filter(|held| held.votes() && held.serves())
             };
             let is_suspect = |held: &&ReplicaSurvey<'_>| held.fault == Some(ReplicaFault::Suspect);
-            let (live, unhealthy) = (live().count(), live().filter(is_suspect).count());
+            suspect += live().filter(is_suspect).count();
+            let unhealthy = live().filter(|held| is_suspect(held) || held.is_blocked);
+            let (live, unhealthy) = (live().count(), unhealthy.count());
             let all = leader.voter_count();
-            suspect += unhealthy;
             unavailable += usize::from(live * 2 <= all);
             let should = info
                 .target_voters

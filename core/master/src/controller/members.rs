@@ -49,9 +49,16 @@ impl Plan<'_, '_> {
         self.add_learners(info, leader)
     }
 
-    /// Whether a replica has been faulty for too long to recover.
-    fn is_lost(&self, held: &ReplicaSurvey<'_>) -> bool {
-        self.survey.fault_age(held) >= LOST_AFTER && !planted!("lost_replica_kept")
+    /// Whether a replica has been faulty for too long to recover, or was discarded.
+    fn is_lost(&self, info: &GroupSurvey<'_>, held: &ReplicaSurvey<'_>) -> bool {
+        let is_discarded = held.fault == Some(ReplicaFault::Missing)
+            && self
+                .survey
+                .controller
+                .shortages
+                .was_discarded(info.id, held);
+        (self.survey.fault_age(held) >= LOST_AFTER || is_discarded)
+            && !planted!("lost_replica_kept")
     }
 
     /// Unplaces one lost replica on a live node, so that another is placed under a new ID (P1). It stays a member until its
@@ -61,7 +68,7 @@ impl Plan<'_, '_> {
         let lost: Vec<&ReplicaSurvey<'_>> = info
             .replicas
             .iter()
-            .filter(|held| self.is_lost(held))
+            .filter(|held| self.is_lost(info, held))
             .collect();
         if let Some(stray) = lost.iter().find(|held| held.member.is_none()) {
             if !leader.report.joint {

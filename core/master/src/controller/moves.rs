@@ -220,8 +220,9 @@ impl Plan<'_, '_> {
         // A node is stalled if any of its groups is. The log position shows whether this group is affected.
         let waits = |held: &ReplicaSurvey<'_>| {
             let ends = info.leader.zip(held.member);
-            self.survey.nodes[held.site].is_stalled()
-                && ends.is_some_and(|(leader, member)| member.matched < leader.report.last_log)
+            held.is_blocked
+                || self.survey.nodes[held.site].is_stalled()
+                    && ends.is_some_and(|(leader, member)| member.matched < leader.report.last_log)
         };
         let is_healthy =
             |other: &ReplicaSurvey<'_>| other.is_alive() && other.is_caught_up && !waits(other);

@@ -40,6 +40,11 @@ pub(super) fn target_replica_count(goal: usize, usable: usize) -> usize {
     }
 }
 
+/// Whether no region has been split since bootstrap.
+pub(super) fn has_only_initial_regions(state: &MasterState) -> bool {
+    state.groups.len() <= 1 + 2 * FIRST_REGIONS_PER_KIND as usize
+}
+
 /// A current or removed node.
 pub(super) struct NodeSurvey<'a> {
     pub(super) id: NodeId,
@@ -97,6 +102,8 @@ pub(super) struct ReplicaSurvey<'a> {
     /// Whether it is a member and has caught up with the leader.
     pub(super) is_caught_up: bool,
     pub(super) fault: Option<ReplicaFault>,
+    /// Its node reports that it waits for disk space.
+    pub(super) is_blocked: bool,
     /// The suspect replica that it will replace on the same node.
     pub(super) suspect_before: Option<ReplicaId>,
     /// Its node is usable, and it is not being moved away.
@@ -312,6 +319,7 @@ impl<'a> Survey<'a> {
                     None if before.is_some() => None,
                     None => node.reports.map(|_| ReplicaFault::Missing),
                 },
+                is_blocked: self.controller.shortages.is_blocked(placed.node, *replica),
                 suspect_before: before.map(|there| there.replica),
                 stays: node.is_usable && moving.is_none_or(|moving| moving.from != *replica),
             });
@@ -397,9 +405,9 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// Whether no region has been split since bootstrap.
+    /// See [`has_only_initial_regions`].
     pub(super) fn has_only_initial_regions(&self) -> bool {
-        self.groups.len() <= 1 + 2 * FIRST_REGIONS_PER_KIND as usize
+        has_only_initial_regions(self.state)
     }
 
     /// Whether this master has led for long enough to have a heartbeat of every live node.

@@ -65,6 +65,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         | Call::Heartbeat(_)
         | Call::HeartbeatWithTerms(..)
         | Call::HeartbeatWithUplink(..)
+        | Call::HeartbeatWithShortage(..)
         | Call::Direct(_)
         | Call::SealPlan(_)
         | Call::MountReports

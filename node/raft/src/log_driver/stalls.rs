@@ -51,6 +51,12 @@ impl<R: Runtime> SharedLog<R> {
         !self.log_state().waiting_groups(now).is_empty()
     }
 
+    /// The groups that have waited for disk space for too long.
+    pub fn groups_waiting_for_space(&self) -> BTreeSet<GroupId> {
+        let now = self.inner.runtime.now().mono;
+        self.log_state().waiting_groups(now)
+    }
+
     /// How long each batch took to write and sync.
     pub fn sync_times(&self) -> polyfs_schema::metrics::Histogram {
         self.log_state().sync_times

@@ -4,10 +4,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use polyfs_collections::SortedMap;
-use polyfs_master::controller::{Directive, Input, Output, ReplicaTerms};
+use polyfs_master::controller::{Directive, Input, Output};
 use polyfs_master::entry::{Entry, Reply as Applied};
 use polyfs_master::operator::{Answer, Order};
 use polyfs_master::status::ClusterStatus;
@@ -23,10 +24,13 @@ use crate::context::Context;
 use crate::heartbeat::{Heard, Heartbeat};
 use crate::master::leader::MasterLeader;
 use crate::master::term_state::TermState;
-use crate::master_client::MasterClient;
+use crate::master_client::{HeartbeatExtras, MasterClient};
 use crate::replicas::directives::Directives;
 use crate::rollback::Monitor;
 use crate::shard_health::ShardReporter;
+
+/// How often the controller is polled while a new cluster gets its first replicas.
+const FORMING_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Drives the master's controller.
 pub(crate) struct ControllerDriver<R: Runtime> {
@@ -71,8 +75,7 @@ impl<R: Runtime> ControllerDriver<R> {
     pub(super) fn on_heartbeat(
         &self,
         heartbeat: Heartbeat,
-        terms: Option<ReplicaTerms>,
-        slow_uplink: Option<u64>,
+        extras: HeartbeatExtras,
     ) -> Option<Heard> {
         let state = self.leader.state()?;
         let me = self.context.identity().node;
@@ -81,13 +84,17 @@ impl<R: Runtime> ControllerDriver<R> {
             let peers = term_state
                 .peers
                 .update_for(&state, &heartbeat.report, heartbeat.knows);
-            if let Some(rate) = slow_uplink {
+            if let Some(rate) = extras.slow_uplink {
                 let input = Input::SlowUplink(node, rate);
                 term_state.controller.handle_input(now, &state, input);
             }
             let vitals = Input::Vitals(node, heartbeat.vitals);
             term_state.controller.handle_input(now, &state, vitals);
-            if let Some(terms) = terms {
+            if let Some(shortage) = extras.shortage {
+                let input = Input::Shortage(node, shortage);
+                term_state.controller.handle_input(now, &state, input);
+            }
+            if let Some(terms) = extras.terms {
                 term_state
                     .controller
                     .handle_input(now, &state, Input::Terms(node, terms));
@@ -157,11 +164,16 @@ impl<R: Runtime> ControllerDriver<R> {
 
     /// Carries out the controller's outputs until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
+        let mut is_forming = false;
         while !self.context.is_stopped() {
-            self.context.runtime().rest(POLL_INTERVAL).await;
+            match std::mem::take(&mut is_forming) {
+                true => self.context.runtime().sleep(FORMING_POLL_INTERVAL).await,
+                false => self.context.runtime().rest(POLL_INTERVAL).await,
+            }
             let Some(outputs) = self.poll_outputs() else {
                 continue;
             };
+            is_forming = self.leader.with_term(|it, _| it.controller.is_forming()) == Some(true);
             shards::poll(&self.leader, &self.shard_reporter);
             let mut directives: SortedMap<NodeId, Vec<Directive>> = SortedMap::new();
             let mut entries = Vec::new();

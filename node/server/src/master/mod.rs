@@ -21,7 +21,7 @@ mod volumes;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use polyfs_master::controller::{Input as ControllerInput, MountInfo, ReplicaTerms};
+use polyfs_master::controller::{Input as ControllerInput, MountInfo};
 use polyfs_master::entry::{Entry, Reply as Applied};
 use polyfs_master::operator::{Answer, Request};
 use polyfs_master::sessions::{Input, Output};
@@ -44,7 +44,7 @@ use crate::groups::Groups;
 use crate::master::controller::ControllerDriver;
 use crate::master::leader::MasterLeader;
 use crate::master::session_ends::SessionEnds;
-use crate::master_client::LocalMaster;
+use crate::master_client::{HeartbeatExtras, LocalMaster};
 
 /// How often sessions are checked for expiry.
 const CHECK_INTERVAL: core::time::Duration = core::time::Duration::from_millis(500);
@@ -383,12 +383,7 @@ impl<R: Runtime> LocalMaster for Master<R> {
         self.request(request, answer);
     }
 
-    fn handle_heartbeat(
-        &self,
-        heartbeat: Heartbeat,
-        terms: Option<ReplicaTerms>,
-        slow_uplink: Option<u64>,
-    ) -> Option<Heard> {
-        self.controller.on_heartbeat(heartbeat, terms, slow_uplink)
+    fn handle_heartbeat(&self, heartbeat: Heartbeat, extras: HeartbeatExtras) -> Option<Heard> {
+        self.controller.on_heartbeat(heartbeat, extras)
     }
 }

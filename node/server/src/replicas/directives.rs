@@ -15,7 +15,7 @@ use polyfs_net::links::Links;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::replica::Replica;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
-use polyfs_schema::limits::{BULK_BYTES_MIN, RAFT_HEARTBEAT};
+use polyfs_schema::limits::{BULK_BYTES_MIN, FIRST_REGIONS_PER_KIND, RAFT_HEARTBEAT};
 use polyfs_schema::node::Peers;
 use polyfs_schema::planted;
 
@@ -43,6 +43,19 @@ const fn group_of(directive: &Directive) -> GroupId {
         | Directive::Split { group, .. }
         | Directive::CreateUnborn { group, .. } => *group,
     }
+}
+
+/// The most replicas of a node in a cluster whose regions have never been split.
+const INITIAL_GROUPS: usize = 1 + 2 * FIRST_REGIONS_PER_KIND as usize;
+
+/// Whether a directive is a step in giving a group more voters.
+const fn is_growth(directive: &Directive) -> bool {
+    matches!(
+        directive,
+        Directive::CreateReplica { .. }
+            | Directive::AddLearner { .. }
+            | Directive::ChangeVoters { .. }
+    )
 }
 
 /// Transfers leadership if the target is ready. A leader serves nothing after a transfer, and the master learns of a
@@ -126,10 +139,16 @@ impl<R: Runtime> Directives<R> {
             let node = Arc::clone(self);
             self.context.runtime().spawn(async move {
                 tracing::info!(?directive, "executing directive");
+                let is_growth = is_growth(&directive);
                 if let Err(error) = node.execute(directive).await {
                     tracing::warn!(%group, %error, "directive failed");
                 }
                 node.groups.release(group);
+                // With so few replicas a heartbeat is cheap, and the cluster may have only one copy of its data.
+                if is_growth && node.groups.lock().len() <= INITIAL_GROUPS {
+                    let now = node.context.runtime().now().mono;
+                    node.master_client.contact().expect_changes(now);
+                }
             });
         }
     }

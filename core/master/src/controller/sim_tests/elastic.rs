@@ -91,6 +91,8 @@ pub(super) struct Elastic {
     pub(super) missing_children: BTreeSet<ReplicaId>,
     pub(super) capacities: BTreeMap<NodeId, u64>,
     pub(super) stalled: BTreeSet<NodeId>,
+    /// The nodes that report their stuck replicas as blocked, each with the most data that it could hold.
+    pub(super) data_limits: BTreeMap<NodeId, u64>,
     /// Nodes that the master reaches, but no leader does.
     pub(super) unreached: BTreeSet<NodeId>,
     /// Replicas without free space for their next entry.

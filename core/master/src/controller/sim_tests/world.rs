@@ -340,6 +340,14 @@ impl World {
             let input = Input::Report(NodeReport { node, replicas });
             let now = self.now();
             self.controller.record_vitals(now, node, self.vitals(node));
+            if let Some(limit_bytes) = self.elastic.data_limits.get(&node).copied() {
+                let blocked = self.elastic.stuck.clone();
+                let shortage = SpaceShortage {
+                    blocked,
+                    limit_bytes,
+                };
+                self.controller.shortages.record(node, shortage);
+            }
             if let Some(rate) = self.elastic.uplinks.get(&node) {
                 self.controller.uplinks.record(now.mono, node, *rate);
             }
@@ -384,7 +392,9 @@ impl World {
             }
             Directive::DestroyReplica { group, replica } => {
                 // A late AddLearner may have brought an unplaced replica back: harmless, but never with a vote.
-                if self.voters(group).contains(&replica) {
+                let is_blocked = self.elastic.data_limits.contains_key(&node)
+                    && self.elastic.stuck.contains(&replica);
+                if self.voters(group).contains(&replica) && !is_blocked {
                     self.broken = Some(format!("{replica} of {group} was destroyed as a voter"));
                 }
                 self.created.remove(&replica);
