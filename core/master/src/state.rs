@@ -5,6 +5,7 @@
 
 mod clones;
 mod groups;
+pub mod hosts;
 mod level;
 mod nodes;
 mod snapshots;
@@ -85,6 +86,8 @@ pub struct MasterState {
     pub removed: BTreeMap<NodeId, StoreId>,
     /// Recent events, by sequence number.
     pub events: BTreeMap<u64, Event>,
+    /// What nodes and agents have reported about their hosts.
+    hosts: hosts::HostTable,
     /// The time of the entries that are being applied, if they have one; `None` between two applies.
     applying_at: Option<Timestamp>,
 }
@@ -187,6 +190,7 @@ impl MasterState {
             absences: BTreeMap::new(),
             removed: BTreeMap::new(),
             events: BTreeMap::new(),
+            hosts: BTreeMap::new(),
             applying_at: None,
         }
     }
@@ -356,6 +360,7 @@ impl MasterState {
             Entry::Token(entry) => tokens::apply(self, entry),
             Entry::Dissolve { in_favour_of } => self.dissolve(in_favour_of),
             Entry::Mirror(entry) => mirrors::apply(&mut self.mirrors, entry),
+            Entry::Host(reporter, record) => hosts::apply(self, reporter, record),
             Entry::Tell { topic, what, why } => {
                 self.record_event_text(topic, what, why);
                 Reply::Done
@@ -614,6 +619,7 @@ impl MasterState {
             .iter()
             .map(|(id, v)| Piece::Setting(id.clone(), v.clone()));
         let moves = self.moves.iter().map(|(id, v)| Piece::Move(*id, *v));
+        let hosts = self.hosts.iter();
         let absences = self.absences.iter();
         let epochs = self.catalog.writer_epochs().iter();
         let dead = self.dead.iter().map(|id| Piece::Dead(*id));
@@ -669,6 +675,7 @@ impl MasterState {
             .chain(dead)
             .chain(absences.map(|(id, v)| Piece::Absences(*id, v.clone())))
             .chain(removed)
+            .chain(hosts.map(|(k, v)| Piece::Host(k.clone(), v.clone())))
             .chain(events)
             .chain([Piece::Level(self.level)])
     }
@@ -702,6 +709,7 @@ impl MasterState {
                 Piece::Token(key, value) => drop(state.tokens.insert(key, value)),
                 Piece::Move(id, value) => drop(state.moves.insert(id, value)),
                 Piece::Mirror(key, value) => drop(state.mirrors.insert(key, value)),
+                Piece::Host(key, value) => drop(state.hosts.insert(key, value)),
                 Piece::Dead(id) => drop(state.dead.insert(id)),
                 Piece::Absences(id, value) => drop(state.absences.insert(id, value)),
                 Piece::Removed(id, value) => drop(state.removed.insert(id, value)),

@@ -26,6 +26,8 @@ pub enum Request {
     Mirror(super::mirror::MirrorRequest),
     /// A request about snapshots. Level 6.
     Snapshot(super::snapshot::SnapshotRequest),
+    /// A request about hosts. Level 8.
+    Host(super::host::HostRequest),
 }
 
 /// An idempotent admin command.
@@ -81,6 +83,8 @@ pub enum Answer {
     Mirror(super::mirror::MirrorReply),
     /// The response to [`Request::Snapshot`].
     Snapshot(super::snapshot::SnapshotReply),
+    /// The response to [`Request::Host`].
+    Host(super::host::HostReply),
 }
 
 /// The category of an event.

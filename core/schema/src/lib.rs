@@ -34,6 +34,7 @@ pub mod handover;
 pub mod handshake;
 pub mod header;
 pub mod heartbeat;
+pub mod host;
 pub mod ids;
 pub mod key;
 pub mod kv;

@@ -277,6 +277,8 @@ pub enum Entry {
         /// The mount's request.
         request: super::writer::OpenWriter,
     },
+    /// Replaces a host's report, and drops the expired ones. Level 8.
+    Host(super::host::Reporter, super::host::HostRecord),
 }
 
 impl Entry {

@@ -162,6 +162,8 @@ pub enum Piece {
     Absences(NodeId, Vec<super::time::Timestamp>),
     /// The writer epoch of a volume that is or was exclusive. Level 8.
     WriterEpoch(VolumeId, super::writer::WriterEpoch),
+    /// A host's report. Level 8.
+    Host(super::host::Reporter, super::host::HostRecord),
 }
 
 impl Group {

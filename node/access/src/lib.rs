@@ -7,6 +7,7 @@ mod access;
 pub mod diagnosis;
 pub mod feed;
 pub mod fsck;
+pub mod hosts;
 mod local_node;
 pub mod metrics;
 pub mod mirrors;

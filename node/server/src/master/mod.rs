@@ -6,6 +6,7 @@
 mod clone_copier;
 pub(crate) mod controller;
 mod cuts;
+mod hosts;
 pub(crate) mod leader;
 mod mirrors;
 pub(crate) mod session_ends;
@@ -31,6 +32,7 @@ use polyfs_net::conn::Answerer;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Reply;
 use polyfs_schema::heartbeat::{Heard, Heartbeat};
+use polyfs_schema::host::HostRequest;
 use polyfs_schema::ids::{Renewal, SessionId};
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest, RegionLine};
@@ -264,10 +266,12 @@ impl<R: Runtime> Master<R> {
 
     async fn operate(self: &Arc<Self>, request: Request) -> Option<Answer> {
         // Usage reports, statfs and acknowledgements are frequent, and need no confirmed leadership.
+        // Hosts are listed without a quorum too.
         if !matches!(
             request,
             Request::Volume(VolumeRequest::Report(_) | VolumeRequest::Stats { .. })
                 | Request::Snapshot(SnapshotRequest::Ack { .. })
+                | Request::Host(HostRequest::List)
         ) {
             self.leader.read_index().await?;
         }
@@ -281,6 +285,9 @@ impl<R: Runtime> Master<R> {
                 .map(Answer::Snapshot),
             Request::Settings => Some(Answer::Settings(settings::lines(&state.settings))),
             Request::Mirror(request) => mirrors::respond(&self.leader, request).await,
+            Request::Host(request) => hosts::respond(&self.leader, &state, request)
+                .await
+                .map(Answer::Host),
             Request::Events => Some(Answer::Events(state.events.values().cloned().collect())),
             Request::Token(request) => tokens::respond(&self.leader, &state, request).await,
             Request::Order(order) => self.controller.admin_command(&order).await,

@@ -1,0 +1,113 @@
+//! What nodes and agents report about their hosts, for status and advice. Level 8.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use super::ids::NodeId;
+use super::time::Timestamp;
+
+/// How PolyFS is installed on a host, which decides the commands that manage it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Installation {
+    /// The operator or systemd starts the processes.
+    #[default]
+    Native,
+    /// The Docker plugin, whose agent is a plain container.
+    Docker {
+        /// The plugin's directory on the host.
+        dir: String,
+    },
+    /// The Docker plugin, whose agent is a task of a Swarm service.
+    Swarm {
+        /// The plugin's directory on the host.
+        dir: String,
+        /// The name of the agent's service.
+        service: String,
+    },
+}
+
+/// The author of a report.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Reporter {
+    /// A node. Its report lasts until the node is removed.
+    Node(NodeId),
+    /// An agent, by its host's random ID. Its report expires unless it is repeated.
+    Agent(String),
+}
+
+/// A host's description of itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostReport {
+    /// The host name.
+    pub name: String,
+    /// How PolyFS is installed.
+    pub installation: Installation,
+    /// The host's ID in its orchestrator, such as a Swarm node ID.
+    pub orchestrator_id: Option<String>,
+    /// The host's own problems.
+    pub problems: Vec<HostProblem>,
+    /// The orchestrator's hosts that run no agent; `None` if this host cannot list them.
+    pub missing_agents: Option<Vec<MissingAgent>>,
+}
+
+/// A problem that an agent has found on its host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HostProblem {
+    /// A volume of another driver has this name of a cluster volume, and containers get it instead.
+    ShadowedVolume(String),
+    /// The agent was deployed with a secret that the cluster no longer uses, and keeps the host's.
+    StaleSecret,
+}
+
+/// A host on which the orchestrator runs no agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MissingAgent {
+    /// The host's ID in the orchestrator.
+    pub orchestrator_id: String,
+    /// The host name.
+    pub name: String,
+    /// Why it has no agent.
+    pub cause: MissingAgentCause,
+}
+
+/// Why a host has no agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MissingAgentCause {
+    /// The host accepts no tasks.
+    Unschedulable,
+    /// No task was assigned to it, as under a placement constraint.
+    NotPlaced,
+    /// Its last task failed, with this message from the orchestrator.
+    Failed(String),
+}
+
+/// A stored report.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostRecord {
+    /// The report.
+    pub report: HostReport,
+    /// The master's clock when it stored the report.
+    pub stored: Timestamp,
+}
+
+/// A request about hosts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HostRequest {
+    /// Lists the reports. Any replica of the master group responds, so this needs no quorum and may be outdated.
+    List,
+    /// Replaces a report.
+    Report(Reporter, HostReport),
+}
+
+/// The response to a [`HostRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HostReply {
+    /// The current reports, oldest first.
+    Hosts(Vec<(Reporter, HostReport)>),
+    /// The report is stored.
+    Done,
+    /// The report, or the table of all reports, is too large.
+    TooLarge,
+}
