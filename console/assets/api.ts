@@ -28,6 +28,7 @@ export interface FailureDomain {
 export interface StorageNode {
   id: number | null;
   address: string;
+  host: string | null;
   zone: string;
   state: "alive" | "silent" | "dead" | "draining" | "stalled";
   version: string;

@@ -123,12 +123,12 @@ function zones(status) {
 }
 
 /** @param {StorageNode} node @param {Status} status */
-function node({ id, address, state, version, replicas, shards, used_bytes, capacity_bytes }, { master, tolerance }) {
+function node({ id, address, host, state, version, replicas, shards, used_bytes, capacity_bytes }, { master, tolerance }) {
   const machine = tolerance.machines.find(({ nodes }) => id !== null && nodes.includes(id));
   const facts = [address, version, replicas > 0 && plural(replicas, "replica"), shards && plural(shards, "shard"), id !== null && id === master && "master"];
   return h("li", [
     h("div.spread", [
-      h("span", [h("b", `n${id ?? "?"}`), " ", machine?.name]),
+      h("span", [h("b", `n${id ?? "?"}`), " ", host ?? machine?.name]),
       badge(NODE_TONES[state], state === "silent" ? "unreachable" : state),
     ]),
     h("p.note", facts.filter(Boolean).join(" · ")),

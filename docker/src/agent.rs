@@ -5,18 +5,22 @@
 mod discovery;
 mod exclusive;
 mod install;
+mod missing_agents;
 mod registration;
+mod report;
 mod restarts;
+mod secret;
 
 use std::convert::Infallible;
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bollard::Docker;
 use bollard::models::SystemInfo;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::host_dir::{self, Entry, HostDir};
@@ -24,6 +28,7 @@ use crate::log_file::Follower;
 use crate::settings::Settings;
 use crate::{control, engine};
 use discovery::Discovery;
+use report::HostReporter;
 
 /// Where the agent's container mounts [`Config::host_path`].
 const HOST_MOUNT: &str = "/host";
@@ -32,6 +37,7 @@ const READY_FILE: &str = "/run/polyfs-ready";
 const ZONE_LABEL: &str = "polyfs.zone=";
 const STARTING_INTERVAL: Duration = Duration::from_secs(2);
 const READY_INTERVAL: Duration = Duration::from_secs(10);
+const SECRET_INTERVAL: Duration = Duration::from_secs(60);
 const RELAY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The agent's command line.
@@ -89,6 +95,9 @@ async fn serve(config: &Config) -> Result<Infallible> {
     });
     let mut agent = Agent::install(config, docker.clone(), dir.clone()).await?;
     tokio::spawn(exclusive::watch(docker.clone(), dir.clone()));
+    let host_path = config.host_path.join(host_dir::NAME).display().to_string();
+    let reporter = HostReporter::new(docker.clone(), dir.clone(), host_path).await?;
+    tokio::spawn(reporter.run(agent.has_stale_secret.subscribe()));
     tokio::spawn(restarts::watch(docker, dir));
     let mut logged = None;
     loop {
@@ -114,6 +123,9 @@ struct Agent<'a> {
     dir: HostDir,
     release: String,
     discovery: Discovery,
+    /// Whether the host keeps its own secret instead of the deployed one.
+    has_stale_secret: watch::Sender<bool>,
+    secret_chosen_at: Instant,
 }
 
 impl<'a> Agent<'a> {
@@ -122,17 +134,19 @@ impl<'a> Agent<'a> {
             config.waypoints.is_empty() || !dir.has_joined(),
             "POLYFS_WAYPOINT would stop this host's storage node; unset it, or uninstall PolyFS and move its directory aside"
         );
+        let has_stale_secret = install_secret(config, &docker.info().await?, &dir).await?;
+        if has_stale_secret {
+            tracing::warn!(
+                "the deployed secret is not the cluster's; keeping this host's. New hosts cannot join until you deploy the current one"
+            );
+        }
         match &config.secret_file {
-            Some(path) => {
-                let secret = fs::read_to_string(path);
-                let secret = secret.with_context(|| format!("cannot read {}", path.display()))?;
-                install::secret(&dir, &secret)?;
-            }
+            Some(_) => {}
             None if dir.read(Entry::Secret)?.is_some() => {}
             None if config.waypoints.is_empty()
                 && discovery::swarm(&docker.info().await?).is_none() =>
             {
-                install::secret(&dir, &install::generate_secret()?)?;
+                dir.write(Entry::Secret, &install::generate_secret()?)?;
             }
             None => bail!("all hosts of a cluster need the same secret; set POLYFS_SECRET_FILE"),
         }
@@ -140,6 +154,8 @@ impl<'a> Agent<'a> {
             config,
             release: install::runtime(Path::new("/"), &dir)?,
             discovery: Discovery::new(docker.clone(), dir.clone())?,
+            has_stale_secret: watch::Sender::new(has_stale_secret),
+            secret_chosen_at: Instant::now(),
             docker,
             dir,
         })
@@ -148,6 +164,12 @@ impl<'a> Agent<'a> {
     /// Brings the host up to date. An error gives the reason why it is not ready.
     async fn reconcile(&mut self) -> Result<()> {
         let info = self.docker.info().await?;
+        // The other hosts may have been unreachable when the secret was chosen.
+        if *self.has_stale_secret.borrow() && self.secret_chosen_at.elapsed() > SECRET_INTERVAL {
+            let is_stale = install_secret(self.config, &info, &self.dir).await?;
+            self.has_stale_secret.send_replace(is_stale);
+            self.secret_chosen_at = Instant::now();
+        }
         let mut settings = Settings {
             release: self.release.clone(),
             waypoints: self.config.waypoints.clone(),
@@ -161,6 +183,10 @@ impl<'a> Agent<'a> {
         settings.save(&self.dir)?;
         install::wrapper(&self.dir, &settings.waypoints)?;
         registration::ensure(&self.docker, &self.config.host_path.join(host_dir::NAME)).await?;
+        ensure!(
+            !self.dir.is_stopped(),
+            "this host's node is stopped for maintenance; `polyfs docker start` starts it"
+        );
         let response = control::call(&self.dir, &control::Request::default()).await?;
         let applied = &response.progress.settings;
         // An older plugin drops the fields that it does not know, so the whole settings cannot be compared.
@@ -173,6 +199,18 @@ impl<'a> Agent<'a> {
         }
         Ok(fs::write(READY_FILE, "")?)
     }
+}
+
+/// Installs the deployed secret, if any. Returns whether it is stale, and was not installed.
+async fn install_secret(config: &Config, info: &SystemInfo, dir: &HostDir) -> Result<bool> {
+    let Some(path) = &config.secret_file else {
+        return Ok(false);
+    };
+    let peers = match config.waypoints.is_empty() {
+        true => discovery::other_managers(info),
+        false => config.waypoints.clone(),
+    };
+    secret::reconcile(dir, path, peers).await
 }
 
 fn zone_flag(info: &SystemInfo) -> String {

@@ -1,9 +1,10 @@
-//! Access to the local Docker engine, shared by the agent and `uninstall`.
+//! Access to the local Docker engine, shared by the agent and the commands.
 
 use anyhow::{Context as _, Result};
 use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::ContainerSummary;
+use bollard::query_parameters::{DisablePluginOptions, EnablePluginOptions};
 
 /// The plugin's name, and so the volume driver's.
 pub(crate) const PLUGIN: &str = "polyfs";
@@ -38,6 +39,36 @@ pub(crate) async fn kill(docker: &Docker, id: &str) -> Result<()> {
         }) => Ok(()),
         result => Ok(result?),
     }
+}
+
+pub(crate) async fn enable_plugin(docker: &Docker) -> Result<()> {
+    // Without a timeout of its own, a plugin gets Docker's timeout for each kind of request.
+    let options = EnablePluginOptions { timeout: 0 };
+    let enabled = docker.enable_plugin(PLUGIN, Some(options)).await;
+    enabled.context("cannot enable the plugin")
+}
+
+/// Ends all mounts and starts the plugin again, if it is installed.
+pub(crate) async fn restart_plugin(docker: &Docker) -> Result<()> {
+    let Some(plugin) = found(docker.inspect_plugin(PLUGIN).await)? else {
+        return Ok(());
+    };
+    if plugin.enabled {
+        let options = DisablePluginOptions { force: Some(true) };
+        let disabled = docker.disable_plugin(PLUGIN, Some(options)).await;
+        disabled.context("cannot disable the plugin")?;
+    }
+    let enabled = enable_plugin(docker).await;
+    // The agent may have been faster.
+    match docker.inspect_plugin(PLUGIN).await?.enabled {
+        true => Ok(()),
+        false => enabled,
+    }
+}
+
+pub(crate) fn is_agent(container: &ContainerSummary) -> bool {
+    let command = container.command.as_deref();
+    command.is_some_and(|command| command.contains("polyfs docker agent"))
 }
 
 /// The names of a container's PolyFS volumes.

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use polyfs_schema::ids::ClusterId;
 
 /// The directory's name. It differs from the default data directory of `polyfs up`.
 pub(crate) const NAME: &str = "polyfs-docker";
@@ -35,6 +36,16 @@ pub(crate) enum Entry {
     Log,
     /// Locked by the running agent.
     AgentLock,
+    /// The agent's latest report on the host.
+    Report,
+    /// The ID of the cluster that the host's mounts belong to.
+    Cluster,
+    /// Exists while the node must not run.
+    Stopped,
+    /// Locked by a command that stops or starts the node.
+    MaintenanceLock,
+    /// The survivors and their reports, until a recovery has finished.
+    Recovery,
 }
 
 /// The host directory, at the path where this process sees it.
@@ -58,6 +69,11 @@ impl HostDir {
             Entry::ControlSocket => "control.sock",
             Entry::Log => "plugin.log",
             Entry::AgentLock => "agent.lock",
+            Entry::Report => "report.json",
+            Entry::Cluster => "cluster-id",
+            Entry::Stopped => "stopped",
+            Entry::MaintenanceLock => "maintenance.lock",
+            Entry::Recovery => "recovery",
         })
     }
 
@@ -79,6 +95,23 @@ impl HostDir {
     /// An I/O error counts as joined, because that forbids bootstrapping.
     pub(crate) fn has_joined(&self) -> bool {
         self.path(Entry::Joined).try_exists().unwrap_or(true)
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.path(Entry::Stopped).exists()
+    }
+
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.path(Entry::Recovery).exists()
+    }
+
+    pub(crate) fn cluster(&self) -> Result<Option<ClusterId>> {
+        let text = self.read(Entry::Cluster)?;
+        Ok(text.as_deref().and_then(crate::parse_cluster_id))
+    }
+
+    pub(crate) fn set_cluster(&self, cluster: ClusterId) -> Result<()> {
+        self.write(Entry::Cluster, &format!("{cluster}\n"))
     }
 }
 

@@ -9,14 +9,18 @@ mod command;
 mod control;
 mod engine;
 mod host_dir;
+mod local_host;
 mod log_file;
 mod options;
 pub mod plugin;
 mod settings;
 mod uninstall;
+mod unshadow;
 
+pub use local_host::{LocalHost, Maintenance};
 pub use uninstall::uninstall;
 
+use polyfs_schema::ids::ClusterId;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Runs `work` on a single-threaded executor.
@@ -38,6 +42,11 @@ fn termination() -> std::io::Result<impl Future<Output = ()>> {
             _ = interrupt.recv() => {}
         }
     })
+}
+
+/// The inverse of the ID's `Display`.
+fn parse_cluster_id(text: &str) -> Option<ClusterId> {
+    u128::from_str_radix(text.trim(), 16).ok().map(ClusterId)
 }
 
 /// A random UUID.

@@ -2,7 +2,7 @@
 //!
 //! The plugin's process outlives upgrades, so it must be able to read what a newer agent writes: only add fields.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
@@ -43,5 +43,23 @@ impl Settings {
     /// The address that the node advertises.
     pub(crate) fn node_address(&self) -> Option<String> {
         Some(SocketAddr::new(self.address?, NODE_PORT).to_string())
+    }
+
+    /// The waypoints on other hosts.
+    pub(crate) fn other_waypoints(&self) -> Vec<String> {
+        let own = self
+            .address
+            .map(|address| SocketAddr::new(address, WAYPOINT_PORT).to_string());
+        let others = self.waypoints.iter().filter(|it| Some(*it) != own.as_ref());
+        others.cloned().collect()
+    }
+}
+
+/// Like Swarm, listen on all interfaces: the advertised address may be behind NAT, or not yet configured at boot.
+pub(crate) fn listen_ip(advertised: IpAddr) -> IpAddr {
+    match advertised {
+        _ if advertised.is_loopback() => advertised,
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     }
 }

@@ -41,13 +41,13 @@ pub fn uninstall(socket: &str) -> Result<Option<String>> {
 async fn ensure_unused(docker: &Docker) -> Result<()> {
     for container in docker.list_containers(None).await? {
         let volumes = engine::volumes_of(&container).join(", ");
+        let is_agent = engine::is_agent(&container);
         let names = container.names.unwrap_or_default();
         let name = names
             .first()
             .map_or("", |name| name.trim_start_matches('/'));
-        let command = container.command.unwrap_or_default();
         ensure!(
-            !command.contains("polyfs docker agent"),
+            !is_agent,
             "the agent {name} would reinstall the plugin; remove its stack or container first"
         );
         ensure!(

@@ -12,6 +12,51 @@ pub enum DockerCommand {
     Plugin,
     /// Remove the volume plugin from this host and stop its node. The data is kept.
     Uninstall(Engine),
+    /// Stop this host's node until `polyfs docker start`, even across reboots. Its containers use the other nodes.
+    Stop,
+    /// Let this host's node run again after `polyfs docker stop`, and wait until it does.
+    Start,
+    /// Add this host to its cluster as a new node, after it was removed, fenced out or damaged.
+    ///
+    /// The old data directory is renamed, and never deleted.
+    Rejoin,
+    /// Rebuild a cluster that has lost its quorum for good. Run it on every surviving host at the same time.
+    ///
+    /// Changes that only the missing hosts had are lost. It stops this host's node, finds the other survivors and waits
+    /// for them, shows what may be lost, and asks. Then it restarts the node and the containers with PolyFS volumes.
+    /// If it is interrupted, run it again.
+    Recover(Recover),
+    /// Import a local Docker volume that hides a cluster volume, under a new name. Then remove it from this host.
+    Unshadow(Unshadow),
+    /// Send the agent's report to the cluster, and print the cluster's ID.
+    #[command(hide = true)]
+    Report,
+}
+
+#[derive(clap::Args, Debug)]
+pub struct Recover {
+    #[command(flatten)]
+    pub engine: Engine,
+    /// Do not ask. Without this flag and without a terminal, it only shows what may be lost.
+    #[arg(long)]
+    pub yes: bool,
+    /// Go on although some regions have no surviving replica: they start empty.
+    #[arg(long)]
+    pub discard_lost_regions: bool,
+    /// Go on although that deletes sealed blocks which can still be read. Run `polyfs salvage` first.
+    #[arg(long)]
+    pub discard_salvageable: bool,
+}
+
+#[derive(clap::Args, Debug)]
+pub struct Unshadow {
+    #[command(flatten)]
+    pub engine: Engine,
+    /// The name that the local volume shares with a cluster volume.
+    pub volume: String,
+    /// The new cluster volume that receives the local files [default: VOLUME-HOSTNAME].
+    #[arg(long, value_name = "NAME")]
+    pub to: Option<String>,
 }
 
 #[derive(clap::Args, Debug)]

@@ -15,7 +15,9 @@ It shows what may be lost and asks before it changes anything. If it is interrup
   4. Start the survivors as before, mount again, and run polyfs fsck.
   5. Start new nodes with empty data directories until polyfs status says ok.
 
-The cluster gets a new ID. Old members that come back are fenced out, and exit.";
+The cluster gets a new ID. Old members that come back are fenced out, and exit.
+
+With the Docker plugin, run this on every surviving host instead:  polyfs docker recover";
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = STEPS)]

@@ -1,9 +1,20 @@
-//! `polyfs docker`: the volume plugin, its agent and its removal.
+//! `polyfs docker`: the volume plugin, its agent, and the commands that maintain a host.
 
+mod exchange;
+pub(crate) mod maintenance;
+mod recover;
+mod survivors;
+
+use anyhow::{Context as _, bail};
 use polyfs_args::docker_options::{Agent, DockerCommand};
 use polyfs_args::security_options::CredentialOptions;
 use polyfs_cli_support::output;
-use polyfs_docker::{agent, plugin, uninstall};
+use polyfs_connect::cluster::{ClusterAddress, reach};
+use polyfs_docker::{LocalHost, agent, plugin, uninstall};
+use polyfs_schema::host::{HostReply, HostRequest};
+use polyfs_schema::level::Level;
+
+use crate::cluster::block_on;
 
 pub(crate) fn run(command: DockerCommand, credentials: &CredentialOptions) -> anyhow::Result<()> {
     match command {
@@ -13,6 +24,49 @@ pub(crate) fn run(command: DockerCommand, credentials: &CredentialOptions) -> an
             Some(dir) => output::print(&format!("removed the plugin; its data remains in {dir}")),
             None => output::print("the plugin is not installed"),
         },
+        DockerCommand::Stop => {
+            let host = local_host()?;
+            block_on(maintenance::stop(&host, &host.maintain()?))?;
+            output::print("this host's node is stopped, until `polyfs docker start`")
+        }
+        DockerCommand::Start => {
+            let host = local_host()?;
+            block_on(maintenance::start(&host, &host.maintain()?))?;
+            output::print("this host's node is running")
+        }
+        DockerCommand::Rejoin => block_on(maintenance::rejoin(&local_host()?)),
+        DockerCommand::Recover(options) => recover::run(&local_host()?, &options),
+        DockerCommand::Unshadow(options) => {
+            let (socket, volume) = (&options.engine.docker_socket, &options.volume);
+            let to = local_host()?.unshadow(socket, volume, options.to.as_deref())?;
+            output::print(&format!(
+                "the local files are now the volume {to}, and containers on this host get the cluster's {volume}"
+            ))
+        }
+        DockerCommand::Report => block_on(report(&local_host()?)),
+    }
+}
+
+fn local_host() -> anyhow::Result<LocalHost> {
+    LocalHost::detect().context(
+        "this command needs the host's own polyfs, which the agent installs; run it as `sudo /var/lib/polyfs-docker/polyfs docker ...`",
+    )
+}
+
+async fn report(host: &LocalHost) -> anyhow::Result<()> {
+    let (reporter, report) = host.report()?;
+    let access = reach(ClusterAddress {
+        waypoints: host.waypoints(false)?,
+        nodes: Vec::new(),
+    })
+    .await?;
+    output::print(&access.cluster().to_string())?;
+    let level = access.links().gate().level();
+    match polyfs_access::hosts::request(&access, HostRequest::Report(reporter, report)).await {
+        Some(HostReply::TooLarge) => bail!("the report is too large for the master to keep"),
+        Some(_) => Ok(()),
+        None if level.is_some_and(|level| level < Level::INTEGRITY) => Ok(()),
+        None => bail!("cannot reach the master"),
     }
 }
 

@@ -14,6 +14,7 @@ pub(crate) mod tolerance;
 use std::process::ExitCode;
 
 use polyfs_args::{Cluster, Doctor};
+use polyfs_docker::LocalHost;
 use polyfs_net::find::FindError;
 use polyfs_schema::escape::escaped;
 use serde_json::{Value, json};
@@ -22,6 +23,7 @@ use self::facts::Facts;
 use self::finding::{Check, Finding, Severity};
 use self::problem::Problem;
 use self::tolerance::Tolerance;
+use crate::advice::{Advisor, Remedy};
 use crate::data_dir::data_dir;
 use crate::{cluster, operator};
 
@@ -31,6 +33,7 @@ struct Report {
     /// `None` if no cluster was found.
     tolerance: Option<Tolerance>,
     links: Vec<Value>,
+    advisor: Advisor,
 }
 
 /// Exits with 1 after an error, or with `--strict` a warning.
@@ -39,9 +42,9 @@ pub(crate) fn run(options: &Doctor) -> anyhow::Result<ExitCode> {
     report.findings.extend([host::kernel(), host::fuse()]);
     // Running nodes report on their own disks, and this machine may only mount.
     if options.data.is_some() || report.tolerance.is_none() {
-        report
-            .findings
-            .extend(host::disk(&data_dir(options.data.as_deref())?));
+        let installed = LocalHost::detect().map(|host| host.node_data());
+        let data = data_dir(options.data.as_deref().or(installed.as_deref()))?;
+        report.findings.extend(host::disk(&data));
     }
     report.findings.sort_by_key(|it| it.check);
     operator::print(&options.common, &report.to_json(), &report.to_text())?;
@@ -54,7 +57,10 @@ pub(crate) fn run(options: &Doctor) -> anyhow::Result<ExitCode> {
 }
 
 async fn examine(named: &Cluster) -> Report {
-    let mut report = Report::default();
+    let mut report = Report {
+        advisor: Advisor::local(),
+        ..Report::default()
+    };
     let access = match cluster::reach(named).await {
         Ok(access) => access,
         Err(error) => {
@@ -77,45 +83,29 @@ async fn examine(named: &Cluster) -> Report {
         .findings
         .extend(network::waypoints(&named.waypoint).await);
     (report.tolerance, report.links) = (Some(tolerance), facts.links.to_json());
+    report.advisor = facts.hosts.advisor;
     report
 }
 
 fn not_found(error: &FindError) -> Finding {
     let text = error.to_string();
-    match error {
-        FindError::NobodyToAsk => Check::Health
-            .skipped("no cluster was checked; name one with --waypoint or POLYFS_WAYPOINT"),
-        FindError::NoCluster(_) | FindError::NotYet(_) => {
-            Problem::NoCluster.warning(text, finding::ADD_NODE)
+    let Some(remedy) = Remedy::of_search(error) else {
+        return Check::Health
+            .skipped("no cluster was checked; name one with --waypoint or POLYFS_WAYPOINT");
+    };
+    let problem = match error {
+        FindError::NobodyToAsk | FindError::NoCluster(_) | FindError::NotYet(_) => {
+            return Problem::NoCluster.warning(text, remedy);
         }
-        FindError::Denied { .. } => Problem::SecretRefused.error(
-            text,
-            (
-                "Pass the secret file that the nodes use, or none if they have none.",
-                "polyfs doctor --secret-file FILE",
-            ),
-        ),
-        FindError::Level(_) => Problem::BinaryTooOld.error(
-            text,
-            (
-                "Install the cluster's release on this machine.",
-                "polyfs --version",
-            ),
-        ),
-        FindError::Conflict(_) => Problem::ClusterConflict.error(
-            text,
-            (
-                "Restart the nodes of one cluster with other waypoints.",
-                "polyfs node --waypoint ADDR ...",
-            ),
-        ),
-        FindError::NoWaypoint(_) => {
-            Problem::WaypointUnreachable.error(text, finding::START_WAYPOINT)
-        }
+        FindError::Denied { .. } => Problem::SecretRefused,
+        FindError::Level(_) => Problem::BinaryTooOld,
+        FindError::Conflict(_) => Problem::ClusterConflict,
+        FindError::NoWaypoint(_) => Problem::WaypointUnreachable,
         FindError::Lost(_) | FindError::NoMember { .. } | FindError::NoNode(_) => {
-            Problem::ClusterUnreachable.error(text, finding::START_NODES)
+            Problem::ClusterUnreachable
         }
-    }
+    };
+    problem.error(text, remedy)
 }
 
 impl Report {
@@ -129,14 +119,18 @@ impl Report {
     fn to_json(&self) -> Value {
         json!({
             "status": self.worst().name(),
-            "checks": self.findings.iter().map(Finding::to_json).collect::<Value>(),
+            "checks": self.findings.iter().map(|it| it.to_json(&self.advisor)).collect::<Value>(),
             "tolerance": self.tolerance.as_ref().map(Tolerance::to_json),
             "links": self.links,
         })
     }
 
     fn to_text(&self) -> String {
-        let mut text: String = self.findings.iter().map(Finding::to_text).collect();
+        let mut text: String = self
+            .findings
+            .iter()
+            .map(|it| it.to_text(&self.advisor))
+            .collect();
         if let Some(tolerance) = &self.tolerance {
             text += &format!("\n{}", escaped(&tolerance.summary()));
         }

@@ -5,6 +5,7 @@
 //! This crate is not optimised, even in release builds. Code on the data path belongs in `polyfs-daemon`, `polyfs-mount`
 //! or `polyfs-connect`, behind an entry point that is neither generic nor an `async fn`.
 
+mod advice;
 mod briefcase;
 mod cluster;
 mod console;
@@ -15,6 +16,7 @@ mod doctor;
 mod drain;
 mod erasure;
 mod fsck;
+mod hosts;
 mod http;
 mod listen;
 mod logging;
@@ -84,8 +86,16 @@ pub fn main() -> ExitCode {
         Ok(code) => code,
         Err(error) => {
             worker::forward_error(&error);
-            output::fail(&error)
+            output::fail(&with_hint(error))
         }
+    }
+}
+
+/// Adds the fix for this kind of installation. It stays on one line, which the Docker plugin relays.
+fn with_hint(error: anyhow::Error) -> anyhow::Error {
+    match advice::Advisor::local().hint_for_error(&error) {
+        Some(hint) => anyhow::anyhow!("{}. {hint}", output::explain(&error)),
+        None => error,
     }
 }
 

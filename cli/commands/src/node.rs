@@ -9,6 +9,8 @@ use polyfs_mount::in_process::{Ended, UnmountedWithLoss};
 use polyfs_runtime_tokio::{Headroom, TokioRuntime};
 use polyfs_schema::level::Level;
 
+use crate::docker::maintenance;
+use crate::hosts::NodeReport;
 use crate::http::Http;
 use crate::listen::{is_unspecified, warn_if_open};
 use crate::{cluster, mount, path_checks, waypoint};
@@ -31,6 +33,7 @@ pub(crate) fn run(options: &NodeOptions) -> anyhow::Result<()> {
 }
 
 async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
+    maintenance::until_started().await;
     warn_if_open(&options.listen);
     let runtime = TokioRuntime::new();
     if options.mount.is_some() {
@@ -61,9 +64,11 @@ async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
     let mut running = tokio::select! {
         biased;
         () = end.wait() => return Ok(()),
+        reason = maintenance::until_stopped() => return Err(reason),
         running = opened.serve(config) => running.map_err(classify)?,
     };
     http.attach(std::slice::from_ref(&running));
+    let _report = NodeReport::send(&*running);
     signals::announce("ready", &running.handle().address())?;
     let result = run_until_stopped(&mut *running, options, &mut end).await;
     running.stop().await;
@@ -115,6 +120,7 @@ async fn run_until_stopped(
     tokio::select! {
         biased;
         () = end.wait() => Ok(()),
+        reason = maintenance::until_stopped() => Err(reason),
         reason = running.ended() => Err(reason),
     }
 }

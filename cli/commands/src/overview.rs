@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::ClusterAccess;
 use crate::doctor::facts::Facts;
-use crate::doctor::finding::{Finding, Severity};
+use crate::doctor::finding::Severity;
 use crate::doctor::tolerance::Tolerance;
 use crate::doctor::{health, setup};
 use crate::operator::event_json;
@@ -57,7 +57,10 @@ impl Overview {
         json["headline"] = json!(health::headline(facts));
         json["stale"] = json!(is_stale);
         json["tolerance"] = tolerance.to_json();
-        json["problems"] = problems.iter().map(Finding::to_json).collect();
+        json["problems"] = problems
+            .iter()
+            .map(|it| it.to_json(&facts.hosts.advisor))
+            .collect();
         json["events"] = self.events.iter().rev().map(event).collect();
         json
     }
@@ -72,6 +75,9 @@ impl Overview {
                 "replicas",
             ] {
                 node[key] = last[key].clone();
+            }
+            if node["host"].is_null() {
+                node["host"] = last["host"].clone();
             }
         }
     }

@@ -17,6 +17,7 @@ use polyfs_daemon::offline;
 use polyfs_net::links::cluster_at;
 use polyfs_recovery::{self as recovery, HeldShards, Inventory, Loss, Plan, Proposal};
 use polyfs_runtime_tokio::{TokioDir, TokioRuntime, lock_data_dir};
+use polyfs_schema::ids::ClusterId;
 
 use crate::prompt::{self, Confirmation};
 use crate::{cluster, stopped_nodes};
@@ -25,6 +26,26 @@ use crate::{cluster, stopped_nodes};
 type Report = (Vec<Inventory>, HeldShards);
 
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
+    let Some(plan) = rebuild(options, None)? else {
+        return Ok(());
+    };
+    output::print(&format!("Recovered as cluster {}.", plan.cluster))?;
+    if plan.stores.len() > stopped_nodes::directories(&options.data)?.len() {
+        output::print(
+            "Run this command on every other survivor too; each must print the same ID.",
+        )?;
+    }
+    output::print(
+        "Next: start the survivors, mount again, run `polyfs fsck`, and add nodes with empty data directories.",
+    )
+}
+
+/// Returns the plan that was applied; `None` after an export or a dry run. `expected` is the new cluster ID, if another
+/// survivor has already recovered.
+pub(crate) fn rebuild(
+    options: &Options,
+    expected: Option<ClusterId>,
+) -> anyhow::Result<Option<Plan>> {
     let paths = stopped_nodes::directories(&options.data)?;
     let mut locks = Vec::new();
     for path in &paths {
@@ -43,7 +64,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
             interrupted.is_none(),
             "a recovery was interrupted here; finish it first, by running this command without --export"
         );
-        return export(&inventories(&paths)?, file);
+        return export(&inventories(&paths)?, file).map(|()| None);
     }
     let plan = match interrupted {
         Some(plan) => {
@@ -52,8 +73,12 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         }
         None => new_plan(options, &paths)?,
     };
+    ensure!(
+        expected.is_none_or(|cluster| cluster == plan.cluster),
+        "nothing was changed: another survivor has recovered from other reports, so this node must rejoin as a new one"
+    );
     if options.dry_run {
-        return output::print("Dry run: nothing was changed.");
+        return output::print("Dry run: nothing was changed.").map(|()| None);
     }
     if !options.yes {
         match prompt::confirm("Recover the cluster? This cannot be undone.")? {
@@ -76,16 +101,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     )
     .context("the recovery is not finished; fix the cause and run the same command again")?;
     bar.force_draw();
-    drop(bar);
-    output::print(&format!("Recovered as cluster {}.", plan.cluster))?;
-    if plan.stores.len() > paths.len() {
-        output::print(
-            "Run this command on every other survivor too; each must print the same ID.",
-        )?;
-    }
-    output::print(
-        "Next: start the survivors, mount again, run `polyfs fsck`, and add nodes with empty data directories.",
-    )
+    Ok(Some(plan))
 }
 
 /// The node could not read the files that another user creates in its directory.
@@ -112,12 +128,25 @@ fn inventories(paths: &BTreeSet<PathBuf>) -> anyhow::Result<Report> {
     Ok((all, shards))
 }
 
-fn export(local: &Report, path: &Path) -> anyhow::Result<()> {
+/// The inventory of the one stopped node in `paths`, and the content of its report file.
+pub(crate) fn own_report(paths: &BTreeSet<PathBuf>) -> anyhow::Result<(Inventory, Vec<u8>)> {
+    let locks = paths.iter().map(|path| stopped_nodes::lock(path));
+    let _locks = locks.collect::<Result<Vec<_>, _>>()?;
+    let mut report = inventories(paths)?;
+    let bytes = encode(&report);
+    Ok((report.0.pop().context("there is no node")?, bytes))
+}
+
+fn encode(report: &Report) -> Vec<u8> {
     // Below level 7, another survivor may run a release that reads only inventories.
-    let bytes = match local {
+    match report {
         (inventories, shards) if shards.is_empty() => recovery::to_file(inventories),
         report => recovery::to_file(report),
-    };
+    }
+}
+
+fn export(local: &Report, path: &Path) -> anyhow::Result<()> {
+    let bytes = encode(local);
     let write = || {
         // It lists the file names of all users.
         let mut file = std::fs::File::options()

@@ -20,7 +20,9 @@ use polyfs_schema::ids::NodeId;
 use polyfs_schema::messages::HealthReason;
 use serde_json::{Value, json};
 
+use crate::advice::Remedy;
 use crate::erasure::SealedBlocks;
+use crate::hosts::Hosts;
 use crate::mirror_status::Mirrors;
 use crate::secure::Survey;
 use crate::{cluster, volume};
@@ -52,8 +54,9 @@ async fn watch(options: &CommonOptions) -> anyhow::Result<()> {
         let survey = Survey::of(&access, &known).await;
         let blocks = SealedBlocks::fetch(&access, &known).await;
         let mirrors = Mirrors::fetch(&access, &known).await;
-        let status = blocks.annotate(present(&known, volumes.as_ref()));
-        let (json, text) = mirrors.annotate(survey.annotate(status));
+        let hosts = Hosts::fetch(&access).await;
+        let status = blocks.annotate(present(&known, volumes.as_ref(), &hosts));
+        let (json, text) = mirrors.annotate(hosts.annotate(survey.annotate(status)));
         let is_read = match (options.json, std::io::stdout().is_terminal()) {
             (true, _) => output::print_to_reader(&json.to_string()),
             (false, true) => output::redraw(&text),
@@ -70,6 +73,7 @@ fn once(options: &CommonOptions) -> anyhow::Result<ExitCode> {
     let mut survey = Survey::default();
     let mut blocks = SealedBlocks::default();
     let mut mirrors = Mirrors::default();
+    let mut hosts = Hosts::local();
     let (known, volumes) = cluster::block_on(async {
         match cluster::reach(&options.cluster).await {
             Ok(access) => {
@@ -77,6 +81,7 @@ fn once(options: &CommonOptions) -> anyhow::Result<ExitCode> {
                 survey = Survey::of(&access, &known).await;
                 blocks = SealedBlocks::fetch(&access, &known).await;
                 mirrors = Mirrors::fetch(&access, &known).await;
+                hosts = Hosts::fetch(&access).await;
                 Ok((known, volumes))
             }
             // The waypoints know the cluster, and none of it is left: that is an answer.
@@ -98,8 +103,8 @@ fn once(options: &CommonOptions) -> anyhow::Result<ExitCode> {
             }
         }
     })?;
-    let status = blocks.annotate(present(&known, volumes.as_ref()));
-    let (json, text) = mirrors.annotate(survey.annotate(status));
+    let status = blocks.annotate(present(&known, volumes.as_ref(), &hosts));
+    let (json, text) = mirrors.annotate(hosts.annotate(survey.annotate(status)));
     let text = if options.json {
         format!("{json:#}")
     } else {
@@ -126,12 +131,19 @@ pub(crate) async fn look_with_volumes(
 }
 
 /// The status as JSON and as text.
-pub(crate) fn present(known: &Known, volumes: Option<&volume::Listing>) -> (Value, String) {
+pub(crate) fn present(
+    known: &Known,
+    volumes: Option<&volume::Listing>,
+    hosts: &Hosts,
+) -> (Value, String) {
     let mut json = to_json(known);
+    for node in json["nodes"].as_array_mut().into_iter().flatten() {
+        node["host"] = json!(node["id"].as_u64().and_then(|id| hosts.name(NodeId(id))));
+    }
     json["volumes"] = volumes.map_or(Value::Null, volume::Listing::to_json);
     (
         json,
-        for_people(known) + &volume::status_text(volumes.map_or(&[], |it| &it.volumes)),
+        for_people(known, hosts) + &volume::status_text(volumes.map_or(&[], |it| &it.volumes)),
     )
 }
 
@@ -284,6 +296,7 @@ fn not_found_json(error: &FindError) -> Value {
     };
     status["volumes"] = Value::Null;
     status["mirrors"] = Value::Null;
+    status["host_problems"] = json!([]);
     Survey::default().annotate_json(status)
 }
 
@@ -300,24 +313,26 @@ fn lines(left: &Headless) -> impl Iterator<Item = (Option<NodeId>, &'static str,
         .chain(nobody.map(|at| (None, "unreachable", at.as_str())))
 }
 
-fn for_people(known: &Known) -> String {
+fn for_people(known: &Known, hosts: &Hosts) -> String {
     match known {
-        Known::Cluster(status) => cluster_text(status),
+        Known::Cluster(status) => cluster_text(status, hosts),
         Known::Headless(left) => {
-            let mut table = table(&["node", "state", "address"]);
+            let mut table = table(&["node", "state", "address", "host"]);
             for (node, state, address) in lines(left) {
+                let host = node.and_then(|node| hosts.name(node)).unwrap_or_default();
                 let node = node.map_or("?".to_owned(), |node| node.to_string());
-                table.add_row([node.as_str(), state, address]);
+                table.add_row([node.as_str(), state, address, &escaped(host).to_string()]);
             }
-            let why = reasons(&left.reasons());
+            let why = reasons(&left.reasons(), hosts);
             format!("cluster {}: unavailable\n{why}\n{table}", left.cluster)
         }
     }
 }
 
-fn cluster_text(status: &ClusterStatus) -> String {
+fn cluster_text(status: &ClusterStatus, hosts: &Hosts) -> String {
     let mut table = table(&[
-        "node", "state", "address", "zone", "version", "used", "capacity", "replicas", "leaders",
+        "node", "state", "address", "host", "zone", "version", "used", "capacity", "replicas",
+        "leaders",
     ]);
     for line in &status.nodes {
         let id = if line.id == status.master {
@@ -330,6 +345,7 @@ fn cluster_text(status: &ClusterStatus) -> String {
             Cell::new(id),
             Cell::new(state(line.state)),
             Cell::new(&line.address),
+            Cell::new(escaped(hosts.name(line.id).unwrap_or_default())),
             Cell::new(escaped(&line.zone)),
             Cell::new(&line.version),
             right(bytes(line.used_bytes)),
@@ -344,7 +360,7 @@ fn cluster_text(status: &ClusterStatus) -> String {
         "cluster {}: {}\n{}\n{table}\n\nmaster group: {}\nfeature level: {}\nregions: {} metadata, {} data; {} groups under-replicated, {} unavailable{}{}",
         status.cluster_id,
         word(status.health),
-        reasons(&status.reasons()),
+        reasons(&status.reasons(), hosts),
         members.join(", "),
         level_text(&status.level),
         regions.meta,
@@ -403,11 +419,23 @@ fn codes(reasons: &[HealthReason]) -> Vec<&'static str> {
     reasons.iter().map(HealthReason::code).collect()
 }
 
-fn reasons(reasons: &[HealthReason]) -> String {
-    reasons
-        .iter()
-        .map(|reason| format!("  {}\n", escaped(&reason.to_string())))
-        .collect()
+/// A reason's own text names the commands of a native installation.
+fn reasons(reasons: &[HealthReason], hosts: &Hosts) -> String {
+    let mut text = String::new();
+    for reason in reasons {
+        text += &format!("  {}\n", escaped(&reason.to_string()));
+        let remedy = match reason {
+            HealthReason::NodesUnreachable { .. } => Remedy::StartNodes,
+            HealthReason::RecoveryHint => Remedy::Recover,
+            HealthReason::ReplicasDiverged { .. } => Remedy::StopRestoredNode,
+            HealthReason::ReplicasSetAside { .. } => Remedy::SalvageSetAside,
+            _ => continue,
+        };
+        if let Some(hint) = hosts.advisor.hint(&remedy) {
+            text += &format!("    {}\n", escaped(&hint));
+        }
+    }
+    text
 }
 
 #[cfg(test)]
@@ -477,7 +505,7 @@ mod tests {
                 .is_some_and(|why| why.contains("1 of 3")),
             "{json}"
         );
-        let text = for_people(&Known::Headless(left));
+        let text = for_people(&Known::Headless(left), &Hosts::default());
         assert!(
             text.contains("n2 at b:1, c:1;") && text.contains("unreachable"),
             "{text}"

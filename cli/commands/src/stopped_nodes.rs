@@ -11,6 +11,7 @@ use polyfs_connect::open_files;
 use polyfs_daemon::offline::NodeImage;
 use polyfs_runtime_tokio::{Lock, lock_data_dir_shared};
 
+use crate::advice::Advisor;
 use crate::data_dir::node_directory;
 
 pub(crate) fn cannot_read(path: &Path) -> String {
@@ -41,10 +42,14 @@ pub(crate) fn directories(named: &[PathBuf]) -> anyhow::Result<BTreeSet<PathBuf>
 pub(crate) fn lock(path: &Path) -> anyhow::Result<Option<Lock>> {
     match lock_data_dir_shared(path) {
         Ok(lock) => Ok(lock),
-        Err(TryLockError::WouldBlock) => bail!(
-            "{} is in use by a running polyfs process; stop it first",
-            path.display()
-        ),
+        Err(TryLockError::WouldBlock) => {
+            let hint = Advisor::local().hint_for_running_node();
+            bail!(
+                "{} is in use by a running polyfs process; stop it first{}",
+                path.display(),
+                hint.map(|hint| format!(". {hint}")).unwrap_or_default()
+            )
+        }
         Err(TryLockError::Error(error)) => Err(error).context(cannot_read(path)),
     }
 }

@@ -16,6 +16,7 @@ use polyfs_mount::in_process::Ended;
 use polyfs_runtime_tokio::TokioRuntime;
 
 use crate::data_dir::{data_dir, node_directory};
+use crate::hosts::NodeReport;
 use crate::http::Http;
 use crate::listen::warn_if_open;
 use crate::{cluster, mount, path_checks};
@@ -47,6 +48,7 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
         nodes = start_nodes(&runtime, options, addresses, data) => nodes?,
     };
     http.attach(&nodes);
+    let _reports: Vec<_> = nodes.iter().map(|it| NodeReport::send(&**it)).collect();
     let first = nodes.first_mut().context("there is at least one node")?;
     let result = mount::run_in_process(
         &mut **first,

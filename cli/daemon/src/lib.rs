@@ -9,5 +9,6 @@ mod credentials;
 pub mod handle;
 pub mod node;
 pub mod offline;
+pub mod repair;
 mod sizing;
 pub mod waypoint;

@@ -142,6 +142,12 @@ fn fill_standalone(previous: Settings, settings: &mut Settings) {
     }
 }
 
+/// The waypoints of the other managers.
+pub(super) fn other_managers(info: &SystemInfo) -> Vec<String> {
+    let others = swarm(info).map(|swarm| managers(swarm, swarm.node_id.as_slice()));
+    others.into_iter().flatten().map(waypoint).collect()
+}
+
 fn waypoint(host: IpAddr) -> String {
     SocketAddr::new(host, WAYPOINT_PORT).to_string()
 }

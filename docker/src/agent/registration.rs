@@ -8,11 +8,11 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use bollard::Docker;
-use bollard::query_parameters::{CreatePluginOptions, EnablePluginOptions};
+use bollard::query_parameters::CreatePluginOptions;
 use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
 
-use crate::engine::{PLUGIN, found};
+use crate::engine::{PLUGIN, enable_plugin, found};
 use crate::host_dir::{Entry, HostDir};
 use crate::plugin::{HOST_DIR, MOUNT_ROOT, SOCKET_NAME};
 
@@ -42,10 +42,7 @@ pub(super) async fn ensure(docker: &Docker, source: &Path) -> Result<()> {
         let created = docker.create_plugin(options, body).await;
         created.context("cannot create the plugin")?;
     }
-    // Without a timeout of its own, a plugin gets Docker's timeout for each kind of request.
-    let options = EnablePluginOptions { timeout: 0 };
-    let enabled = docker.enable_plugin(PLUGIN, Some(options)).await;
-    enabled.context("cannot enable the plugin")?;
+    enable_plugin(docker).await?;
     tracing::info!("plugin enabled");
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Applies the agent's settings to the running processes. An upgrade replaces the mount workers first, then the node.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use super::service::Service;
 use crate::command;
 use crate::control::Progress;
 use crate::host_dir::{Entry, HostDir};
-use crate::settings::{NODE_PORT, Settings, WAYPOINT_PORT};
+use crate::settings::{NODE_PORT, Settings, WAYPOINT_PORT, listen_ip};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A stopped node counts as alive for 5 s, so an earlier status may describe the previous process.
@@ -162,18 +162,14 @@ fn node_command(dir: &HostDir, settings: &Settings, address: IpAddr) -> Command 
     command
 }
 
-/// Like Swarm, listen on all interfaces: the advertised address may be behind NAT, or not yet configured at boot.
 fn listen(advertised: IpAddr, port: u16) -> String {
-    let host = match advertised {
-        _ if advertised.is_loopback() => advertised,
-        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    SocketAddr::new(host, port).to_string()
+    SocketAddr::new(listen_ip(advertised), port).to_string()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use super::*;
 
     #[test]

@@ -26,7 +26,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("region", "collections schema"),
     ("replication", "schema"),
     ("schema", ""),
-    ("docker", ""),
+    ("docker", "schema"),
     ("fuse", "briefcase client collections driver schema"),
     ("client-tests", ""),
     ("decoders", "master recovery schema"),

@@ -13,6 +13,7 @@ use serde_json::Value;
 use super::network::Links;
 use crate::cluster::ClusterAccess;
 use crate::erasure::SealedBlocks;
+use crate::hosts::Hosts;
 use crate::mirror_status::Mirrors;
 use crate::secure::{SecurityWarning, Survey};
 use crate::status;
@@ -22,6 +23,7 @@ pub(crate) struct Facts {
     /// The output of `polyfs status --json`.
     pub(crate) status: Value,
     pub(super) security_warnings: Vec<SecurityWarning>,
+    pub(crate) hosts: Hosts,
     pub(super) nodes: Vec<Node>,
     pub(super) links: Links,
     /// Empty if they are unknown.
@@ -79,11 +81,12 @@ impl Facts {
         let (known, volumes) = status::look_with_volumes(access).await;
         let mut nodes = Node::all(&known);
         let up: Vec<_> = nodes.iter().filter(|it| it.is_up).map(|it| it.id).collect();
-        let (mut responses, security, blocks, mirrors) = tokio::join!(
+        let (mut responses, security, blocks, mirrors, hosts) = tokio::join!(
             diagnosis::survey(access, &up, &[]),
             Survey::of(access, &known),
             SealedBlocks::fetch(access, &known),
-            Mirrors::fetch(access, &known)
+            Mirrors::fetch(access, &known),
+            Hosts::fetch(access)
         );
         let (mut quorums, mut is_estimate) = (BTreeSet::new(), false);
         if let Known::Cluster(status) = &known {
@@ -104,13 +107,13 @@ impl Facts {
         for node in &mut nodes {
             node.response = responses.remove(&node.id);
         }
-        let (status, _) = mirrors.annotate(
-            security.annotate(blocks.annotate(status::present(&known, volumes.as_ref()))),
-        );
+        let status = blocks.annotate(status::present(&known, volumes.as_ref(), &hosts));
+        let (status, _) = mirrors.annotate(hosts.annotate(security.annotate(status)));
         Self {
             known,
             status,
             security_warnings: security.warnings(),
+            hosts,
             nodes,
             links,
             quorums,

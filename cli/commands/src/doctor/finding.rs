@@ -1,24 +1,14 @@
 //! The result of a check. A problem cannot be made without a fix.
 
 use polyfs_schema::escape::escaped;
+use polyfs_schema::host::Installation;
 use polyfs_schema::ids::NodeId;
 use serde_json::{Value, json};
 
-/// Advice, and a shell command with placeholders in capitals.
-pub(super) type Fix<'a> = (&'a str, &'a str);
+use crate::advice::{Advisor, Remedy};
 
-pub(super) const ADD_NODE: Fix<'_> = (
-    "Start nodes on further machines; three survive the loss of one.",
-    "polyfs node --data DIR --listen ADDR --waypoint WAYPOINT",
-);
-pub(super) const START_NODES: Fix<'_> = (
-    "Start the missing nodes on their machines, and open their ports in the firewall. On Swarm, `docker stack ps polyfs` shows why they stopped.",
-    "systemctl start polyfs-node",
-);
-pub(super) const START_WAYPOINT: Fix<'_> = (
-    "Correct --waypoint, or start the waypoint and open its port in the firewall.",
-    "polyfs waypoint --listen ADDR",
-);
+/// Advice, and a shell command with placeholders in capitals, for every installation.
+pub(super) type Fix<'a> = (&'a str, &'a str);
 
 /// In the order of the report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,6 +23,7 @@ pub(crate) enum Check {
     Zones,
     Versions,
     Plaintext,
+    Hosts,
     Health,
 }
 
@@ -51,7 +42,9 @@ pub(crate) struct Finding {
     pub(super) code: Option<&'static str>,
     pub(crate) severity: Severity,
     pub(super) message: String,
-    pub(super) fix: Option<(String, String)>,
+    pub(super) remedy: Option<Remedy>,
+    /// The installation that the remedy acts on, if it concerns one host.
+    pub(super) site: Option<Installation>,
 }
 
 impl Check {
@@ -67,6 +60,7 @@ impl Check {
             Self::Zones => "zones",
             Self::Versions => "versions",
             Self::Plaintext => "plaintext",
+            Self::Hosts => "hosts",
             Self::Health => "health",
         }
     }
@@ -77,7 +71,8 @@ impl Check {
             code: None,
             severity,
             message: message.into(),
-            fix: None,
+            remedy: None,
+            site: None,
         }
     }
 
@@ -109,8 +104,17 @@ impl Severity {
 }
 
 impl Finding {
-    pub(crate) fn to_json(&self) -> Value {
-        let (fix, command) = self.fix.clone().unzip();
+    pub(super) fn on(mut self, site: Option<&Installation>) -> Self {
+        self.site = site.cloned();
+        self
+    }
+
+    fn fix(&self, advisor: &Advisor) -> Option<(String, String)> {
+        Some(advisor.fix(self.remedy.as_ref()?, self.site.as_ref()))
+    }
+
+    pub(crate) fn to_json(&self, advisor: &Advisor) -> Value {
+        let (fix, command) = self.fix(advisor).unzip();
         json!({
             "check": self.check.name(),
             "code": self.code,
@@ -121,15 +125,16 @@ impl Finding {
         })
     }
 
-    pub(super) fn to_text(&self) -> String {
+    pub(super) fn to_text(&self, advisor: &Advisor) -> String {
         let (severity, check) = (self.severity.name(), self.check.name());
         let mut text = format!("{severity:<8} {check:<13} {}\n", escaped(&self.message));
-        if let Some((advice, command)) = &self.fix {
+        if let Some((advice, command)) = &self.fix(advisor) {
             text += &format!(
-                "{:>22} {}\n{:>22} {command}\n",
+                "{:>22} {}\n{:>22} {}\n",
                 "fix:",
                 escaped(advice),
-                "$"
+                "$",
+                escaped(command)
             );
         }
         text

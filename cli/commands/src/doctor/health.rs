@@ -6,8 +6,9 @@ use polyfs_schema::messages::HealthReason;
 use serde_json::Value;
 
 use super::facts::{Facts, Node};
-use super::finding::{ADD_NODE, Check, Finding, Fix, START_NODES, shell_word};
+use super::finding::{Check, Finding, Fix, shell_word};
 use super::problem::Problem;
+use crate::advice::{Remedy, THREE_NODES};
 
 const QUOTA_WARNING_PERCENT: u128 = 90;
 
@@ -37,6 +38,11 @@ pub(crate) fn check(facts: &Facts) -> Vec<Finding> {
     Check::Health.conclude(&mut found, headline(facts));
     found.extend(facts.listed("volumes").iter().filter_map(quota));
     found.extend(facts.listed("mirrors").iter().filter_map(mirror));
+    for warning in facts.hosts.warnings() {
+        let (advice, command) = warning.fix();
+        let remedy = Remedy::Fixed(advice, command);
+        found.push(Problem::Host(&warning).warning(warning.to_string(), remedy));
+    }
     found
 }
 
@@ -45,6 +51,8 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
     let problem = Problem::Health(reason);
     let error = |fix: Fix<'_>| problem.error(reason.to_string(), fix);
     let warning = |fix: Fix<'_>| problem.warning(reason.to_string(), fix);
+    let fail = |remedy: Remedy| problem.error(reason.to_string(), remedy);
+    let warn = |remedy: Remedy| problem.warning(reason.to_string(), remedy);
     Some(match reason {
         HealthReason::NodeUnreachable { .. }
         | HealthReason::NodesUnreachable { .. }
@@ -52,60 +60,46 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
         | HealthReason::SingleVoterGroups { .. } => return None,
         HealthReason::RecoveryHint => problem.warning(
             "without the missing nodes, only a recovery restores the quorum".into(),
-            (
-                "Only if their disks are lost for good: stop the survivors, and preview what a recovery would lose.",
-                "polyfs recover --dry-run --data DIR",
-            ),
+            Remedy::Recover,
         ),
         HealthReason::MasterUnreachable { .. }
         | HealthReason::NoQuorum { .. }
         | HealthReason::RolledBack { .. }
-        | HealthReason::BlocksLost { .. } => error(START_NODES),
-        HealthReason::MasterCannotCommit => error((
+        | HealthReason::BlocksLost { .. } => fail(Remedy::StartNodes),
+        HealthReason::MasterCannotCommit => fail(Remedy::ReadLogs(
             "Look for disk and network errors on its members.",
-            "journalctl -u polyfs-node",
         )),
         HealthReason::DiskStalled { node, .. } => error((
             "If dmesg shows that the disk is failing, move the data off it.",
             &format!("polyfs node drain {node} --wait"),
         )),
-        HealthReason::DiskFull { .. } => error((
-            "Delete files or snapshots, free space on that disk, add a node, raise --capacity or lower --headroom.",
-            ADD_NODE.1,
+        HealthReason::DiskFull { .. } => fail(Remedy::AddSpace(
+            "Delete files or snapshots, free space on that disk, raise",
         )),
-        HealthReason::NoSpaceForReplicas { .. } | HealthReason::NoSpaceForShards { .. } => warning((
-            "Free space or raise --capacity on those nodes, or add a node.",
-            ADD_NODE.1,
-        )),
-        HealthReason::NoNodeForShards { .. } => warning((
+        HealthReason::NoSpaceForReplicas { .. } | HealthReason::NoSpaceForShards { .. } => {
+            warn(Remedy::AddSpace("Free space on those nodes, raise their"))
+        }
+        HealthReason::NoNodeForShards { .. } => warn(Remedy::AddNode(
             "Start the unreachable nodes, or add a node.",
-            ADD_NODE.1,
         )),
         HealthReason::BlocksDependOnZone { .. } => warning((
             "If the count does not fall, start or add nodes with free space in the smaller zones.",
             "polyfs status --watch",
         )),
-        HealthReason::ReplicasDiverged { .. } => error((
-            "Stop the restored node on its machine.",
-            "systemctl stop polyfs-node",
-        )),
-        HealthReason::ReplicasSetAside { .. } => warning((
-            "Stop the node, and copy the files before you release them.",
-            "polyfs salvage --set-aside --data DIR --to OUT",
-        )),
+        HealthReason::ReplicasDiverged { .. } => fail(Remedy::StopRestoredNode),
+        HealthReason::ReplicasSetAside { node, .. } => {
+            warn(Remedy::SalvageSetAside).on(facts.hosts.installation(*node))
+        }
         HealthReason::SuspectReplicas { .. } => warning((
             "Find the damaged replicas, and check their disks.",
             "polyfs scrub",
         )),
-        HealthReason::OldMounts { .. } => warning((
-            "Install the new release there, then reload or remount.",
-            "polyfs reload MOUNTPOINT",
-        )),
-        _ => warning(redundancy_fix(facts, reason)),
+        HealthReason::OldMounts { .. } => warn(Remedy::UpgradeMounts),
+        _ => warn(redundancy_fix(facts, reason)),
     })
 }
 
-fn redundancy_fix(facts: &Facts, reason: &HealthReason) -> Fix<'static> {
+fn redundancy_fix(facts: &Facts, reason: &HealthReason) -> Remedy {
     use HealthReason::{
         BlocksDegraded, BlocksUnreported, DrainRewritesBlocks, MoreSoleVoters, NoReplacement,
         SealingPaused, SingleNode, SoleVoter, UnderReplicated,
@@ -113,20 +107,21 @@ fn redundancy_fix(facts: &Facts, reason: &HealthReason) -> Fix<'static> {
     let has_three_nodes = facts.nodes.len() >= 3;
     let is_node_down = facts.nodes.iter().any(|it| !it.is_up);
     let is_healthy = facts.status["health"] == "ok";
-    match reason {
+    let fix = match reason {
         SoleVoter { .. } | MoreSoleVoters { .. } if has_three_nodes && is_healthy => (
             "Keep at least three replicas of everything.",
             "polyfs settings set replicas 3 && polyfs settings set master_replicas 5",
         ),
-        UnderReplicated { .. } | BlocksDegraded { .. } if is_node_down => START_NODES,
+        UnderReplicated { .. } | BlocksDegraded { .. } if is_node_down => {
+            return Remedy::StartNodes;
+        }
         BlocksDegraded { .. } | BlocksUnreported { .. } | DrainRewritesBlocks { .. } => (
             "Wait for the region leaders. If the count does not fall, add a node with free space.",
             "polyfs status --watch",
         ),
-        SealingPaused { .. } => (
-            "Start the unreachable nodes, free some space, or add nodes.",
-            ADD_NODE.1,
-        ),
+        SealingPaused { .. } => {
+            return Remedy::AddNode("Start the unreachable nodes, free some space, or add nodes.");
+        }
         UnderReplicated { .. } | SoleVoter { .. } | MoreSoleVoters { .. } if has_three_nodes => (
             "Wait for the master to add replicas. If it adds none, add a node with free space.",
             "polyfs status --watch",
@@ -135,26 +130,29 @@ fn redundancy_fix(facts: &Facts, reason: &HealthReason) -> Fix<'static> {
         | SoleVoter { .. }
         | MoreSoleVoters { .. }
         | SingleNode
-        | NoReplacement { .. } => ADD_NODE,
+        | NoReplacement { .. } => return Remedy::AddNode(THREE_NODES),
         _ => (
             "Look for the cause in the master's recent actions.",
             "polyfs events",
         ),
-    }
+    };
+    fix.into()
 }
 
 fn unreachable(facts: &Facts, node: &Node) -> Finding {
     let Node { id, address, .. } = node;
+    let host = facts.hosts.name(*id).map(|name| format!(" ({name})"));
+    let host = host.unwrap_or_default();
     let (text, remove) = (
-        format!("node {id} at {address} is unreachable"),
+        format!("node {id} at {address}{host} is unreachable"),
         format!("polyfs node remove {id}"),
     );
-    let mut advice = "Start it on its machine, and open its port in the firewall.".to_owned();
+    let mut more = String::new();
     if let Known::Cluster(status) = &facts.known {
         if node.is_up {
             return Problem::NodeNotDialable.error(format!("{text} from this machine, but the master had a recent heartbeat"), (
-                "Unless it has just stopped, correct its --advertise or open its port in the firewall. Test with:",
-                &port_test(node),
+                "Unless it has just stopped, correct its advertised address or open its port in the firewall. Test with:",
+                port_test(node).as_str(),
             ));
         }
         if status
@@ -168,12 +166,14 @@ fn unreachable(facts: &Facts, node: &Node) -> Finding {
         {
             return Problem::NodeUnreachable.warning(
                 format!("{text} and holds no data"),
-                ("Start it again, or remove it.", &remove),
+                ("Start it again, or remove it.", remove.as_str()),
             );
         }
-        advice += &format!(" If it is lost for good, add a node and then run `{remove}`.");
+        more = format!(" If it is lost for good, add a node and then run `{remove}`.");
     }
-    Problem::NodeUnreachable.error(text, (&advice, START_NODES.1))
+    Problem::NodeUnreachable
+        .error(text, Remedy::StartNode(more))
+        .on(facts.hosts.installation(*id))
 }
 
 pub(super) fn port_test(node: &Node) -> String {
@@ -201,8 +201,10 @@ fn quota(volume: &Value) -> Option<Finding> {
             );
             let text = format!("volume {name} uses {percent}% of its quota");
             (percent >= QUOTA_WARNING_PERCENT).then(|| {
-                Problem::QuotaNearlyFull
-                    .warning(text, ("Delete files, or raise the quota.", &command))
+                Problem::QuotaNearlyFull.warning(
+                    text,
+                    ("Delete files, or raise the quota.", command.as_str()),
+                )
             })
         })
 }
@@ -213,8 +215,8 @@ fn mirror(mirror: &Value) -> Option<Finding> {
     let cause = mirror["error"]
         .as_str()
         .or((state == "unreachable").then_some("its process does not report"))?;
-    Some(Problem::MirrorFailing.warning(format!("the mirror of {volume} at {target} is {state}: {cause}"), (
-        &format!("Check the target, and restart the mirror on {host}. `polyfs mirror --forget` drops one that is no longer needed."),
-        "systemctl restart polyfs-mirror@NAME",
-    )))
+    Some(Problem::MirrorFailing.warning(
+        format!("the mirror of {volume} at {target} is {state}: {cause}"),
+        Remedy::RestartMirror(host.into()),
+    ))
 }

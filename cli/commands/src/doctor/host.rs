@@ -15,6 +15,7 @@ use procfs::process::Process;
 
 use super::finding::{Check, Finding, Fix};
 use super::problem::Problem;
+use crate::advice::Remedy;
 use crate::path_checks;
 
 const FUSE_DEVICE: u64 = makedev(10, 229);
@@ -26,10 +27,7 @@ const SYNC_BUDGET: Duration = Duration::from_secs(2);
 const DISK_TIMEOUT: Duration = Duration::from_secs(20);
 /// A new node takes half of this for its log and reserve.
 const FREE_BYTES_MIN: u64 = 1 << 30;
-const OTHER_DISK: Fix<'_> = (
-    "Keep the data on a local SSD with ext4 or XFS.",
-    "polyfs node --data DIR ...",
-);
+const OTHER_DISK: Remedy = Remedy::MoveData("Keep the data on a local SSD with ext4 or XFS.");
 
 pub(super) fn kernel() -> Finding {
     let release = uname().map(|it| it.release().to_string_lossy().into_owned());
@@ -57,7 +55,7 @@ pub(super) fn kernel_release(release: &str) -> Finding {
 }
 
 pub(super) fn fuse() -> Finding {
-    let fail = |cause: &str, fix| {
+    let fail = |cause: &str, fix: Fix<'_>| {
         Problem::CannotMount.error(format!("this machine cannot mount: {cause}"), fix)
     };
     let load = (
@@ -152,7 +150,7 @@ fn probe(data: &Path) -> io::Result<Vec<Finding>> {
     if space.blocks() > 0 && free < FREE_BYTES_MIN {
         found.push(Problem::LowFreeSpace.warning(
             format!("{name} has only {} free", bytes(free)),
-            ("Free at least 1 GiB, or use a larger disk.", OTHER_DISK.1),
+            Remedy::MoveData("Free at least 1 GiB, or use a larger disk."),
         ));
     }
     let time = median_sync(&file)?;
@@ -191,7 +189,7 @@ pub(super) fn slow_sync(name: &str, time: Duration) -> Option<Finding> {
 }
 
 /// `name` is a node or a directory, and `relocate` moves its data.
-pub(super) fn flaw(name: &str, flaw: &FilesystemFlaw, relocate: Fix<'_>) -> Finding {
+pub(super) fn flaw(name: &str, flaw: &FilesystemFlaw, relocate: Remedy) -> Finding {
     let (problem, place) = match flaw {
         FilesystemFlaw::Volatile(kind) => {
             return Problem::VolatileFilesystem.error(
@@ -206,7 +204,7 @@ pub(super) fn flaw(name: &str, flaw: &FilesystemFlaw, relocate: Fix<'_>) -> Find
             );
             return Problem::UnsafeMountOption.error(
                 format!("{name} is on a filesystem mounted with {option}, so a power cut can lose synced writes"),
-                if option == "nobarrier" { remount } else { relocate },
+                if option == "nobarrier" { remount.into() } else { relocate },
             );
         }
         FilesystemFlaw::Overlay => (

@@ -11,9 +11,10 @@ use polyfs_schema::ids::NodeId;
 use serde_json::{Value, json};
 
 use super::facts::Facts;
-use super::finding::{Check, Finding, START_WAYPOINT, list, shell_word};
+use super::finding::{Check, Finding, list, shell_word};
 use super::health::port_test;
 use super::problem::Problem;
+use crate::advice::Remedy;
 
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(50);
 
@@ -63,13 +64,13 @@ impl Links {
             if !broken.is_empty() {
                 found.push(Problem::LinkDown.error(
                     format!("{} cannot reach {} at {}", list(&broken), node.id, node.address),
-                    ("Correct the firewall, routes or host names between them. Test from there with:", &port_test(node)),
+                    ("Correct the firewall, routes or host names between them. Test from there with:", port_test(node).as_str()),
                 ));
             }
             if !slow.is_empty() {
                 found.push(Problem::LinkSlow.warning(
                     format!("a round trip from {} to {} takes up to {worst:.0?}, which can delay every commit", list(&slow), node.id),
-                    ("Keep the nodes at one site, and use a mirror for distant ones. To find the slow hop:", &format!("tracepath {}", shell_word(node.host_and_port().0, "HOST"))),
+                    ("Keep the nodes at one site, and use a mirror for distant ones. To find the slow hop:", format!("tracepath {}", shell_word(node.host_and_port().0, "HOST")).as_str()),
                 ));
             }
         }
@@ -101,7 +102,7 @@ pub(super) async fn waypoints(addresses: &[String]) -> Vec<Finding> {
         if let Err(error) = waypoint::probe(&runtime, address).await {
             found.push(Problem::WaypointUnreachable.warning(
                 format!("waypoint {address} is unreachable: {error}"),
-                START_WAYPOINT,
+                Remedy::StartWaypoint,
             ));
         }
     }

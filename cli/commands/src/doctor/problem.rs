@@ -2,7 +2,9 @@
 
 use polyfs_schema::messages::HealthReason;
 
-use super::finding::{Check, Finding, Fix, Severity};
+use super::finding::{Check, Finding, Severity};
+use crate::advice::Remedy;
+use crate::hosts::HostWarning;
 use crate::secure::SecurityWarning;
 
 #[derive(Clone, Copy)]
@@ -11,6 +13,8 @@ pub(super) enum Problem<'a> {
     Health(&'a HealthReason),
     /// A warning that `polyfs status` gives.
     Security(&'a SecurityWarning),
+    /// A problem that an agent has reported.
+    Host(&'a HostWarning<'a>),
     KernelTooOld,
     CannotMount,
     DataNotWritable,
@@ -55,6 +59,7 @@ impl Problem<'_> {
             }
             Self::Health(reason) => (Check::Health, reason.code()),
             Self::Security(warning) => (Check::Plaintext, warning.code()),
+            Self::Host(warning) => (Check::Hosts, warning.code()),
             Self::KernelTooOld => (Check::Kernel, "kernel_too_old"),
             Self::CannotMount => (Check::Fuse, "cannot_mount"),
             Self::DataNotWritable => (Check::Filesystem, "data_not_writable"),
@@ -91,22 +96,23 @@ impl Problem<'_> {
         }
     }
 
-    pub(super) fn warning(self, message: String, fix: Fix<'_>) -> Finding {
-        self.finding(Severity::Warning, message, fix)
+    pub(super) fn warning(self, message: String, remedy: impl Into<Remedy>) -> Finding {
+        self.finding(Severity::Warning, message, remedy.into())
     }
 
-    pub(super) fn error(self, message: String, fix: Fix<'_>) -> Finding {
-        self.finding(Severity::Error, message, fix)
+    pub(super) fn error(self, message: String, remedy: impl Into<Remedy>) -> Finding {
+        self.finding(Severity::Error, message, remedy.into())
     }
 
-    fn finding(self, severity: Severity, message: String, (advice, command): Fix<'_>) -> Finding {
+    fn finding(self, severity: Severity, message: String, remedy: Remedy) -> Finding {
         let (check, code) = self.identity();
         Finding {
             check,
             code: Some(code),
             severity,
             message,
-            fix: Some((advice.into(), command.into())),
+            remedy: Some(remedy),
+            site: None,
         }
     }
 }

@@ -10,10 +10,11 @@ use polyfs_schema::level::Levels;
 use polyfs_schema::time::Timestamp;
 
 use super::facts::{Facts, Node};
-use super::finding::{ADD_NODE, Check, Finding, Fix, list};
+use super::finding::{Check, Finding, list};
 use super::host;
 use super::problem::Problem;
 use super::tolerance::Tolerance;
+use crate::advice::Remedy;
 use crate::secure::SecurityWarning;
 
 const SKEW_MAX_SECONDS: f64 = 1.0;
@@ -54,7 +55,7 @@ fn disks_and_clocks(facts: &Facts) -> Vec<Finding> {
             diagnosis
                 .flaws
                 .iter()
-                .map(|it| host::flaw(&name, it, replace)),
+                .map(|it| host::flaw(&name, it, replace.into())),
         );
         found.extend(host::slow_sync(&name, diagnosis.sync_time));
         found.extend(Offset::of(node).and_then(|it| it.skew(&name, reference?)));
@@ -121,9 +122,7 @@ pub(super) fn local_clock(facts: &Facts) -> Option<Finding> {
 }
 
 fn zones(facts: &Facts, tolerance: &Tolerance, found: &mut Vec<Finding>) {
-    const SET_ZONE: &str = "polyfs node --zone NAME ...";
-    let mut warn =
-        |problem: Problem<'_>, text, fix: Fix<'_>| found.push(problem.warning(text, fix));
+    let mut warn = |problem: Problem<'_>, text, fix: Remedy| found.push(problem.warning(text, fix));
     let mut zones = BTreeMap::<&str, Vec<NodeId>>::new();
     for node in &facts.nodes {
         zones.entry(&node.zone).or_default().push(node.id);
@@ -139,10 +138,7 @@ fn zones(facts: &Facts, tolerance: &Tolerance, found: &mut Vec<Finding>) {
                     zone.name,
                     list(&zone.nodes)
                 ),
-                (
-                    "Spread the nodes evenly over at least three zones.",
-                    SET_ZONE,
-                ),
+                Remedy::SetZone("Spread the nodes evenly over at least three zones."),
             );
         }
     }
@@ -158,10 +154,7 @@ fn zones(facts: &Facts, tolerance: &Tolerance, found: &mut Vec<Finding>) {
                 list(&machine.nodes),
                 machine.name
             ),
-            (
-                "Use at least three machines, and give the nodes of one machine the same zone.",
-                &format!("{} --zone NAME", ADD_NODE.1),
-            ),
+            Remedy::AddMachine,
         );
     }
     if !zones.is_empty() && !unnamed.is_empty() {
@@ -171,7 +164,7 @@ fn zones(facts: &Facts, tolerance: &Tolerance, found: &mut Vec<Finding>) {
                 "only some nodes have a zone; it is missing on {}",
                 list(&unnamed)
             ),
-            ("Restart each with its zone.", SET_ZONE),
+            Remedy::SetZone("Restart each with its zone."),
         );
     }
     let mut spellings = BTreeMap::new();
@@ -180,7 +173,7 @@ fn zones(facts: &Facts, tolerance: &Tolerance, found: &mut Vec<Finding>) {
             warn(
                 Problem::ZoneSpelling,
                 format!("{other} and {zone} count as different zones"),
-                ("Restart their nodes with one spelling.", SET_ZONE),
+                Remedy::SetZone("Restart their nodes with one spelling."),
             );
         }
     }
@@ -228,10 +221,7 @@ fn versions(facts: &Facts, status: &ClusterStatus, found: &mut Vec<Finding>) {
     } else {
         return found.push(Check::Versions.ok(&format!("{each}; feature level {level}")));
     };
-    found.push(problem.warning(text, (
-        "Install the newest release, remove any --max-feature-level, and restart the nodes one at a time.",
-        "systemctl restart polyfs-node",
-    )));
+    found.push(problem.warning(text, Remedy::UpgradeNodes));
 }
 
 fn plaintext(facts: &Facts, found: &mut Vec<Finding>) {

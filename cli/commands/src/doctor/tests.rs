@@ -5,15 +5,19 @@ use std::time::Duration;
 use polyfs_access::diagnosis::Response;
 use polyfs_access::status::{Headless, Known};
 use polyfs_schema::diagnosis::{Diagnosis, Quorum};
+use polyfs_schema::host::{HostProblem, Reporter};
 use polyfs_schema::ids::{ClusterId, NodeId};
 use polyfs_schema::level::Levels;
 use polyfs_schema::status::*;
 use serde_json::json;
 
 use super::facts::{Facts, Node};
-use super::finding::{ADD_NODE, Severity, shell_word};
+use super::finding::{Severity, shell_word};
 use super::host;
 use super::tolerance::Tolerance;
+use crate::advice::Advisor;
+use crate::hosts::Hosts;
+use crate::hosts::tests::swarm_host;
 use crate::overview::Overview;
 use crate::secure::SecurityWarning;
 
@@ -30,9 +34,10 @@ fn facts(known: Known, groups: &[&[u64]]) -> Facts {
         needed: ids.len() / 2 + 1,
     });
     Facts {
-        status: crate::status::present(&known, None).0,
+        status: crate::status::present(&known, None, &Hosts::default()).0,
         known,
         security_warnings: Vec::new(),
+        hosts: Hosts::default(),
         nodes,
         links: Default::default(),
         quorums: quorums.collect(),
@@ -213,11 +218,47 @@ fn a_problem_is_chosen_by_the_reason_and_not_by_the_text_in_it() {
     assert_eq!(
         found,
         [
-            ["disk_full", "error", ADD_NODE.1],
+            [
+                "disk_full",
+                "error",
+                "polyfs node --data DIR --listen ADDR --waypoint WAYPOINT"
+            ],
             ["other", "warning", "polyfs events"],
             ["plaintext_peers", "warning", "polyfs secure"],
         ]
     );
+}
+
+#[test]
+fn a_swarm_gets_its_own_commands_and_the_names_of_its_dead_hosts() {
+    let left = Headless {
+        cluster: ClusterId(1),
+        reachable: [(NodeId(1), "a:1".into())].into(),
+        unreachable: [(NodeId(2), "b:2".into()), (NodeId(3), "c:3".into())].into(),
+        nobody_at: Vec::new(),
+        unled: Default::default(),
+    };
+    let mut facts = facts(Known::Headless(left), &[]);
+    let nodes = [(1, "one"), (2, "two"), (3, "three")];
+    let mut reports =
+        Vec::from(nodes.map(|(id, name)| (Reporter::Node(NodeId(id)), swarm_host(name))));
+    let mut agent = swarm_host("one");
+    agent.problems = vec![HostProblem::ShadowedVolume("db".into())];
+    reports.push((Reporter::Agent(String::new()), agent));
+    facts.hosts = Hosts::new(reports, Advisor::default());
+    let found = problems(&facts);
+    for expected in [
+        "node n2 at b:2 (two) is unreachable",
+        "sudo /d/polyfs docker start",
+        "sudo /d/polyfs docker recover",
+        "sudo /d/polyfs docker unshadow db",
+    ] {
+        assert!(found.contains(expected), "{expected}: {found}");
+    }
+    assert!(!found.contains("systemctl"), "{found}");
+    let (json, text) = crate::status::present(&facts.known, None, &facts.hosts);
+    assert_eq!(json["nodes"][2]["host"], "three");
+    assert!(text.contains("three") && text.contains("docker recover"));
 }
 
 #[test]

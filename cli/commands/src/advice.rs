@@ -1,0 +1,468 @@
+//! The commands that fix a problem, for each kind of [`Installation`].
+//!
+//! Checks and errors name a [`Remedy`]. Only this module knows how to carry one out.
+
+use polyfs_daemon::repair::Repair;
+use polyfs_docker::LocalHost;
+use polyfs_net::find::FindError;
+use polyfs_runtime_tokio::LockError;
+use polyfs_schema::host::Installation;
+
+/// What fixes a problem. A `&'static str` is the first sentence of the advice, which holds for every installation.
+#[derive(Clone, Debug)]
+pub(crate) enum Remedy {
+    /// Advice and a command that hold for every installation. Placeholders are in capitals.
+    Fixed(String, String),
+    AddNode(&'static str),
+    AddMachine,
+    /// The text leads to the name of the capacity setting.
+    AddSpace(&'static str),
+    StartCluster,
+    StartNodes,
+    /// Starts one node. The text is appended to the advice.
+    StartNode(String),
+    StartWaypoint,
+    StopRestoredNode,
+    ReadLogs(&'static str),
+    SetZone(&'static str),
+    MoveData(&'static str),
+    UpgradeNodes,
+    UpgradeMounts,
+    UpgradeThisHost,
+    UseClusterSecret,
+    SeparateClusters,
+    SalvageSetAside,
+    Recover,
+    /// Restarts the mirror on this host.
+    RestartMirror(String),
+}
+
+impl From<(&str, &str)> for Remedy {
+    fn from((advice, command): (&str, &str)) -> Self {
+        Self::Fixed(advice.into(), command.into())
+    }
+}
+
+/// Advice, and a shell command.
+pub(crate) type Fix = (String, String);
+
+pub(crate) const THREE_NODES: &str =
+    "Start nodes on further machines; three survive the loss of one.";
+const FORGET_MIRROR: &str = "`polyfs mirror --forget` drops one that is no longer needed.";
+
+impl Remedy {
+    /// The remedy for a cluster that cannot be found.
+    pub(crate) const fn of_search(error: &FindError) -> Option<Self> {
+        Some(match error {
+            FindError::NobodyToAsk => return None,
+            FindError::NoCluster(_) | FindError::NotYet(_) => Self::StartCluster,
+            FindError::Denied { .. } => Self::UseClusterSecret,
+            FindError::Level(_) => Self::UpgradeThisHost,
+            FindError::Conflict(_) => Self::SeparateClusters,
+            FindError::NoWaypoint(_) => Self::StartWaypoint,
+            FindError::Lost(_) | FindError::NoMember { .. } | FindError::NoNode(_) => {
+                Self::StartNodes
+            }
+        })
+    }
+
+    /// Whether it acts on the machine that runs the command, rather than on those of the nodes.
+    const fn is_local(&self) -> bool {
+        matches!(
+            self,
+            Self::Fixed(..) | Self::UpgradeThisHost | Self::UseClusterSecret | Self::MoveData(_)
+        )
+    }
+
+    pub(crate) fn fix(&self, installation: &Installation) -> Fix {
+        match installation {
+            Installation::Native => self.native(),
+            Installation::Docker { dir } => self.docker(dir, None),
+            Installation::Swarm { dir, service } => self.docker(dir, Some(service)),
+        }
+    }
+
+    fn native(&self) -> Fix {
+        const ADD_NODE: &str = "polyfs node --data DIR --listen ADDR --waypoint WAYPOINT";
+        const START_NODE: &str = "systemctl start polyfs-node";
+        let (advice, command): (&str, &str) = match self {
+            Self::Fixed(advice, command) => (advice, command),
+            Self::AddNode(advice) => (advice, ADD_NODE),
+            Self::AddMachine => (
+                "Use at least three machines, and give the nodes of one machine the same zone.",
+                &format!("{ADD_NODE} --zone NAME"),
+            ),
+            Self::AddSpace(lead) => (
+                &format!("{lead} --capacity, lower --headroom, or add a node."),
+                ADD_NODE,
+            ),
+            Self::StartCluster => (THREE_NODES, ADD_NODE),
+            Self::StartNodes => (
+                "Start the missing nodes on their machines, and open their ports in the firewall.",
+                START_NODE,
+            ),
+            Self::StartNode(more) => (
+                &format!("Start it on its machine, and open its port in the firewall.{more}"),
+                START_NODE,
+            ),
+            Self::StartWaypoint => (
+                "Correct --waypoint, or start the waypoint and open its port in the firewall.",
+                "polyfs waypoint --listen ADDR",
+            ),
+            Self::StopRestoredNode => (
+                "Stop the restored node on its machine.",
+                "systemctl stop polyfs-node",
+            ),
+            Self::ReadLogs(advice) => (advice, "journalctl -u polyfs-node"),
+            Self::SetZone(advice) => (advice, "polyfs node --zone NAME ..."),
+            Self::MoveData(advice) => (advice, "polyfs node --data DIR ..."),
+            Self::UpgradeNodes => (
+                "Install the newest release, remove any --max-feature-level, and restart the nodes one at a time.",
+                "systemctl restart polyfs-node",
+            ),
+            Self::UpgradeMounts => (
+                "Install the new release there, then reload or remount.",
+                "polyfs reload MOUNTPOINT",
+            ),
+            Self::UpgradeThisHost => (
+                "Install the cluster's release on this machine.",
+                "polyfs --version",
+            ),
+            Self::UseClusterSecret => (
+                "Pass the secret file that the nodes use, or none if they have none.",
+                "polyfs doctor --secret-file FILE",
+            ),
+            Self::SeparateClusters => (
+                "Restart the nodes of one cluster with other waypoints.",
+                "polyfs node --waypoint ADDR ...",
+            ),
+            Self::SalvageSetAside => (
+                "Stop the node, and copy the files before you release them.",
+                "polyfs salvage --set-aside --data DIR --to OUT",
+            ),
+            Self::Recover => (
+                "Only if their disks are lost for good: stop the survivors, and preview what a recovery would lose.",
+                "polyfs recover --dry-run --data DIR",
+            ),
+            Self::RestartMirror(host) => (
+                &format!("Check the target, and restart the mirror on {host}. {FORGET_MIRROR}"),
+                "systemctl restart polyfs-mirror@NAME",
+            ),
+        };
+        (advice.into(), command.into())
+    }
+
+    /// `service` is the agent's on Swarm.
+    fn docker(&self, dir: &str, service: Option<&str>) -> Fix {
+        let (polyfs, dir) = (docker_command(dir), quoted(dir));
+        let (start, log) = (
+            format!("{polyfs} docker start"),
+            format!("sudo tail -n 50 {dir}/plugin.log"),
+        );
+        let agent = quoted(service.unwrap_or("polyfs.agent"));
+        let agent_log = format!("docker logs $(docker ps -lq -f name={agent})");
+        let (advice, command): (&str, &str) = match self {
+            Self::Fixed(..) => return self.native(),
+            Self::AddNode(lead) => return add_host(lead, service),
+            Self::AddMachine => return add_host("Use at least three machines.", service),
+            Self::AddSpace(lead) => {
+                return add_host(
+                    &format!("{lead} POLYFS_CAPACITY, lower POLYFS_HEADROOM, or add a host."),
+                    service,
+                );
+            }
+            Self::UpgradeNodes | Self::UpgradeThisHost => return upgrade("", service),
+            Self::UpgradeMounts => {
+                return upgrade(" A mount outside Docker needs `polyfs reload`.", service);
+            }
+            Self::StartCluster => (
+                "No node has formed the cluster yet. The agent's log on a manager shows what it waits for:",
+                &agent_log,
+            ),
+            Self::StartNodes => (
+                "Start the missing hosts and Docker on them, and open TCP ports 7790 and 7791. On such a host, this starts the node or shows why it fails:",
+                &start,
+            ),
+            Self::StartNode(more) => (
+                &format!(
+                    "Start its host and Docker, and open TCP ports 7790 and 7791.{more} On that host, this starts the node or shows why it fails:"
+                ),
+                &start,
+            ),
+            Self::StartWaypoint => (
+                "The plugin runs the waypoint. Start that host and Docker, and open TCP port 7790. The plugin's log there shows any error:",
+                &log,
+            ),
+            Self::StopRestoredNode => (
+                "Stop the restored node on its host. `polyfs docker rejoin` then adds the host as a new node.",
+                &format!("{polyfs} docker stop"),
+            ),
+            Self::ReadLogs(advice) => (advice, &log),
+            Self::SetZone(lead) => (
+                &format!(
+                    "{lead} On each host, put polyfs.zone=NAME into the labels in /etc/docker/daemon.json, and reload the engine:"
+                ),
+                "sudo kill -HUP $(pidof dockerd)",
+            ),
+            Self::MoveData(lead) => (
+                &format!("{lead} POLYFS_DIR chooses the disk when you deploy. It is now on:"),
+                &format!("sudo df -hT {dir}"),
+            ),
+            Self::UseClusterSecret => (
+                "This host's secret is not the cluster's. Deploy the agent with the current one; its log shows whether it took that:",
+                &agent_log,
+            ),
+            Self::SeparateClusters => (
+                "Two clusters cannot be merged. Stop the nodes of the one to give up, wait a minute, and run `polyfs docker rejoin` on their hosts.",
+                &format!("{polyfs} docker stop"),
+            ),
+            Self::SalvageSetAside => (
+                "On that node's host, copy the files before you release them.",
+                &format!(
+                    "{polyfs} docker stop && {polyfs} salvage --set-aside --data {dir}/node --to OUT; {start}"
+                ),
+            ),
+            Self::Recover => (
+                "Only if their disks are lost for good, run this on every surviving host. It shows what would be lost, and asks.",
+                &format!("{polyfs} docker recover"),
+            ),
+            Self::RestartMirror(host) => (
+                &format!(
+                    "Check the target, and restart the mirror, whose host name is {host}. {FORGET_MIRROR}"
+                ),
+                service.map_or(
+                    "docker restart CONTAINER",
+                    |_| "docker service update --force SERVICE",
+                ),
+            ),
+        };
+        (advice.into(), command.into())
+    }
+}
+
+fn add_host(lead: &str, service: Option<&str>) -> Fix {
+    let (advice, command) = match service {
+        Some(_) => (
+            "To add a host, give it the image, and run there what this prints on a manager:",
+            "docker swarm join-token worker",
+        ),
+        None => (
+            "Further hosts need a swarm; docs/docker.md describes the steps under \"One host\".",
+            "docker swarm init",
+        ),
+    };
+    (format!("{lead} {advice}"), command.into())
+}
+
+fn upgrade(more: &str, service: Option<&str>) -> Fix {
+    match service {
+        Some(service) => (
+            format!("Give every host the newest image, and update the agent on a manager.{more}"),
+            format!("docker service update --image IMAGE {}", quoted(service)),
+        ),
+        None => (
+            format!("Replace the agent's container with one of the newest image.{more}"),
+            "POLYFS_IMAGE=IMAGE docker compose -p polyfs -f docker/compose.yml up -d --wait".into(),
+        ),
+    }
+}
+
+fn docker_command(dir: &str) -> String {
+    format!("sudo {}/polyfs", quoted(dir))
+}
+
+/// How an operator runs `polyfs` there.
+pub(crate) fn polyfs_command(installation: &Installation) -> String {
+    match installation {
+        Installation::Native => "polyfs".into(),
+        Installation::Docker { dir } | Installation::Swarm { dir, .. } => docker_command(dir),
+    }
+}
+
+/// `text` as one word of a shell command.
+pub(crate) fn quoted(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-:/@".contains(c);
+    match !text.is_empty() && text.chars().all(is_plain) {
+        true => text.into(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
+/// The installations that advice is for.
+#[derive(Clone, Default)]
+pub(crate) struct Advisor {
+    /// That of the machine that runs this process.
+    pub(crate) local: Installation,
+    /// That of the cluster's nodes.
+    pub(crate) nodes: Installation,
+}
+
+impl Advisor {
+    /// Without any report from the cluster, its nodes are taken to be installed like this host's.
+    pub(crate) fn local() -> Self {
+        let Some(host) = LocalHost::detect() else {
+            return Self::default();
+        };
+        let local = host.installation();
+        Self {
+            nodes: host
+                .node_address()
+                .map_or(Installation::Native, |_| local.clone()),
+            local,
+        }
+    }
+
+    /// `site` is the installation that the remedy acts on, if it concerns one host.
+    pub(crate) fn fix(&self, remedy: &Remedy, site: Option<&Installation>) -> Fix {
+        let usual = match remedy.is_local() {
+            true => &self.local,
+            false => &self.nodes,
+        };
+        let installation = site.unwrap_or(usual);
+        let (advice, command) = remedy.fix(installation);
+        let steps = command
+            .split(" && ")
+            .map(|step| match step.strip_prefix("polyfs ") {
+                Some(rest) => format!("{} {rest}", polyfs_command(installation)),
+                None => step.to_owned(),
+            });
+        (advice, steps.collect::<Vec<_>>().join(" && "))
+    }
+
+    /// The fix as one line, unless it is the native one, which messages already give.
+    pub(crate) fn hint(&self, remedy: &Remedy) -> Option<String> {
+        let (advice, command) = self.fix(remedy, None);
+        (command != remedy.native().1).then(|| format!("{advice} `{command}`"))
+    }
+
+    /// What to add to an error's message on this installation.
+    pub(crate) fn hint_for_error(&self, error: &anyhow::Error) -> Option<String> {
+        let (Installation::Docker { dir } | Installation::Swarm { dir, .. }) = &self.local else {
+            return None;
+        };
+        if let Some(error) = error.downcast_ref() {
+            return self.hint(&Remedy::of_search(error)?);
+        }
+        let polyfs = docker_command(dir);
+        if let Some(LockError::InUse(_)) = error.downcast_ref() {
+            return self.hint_for_running_node();
+        }
+        Some(match Repair::of(error)? {
+            Repair::StartEmpty => format!(
+                "On this host, `{polyfs} docker rejoin` sets the directory aside and adds a new node"
+            ),
+            Repair::AcceptLogLoss => format!(
+                "On this host, `{polyfs} docker rejoin` sets the directory aside and adds a new node. To accept the loss instead: `{polyfs} docker stop && {polyfs} node accept-log-loss --data {}/node && {polyfs} docker start`",
+                quoted(dir)
+            ),
+            Repair::FinishRecovery => format!("On this host, that is `{polyfs} docker recover`"),
+            _ => return None,
+        })
+    }
+
+    /// How to stop a node whose data directory a command needs.
+    pub(crate) fn hint_for_running_node(&self) -> Option<String> {
+        let polyfs = polyfs_command(&self.local);
+        (self.local != Installation::Native).then(|| {
+            format!(
+                "On this host, `{polyfs} docker stop` stops the node, and `{polyfs} docker recover` does a whole recovery"
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use polyfs_daemon::node::JoinError;
+
+    use super::*;
+
+    fn swarm() -> Installation {
+        Installation::Swarm {
+            dir: "/my disk/polyfs-docker".into(),
+            service: "fs_agent".into(),
+        }
+    }
+
+    fn advisor(local: Installation, nodes: Installation) -> Advisor {
+        Advisor { local, nodes }
+    }
+
+    #[test]
+    fn no_remedy_on_docker_starts_a_process_by_hand_or_through_systemd() {
+        let all = [
+            Remedy::AddNode(""),
+            Remedy::AddMachine,
+            Remedy::AddSpace(""),
+            Remedy::StartCluster,
+            Remedy::StartNodes,
+            Remedy::StartNode(String::new()),
+            Remedy::StartWaypoint,
+            Remedy::StopRestoredNode,
+            Remedy::ReadLogs(""),
+            Remedy::SetZone(""),
+            Remedy::MoveData(""),
+            Remedy::UpgradeNodes,
+            Remedy::UpgradeMounts,
+            Remedy::UpgradeThisHost,
+            Remedy::UseClusterSecret,
+            Remedy::SeparateClusters,
+            Remedy::SalvageSetAside,
+            Remedy::Recover,
+            Remedy::RestartMirror(String::new()),
+        ];
+        for installation in [swarm(), Installation::Docker { dir: "/d".into() }] {
+            let advisor = advisor(installation.clone(), installation);
+            for remedy in &all {
+                let hint = advisor.hint(remedy).unwrap();
+                for native in [
+                    "systemctl",
+                    "journalctl",
+                    "polyfs node --",
+                    "--listen",
+                    " DIR",
+                ] {
+                    assert!(!hint.contains(native), "{hint}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_command_suits_the_machine_that_it_runs_on() {
+        let drain = Remedy::from(("", "polyfs node drain n1 && polyfs status"));
+        let commands = |advisor: Advisor| {
+            [&drain, &Remedy::UpgradeNodes].map(|remedy| advisor.fix(remedy, None).1)
+        };
+        let polyfs = "sudo '/my disk/polyfs-docker'/polyfs";
+        assert_eq!(
+            commands(advisor(swarm(), Installation::Native)),
+            [
+                &format!("{polyfs} node drain n1 && {polyfs} status"),
+                "systemctl restart polyfs-node"
+            ]
+        );
+        assert_eq!(
+            commands(advisor(Installation::Native, swarm())),
+            [
+                "polyfs node drain n1 && polyfs status",
+                "docker service update --image IMAGE fs_agent"
+            ]
+        );
+    }
+
+    #[test]
+    fn errors_get_a_hint_only_on_docker() {
+        let on_swarm = advisor(swarm(), swarm());
+        for (error, expected) in [
+            (anyhow::Error::from(JoinError::Removed), "docker rejoin"),
+            (FindError::NoWaypoint(Vec::new()).into(), "plugin.log"),
+            (LockError::InUse("/d".into()).into(), "docker stop"),
+        ] {
+            let error = error.context("outer");
+            assert!(on_swarm.hint_for_error(&error).unwrap().contains(expected));
+            assert_eq!(Advisor::default().hint_for_error(&error), None);
+        }
+        assert_eq!(on_swarm.hint_for_error(&anyhow::anyhow!("other")), None);
+    }
+}

@@ -1,0 +1,194 @@
+//! `polyfs docker stop`, `start` and `rejoin`, and the node's side of them.
+
+use std::fs::TryLockError;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail, ensure};
+use futures::future::select_ok;
+use polyfs_access::status::{Known, look};
+use polyfs_cli_support::output;
+use polyfs_connect::cluster::{ClusterAddress, reach};
+use polyfs_docker::{LocalHost, Maintenance};
+use polyfs_master::controller::health::Verdict;
+use polyfs_master::status::{ClusterStatus, NodeState};
+use polyfs_net::links::cluster_at;
+use polyfs_net::runtime::Net as _;
+use polyfs_runtime_tokio::{SocketNet, TokioRuntime, lock_data_dir, lock_data_dir_shared};
+use tokio::time::sleep;
+
+use super::exchange;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const STOP_TIMEOUT: Duration = Duration::from_secs(90);
+/// The plugin waits up to 30 s before it restarts a node that keeps failing.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// After a recovery, the agent restarts the plugin.
+const PLUGIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// A node that the master refuses responds for a moment before it exits.
+const RESPONSES_MIN: u32 = 3;
+
+/// Completes once the node of this process may run, which outside Docker is at once.
+pub(crate) async fn until_started() {
+    if let Some(host) = LocalHost::detect().filter(LocalHost::is_stopped) {
+        tracing::warn!("stopped for maintenance; waiting for `polyfs docker start`");
+        while host.is_stopped() {
+            stand_in(&host).await;
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Responds as a survivor, so that no other host recovers without this one. Yields the port to a recovery here.
+async fn stand_in(host: &LocalHost) -> Option<()> {
+    let is_idle = || host.is_stopped() && !host.recovery_dir().exists();
+    let address = host.listen_address().ok().filter(|_| is_idle())?;
+    let listener = SocketNet.listen(&address.to_string()).await.ok()?;
+    let until_needed = async {
+        while is_idle() {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        () = until_needed => {}
+        () = exchange::serve(listener, exchange::Shared::default()) => {}
+    }
+    Some(())
+}
+
+/// Completes once the node of this process must stop, which outside Docker is never.
+pub(crate) async fn until_stopped() -> anyhow::Error {
+    let Some(host) = LocalHost::detect() else {
+        return std::future::pending().await;
+    };
+    while !host.is_stopped() {
+        sleep(POLL_INTERVAL).await;
+    }
+    anyhow::anyhow!("stopped for maintenance")
+}
+
+/// Returns when the node has released its data directory.
+pub(super) async fn stop(host: &LocalHost, maintenance: &Maintenance) -> anyhow::Result<()> {
+    maintenance.stop_node()?;
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    loop {
+        // A node that is just starting takes the lock in the meantime.
+        sleep(POLL_INTERVAL).await;
+        match lock_data_dir_shared(&host.node_data()) {
+            Ok(_) => return Ok(()),
+            Err(TryLockError::WouldBlock) => ensure!(
+                Instant::now() < deadline,
+                "the node has not stopped within {STOP_TIMEOUT:?}; it may be hung, or still run an earlier release. Restart Docker on this host, and run this command again"
+            ),
+            Err(TryLockError::Error(error)) => return Err(error).context("cannot lock the data"),
+        }
+    }
+}
+
+/// Returns when the node serves.
+pub(super) async fn start(host: &LocalHost, maintenance: &Maintenance) -> anyhow::Result<()> {
+    maintenance.start_node()?;
+    await_node(host, String::new()).await
+}
+
+/// Shows why the node does not serve yet, except for the reason `shown`.
+async fn await_node(host: &LocalHost, mut shown: String) -> anyhow::Result<()> {
+    let (runtime, address) = (TokioRuntime::new(), host.node_address()?);
+    let (started, mut responses) = (Instant::now(), 0);
+    let mut plugin_seen = started;
+    loop {
+        if cluster_at(&runtime, &address).await.is_ok() {
+            responses += 1;
+            if responses == RESPONSES_MIN {
+                return Ok(());
+            }
+        } else {
+            responses = 0;
+            let pending = match host.pending().await {
+                Ok(pending) => {
+                    plugin_seen = Instant::now();
+                    pending
+                }
+                Err(_) if plugin_seen.elapsed() < PLUGIN_TIMEOUT => None,
+                Err(error) => return Err(error).context(
+                    "the node starts with the plugin, which is not running; start Docker and the PolyFS agent on this host",
+                ),
+            };
+            if let Some(reason) = pending.filter(|reason| *reason != shown) {
+                output::notice(&format!("waiting: {reason}"));
+                shown = reason;
+            }
+            ensure!(
+                started.elapsed() < START_TIMEOUT,
+                "the node has not started within {START_TIMEOUT:?}, and the plugin keeps trying: {shown}"
+            );
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Replaces the node with a new one. Only a cluster that serves all data without the old one can fill it.
+pub(super) async fn rejoin(host: &LocalHost) -> anyhow::Result<()> {
+    let (maintenance, address) = (host.maintain()?, host.node_address()?);
+    let Some(status) = available_status(host).await? else {
+        bail!(
+            "nothing was changed: the cluster is unavailable, and may need this host's data; see `polyfs status`"
+        );
+    };
+    let old: Vec<_> = status
+        .nodes
+        .iter()
+        .filter(|node| node.address == address)
+        .collect();
+    let is_down = |state| matches!(state, NodeState::Silent | NodeState::Dead);
+    if let Some(node) = old.iter().find(|node| !is_down(node.state)) {
+        bail!(
+            "nothing was changed: this host is a running member, as node {}. To replace it anyway, run `polyfs docker stop` and wait 10 s",
+            node.id
+        );
+    }
+    stop(host, &maintenance).await?;
+    if host.node_data().exists() {
+        let _lock = lock_data_dir(&host.node_data())?;
+        let aside = maintenance.set_data_aside()?;
+        output::print(&format!(
+            "the old data is in {}; delete it when `polyfs status` reports ok, unless you want to salvage from it",
+            aside.display()
+        ))?;
+    }
+    // The plugin repeats the old node's failure until the new one is ready.
+    let outdated = host.pending().await.ok().flatten().unwrap_or_default();
+    maintenance.start_node()?;
+    await_node(host, outdated).await?;
+    output::print("this host has joined as a new node")?;
+    for node in old {
+        let id = node.id;
+        output::print(&format!("remove its old node: polyfs node remove {id}"))?;
+    }
+    Ok(())
+}
+
+/// The status of the cluster, if it is available. Each waypoint is asked alone, because those of fenced hosts still
+/// name the old cluster.
+pub(super) async fn available_status(host: &LocalHost) -> anyhow::Result<Option<ClusterStatus>> {
+    let mut waypoints = host.waypoints(true)?;
+    if waypoints.is_empty() {
+        waypoints = host.waypoints(false)?;
+    }
+    ensure!(
+        !waypoints.is_empty(),
+        "this host's settings name no waypoint"
+    );
+    let attempts = waypoints.into_iter().map(|waypoint| {
+        Box::pin(async move {
+            let address = ClusterAddress {
+                waypoints: vec![waypoint],
+                nodes: Vec::new(),
+            };
+            match look(&reach(address).await.map_err(drop)?).await {
+                Known::Cluster(status) if status.health != Verdict::Unavailable => Ok(status),
+                Known::Cluster(_) | Known::Headless(_) => Err(()),
+            }
+        })
+    });
+    Ok(select_ok(attempts).await.ok().map(|(status, _)| status))
+}

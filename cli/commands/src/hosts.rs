@@ -1,0 +1,368 @@
+//! The reports of hosts: sends them, and adds their names and problems to the status.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use polyfs_access::hosts;
+use polyfs_daemon::node::RunningNode;
+use polyfs_docker::LocalHost;
+use polyfs_schema::escape::escaped;
+use polyfs_schema::host::{
+    HostProblem, HostReply, HostReport, HostRequest, Installation, MissingAgent, MissingAgentCause,
+    Reporter,
+};
+use polyfs_schema::ids::NodeId;
+use serde_json::{Value, json};
+
+use crate::advice::{Advisor, Fix, polyfs_command, quoted};
+use crate::cluster::ClusterAccess;
+
+const LIST_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_MIN: Duration = Duration::from_millis(250);
+const RETRY_MAX: Duration = Duration::from_secs(10);
+
+/// Reports a node's host in the background, as soon as the cluster has a quorum and feature level 8. Dropping it ends that.
+pub(crate) struct NodeReport(tokio::task::AbortHandle);
+
+impl NodeReport {
+    pub(crate) fn send(node: &dyn RunningNode) -> Self {
+        let (access, id) = (node.handle().access(), node.handle().id());
+        let name = nix::unistd::gethostname().unwrap_or_default();
+        let report = HostReport {
+            name: name.to_string_lossy().into_owned(),
+            installation: Advisor::local().local,
+            ..HostReport::default()
+        };
+        let task = tokio::runtime::Handle::current().spawn(async move {
+            let request = HostRequest::Report(Reporter::Node(id), report);
+            let mut pause = RETRY_MIN;
+            while hosts::request(&access, request.clone()).await.is_none() {
+                tokio::time::sleep(pause).await;
+                pause = RETRY_MAX.min(pause * 2);
+            }
+        });
+        Self(task.abort_handle())
+    }
+}
+
+impl Drop for NodeReport {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// A problem that an agent has reported.
+pub(crate) enum HostWarning<'a> {
+    ShadowedVolume(&'a HostReport, &'a str),
+    /// The first host is the manager that reported it.
+    MissingAgent(&'a HostReport, &'a MissingAgent),
+    StaleSecret(Vec<&'a HostReport>),
+}
+
+impl HostWarning<'_> {
+    pub(crate) const fn code(&self) -> &'static str {
+        match self {
+            Self::ShadowedVolume(..) => "shadowed_volume",
+            Self::MissingAgent(..) => "missing_agent",
+            Self::StaleSecret(_) => "stale_secret",
+        }
+    }
+
+    pub(crate) fn fix(&self) -> Fix {
+        match self {
+            Self::ShadowedVolume(host, volume) => (
+                format!(
+                    "On {}, stop the containers that use it. This then imports its files as a new volume, and removes only the local one:",
+                    host.name
+                ),
+                format!(
+                    "{} docker unshadow {}",
+                    polyfs_command(&host.installation),
+                    quoted(volume)
+                ),
+            ),
+            Self::MissingAgent(manager, missing) => missing_agent_fix(manager, missing),
+            Self::StaleSecret(_) => (
+                "Deploy the stack again with the Docker secret that the last rotation created."
+                    .into(),
+                "POLYFS_IMAGE=IMAGE POLYFS_SECRET_NAME=NAME docker stack deploy -c docker/polyfs.yml polyfs".into(),
+            ),
+        }
+    }
+}
+
+fn missing_agent_fix(manager: &HostReport, missing: &MissingAgent) -> Fix {
+    let service = match &manager.installation {
+        Installation::Swarm { service, .. } => quoted(service),
+        Installation::Native | Installation::Docker { .. } => "polyfs_agent".into(),
+    };
+    let (advice, command) = match missing.cause {
+        MissingAgentCause::Unschedulable => (
+            "Let it accept tasks, or start the agent there with `docker run`.",
+            format!(
+                "docker node update --availability active {}",
+                quoted(&missing.orchestrator_id)
+            ),
+        ),
+        MissingAgentCause::NotPlaced => (
+            "Remove the placement constraint that excludes it, or start the agent there with `docker run`. To see the constraints:",
+            format!("docker service inspect --pretty {service}"),
+        ),
+        MissingAgentCause::Failed(_) => (
+            "Fix the cause; a missing image needs `docker load` on that host. Swarm retries by itself, and shows each error:",
+            format!(
+                "docker service ps --no-trunc -f node={} {service}",
+                quoted(&missing.orchestrator_id)
+            ),
+        ),
+    };
+    (advice.into(), command)
+}
+
+impl fmt::Display for HostWarning<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::ShadowedVolume(host, volume) => write!(
+                f,
+                "the local Docker volume {volume} on {} shadows the cluster's: containers there use files that are not shared or replicated",
+                host.name
+            ),
+            Self::MissingAgent(_, MissingAgent { name, cause, .. }) => {
+                let cause = match cause {
+                    MissingAgentCause::Unschedulable => "it is drained or paused",
+                    MissingAgentCause::NotPlaced => "no task is placed on it",
+                    MissingAgentCause::Failed(error) => error,
+                };
+                write!(
+                    f,
+                    "the swarm host {name} runs no agent ({cause}), so its containers may get local volumes"
+                )
+            }
+            Self::StaleSecret(hosts) => {
+                let names: Vec<_> = hosts.iter().map(|it| it.name.as_str()).collect();
+                write!(
+                    f,
+                    "the agent is deployed with a secret that the cluster does not use, so new hosts cannot join; it was ignored on {}",
+                    names.join(", ")
+                )
+            }
+        }
+    }
+}
+
+/// What is known about the cluster's hosts. Below feature level 8, that is only the local agent's report.
+#[derive(Default)]
+pub(crate) struct Hosts {
+    nodes: BTreeMap<NodeId, HostReport>,
+    /// Oldest first.
+    agents: Vec<HostReport>,
+    pub(crate) advisor: Advisor,
+}
+
+impl Hosts {
+    /// Needs no quorum.
+    pub(crate) async fn fetch(access: &ClusterAccess) -> Self {
+        let listed = hosts::request(access, HostRequest::List);
+        let Ok(Some(HostReply::Hosts(reports))) = tokio::time::timeout(LIST_TIMEOUT, listed).await
+        else {
+            return Self::local();
+        };
+        Self::new(reports, Advisor::local())
+    }
+
+    /// What this host knows without the cluster.
+    pub(crate) fn local() -> Self {
+        let report = LocalHost::detect().and_then(|host| host.report().ok());
+        Self::new(Vec::from_iter(report), Advisor::local())
+    }
+
+    pub(crate) fn new(reports: Vec<(Reporter, HostReport)>, advisor: Advisor) -> Self {
+        let mut hosts = Self {
+            advisor,
+            ..Self::default()
+        };
+        for (reporter, report) in reports {
+            match reporter {
+                Reporter::Node(id) => drop(hosts.nodes.insert(id, report)),
+                Reporter::Agent(_) => hosts.agents.push(report),
+            }
+        }
+        let all: Vec<_> = hosts
+            .nodes
+            .keys()
+            .filter_map(|id| hosts.installation(*id))
+            .collect();
+        let count = |one: &&&Installation| all.iter().filter(|other| other == one).count();
+        if let Some(usual) = all.iter().max_by_key(count) {
+            hosts.advisor.nodes = (*usual).clone();
+        }
+        hosts
+    }
+
+    pub(crate) fn name(&self, node: NodeId) -> Option<&str> {
+        let name = self.nodes.get(&node)?.name.as_str();
+        (!name.is_empty()).then_some(name)
+    }
+
+    /// A node reports only when it starts, so its agent may know of a later deployment.
+    pub(crate) fn installation(&self, node: NodeId) -> Option<&Installation> {
+        let own = self.nodes.get(&node)?;
+        let mut agents = self.agents.iter();
+        let agent =
+            agents.rfind(|it| it.name == own.name && own.installation != Installation::Native);
+        Some(&agent.unwrap_or(own).installation)
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<HostWarning<'_>> {
+        let mut agents: Vec<_> = self.agents.iter().collect();
+        agents.sort_by_key(|it| &it.name);
+        let (mut warnings, mut stale) = (Vec::new(), Vec::new());
+        for host in agents {
+            for problem in &host.problems {
+                match problem {
+                    HostProblem::ShadowedVolume(volume) => {
+                        warnings.push(HostWarning::ShadowedVolume(host, volume));
+                    }
+                    HostProblem::StaleSecret => stale.push(host),
+                }
+            }
+        }
+        warnings.extend(self.missing_agents());
+        warnings.extend((!stale.is_empty()).then_some(HostWarning::StaleSecret(stale)));
+        warnings
+    }
+
+    /// Several swarms may mount one cluster, so each manager's list counts, unless a later one contradicts it.
+    fn missing_agents(&self) -> Vec<HostWarning<'_>> {
+        let mut found = BTreeMap::new();
+        for (index, manager) in self.agents.iter().enumerate() {
+            for missing in manager.missing_agents.iter().flatten() {
+                let id = Some(&missing.orchestrator_id);
+                let has_agent = self.agents.iter().enumerate().any(|(at, agent)| {
+                    // An agent that is a plain container has no task.
+                    let is_plain = matches!(agent.installation, Installation::Docker { .. });
+                    agent.orchestrator_id.as_ref() == id && (is_plain || at > index)
+                });
+                if !has_agent {
+                    let warning = HostWarning::MissingAgent(manager, missing);
+                    found.insert((&missing.name, id), warning);
+                }
+            }
+        }
+        found.into_values().collect()
+    }
+
+    /// Adds the warnings to both forms of a status, after those about security.
+    pub(crate) fn annotate(&self, (mut json, mut text): (Value, String)) -> (Value, String) {
+        let mut details = Vec::new();
+        for warning in self.warnings() {
+            let (message, code) = (warning.to_string(), warning.code());
+            let (advice, command) = warning.fix();
+            let [shown, advice, line] = [&message, &advice, &command].map(|it| escaped(it));
+            text += &format!("\nwarning: {shown}\n  {advice}\n  $ {line}");
+            for (key, value) in [("warnings", message.as_str()), ("warning_codes", code)] {
+                if let Some(all) = json[key].as_array_mut() {
+                    all.push(value.into());
+                }
+            }
+            let mut add = |host: &str, volume: Option<&str>| {
+                details.push(
+                    json!({ "code": code, "host": host, "volume": volume, "command": command }),
+                );
+            };
+            match warning {
+                HostWarning::ShadowedVolume(host, volume) => add(&host.name, Some(volume)),
+                HostWarning::MissingAgent(_, missing) => add(&missing.name, None),
+                HostWarning::StaleSecret(hosts) => hosts.iter().for_each(|it| add(&it.name, None)),
+            }
+        }
+        json["host_problems"] = details.into();
+        (json, text)
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    pub(crate) fn swarm_host(name: &str) -> HostReport {
+        HostReport {
+            name: name.into(),
+            installation: Installation::Swarm {
+                dir: "/d".into(),
+                service: "fs_agent".into(),
+            },
+            orchestrator_id: Some(name.into()),
+            ..HostReport::default()
+        }
+    }
+
+    fn manager(name: &str, missing: &[&str]) -> HostReport {
+        let missing = missing.iter().map(|name| MissingAgent {
+            orchestrator_id: (*name).into(),
+            name: (*name).into(),
+            cause: MissingAgentCause::Unschedulable,
+        });
+        HostReport {
+            missing_agents: Some(missing.collect()),
+            ..swarm_host(name)
+        }
+    }
+
+    fn status(agents: Vec<HostReport>) -> (Value, String) {
+        let reports = agents
+            .into_iter()
+            .map(|it| (Reporter::Agent(it.name.clone()), it));
+        let json = json!({ "warnings": ["first"], "warning_codes": ["first"] });
+        Hosts::new(reports.collect(), Advisor::default()).annotate((json, String::new()))
+    }
+
+    #[test]
+    fn every_shadowed_volume_is_named_with_its_host_and_command() {
+        let host = |name| HostReport {
+            problems: vec![
+                HostProblem::ShadowedVolume("db".into()),
+                HostProblem::StaleSecret,
+            ],
+            ..swarm_host(name)
+        };
+        let (json, text) = status(vec![host("b"), host("a")]);
+        assert_eq!(
+            json["warning_codes"],
+            json!([
+                "first",
+                "shadowed_volume",
+                "shadowed_volume",
+                "stale_secret"
+            ])
+        );
+        assert_eq!(json["warnings"].as_array().unwrap().len(), 4);
+        let command = "sudo /d/polyfs docker unshadow db";
+        assert_eq!(
+            json["host_problems"][1],
+            json!({ "code": "shadowed_volume", "host": "b", "volume": "db", "command": command })
+        );
+        assert!(text.contains("volume db on a") && text.contains(command));
+    }
+
+    #[test]
+    fn a_host_lacks_an_agent_until_one_reports_from_there() {
+        let plain = HostReport {
+            installation: Installation::Docker { dir: "/d".into() },
+            ..swarm_host("plain")
+        };
+        let (json, _) = status(vec![
+            plain,
+            swarm_host("stopped"),
+            manager("dead", &["plain", "started", "stopped"]),
+            swarm_host("started"),
+            manager("alive", &["new", "plain", "stopped"]),
+        ]);
+        let problems = json["host_problems"].as_array().unwrap().iter();
+        assert_eq!(
+            Vec::from_iter(problems.map(|it| &it["host"])),
+            ["new", "stopped"]
+        );
+    }
+}

@@ -1,0 +1,173 @@
+//! Surveys the host, logs its problems, and reports them to the cluster for `polyfs status`.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use bollard::Docker;
+use polyfs_schema::host::{HostProblem, HostReport, Installation};
+use polyfs_schema::ids::ClusterId;
+use polyfs_schema::recovery::supersedes;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::discovery;
+use super::missing_agents::MissingAgents;
+use crate::host_dir::{Entry, HostDir};
+use crate::{command, engine, unshadow};
+
+const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
+/// An unchanged report is sent this often. The response also reveals a recovery.
+const SEND_INTERVAL: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(25);
+const SERVICE_LABEL: &str = "com.docker.swarm.service.name";
+
+pub(super) struct HostReporter {
+    docker: Docker,
+    dir: HostDir,
+    /// The host directory, as the host sees it.
+    host_path: String,
+    missing_agents: MissingAgents,
+    report: HostReport,
+    /// When the cluster last received the current report.
+    sent_at: Option<Instant>,
+}
+
+impl HostReporter {
+    /// Saves a first report, from which the node and the commands learn how they were installed.
+    pub(super) async fn new(docker: Docker, dir: HostDir, host_path: String) -> Result<Self> {
+        let mut reporter = Self {
+            docker,
+            dir,
+            host_path,
+            missing_agents: MissingAgents::default(),
+            report: HostReport::default(),
+            sent_at: None,
+        };
+        let (report, _) = reporter.identify().await?;
+        reporter.save(report)?;
+        Ok(reporter)
+    }
+
+    pub(super) async fn run(mut self, has_stale_secret: watch::Receiver<bool>) {
+        let mut last_error = None;
+        loop {
+            let has_stale_secret = *has_stale_secret.borrow();
+            let surveyed = self.survey(has_stale_secret).await;
+            let error = surveyed.and(self.send().await).err();
+            let error = error.map(|error| format!("{error:#}"));
+            if let Some(error) = error.as_ref().filter(|_| last_error.is_none()) {
+                tracing::info!(error, "cannot report to the cluster; retrying");
+            }
+            last_error = error;
+            sleep(SURVEY_INTERVAL).await;
+        }
+    }
+
+    /// A report without findings, and whether the host is a manager.
+    async fn identify(&self) -> Result<(HostReport, bool)> {
+        let info = self.docker.info().await?;
+        let containers = self.docker.list_containers(None).await?.into_iter();
+        let service = containers
+            .filter(engine::is_agent)
+            .find_map(|container| container.labels?.remove(SERVICE_LABEL));
+        let (dir, swarm) = (self.host_path.clone(), discovery::swarm(&info));
+        let report = HostReport {
+            name: info.name.clone().unwrap_or_default(),
+            installation: match service {
+                Some(service) => Installation::Swarm { dir, service },
+                None => Installation::Docker { dir },
+            },
+            orchestrator_id: swarm.and_then(|swarm| swarm.node_id.clone()),
+            ..HostReport::default()
+        };
+        let is_manager = swarm.is_some_and(|swarm| swarm.control_available == Some(true));
+        Ok((report, is_manager))
+    }
+
+    async fn survey(&mut self, has_stale_secret: bool) -> Result<()> {
+        let (mut report, is_manager) = self.identify().await?;
+        for volume in unshadow::shadowing_volumes(&self.docker, &self.dir).await? {
+            report
+                .problems
+                .push(HostProblem::ShadowedVolume(volume.name));
+        }
+        report
+            .problems
+            .extend(has_stale_secret.then_some(HostProblem::StaleSecret));
+        if is_manager {
+            let service = match &report.installation {
+                Installation::Swarm { service, .. } => Some(service.as_str()),
+                _ => None,
+            };
+            // This fails while the swarm has no leader, which must not hide the host's own problems.
+            let missing = timeout(TIMEOUT, self.missing_agents.survey(&self.docker, service));
+            report.missing_agents = missing.await.ok().and_then(Result::ok);
+        }
+        self.log_new_problems(&report);
+        self.save(report)
+    }
+
+    fn log_new_problems(&self, new: &HostReport) {
+        for problem in &new.problems {
+            if let HostProblem::ShadowedVolume(volume) = problem
+                && !self.report.problems.contains(problem)
+            {
+                tracing::warn!(
+                    volume,
+                    "a local volume shadows a cluster volume; stop its containers, and run `{}/polyfs docker unshadow {volume}` on this host",
+                    self.host_path
+                );
+            }
+        }
+        for missing in new.missing_agents.iter().flatten() {
+            let mut known = self.report.missing_agents.iter().flatten();
+            if !known.any(|it| it.orchestrator_id == missing.orchestrator_id) {
+                tracing::warn!(
+                    host = missing.name,
+                    cause = ?missing.cause,
+                    "a swarm host runs no agent task, so its containers may get local volumes; `polyfs doctor` gives the fix"
+                );
+            }
+        }
+    }
+
+    fn save(&mut self, report: HostReport) -> Result<()> {
+        self.dir
+            .write(Entry::Report, &serde_json::to_string_pretty(&report)?)?;
+        if report != self.report {
+            (self.report, self.sent_at) = (report, None);
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self) -> Result<()> {
+        if self.sent_at.is_some_and(|at| at.elapsed() < SEND_INTERVAL) {
+            return Ok(());
+        }
+        let output = command::output(&self.dir, &["docker", "report"], TIMEOUT).await?;
+        // The ID is printed even if the report then fails.
+        if let Some(cluster) = crate::parse_cluster_id(&String::from_utf8_lossy(&output.stdout)) {
+            self.follow(cluster).await?;
+        }
+        command::checked(output)?;
+        self.sent_at = Some(Instant::now());
+        Ok(())
+    }
+
+    /// No mount survives a recovery, and new containers would share the dead ones.
+    async fn follow(&self, cluster: ClusterId) -> Result<()> {
+        match self.dir.cluster()? {
+            // Old members may still respond.
+            Some(known) if supersedes(known, cluster) => return Ok(()),
+            // The command that stopped the node may be about to do the same.
+            Some(known) if supersedes(cluster, known) && self.dir.is_recovering() => return Ok(()),
+            Some(known) if supersedes(cluster, known) => {
+                tracing::warn!(%cluster, "the cluster was recovered; restarting the plugin and its containers");
+                let restarted = engine::restart_plugin(&self.docker).await;
+                restarted.context("cannot replace the mounts of the old cluster")?;
+            }
+            _ => {}
+        }
+        self.dir.set_cluster(cluster)
+    }
+}

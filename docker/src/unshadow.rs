@@ -1,0 +1,154 @@
+//! Moves the files of a local volume that hides a cluster volume into the cluster, and removes the local one.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use bollard::Docker;
+use bollard::models::{ContainerSummary, ContainerSummaryStateEnum, Volume};
+use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions};
+
+use crate::engine;
+use crate::host_dir::{Entry, HostDir};
+
+const TASK_LABEL: &str = "com.docker.swarm.task.id";
+
+/// The local volumes that have the name of a cluster volume, sorted. The engine hides the latter, so their names come from
+/// the plugin's saved list.
+pub(crate) async fn shadowing_volumes(docker: &Docker, dir: &HostDir) -> Result<Vec<Volume>> {
+    let Some(saved) = dir.read(Entry::Catalog)? else {
+        return Ok(Vec::new());
+    };
+    let names: Vec<String> = serde_json::from_str(&saved)?;
+    let options = ListVolumesOptions {
+        filters: Some(HashMap::from([("driver".into(), vec!["local".into()])])),
+    };
+    let listed = docker.list_volumes(Some(options)).await;
+    let listed = listed.context("cannot list the local volumes")?;
+    let mut volumes = listed.volumes.unwrap_or_default();
+    volumes.retain(|volume| volume.driver == "local" && names.contains(&volume.name));
+    volumes.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(volumes)
+}
+
+/// Returns the name of the new volume.
+pub(crate) async fn run(
+    dir: &HostDir,
+    socket: &str,
+    name: &str,
+    to: Option<&str>,
+) -> Result<String> {
+    let docker = engine::connect(socket).await?;
+    let volume = find(&docker, dir, name).await?;
+    ensure!(
+        volume.options.is_empty(),
+        "the local volume {name} has driver options, so its files are elsewhere; copy them as docs/docker.md describes under \"Moving an existing stack\""
+    );
+    ensure!(
+        Path::new(&volume.mountpoint).is_dir(),
+        "cannot read {}; run this command as root on the host, not in a container",
+        volume.mountpoint
+    );
+    let to = match to {
+        Some(to) => to.to_owned(),
+        None => default_name(name, &docker.info().await?.name.unwrap_or_default()),
+    };
+    // Without any reference left, the engine refuses the removal below if a container was created during the import.
+    let options = ListContainersOptions {
+        all: true,
+        filters: Some(HashMap::from([("volume".into(), vec![name.into()])])),
+        ..ListContainersOptions::default()
+    };
+    for id in finished_tasks(name, docker.list_containers(Some(options)).await?)? {
+        engine::found(docker.remove_container(&id, None).await)?;
+    }
+    // The script, because the binary may need the image's libraries.
+    let mut import = tokio::process::Command::new(dir.path(Entry::Wrapper));
+    import.args(["volume", "import", "--", &to, &volume.mountpoint]);
+    ensure!(
+        import.status().await?.success(),
+        "the import failed, and the local volume is unchanged; if the name {to} is taken, choose another with --to"
+    );
+    // With the local volume gone, the same request would remove the cluster's.
+    let removal = async {
+        find(&docker, dir, name).await?;
+        anyhow::Ok(
+            docker
+                .remove_volume(name, None::<RemoveVolumeOptions>)
+                .await?,
+        )
+    };
+    removal.await.with_context(|| {
+        format!(
+            "imported {to}, but cannot remove the local volume, which may have changed since; stop its containers, and repeat this command with another --to"
+        )
+    })?;
+    Ok(to)
+}
+
+async fn find(docker: &Docker, dir: &HostDir, name: &str) -> Result<Volume> {
+    let mut volumes = shadowing_volumes(docker, dir).await?.into_iter();
+    volumes.find(|volume| volume.name == name).with_context(|| {
+        format!(
+            "no local volume on this host hides a cluster volume {name}; `polyfs status` names the host that has one"
+        )
+    })
+}
+
+fn default_name(volume: &str, host: &str) -> String {
+    let is_invalid = |c: char| !c.is_ascii_alphanumeric() && !"_.-".contains(c);
+    format!("{volume}-{}", host.replace(is_invalid, "-"))
+}
+
+/// The IDs of the containers, if all are tasks that Swarm keeps only as history.
+fn finished_tasks(volume: &str, containers: Vec<ContainerSummary>) -> Result<Vec<String>> {
+    let (mut finished, mut users) = (Vec::new(), Vec::new());
+    for container in containers {
+        let is_task = container
+            .labels
+            .is_some_and(|labels| labels.contains_key(TASK_LABEL));
+        if is_task && container.state == Some(ContainerSummaryStateEnum::EXITED) {
+            finished.extend(container.id);
+        } else {
+            let name = container.names.unwrap_or_default().concat();
+            users.push(name.trim_start_matches('/').to_owned());
+        }
+    }
+    if !users.is_empty() {
+        bail!(
+            "the local volume {volume} is in use by {}; scale the service to 0, or remove the container, first",
+            users.join(", ")
+        );
+    }
+    Ok(finished)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_the_containers_of_finished_tasks_are_removed() {
+        let check = |state: &str, label: &str| {
+            let container =
+                json!({"Id": "1", "Names": ["/db"], "State": state, "Labels": {label: "x"}});
+            finished_tasks("data", vec![from_value(container).unwrap()])
+        };
+        assert_eq!(check("exited", TASK_LABEL).unwrap(), ["1"]);
+        for (state, label) in [
+            ("running", TASK_LABEL),
+            ("created", TASK_LABEL),
+            ("exited", "other"),
+        ] {
+            let error = check(state, label).unwrap_err().to_string();
+            assert!(error.contains("in use by db;"), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_default_name_is_valid_for_any_host() {
+        assert_eq!(default_name("db", "a.b c"), "db-a.b-c");
+    }
+}
