@@ -40,6 +40,7 @@ mod load;
 mod locks;
 mod metrics;
 mod mirrors;
+mod operate;
 mod outage;
 mod packages;
 mod posix;
@@ -186,6 +187,8 @@ const TABLE: &[&Line] = &[
     &doctor::HOST,
     &doctor::CLUSTER,
     &doctor::PROGRESS,
+    &operate::NAMES,
+    &operate::BASICS,
     &damage::SINGLE,
     &links::SHORT,
     &recovery::ONE_SURVIVOR,
@@ -234,6 +237,8 @@ const LONG: &[&Line] = &[
     &docker_volumes::EXCLUSIVE,
     &docker_volumes::FAILOVER,
     &docker_volumes::MIRRORS,
+    &operate::HOSTS,
+    &operate::RECOVERY,
     &elastic::SMALL,
     &controller::LARGE,
     &outage::QUORUM_LONG,

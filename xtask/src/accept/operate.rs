@@ -1,0 +1,42 @@
+//! Acceptance tests for operating a cluster: host names, and on Swarm the warnings, advice and procedures of the manual.
+
+use super::Line;
+use super::docker::{FAULTS, SINGLE, script};
+use super::hosts::{self, script_case};
+
+pub(super) const NAMES: Line = Line {
+    id: "status-hosts",
+    title: "status names the host of every node: dead, after all masters have restarted, and without a quorum",
+    run: |context| script_case(context, "host_names.py", "names"),
+    ..hosts::VALUES
+};
+
+pub(super) const BASICS: Line = Line {
+    id: "swarm-advice",
+    title: "one engine: a local volume that shadows a cluster volume is reported, and doctor's commands work",
+    packages: &[
+        "binutils",
+        "busybox-static",
+        "docker.io",
+        "iproute2",
+        "iptables",
+        "python3",
+    ],
+    run: |context| script(context, "docker_operate.py", "basics"),
+    ..SINGLE
+};
+
+pub(super) const HOSTS: Line = Line {
+    id: "swarm-hosts",
+    title: "three engines: a host without an agent is reported, a removed one rejoins, and an upgrade follows a secret rotation",
+    limit: FAULTS.limit,
+    run: |context| script(context, "docker_operate.py", "hosts"),
+    ..BASICS
+};
+
+pub(super) const RECOVERY: Line = Line {
+    id: "swarm-recovery",
+    title: "four engines: one command per host recovers a lost quorum with two survivors and with one, and a fenced host rejoins",
+    run: |context| script(context, "docker_operate.py", "recovery"),
+    ..HOSTS
+};

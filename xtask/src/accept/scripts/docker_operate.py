@@ -1,0 +1,281 @@
+"""Operates a real swarm as docs/docker.md and doctor advise: docker_operate.py CASE."""
+
+import json
+import re
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Any
+
+from docker_hosts import STACKS, Done, Host, network, output, passed, sh, timed, until
+
+STACK = 'docker stack deploy --resolve-image never -c "$STACKS/polyfs.yml" polyfs'
+SECRET = "docker run --rm polyfs secret new | docker secret create polyfs -"
+SUDO = 'sudo() { if [ "$1" = polyfs ]; then "$@"; else on_host "$@"; fi; }\n'
+RUN = "docker run --network none"
+SHARED = "--mount source=shared,target=/data,volume-driver=polyfs"
+AGENT_LOG = "docker logs $(docker ps -lq -f name=polyfs_agent) 2>&1"
+
+
+def as_user(host: Host, script: str) -> Done:
+    return host.attempt(SUDO + script)
+
+
+def documented(heading: str) -> str:
+    """The first block of commands under a heading."""
+    section = (STACKS.parent / "docs/docker.md").read_text().split(f"# {heading}\n")[1]
+    block = re.search(r"(^    .*\n)+", section, re.MULTILINE)
+    assert block, heading
+    return block[0]
+
+
+def problems(host: Host) -> list[tuple[str, str, str | None]]:
+    found = host.status().get("host_problems", [])
+    return [(it["code"], it["host"], it["volume"]) for it in found]
+
+
+def findings(host: Host) -> dict[str, Any]:
+    """Doctor's problems by code. None may have a command of a native installation."""
+    report = json.loads(host.attempt("polyfs doctor --json").stdout)
+    found = [it for it in report["checks"] if it["code"]]
+    for it in found:
+        assert not re.search("systemctl|journalctl|polyfs node --|--listen", it["command"]), it
+    return {it["code"]: it for it in found}
+
+
+def names(host: Host) -> dict[str, str]:
+    """The host name of each node that is not removed, by address."""
+    nodes = host.status().get("nodes", [])
+    return {it["address"].split(":")[0]: it["host"] for it in nodes}
+
+
+def join(host: Host, manager: Host, role: str) -> None:
+    token = manager.sh(f"docker swarm join-token -q {role}")
+    host.sh(f"docker swarm join --token {token} {manager.address}")
+
+
+def initialise(manager: Host) -> None:
+    manager.power_on()
+    manager.load_images()
+    manager.sh(f"docker swarm init --advertise-addr {manager.address}; {SECRET}")
+
+
+def add(hosts: list[Host], manager: Host, role: str) -> None:
+    for host in hosts:
+        host.power_on()
+    for host in hosts:
+        host.load_images()
+        join(host, manager, role)
+
+
+def await_members(hosts: list[Host]) -> None:
+    def is_complete() -> bool:
+        is_ok = len(hosts) < 3 or hosts[0].status().get("health") == "ok"
+        return is_ok and names(hosts[0]) == {it.address: it.name for it in hosts}
+
+    until("all agents are healthy", lambda: all(map(Host.agent_is_healthy, hosts)))
+    until(f"status names {len(hosts)} healthy hosts", is_complete)
+
+
+def write_locally(host: Host) -> None:
+    """Without the plugin, Docker creates a local volume."""
+    host.sh(f"{RUN} --name stray -v shared:/data app sh -c 'echo local >/data/file'")
+
+
+def unshadow(host: Host, observer: Host) -> None:
+    observer.sh("polyfs volume create shared")
+    expected = ("shadowed_volume", host.name, "shared")
+    until("status names the local volume", lambda: expected in problems(observer))
+    assert "shadowed_volume" in observer.status()["warning_codes"]
+    assert "shadows a cluster volume" in host.sh(AGENT_LOG)
+    command = findings(observer)["shadowed_volume"]["command"]
+    assert command in observer.sh("polyfs status")
+
+    refused = as_user(host, command)
+    assert refused.returncode and "in use by stray" in refused.stderr, refused
+    host.sh("docker rm stray")
+    host.refuses("polyfs docker unshadow shared --to default", "unchanged")
+    output(as_user(host, command))
+    assert as_user(host, command).returncode, "a repeat must not remove the real one"
+    read = f"{RUN} --rm -v shared-{host.name}:/data app cat /data/file"
+    assert host.sh(read) == "local"
+    assert host.sh(f"{RUN} --rm -v shared:/data app ls /data") == ""
+    assert not host.sh("docker volume ls -q -f driver=local")
+    until("doctor's command has fixed it", lambda: not problems(observer))
+
+
+def basics(hosts: list[Host]) -> None:
+    host = hosts[0]
+    initialise(host)
+    write_locally(host)
+    host.sh(STACK)
+    await_members([host])
+    unshadow(host, host)
+
+    assert findings(host)["single_node"]["command"] == "docker swarm join-token worker"
+    host.refuses("polyfs docker rejoin", "running member")
+    host.refuses("polyfs docker recover --yes", "nothing to recover")
+    salvage = "polyfs salvage --data /var/lib/polyfs-docker/node --to /run/out"
+    host.refuses(salvage, "docker stop")
+    host.sh(f"polyfs docker stop; {salvage}")
+    host.refuses("polyfs docker rejoin", "unavailable")
+    output(as_user(host, findings(host)["cluster_unreachable"]["command"]))
+    assert host.status()["health"] == "degraded"
+    passed("doctor's command starts a stopped node")
+
+
+def update(hosts: list[Host], command: str) -> None:
+    """Deploys, and waits until every host has a new and healthy agent."""
+    healthy = "docker ps -q -f name=polyfs_agent -f health=healthy"
+    before = {host.sh(healthy) for host in hosts} | {""}
+    hosts[0].sh(command)
+    until(
+        "the update completes",
+        lambda: all(host.poll(healthy) not in before for host in hosts),
+        limit=600,
+    )
+
+
+def rotate_and_upgrade(hosts: list[Host]) -> None:
+    manager, away = hosts[0], hosts[2]
+    old = (manager.state / "secret").read_text()
+    away.power_off()
+    state = f"docker node inspect -f '{{{{.Status.State}}}}' {away.name}"
+    until("a host is down", lambda: manager.poll(state) == "down")
+    with timed("secret rotation"):
+        output(as_user(manager, documented("Rotating the secret")))
+    new = (manager.state / "secret").read_text()
+    assert len(new.split()) == 1 and new != old
+    away.power_on()
+    await_members(hosts)
+    assert (away.state / "secret").read_text() == new
+    passed("a host that has missed the rotation takes the new secret")
+
+    # As after a rotation under another name, the stack file brings the old secret back.
+    sh(f"""cat '{manager.state}/runtime/bin/polyfs' >binary; chmod +x binary
+        echo next >note; objcopy --add-section .note.release=note binary""")
+    manager.sh(f"""sh "$STACKS/rootfs.sh" binary next
+        printf %s '{old}' | docker secret create retired -""")
+    entrypoint = """-c 'ENTRYPOINT ["/bin/polyfs"]'"""
+    for host in hosts:
+        host.sh(f"tar c -C next . | docker import {entrypoint} - polyfs:next")
+    update(hosts, f"POLYFS_IMAGE=polyfs:next POLYFS_SECRET_NAME=retired {STACK}")
+    for host in hosts:
+        [node] = host.processes("polyfs", "node")
+        sh(f"cmp /proc/{node}/exe next/bin/polyfs")
+        assert (host.state / "secret").read_text() == new
+    stale = [("stale_secret", host.name, None) for host in hosts]
+    until("status warns of the retired secret", lambda: problems(manager) == stale)
+
+
+def remove_and_add(hosts: list[Host]) -> None:
+    manager, host = hosts[0], hosts[2]
+    [node] = [it["id"] for it in manager.status()["nodes"] if it["host"] == host.name]
+    manager.sh(f"polyfs node remove n{node} --force")
+    advice = "/var/lib/polyfs-docker/polyfs docker rejoin"
+    until("the removed node names the fix", lambda: advice in host.poll(AGENT_LOG))
+    output(as_user(host, documented("Adding a host again")))
+    assert (host.state / "node.old-1/state.redb").exists()
+    await_members(hosts)
+
+
+def hosts_case(all_hosts: list[Host]) -> None:
+    hosts = manager, second, late = all_hosts[:3]
+    initialise(manager)
+    add([second], manager, "worker")
+    late.power_on()
+    late.await_engine()
+    late.sh("tar c -C app . | docker import - app")
+    join(late, manager, "worker")
+    write_locally(late)
+    manager.sh(STACK)
+    await_members([manager, second])
+    expected = [("missing_agent", late.name, None)]
+    until(
+        "a worker names the host without an agent", lambda: problems(second) == expected
+    )
+    assert late.name in manager.sh(AGENT_LOG)
+    assert "No such image" in manager.sh(findings(second)["missing_agent"]["command"])
+    late.sh("docker load -i polyfs.tar")
+    await_members(hosts)
+    unshadow(late, second)
+    remove_and_add(hosts)
+    rotate_and_upgrade(hosts)
+
+
+def has_data(host: Host) -> bool:
+    write = "sh -ec 'date >/data/probe; sync /data/probe; cat /data/file'"
+    return host.poll(f"timeout 20 docker exec user {write}") == "kept"
+
+
+def lose(lost: list[Host], survivors: list[Host]) -> None:
+    known = names(survivors[0])
+    for host in lost:
+        host.power_off()
+    until(
+        "the quorum is lost", lambda: survivors[0].status()["health"] == "unavailable"
+    )
+    assert names(survivors[0]) == known
+    command = findings(survivors[0])["recovery_hint"]["command"]
+    assert command.endswith("/polyfs docker recover"), command
+    passed("status names the lost hosts without a quorum, and doctor the command")
+
+
+def recover(survivors: list[Host], flags: str) -> list[Done]:
+    command = documented("Lost quorum").strip()
+    with ThreadPoolExecutor() as pool:
+        runs = []
+        for host in survivors:
+            runs.append(pool.submit(as_user, host, f"{command} {flags}"))
+            # The operator takes longer to reach the next host than the search lasts.
+            time.sleep(20 if flags == "" and host is not survivors[-1] else 0)
+        return [run.result() for run in runs]
+
+
+def recover_all(survivors: list[Host]) -> None:
+    for preview in recover(survivors, ""):
+        assert preview.returncode and "add --yes" in preview.stderr, preview
+    with timed(f"recovery with {len(survivors)} survivors"):
+        printed = [output(done) for done in recover(survivors, "--yes")]
+    [cluster] = {re.findall(r"as cluster (\w+)", text)[0] for text in printed}
+    for host in survivors:
+        until(f"the container on {host.name} has its data", partial(has_data, host))
+        assert host.status()["cluster_id"] == cluster
+    survivors[0].sh("polyfs fsck")
+
+
+def recovery(hosts: list[Host]) -> None:
+    first, second, third, worker = hosts
+    initialise(first)
+    add([second, third], first, "manager")
+    first.sh(STACK)
+    await_members(hosts[:3])
+    add([worker], first, "worker")
+    await_members(hosts)
+    for host in first, worker:
+        host.sh(f"{RUN} -d --name user --stop-signal KILL {SHARED} app sleep 1d")
+    first.sh("docker exec user sh -c 'echo kept | dd of=/data/file conv=fsync'")
+
+    lose([second, third], [first, worker])
+    recover_all([first, worker])
+    first.sh(f"docker swarm init --force-new-cluster --advertise-addr {first.address}")
+
+    second.power_on()
+    log = second.state / "plugin.log"
+    until("a returning host is fenced out", lambda: "docker rejoin" in log.read_text())
+    second.await_engine()
+    second.sh("docker swarm leave --force")
+    first.sh(f"docker node rm --force {second.name} {third.name}")
+    join(second, first, "worker")
+    output(as_user(second, documented("Adding a host again")))
+    await_members([first, second, worker])
+
+    lose([second, worker], [first])
+    recover_all([first])
+
+
+if __name__ == "__main__":
+    CASES = {"basics": basics, "hosts": hosts_case, "recovery": recovery}
+    with network(4) as machines:
+        CASES[sys.argv[1]](machines)
