@@ -2,6 +2,7 @@
 //!
 //! Checks and errors name a [`Remedy`]. Only this module knows how to carry one out.
 
+use polyfs_cli_support::output;
 use polyfs_daemon::repair::Repair;
 use polyfs_docker::LocalHost;
 use polyfs_net::find::FindError;
@@ -335,8 +336,29 @@ impl Advisor {
         (command != remedy.native().1).then(|| format!("{advice} `{command}`"))
     }
 
-    /// What to add to an error's message on this installation.
-    pub(crate) fn hint_for_error(&self, error: &anyhow::Error) -> Option<String> {
+    /// Why the cluster was not found, without a command that does not suit its nodes.
+    pub(crate) fn describe(&self, error: &FindError) -> String {
+        match error {
+            FindError::NoCluster(waypoints) if self.nodes != Installation::Native => {
+                format!("the waypoints {} know of no cluster", waypoints.join(", "))
+            }
+            _ => error.to_string(),
+        }
+    }
+
+    /// Adds the fix for this kind of installation. It stays on one line, which the Docker plugin relays.
+    pub(crate) fn with_hint(&self, error: anyhow::Error) -> anyhow::Error {
+        let Some(hint) = self.hint_for_error(&error) else {
+            return error;
+        };
+        let mut text = output::explain(&error);
+        if let Some(cause) = error.downcast_ref::<FindError>() {
+            text = text.replace(&cause.to_string(), &self.describe(cause));
+        }
+        anyhow::anyhow!("{text}. {hint}")
+    }
+
+    fn hint_for_error(&self, error: &anyhow::Error) -> Option<String> {
         let (Installation::Docker { dir } | Installation::Swarm { dir, .. }) = &self.local else {
             return None;
         };
@@ -463,6 +485,12 @@ mod tests {
             assert!(on_swarm.hint_for_error(&error).unwrap().contains(expected));
             assert_eq!(Advisor::default().hint_for_error(&error), None);
         }
+        let error = on_swarm.with_hint(FindError::NoCluster(vec!["w".into()]).into());
+        let text = error.to_string();
+        assert!(
+            text.starts_with("the waypoints w know of no cluster. No node"),
+            "{text}"
+        );
         assert_eq!(on_swarm.hint_for_error(&anyhow::anyhow!("other")), None);
     }
 }

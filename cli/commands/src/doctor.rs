@@ -64,7 +64,7 @@ async fn examine(named: &Cluster) -> Report {
     let access = match cluster::reach(named).await {
         Ok(access) => access,
         Err(error) => {
-            report.findings.push(not_found(&error));
+            report.findings.push(not_found(&error, &report.advisor));
             // A new cluster forms only when all waypoints respond.
             if matches!(error, FindError::NoCluster(_) | FindError::NotYet(_)) {
                 report
@@ -87,8 +87,8 @@ async fn examine(named: &Cluster) -> Report {
     report
 }
 
-fn not_found(error: &FindError) -> Finding {
-    let text = error.to_string();
+fn not_found(error: &FindError, advisor: &Advisor) -> Finding {
+    let text = advisor.describe(error);
     let Some(remedy) = Remedy::of_search(error) else {
         return Check::Health
             .skipped("no cluster was checked; name one with --waypoint or POLYFS_WAYPOINT");

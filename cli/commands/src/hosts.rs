@@ -4,15 +4,22 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::select_ok;
 use polyfs_access::hosts;
+use polyfs_access::status::Known;
 use polyfs_daemon::node::RunningNode;
 use polyfs_docker::LocalHost;
+use polyfs_net::wire::{Call, Reply};
+use polyfs_schema::admin::{Answer, Request};
 use polyfs_schema::escape::escaped;
 use polyfs_schema::host::{
     HostProblem, HostReply, HostReport, HostRequest, Installation, MissingAgent, MissingAgentCause,
     Reporter,
 };
 use polyfs_schema::ids::NodeId;
+use polyfs_schema::level::Level;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use serde_json::{Value, json};
 
 use crate::advice::{Advisor, Fix, polyfs_command, quoted};
@@ -151,6 +158,28 @@ impl fmt::Display for HostWarning<'_> {
     }
 }
 
+/// The reports according to `node`, or else to the master.
+async fn list(
+    access: &ClusterAccess,
+    node: Option<NodeId>,
+) -> Result<Vec<(Reporter, HostReport)>, ()> {
+    let reply = match node {
+        None => hosts::request(access, HostRequest::List).await,
+        Some(_) if access.links().gate().level() < Some(Level::INTEGRITY) => None,
+        Some(node) => {
+            let call = Call::Master(MasterRequest::Operator(Request::Host(HostRequest::List)));
+            match access.call(node, call, Vec::new(), LIST_TIMEOUT).await {
+                Some((Reply::Master(MasterReply::Operator(Answer::Host(reply))), _)) => Some(reply),
+                _ => None,
+            }
+        }
+    };
+    match reply {
+        Some(HostReply::Hosts(reports)) => Ok(reports),
+        _ => Err(()),
+    }
+}
+
 /// What is known about the cluster's hosts. Below feature level 8, that is only the local agent's report.
 #[derive(Default)]
 pub(crate) struct Hosts {
@@ -162,13 +191,18 @@ pub(crate) struct Hosts {
 
 impl Hosts {
     /// Needs no quorum.
-    pub(crate) async fn fetch(access: &ClusterAccess) -> Self {
-        let listed = hosts::request(access, HostRequest::List);
-        let Ok(Some(HostReply::Hosts(reports))) = tokio::time::timeout(LIST_TIMEOUT, listed).await
-        else {
-            return Self::local();
-        };
-        Self::new(reports, Advisor::local())
+    pub(crate) async fn fetch(access: &ClusterAccess, known: &Known) -> Self {
+        let mut attempts = vec![list(access, None).boxed()];
+        // The search for a master could spend all its time on dead nodes.
+        if let Known::Headless(left) = known {
+            let others = left.reachable.keys().copied();
+            let others = others.filter(|node| Some(*node) != access.local_node());
+            attempts.extend(others.map(|node| list(access, Some(node)).boxed()));
+        }
+        match tokio::time::timeout(LIST_TIMEOUT, select_ok(attempts)).await {
+            Ok(Ok((reports, _))) => Self::new(reports, Advisor::local()),
+            Ok(Err(())) | Err(_) => Self::local(),
+        }
     }
 
     /// What this host knows without the cluster.

@@ -86,16 +86,8 @@ pub fn main() -> ExitCode {
         Ok(code) => code,
         Err(error) => {
             worker::forward_error(&error);
-            output::fail(&with_hint(error))
+            output::fail(&advice::Advisor::local().with_hint(error))
         }
-    }
-}
-
-/// Adds the fix for this kind of installation. It stays on one line, which the Docker plugin relays.
-fn with_hint(error: anyhow::Error) -> anyhow::Error {
-    match advice::Advisor::local().hint_for_error(&error) {
-        Some(hint) => anyhow::anyhow!("{}. {hint}", output::explain(&error)),
-        None => error,
     }
 }
 

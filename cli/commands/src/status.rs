@@ -54,7 +54,7 @@ async fn watch(options: &CommonOptions) -> anyhow::Result<()> {
         let survey = Survey::of(&access, &known).await;
         let blocks = SealedBlocks::fetch(&access, &known).await;
         let mirrors = Mirrors::fetch(&access, &known).await;
-        let hosts = Hosts::fetch(&access).await;
+        let hosts = Hosts::fetch(&access, &known).await;
         let status = blocks.annotate(present(&known, volumes.as_ref(), &hosts));
         let (json, text) = mirrors.annotate(hosts.annotate(survey.annotate(status)));
         let is_read = match (options.json, std::io::stdout().is_terminal()) {
@@ -81,7 +81,7 @@ fn once(options: &CommonOptions) -> anyhow::Result<ExitCode> {
                 survey = Survey::of(&access, &known).await;
                 blocks = SealedBlocks::fetch(&access, &known).await;
                 mirrors = Mirrors::fetch(&access, &known).await;
-                hosts = Hosts::fetch(&access).await;
+                hosts = Hosts::fetch(&access, &known).await;
                 Ok((known, volumes))
             }
             // The waypoints know the cluster, and none of it is left: that is an answer.

@@ -17,9 +17,12 @@ pub(super) const BASICS: Line = Line {
     packages: &[
         "binutils",
         "busybox-static",
+        "ca-certificates",
         "docker.io",
+        "e2fsprogs",
         "iproute2",
         "iptables",
+        "openssh-client",
         "python3",
     ],
     run: |context| script(context, "docker_operate.py", "basics"),

@@ -86,7 +86,7 @@ impl Facts {
             Survey::of(access, &known),
             SealedBlocks::fetch(access, &known),
             Mirrors::fetch(access, &known),
-            Hosts::fetch(access)
+            Hosts::fetch(access, &known)
         );
         let (mut quorums, mut is_estimate) = (BTreeSet::new(), false);
         if let Known::Cluster(status) = &known {

@@ -4,7 +4,7 @@ import json
 import re
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
@@ -40,7 +40,9 @@ def findings(host: Host) -> dict[str, Any]:
     report = json.loads(host.attempt("polyfs doctor --json").stdout)
     found = [it for it in report["checks"] if it["code"]]
     for it in found:
-        assert not re.search("systemctl|journalctl|polyfs node --|--listen", it["command"]), it
+        assert not re.search(
+            "systemctl|journalctl|polyfs node --|--listen", it["command"]
+        ), it
     return {it["code"]: it for it in found}
 
 
@@ -140,6 +142,7 @@ def update(hosts: list[Host], command: str) -> None:
 def rotate_and_upgrade(hosts: list[Host]) -> None:
     manager, away = hosts[0], hosts[2]
     old = (manager.state / "secret").read_text()
+    away.sync()
     away.power_off()
     state = f"docker node inspect -f '{{{{.Status.State}}}}' {away.name}"
     until("a host is down", lambda: manager.poll(state) == "down")
@@ -211,38 +214,60 @@ def has_data(host: Host) -> bool:
 
 def lose(lost: list[Host], survivors: list[Host]) -> None:
     known = names(survivors[0])
+    for host in lost + survivors:
+        host.sync()
     for host in lost:
         host.power_off()
     until(
         "the quorum is lost", lambda: survivors[0].status()["health"] == "unavailable"
     )
-    assert names(survivors[0]) == known
+    for host in survivors:
+        found = names(host)
+        assert found == known, (found, known)
     command = findings(survivors[0])["recovery_hint"]["command"]
     assert command.endswith("/polyfs docker recover"), command
     passed("status names the lost hosts without a quorum, and doctor the command")
 
 
-def recover(survivors: list[Host], flags: str) -> list[Done]:
+def recover(*runs: tuple[Host, str]) -> list[Done]:
+    """The operator takes longer to reach the next host than the search for it lasts."""
     command = documented("Lost quorum").strip()
     with ThreadPoolExecutor() as pool:
-        runs = []
-        for host in survivors:
-            runs.append(pool.submit(as_user, host, f"{command} {flags}"))
-            # The operator takes longer to reach the next host than the search lasts.
-            time.sleep(20 if flags == "" and host is not survivors[-1] else 0)
-        return [run.result() for run in runs]
+        started: list[Future[Done]] = []
+        for host, flags in runs:
+            time.sleep(25 if started else 0)
+            started.append(pool.submit(as_user, host, f"{command} {flags}"))
+        return [run.result() for run in started]
 
 
-def recover_all(survivors: list[Host]) -> None:
-    for preview in recover(survivors, ""):
-        assert preview.returncode and "add --yes" in preview.stderr, preview
-    with timed(f"recovery with {len(survivors)} survivors"):
-        printed = [output(done) for done in recover(survivors, "--yes")]
-    [cluster] = {re.findall(r"as cluster (\w+)", text)[0] for text in printed}
+def is_preview(done: Done) -> bool:
+    return done.returncode == 1 and "add --yes" in done.stderr
+
+
+def verify(survivors: list[Host], runs: list[Done]) -> None:
+    [cluster] = {re.findall(r"as cluster (\w+)", output(done))[0] for done in runs}
     for host in survivors:
         until(f"the container on {host.name} has its data", partial(has_data, host))
         assert host.status()["cluster_id"] == cluster
     survivors[0].sh("polyfs fsck")
+
+
+def recover_two(first: Host, second: Host) -> None:
+    previews = recover((first, ""), (second, ""))
+    assert all(map(is_preview, previews)) and second.address in previews[0].stderr
+    passed("a survivor waits for one whose node runs, and a preview changes nothing")
+    first.sh("polyfs docker start")
+    second.sh("polyfs docker start; polyfs docker stop")
+    done, declined = recover((first, "--yes"), (second, ""))
+    assert is_preview(declined) and second.address in done.stderr, (done, declined)
+    passed("a survivor waits for one whose node is stopped")
+    second.power_off()
+    second.power_on()
+    second.await_engine()
+    verify([first], [done, *recover((second, "--yes"))])
+    passed("a survivor finishes after another, even after a reboot")
+    second.sh("docker start user")
+    verify([first, second], [done])
 
 
 def recovery(hosts: list[Host]) -> None:
@@ -258,7 +283,7 @@ def recovery(hosts: list[Host]) -> None:
     first.sh("docker exec user sh -c 'echo kept | dd of=/data/file conv=fsync'")
 
     lose([second, third], [first, worker])
-    recover_all([first, worker])
+    recover_two(first, worker)
     first.sh(f"docker swarm init --force-new-cluster --advertise-addr {first.address}")
 
     second.power_on()
@@ -272,7 +297,11 @@ def recovery(hosts: list[Host]) -> None:
     await_members([first, second, worker])
 
     lose([second, worker], [first])
-    recover_all([first])
+    assert all(map(is_preview, recover((first, ""))))
+    assert not (first.state / "stopped").exists()
+    with timed("recovery of a lone survivor"):
+        runs = recover((first, "--yes"))
+    verify([first], runs)
 
 
 if __name__ == "__main__":
