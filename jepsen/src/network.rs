@@ -141,13 +141,11 @@ impl Network {
     /// Everybody reaches everybody again, at full speed.
     pub(crate) fn heal(&self) -> Result<()> {
         for machine in self.all() {
-            let others = self.all().filter(|other| *other != machine);
-            let mut again = String::new();
-            for other in others {
-                // Whatever is known of it: the next packet asks who it is.
-                let _written = writeln!(again, "neighbour del {} dev eth0", self.address(other));
-            }
-            ip(&["-force", "-n", &self.of(machine)], &again)?;
+            // Not `neighbour del`: it ends a batch at the first address that the machine does not know, even with -force.
+            ip(
+                &["-n", &self.of(machine)],
+                "neighbour flush dev eth0 nud permanent\n",
+            )?;
             // Fails where nothing was slowed down.
             let _was_fast = self.tc(machine, &["delete", "dev", "eth0", "root"]);
         }
