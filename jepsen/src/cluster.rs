@@ -182,6 +182,11 @@ impl Cluster {
         self.layout.machine(Host::Node(node))
     }
 
+    /// The machine of a mount.
+    pub(crate) fn mount_machine(&self, mount: usize) -> Machine {
+        self.layout.machine(Host::Client(mount))
+    }
+
     /// The machines of all nodes.
     pub(crate) fn machines(&self) -> Vec<Machine> {
         (0..self.size()).map(|node| self.machine(node)).collect()

@@ -14,7 +14,7 @@ use polyfs_processes::{self as process, Echo};
 
 /// What a run takes beside its clients' work: the start, the faults' end, reading everything back, the verdict.
 const BESIDE_THE_WORK: Duration = Duration::from_secs(10 * 60);
-/// What the incidents and the recovery of the workload `features` may add to that.
+/// What the incidents and the recovery of the workload `features`, or the takeovers of `exclusive-volume`, may add to that.
 const FEATURES_EXTRA: Duration = Duration::from_secs(20 * 60);
 
 /// Names of a workload and a nemesis.
@@ -64,7 +64,7 @@ impl Lanes {
             command.args(&self.arguments);
             command.args(["--workload", workload, "--nemesis", nemesis, "--jobs", "1"]);
             let limit = match workload {
-                crate::features::NAME => self.limit + FEATURES_EXTRA,
+                crate::features::NAME | crate::takeover::NAME => self.limit + FEATURES_EXTRA,
                 _ => self.limit,
             };
             let finished = process::run(&mut command, limit, Echo::Hide)?;

@@ -18,6 +18,7 @@ mod network;
 mod report;
 mod run;
 mod seats;
+mod takeover;
 mod verdict;
 mod workloads;
 
@@ -126,6 +127,7 @@ enum Subject {
     /// Clients on one volume, whose calls are recorded.
     Calls(&'static Workload),
     Features,
+    Takeover,
 }
 
 impl Subject {
@@ -133,6 +135,7 @@ impl Subject {
         match self {
             Self::Calls(workload) => workload.name,
             Self::Features => features::NAME,
+            Self::Takeover => takeover::NAME,
         }
     }
 }
@@ -163,6 +166,7 @@ fn list() {
         println!("  {:<16} {}", workload.name, workload.about);
     }
     println!("  {:<16} {}", features::NAME, features::ABOUT);
+    println!("  {:<16} {}", takeover::NAME, takeover::ABOUT);
     println!("nemeses:");
     for nemesis in nemesis::TABLE {
         println!("  {:<16} {}", nemesis.name, nemesis.about);
@@ -233,7 +237,9 @@ fn pairs(arguments: &Run) -> Result<Vec<(Subject, &'static Nemesis)>> {
         features::NAME
     );
     let calls = workloads::TABLE.iter().copied().map(Subject::Calls);
-    let subjects: Vec<Subject> = calls.chain([Subject::Features]).collect();
+    let subjects: Vec<Subject> = calls
+        .chain([Subject::Features, Subject::Takeover])
+        .collect();
     let workloads = named("workload", &subjects, &arguments.workload, Subject::name)?;
     let table: Vec<&'static Nemesis> = nemesis::TABLE.iter().collect();
     let nemeses = named("nemesis", &table, &arguments.nemesis, |one| one.name)?;
@@ -284,6 +290,7 @@ fn run_and_judge(setup: &Setup, workload: Subject, home: &Path, arguments: &Run)
     let outcome = match workload {
         Subject::Calls(workload) => run::run(setup, workload),
         Subject::Features => features::run(setup, &arguments.features),
+        Subject::Takeover => takeover::run(setup),
     };
     umask(mask);
     if !arguments.keep {
@@ -333,7 +340,7 @@ fn tell(outcome: &Outcome) {
 fn judge(path: &Path, workload: &str) -> Result<bool> {
     ensure!(workload != "all", "a history is of one workload: name it");
     ensure!(
-        workload != features::NAME,
+        ![features::NAME, takeover::NAME].contains(&workload),
         "the workload `{workload}` records no history"
     );
     let workload = named("workload", workloads::TABLE, workload, |one: &Workload| {

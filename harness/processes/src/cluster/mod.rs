@@ -382,11 +382,17 @@ impl Cluster {
     /// Like [`Self::mount_with`], on a given host.
     pub fn mount_on(&self, host: Host, name: &str, arguments: &[&str]) -> Result<Mount> {
         let point = self.home.join(name);
-        let words = [&["mount", "--waypoint", &self.waypoint], arguments].concat();
-        let mut command = self.polyfs(host, &words);
-        command.arg(&point);
+        let mut command = self.mount_command(host, &point, arguments);
         let limit = self.options.start_limit;
         Mount::start_within("polyfs mount", &mut command, &point, &self.home, limit)
+    }
+
+    /// The command that mounts this cluster at `point` on a host, for [`Mount::start`].
+    pub fn mount_command(&self, host: Host, point: &Path, arguments: &[&str]) -> Command {
+        let words = [&["mount", "--waypoint", &self.waypoint], arguments].concat();
+        let mut command = self.polyfs(host, &words);
+        command.arg(point);
+        command
     }
 
     /// An admin command for this cluster.
