@@ -196,6 +196,7 @@ fn is_here(places: Places, body: &CommandBody) -> bool {
             | DataOp::Copy { chunk, .. }
             | DataOp::Unshare { chunk, .. }
             | DataOp::Zero { chunk, .. }
+            | DataOp::ClearTail { chunk, .. }
             | DataOp::RaiseFence { chunk, .. } => places.contains(chunk.place()),
             DataOp::Erasure(op) => op.chunks().iter().all(|it| places.contains(it.place())),
             DataOp::Delete { chunks } | DataOp::DeleteInEras { chunks, .. } => {

@@ -25,6 +25,7 @@ use super::garbage;
 use super::inode::{self, Inode};
 use super::reservation;
 use super::runs::{self, Piece};
+use super::tail_clears;
 use super::xattr;
 
 /// The most chunks that one entry may allocate, free or mark.
@@ -76,7 +77,8 @@ pub(super) fn change_with(
         ContentOp::Allocate { size: None, .. }
         | ContentOp::ToChunks
         | ContentOp::Unshare { .. }
-        | ContentOp::CutDone { .. } => inode.change += 1,
+        | ContentOp::CutDone { .. }
+        | ContentOp::TailCleared { .. } => inode.change += 1,
         ContentOp::Allocate { size: Some(_), .. }
         | ContentOp::Truncate { .. }
         | ContentOp::Free { .. } => inode.touch(cx.time),
@@ -117,6 +119,7 @@ fn grows(inode: &Inode, change: &ContentOp) -> bool {
         | ContentOp::Times { .. }
         | ContentOp::Unshare { .. }
         | ContentOp::CutDone { .. }
+        | ContentOp::TailCleared { .. }
         | ContentOp::Free { .. } => false,
     }
 }
@@ -205,9 +208,12 @@ fn execute(
             wrote(inode, cx.time);
             Ok(Ok(Vec::new()))
         }
-        ContentOp::CutDone { size } => {
+        ContentOp::CutDone { size } | ContentOp::TailCleared { size, .. } => {
             if inode.cut == Some(*size) {
                 inode.cut = None;
+                if let ContentOp::TailCleared { serial, .. } = change {
+                    tail_clears::add(state, (ino, inode.volume), *size, *serial)?;
+                }
             }
             Ok(Ok(Vec::new()))
         }
@@ -276,6 +282,9 @@ fn free(
 ) -> Result<(), KvError> {
     let freed = runs::rewrite(state, ino, from, to, |_| None)?;
     inode.mapped -= freed.iter().map(|run| run.count).sum::<u64>();
+    if !freed.is_empty() {
+        tail_clears::drop_range(state, ino, from..to)?;
+    }
     garbage::add(state, ino, &freed)
 }
 

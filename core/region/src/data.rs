@@ -21,7 +21,7 @@ use polyfs_schema::stored::Stored;
 use polyfs_schema::time::Timestamp;
 
 use super::sealed::changes::{Admission, Fill};
-use super::{era, lost, old_pages, record, sealed};
+use super::{era, lost, old_pages, record, sealed, tail_clears};
 
 /// Each deletion examines this many old tombstones per new one, plus a fixed number, so that removal keeps pace with any
 /// batch size.
@@ -65,14 +65,20 @@ pub(super) fn apply(
             fence,
             offset,
             len,
-        } => under_fence(
-            state,
+        } => zero(state, chunk, *fence, (*offset, *len)),
+        DataOp::ClearTail {
             chunk,
-            *fence,
-            &[(*offset, *len)],
-            Fill::Zeros,
-            |state| state.zero_chunk(chunk, *offset, *len),
-        ),
+            fence,
+            offset,
+            len,
+            serial,
+        } => {
+            let answer = zero(state, chunk, *fence, (*offset, *len))?;
+            if matches!(answer, Answer::Data(Ok(_))) {
+                tail_clears::set_applied(state, chunk, *serial)?;
+            }
+            Ok(answer)
+        }
         DataOp::Scatter {
             chunk,
             fence,
@@ -105,22 +111,7 @@ pub(super) fn apply(
             )
         }
         DataOp::Copy { .. } => Ok(Answer::Data(Err(FsError::Stale))),
-        DataOp::RaiseFence { chunk: name, fence } => {
-            let before = chunk(state, name)?;
-            let written = before.is_some_and(|chunk| chunk.written);
-            let fence = before.map_or(*fence, |chunk| chunk.fence.max(*fence));
-            let stage = before.map_or(Stage::Active, |chunk| chunk.stage);
-            put(
-                state,
-                name,
-                Chunk {
-                    fence,
-                    written,
-                    stage,
-                },
-            )?;
-            Ok(Answer::Data(Ok(DataReply::Done)))
-        }
+        DataOp::RaiseFence { chunk, fence } => raise_fence(state, chunk, *fence),
         DataOp::Erasure(op) => sealed::entries::apply(state, time, op, payload),
         DataOp::Delete { chunks } => delete(state, time, chunks),
         DataOp::DeleteInEras { chunks, eras } => {
@@ -132,6 +123,28 @@ pub(super) fn apply(
     }
 }
 
+fn zero(
+    state: &mut dyn Kv,
+    name: &ChunkName,
+    fence: Fence,
+    (offset, len): (u32, u32),
+) -> Result<Answer, KvError> {
+    under_fence(state, name, fence, &[(offset, len)], Fill::Zeros, |state| {
+        state.zero_chunk(name, offset, len)
+    })
+}
+
+fn raise_fence(state: &mut dyn Kv, name: &ChunkName, fence: Fence) -> Result<Answer, KvError> {
+    let before = chunk(state, name)?;
+    let after = Chunk {
+        fence: before.map_or(fence, |chunk| chunk.fence.max(fence)),
+        written: before.is_some_and(|chunk| chunk.written),
+        stage: before.map_or(Stage::Active, |chunk| chunk.stage),
+    };
+    put(state, name, after)?;
+    Ok(Answer::Data(Ok(DataReply::Done)))
+}
+
 fn delete(state: &mut dyn Kv, time: Timestamp, chunks: &[ChunkName]) -> Result<Answer, KvError> {
     for name in chunks {
         if !sealed::changes::before_delete(state, name)? {
@@ -140,6 +153,7 @@ fn delete(state: &mut dyn Kv, time: Timestamp, chunks: &[ChunkName]) -> Result<A
         state.delete_chunk(name)?;
         state.delete(&key::chunk(Kind::Chunk, name))?;
         lost::release(state, name)?;
+        tail_clears::drop_applied(state, name)?;
         record::write(state, &key::chunk(Kind::Tombstone, name), &time)?;
     }
     let limit = TOMBSTONES_PER_STEP + chunks.len() * TOMBSTONES_PER_NEW;

@@ -65,6 +65,7 @@ mod slot;
 pub mod split;
 pub mod split_points;
 mod step;
+mod tail_clears;
 mod temporary;
 pub mod txn;
 mod usage;

@@ -36,7 +36,7 @@ const RECORD_NAME: &str = "rewritten ranges";
 const RECORD_VERSION: u8 = 1;
 /// A write that would leave more ranges fails. Whole pages never need more than 256.
 const RANGES_MAX: usize = 1024;
-const CHUNK_END: u32 = 1 << 20;
+pub(crate) const CHUNK_END: u32 = 1 << 20;
 const _: () = assert!(CHUNK_END as u64 == CHUNK_BYTES);
 
 /// The start and end of a range, and the era of the first write to it.
@@ -116,6 +116,7 @@ pub(crate) fn is_written_by(op: &DataOp) -> bool {
     match op {
         DataOp::Write { chunk, .. }
         | DataOp::Zero { chunk, .. }
+        | DataOp::ClearTail { chunk, .. }
         | DataOp::Scatter { chunk, .. }
         | DataOp::Copy { chunk, .. }
         | DataOp::Unshare { chunk, .. } => is_placeholder(chunk),
@@ -164,6 +165,23 @@ pub(crate) fn record_write(
         state.put(&key_of(chunk), &value)?;
     }
     Ok(true)
+}
+
+/// Makes a placeholder's bytes from `offset` on lost again, also for the snapshots that read them.
+pub(crate) fn lose_rewritten(
+    state: &mut dyn Kv,
+    chunk: &ChunkName,
+    offset: u32,
+) -> Result<(), KvError> {
+    let mut ranges = rewritten(state, chunk)?;
+    ranges.retain_mut(|(start, end, _)| {
+        *end = offset.min(*end);
+        start < end
+    });
+    state.put(
+        &key_of(chunk),
+        &codec::encode_versioned(RECORD_VERSION, &ranges),
+    )
 }
 
 /// Deletes a chunk's record once neither the live chunk, nor an old version, nor a block of it exists.

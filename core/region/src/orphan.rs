@@ -142,6 +142,9 @@ pub fn list_after(
 pub(super) fn free(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     let freed = runs::rewrite(state, ino, 0, u64::MAX, |_| None)?;
     super::clone::bases::drop_all(state, ino)?;
+    if !freed.is_empty() {
+        super::tail_clears::drop_range(state, ino, 0..u64::MAX)?;
+    }
     if !planted!("freed_chunks_forgotten") {
         garbage::add(state, ino, &freed)?;
     }

@@ -200,6 +200,15 @@ pub enum DataOp {
     },
     /// Seals, unseals or repairs chunks. Level 7.
     Erasure(ErasureOp),
+    /// A [`Self::Zero`] of the tail that a truncation has left in a chunk. The region keeps the chunk's highest `serial`,
+    /// which rises with each truncation of the file. Level 8.
+    ClearTail {
+        chunk: ChunkName,
+        fence: Fence,
+        offset: u32,
+        len: u32,
+        serial: u64,
+    },
 }
 
 impl DataOp {

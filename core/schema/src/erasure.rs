@@ -268,6 +268,8 @@ pub enum ErasureQuery {
         after: Option<ChunkName>,
         limit: u32,
     },
+    /// Reads a sealed chunk's whole block for an unseal, including bytes that a recovery has marked as lost. Level 8.
+    ReadBlock { chunk: ChunkName },
 }
 
 impl ErasureQuery {
@@ -277,6 +279,7 @@ impl ErasureQuery {
         match self {
             Self::Owners { shards } => shards.first().map_or(Place(0), |it| it.chunk.place()),
             Self::Blocks { after, .. } => after.map_or(Place(0), |it| it.place()),
+            Self::ReadBlock { chunk } => chunk.place(),
         }
     }
 }

@@ -313,6 +313,8 @@ impl MetaOp {
 const fn level_of(change: &ContentOp) -> Level {
     if matches!(change, ContentOp::Unshare { .. }) {
         Level::SNAPSHOTS
+    } else if matches!(change, ContentOp::TailCleared { .. }) {
+        Level::INTEGRITY
     } else {
         Level::FIRST
     }
@@ -327,6 +329,7 @@ const fn needs_space(change: &ContentOp) -> bool {
         | ContentOp::Truncate { .. }
         | ContentOp::Unshare { .. }
         | ContentOp::CutDone { .. }
+        | ContentOp::TailCleared { .. }
         | ContentOp::Free { .. } => false,
     }
 }

@@ -31,12 +31,15 @@
 //! | 0x1a | directory lease | first place of the bucket | meta |
 //! | 0x1b | base of a cloned file | place, ino, last chunk | meta |
 //! | 0x1c | writing mark | place, ino, session | meta |
+//! | 0x1d | tail clears | place, ino, chunk number | meta |
 //! | 0x20 | intent | place, ino, rest of the guarded key | meta |
 //! | 0x21 | transaction record | place, session, slot, sequence | meta |
 //! | 0x30 | chunk | place, ino, chunk number, version | data |
 //! | 0x31 | tombstone | place, ino, chunk number, version | data |
 //! | 0x32 | old chunk | place, ino, chunk number, version, era | data |
 //! | 0x33 | sealed block | place, ino, chunk number, version | data |
+//! | 0x34 | lost ranges | place, ino, chunk number, version | data |
+//! | 0x35 | last tail clear | place, ino, chunk number, version | data |
 //! | 0x50 to 0x5f | old version of kind 0x10 to 0x1f | the rest of that key, era | meta |
 //!
 //! Kinds below 0x10 belong to the region as a whole: a split copies them to both halves. All others belong to a place.
@@ -333,6 +336,26 @@ pub fn chunk(kind: Kind, name: &ChunkName) -> Vec<u8> {
         .u64(name.number)
         .u64(name.version)
         .0
+}
+
+/// The first byte of [`tail_clears`]. [`Kind`] is exhaustive in released interfaces, so it cannot have it.
+pub const TAIL_CLEARS_KIND: u8 = 0x1d;
+const LAST_TAIL_CLEAR_KIND: u8 = 0x35;
+
+/// A metadata region's list of the truncated tails that were cleared in one chunk of a file.
+#[must_use]
+pub fn tail_clears(ino: Ino, number: u64) -> Vec<u8> {
+    let mut key = run(ino, number);
+    key[0] = TAIL_CLEARS_KIND;
+    key
+}
+
+/// The serial of the last tail clear that a data region has applied to a chunk.
+#[must_use]
+pub fn last_tail_clear(name: &ChunkName) -> Vec<u8> {
+    let mut key = chunk(Kind::Chunk, name);
+    key[0] = LAST_TAIL_CLEAR_KIND;
+    key
 }
 
 /// The record and the page map of a chunk's old version.

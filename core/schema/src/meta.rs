@@ -253,6 +253,8 @@ pub enum ContentOp {
     Free { first: u64, count: u64 },
     /// Marks borrowed chunks written, as first and count, after their origins have been copied into them. Level 6.
     Unshare { chunks: Vec<(u64, u64)> },
+    /// A [`Self::CutDone`] after a `DataOp::ClearTail` with this serial, which the region records for recovery. Level 8.
+    TailCleared { size: u64, serial: u64 },
 }
 
 /// The effects of a [`ContentOp`] on the inode that only the client knows. Ranges are in bytes, as start and end.

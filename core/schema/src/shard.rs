@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::clone::Borrower;
-use super::data::ChunkState;
-use super::erasure::{ContentHash, ShardId};
+use super::data::{ChunkName, ChunkState};
+use super::erasure::{ContentHash, Layout, ShardId};
 use super::ids::{Epoch, GroupId, SessionId};
 use super::snapshot::VolumeEra;
 
@@ -63,6 +63,12 @@ pub enum ShardRequest {
     Releases { groups: Vec<GroupId> },
     /// Asks the shard's region, in a linearizable read, whether it still owns the shard.
     IsOwned { reader: Reader, id: ShardId },
+    /// Asks whether this is the chunk's current layout, and too many of its shards are gone for good. Level 8.
+    IsLost {
+        reader: Reader,
+        chunk: ChunkName,
+        layout: Layout,
+    },
 }
 
 impl ShardRequest {
@@ -72,6 +78,21 @@ impl ShardRequest {
         match self {
             Self::Read { reader, range } => Some((*reader, range.id)),
             Self::IsOwned { reader, id } => Some((*reader, *id)),
+            Self::IsLost {
+                reader,
+                chunk,
+                layout,
+            } => match layout.shards.as_slice().first() {
+                Some(first) => {
+                    let id = ShardId {
+                        chunk: *chunk,
+                        attempt: first.attempt,
+                        index: 0,
+                    };
+                    Some((*reader, id))
+                }
+                None => None,
+            },
             Self::Put { .. } | Self::Probe { .. } | Self::Counts | Self::Releases { .. } => None,
         }
     }
@@ -90,6 +111,8 @@ pub enum ShardReply {
     Releases(Vec<(GroupId, ReleaseCount)>),
     /// Whether the shard has an owner.
     Owned(bool),
+    /// Whether the block can never be read whole again. Level 8.
+    Lost(bool),
 }
 
 /// The shards on one node.

@@ -109,6 +109,7 @@ const DECODERS: &[Decoder] = &[
         )>,
     >("missed ranges"),
     Decoder::of::<Vec<(u32, u32)>>("held ranges"),
+    Decoder::of::<(u64, Vec<(u32, u64, polyfs_schema::snapshot::Era)>)>("tail clears"),
 ];
 
 /// All of them.

@@ -14,6 +14,7 @@ use polyfs_net::wire::{Call, Reply};
 use polyfs_region::erasure::{BlockRead, HolderHealth, ReadError, ReadStep};
 use polyfs_schema::erasure::{ContentHash, Layout, SealedRead, ShardId};
 use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::level::Level;
 use polyfs_schema::limits::REQUEST_DEADLINE;
 use polyfs_schema::request::{ChunkName, ChunkState, DataReply};
 use polyfs_schema::shard::{
@@ -26,6 +27,8 @@ use crate::Access;
 
 /// Bounds the wait for a stalled disk. The connection to a dead node closes much earlier.
 const DEADLINE: Duration = Duration::from_secs(120);
+/// The wait for a node to check a block with the master, the remaining holders and the region.
+const LOSS_CHECK_DEADLINE: Duration = Duration::from_secs(2);
 /// How often a waiting read looks for overdue responses.
 const TICK: Duration = Duration::from_millis(50);
 /// The shards that one request verifies.
@@ -182,6 +185,32 @@ impl<R: Runtime> ShardClient<R> {
             }
         }
         true
+    }
+
+    /// Whether `node` confirms in time that this is the chunk's current layout, and that removed nodes have left it with too
+    /// few shards. A member that is down may return, so its shard is not lost. Always false below feature level 8.
+    pub async fn is_lost(
+        &self,
+        node: NodeId,
+        reader: Reader,
+        chunk: ChunkName,
+        layout: &Layout,
+    ) -> bool {
+        let links = self.access.links();
+        if links.gate().level() < Some(Level::INTEGRITY) {
+            return false;
+        }
+        let request = ShardRequest::IsLost {
+            reader,
+            chunk,
+            layout: layout.clone(),
+        };
+        let call = self.call(node, request, Bytes::new());
+        let reply = self
+            .access
+            .in_time(links.deadline(LOSS_CHECK_DEADLINE), call)
+            .await;
+        reply == Some(Ok(ShardReply::Lost(true)))
     }
 
     /// Reads a whole block from any k shards, and verifies its hash.

@@ -31,6 +31,8 @@ pub(crate) struct SealedReads<R: Runtime> {
 
 /// A read that awaits its data.
 struct PendingRead {
+    /// The node that the client sent it to.
+    node: NodeId,
     reader: Reader,
     timeout: Option<Duration>,
     answer: Answerer,
@@ -69,6 +71,7 @@ impl<R: Runtime> SealedReads<R> {
             borrows,
         };
         let pending = PendingRead {
+            node,
             reader,
             timeout: timeout(),
             answer,
@@ -95,17 +98,19 @@ impl<R: Runtime> SealedReads<R> {
         let reads = Arc::clone(self);
         self.access.runtime().spawn(async move {
             let PendingRead {
+                node,
                 reader,
                 timeout,
                 answer,
             } = pending;
-            let (reply, bytes) = reads.read(reader, timeout, &sealed, &payload).await;
+            let (reply, bytes) = reads.read(node, reader, timeout, &sealed, &payload).await;
             answer(reply, bytes);
         });
     }
 
     async fn read(
         &self,
+        node: NodeId,
         reader: Reader,
         timeout: Option<Duration>,
         sealed: &SealedRead,
@@ -134,7 +139,11 @@ impl<R: Runtime> SealedReads<R> {
                 planted!("stale_layout_fails_read")
                     || self.shards.are_owned(reader, &sealed.layout, ids).await
             }
-            ReadError::Unavailable => false,
+            ReadError::Unavailable => {
+                self.shards
+                    .is_lost(node, reader, chunk, &sealed.layout)
+                    .await
+            }
             ReadError::Invalid => true,
         };
         if is_final || timeout.is_some_and(|timeout| outage >= timeout) {

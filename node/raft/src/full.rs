@@ -54,6 +54,7 @@ pub fn is_accepted(body: &RequestBody) -> bool {
             | DataOp::Unshare { .. } => false,
             DataOp::Erasure(op) => !matches!(op, ErasureOp::Unseal { .. }),
             DataOp::Zero { .. }
+            | DataOp::ClearTail { .. }
             | DataOp::RaiseFence { .. }
             | DataOp::Delete { .. }
             | DataOp::DeleteInEras { .. } => true,

@@ -15,7 +15,7 @@ use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_region::erasure::ReadError;
 use polyfs_region::leader::port::{Input, Token};
-use polyfs_schema::erasure::SealedRead;
+use polyfs_schema::erasure::Layout;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{GroupId, NodeId, Renewal, SessionId};
 use polyfs_schema::limits::REQUEST_DEADLINE;
@@ -27,7 +27,7 @@ use polyfs_schema::request::{
 };
 use polyfs_schema::shard::Reader;
 use polyfs_schema::snapshot::VolumeEra;
-use polyfs_schema::time::Timestamp;
+use polyfs_schema::time::{Instant, Timestamp};
 use polyfs_schema::txn::{Decision, TxnReply, TxnRequest};
 use polyfs_schema::volume::VolumeOp;
 
@@ -43,6 +43,12 @@ const PAUSE: core::time::Duration = core::time::Duration::from_millis(100);
 /// The deadline of one try to read a chunk, which may share a slow link with others.
 const READ_DEADLINE: core::time::Duration = core::time::Duration::from_secs(4);
 
+/// How long a list of members may show that a block has no removed holder. It bounds the load on the master in an outage.
+const MEMBERS_AGE_MAX: core::time::Duration = core::time::Duration::from_secs(1);
+
+/// The cluster's members at some time.
+type Members = (Instant, Vec<NodeId>);
+
 /// A node's router. Cheap to clone.
 #[derive(Clone)]
 pub struct Router<R: Runtime> {
@@ -51,6 +57,7 @@ pub struct Router<R: Runtime> {
     master_client: Arc<MasterClient<R>>,
     shards: ShardClient<R>,
     lines: Arc<Mutex<Vec<RegionLine>>>,
+    members: Arc<Mutex<Option<Members>>>,
 }
 
 impl<R: Runtime> Router<R> {
@@ -66,6 +73,7 @@ impl<R: Runtime> Router<R> {
             master_client: Arc::clone(master_client),
             shards,
             lines: Arc::default(),
+            members: Arc::default(),
         }
     }
 
@@ -118,7 +126,10 @@ impl<R: Runtime> Router<R> {
 
     /// Empty if the source is lost, and `None` if a retry may succeed.
     async fn source_bytes(&self, query: &DataQuery) -> Option<Bytes> {
-        let place = query.chunk_read()?.chunk.place();
+        let place = match query {
+            DataQuery::Erasure(query) => query.place(),
+            _ => query.chunk_read()?.chunk.place(),
+        };
         let body = |_| RequestBody::from(query.clone());
         let ask = || self.ask_within(READ_DEADLINE, Space::Data, place, body);
         let (sealed, payload) = match ask().await? {
@@ -131,7 +142,11 @@ impl<R: Runtime> Router<R> {
         };
         match self.shards.read(Reader::default(), &sealed, &payload).await {
             Ok(fetched) => return Some(fetched.bytes),
-            Err(ReadError::Unavailable) if !self.lacks_shards_for_good(&sealed).await? => {
+            Err(ReadError::Unavailable)
+                if !self
+                    .lacks_shards_for_good(sealed.chunk, &sealed.layout)
+                    .await? =>
+            {
                 return None;
             }
             Err(_) => {}
@@ -144,24 +159,37 @@ impl<R: Runtime> Router<R> {
     }
 
     /// Whether too many of a block's shards are missing, damaged, or on nodes that are no longer members.
-    async fn lacks_shards_for_good(&self, sealed: &SealedRead) -> Option<bool> {
+    pub(crate) async fn lacks_shards_for_good(
+        &self,
+        chunk: ChunkName,
+        layout: &Layout,
+    ) -> Option<bool> {
+        let now = self.context.runtime().now().mono;
+        let has_all_holders = |(at, members): &Members| {
+            let mut holders = layout.shards.iter();
+            now.since(*at) < MEMBERS_AGE_MAX && holders.all(|it| members.contains(&it.node))
+        };
+        if self.members.lock().as_ref().is_some_and(has_all_holders) {
+            return Some(false);
+        }
         let status = self.master_client.ask_master(MasterRequest::Status).await?;
         let MasterReply::Status(status) = status else {
             return None;
         };
+        *self.members.lock() = Some((now, status.nodes.iter().map(|it| it.id).collect()));
         let (mut lost, mut probes) = (0, Vec::new());
-        for (id, node) in sealed.layout.holders(sealed.chunk) {
+        for (id, node) in layout.holders(chunk) {
             match status.nodes.iter().any(|it| it.id == node) {
                 true => probes.push(self.shards.probe(node, vec![id], false)),
                 false => lost += 1,
             }
         }
         // Without a removed holder, the read has already told a loss from an outage.
-        if (1..=sealed.layout.parity_shards()).contains(&lost) {
+        if (1..=layout.parity_shards()).contains(&lost) {
             let states = join_all(probes).await.into_iter().flatten().flatten();
             lost += states.filter(|it| *it != ChunkState::Whole).count();
         }
-        Some(lost > sealed.layout.parity_shards())
+        Some(lost > layout.parity_shards())
     }
 
     /// Sends a request that moves many records to a metadata region. Also returns that region's places.

@@ -26,7 +26,7 @@ use super::inode::{Content, Reservation};
 use super::job::{Failed, Finish, Job};
 use super::lease_state::Held;
 use super::pipeline::{Pipeline, Watermark};
-use super::plan::{Piece, PieceWhat, Plan, Step, cut_up, join};
+use super::plan::{Piece, PieceWhat, Plan, Step, cut_up, drop_serials, join};
 use super::prefetch_state::Head;
 use super::queued::ContentCall;
 use super::{borrowed, copy, follow_up, lease, pages, queue, replies};
@@ -103,11 +103,24 @@ fn data_op(content: &Content, fence: Fence, piece: Piece) -> Option<(DataOp, Byt
             },
             Bytes::new(),
         ),
+        PieceWhat::ClearTail(offset, len, serial) => (
+            DataOp::ClearTail {
+                chunk,
+                fence,
+                offset,
+                len,
+                serial,
+            },
+            Bytes::new(),
+        ),
     })
 }
 
 /// Starts a job. The file must have none.
 pub(super) fn start_job(cx: &mut ContentContext<'_>, ino: Ino, mut plan: Plan, finish: Finish) {
+    if cx.env.level < Level::INTEGRITY {
+        drop_serials(&mut plan);
+    }
     let file = cx.files.file(ino);
     assert!(file.job.is_none(), "a file has one job at a time");
     // These writes may reach a newer leader than the one that served earlier reads.

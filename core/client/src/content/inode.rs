@@ -117,7 +117,7 @@ impl Content {
                 self.map.mark_written(0, 1);
             }
             ContentOp::Truncate { size } => self.truncated(*size),
-            ContentOp::CutDone { .. } => self.cut = None,
+            ContentOp::CutDone { .. } | ContentOp::TailCleared { .. } => self.cut = None,
             ContentOp::Times { .. } => {}
             ContentOp::Free { first, count } => self.map.remove(*first, first + count),
         }
@@ -199,7 +199,8 @@ impl Content {
             ContentOp::Allocate { .. }
             | ContentOp::ToChunks
             | ContentOp::Unshare { .. }
-            | ContentOp::CutDone { .. } => (before.size, before.mtime),
+            | ContentOp::CutDone { .. }
+            | ContentOp::TailCleared { .. } => (before.size, before.mtime),
             ContentOp::Truncate { .. } | ContentOp::Free { .. } => return false,
         };
         let has_data = if let ContentOp::WriteInline { content, .. } = op {

@@ -56,6 +56,8 @@ pub(super) enum PieceWhat {
     Row(u32, Vec<Bytes>),
     /// An offset and a length.
     Zero(u32, u32),
+    /// The offset and length of a truncated tail, and the serial of its clearing.
+    ClearTail(u32, u32, u64),
     /// An offset, and the bytes that the nodes copy there.
     Copy(u32, ChunkRange),
     /// The origin of a borrowed chunk, unless that record is lost, and the length to copy from it.
@@ -133,12 +135,37 @@ pub(super) fn carry_out_cut(content: &Content, end: u64, plan: &mut Plan) {
     if planted!("cut_forgotten") {
         return;
     }
-    if let Some((from, to)) = content.cut_range()
-        && content.map.find(from / CHUNK_BYTES).is_some()
-    {
-        plan.push_back(Step::Data(VecDeque::from([zero_piece(from, to)])));
+    let chunk = cut / CHUNK_BYTES;
+    let tail = content
+        .cut_range()
+        .filter(|_| content.map.find(chunk).is_some());
+    let (Some((from, to)), Some(attr)) = (tail, &content.attr) else {
+        return plan.push_back(Step::Content(ContentOp::CutDone { size: cut }));
+    };
+    // Completing the truncation raises the change number, so the next clear has a higher serial (P15).
+    let (len, serial) = (
+        u32::try_from(to - from).expect("within a chunk"),
+        attr.change,
+    );
+    let what = PieceWhat::ClearTail(in_chunk(from), len, serial);
+    plan.push_back(Step::Data(VecDeque::from([Piece { chunk, what }])));
+    plan.push_back(Step::Content(ContentOp::TailCleared { size: cut, serial }));
+}
+
+/// Replaces the steps that need feature level 8 with their earlier forms, which have no serial.
+pub(super) fn drop_serials(plan: &mut Plan) {
+    for step in plan {
+        if let Step::Content(op) = step
+            && let ContentOp::TailCleared { size, .. } = *op
+        {
+            *op = ContentOp::CutDone { size };
+        } else if let Step::Data(pieces) = step
+            && let Some(Piece { what, .. }) = pieces.front_mut()
+            && let PieceWhat::ClearTail(offset, len, _) = *what
+        {
+            *what = PieceWhat::Zero(offset, len);
+        }
     }
-    plan.push_back(Step::Content(ContentOp::CutDone { size: cut }));
 }
 
 fn zero_piece(from: u64, to: u64) -> Piece {

@@ -56,6 +56,7 @@ fn data_op_place(op: &DataOp) -> Place {
         | DataOp::Copy { chunk, .. }
         | DataOp::Unshare { chunk, .. }
         | DataOp::Zero { chunk, .. }
+        | DataOp::ClearTail { chunk, .. }
         | DataOp::RaiseFence { chunk, .. } => chunk.place(),
         DataOp::Erasure(op) => op.chunks().first().map_or(Place(0), |it| it.place()),
         DataOp::Delete { chunks } | DataOp::DeleteInEras { chunks, .. } => {

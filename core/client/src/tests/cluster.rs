@@ -680,7 +680,7 @@ impl Cluster {
                 inode.attr.size = *size;
             }
             ContentOp::Times { mtime } => told = Some(*mtime),
-            ContentOp::CutDone { size } => {
+            ContentOp::CutDone { size } | ContentOp::TailCleared { size, .. } => {
                 if inode.cut == Some(*size) {
                     inode.cut = None;
                 }

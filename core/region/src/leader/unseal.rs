@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use polyfs_collections::SortedMap;
 use polyfs_schema::command::{Applied, CommandBody};
-use polyfs_schema::erasure::{AttemptId, ErasureOp, ErasureReply};
+use polyfs_schema::erasure::{AttemptId, ErasureOp, ErasureQuery, ErasureReply};
 use polyfs_schema::error::FsError;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::planted;
@@ -19,7 +19,7 @@ use polyfs_schema::request::{
 use super::env::Env;
 use super::pending::{Incoming, Job};
 use super::port::Asker;
-use crate::{data, sealed, slot};
+use crate::{data, lost, sealed, slot};
 
 /// Each unseal holds up to a chunk in memory. Writes that need more are refused as busy.
 pub(super) const UNSEALS_MAX: usize = 32;
@@ -41,7 +41,8 @@ impl UnsealGate {
         let RequestBody::DataOp(
             op @ (DataOp::Write { chunk, .. }
             | DataOp::Scatter { chunk, .. }
-            | DataOp::Zero { chunk, .. }),
+            | DataOp::Zero { chunk, .. }
+            | DataOp::ClearTail { chunk, .. }),
         ) = &write.request.body
         else {
             return Ok(Some(write));
@@ -64,13 +65,17 @@ impl UnsealGate {
             && !self.is_full()
             && let Some(record) = data::chunk(state, &chunk)?
         {
-            let read = DataQuery::Read {
-                chunk,
-                fence: record.fence,
-                offset: 0,
-                len: layout.length,
-                absent_is_hole: false,
-                led: None,
+            // An ordinary read fails if a recovery has marked some of the block's bytes as lost. They stay marked.
+            let read = match lost::is_affected(state, &chunk)? {
+                true => DataQuery::Erasure(ErasureQuery::ReadBlock { chunk }),
+                false => DataQuery::Read {
+                    chunk,
+                    fence: record.fence,
+                    offset: 0,
+                    len: layout.length,
+                    absent_is_hole: false,
+                    led: None,
+                },
             };
             self.0.insert(chunk, vec![write]);
             env.read_source(Job::Unseal(chunk, layout.attempt), read);

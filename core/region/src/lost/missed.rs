@@ -82,14 +82,16 @@ impl MissedRanges {
         state.put(&key_of(chunk), &value)
     }
 
-    /// Marks ranges as lost. Snapshots before the region's era keep them: the replica has all of their writes.
+    /// Marks ranges as lost. Snapshots before `era` keep them, and so do those before the region's era: the replica has all
+    /// of their writes.
     pub(crate) fn add(
         state: &mut dyn Kv,
         chunk: &ChunkName,
         ranges: &[Range<u32>],
+        era: Era,
     ) -> Result<(), KvError> {
         let mut record = Self::of(state, chunk)?.unwrap_or(Self(Vec::new()));
-        let since = era::of(state, chunk.volume())?.era;
+        let since = era.max(era::of(state, chunk.volume())?.era);
         for range in ranges {
             let known = record.within(None, range.clone());
             let known: Vec<_> = known.iter().map(|it| (it.start, it.end, since)).collect();

@@ -16,6 +16,7 @@ use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::{Ino, Place};
 use polyfs_schema::planted;
 use polyfs_schema::request::ChunkName;
+use polyfs_schema::snapshot::Era;
 use polyfs_schema::time::Timestamp;
 
 use super::held::{self, PAGE};
@@ -221,6 +222,16 @@ fn mark_chunk(
         lost::length_within(file.inode.size, chunk.number),
         lacks_next || is_last && evidence.padding,
     );
+    mark_lost(state, chunk, &missed, Era(0))
+}
+
+/// Marks ranges of a surviving chunk as lost. Snapshots before `era` keep them.
+pub(super) fn mark_lost(
+    state: &mut Patch<'_>,
+    chunk: &ChunkName,
+    missed: &[Range<u32>],
+    era: Era,
+) -> Result<(), KvError> {
     let Some(mut record) = data::chunk(state, chunk)?.filter(|_| !missed.is_empty()) else {
         return Ok(());
     };
@@ -230,7 +241,7 @@ fn mark_chunk(
         record.stage = Stage::Active;
         data::put(state, chunk, record)?;
     }
-    MissedRanges::add(state, chunk, &missed)
+    MissedRanges::add(state, chunk, missed, era)
 }
 
 /// The allocated pages within `len` that are not held, each run with the padding before it. With `lacks_end`, the padding

@@ -4,6 +4,7 @@
 
 mod content;
 mod held;
+mod missed_clears;
 mod missed_writes;
 mod namespace;
 mod patch;
@@ -28,6 +29,7 @@ use polyfs_schema::time::Timestamp;
 use polyfs_schema::txn::{Decision, TxnId};
 
 pub use self::held::{extract, written_length};
+pub use self::missed_clears::TailClears;
 pub use self::missed_writes::DataSurvivor;
 pub use self::patch::{Edits, Extract, Patch};
 pub use self::paths::Paths;

@@ -22,10 +22,14 @@ use polyfs_schema::snapshot::{RegionEra, VolumeEra};
 use polyfs_schema::time::Timestamp;
 
 use super::missed_writes::{self, DataSurvivor};
-use super::{Edits, Extract, Patch, all, chunk_in, content, decode, namespace};
+use super::{Edits, Extract, Patch, all, chunk_in, content, decode, missed_clears, namespace};
 use crate::{
     bootstrap, data, entry, era, fences, garbage, inode, lost, old, record, runs, session,
+    tail_clears,
 };
+
+/// A client chooses the serials of tail clears. No inode reaches this change number, and it is far below those of placeholders.
+const SERIAL_MAX: u64 = lost::CHANGE_NUMBERS.start / 2;
 
 /// A region of the recovered cluster, while it is repaired.
 pub struct Draft<'a> {
@@ -202,6 +206,7 @@ pub fn repair_with(
     let count = drafts.partition_point(|it| it.region.space == Space::Meta);
     let (meta, data) = drafts.split_at_mut(count);
     let outdated = missed_writes::mark(meta, data, context)?;
+    missed_clears::mark(meta, data)?;
     repairs.freed_chunks = free_unreferenced_chunks(meta, data)?;
     let mut earlier = Vec::new();
     for Draft { state, .. } in meta.iter_mut() {
@@ -269,7 +274,7 @@ fn free_unreferenced_chunks(meta: &mut [Draft<'_>], data: &[Draft<'_>]) -> Resul
     Ok(freed)
 }
 
-/// Keeps the names and fences of surviving chunks from being issued again.
+/// Keeps the names, fences and serials of surviving chunks from being issued again.
 fn retire_chunk_names(meta: &mut [Draft<'_>], data: &[Draft<'_>]) -> Result<(), KvError> {
     let mut fence = Fence(0);
     for Draft { region, state } in data {
@@ -281,6 +286,10 @@ fn retire_chunk_names(meta: &mut [Draft<'_>], data: &[Draft<'_>]) -> Result<(), 
                     true => 0,
                     false => polyfs_schema::volume::change_number(chunk.version),
                 };
+                // A client takes the serial of its next tail clear from the inode's change number.
+                let serial = tail_clears::last_applied(state, &chunk)?;
+                let change =
+                    change.max(serial.map_or(0, |it| it.saturating_add(1).min(SERIAL_MAX)));
                 if !planted!("recovery_reuses_chunk_names") {
                     retire_version(&mut at(meta, chunk.ino.place())?.state, chunk.ino, change)?;
                 }

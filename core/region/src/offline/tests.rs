@@ -1,6 +1,7 @@
 //! Repairs of regions that were copied at different moments of one history.
 
 mod content;
+mod missed_clears;
 mod missed_writes;
 
 use alloc::vec::Vec;

@@ -54,9 +54,18 @@ pub fn is_old(key: &[u8]) -> bool {
 }
 
 pub(super) fn is_versioned(live: &[u8]) -> bool {
-    KINDS
-        .iter()
-        .any(|kind| live.first() == Some(&(*kind as u8)))
+    // No snapshot shows tail clears, but a recovery needs them for the chunks that only snapshots read.
+    let mut kinds = (KINDS.iter().map(|kind| *kind as u8)).chain([key::TAIL_CLEARS_KIND]);
+    kinds.any(|kind| live.first() == Some(&kind))
+}
+
+/// The values that a record has in snapshots, oldest first.
+pub(crate) fn earlier_values(state: &dyn KvRead, live: &[u8]) -> Result<Vec<Vec<u8>>, KvError> {
+    let mut values = Vec::new();
+    for pair in after(state, live, Era(0), usize::MAX)? {
+        values.extend(Version::decode(&pair)?.record.value.map(Vec::from));
+    }
+    Ok(values)
 }
 
 /// Translates a bound on live keys to one on their versions. Escaping zeros keeps the order when one name is a prefix of another.

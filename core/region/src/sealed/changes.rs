@@ -105,6 +105,13 @@ pub fn must_unseal(
             fence,
             offset,
             len,
+        }
+        | DataOp::ClearTail {
+            chunk,
+            fence,
+            offset,
+            len,
+            ..
         } => (chunk, fence, vec![(*offset, *len)], Fill::Zeros),
         DataOp::RaiseFence { .. }
         | DataOp::Delete { .. }

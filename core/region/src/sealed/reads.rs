@@ -7,6 +7,7 @@ use bytes::Bytes;
 use polyfs_schema::erasure::{
     ErasureQuery, ErasureReply, Layout, Ownership, ReadReply, SealedRead, ShardId,
 };
+use polyfs_schema::error::FsError;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::request::{ChunkName, DataReply};
 use polyfs_schema::snapshot::Era;
@@ -71,6 +72,13 @@ pub(crate) fn query(state: &dyn KvRead, query: &ErasureQuery) -> Result<DataFoun
             after.as_ref(),
             (*limit).clamp(1, LISTED_MAX) as usize,
         )?),
+        ErasureQuery::ReadBlock { chunk } => {
+            let layout = records::block(state, chunk)?.and_then(|it| it.layout);
+            return match layout {
+                Some(layout) => live(state, *chunk, (0, layout.length)),
+                None => Ok(DataFound::Error(FsError::Stale)),
+            };
+        }
     };
     Ok(DataFound::Reply(DataReply::Erasure(reply), Bytes::new()))
 }

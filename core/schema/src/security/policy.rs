@@ -165,7 +165,8 @@ pub fn requirement(body: &RequestBody) -> (Access, Target) {
             | DataOp::Scatter { chunk, .. }
             | DataOp::Copy { chunk, .. }
             | DataOp::Unshare { chunk, .. }
-            | DataOp::Zero { chunk, .. },
+            | DataOp::Zero { chunk, .. }
+            | DataOp::ClearTail { chunk, .. },
         ) => (Access::Write, Target::Chunk(*chunk)),
         RequestBody::DataQuery(
             DataQuery::List { .. }

@@ -201,7 +201,7 @@ fn of_command(body: &CommandBody) -> Option<&'static str> {
         CommandBody::Meta(MetaOp::TrackedContent { change, .. }) => Some(match change {
             ContentOp::Unshare { .. } => "borrowed chunk copied",
             ContentOp::ToChunks => "inline to chunks",
-            ContentOp::CutDone { .. } => "cut carried out",
+            ContentOp::CutDone { .. } | ContentOp::TailCleared { .. } => "cut carried out",
             ContentOp::Truncate { .. } => "truncated",
             ContentOp::Free { .. } => "chunks freed",
             ContentOp::Allocate { .. } => "chunks named",
@@ -369,9 +369,12 @@ fn of_refusal(body: &CommandBody, applied: &Applied) -> Option<&'static str> {
         }
         (
             Refusal::Fenced | Refusal::NoLease,
-            CommandBody::Data(DataOp::Zero { .. })
+            CommandBody::Data(DataOp::Zero { .. } | DataOp::ClearTail { .. })
             | CommandBody::Meta(MetaOp::TrackedContent {
-                change: ContentOp::Truncate { .. } | ContentOp::CutDone { .. },
+                change:
+                    ContentOp::Truncate { .. }
+                    | ContentOp::CutDone { .. }
+                    | ContentOp::TailCleared { .. },
                 ..
             }),
         ) => "cut refused",

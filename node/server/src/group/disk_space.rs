@@ -60,9 +60,12 @@ impl<R: Runtime> Driver<R> {
     /// Such requests could use up the reserve, and stall the log ahead of the sweep that would free space.
     fn zeroing_allocates(&self, request: &Request) -> bool {
         let RequestBody::DataOp(
-            op @ DataOp::Zero {
+            op @ (DataOp::Zero {
                 chunk, offset, len, ..
-            },
+            }
+            | DataOp::ClearTail {
+                chunk, offset, len, ..
+            }),
         ) = request.body.plain()
         else {
             return false;

@@ -250,6 +250,23 @@ impl<'a, K: Disk> Regions<'a, K> {
         found.map(|(ranges, _)| ranges)
     }
 
+    /// The offset from which the freshest replica of a chunk holds bytes that were truncated.
+    pub(super) fn truncated_from(
+        &self,
+        name: &ChunkName,
+        snapshot: Option<Era>,
+    ) -> Result<Option<u32>, String> {
+        // A clone outlives the metadata of its origin.
+        let clears = self.meta(name.ino.place(), |state| {
+            offline::TailClears::of(state, name)
+        });
+        let clears = clears.map(|(clears, _)| clears).unwrap_or_default();
+        let found = self.first(Space::Data, name.place(), |source| {
+            clears.first_missed(&source.state, name, snapshot)
+        });
+        found.map(|(offset, _)| offset)
+    }
+
     /// Decodes a block. With too few shards, a lagging replica may still have its pages, or the block may have been sealed
     /// again; otherwise the data shards remain.
     fn read_block(&self, name: &ChunkName, layout: &Layout) -> ChunkParts {

@@ -401,16 +401,7 @@ impl<K: Disk> Walk<'_, K> {
                     self.sink
                         .uncertain_tail(&self.path.join(&b'/'), stored_end..size);
                 }
-                let len = polyfs_region::lost::length_within(size, chunk.number);
-                match self.regions.lost_ranges(chunk, snapshot, len) {
-                    Ok(ranges) => {
-                        for lost in ranges {
-                            let [from, to] = [lost.start, lost.end].map(|at| start + u64::from(at));
-                            gaps.add(from..to, "an earlier recovery lost them");
-                        }
-                    }
-                    Err(why) => gaps.add(whole.clone(), &why),
-                }
+                let lost = self.lost_ranges((chunk, snapshot), size, gaps);
                 if is_stale {
                     gaps.add(whole, STALE);
                 }
@@ -420,9 +411,10 @@ impl<K: Disk> Walk<'_, K> {
                     match bytes {
                         // The padding before a gap is no content. It reads as zeros in the copy, like the gap.
                         Ok(bytes) if next != Some(offset + bytes.len() as u64) => {
-                            self.write(at, &bytes[..offline::written_length(&bytes)], size)?;
+                            let content = &bytes[..offline::written_length(&bytes)];
+                            self.write_except(&lost, at, content, size)?;
                         }
-                        Ok(bytes) => self.write(at, &bytes, size)?,
+                        Ok(bytes) => self.write_except(&lost, at, &bytes, size)?,
                         Err(why) => gaps.add(at..size.min(at + PAGE_BYTES as u64), why),
                     }
                 }
@@ -433,6 +425,62 @@ impl<K: Disk> Walk<'_, K> {
             Err(why) => gaps.add(whole, &why),
         }
         Ok(())
+    }
+
+    /// Reports the ranges of the file in which a chunk's stored bytes are not its content, and returns them in order.
+    fn lost_ranges(
+        &self,
+        (chunk, snapshot): (&ChunkName, Option<polyfs_schema::snapshot::Era>),
+        size: u64,
+        gaps: &mut Gaps,
+    ) -> Vec<Range<u64>> {
+        let len = polyfs_region::lost::length_within(size, chunk.number);
+        let in_file = |range: Range<u32>| {
+            let start = chunk.number * CHUNK_BYTES;
+            start + u64::from(range.start)..start + u64::from(range.end)
+        };
+        let found = self
+            .regions
+            .truncated_from(chunk, snapshot)
+            .and_then(|from| {
+                let current = from.map_or(len, |it| it.min(len));
+                Ok((self.regions.lost_ranges(chunk, snapshot, current)?, current))
+            });
+        let (ranges, current) = found.unwrap_or_else(|why| {
+            gaps.add(in_file(0..len), &why);
+            (Vec::new(), len)
+        });
+        let mut lost: Vec<_> = ranges.into_iter().map(in_file).collect();
+        for range in &lost {
+            gaps.add(range.clone(), "an earlier recovery lost them");
+        }
+        let outdated = in_file(current..len);
+        gaps.add(
+            outdated.clone(),
+            "the newest replica predates their truncation",
+        );
+        lost.push(outdated);
+        lost
+    }
+
+    /// Writes the parts of `bytes` that lie outside the sorted ranges `lost`.
+    fn write_except(
+        &mut self,
+        lost: &[Range<u64>],
+        offset: u64,
+        bytes: &[u8],
+        size: u64,
+    ) -> io::Result<()> {
+        let rest = |at: u64| {
+            let skipped = usize::try_from(at - offset).unwrap_or(usize::MAX);
+            bytes.get(skipped..).unwrap_or_default()
+        };
+        let mut at = offset;
+        for range in lost {
+            self.write(at, rest(at), size.min(range.start))?;
+            at = at.max(range.end);
+        }
+        self.write(at, rest(at), size)
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8], size: u64) -> io::Result<()> {

@@ -9,12 +9,12 @@ use polyfs_net::wire::Reply;
 use polyfs_region as region;
 use polyfs_region::sealed;
 use polyfs_schema::clone::CloneQuery;
-use polyfs_schema::erasure::{ErasureQuery, ErasureReply, Ownership, ShardId};
+use polyfs_schema::erasure::{ErasureQuery, ErasureReply, Layout, Ownership, ShardId};
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::level::Level;
 use polyfs_schema::planted;
 use polyfs_schema::request::{
-    Answer, DataQuery, DataReply, MetaQuery, MetaReply, RequestBody, Space,
+    Answer, ChunkName, DataQuery, DataReply, MetaQuery, MetaReply, RequestBody, Space,
 };
 use polyfs_schema::security::Rights;
 use polyfs_schema::shard::{PROBE_SHARDS_MAX, ReleaseCount, ShardError, ShardReply, ShardRequest};
@@ -156,8 +156,26 @@ impl<R: Runtime> ShardService<R> {
                 Some([Ownership::Released]) => Ok(ShardReply::Owned(false)),
                 _ => Err(ShardError::Unavailable),
             },
+            ShardRequest::IsLost { layout, .. } if !layout.is_valid() => Err(ShardError::Invalid),
+            ShardRequest::IsLost { chunk, layout, .. } => {
+                let is_lost = self.is_lost(chunk, &layout).await;
+                is_lost.map(ShardReply::Lost).ok_or(ShardError::Unavailable)
+            }
             ShardRequest::Read { .. } => unreachable!("reads are served without a task"),
         }
+    }
+
+    /// The layout is confirmed last, because an outdated one names nodes that were removed after their shards had moved.
+    async fn is_lost(&self, chunk: ChunkName, layout: &Layout) -> Option<bool> {
+        if !self.router.lacks_shards_for_good(chunk, layout).await? {
+            return Some(false);
+        }
+        let ids: Vec<_> = layout.holders(chunk).map(|(id, _)| id).collect();
+        let is_owned = |it: &Ownership| *it == Ownership::Owned;
+        Some(
+            self.owners(&ids).await?.iter().all(is_owned)
+                || planted!("stale_layout_counts_as_lost"),
+        )
     }
 
     fn release_count(&self, group: GroupId) -> Option<ReleaseCount> {
