@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use futures::future::{LocalBoxFuture, join};
+use polyfs_driver::OpenClientError;
 use polyfs_master::operator::{Answer, Order};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
@@ -13,12 +14,12 @@ use polyfs_sim_tests::cluster::Fault;
 use super::cluster::Cluster;
 use super::feature::Feature;
 use super::model::{CHUNK, Edit};
-use super::mount::Mount;
-use super::outage;
+use super::mount::{Mode, Mount};
 use super::workload::{SEALABLE, SMALL, WIDE_QUOTA, Workload};
+use super::{exclusive, import, outage};
 
 /// These bound the cost of a run.
-const VOLUMES_MAX: usize = 4;
+pub(super) const VOLUMES_MAX: usize = 4;
 const GROUPS_MAX: usize = 10;
 /// No region of a run reaches this size.
 pub(super) const REGION_SIZE_NEVER: u64 = 1 << 30;
@@ -74,6 +75,8 @@ pub(super) const ACTIONS: &[Action] = actions![
     forward,               Some(Feature::Forwarding),  1, 0, false;
     split,                 Some(Feature::Splits),      1, 1, true;
     roll_back,             Some(Feature::Rollbacks),   1, 0, false;
+    exclusive::take_over,  Some(Feature::Exclusive),   2, 1, false;
+    import::interrupt,     Some(Feature::Imports),     1, 0, false;
 ];
 
 /// The actions of the run's features for one phase, in random order.
@@ -107,11 +110,11 @@ async fn edit_clone(workload: &mut Workload) {
     workload.save(volume, edits).await;
 }
 
-/// A second mount must invalidate the caches of the long-lived one.
+/// A second mount must invalidate the caches of the long-lived one. On an exclusive volume it follows that one instead.
 async fn edit_elsewhere(workload: &mut Workload) {
     let volume = workload.pick_volume();
     let (mount, edits) = (
-        workload.new_mount(volume, None).await,
+        workload.new_mount(volume, Mode::Write).await,
         workload.draw_edit(volume),
     );
     let saved = workload.try_save(&mount, volume, edits).await;
@@ -199,7 +202,7 @@ async fn exceed_quota(workload: &mut Workload) {
     };
     cluster.admin.set_quota(&name, quota).await;
     cluster.may_lose_writes.set(true);
-    let mount = workload.new_mount(id, None).await;
+    let mount = workload.new_mount(id, Mode::Write).await;
     if let Some(file) = workload.pick_file(id) {
         let edits = vec![Edit::Write(0, cluster.bytes(1..3_000))];
         let saved = workload.try_save(&mount, id, (file, edits)).await;
@@ -222,8 +225,10 @@ async fn misuse_token(workload: &mut Workload) {
     let (cluster, own) = (Rc::clone(&workload.cluster), workload.prefer_clone());
     let principal = workload.principal(own).await;
     for (_, other) in workload.volumes.iter().filter(|(id, _)| **id != own) {
-        match Mount::open(&cluster, principal, &other.name, None).await {
-            Ok(_) => panic!("a token mounts another volume: {own:?}, {}", other.name),
+        match Mount::open(&cluster, principal, &other.name, Mode::Write).await {
+            Ok(_) | Err(OpenClientError::Held { .. }) => {
+                panic!("a token mounts another volume: {own:?}, {}", other.name)
+            }
             Err(_) => cluster.journal.mark("token refused for another volume"),
         }
     }

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use polyfs_access::volume::clones::{self, CloneError};
-use polyfs_access::volume::{self, erasure};
+use polyfs_access::volume::{self, erasure, staging};
 use polyfs_access::{Access, fsck, security, snapshot, status};
 use polyfs_master::operator::{Answer, Order, Request};
 use polyfs_region::audit::Finding;
@@ -91,15 +91,49 @@ impl Admin {
         self.retry("volume find", name.to_owned(), find).await
     }
 
-    /// Creates a volume unless it exists, and sets its metadata mode.
-    pub(super) async fn create_volume(&self, name: &str, is_deferred: bool) -> VolumeInfo {
-        let create = |access, (name, is_deferred): (String, bool)| async move {
+    /// Creates a volume unless it exists, and applies its settings.
+    pub(super) async fn create_volume(
+        &self,
+        name: &str,
+        is_deferred: bool,
+        is_exclusive: bool,
+    ) -> VolumeInfo {
+        let create = |access, (name, choices): (String, [(Setting, bool); 2])| async move {
             let created = volume::create(&access, &name, &VolumeOptions::default()).await?;
-            let choices = [(Setting::DeferredMetadata, is_deferred)];
             volume::configure(&access, &created, &choices).await
         };
-        let arguments = (name.to_owned(), is_deferred);
+        let choices = [
+            (Setting::DeferredMetadata, is_deferred),
+            (Setting::Exclusive, is_exclusive),
+        ];
+        let arguments = (name.to_owned(), choices);
         self.retry("volume create", arguments, create).await
+    }
+
+    pub(super) async fn is_exclusive(&self, id: VolumeId) -> bool {
+        let read = |access, ()| async move { volume::settings(&access).await };
+        let settings = self.retry("volume list", (), read).await;
+        settings
+            .get(&id)
+            .is_some_and(|it| it.has(Setting::Exclusive))
+    }
+
+    /// The first steps of an import: purges what earlier ones have left, and creates the volume to fill.
+    pub(super) async fn stage(&self, name: &str) -> VolumeInfo {
+        let stage = |access, name: String| async move {
+            staging::discard_abandoned(&access, &name, &|_| ()).await?;
+            staging::create(&access, &name, &VolumeOptions::default(), &[]).await
+        };
+        self.retry("volume import", name.to_owned(), stage).await
+    }
+
+    /// The last step of an import.
+    pub(super) async fn publish(&self, staged: &VolumeInfo, name: &str) {
+        let publish = |access, (staged, name): (VolumeInfo, String)| async move {
+            staging::publish(&access, &staged, &name).await
+        };
+        let arguments = (staged.clone(), name.to_owned());
+        self.retry("volume import", arguments, publish).await;
     }
 
     pub(super) async fn set_quota(&self, name: &str, quota: Quota) {

@@ -36,7 +36,9 @@ pub(super) struct Cluster {
     pub(super) disk_cache: DiskCache,
     /// The run has given a mount cause to log lost writes.
     pub(super) may_lose_writes: Cell<bool>,
-    /// `recover` may have left blocks with too few shards, whose calls fail only at the mount's timeout.
+    /// The run has given a mount cause to log that it is fenced.
+    pub(super) has_fenced: Cell<bool>,
+    /// `recover` may have left blocks with too few shards, whose reads must not wait for the mount's timeout.
     pub(super) may_lack_shards: Cell<bool>,
     pub(super) idle_guests: RefCell<Vec<Machine>>,
     features: BTreeSet<Feature>,
@@ -49,6 +51,7 @@ impl Cluster {
             idle_guests: bed.guests()[1..].to_vec().into(),
             disk_cache: DiskCache::default(),
             may_lose_writes: false.into(),
+            has_fenced: false.into(),
             may_lack_shards: false.into(),
             bed,
             journal,

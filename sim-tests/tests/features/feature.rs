@@ -1,6 +1,11 @@
 //! The features that a seed may draw, and the coverage marks of their combinations.
 
+use std::collections::BTreeSet;
+
 use polyfs_model::marks::Table;
+use polyfs_runtime_sim::World;
+use rand::{Rng as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Feature {
@@ -20,10 +25,12 @@ pub(super) enum Feature {
     LongOutages,
     Rollbacks,
     Recover,
+    Exclusive,
+    Imports,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
-pub(super) const ODDS: &[(Feature, u64)] = &[
+const ODDS: &[(Feature, u64)] = &[
     (Feature::Volumes, 70),
     (Feature::Quotas, 40),
     (Feature::Tokens, 50),
@@ -41,20 +48,29 @@ pub(super) const ODDS: &[(Feature, u64)] = &[
     (Feature::Recover, 60),
 ];
 
-/// The features that every seed has: `POLYFS_FEATURES=Clones,Recover`, else none.
-pub(super) fn forced() -> Vec<Feature> {
-    let all = ODDS.iter().map(|it| it.0);
-    let find = |name: &str| {
-        let found = (all.clone()).find(|it| format!("{it:?}").eq_ignore_ascii_case(name));
-        found.unwrap_or_else(|| {
-            panic!(
-                "POLYFS_FEATURES: {name} is none of {:?}",
-                Vec::from_iter(all.clone())
-            )
-        })
-    };
+/// More features, drawn from a generator of their own. A new one goes last, and then changes only the seeds that draw it.
+const MORE_ODDS: &[(Feature, u64)] = &[(Feature::Exclusive, 30), (Feature::Imports, 20)];
+
+/// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.
+pub(super) fn draw(world: &World, seed: u64) -> BTreeSet<Feature> {
+    let mut rng = ChaCha8Rng::seed_from_u64(seed);
+    let drawn = ODDS.iter().filter(|(_, odds)| world.random() % 100 < *odds);
+    let more = (MORE_ODDS.iter()).filter(|(_, odds)| rng.next_u64() % 100 < *odds);
+    let mut features: BTreeSet<_> = drawn.chain(more).map(|it| it.0).collect();
     let names = std::env::var("POLYFS_FEATURES").unwrap_or_default();
-    names.split_terminator(',').map(find).collect()
+    for name in names.split_terminator(',') {
+        match name.strip_prefix('-') {
+            Some(name) => features.remove(&find(name)),
+            None => features.insert(find(name)),
+        };
+    }
+    features
+}
+
+fn find(name: &str) -> Feature {
+    let all = Vec::from_iter(ODDS.iter().chain(MORE_ODDS).map(|it| it.0));
+    let found = (all.iter()).find(|it| format!("{it:?}").eq_ignore_ascii_case(name));
+    *found.unwrap_or_else(|| panic!("POLYFS_FEATURES: {name} is none of {all:?}"))
 }
 
 pub(super) const MARKS: &Table = &[
@@ -133,6 +149,24 @@ pub(super) const MARKS: &Table = &[
         ],
     ),
     (
+        "exclusive",
+        &[
+            "second writer refused",
+            "writer fenced",
+            "writer fenced with deferred changes",
+            "writer fenced after its successor left",
+            "writer with a token fenced",
+            "writer of a clone fenced",
+            "snapshot during a takeover",
+            "writer resumed after an outage",
+            "takeover after recover",
+        ],
+    ),
+    (
+        "imports",
+        &["interrupted import left", "interrupted import repeated"],
+    ),
+    (
         "recover",
         &[
             "recovered from a lagging replica",
@@ -141,6 +175,7 @@ pub(super) const MARKS: &Table = &[
             "recovered with sealed blocks",
             "recovered snapshot read",
             "recovered clone that was never mounted",
+            "lost block read",
             "damaged file named by fsck",
             "append to a damaged file",
             "first write to a recovered clone",

@@ -10,7 +10,9 @@ mod actions;
 mod admin;
 mod cluster;
 mod disk_cache;
+mod exclusive;
 mod feature;
+mod import;
 mod journal;
 mod model;
 mod mount;
@@ -18,6 +20,7 @@ mod offline;
 mod outage;
 mod recovery;
 mod run;
+mod scripted;
 mod workload;
 
 use std::ops::Range;

@@ -26,8 +26,12 @@ use super::model::{CHUNK, Edit, FileId, Found, Listing};
 
 /// The number of pages that are tried in a chunk that returns EIO.
 const PROBES: usize = 6;
-/// The default of 30 s for each lost block would take most of a run's time.
+/// The default of 30 s for each call that is bound to fail would take most of a run's time.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Half of the default timeout. Reading a volume with lost blocks takes less.
+const LOST_BLOCKS_MAX: Duration = Duration::from_secs(15);
+/// Longer than any fault, and than the session of a crashed writer.
+const TAKEOVER_MAX: Duration = Duration::from_secs(60);
 const READ_ONLY: OpenFlags = OpenFlags {
     write: false,
     ..OpenFlags::READ_WRITE
@@ -35,6 +39,14 @@ const READ_ONLY: OpenFlags = OpenFlags {
 
 /// A range of a file, and the result of reading it.
 type Part = (Range<usize>, Result<Bytes, FsError>);
+
+/// How a volume is mounted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode<'a> {
+    Write,
+    ReadOnly,
+    Snapshot(&'a str),
+}
 
 #[derive(Clone, Copy)]
 pub(super) struct OpenFile {
@@ -67,16 +79,20 @@ impl Mount {
         cluster: &Rc<Cluster>,
         principal: Principal,
         volume: &str,
-        snapshot: Option<&str>,
+        mode: Mode<'_>,
     ) -> Result<Self, OpenClientError> {
         let machine = cluster.idle_guests.borrow_mut().remove(0);
         let process = cluster.bed.start_process(&machine, principal);
         let config = ClientConfig {
             volume: volume.into(),
-            read_only: false,
+            read_only: mode == Mode::ReadOnly,
             write_back_bytes_max: WRITE_BACK_BYTES_MAX,
         };
-        let (snapshot, journal) = (snapshot.map(str::to_owned), cluster.journal.clone());
+        let snapshot = match mode {
+            Mode::Snapshot(name) => Some(name.to_owned()),
+            Mode::Write | Mode::ReadOnly => None,
+        };
+        let journal = cluster.journal.clone();
         let cache = (cluster.has(Feature::DiskCache)).then(|| cluster.disk_cache.clone());
         let opened = process.clone().run(|access| async move {
             let (opened, mark) = match snapshot {
@@ -104,6 +120,24 @@ impl Mount {
         })
     }
 
+    /// As [`Self::open`], but waits while another writer holds the volume, as `--wait` does.
+    pub(super) async fn open_when_free(
+        cluster: &Rc<Cluster>,
+        principal: Principal,
+        volume: &str,
+        mode: Mode<'_>,
+    ) -> Result<Self, OpenClientError> {
+        let deadline = cluster.world().now() + TAKEOVER_MAX;
+        loop {
+            match Self::open(cluster, principal, volume, mode).await {
+                Err(OpenClientError::Held { .. })
+                    if mode == Mode::Write && cluster.world().now() < deadline => {}
+                result => return result,
+            }
+            cluster.sleep_ms(500).await;
+        }
+    }
+
     pub(super) async fn unmount(self) {
         let (client, (done, unmounted)) = (self.client.clone(), oneshot::channel::<()>());
         let begin = |_| async move { client.unmount(Box::new(|| drop(done))) };
@@ -114,10 +148,20 @@ impl Mount {
     /// Shortens the timeout of all further calls, if some of them are bound to fail.
     pub(super) async fn shorten_timeout_if(&self, expects_failures: bool) {
         if expects_failures {
-            let client = self.client.clone();
-            let shorten = |_| async move { client.set_timeout(Some(SHORT_TIMEOUT)) };
-            self.process.clone().run(shorten).await;
+            self.set_timeout(Some(SHORT_TIMEOUT)).await;
         }
+    }
+
+    /// `None` is `--timeout never`.
+    pub(super) async fn set_timeout(&self, timeout: Option<Duration>) {
+        let client = self.client.clone();
+        let set = move |_| async move { client.set_timeout(timeout) };
+        self.process.clone().run(set).await;
+    }
+
+    /// The mount's connections, for requests beside its client.
+    pub(super) fn process(&self) -> Process {
+        self.process.clone()
     }
 
     async fn call(&self, call: Call) -> Outcome {
@@ -300,9 +344,12 @@ impl Mount {
             }
         }
         files.sort_by(|one, other| one.0.cmp(&other.0));
-        self.shorten_timeout_if(self.cluster.may_lack_shards.get())
-            .await;
+        let began = self.cluster.world().now();
         let contents = join_all(files.iter().map(|(_, attr)| self.read_file(attr))).await;
+        let elapsed = self.cluster.world().now().saturating_sub(began);
+        if self.cluster.may_lack_shards.get() && elapsed > LOST_BLOCKS_MAX {
+            (self.cluster.journal).violation(format!("slow reads after recover: {elapsed:?}"));
+        }
         for ((path, attr), content) in files.into_iter().zip(contents) {
             match content {
                 Ok(found) => (listing.files.entry(attr.uid).or_insert(found).paths).push(path),
@@ -360,7 +407,7 @@ impl Mount {
         self.close(file).await.map(|()| found)
     }
 
-    async fn read(&self, file: OpenFile, range: Range<usize>) -> Result<Bytes, FsError> {
+    pub(super) async fn read(&self, file: OpenFile, range: Range<usize>) -> Result<Bytes, FsError> {
         let call = Call::Read {
             ino: file.ino,
             handle: file.handle,

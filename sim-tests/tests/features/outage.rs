@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 
+use bytes::Bytes;
 use futures::future::join;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
@@ -10,12 +11,13 @@ use polyfs_schema::snapshot::VolumeEra;
 
 use super::cluster::Cluster;
 use super::feature::Feature;
-use super::model::{Edit, FileId};
-use super::mount::{Mount, OpenFile};
+use super::model::{Edit, FileId, Listing};
+use super::mount::{Mode, Mount, OpenFile};
 use super::workload::{SMALL, Workload};
 
 /// The number of files that are created without an fsync.
 const BURST: usize = 4;
+pub(super) const OVERWRITE_OFFSET: usize = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -44,14 +46,27 @@ pub(super) async fn long(workload: &mut Workload) {
 }
 
 /// What a program has changed through one mount, without an fsync.
-struct Unsynced {
+pub(super) struct Unsynced {
     volume: VolumeId,
     /// A file that is still open, with an overwrite.
-    overwritten: (FileId, OpenFile),
+    pub(super) overwritten: (FileId, OpenFile),
+    /// The bytes of that overwrite, at [`OVERWRITE_OFFSET`].
+    pub(super) overwrite: Bytes,
     /// Files that were created, written and closed, in order.
     created: Vec<(FileId, String)>,
     /// An unchanged file, like a database's commit record.
     witness: String,
+}
+
+impl Unsynced {
+    /// New files may be lost only from the end.
+    pub(super) fn check_order(&self, cluster: &Cluster, listing: &Listing) {
+        let exists = |(id, _): &(FileId, String)| listing.files.contains_key(id);
+        if !self.created.iter().map(exists).rev().is_sorted() {
+            let what = format!("changes lost out of order: {:?}", self.created);
+            cluster.journal.violation(what);
+        }
+    }
 }
 
 /// Returns whether the overwrite was saved.
@@ -67,7 +82,7 @@ async fn interrupt(workload: &mut Workload, kind: Kind, millis: usize) -> bool {
         files.push(picked.unwrap_or(new));
     }
     workload.unmount(volume).await;
-    let mount = workload.new_mount(volume, None).await;
+    let mount = workload.new_mount(volume, Mode::Write).await;
     // Until then the mount may not know that it can defer, and a recalled directory is not leased.
     cluster.sleep_ms(2_100).await;
     let unsynced = change(workload, &mount, volume, [files[0], files[1]]).await;
@@ -85,7 +100,9 @@ async fn interrupt(workload: &mut Workload, kind: Kind, millis: usize) -> bool {
         (cluster.journal).mark_if(stats.queued > 0, "mount crashed with deferred changes");
         Vec::from_iter(maybe_snapshot(workload, volume).await)
     } else {
-        let has_conflict = kind != Kind::QuorumLoss && cluster.one_in(3);
+        // Another writer would fence this one; see `exclusive`.
+        let is_exclusive = workload.volumes[&volume].is_exclusive;
+        let has_conflict = kind != Kind::QuorumLoss && cluster.one_in(3) && !is_exclusive;
         let meanwhile = async {
             if has_conflict {
                 let edits = vec![Edit::Write(5_000, cluster.bytes(1..3_000))];
@@ -101,6 +118,7 @@ async fn interrupt(workload: &mut Workload, kind: Kind, millis: usize) -> bool {
         let after = maybe_snapshot(workload, volume).await;
         let snapshots = Vec::from_iter(during.into_iter().chain(after));
         is_saved = sync(workload, &mount, &unsynced, has_conflict).await;
+        (cluster.journal).mark_if(is_exclusive && is_saved, "writer resumed after an outage");
         let has_lost = mount.client.deferred_stats().losses > 0;
         cluster.journal.mark_if(has_lost, "deferred changes lost");
         let mark = "snapshot between a loss and its report";
@@ -110,24 +128,21 @@ async fn interrupt(workload: &mut Workload, kind: Kind, millis: usize) -> bool {
     };
 
     let listing = workload.verify(volume).await;
-    let exists = |(id, _): &(FileId, String)| listing.files.contains_key(id);
-    if !unsynced.created.iter().map(exists).rev().is_sorted() {
-        let what = format!("changes lost out of order: {:?}", unsynced.created);
-        cluster.journal.violation(what);
-    }
+    unsynced.check_order(&cluster, &listing);
     for snapshot in snapshots {
         workload.verify_snapshot(snapshot).await;
     }
     is_saved
 }
 
-async fn change(
+pub(super) async fn change(
     workload: &mut Workload,
     mount: &Mount,
     volume: VolumeId,
     [overwritten, witness]: [FileId; 2],
 ) -> Unsynced {
-    let edit = Edit::Write(100, workload.cluster.bytes(1..3_000));
+    let overwrite = workload.cluster.bytes(1..3_000);
+    let edit = Edit::Write(OVERWRITE_OFFSET, overwrite.clone());
     let tree = &mut workload.volume(volume).tree;
     let (path, witness) = (
         tree.file(overwritten).path().to_owned(),
@@ -158,12 +173,13 @@ async fn change(
     Unsynced {
         volume,
         overwritten: (overwritten, open),
+        overwrite,
         created,
         witness,
     }
 }
 
-async fn maybe_snapshot(workload: &mut Workload, volume: VolumeId) -> Option<VolumeEra> {
+pub(super) async fn maybe_snapshot(workload: &mut Workload, volume: VolumeId) -> Option<VolumeEra> {
     match workload.cluster.has(Feature::Snapshots) && workload.cluster.one_in(2) {
         true => Some(workload.snapshot(volume).await),
         false => None,

@@ -17,15 +17,15 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::Space;
 use polyfs_schema::volume::{Phase, check_name};
 
-use super::actions;
 use super::cluster::Cluster;
 use super::feature::Feature;
 use super::model::{Edit, Found, Listing, Tree};
 use super::offline::{self, Salvaged};
 use super::workload::{INLINE, SMALL, Workload};
+use super::{actions, exclusive};
 
 /// Followers have every committed entry on disk this long after the last write.
-const CATCH_UP_MS: usize = 1_500;
+pub(super) const CATCH_UP_MS: usize = 1_500;
 /// By then, holders have deleted the shards that no layout names, and regions their garbage.
 const COLLECTION_MS: usize = 7_000;
 /// The number of damaged files that are written in each volume. Three times as many intact ones are.
@@ -33,8 +33,13 @@ const WRITES: usize = 2;
 
 /// Returns false if the survivors turn out to need no recovery. The cluster then runs as before.
 pub(super) async fn lose_quorum(workload: &mut Workload) -> bool {
+    let survivors = prepare(workload).await;
+    recover_from(workload, survivors).await
+}
+
+/// Loses all nodes but these, recovers, and checks the result. Returns as [`lose_quorum`] does.
+pub(super) async fn recover_from(workload: &mut Workload, mut survivors: Vec<usize>) -> bool {
     let cluster = Rc::clone(&workload.cluster);
-    let mut survivors = prepare(workload).await;
     if cluster.one_in(2) {
         workload.unmount_all().await;
     }
@@ -66,6 +71,8 @@ pub(super) async fn lose_quorum(workload: &mut Workload) -> bool {
 
     let listings = verify(workload, &salvaged).await;
     check_listed(&cluster, &listings, &loss);
+    let lacks_master = (loss.groups.iter()).any(|it| it.space.is_none() && it.source.is_none());
+    exclusive::after_recover(workload, lacks_master).await;
     let written = write(workload).await;
     salvaged.files.retain(|ino, _| !written.contains(ino));
     replace_nodes_and_restart(&cluster, &survivors).await;
@@ -201,6 +208,8 @@ async fn verify(workload: &mut Workload, salvaged: &Salvaged) -> Vec<Listing> {
     for file in workload.trees().flat_map(Tree::files_mut) {
         file.has_lost_block |= file.ino.is_some_and(|ino| owners.contains(&ino));
     }
+    let has_failed = damaged(&listings).any(|it| owners.contains(&it.ino));
+    journal.mark_if(has_failed, "lost block read");
     let named: BTreeSet<_> = findings.iter().flat_map(Finding::subjects).collect();
     for Found { paths, ino, .. } in damaged(&listings) {
         match named.contains(ino) {

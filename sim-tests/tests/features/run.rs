@@ -11,7 +11,7 @@ use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures::future::{Either, join, select};
+use futures::future::{Either, LocalBoxFuture, join, select};
 use polyfs_master::controller::health::Verdict;
 use polyfs_model::failure::said;
 use polyfs_model::marks::Marks;
@@ -23,10 +23,10 @@ use polyfs_sim_tests::cluster::testbed::Testbed;
 use polyfs_sim_tests::cluster::{Fault, Plan};
 
 use super::cluster::Cluster;
-use super::feature::{self, Feature, ODDS};
+use super::feature::{self, Feature};
 use super::journal::Journal;
 use super::model::{CHUNK, Edit};
-use super::mount::Mount;
+use super::mount::{Mode, Mount};
 use super::workload::{INLINE, SEALABLE, SMALL, Workload};
 use super::{actions, recovery};
 
@@ -64,7 +64,23 @@ pub(super) struct Outcome {
     pub(super) trace: Vec<String>,
 }
 
+/// What a run does in its cluster, before the final checks.
+pub(super) type Script = for<'a> fn(&'a mut Workload) -> LocalBoxFuture<'a, ()>;
+
+/// A run with features, a number of nodes and steps that the seed draws.
 pub(super) fn run(seed: u64, keeps_trace: bool) -> Outcome {
+    run_script(seed, keeps_trace, None, |workload| {
+        Box::pin(phases(workload))
+    })
+}
+
+/// `fixed` gives the features and the number of nodes, unless the seed draws them.
+pub(super) fn run_script(
+    seed: u64,
+    keeps_trace: bool,
+    fixed: Option<(&'static [Feature], usize)>,
+    script: Script,
+) -> Outcome {
     let journal = Journal::new();
     let theirs = journal.clone();
     let simulate = async move |world: World| {
@@ -72,12 +88,26 @@ pub(super) fn run(seed: u64, keeps_trace: bool) -> Outcome {
             world.keep_trace_text();
         }
         let _recording = theirs.record();
-        let (features, plan) = draw(&world);
+        let (features, nodes) = match fixed {
+            Some((features, nodes)) => (features.iter().copied().collect(), nodes),
+            None => draw(&world, seed),
+        };
+        let plan = Plan {
+            nodes,
+            mounts_outside: 0,
+            expects_all: true,
+            singly: false,
+            mix: FAULTS.into(),
+            ..Plan::of(Fault::LeaderCrash)
+        };
         let summary = format!("{} nodes, {features:?}", plan.nodes);
         tracing::info!("seed {seed}: {summary}");
         let bed = Testbed::form(world.clone(), plan, GUESTS).await;
         let mut workload = Workload::new(Rc::new(Cluster::new(bed, features, theirs)));
-        let phases = Box::pin(phases(&mut workload));
+        let phases = Box::pin(async {
+            script(&mut workload).await;
+            run_checkers(&workload.cluster).await;
+        });
         let ended = select(phases, Box::pin(world.sleep(LIMIT))).await;
         assert!(matches!(ended, Either::Left(_)), "the run does not end");
         let summary = format!("{summary}, {} s simulated", world.now().as_secs());
@@ -98,22 +128,14 @@ pub(super) fn run(seed: u64, keeps_trace: bool) -> Outcome {
     }
 }
 
-fn draw(world: &World) -> (BTreeSet<Feature>, Plan) {
-    let drawn = ODDS.iter().filter(|(_, odds)| world.random() % 100 < *odds);
-    let features: BTreeSet<_> = drawn.map(|it| it.0).chain(feature::forced()).collect();
+/// The features and the number of nodes.
+fn draw(world: &World, seed: u64) -> (BTreeSet<Feature>, usize) {
+    let features = feature::draw(world, seed);
     let sizes = match features.contains(&Feature::Sealing) {
         true => [4, 4, 4, 5, 5, 6],
         false => [3, 3, 4, 4, 4, 5],
     };
-    let plan = Plan {
-        nodes: sizes[(world.random() % 6) as usize],
-        mounts_outside: 0,
-        expects_all: true,
-        singly: false,
-        mix: FAULTS.into(),
-        ..Plan::of(Fault::LeaderCrash)
-    };
-    (features, plan)
+    (features, sizes[(world.random() % 6) as usize])
 }
 
 async fn phases(workload: &mut Workload) {
@@ -127,8 +149,15 @@ async fn phases(workload: &mut Workload) {
     if cluster.one_in(2) {
         delete_everything(workload, is_recovered).await;
     }
+}
+
+async fn run_checkers(cluster: &Cluster) {
     let expected = (cluster.may_lose_writes.get()).then_some(LogEvent::WritesLost);
-    let errors = cluster.bed.check_errors(expected.as_slice(), &[]).err();
+    let fenced = cluster.has_fenced.get().then_some("this mount is fenced");
+    let errors = (cluster
+        .bed
+        .check_errors(expected.as_slice(), fenced.as_slice()))
+    .err();
     for finding in cluster.bed.findings().await.into_iter().chain(errors) {
         cluster.journal.violation(finding);
     }
@@ -142,7 +171,9 @@ async fn populate(workload: &mut Workload) {
         cluster.has(Feature::Deferred),
     );
     let name = if has_volumes { "data" } else { "default" };
-    let volume = workload.create_volume(name, is_deferred).await;
+    let volume = workload
+        .create_volume(name, is_deferred, cluster.has(Feature::Exclusive))
+        .await;
     // Inline files are what makes a metadata region large enough to split.
     let inline = vec![INLINE; if cluster.has(Feature::Splits) { 10 } else { 1 }];
     for size in [vec![SEALABLE], vec![SMALL; 5], inline].concat() {
@@ -153,7 +184,7 @@ async fn populate(workload: &mut Workload) {
     edits.push(Edit::Write(CHUNK, cluster.bytes(SEALABLE)));
     workload.save(volume, (file, edits)).await;
     if has_volumes && cluster.one_in(3) {
-        let other = workload.create_volume("other", false).await;
+        let other = workload.create_volume("other", false, false).await;
         let edits = workload.draw_file(other, SEALABLE);
         workload.save(other, edits).await;
     }
@@ -236,7 +267,7 @@ async fn delete_everything(workload: &mut Workload, is_recovered: bool) {
     for snapshot in admin.snapshots(VolumeId::DEFAULT).await {
         admin.remove_snapshot(snapshot.id).await;
     }
-    let mount = Mount::open(&cluster, Principal::Cluster, "default", None).await;
+    let mount = Mount::open_when_free(&cluster, Principal::Cluster, "default", Mode::Write).await;
     let mount = mount.expect("default can be mounted");
     for (id, file) in mount.list().await.files {
         for path in file.paths {

@@ -14,7 +14,7 @@ use polyfs_schema::volume::Quota;
 use super::cluster::Cluster;
 use super::feature::Feature;
 use super::model::{CHUNK, Edit, FileId, Listing, Tree};
-use super::mount::Mount;
+use super::mount::{Mode, Mount};
 
 /// File sizes that are stored with the inode, in a replicated chunk, and in a chunk that can be sealed.
 pub(super) const INLINE: Range<usize> = 3_000..4_000;
@@ -35,6 +35,8 @@ pub(super) struct Volume {
     /// The volume that it was cloned or restored from.
     pub(super) origin: Option<VolumeId>,
     pub(super) is_deferred: bool,
+    /// It admits one writer, so a new writable mount replaces the long-lived one.
+    pub(super) is_exclusive: bool,
     pub(super) was_mounted: bool,
 }
 
@@ -99,10 +101,21 @@ impl Workload {
     }
 
     /// Creates a volume with the run's options, and three directories that lie in random regions.
-    pub(super) async fn create_volume(&mut self, name: &str, is_deferred: bool) -> VolumeId {
+    pub(super) async fn create_volume(
+        &mut self,
+        name: &str,
+        is_deferred: bool,
+        is_exclusive: bool,
+    ) -> VolumeId {
         let cluster = Rc::clone(&self.cluster);
-        let id = cluster.admin.create_volume(name, is_deferred).await.id;
-        tracing::info!("created {name} as {id:?}, deferred: {is_deferred}");
+        let id = cluster
+            .admin
+            .create_volume(name, is_deferred, is_exclusive)
+            .await
+            .id;
+        tracing::info!(
+            "created {name} as {id:?}, deferred: {is_deferred}, exclusive: {is_exclusive}"
+        );
         if cluster.has(Feature::Quotas) {
             cluster.admin.set_quota(name, WIDE_QUOTA).await;
         }
@@ -111,6 +124,7 @@ impl Workload {
         }
         self.add_volume(id, name.into(), Tree::default(), None);
         self.volume(id).is_deferred = is_deferred;
+        self.volume(id).is_exclusive = is_exclusive;
         let mount = self.take_mount(id).await;
         let volume = self.volume(id);
         volume.tree.dirs.insert(String::new());
@@ -131,6 +145,7 @@ impl Workload {
             token: None,
             origin,
             is_deferred: origin.is_some_and(|it| self.volumes[&it].is_deferred),
+            is_exclusive: origin.is_some_and(|it| self.volumes[&it].is_exclusive),
             was_mounted: false,
         };
         self.volumes.insert(id, volume);
@@ -149,19 +164,22 @@ impl Workload {
         Principal::Token(*volume.token.insert(token))
     }
 
-    pub(super) async fn new_mount(&mut self, id: VolumeId, snapshot: Option<&str>) -> Mount {
+    pub(super) async fn new_mount(&mut self, id: VolumeId, mode: Mode<'_>) -> Mount {
+        if mode == Mode::Write && self.volumes[&id].is_exclusive {
+            self.unmount(id).await;
+        }
         let principal = self.principal(id).await;
-        self.volume(id).was_mounted |= snapshot.is_none();
+        self.volume(id).was_mounted |= !matches!(mode, Mode::Snapshot(_));
         let name = &self.volumes[&id].name;
-        let mount = Mount::open(&self.cluster, principal, name, snapshot).await;
-        mount.unwrap_or_else(|error| panic!("cannot mount: {name} at {snapshot:?}: {error}"))
+        let mount = Mount::open_when_free(&self.cluster, principal, name, mode).await;
+        mount.unwrap_or_else(|error| panic!("cannot mount: {name}, {mode:?}: {error}"))
     }
 
     /// The long-lived mount, which the caller puts back.
     pub(super) async fn take_mount(&mut self, id: VolumeId) -> Mount {
         match self.volume(id).mount.take() {
             Some(mount) => mount,
-            None => self.new_mount(id, None).await,
+            None => self.new_mount(id, Mode::Write).await,
         }
     }
 
@@ -350,7 +368,11 @@ impl Workload {
 
     /// The same through a new mount.
     pub(super) async fn verify(&mut self, id: VolumeId) -> Listing {
-        let mount = self.new_mount(id, None).await;
+        let mode = match self.volumes[&id].is_exclusive {
+            true => Mode::ReadOnly,
+            false => Mode::Write,
+        };
+        let mount = self.new_mount(id, mode).await;
         let listing = self.verify_through(&mount, id).await;
         mount.unmount().await;
         listing
@@ -358,7 +380,7 @@ impl Workload {
 
     pub(super) async fn verify_snapshot(&mut self, id: VolumeEra) {
         let name = self.snapshots[&id].name.clone();
-        let mount = self.new_mount(id.volume, Some(&name)).await;
+        let mount = self.new_mount(id.volume, Mode::Snapshot(&name)).await;
         // The lookup of a name whose inode is lost fails only at the timeout.
         (mount.shorten_timeout_if(self.snapshots[&id].tree.may_be_partial)).await;
         let listing = mount.list().await;
