@@ -5,6 +5,7 @@
 //! This crate is not optimised, even in release builds. Code on the data path belongs in `polyfs-daemon`, `polyfs-mount`
 //! or `polyfs-connect`, behind an entry point that is neither generic nor an `async fn`.
 
+mod advice;
 mod briefcase;
 mod cluster;
 mod console;
@@ -15,6 +16,7 @@ mod doctor;
 mod drain;
 mod erasure;
 mod fsck;
+mod hosts;
 mod http;
 mod listen;
 mod logging;
@@ -84,7 +86,7 @@ pub fn main() -> ExitCode {
         Ok(code) => code,
         Err(error) => {
             worker::forward_error(&error);
-            output::fail(&error)
+            output::fail(&advice::Advisor::local().with_hint(error))
         }
     }
 }

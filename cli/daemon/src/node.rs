@@ -9,9 +9,9 @@ use anyhow::{Context as _, anyhow, bail};
 use futures::future::LocalBoxFuture;
 use polyfs_net::Runtime as _;
 use polyfs_net::runtime::{Listener as _, Net};
-use polyfs_raft::store::{Store, StoreConfig};
+use polyfs_raft::store::Store;
 use polyfs_raft::{identity, machines};
-use polyfs_runtime_tokio::{Lock, TokioDir, TokioRuntime, lock_data_dir};
+use polyfs_runtime_tokio::{Headroom, Lock, TokioDir, TokioRuntime, lock_data_dir};
 use polyfs_schema::ids::{ClusterId, NodeId};
 use polyfs_schema::level::Level;
 use polyfs_server::bootstrap::{self, Bootstrap};
@@ -20,11 +20,8 @@ pub use polyfs_server::join::{JoinConfig, JoinError};
 use polyfs_server::node::Node;
 use polyfs_store::disk::Dir as _;
 
-use crate::credentials;
 use crate::handle::{self, NodeHandle};
-
-/// The bytes that a new node writes immediately: the log's first files and the reserve.
-const FREE_BYTES_MIN: u64 = 768 << 20;
+use crate::{credentials, sizing};
 
 type TokioListener = <<TokioRuntime as polyfs_net::Runtime>::Net as Net>::Listener;
 
@@ -70,11 +67,12 @@ pub trait RunningNode {
 pub fn open<'a>(
     runtime: &'a TokioRuntime,
     data: &'a Path,
+    headroom: Headroom,
     listen: &'a str,
     advertise: Option<&'a str>,
 ) -> LocalBoxFuture<'a, anyhow::Result<Box<dyn OpenedNode>>> {
     Box::pin(async move {
-        let opened = Opened::new(runtime, data, listen, advertise).await?;
+        let opened = Opened::new(runtime, data, headroom, listen, advertise).await?;
         Ok(Box::new(opened) as Box<dyn OpenedNode>)
     })
 }
@@ -94,6 +92,7 @@ impl Opened {
     async fn new(
         runtime: &TokioRuntime,
         data: &Path,
+        headroom: Headroom,
         listen: &str,
         advertise: Option<&str>,
     ) -> anyhow::Result<Self> {
@@ -123,10 +122,11 @@ impl Opened {
             }
             None => bound,
         };
-        let dir = TokioDir::open_data_dir(data)
-            .with_context(|| format!("the data directory {}", data.display()))?;
+        let context = || format!("the data directory {}", data.display());
+        let dir = sizing::open_data_dir(data, headroom).with_context(context)?;
+        let config = sizing::store_config(dir.space().with_context(context)?.total);
         let dir = Arc::new(dir);
-        let store = Store::open(runtime, Arc::clone(&dir), StoreConfig::default())
+        let store = Store::open(runtime, Arc::clone(&dir), config)
             .await
             .with_context(|| describe(data))?;
         credentials::persist_mode(|marker| data.join(marker))?;
@@ -260,11 +260,11 @@ impl Running {
 fn describe(data: &Path) -> String {
     let free = TokioDir::open(data).and_then(|dir| dir.space());
     match free {
-        Ok(space) if space.free < FREE_BYTES_MIN => format!(
+        Ok(space) if space.free < sizing::new_node_bytes(space.total) => format!(
             "the data in {}, on a disk with {} MiB free (a new node needs {} MiB)",
             data.display(),
             space.free >> 20,
-            FREE_BYTES_MIN >> 20
+            sizing::new_node_bytes(space.total) >> 20
         ),
         _ => format!("the data in {}", data.display()),
     }

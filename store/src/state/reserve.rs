@@ -2,7 +2,11 @@
 //!
 //! A ballast file occupies the reserve. Callers decide which requests to reject while the disk is full. The database
 //! draws on the ballast when it must grow on a full disk, because after ENOSPC redb cannot even commit deletions.
+//!
+//! The directory's *headroom* is free space that belongs to other programs. The disk counts as full when only that is
+//! left. The database and the log may still grow into it, so deletes work however little of it remains.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use polyfs_schema::limits::{RESERVE_BYTES_MAX, RESERVE_BYTES_MIN, RESERVE_PART};
@@ -39,7 +43,9 @@ impl Default for ReserveConfig {
 }
 
 impl ReserveConfig {
-    fn bytes(&self, total: u64) -> u64 {
+    /// The reserve's size on a disk of `total` bytes.
+    #[must_use]
+    pub fn bytes(&self, total: u64) -> u64 {
         (total / self.part)
             .min(self.bytes_max)
             .max(self.bytes_min)
@@ -74,6 +80,8 @@ pub struct Reserve<D: Dir> {
     ballast: Mutex<D::Disk>,
     bytes: u64,
     step: u64,
+    /// The bytes of headroom that file data has taken since the disk last had space.
+    overdrawn: AtomicU64,
 }
 
 impl<D: Dir> Reserve<D> {
@@ -101,17 +109,65 @@ impl<D: Dir> Reserve<D> {
             ballast: Mutex::new(disk),
             bytes,
             step,
+            overdrawn: AtomicU64::new(0),
         };
         while reserve.refill_step()? {}
         Ok(reserve)
     }
 
-    /// Bytes free on the disk beyond the reserve.
+    /// Bytes free on the disk beyond the reserve and the headroom.
     ///
     /// # Errors
     /// I/O errors.
     pub fn free_beyond(&self) -> Result<u64, DiskError> {
-        Ok(self.dir.space()?.free)
+        self.usable(0)
+    }
+
+    /// The bytes that new data may take; `free_in_data` is the free space inside the data files.
+    ///
+    /// # Errors
+    /// I/O errors.
+    pub fn usable(&self, free_in_data: u64) -> Result<u64, DiskError> {
+        let free = self.dir.space()?.free.saturating_add(free_in_data);
+        Ok(free.saturating_sub(self.dir.headroom_bytes()))
+    }
+
+    /// Whether taking this much more of the disk would reach into the headroom.
+    pub(crate) fn reaches_headroom(&self, bytes: u64) -> bool {
+        self.dir.headroom_bytes() > 0 && self.free_beyond().is_ok_and(|free| free < bytes)
+    }
+
+    /// Permits file data to take this much more of the disk. Writes that were already accepted may borrow a quarter of
+    /// the remaining headroom, and at least what [`Share::Data`] gets of the ballast. Without this limit a follower
+    /// would fill its host.
+    pub(crate) fn admit_data(&self, bytes: u64) -> Result<(), DiskError> {
+        if !self.reaches_headroom(bytes) {
+            return Ok(());
+        }
+        let (free, headroom) = (self.dir.space()?.free, self.dir.headroom_bytes());
+        let add = |taken: u64| {
+            let allowance = headroom.min(free.saturating_add(taken)).max(self.bytes) / 4;
+            Some(taken + bytes).filter(|sum| *sum <= allowance)
+        };
+        let added = self
+            .overdrawn
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, add);
+        added.map(drop).map_err(|_| DiskError::Full)
+    }
+
+    /// Whether file data has borrowed from the headroom since [`Self::space_level`] last found free space.
+    #[must_use]
+    pub fn is_overdrawn(&self) -> bool {
+        self.overdrawn.load(Ordering::Acquire) > 0
+    }
+
+    /// The bytes that the ballast lacks.
+    ///
+    /// # Errors
+    /// I/O errors.
+    pub fn missing_bytes(&self) -> Result<u64, DiskError> {
+        let ballast = self.ballast.lock().expect("nothing panics under this lock");
+        Ok(self.bytes.saturating_sub(ballast.len()?))
     }
 
     /// How large the reserve is meant to be, in bytes.
@@ -131,8 +187,7 @@ impl<D: Dir> Reserve<D> {
     /// # Errors
     /// I/O errors.
     pub fn is_whole(&self) -> Result<bool, DiskError> {
-        let ballast = self.ballast.lock().expect("nothing panics under this lock");
-        Ok(ballast.len()? >= self.bytes)
+        Ok(self.missing_bytes()? == 0)
     }
 
     /// Gives a step of the ballast back to the disk; false when there is none left.
@@ -166,6 +221,10 @@ impl<D: Dir> Reserve<D> {
         if step == 0 || self.dir.space()?.free < step {
             return Ok(false);
         }
+        // The first quarter has priority over the headroom: without it, deletes fail once others have filled the disk.
+        if held >= self.bytes / 4 && self.reaches_headroom(step) {
+            return Ok(false);
+        }
         match ballast.allocate(held, step) {
             Ok(()) => Ok(true),
             Err(DiskError::Full) => Ok(false),
@@ -174,26 +233,23 @@ impl<D: Dir> Reserve<D> {
     }
 
     /// How full the disk is; `free_in_data` is the free space inside the data files. The level is `Reserve` if the
-    /// ballast is incomplete or less than a step is free outside it.
+    /// ballast is incomplete or less than a step is free outside it and the headroom.
     ///
     /// # Errors
     /// I/O errors.
     pub fn space_level(&self, free_in_data: u64) -> Result<SpaceLevel, DiskError> {
-        let held = self
-            .ballast
-            .lock()
-            .expect("nothing panics under this lock")
-            .len()?;
-        let spare = self.dir.space()?.free.saturating_add(free_in_data);
+        let (missing, spare) = (self.missing_bytes()?, self.usable(free_in_data)?);
         // Without hole punching, what data files took from the ballast never returns. Their free space then stands in for up
         // to half of it; otherwise a disk that was full once would refuse writes for ever.
-        let missing = self.bytes.saturating_sub(held);
         let tolerated = if self.can_reclaim() {
             0
         } else {
             self.bytes / 2
         };
         let normal = missing <= tolerated && spare >= self.step + missing;
+        if normal {
+            self.overdrawn.store(0, Ordering::Release);
+        }
         Ok(if normal {
             SpaceLevel::Normal
         } else {

@@ -65,6 +65,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         | Call::Heartbeat(_)
         | Call::HeartbeatWithTerms(..)
         | Call::HeartbeatWithUplink(..)
+        | Call::HeartbeatWithShortage(..)
         | Call::Direct(_)
         | Call::SealPlan(_)
         | Call::MountReports
@@ -164,7 +165,8 @@ pub fn requirement(body: &RequestBody) -> (Access, Target) {
             | DataOp::Scatter { chunk, .. }
             | DataOp::Copy { chunk, .. }
             | DataOp::Unshare { chunk, .. }
-            | DataOp::Zero { chunk, .. },
+            | DataOp::Zero { chunk, .. }
+            | DataOp::ClearTail { chunk, .. },
         ) => (Access::Write, Target::Chunk(*chunk)),
         RequestBody::DataQuery(
             DataQuery::List { .. }

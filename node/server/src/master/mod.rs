@@ -6,6 +6,7 @@
 mod clone_copier;
 pub(crate) mod controller;
 mod cuts;
+mod hosts;
 pub(crate) mod leader;
 mod mirrors;
 pub(crate) mod session_ends;
@@ -21,7 +22,7 @@ mod volumes;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use polyfs_master::controller::{Input as ControllerInput, MountInfo, ReplicaTerms};
+use polyfs_master::controller::{Input as ControllerInput, MountInfo};
 use polyfs_master::entry::{Entry, Reply as Applied};
 use polyfs_master::operator::{Answer, Request};
 use polyfs_master::sessions::{Input, Output};
@@ -31,6 +32,7 @@ use polyfs_net::conn::Answerer;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Reply;
 use polyfs_schema::heartbeat::{Heard, Heartbeat};
+use polyfs_schema::host::HostRequest;
 use polyfs_schema::ids::{Renewal, SessionId};
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest, RegionLine};
@@ -44,7 +46,7 @@ use crate::groups::Groups;
 use crate::master::controller::ControllerDriver;
 use crate::master::leader::MasterLeader;
 use crate::master::session_ends::SessionEnds;
-use crate::master_client::LocalMaster;
+use crate::master_client::{HeartbeatExtras, LocalMaster};
 
 /// How often sessions are checked for expiry.
 const CHECK_INTERVAL: core::time::Duration = core::time::Duration::from_millis(500);
@@ -264,10 +266,12 @@ impl<R: Runtime> Master<R> {
 
     async fn operate(self: &Arc<Self>, request: Request) -> Option<Answer> {
         // Usage reports, statfs and acknowledgements are frequent, and need no confirmed leadership.
+        // Hosts are listed without a quorum too.
         if !matches!(
             request,
             Request::Volume(VolumeRequest::Report(_) | VolumeRequest::Stats { .. })
                 | Request::Snapshot(SnapshotRequest::Ack { .. })
+                | Request::Host(HostRequest::List)
         ) {
             self.leader.read_index().await?;
         }
@@ -281,6 +285,9 @@ impl<R: Runtime> Master<R> {
                 .map(Answer::Snapshot),
             Request::Settings => Some(Answer::Settings(settings::lines(&state.settings))),
             Request::Mirror(request) => mirrors::respond(&self.leader, request).await,
+            Request::Host(request) => hosts::respond(&self.leader, &state, request)
+                .await
+                .map(Answer::Host),
             Request::Events => Some(Answer::Events(state.events.values().cloned().collect())),
             Request::Token(request) => tokens::respond(&self.leader, &state, request).await,
             Request::Order(order) => self.controller.admin_command(&order).await,
@@ -383,12 +390,7 @@ impl<R: Runtime> LocalMaster for Master<R> {
         self.request(request, answer);
     }
 
-    fn handle_heartbeat(
-        &self,
-        heartbeat: Heartbeat,
-        terms: Option<ReplicaTerms>,
-        slow_uplink: Option<u64>,
-    ) -> Option<Heard> {
-        self.controller.on_heartbeat(heartbeat, terms, slow_uplink)
+    fn handle_heartbeat(&self, heartbeat: Heartbeat, extras: HeartbeatExtras) -> Option<Heard> {
+        self.controller.on_heartbeat(heartbeat, extras)
     }
 }
