@@ -359,6 +359,10 @@ impl MasterState {
             Entry::Snapshot(entry) => snapshots::apply(self, entry),
             Entry::Token(entry) => tokens::apply(self, entry),
             Entry::Dissolve { in_favour_of } => self.dissolve(in_favour_of),
+            Entry::Backup(entry) => match self.catalog.get(entry.key.volume) {
+                Some(_) => self.catalog.backups.apply(entry),
+                None => Reply::NotFound,
+            },
             Entry::Mirror(entry) => mirrors::apply(&mut self.mirrors, entry),
             Entry::Host(reporter, record) => hosts::apply(self, reporter, record),
             Entry::Tell { topic, what, why } => {
@@ -622,6 +626,7 @@ impl MasterState {
         let hosts = self.hosts.iter();
         let absences = self.absences.iter();
         let epochs = self.catalog.writer_epochs().iter();
+        let backups = self.catalog.backups.iter();
         let dead = self.dead.iter().map(|id| Piece::Dead(*id));
         let removed = self.removed.iter().map(|(id, v)| Piece::Removed(*id, *v));
         let events = self.events.iter().map(|(n, v)| Piece::Event(*n, v.clone()));
@@ -663,6 +668,7 @@ impl MasterState {
                     .map(Piece::ErasurePolicies),
             )
             .chain(epochs.map(|(id, v)| Piece::WriterEpoch(*id, *v)))
+            .chain(backups.map(|(k, v)| Piece::Backup(k.clone(), v.clone())))
             .chain(sessions)
             .chain(settings)
             .chain(self.tokens.iter().map(|(k, v)| Piece::Token(*k, v.clone())))
@@ -703,6 +709,7 @@ impl MasterState {
                 Piece::VolumeRecord(id, value) => state.catalog.insert(id, value),
                 Piece::VolumeSettings(id, value) => state.catalog.configure(id, value),
                 Piece::WriterEpoch(id, value) => state.catalog.set_writer_epoch(id, value),
+                Piece::Backup(key, value) => state.catalog.backups.insert(key, value),
                 Piece::Volume(id, value) => drop(state.volumes.insert(id, value)),
                 Piece::Session(id, value) => drop(state.sessions.insert(id, value)),
                 Piece::Setting(id, value) => drop(state.settings.insert(id, value)),

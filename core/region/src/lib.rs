@@ -26,6 +26,7 @@ mod batch;
 mod blocks;
 mod bootstrap;
 pub mod change_feed;
+mod changed_pages;
 mod clock;
 mod clone;
 mod content;

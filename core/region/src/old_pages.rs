@@ -64,6 +64,20 @@ fn versions_after(state: &dyn KvRead, chunk: ChunkName, era: Era) -> Result<Vec<
     )
 }
 
+/// The pages that were written, zeroed or deleted between two snapshots that both exist.
+///
+/// A sweep or a later write may put a page into a version of an earlier era, but never across a snapshot.
+pub(super) fn changed_between(
+    state: &dyn KvRead,
+    chunk: ChunkName,
+    since: Era,
+    until: Era,
+) -> Result<PageMask, KvError> {
+    let [from, to] = [since, until].map(|era| key_after(&OldChunk { chunk, era }));
+    let versions = scan(state, &from, &to, usize::MAX)?.into_iter();
+    Ok(versions.fold(PageMask::NONE, |all, (_, it)| all.with(it.covered())))
+}
+
 fn is_written(state: &dyn KvRead, chunk: &ChunkName) -> Result<bool, KvError> {
     Ok(data::chunk(state, chunk)?.is_some_and(|it| it.written))
 }

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::erasure::{ErasureOp, ErasureQuery, ErasureReply, SealedRead};
 use super::header::Leadership;
 use super::ids::{Epoch, Fence, GroupId};
-use super::old_pages::OldChunk;
+use super::old_pages::{OldChunk, PageMask};
 use super::place::{Ino, Place};
-use super::snapshot::VolumeEra;
+use super::snapshot::{Era, VolumeEra};
 use crate::limits::CHUNK_BYTES;
 
 /// Identifies a chunk. The name of a freed chunk is never reused (P9).
@@ -119,6 +119,9 @@ pub enum DataQuery {
     },
     /// A query about sealed blocks. Level 7.
     Erasure(ErasureQuery),
+    /// The pages of each chunk that may differ from those at an earlier snapshot. It is sent at a snapshot. Only the leading
+    /// chunks that lie in the region are processed, and only a prefix of a long list. Level 8.
+    Changed { chunks: Vec<(ChunkName, Era)> },
 }
 
 impl DataQuery {
@@ -141,9 +144,11 @@ impl DataQuery {
                 absent_is_hole,
             }),
             Self::ReadAt { read, .. } | Self::ReadBorrowed { read, .. } => Some(read),
-            Self::List { .. } | Self::Verify { .. } | Self::VerifyOld { .. } | Self::Erasure(_) => {
-                None
-            }
+            Self::List { .. }
+            | Self::Verify { .. }
+            | Self::VerifyOld { .. }
+            | Self::Erasure(_)
+            | Self::Changed { .. } => None,
         }
     }
 }
@@ -258,6 +263,8 @@ pub enum DataReply {
     Sealed(Box<SealedRead>),
     /// The result of an operation or a query on sealed blocks. Level 7.
     Erasure(ErasureReply),
+    /// The changed pages of each chunk that was processed, in request order. Level 8.
+    Changed(Vec<PageMask>),
 }
 
 /// The state of a chunk on one replica.

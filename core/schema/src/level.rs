@@ -27,7 +27,7 @@ impl Level {
     pub const SNAPSHOTS: Self = Self(6);
     /// Sealed blocks, payload forwarding and link reports.
     pub const ERASURE: Self = Self(7);
-    /// Records of data that a recovery lost, and exclusive volumes.
+    /// Records of data that a recovery lost, exclusive volumes, and incremental backups.
     pub const INTEGRITY: Self = Self(8);
 }
 

@@ -13,6 +13,7 @@ extern crate std;
 pub mod acl;
 pub mod admin;
 pub mod attr;
+pub mod backup;
 pub mod batch;
 pub mod clone;
 pub mod codec;

@@ -164,6 +164,8 @@ pub enum Piece {
     WriterEpoch(VolumeId, super::writer::WriterEpoch),
     /// A host's report. Level 8.
     Host(super::host::Reporter, super::host::HostRecord),
+    /// A volume's last backup on one target. Level 8.
+    Backup(super::backup::BackupKey, super::backup::BackupRecord),
 }
 
 impl Group {

@@ -62,6 +62,21 @@ impl PageMask {
         from(pages.start).without(from(pages.end))
     }
 
+    /// The pages whose bits are set, from the lowest bit of the first word on.
+    #[must_use]
+    pub const fn from_words([a, b, c, d]: [u64; 4]) -> Self {
+        Self {
+            low: a as u128 | (b as u128) << 64,
+            high: c as u128 | (d as u128) << 64,
+        }
+    }
+
+    /// The number of pages.
+    #[must_use]
+    pub const fn count(self) -> u32 {
+        self.low.count_ones() + self.high.count_ones()
+    }
+
     /// The union.
     #[must_use]
     pub const fn with(self, other: Self) -> Self {

@@ -222,6 +222,8 @@ pub enum VolumeRequest {
     ErasureStatus,
     /// The writers of all exclusive volumes. Level 8.
     Writers,
+    /// The last backups of all volumes, after applying the entry if there is one. Level 8.
+    Backups(Option<super::backup::BackupEntry>),
 }
 
 impl VolumeRequest {
@@ -241,7 +243,7 @@ impl VolumeRequest {
         {
             return Level::INTEGRITY;
         }
-        if matches!(self, Self::Writers) {
+        if matches!(self, Self::Writers | Self::Backups(_)) {
             return Level::INTEGRITY;
         }
         if matches!(
@@ -311,6 +313,8 @@ pub enum VolumeReply {
     ErasureStatus(Option<super::shard_health::ErasureStatus>),
     /// The host of the writable mount of each exclusive volume that has one. Level 8.
     Writers(BTreeMap<VolumeId, String>),
+    /// The last backups; `None` if the entry was refused. Level 8.
+    Backups(Option<Vec<super::backup::BackupInfo>>),
 }
 
 /// A volume as an operator sees it.

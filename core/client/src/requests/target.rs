@@ -45,6 +45,7 @@ fn data_query_place(query: &DataQuery) -> Place {
         DataQuery::List { after, .. } => after.as_ref().map_or(Place(0), |(place, _)| *place),
         DataQuery::Erasure(query) => query.place(),
         DataQuery::VerifyOld { after } => after.map_or(Place(0), |old| old.chunk.place()),
+        DataQuery::Changed { chunks } => chunks.first().map_or(Place(0), |it| it.0.place()),
         DataQuery::Verify { chunks } => chunks.first().map_or(Place(0), |name| name.place()),
     }
 }

@@ -194,6 +194,7 @@ fn replace(
     state.catalog.configure(new, state.catalog.settings(old));
     let schedule = state.catalog.set_schedule(old, Schedule::default());
     state.catalog.set_schedule(new, schedule);
+    state.catalog.backups.transfer(old, new);
     state
         .catalog
         .set_erasure_after(new, state.catalog.erasure_after(old));

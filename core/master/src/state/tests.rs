@@ -248,3 +248,56 @@ fn the_state_is_restored_from_its_pieces() {
         .map(|p| polyfs_schema::codec::decode("piece", p).expect("valid"));
     assert_eq!(MasterState::from_pieces(pieces), Some(state));
 }
+
+#[test]
+fn the_last_backup_survives_failures_duplicates_and_a_reload() {
+    use polyfs_schema::backup::{BackupEntry, BackupKey, BackupRecord, FinishedBackup};
+    use polyfs_schema::schedule::Interval;
+    use polyfs_schema::snapshot::Era;
+
+    let time = |seconds| Timestamp { seconds, nanos: 0 };
+    let entry = |volume, attempt| {
+        let target = "s3://bucket/".into();
+        let key = BackupKey { volume, target };
+        Entry::Backup(BackupEntry { key, attempt })
+    };
+    let finished = |era, seconds| BackupRecord {
+        last: Some(FinishedBackup {
+            id: "id".into(),
+            era: Era(era),
+            created: time(seconds),
+            snapshot_prefix: "backup-".into(),
+        }),
+        ..BackupRecord::default()
+    };
+    let failed = |error: String| BackupRecord {
+        interval: Some(Interval(60)),
+        error: Some(error),
+        ..BackupRecord::default()
+    };
+    let mut state = bootstrapped();
+    let mut report = |attempt| {
+        let reply = state.apply(entry(VolumeId::DEFAULT, attempt));
+        assert_eq!(MasterState::from_pieces(state.pieces()).unwrap(), state);
+        let shown = state.catalog.last_backups(time(100)).pop();
+        let shown = shown.map(|it| (it.age_seconds, it.record.interval, it.record.error));
+        (reply, shown)
+    };
+    let (every, error) = (Some(Interval(60)), Some(String::from("full")));
+    let shows = |age, error| (Reply::Done, Some((age, every, error)));
+    assert_eq!(
+        report(Some(failed("full".into()))),
+        shows(None, error.clone())
+    );
+    assert_eq!(report(Some(finished(2, 90))), shows(Some(10), None));
+    report(Some(failed("full".into())));
+    for delayed in [finished(1, 95), finished(2, 90)] {
+        assert_eq!(report(Some(delayed)), shows(Some(10), error.clone()));
+    }
+    // The clock was set back.
+    assert_eq!(report(Some(finished(3, 40))), shows(Some(60), None));
+    assert_eq!(report(Some(failed("x".repeat(301)))).0, Reply::TooLarge);
+    assert_eq!(report(None), (Reply::Done, None));
+    let unknown = entry(VolumeId(9), Some(finished(1, 0)));
+    assert_eq!(state.apply(unknown), Reply::NotFound);
+}

@@ -10,6 +10,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_schema::backup::BackupInfo;
 use polyfs_schema::clone::{CloneRecord, ImportSeal};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::messages::{Action, Name};
@@ -21,6 +22,8 @@ use polyfs_schema::volume::{
     Phase, VolumeChange, VolumeEntry, VolumeError, VolumeRecord, VolumeSettings,
 };
 use polyfs_schema::writer::WriterEpoch;
+
+use super::backups::BackupTable;
 
 /// The name of [`VolumeId::DEFAULT`].
 pub const DEFAULT_NAME: &str = "default";
@@ -54,6 +57,7 @@ pub struct Catalog {
     erasure: Option<BTreeMap<VolumeId, Duration>>,
     /// An epoch outlasts the setting, so that a fenced mount stays fenced.
     writer_epochs: BTreeMap<VolumeId, WriterEpoch>,
+    pub(crate) backups: BackupTable,
 }
 
 impl Default for Catalog {
@@ -65,6 +69,7 @@ impl Default for Catalog {
             schedules: BTreeMap::new(),
             erasure: None,
             writer_epochs: BTreeMap::new(),
+            backups: BackupTable::default(),
         }
     }
 }
@@ -171,6 +176,12 @@ impl Catalog {
 
     pub(crate) fn set_writer_epoch(&mut self, id: VolumeId, epoch: WriterEpoch) {
         self.writer_epochs.insert(id, epoch);
+    }
+
+    /// The last backups of the volumes that are not removed, with their ages at `now`.
+    #[must_use]
+    pub fn last_backups(&self, now: Timestamp) -> Vec<BackupInfo> {
+        self.backups.list(&self.records, now)
     }
 
     /// A volume's settings.
@@ -334,6 +345,7 @@ impl Catalog {
         if forgets {
             self.clones.remove(&id);
             self.writer_epochs.remove(&id);
+            self.backups.forget_volume(id);
             self.schedules.remove(&id);
         } else if let VolumeChange::Schedule(new) = change {
             self.set_schedule(id, new.clone());

@@ -3,6 +3,7 @@
 //! The master keeps the [`Catalog`] and sums reported usage in a [`UsageLedger`]. A [`Sweep`] takes a creation or a purge
 //! through the metadata regions. See docs/volumes.md.
 
+mod backups;
 mod catalog;
 mod expiry;
 mod ledger;

@@ -11,7 +11,7 @@ use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::limits::{PREFETCH_ENTRIES_MAX, PREFETCH_FILES_MAX};
 use polyfs_schema::place::Cookie;
 use polyfs_schema::request::{
-    Answer, Header, LeaseKind, LeaseSerial, MetaQuery, MetaReply, NameView, Refusal, RequestBody,
+    Answer, DataQuery, Header, LeaseKind, LeaseSerial, MetaQuery, MetaReply, NameView, RequestBody,
     Views,
 };
 use polyfs_schema::security::policy::{Target, requirement};
@@ -23,7 +23,7 @@ use super::{prefetch, view_grants};
 use crate::old::SnapshotView;
 use crate::query::{self, DataFound, Miss};
 use crate::volume_boundary::volume_of;
-use crate::{era, old_pages, xattr};
+use crate::{changed_pages, era, old_pages, xattr};
 
 /// Responds to `body`. The region's era is later than the snapshot's.
 pub(super) fn respond(
@@ -36,17 +36,7 @@ pub(super) fn respond(
     let state = cx.state;
     let is_removed = era::of(state, id.volume)?.is_removed(id.era);
     let RequestBody::MetaQuery(query) = body else {
-        let found = match body
-            .chunk_read()
-            .filter(|it| it.chunk.volume() == id.volume)
-        {
-            None => DataFound::Error(FsError::Invalid),
-            Some(_) if is_removed => DataFound::Error(FsError::Stale),
-            Some(read) if !cx.env.descriptor.places.contains(read.chunk.place()) => {
-                DataFound::Refused(Refusal::NoRegion)
-            }
-            Some(read) => old_pages::read(state, id.era, &read)?,
-        };
+        let found = read_data(state, id, body, is_removed)?;
         let (answer, payload) = match found {
             DataFound::Reply(reply, bytes) => (Answer::Data(Ok(reply)), bytes),
             DataFound::Error(error) => (Answer::Data(Err(error)), Bytes::new()),
@@ -68,6 +58,23 @@ pub(super) fn respond(
     };
     cx.env.respond(asker, answer);
     Ok(())
+}
+
+fn read_data(
+    state: &dyn KvRead,
+    id: VolumeEra,
+    body: &RequestBody,
+    is_removed: bool,
+) -> Result<DataFound, KvError> {
+    if let RequestBody::DataQuery(DataQuery::Changed { chunks }) = body {
+        return changed_pages::query(state, id, chunks);
+    }
+    let read = body.chunk_read();
+    match read.filter(|it| it.chunk.volume() == id.volume) {
+        None => Ok(DataFound::Error(FsError::Invalid)),
+        Some(_) if is_removed => Ok(DataFound::Error(FsError::Stale)),
+        Some(read) => old_pages::read(state, id.era, &read),
+    }
 }
 
 /// The view also shows other volumes, which a token must not read.

@@ -14,8 +14,8 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 use super::*;
-use crate::garbage;
 use crate::mem::MemKv;
+use crate::{changed_pages, garbage};
 
 const VOLUME: VolumeId = VolumeId::DEFAULT;
 /// The part of each chunk that tests use.
@@ -180,6 +180,40 @@ impl World {
         }
     }
 
+    fn changed(&self, since: Era, era: Era, chunk: ChunkName) -> DataFound {
+        let volume = VOLUME;
+        changed_pages::query(&self.state, VolumeEra { volume, era }, &[(chunk, since)]).unwrap()
+    }
+
+    /// Between two snapshots that exist, exactly the touched pages are reported. After a removed one, at least those.
+    fn check_changes(&self, removed: &BTreeMap<Era, Chunks>) {
+        let used = PageMask::of(0..6);
+        for (since, earlier) in self.snapshots.iter().chain(removed) {
+            for (era, later) in self.snapshots.range(since.next()..) {
+                for (chunk, content) in later {
+                    let is_touched = |page: &u32| {
+                        let change = |it: &Content| it.1[*page as usize];
+                        earlier.get(chunk).map(change) != Some(change(content))
+                    };
+                    let touched = (0..6).filter(is_touched);
+                    let touched = touched.fold(PageMask::NONE, |all, page| {
+                        all.with(PageMask::of(page..page + 1))
+                    });
+                    let DataFound::Reply(DataReply::Changed(masks), _) =
+                        self.changed(*since, *era, *chunk)
+                    else {
+                        panic!("no response for {chunk:?}");
+                    };
+                    let is_covered = touched.without(masks[0]) == PageMask::NONE;
+                    assert!(is_covered, "a change is missed: {since:?} to {era:?}");
+                    if !removed.contains_key(since) {
+                        assert_eq!(masks[0].within(used), touched, "{since:?} to {era:?}");
+                    }
+                }
+            }
+        }
+    }
+
     fn versions(&self) -> Vec<Version> {
         let (from, to) = key::all_of(Kind::OldChunk);
         scan(&self.state, &from, &to, usize::MAX).unwrap()
@@ -222,6 +256,7 @@ fn snapshots_never_change_and_keep_exactly_their_pages() {
         std::eprintln!("POLYFS_SEED={seed}");
         let (mut rng, mut world, mut first) = (SplitMix64::seed_from_u64(seed), World::new(), 0);
         let mut below = |bound: u32| rng.next_u32() % bound;
+        let mut removed = BTreeMap::new();
         for _ in 0..100 {
             let parts = [(); 2].map(|()| {
                 let unit = [1, PAGE][below(2) as usize];
@@ -241,13 +276,14 @@ fn snapshots_never_change_and_keep_exactly_their_pages() {
                     first += 1;
                 }
                 10..14 => world.snapshot(),
-                14..16 => world.snapshots.retain(|_, _| below(3) > 0),
+                14..16 => removed.extend(world.snapshots.extract_if(.., |_, _| below(3) == 0)),
                 // Changes and new snapshots come between a sweep's list and its batches.
                 16..18 => world.deliver_list(),
                 18 => assert_eq!(world.sweep(), 1),
                 _ => world.check_space(),
             }
             world.check_reads(parts[1]);
+            world.check_changes(&removed);
         }
         world.check_reads((0, SPAN));
         world.snapshots.clear();
@@ -340,5 +376,49 @@ fn page_masks_cross_their_word_boundary() {
     assert_eq!(
         Vec::from_iter(PageMask::ALL.without(mask).ranges()),
         [1..120, 130..255]
+    );
+}
+
+#[test]
+fn changes_are_reported_only_for_this_region_and_existing_snapshots() {
+    let mut world = World::new();
+    world.snapshot();
+    world.snapshot();
+    let at = VolumeEra {
+        volume: VOLUME,
+        era: Era(1),
+    };
+    let (here, elsewhere) = (name(0), name(16));
+    let descriptor = Descriptor {
+        space: Space::Data,
+        places: Places {
+            start: here.place().0,
+            end: here.place().0 + 1,
+        },
+        epoch: Epoch(2),
+    };
+    let mut split = MemKv::default();
+    crate::bootstrap(&mut split, &descriptor, None).unwrap();
+    let query = |chunks: &[ChunkName]| {
+        let chunks = Vec::from_iter(chunks.iter().map(|it| (*it, Era(0))));
+        changed_pages::query(&split, at, &chunks).unwrap()
+    };
+    assert_eq!(
+        query(&[here, elsewhere, here]),
+        DataFound::Reply(DataReply::Changed(vec![PageMask::NONE]), Bytes::new())
+    );
+    assert_eq!(
+        query(&[elsewhere, here]),
+        DataFound::Refused(Refusal::NoRegion)
+    );
+    assert_eq!(
+        world.changed(Era(2), Era(1), here),
+        DataFound::Error(FsError::Invalid)
+    );
+    world.snapshots.remove(&Era(1));
+    world.deliver_list();
+    assert_eq!(
+        world.changed(Era(0), Era(1), here),
+        DataFound::Error(FsError::Stale)
     );
 }

@@ -172,7 +172,8 @@ pub fn requirement(body: &RequestBody) -> (Access, Target) {
             DataQuery::List { .. }
             | DataQuery::Verify { .. }
             | DataQuery::VerifyOld { .. }
-            | DataQuery::Erasure(_),
+            | DataQuery::Erasure(_)
+            | DataQuery::Changed { .. },
         )
         | RequestBody::DataOp(
             DataOp::RaiseFence { .. }

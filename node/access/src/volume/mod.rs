@@ -3,6 +3,7 @@
 //! The rules are in [`polyfs_schema::volume`].
 
 mod admin;
+pub mod backups;
 pub mod clones;
 pub mod erasure;
 pub mod history;

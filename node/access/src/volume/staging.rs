@@ -37,6 +37,12 @@ pub fn shown_phase(record: &VolumeRecord) -> Phase {
     staged_for(record).map_or(record.phase, |_| Phase::Creating)
 }
 
+/// The name of a staged volume for `name`. A writer that can resume derives `nonce` from its source.
+#[must_use]
+pub fn staged_name(name: &str, nonce: u64) -> String {
+    format!("{}{INFIX}{nonce:016x}", stem(name))
+}
+
 /// Creates a staged volume for `name`.
 ///
 /// # Errors
@@ -48,7 +54,7 @@ pub async fn create<R: Runtime>(
     choices: &[(Setting, bool)],
 ) -> Result<VolumeInfo, VolumeError> {
     check_name(name)?;
-    let staged = format!("{}{INFIX}{:016x}", stem(name), access.runtime().random());
+    let staged = staged_name(name, access.runtime().random());
     admin::create_with(access, &staged, options, choices).await
 }
 

@@ -146,6 +146,15 @@ pub(super) async fn respond<R: Runtime>(
             master.state()?.catalog.clones().clone(),
         )),
         VolumeRequest::Writers => with_view(master, |view, state, _| view.writers(state)),
+        VolumeRequest::Backups(entry) => {
+            let is_accepted = match entry {
+                Some(entry) => master.propose(Entry::Backup(entry)).await? == Reply::Done,
+                None => true,
+            };
+            let (state, now) = (master.state()?, master.context.runtime().now().wall);
+            let all = is_accepted.then(|| state.catalog.last_backups(now));
+            Some(VolumeReply::Backups(all))
+        }
         VolumeRequest::Stats { session } => stats(master, session),
         VolumeRequest::Report(report) => with_view(master, |view, state, now| {
             let last = state.header.last_volume;

@@ -24,7 +24,7 @@ use polyfs_schema::time::Timestamp;
 use crate::mem::MemKv;
 use crate::query::{self, DataFound};
 use crate::split;
-use crate::{self as region, era, old_pages, sealed};
+use crate::{self as region, changed_pages, era, old_pages, sealed};
 
 pub(super) const PAGE: u32 = 4096;
 /// The part of each chunk that the model covers.
@@ -434,6 +434,7 @@ impl World {
                     "a read changed: {chunk:?} at {at:?}"
                 );
             }
+            self.check_changes(chunk);
         }
         let mut owned = BTreeSet::new();
         for state in &self.regions {
@@ -446,5 +447,33 @@ impl World {
             self.shards.keys().all(|it| owned.contains(it)),
             "a shard leaked"
         );
+    }
+
+    /// Every page that differs between two snapshots is reported, whatever was sealed, unsealed or split meanwhile.
+    fn check_changes(&mut self, chunk: ChunkName) {
+        let snapshots = self.snapshots.iter();
+        let contents = Vec::from_iter(snapshots.map(|(era, all)| (*era, all.get(&chunk).cloned())));
+        let (state, volume) = (self.state(chunk), VolumeId::DEFAULT);
+        for (index, (era, later)) in contents.iter().enumerate() {
+            let Some(later) = later else { continue };
+            for (since, earlier) in &contents[..index] {
+                let at = VolumeEra { volume, era: *era };
+                let found = changed_pages::query(state, at, &[(chunk, *since)]);
+                let Ok(DataFound::Reply(DataReply::Changed(masks), _)) = found else {
+                    panic!("no response for {chunk:?}");
+                };
+                let mut patched = earlier.clone().unwrap_or(vec![0; later.len()]);
+                for page in masks[0].ranges().flatten().map(u32::from) {
+                    if page < SPAN / PAGE {
+                        let bytes = (page * PAGE) as usize..((page + 1) * PAGE) as usize;
+                        patched[bytes.clone()].copy_from_slice(&later[bytes]);
+                    }
+                }
+                assert!(
+                    patched == *later,
+                    "a change is missed: {since:?} to {era:?}"
+                );
+            }
+        }
     }
 }
