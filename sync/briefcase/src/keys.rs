@@ -50,16 +50,9 @@ impl Keys {
     }
 
     fn new(identity: pq::Identity) -> Self {
-        let secret = identity.to_string();
-        let derive = |context| {
-            Zeroizing::new(blake3::derive_key(
-                context,
-                secret.expose_secret().as_bytes(),
-            ))
-        };
         Self {
-            manifest_mac: derive("polyfs briefcase 1 manifest"),
-            pack_mac: derive("polyfs briefcase 1 pack"),
+            manifest_mac: derive(&identity, "polyfs briefcase 1 manifest"),
+            pack_mac: derive(&identity, "polyfs briefcase 1 pack"),
             recipient: identity.to_public(),
             identity,
         }
@@ -67,15 +60,56 @@ impl Keys {
 
     /// Returns the content of a key file.
     pub(crate) fn wrap(&self, passphrase: &Passphrase, work_factor: u8) -> io::Result<Vec<u8>> {
+        self.wrap_as(MAGIC, passphrase, work_factor)
+    }
+
+    /// The same for the format whose key files start with `magic`.
+    pub(crate) fn wrap_as(
+        &self,
+        magic: &[u8],
+        passphrase: &Passphrase,
+        work_factor: u8,
+    ) -> io::Result<Vec<u8>> {
         let mut recipient = scrypt::Recipient::new(normalize(passphrase));
         recipient.set_work_factor(work_factor);
         let wrapped = age::encrypt(
             &recipient,
             self.identity.to_string().expose_secret().as_bytes(),
         );
-        let mut file = [MAGIC, &wrapped.map_err(io::Error::other)?].concat();
+        let mut file = [magic, &wrapped.map_err(io::Error::other)?].concat();
         file.extend(*blake3::hash(&file).as_bytes());
         Ok(file)
+    }
+
+    /// Opens an intact key file.
+    pub(crate) fn unlock(magic: &[u8], file: &[u8], passphrase: &Passphrase) -> io::Result<Self> {
+        let newer = || {
+            io::Error::new(
+                ErrorKind::Unsupported,
+                "its format is newer than this program; upgrade PolyFS",
+            )
+        };
+        let wrapped = payload(file)
+            .and_then(|bytes| bytes.strip_prefix(magic))
+            .ok_or_else(newer)?;
+        let mut identity = scrypt::Identity::new(normalize(passphrase));
+        identity.set_max_work_factor(WORK_FACTOR_MAX);
+        let secret = Zeroizing::new(age::decrypt(&identity, wrapped).map_err(
+            |error| match error {
+                DecryptError::DecryptionFailed => {
+                    io::Error::new(ErrorKind::PermissionDenied, "wrong passphrase")
+                }
+                _ => newer(),
+            },
+        )?);
+        let identity = str::from_utf8(&secret)
+            .ok()
+            .and_then(|text| text.parse().ok());
+        identity.map(Self::new).ok_or_else(newer)
+    }
+
+    pub(crate) fn derive(&self, context: &str) -> Zeroizing<[u8; 32]> {
+        derive(&self.identity, context)
     }
 
     pub(crate) fn encrypt(&self, plaintext: &[u8]) -> io::Result<Vec<u8>> {
@@ -95,6 +129,14 @@ impl Keys {
             .decrypt(std::iter::once(&self.identity as &dyn age::Identity))
             .map_err(io_error)
     }
+}
+
+fn derive(identity: &pq::Identity, context: &str) -> Zeroizing<[u8; 32]> {
+    let secret = identity.to_string();
+    Zeroizing::new(blake3::derive_key(
+        context,
+        secret.expose_secret().as_bytes(),
+    ))
 }
 
 fn io_error(error: DecryptError) -> io::Error {
@@ -149,29 +191,7 @@ impl KeyFiles {
     }
 
     pub(crate) fn unlock(&self, passphrase: &Passphrase) -> io::Result<Keys> {
-        let newer = || {
-            io::Error::new(
-                ErrorKind::Unsupported,
-                "its format is newer than this program; upgrade PolyFS",
-            )
-        };
-        let wrapped = payload(&self.intact)
-            .and_then(|bytes| bytes.strip_prefix(MAGIC))
-            .ok_or_else(newer)?;
-        let mut identity = scrypt::Identity::new(normalize(passphrase));
-        identity.set_max_work_factor(WORK_FACTOR_MAX);
-        let secret = Zeroizing::new(age::decrypt(&identity, wrapped).map_err(
-            |error| match error {
-                DecryptError::DecryptionFailed => {
-                    io::Error::new(ErrorKind::PermissionDenied, "wrong passphrase")
-                }
-                _ => newer(),
-            },
-        )?);
-        let identity = str::from_utf8(&secret)
-            .ok()
-            .and_then(|text| text.parse().ok());
-        identity.map(Keys::new).ok_or_else(newer)
+        Keys::unlock(MAGIC, &self.intact, passphrase)
     }
 
     /// Writes the files that are damaged or missing.

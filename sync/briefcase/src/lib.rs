@@ -4,6 +4,7 @@
 //! a two-way mirror, and [`Filesystem`] serves it to a mount. Damage is always an error of kind `InvalidData`.
 #![warn(missing_docs)]
 
+mod cipher;
 mod content;
 mod draft;
 mod filesystem;
@@ -22,6 +23,7 @@ mod tests;
 mod tree;
 
 pub use age::secrecy::SecretString as Passphrase;
+pub use cipher::{Cipher, MacKey};
 pub use filesystem::{Attr, Filesystem, NAME_BYTES_MAX, SetAttr};
 pub use inodes::Ino;
 pub use keys::is_briefcase;

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     io::{self, ErrorKind, Read},
+    ops::Range,
     time::Duration,
 };
 
@@ -296,6 +297,19 @@ pub trait Remote: Send + Sync {
 
     /// Streams, from byte `offset`, the file or link that `list` or `stat` described as `entry`.
     fn read(&self, path: &TreePath, entry: &Entry, offset: u64) -> io::Result<Box<dyn Read + '_>>;
+
+    /// Like [`Self::read`], for a range within the file. No more than that crosses the network.
+    fn read_range(&self, path: &TreePath, entry: &Entry, range: Range<u64>) -> io::Result<Vec<u8>> {
+        let length = range.end.saturating_sub(range.start);
+        let mut bytes = Vec::with_capacity(usize::try_from(length).map_err(io::Error::other)?);
+        let prefix = Entry {
+            size: range.end,
+            ..*entry
+        };
+        let content = self.read(path, &prefix, range.start)?;
+        content.take(length).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
 
     /// False once the tree has found that it cannot honour [`Upload::offset`]. Files are then written in one piece.
     fn can_resume(&self) -> bool {

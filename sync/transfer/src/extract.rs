@@ -11,8 +11,9 @@ use polyfs_schema::limits::SYMLINK_BYTES_MAX;
 
 use crate::error::invalid;
 use crate::pool::Pool;
+use crate::resume::Marker;
 use crate::stream::{PIECE_BYTES, read_piece};
-use crate::{Entry, EntryPath, Error, Kind, Layout, Metadata, Sink};
+use crate::{Entry, EntryPath, Error, Kind, Layout, Metadata, Resumable, Sink};
 
 /// A file with no more data than this is buffered, and written by the pool.
 const BUFFERED_BYTES_MAX: u64 = 512 << 10;
@@ -32,9 +33,13 @@ pub(crate) trait Filesystem: Send + Sync + 'static {
     fn make_dir(&self, dir: &Self::Dir, name: &[u8]) -> io::Result<Self::Dir>;
     fn finish_dir(&self, dir: &Self::Dir, metadata: &Metadata) -> io::Result<()>;
     fn create(&self, dir: &Self::Dir, name: &[u8]) -> io::Result<Self::File>;
+    /// Up to `length` bytes from the start of a regular file.
+    fn read(&self, dir: &Self::Dir, name: &[u8], length: u32) -> io::Result<Vec<u8>>;
     fn write(&self, file: &Self::File, offset: u64, data: Vec<u8>) -> io::Result<()>;
     fn set_size(&self, file: &Self::File, size: u64) -> io::Result<()>;
     fn finish_file(&self, file: Self::File, metadata: &Metadata) -> io::Result<()>;
+    /// Makes a file's data durable, and closes it.
+    fn sync_file(&self, file: Self::File) -> io::Result<()>;
     /// Creates a symbolic link, device, FIFO or socket.
     fn make_node(&self, dir: &Self::Dir, name: &[u8], entry: &Entry) -> io::Result<()>;
     fn link(&self, from: (&Self::Dir, &[u8]), dir: &Self::Dir, name: &[u8]) -> io::Result<()>;
@@ -50,6 +55,7 @@ pub(crate) struct Extractor<F: Filesystem> {
     /// The directories of the last path, outermost first. No directory is ever removed, so they stay valid.
     open: Vec<(Vec<u8>, F::Dir)>,
     directories: BTreeMap<EntryPath, Metadata>,
+    marker: Option<Marker>,
 }
 
 impl<F: Filesystem> Extractor<F> {
@@ -59,7 +65,26 @@ impl<F: Filesystem> Extractor<F> {
             pool: Pool::new(F::THREADS)?,
             open: Vec::new(),
             directories: BTreeMap::new(),
+            marker: None,
         })
+    }
+
+    /// An extractor that keeps its progress in `marker`.
+    pub(crate) fn resumable(filesystem: F, mut marker: Marker) -> io::Result<Self> {
+        marker.claim(&filesystem)?;
+        let marker = Some(marker);
+        Ok(Self {
+            marker,
+            ..Self::new(filesystem)?
+        })
+    }
+
+    /// The marker must outlive all changes below the root, and its removal must not change the root's times.
+    fn remove_marker(&mut self) -> Result<(), Error> {
+        self.pool.wait_for_all()?;
+        let marker = self.marker.take();
+        let removed = marker.map_or(Ok(()), |it| it.remove(&*self.filesystem));
+        removed.map_err(|cause| Error::Write(EntryPath::default(), cause))
     }
 
     /// Opens the directory that consists of the first `depth` names of `path`, creating those that are missing.
@@ -180,16 +205,29 @@ impl<F: Filesystem> Sink for Extractor<F> {
         while let Some((path, metadata)) = self.directories.pop_last() {
             if path.is_root() {
                 // A local root keeps other users out until here.
-                self.pool.wait_for_all()?;
+                self.remove_marker()?;
             }
             let dir = self.enter(&path, path.names().len())?;
             let filesystem = Arc::clone(&self.filesystem);
             let job = move || filesystem.finish_dir(&dir, &metadata);
             self.pool.start(&path, Box::new(job))?;
         }
-        self.pool.wait_for_all()?;
+        self.remove_marker()?;
         let synced = self.filesystem.sync();
         synced.map_err(|cause| Error::Write(EntryPath::default(), cause))
+    }
+}
+
+impl<F: Filesystem> Resumable for Extractor<F> {
+    fn position(&self) -> u64 {
+        self.marker.as_ref().map_or(0, Marker::position)
+    }
+
+    fn checkpoint(&mut self, position: u64) -> Result<(), Error> {
+        self.pool.wait_for_all()?;
+        let marker = self.marker.as_mut();
+        let saved = marker.map_or(Ok(()), |it| it.save(&*self.filesystem, position));
+        saved.map_err(|cause| Error::Write(EntryPath::default(), cause))
     }
 }
 

@@ -10,6 +10,7 @@ mod error;
 mod extract;
 mod pool;
 mod recording;
+mod resume;
 mod stream;
 pub mod tar;
 #[cfg(test)]
@@ -19,4 +20,5 @@ mod walk;
 
 pub use entry::{Device, Entry, EntryPath, Kind, Layout, Metadata, PathError};
 pub use error::Error;
+pub use resume::Resumable;
 pub use stream::{Sink, Source, Totals, copy, measure};

@@ -146,11 +146,23 @@ impl Bucket {
         version: Option<Version>,
         offset: u64,
     ) -> io::Result<Download<'_>> {
+        self.get_until(key, version, offset, None)
+    }
+
+    /// Like [`Self::get`], but asks only for the bytes up to `last`. A server may send more.
+    pub(super) fn get_until(
+        &self,
+        key: &str,
+        version: Option<Version>,
+        offset: u64,
+        last: Option<u64>,
+    ) -> io::Result<Download<'_>> {
         let mut download = Download {
             bucket: self,
             key: key.to_owned(),
             version,
             position: offset,
+            last,
             unwanted: 0,
             stream: futures::stream::empty().boxed(),
             chunk: Bytes::new(),
@@ -300,6 +312,8 @@ pub(super) struct Download<'a> {
     version: Option<Version>,
     /// The offset after `chunk`.
     position: u64,
+    /// The last byte to request, unless that is the end of the object.
+    last: Option<u64>,
     /// The bytes before `position` that are still to come, from a server that ignores `Range`.
     unwanted: usize,
     stream: BoxStream<'static, Result<Bytes, HttpError>>,
@@ -309,8 +323,9 @@ pub(super) struct Download<'a> {
 impl Download<'_> {
     fn open(&mut self) -> io::Result<()> {
         let mut request = Request::new(Method::GET, &self.key);
-        if self.position > 0 {
-            request = request.header("range", &format!("bytes={}-", self.position));
+        if self.position > 0 || self.last.is_some() {
+            let last = self.last.map(|it| it.to_string()).unwrap_or_default();
+            request = request.header("range", &format!("bytes={}-{last}", self.position));
         }
         let response = self.bucket.client.send(&request)?;
         let found = metadata::version(header(response.headers(), "etag"));

@@ -20,6 +20,7 @@ mod xml;
 use std::{
     collections::BTreeSet,
     io::{self, ErrorKind, Read},
+    ops::Range,
     time::Duration,
 };
 
@@ -253,6 +254,17 @@ impl Remote for S3 {
             Some(entry.version),
             offset,
         )?))
+    }
+
+    fn read_range(&self, path: &TreePath, entry: &Entry, range: Range<u64>) -> io::Result<Vec<u8>> {
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (key, last) = (self.layout.key(path)?, Some(range.end - 1));
+        let mut download = self
+            .bucket
+            .get_until(&key, Some(entry.version), range.start, last)?;
+        read_up_to(&mut download, range.end - range.start)
     }
 
     fn write(&self, path: &TreePath, upload: &Upload, content: &mut dyn Read) -> io::Result<Entry> {

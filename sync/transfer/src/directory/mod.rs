@@ -10,8 +10,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::extract::Extractor;
+use crate::resume::Marker;
 use crate::walk::Walker;
-use crate::{Sink, Source};
+use crate::{Resumable, Sink, Source};
 
 /// Reads a directory, and the filesystems mounted below it. A file that changes meanwhile fails the copy.
 pub fn reader(path: &Path) -> io::Result<Box<dyn Source>> {
@@ -22,6 +23,16 @@ pub fn reader(path: &Path) -> io::Result<Box<dyn Source>> {
 /// is applied, which happens last.
 pub fn writer(path: &Path) -> io::Result<Box<dyn Sink>> {
     Ok(Box::new(Extractor::new(writer::Destination::open(path)?)?))
+}
+
+/// Like [`writer`], but the directory may also hold an interrupted copy of the stream that `stream_id` identifies.
+pub fn resumable_writer(path: &Path, stream_id: u64) -> io::Result<Box<dyn Resumable>> {
+    let marker = Marker::new(stream_id);
+    let destination = match writer::Destination::reopen(path) {
+        Some(private) if marker.is_in(&private)? => private,
+        _ => writer::Destination::open(path)?,
+    };
+    Ok(Box::new(Extractor::resumable(destination, marker)?))
 }
 
 /// A short path to a name in an open directory. Before Linux 6.13, no call on extended attributes takes both.

@@ -4,7 +4,7 @@
 //! name between its creation and the calls that set its attributes.
 
 use std::fs::File;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read as _};
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -44,6 +44,15 @@ impl Destination {
         // Its previous owner may have added something since the first check.
         check_empty(&root)?;
         Ok(Self(Arc::new(root)))
+    }
+
+    /// Opens a root that is still as private as [`Self::open`] made it.
+    pub(super) fn reopen(path: &Path) -> Option<Self> {
+        let root = fs::open(path, DIRECTORY, Mode::empty()).ok()?;
+        let stat = fs::fstat(&root).ok()?;
+        let is_private =
+            stat.st_uid == nix::unistd::geteuid().as_raw() && stat.st_mode & 0o077 == 0;
+        is_private.then(|| Self(Arc::new(root)))
     }
 }
 
@@ -90,6 +99,14 @@ impl Filesystem for Destination {
         Ok(fs::openat(&**dir, name, flags, Mode::RUSR | Mode::WUSR)?.into())
     }
 
+    fn read(&self, dir: &Self::Dir, name: &[u8], length: u32) -> io::Result<Vec<u8>> {
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = File::from(fs::openat(&**dir, name, flags, Mode::empty())?);
+        let mut bytes = Vec::new();
+        file.take(length.into()).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
     fn write(&self, file: &File, offset: u64, data: Vec<u8>) -> io::Result<()> {
         file.write_all_at(&data, offset)
     }
@@ -102,6 +119,10 @@ impl Filesystem for Destination {
         Inode::Open(file.as_fd()).apply(metadata, true)?;
         // Network filesystems report failed writes here.
         Ok(nix::unistd::close(file)?)
+    }
+
+    fn sync_file(&self, file: File) -> io::Result<()> {
+        file.sync_all()
     }
 
     fn make_node(&self, dir: &Self::Dir, name: &[u8], entry: &Entry) -> io::Result<()> {

@@ -176,3 +176,39 @@ fn a_file_that_changes_while_it_is_read_fails_the_copy() {
     let error = copy(&mut *source, &mut sink, &|_| {}).unwrap_err();
     assert!(error.to_string().contains("./db: it changed"), "{error}");
 }
+
+#[test]
+fn only_the_same_stream_continues_an_interrupted_copy() {
+    let scratch = tempfile::tempdir().unwrap();
+    let root = scratch.path().join("out");
+    let entries = [file("a", b"1"), file("b", b"2"), entry("", Kind::Directory)];
+    let add = |sink: &mut dyn Sink, index: usize| {
+        let (entry, data) = &entries[index];
+        sink.add(entry, &mut &data[..]).unwrap();
+    };
+    let mut sink = directory::resumable_writer(&root, 7).unwrap();
+    add(&mut *sink, 0);
+    sink.checkpoint(1).unwrap();
+    add(&mut *sink, 1);
+    drop(sink);
+    let refusal = |id| {
+        directory::resumable_writer(&root, id)
+            .err()
+            .map(|it| it.kind())
+    };
+    assert_eq!(refusal(8), Some(std::io::ErrorKind::DirectoryNotEmpty));
+    // Another user could have replaced anything in it.
+    fs::set_permissions(&root, fs::Permissions::from_mode(0o777)).unwrap();
+    assert_eq!(refusal(7), Some(std::io::ErrorKind::DirectoryNotEmpty));
+    fs::set_permissions(&root, fs::Permissions::from_mode(0o700)).unwrap();
+
+    let mut sink = directory::resumable_writer(&root, 7).unwrap();
+    assert_eq!(sink.position(), 1);
+    add(&mut *sink, 1);
+    add(&mut *sink, 2);
+    sink.checkpoint(3).unwrap();
+    sink.finish().unwrap();
+    assert_eq!(fs::read_dir(&root).unwrap().count(), 2);
+    assert_eq!(fs::read(root.join("b")).unwrap(), b"2");
+    assert_eq!(root.metadata().unwrap().mtime(), 2_000_000);
+}

@@ -14,8 +14,9 @@ use polyfs_schema::volume::VolumeOptions;
 
 use self::session::Session;
 use crate::extract::Extractor;
+use crate::resume::Marker;
 use crate::walk::Walker;
-use crate::{Sink, Source};
+use crate::{Resumable, Sink, Source};
 
 /// Reads the tree below `root`. It must not change, so the client should be one of a snapshot.
 pub fn reader(client: ClientHandle, root: Ino) -> Box<dyn Source> {
@@ -30,4 +31,19 @@ pub fn writer(
 ) -> io::Result<Box<dyn Sink>> {
     let destination = writer::Destination::new(Session::new(client, root), options)?;
     Ok(Box::new(Extractor::new(destination)?))
+}
+
+/// Writes into `root`, which is empty or holds an interrupted copy of the stream that `stream_id` identifies. Fails with
+/// `DirectoryNotEmpty` otherwise.
+pub fn resumable_writer(
+    client: ClientHandle,
+    root: Ino,
+    stream_id: u64,
+) -> io::Result<Box<dyn Resumable>> {
+    let (session, marker) = (Session::new(client, root), Marker::new(stream_id));
+    let destination = writer::Destination::new(session, VolumeOptions::default())?;
+    if !marker.is_in(&destination)? && !destination.is_empty()? {
+        return Err(io::ErrorKind::DirectoryNotEmpty.into());
+    }
+    Ok(Box::new(Extractor::resumable(destination, marker)?))
 }

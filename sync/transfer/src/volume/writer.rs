@@ -30,6 +30,12 @@ impl Destination {
         })
     }
 
+    /// A directory's size is the number of its entries.
+    pub(super) fn is_empty(&self) -> io::Result<bool> {
+        let ino = self.session.root;
+        Ok(self.session.attr(Call::GetAttr { ino })?.size == 0)
+    }
+
     const fn new_inode(&self, kind: FileKind, mode: u16) -> NewInode {
         NewInode {
             kind,
@@ -146,6 +152,24 @@ impl Filesystem for Destination {
         })
     }
 
+    fn read(&self, &dir: &Ino, name: &[u8], length: u32) -> io::Result<Vec<u8>> {
+        let name = name.to_vec();
+        let ino = self.session.attr(Call::Lookup { dir, name })?.ino;
+        let flags = OpenFlags::READ_WRITE;
+        let file = OpenFile {
+            handle: self.session.handle(Call::Open { ino, flags })?,
+            session: self.session.clone(),
+            ino,
+        };
+        let call = Call::Read {
+            ino,
+            handle: file.handle,
+            offset: 0,
+            size: length,
+        };
+        Ok(self.session.start(call).data()?.to_vec())
+    }
+
     fn write(&self, file: &OpenFile, offset: u64, data: Vec<u8>) -> io::Result<()> {
         let length = data.len();
         let call = Call::Write {
@@ -175,6 +199,10 @@ impl Filesystem for Destination {
     fn finish_file(&self, file: OpenFile, metadata: &Metadata) -> io::Result<()> {
         self.fsync(file.ino, Some(file.handle))?;
         self.apply(file.ino, metadata, true)
+    }
+
+    fn sync_file(&self, file: OpenFile) -> io::Result<()> {
+        self.fsync(file.ino, Some(file.handle))
     }
 
     fn make_node(&self, dir: &Ino, name: &[u8], entry: &Entry) -> io::Result<()> {

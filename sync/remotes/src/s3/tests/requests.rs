@@ -344,3 +344,16 @@ fn an_error_names_its_cause_also_after_a_head() {
         }
     }
 }
+
+#[test]
+fn a_range_is_requested_with_its_end() {
+    let server = Server::start();
+    let s3 = server.remote();
+    let entry = write(&s3, "f", b"0123456789", None).unwrap();
+    server.take_log();
+    assert_eq!(s3.read_range(&path("f"), &entry, 0..3).unwrap(), b"012");
+    assert_eq!(s3.read_range(&path("f"), &entry, 4..10).unwrap(), b"456789");
+    let log = server.take_log();
+    let ranges = Vec::from_iter(log.iter().map(|it| &it.headers["range"]));
+    assert_eq!(ranges, ["bytes=0-2", "bytes=4-9"]);
+}

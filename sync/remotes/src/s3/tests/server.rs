@@ -188,8 +188,9 @@ impl Store {
             }
             (_, None) => Response::error(404, "NoSuchKey"),
             (_, Some(object)) => {
-                let start =
-                    header("range").map(|it| it["bytes=".len()..it.len() - 1].parse().unwrap());
+                // It sends more than a range with an end asks for, as some servers do.
+                let first = |range: &str| range["bytes=".len()..].split('-').next()?.parse().ok();
+                let start = header("range").map(|it| first(it).unwrap());
                 let response = Response::new(
                     start.map_or(200, |_| 206),
                     &object.body[start.unwrap_or(0)..],
