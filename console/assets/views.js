@@ -30,6 +30,7 @@ export function dashboard(status, load, snapshots) {
     load && load.locks.length > 0 && section("Contended locks", locks(load)),
     section("Volumes", status.volumes ? volumes(status.volumes, load, snapshots) : empty(UNKNOWN)),
     status.mirrors && status.mirrors.length > 0 && section("Mirrors", mirrors(status.mirrors)),
+    status.backups && status.backups.length > 0 && section("Backups", backups(status.backups)),
     h("div.columns", [section("Moves", moves(status)), section("Events", events(status), status.stale && "may be outdated")]),
   ];
 }
@@ -191,6 +192,17 @@ function mirrors(all) {
     lag_seconds === null ? "first copy incomplete" : duration(lag_seconds),
   ]);
   return table(["Volume", "Target", "State", "Lag"], rows);
+}
+
+/** @param {NonNullable<Status["backups"]>} all */
+function backups(all) {
+  const rows = all.map(({ volume, target, state, age_seconds }) => [
+    volume,
+    target,
+    h("div", badge(state === "failing" || state === "overdue" ? "warning" : "good", state)),
+    age_seconds === null ? "none" : `${duration(Math.max(age_seconds, 1))} ago`,
+  ]);
+  return table(["Volume", "Target", "State", "Last backup"], rows);
 }
 
 /** @param {Status} status */

@@ -6,6 +6,6 @@ if [ -n "${DPKG_ROOT:-}" ] || [ ! -d /run/systemd/system ]; then
     exit 0
 fi
 case "$DPKG_MAINTSCRIPT_NAME $1" in
-"prerm remove") systemctl stop 'polyfs-mirror@*.service' 'polyfs-mount@*.service' polyfs-node.service polyfs-waypoint.service || true ;;
+"prerm remove") systemctl stop 'polyfs-backup@*.service' 'polyfs-mirror@*.service' 'polyfs-mount@*.service' polyfs-node.service polyfs-waypoint.service || true ;;
 "postinst configure" | "postrm remove") systemctl daemon-reload || true ;;
 esac

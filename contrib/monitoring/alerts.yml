@@ -57,7 +57,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The metrics of volumes, mounts and mirrors are hidden."
+          summary: "The metrics of volumes, mounts, mirrors and backups are hidden."
           description: "Give Prometheus a new token from `polyfs console --valid-for 1y`."
       - alert: PolyFSRepairBacklog
         expr: max by (job) (polyfs_cluster_repair_backlog_groups) > 0
@@ -114,6 +114,13 @@ groups:
         annotations:
           summary: "The mirror of {{ $labels.volume }} to {{ $labels.target }} is behind."
           description: "Run `polyfs status` for its last error."
+      - alert: PolyFSBackupBehind
+        expr: max by (job, volume, target) (polyfs_backup_age_seconds > polyfs_backup_age_limit_seconds or polyfs_backup_failing == 1)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup of {{ $labels.volume }} on {{ $labels.target }} is late or failing."
+          description: "Run `polyfs status` for its age and last error. `polyfs backup forget` drops backups that are no longer made."
       - alert: PolyFSMountStalled
         expr: max by (job, volume, host, mountpoint) (polyfs_mount_oldest_operation_seconds) > 5
         for: 1m

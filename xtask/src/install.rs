@@ -35,6 +35,11 @@ const SEAWEEDFS: Tool = Tool {
     name: "seaweedfs",
     version: "4.18",
 };
+/// What the benchmark of backups compares with, from conda-forge.
+const RESTIC: Tool = Tool {
+    name: "restic",
+    version: "0.18.1",
+};
 /// A Debian server of the mirror and metrics tests. It is unpacked into the cache, since an installation would enable it on all interfaces.
 struct Server {
     /// The first names the directory in the cache.
@@ -136,6 +141,17 @@ fn test_servers() -> Result<()> {
         weed.is_file() || fetch_built(&SEAWEEDFS, "weed"),
         "cannot install SeaweedFS from conda-forge; install micromamba, or put the program at {}",
         weed.display()
+    );
+    Ok(())
+}
+
+/// Installs [`RESTIC`] into the cache. Only a long test needs it.
+pub(crate) fn restic() -> Result<()> {
+    let program = cache().join("bin/restic");
+    ensure!(
+        program.is_file() || fetch_built(&RESTIC, "restic"),
+        "cannot install restic from conda-forge; install micromamba, or put the program at {}",
+        program.display()
     );
     Ok(())
 }

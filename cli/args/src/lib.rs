@@ -3,6 +3,7 @@
 //! The doc comments of variants and fields are the help texts. A configuration file supplies the flags that the command line
 //! lacks.
 
+pub mod backup_options;
 pub mod briefcase_options;
 pub mod configuration;
 pub mod docker_options;
@@ -122,6 +123,12 @@ pub enum Command {
     /// SFTP runs ssh, or POLYFS_SSH_COMMAND. S3 reads AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and
     /// AWS_ENDPOINT_URL. FTP reads POLYFS_FTP_PASSWORD. `polyfs status` shows each mirror's lag.
     Mirror(mirror_options::Mirror),
+    /// Make encrypted, incremental backups of volumes in a directory or on an SFTP or S3 server, and restore them.
+    ///
+    /// SFTP runs ssh, or POLYFS_SSH_COMMAND. S3 reads AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and
+    /// AWS_ENDPOINT_URL. A restore needs only the target and the passphrase, which cannot be recovered.
+    #[command(subcommand)]
+    Backup(backup_options::BackupCommand),
     /// Rebuild a cluster that has lost its quorum for good, from the data directories of its stopped survivors.
     Recover(recovery_options::Recover),
     /// Copy all files out of the data directories of stopped nodes, without changing them.

@@ -1,7 +1,6 @@
 //! `polyfs briefcase`: an encrypted copy of a tree on removable media (docs/briefcase.md).
 
 mod mount;
-mod passphrase;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -15,7 +14,7 @@ use polyfs_cli_support::{container, output};
 use polyfs_mirror::Options;
 use polyfs_mirror_runner::{Connection, Progress, summary};
 
-use crate::cluster;
+use crate::{cluster, passphrase};
 
 /// Each sync first verifies this much content, so that damage shows up while a good copy is at hand.
 const SCRUB_BYTES: u64 = 256 << 20;
@@ -65,7 +64,10 @@ fn failure(verb: &str, location: &Location) -> String {
 
 fn init(location: &Location) -> anyhow::Result<()> {
     Folder::check_unused(&location.path)?;
-    Briefcase::init(&location.path, &passphrase::choose(location)?.into())?;
+    Briefcase::init(
+        &location.path,
+        &passphrase::choose(location.passphrase_file.as_deref())?.into(),
+    )?;
     output::print(&format!(
         "created the briefcase {}",
         location.path.display()
@@ -76,7 +78,7 @@ fn open(location: &Location, writable: bool) -> anyhow::Result<Briefcase> {
     let folder = Folder::lock(&location.path, writable)?;
     Ok(Briefcase::open(
         folder,
-        &passphrase::obtain(location)?.into(),
+        &passphrase::obtain(location.passphrase_file.as_deref())?.into(),
     )?)
 }
 
@@ -180,7 +182,10 @@ fn verify(location: &Location) -> anyhow::Result<()> {
 
 fn repair(location: &Location) -> anyhow::Result<()> {
     let folder = Folder::lock(&location.path, true)?;
-    let (passphrase, bar) = (passphrase::obtain(location)?.into(), verification_bar(0));
+    let (passphrase, bar) = (
+        passphrase::obtain(location.passphrase_file.as_deref())?.into(),
+        verification_bar(0),
+    );
     let repair = Briefcase::repair(folder, &passphrase, &|done, total| {
         bar.set_length(total);
         bar.set_position(done);

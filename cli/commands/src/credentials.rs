@@ -29,6 +29,7 @@ pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
         )
         | (_, None, None) => return Ok(()),
         (Command::Briefcase(command), ..) if !crate::briefcase::connects(command) => return Ok(()),
+        (Command::Backup(command), ..) if !crate::backup::connects(command) => return Ok(()),
         // The checks of this machine need no secret.
         (Command::Doctor(_), None, _) => return Ok(()),
         // Only the worker connects, and a pipe can be read only once.

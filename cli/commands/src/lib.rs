@@ -6,6 +6,8 @@
 //! or `polyfs-connect`, behind an entry point that is neither generic nor an `async fn`.
 
 mod advice;
+mod backup;
+mod backup_status;
 mod briefcase;
 mod cluster;
 mod console;
@@ -29,6 +31,7 @@ mod mount_helper;
 mod node;
 mod operator;
 mod overview;
+mod passphrase;
 mod path_checks;
 mod prompt;
 mod recover;
@@ -132,6 +135,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Sync { mountpoint } => sync(&mountpoint)?,
         Command::Status(options) => return status::run(&options),
         Command::Mirror(options) => return mirror::run(options),
+        Command::Backup(command) => backup::run(&command)?,
         Command::Fsck(options) => return fsck::run(&options),
         Command::Doctor(options) => return doctor::run(&options),
         Command::Scrub(options) => return scrub::run(&options),

@@ -170,6 +170,11 @@ impl Exporter {
             {
                 series::mirrors(out, &all);
             }
+            if status.level.current >= Level::INTEGRITY
+                && let Ok(all) = volume::backups::list(access).await
+            {
+                series::backups(out, &all);
+            }
         };
         let _ = timeout(MASTER_TIMEOUT, requests).await;
         out.with(&[]).flag(

@@ -1,33 +1,37 @@
-//! Reads a briefcase's passphrase from a file or the terminal.
+//! Reads the passphrase of a briefcase or of backups from a file or the terminal.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read};
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use polyfs_args::briefcase_options::Location;
 use polyfs_cli_support::output;
 use polyfs_mount::background;
 
 const BYTES_MAX: usize = 1024;
 
-/// The passphrase of an existing briefcase.
-pub(super) fn obtain(location: &Location) -> anyhow::Result<String> {
-    match &location.passphrase_file {
+/// Reads a passphrase from `file`, or else asks for it.
+pub(crate) fn obtain(file: Option<&Path>) -> anyhow::Result<String> {
+    match file {
         _ if background::is_child() => first_line(io::stdin()),
         Some(file) => read(file).with_context(|| format!("the passphrase file {}", file.display())),
         None => prompt("Passphrase: "),
     }
 }
 
-/// The passphrase for a new one. A prompt asks twice.
-pub(super) fn choose(location: &Location) -> anyhow::Result<String> {
-    let passphrase = obtain(location)?;
+/// Asks again for a new passphrase that did not come from a file.
+pub(crate) fn confirm(file: Option<&Path>, passphrase: &str) -> anyhow::Result<()> {
     ensure!(
-        location.passphrase_file.is_some() || prompt("Repeat the passphrase: ")? == passphrase,
+        file.is_some() || prompt("Repeat the passphrase: ")? == passphrase,
         "the passphrases differ"
     );
-    Ok(passphrase)
+    Ok(())
+}
+
+/// A new passphrase. A prompt asks twice.
+pub(crate) fn choose(file: Option<&Path>) -> anyhow::Result<String> {
+    let passphrase = obtain(file)?;
+    confirm(file, &passphrase).map(|()| passphrase)
 }
 
 fn prompt(text: &str) -> anyhow::Result<String> {

@@ -21,6 +21,7 @@ use polyfs_schema::messages::HealthReason;
 use serde_json::{Value, json};
 
 use crate::advice::Remedy;
+use crate::backup_status::Backups;
 use crate::erasure::SealedBlocks;
 use crate::hosts::Hosts;
 use crate::mirror_status::Mirrors;
@@ -54,9 +55,10 @@ async fn watch(options: &CommonOptions) -> anyhow::Result<()> {
         let survey = Survey::of(&access, &known).await;
         let blocks = SealedBlocks::fetch(&access, &known).await;
         let mirrors = Mirrors::fetch(&access, &known).await;
+        let backups = Backups::fetch(&access, &known).await;
         let hosts = Hosts::fetch(&access, &known).await;
         let status = blocks.annotate(present(&known, volumes.as_ref(), &hosts));
-        let (json, text) = mirrors.annotate(hosts.annotate(survey.annotate(status)));
+        let (json, text) = backups.annotate(mirrors.annotate(hosts.annotate(survey.annotate(status))));
         let is_read = match (options.json, std::io::stdout().is_terminal()) {
             (true, _) => output::print_to_reader(&json.to_string()),
             (false, true) => output::redraw(&text),
@@ -74,6 +76,7 @@ fn once(options: &CommonOptions) -> anyhow::Result<ExitCode> {
     let mut blocks = SealedBlocks::default();
     let mut mirrors = Mirrors::default();
     let mut hosts = Hosts::local();
+    let mut backups = Backups::default();
     let (known, volumes) = cluster::block_on(async {
         match cluster::reach(&options.cluster).await {
             Ok(access) => {
@@ -82,6 +85,7 @@ fn once(options: &CommonOptions) -> anyhow::Result<ExitCode> {
                 blocks = SealedBlocks::fetch(&access, &known).await;
                 mirrors = Mirrors::fetch(&access, &known).await;
                 hosts = Hosts::fetch(&access, &known).await;
+                backups = Backups::fetch(&access, &known).await;
                 Ok((known, volumes))
             }
             // The waypoints know the cluster, and none of it is left: that is an answer.
@@ -104,7 +108,7 @@ fn once(options: &CommonOptions) -> anyhow::Result<ExitCode> {
         }
     })?;
     let status = blocks.annotate(present(&known, volumes.as_ref(), &hosts));
-    let (json, text) = mirrors.annotate(hosts.annotate(survey.annotate(status)));
+    let (json, text) = backups.annotate(mirrors.annotate(hosts.annotate(survey.annotate(status))));
     let text = if options.json {
         format!("{json:#}")
     } else {
@@ -297,6 +301,7 @@ fn not_found_json(error: &FindError) -> Value {
     status["volumes"] = Value::Null;
     status["mirrors"] = Value::Null;
     status["host_problems"] = json!([]);
+    status["backups"] = Value::Null;
     Survey::default().annotate_json(status)
 }
 

@@ -1,4 +1,4 @@
-//! The parts that `polyfs volume import` and `export` share: the session, the copying thread, and their errors.
+//! The parts that `polyfs volume import` and `export` share, partly with backups: the session, the copying thread, and their errors.
 
 pub(crate) mod export;
 pub(crate) mod import;
@@ -41,13 +41,17 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-fn failure(code: &'static str, message: impl Into<String>) -> anyhow::Error {
+pub(crate) fn failure(code: &'static str, message: impl Into<String>) -> anyhow::Error {
     let message = message.into();
     Failure { code, message }.into()
 }
 
 /// An error about the local source or destination.
-fn local_failure(action: &str, path: &std::path::Path, error: &std::io::Error) -> anyhow::Error {
+pub(crate) fn local_failure(
+    action: &str,
+    path: &std::path::Path,
+    error: &std::io::Error,
+) -> anyhow::Error {
     let code = match error.kind() {
         ErrorKind::NotFound => "not_found",
         ErrorKind::AlreadyExists | ErrorKind::DirectoryNotEmpty => "exists",
@@ -57,13 +61,13 @@ fn local_failure(action: &str, path: &std::path::Path, error: &std::io::Error) -
 }
 
 /// A client's session on a volume or snapshot.
-struct Session {
-    client: ClientHandle,
-    root: Ino,
+pub(crate) struct Session {
+    pub(crate) client: ClientHandle,
+    pub(crate) root: Ino,
 }
 
 impl Session {
-    fn config(volume: &str, read_only: bool) -> ClientConfig {
+    pub(crate) fn config(volume: &str, read_only: bool) -> ClientConfig {
         ClientConfig {
             volume: volume.into(),
             read_only,
@@ -71,14 +75,14 @@ impl Session {
         }
     }
 
-    async fn open(opening: Opening) -> anyhow::Result<Self> {
+    pub(crate) async fn open(opening: Opening) -> anyhow::Result<Self> {
         let opened = tokio::time::timeout(OPEN_TIMEOUT, opening).await.ok();
         let (client, root) =
             opened.context("cannot reach the master; run `polyfs status` for the cause")??;
         Ok(Self { client, root })
     }
 
-    async fn close(self) {
+    pub(crate) async fn close(self) {
         let (sender, closed) = oneshot::channel::<()>();
         self.client.unmount(Box::new(move || drop(sender)));
         drop(tokio::time::timeout(CLOSE_TIMEOUT, closed).await);

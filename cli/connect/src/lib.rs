@@ -9,3 +9,4 @@ pub mod cluster;
 pub mod executor;
 pub mod metrics;
 pub mod open_files;
+pub mod snapshot_queries;

@@ -38,6 +38,10 @@ fn main() -> std::io::Result<()> {
             &std::fs::read(folder.join(format!("{name}.tar")))?,
         )?;
     }
+    for name in ["journal", "manifest", "pack-list", "segment"] {
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../sync/backup/testdata");
+        write("backup", name, &std::fs::read(folder.join(name))?)?;
+    }
     write_values()?;
     write_frames()?;
     write_log()?;

@@ -37,6 +37,10 @@ pub const TARGETS: &[Target] = &[
         run: polyfs_briefcase::exercise_decoders,
     },
     Target {
+        name: "backup",
+        run: polyfs_backup::exercise_decoders,
+    },
+    Target {
         name: "tar",
         run: polyfs_transfer::tar::exercise_decoders,
     },

@@ -117,7 +117,8 @@ fn case(context: &Context, arguments: &[&str]) -> Result<Figure> {
     script(context, "mirrors.py", arguments)
 }
 
-fn script(context: &Context, name: &str, arguments: &[&str]) -> Result<Figure> {
+/// Runs a Python script as the first process of new namespaces, and counts its checks.
+pub(super) fn script(context: &Context, name: &str, arguments: &[&str]) -> Result<Figure> {
     let mut command = process::command("unshare");
     command.args([
         "--net",

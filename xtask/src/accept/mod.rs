@@ -4,6 +4,7 @@
 //! with [`context`] and [`mount`] as their tools, and [`runner`] runs each line in a process of its own. A line that
 //! does not exist yet is not in the table.
 
+mod backups;
 mod bad_input;
 mod bad_usage;
 mod briefcase;
@@ -135,6 +136,7 @@ const TABLE: &[&Line] = &[
     &sharing::CONTENDED,
     &volumes::VOLUMES,
     &transfer::IMPORT_EXPORT,
+    &backups::TREE,
     &exclusive::EXCLUSIVE,
     &snapshots::COMMANDS,
     &snapshots::SCHEDULE,
@@ -248,6 +250,10 @@ const LONG: &[&Line] = &[
     &mirrors::LARGE,
     &mirrors::S3_CLEANUP,
     &mirrors::BENCHMARK,
+    &backups::FAULTS,
+    &backups::RECOVERY,
+    &backups::POSTGRES,
+    &backups::BENCHMARK,
     &links::SLOW_NEAR,
     &links::SLOW_FAR,
     &links::FAST_NEAR,

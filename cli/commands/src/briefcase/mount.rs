@@ -10,8 +10,8 @@ use polyfs_cli_support::{output, signals};
 use polyfs_mount::background;
 use polyfs_mount::shutdown::ShutdownSocket;
 
-use super::{check_disjoint, failure, open, passphrase};
-use crate::cluster;
+use super::{check_disjoint, failure, open};
+use crate::{cluster, passphrase};
 
 /// The pause between commits.
 const TICK: Duration = Duration::from_millis(250);
@@ -24,7 +24,7 @@ pub(super) fn run(options: &BriefcaseMount) -> anyhow::Result<()> {
         background::exit_with_parent()?;
     } else if options.daemon {
         let (reader, mut writer) = std::io::pipe()?;
-        writer.write_all(passphrase::obtain(location)?.as_bytes())?;
+        writer.write_all(passphrase::obtain(location.passphrase_file.as_deref())?.as_bytes())?;
         drop(writer);
         return background::start_with_input(reader.into());
     }

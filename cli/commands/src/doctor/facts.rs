@@ -11,6 +11,7 @@ use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use serde_json::Value;
 
 use super::network::Links;
+use crate::backup_status::Backups;
 use crate::cluster::ClusterAccess;
 use crate::erasure::SealedBlocks;
 use crate::hosts::Hosts;
@@ -81,12 +82,13 @@ impl Facts {
         let (known, volumes) = status::look_with_volumes(access).await;
         let mut nodes = Node::all(&known);
         let up: Vec<_> = nodes.iter().filter(|it| it.is_up).map(|it| it.id).collect();
-        let (mut responses, security, blocks, mirrors, hosts) = tokio::join!(
+        let (mut responses, security, blocks, mirrors, hosts, backups) = tokio::join!(
             diagnosis::survey(access, &up, &[]),
             Survey::of(access, &known),
             SealedBlocks::fetch(access, &known),
             Mirrors::fetch(access, &known),
-            Hosts::fetch(access, &known)
+            Hosts::fetch(access, &known),
+            Backups::fetch(access, &known)
         );
         let (mut quorums, mut is_estimate) = (BTreeSet::new(), false);
         if let Known::Cluster(status) = &known {
@@ -108,7 +110,7 @@ impl Facts {
             node.response = responses.remove(&node.id);
         }
         let status = blocks.annotate(status::present(&known, volumes.as_ref(), &hosts));
-        let (status, _) = mirrors.annotate(hosts.annotate(security.annotate(status)));
+        let (status, _) = backups.annotate(mirrors.annotate(hosts.annotate(security.annotate(status))));
         Self {
             known,
             status,

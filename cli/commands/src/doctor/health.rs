@@ -38,6 +38,7 @@ pub(crate) fn check(facts: &Facts) -> Vec<Finding> {
     Check::Health.conclude(&mut found, headline(facts));
     found.extend(facts.listed("volumes").iter().filter_map(quota));
     found.extend(facts.listed("mirrors").iter().filter_map(mirror));
+    found.extend(facts.listed("backups").iter().filter_map(backup));
     for warning in facts.hosts.warnings() {
         let (advice, command) = warning.fix();
         let remedy = Remedy::Fixed(advice, command);
@@ -219,4 +220,17 @@ fn mirror(mirror: &Value) -> Option<Finding> {
         format!("the mirror of {volume} at {target} is {state}: {cause}"),
         Remedy::RestartMirror(host.into()),
     ))
+}
+
+fn backup(backup: &Value) -> Option<Finding> {
+    let [volume, target, host, state] =
+        ["volume", "target", "host", "state"].map(|key| backup[key].as_str().unwrap_or_default());
+    let cause = backup["error"]
+        .as_str()
+        .or((state == "overdue").then_some("its schedule has missed two periods"))?;
+    let text = format!("the backup of {volume} on {target} is {state}: {cause}");
+    let advice = format!(
+        "Check the target, and the schedule's log on {host}. `polyfs backup forget` drops backups that are no longer made. To try one now:"
+    );
+    Some(Problem::BackupBehind.warning(text, (advice.as_str(), "polyfs backup create VOLUME TARGET --passphrase-file FILE")))
 }

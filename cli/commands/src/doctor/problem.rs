@@ -48,6 +48,7 @@ pub(super) enum Problem<'a> {
     ClusterConflict,
     QuotaNearlyFull,
     MirrorFailing,
+    BackupBehind,
 }
 
 impl Problem<'_> {
@@ -93,6 +94,7 @@ impl Problem<'_> {
             Self::ClusterConflict => (Check::Health, "cluster_conflict"),
             Self::QuotaNearlyFull => (Check::Health, "quota_nearly_full"),
             Self::MirrorFailing => (Check::Health, "mirror_failing"),
+            Self::BackupBehind => (Check::Health, "backup_behind"),
         }
     }
 

@@ -190,11 +190,13 @@ fn problems_of_the_status_get_commands() {
     facts.status["volumes"] =
         json!([{ "name": "db", "state": "ready", "files": 10, "used_files": 9 }]);
     facts.status["mirrors"] = json!([{ "state": "unreachable" }]);
+    facts.status["backups"] = json!([{ "state": "overdue" }]);
     for expected in [
         "node drain n2",
         "a new reason",
         "volume set db --files 20",
         "polyfs-mirror@",
+        "polyfs backup create",
     ] {
         assert!(problems(&facts).contains(expected), "{expected}");
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use polyfs_daemon::handle::{NodeHandle, REQUESTS};
+use polyfs_schema::backup::BackupInfo;
 use polyfs_schema::metrics::{MountReport, OPERATIONS};
 use polyfs_schema::mirror::MirrorInfo;
 use polyfs_schema::shard_health::ErasureStatus;
@@ -10,6 +11,7 @@ use polyfs_schema::status::{ClusterStatus, NodeState, Verdict};
 use polyfs_schema::volume::{Phase, Quota, VolumeInfo};
 
 use super::exposition::Exposition;
+use crate::backup_status::age_limit_seconds;
 
 const VOLUMES_MAX: usize = 1000;
 const MOUNTS_MAX: usize = 256;
@@ -239,6 +241,29 @@ pub(super) fn mirrors(out: &mut Exposition, mirrors: &[MirrorInfo]) {
                 "mirror_lag_seconds",
                 "The target has all changes older than this.",
                 lag_ms as f64 / 1e3,
+            );
+        }
+    }
+}
+
+pub(super) fn backups(out: &mut Exposition, backups: &[BackupInfo]) {
+    for backup in backups {
+        out.with(&[("volume", &backup.volume), ("target", &backup.key.target)]);
+        out.flag(
+            "backup_failing",
+            "Whether the last attempt failed.",
+            backup.record.error.is_some(),
+        );
+        out.gauge(
+            "backup_age_limit_seconds",
+            "The age from which the last backup is late.",
+            age_limit_seconds(backup) as f64,
+        );
+        if let Some(age) = backup.age_seconds {
+            out.gauge(
+                "backup_age_seconds",
+                "The age of the last complete backup.",
+                age as f64,
             );
         }
     }

@@ -35,7 +35,7 @@ dpkg --log=dpkg.log --no-triggers --path-include='/*' --install "$1"
 [ -z "$(dpkg --verify polyfs)" ]
 zgrep -q 'serve.*waypoint' /usr/share/man/man1/polyfs-node.1.gz
 bash -c '. /usr/share/bash-completion/completions/polyfs; complete -p polyfs'
-systemd-analyze verify --man=no polyfs-mirror@web.service polyfs-node.service polyfs-waypoint.service polyfs-mount@mnt.service polyfs-briefcase@dev-sdb1.service
+systemd-analyze verify --man=no polyfs-mirror@web.service polyfs-backup@all.service polyfs-node.service polyfs-waypoint.service polyfs-mount@mnt.service polyfs-briefcase@dev-sdb1.service
 
 (umask 077; polyfs secret new >/etc/polyfs/secret)
 secret='secret-file=/etc/polyfs/secret'

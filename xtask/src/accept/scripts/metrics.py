@@ -82,10 +82,10 @@ def check_rules() -> None:
         + sync
         + '{le="1"}',
         "1x40": "cluster_unavailable_groups cluster_repair_backlog_groups node_capacity_bytes node_disk_stalled "
-        "cluster_lost_blocks cluster_degraded_blocks "
+        "cluster_lost_blocks cluster_degraded_blocks backup_age_limit_seconds "
         'node_info node_leaders volume_files volume_quota_files mirror_running cluster_mounts{job="other"}',
         "0+99x40": "node_damaged_replicas_total node_elections_total mirror_lag_seconds mount_io_errors_total "
-        "mount_write_losses_total mount_oldest_operation_seconds "
+        "backup_age_seconds mount_write_losses_total mount_oldest_operation_seconds "
         + sync
         + '{le="+Inf"}',
     }
@@ -122,6 +122,7 @@ def check_values() -> None:
         "--state-dir",
         os.path.abspath("state"),
     )
+    run(POLYFS, "backup", "create", "web", "backups", "--passphrase-file=-", text="a")
     expect(
         f'polyfs_mount_written_bytes_total{{mountpoint=~".*/m1",volume="web"}} == {SIZE}'
     )
@@ -137,6 +138,7 @@ def check_values() -> None:
     expect("polyfs_node_elections_total > 0")
     expect("polyfs_cluster_repair_backlog_groups > 0")
     expect("polyfs_mirror_lag_seconds > 0")
+    expect("polyfs_backup_age_seconds < polyfs_backup_age_limit_seconds")
 
 
 def check_names() -> None:

@@ -1,0 +1,290 @@
+//! `polyfs backup restore`: fills a directory, or a staged volume that it then publishes.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use polyfs_access::volume::erasure::{self, ErasureError};
+use polyfs_access::volume::{self, staging};
+use polyfs_args::backup_options::Restore as Options;
+use polyfs_backup::{Error, Repository, Restore};
+use polyfs_cli_support::format::{bytes, utc};
+use polyfs_cli_support::output::{self, usage};
+use polyfs_cli_support::signals::{self, ShutdownSignals};
+use polyfs_connect::client;
+use polyfs_net::runtime::Runtime as _;
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::SESSION_TERM;
+use polyfs_schema::volume::{Setting, VolumeError, VolumeInfo, VolumeOptions};
+use polyfs_transfer::{EntryPath, Resumable, Totals, directory};
+use serde_json::json;
+
+use super::{Meter, Outcome, Site, on_thread, to_json};
+use crate::cluster::{self, ClusterAccess};
+use crate::transfer::{Session, failure, local_failure};
+
+/// An interrupted restore repeats at most this much work, and the file that it was writing.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
+/// Half a mount's buffer, which leaves memory for the packs.
+const WRITE_BACK_BYTES: usize = 32 << 20;
+const ACTION: &str = "restore from";
+
+/// A restore that is ready to run.
+struct Job {
+    repository: Repository,
+    restore: Restore,
+    is_json: bool,
+}
+
+impl Job {
+    fn run(&self, sink: &mut dyn Resumable) -> Result<(), Error> {
+        let total = self.restore.totals();
+        if sink.position() > 0 {
+            let stored = sink.position();
+            output::notice(&format!(
+                "continuing after {stored} of {} entries",
+                total.entries
+            ));
+        }
+        let meter = Meter::new("restoring", self.is_json);
+        let show = |done: Totals| {
+            let detail = || format!("({} of {} entries)", done.entries, total.entries);
+            meter.show(done.bytes, total.bytes, &detail);
+        };
+        self.restore
+            .run(&self.repository, sink, CHECKPOINT_INTERVAL, &show)
+    }
+
+    fn warn_of_incomplete(&self, what: &str) {
+        let id = &self.restore.summary().id;
+        output::notice(&format!(
+            "warning: {what} is incomplete; the same command with --backup {id} continues it"
+        ));
+    }
+}
+
+pub(super) fn run(options: &Options) -> Outcome {
+    let path = options.path.as_deref().unwrap_or_default();
+    let path = EntryPath::parse(path.as_encoded_bytes())
+        .map_err(|error| usage(format!("invalid --path: {error}")))?;
+    let site = Site::new(&options.location)?;
+    let job = prepare(&site, options, path).map_err(|error| site.failure(ACTION, &error))?;
+    let job = Arc::new(job);
+    let destination = match (&options.to_dir, &options.to_volume) {
+        (Some(dir), _) => to_directory(&site, &job, dir).map(|()| dir.display().to_string())?,
+        (None, name) => {
+            let name = name.as_deref().expect("the parser demands a destination");
+            cluster::block_on(to_volume(&site, &job, options, name))?;
+            format!("volume {name}")
+        }
+    };
+    let (summary, totals) = (job.restore.summary(), job.restore.totals());
+    let json = json!({
+        "done": true,
+        "backup": to_json(summary),
+        "entries": totals.entries,
+        "bytes": totals.bytes,
+    });
+    let text = format!(
+        "restored {} entries with {} to {destination}, from backup {} of volume {} at {}",
+        totals.entries,
+        bytes(totals.bytes),
+        summary.id,
+        summary.volume,
+        utc(summary.created)
+    );
+    Ok((json, text))
+}
+
+fn prepare(site: &Site, options: &Options, path: EntryPath) -> Result<Job, Error> {
+    let (repository, id) = (site.open()?, options.backup.as_deref());
+    let prepare = |volume| Restore::prepare(&repository, id, volume, path.clone());
+    let restore = match (prepare(options.volume.as_deref()), &options.to_volume) {
+        (Err(several @ Error::SeveralVolumes(_)), Some(name)) => match prepare(Some(name.as_str()))
+        {
+            Err(Error::NoBackup(_)) => Err(several),
+            result => result,
+        },
+        (result, _) => result,
+    }?;
+    Ok(Job {
+        repository,
+        restore,
+        is_json: options.location.common.json,
+    })
+}
+
+fn to_directory(site: &Site, job: &Job, dir: &Path) -> anyhow::Result<()> {
+    let sink = directory::resumable_writer(dir, job.restore.stream_id());
+    let mut sink = sink.map_err(|error| local_failure("restore to", dir, &error))?;
+    job.run(&mut *sink).map_err(|error| {
+        job.warn_of_incomplete(&dir.display().to_string());
+        site.failure(ACTION, &error)
+    })
+}
+
+/// How filling a staged volume ended.
+enum Filled {
+    Complete,
+    /// An earlier attempt got as far as removing its marker.
+    NotResumable,
+    Failed(Error),
+}
+
+async fn to_volume(
+    site: &Site,
+    job: &Arc<Job>,
+    options: &Options,
+    name: &str,
+) -> anyhow::Result<()> {
+    let access = &cluster::reach(&options.location.common.cluster).await?;
+    access.await_level().await;
+    // Only exclusivity keeps two equal commands from resuming the same volume.
+    let is_exclusive = access.links().gate().level() >= Some(Level::INTEGRITY);
+    let nonce = match is_exclusive {
+        true => job.restore.stream_id(),
+        false => access.runtime().random(),
+    };
+    let mut signals = signals::listen()?;
+    loop {
+        let staged = stage(access, name, nonce, is_exclusive).await?;
+        let error = match fill(access, job, &staged, &mut signals).await {
+            Ok(Filled::Complete) => return publish(access, job, &staged, name, is_exclusive).await,
+            Ok(Filled::NotResumable) => {
+                staging::discard(access, &staged).await?;
+                continue;
+            }
+            Ok(Filled::Failed(error)) if !matches!(error, Error::Target(..)) => {
+                // If this fails, the next restore or import of this name removes the volume.
+                drop(staging::discard(access, &staged).await);
+                return Err(site.failure(ACTION, &error));
+            }
+            Ok(Filled::Failed(error)) => site.failure(ACTION, &error),
+            Err(error) => error,
+        };
+        job.warn_of_incomplete(&format!("volume {}", staged.record.name));
+        return Err(error);
+    }
+}
+
+/// Finds the staged volume of an interrupted attempt, or creates one. It has no quota yet, which the original may have
+/// exceeded.
+async fn stage(
+    access: &ClusterAccess,
+    name: &str,
+    nonce: u64,
+    is_exclusive: bool,
+) -> anyhow::Result<VolumeInfo> {
+    let exists = || {
+        let advice = "choose another name, or mount an empty volume and use --to-dir";
+        let text =
+            format!("volume {name} already exists, and a restore only creates volumes; {advice}");
+        failure("exists", text)
+    };
+    let staged_name = staging::staged_name(name, nonce);
+    let choices = [(Setting::Exclusive, is_exclusive)];
+    match (
+        volume::find(access, name).await,
+        volume::find(access, &staged_name).await,
+    ) {
+        (Ok(_), _) => return Err(exists()),
+        (Err(VolumeError::NotFound(_)), Ok(staged)) => return Ok(staged),
+        (Err(VolumeError::NotFound(_)), Err(VolumeError::NotFound(_))) => {}
+        (Err(VolumeError::NotFound(_)), Err(error)) | (Err(error), _) => return Err(error.into()),
+    }
+    match staging::discard_abandoned(access, name, &|_| {}).await {
+        Err(VolumeError::Exists(_)) => return Err(exists()),
+        Err(VolumeError::Mounted { hosts, .. }) => {
+            let text = format!(
+                "another restore or import of volume {name} is running on {}",
+                hosts.join(", ")
+            );
+            return Err(failure("mounted", text));
+        }
+        result => result?,
+    }
+    Ok(volume::create_with(access, &staged_name, &VolumeOptions::default(), &choices).await?)
+}
+
+async fn fill(
+    access: &ClusterAccess,
+    job: &Arc<Job>,
+    staged: &VolumeInfo,
+    signals: &mut ShutdownSignals,
+) -> anyhow::Result<Filled> {
+    let mut config = Session::config(&staged.record.name, false);
+    config.write_back_bytes_max = WRITE_BACK_BYTES;
+    // The session of a killed restore expires within this time.
+    let expiry = Instant::now() + SESSION_TERM * 2;
+    let open = async || Session::open(client::open(access.clone(), config.clone())).await;
+    let session = client::wait_for_volume(Some(expiry), open).await?;
+    let (job, client, root) = (Arc::clone(job), session.client.clone(), session.root);
+    let work = move || -> io::Result<Filled> {
+        match polyfs_transfer::volume::resumable_writer(client, root, job.restore.stream_id()) {
+            Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => Ok(Filled::NotResumable),
+            sink => Ok(job
+                .run(&mut *sink?)
+                .map_or_else(Filled::Failed, |()| Filled::Complete)),
+        }
+    };
+    let filled = on_thread(signals, work).await;
+    session.close().await;
+    filled?.map_err(|error| {
+        let text =
+            format!("cannot write to the new volume: {error}; run `polyfs status` for the cause");
+        failure("unavailable", text)
+    })
+}
+
+/// Gives the volume the original's options, and then its name.
+async fn publish(
+    access: &ClusterAccess,
+    job: &Job,
+    staged: &VolumeInfo,
+    name: &str,
+    knows_exclusive: bool,
+) -> anyhow::Result<()> {
+    let options = &job.restore.summary().options;
+    let is_exclusive = options.settings.has(Setting::Exclusive);
+    if is_exclusive && !knows_exclusive {
+        output::notice("warning: the original volume was exclusive, which needs feature level 8");
+    }
+    let choices = [
+        (Setting::Exclusive, is_exclusive && knows_exclusive),
+        (
+            Setting::DeferredMetadata,
+            options.settings.has(Setting::DeferredMetadata),
+        ),
+    ];
+    match erasure::set(access, &staged.record.name, options.erasure_after).await {
+        Err(error @ (ErasureError::TooFewNodes(_) | ErasureError::Unsupported)) => {
+            output::notice(&format!(
+                "warning: the original volume had --erasure-after, but {error}"
+            ));
+        }
+        result => drop(result?),
+    }
+    let mut current = volume::find(access, &staged.record.name).await?;
+    if current.id != staged.id {
+        return Err(VolumeError::Conflict(name.into()).into());
+    }
+    current = volume::configure(access, &current, &choices).await?;
+    if options.quota.is_limited() {
+        current = volume::set_quota(access, &current, options.quota).await?;
+    }
+    if !options.schedule.0.is_empty() {
+        volume::schedule::set(access, &current, &options.schedule).await?;
+    }
+    match staging::publish(access, staged, name).await {
+        Err(VolumeError::NameTaken(_)) => {
+            let other = format!("{name:.200}.restored-{}", staged.id.0);
+            staging::publish(access, staged, &other).await?;
+            let text = format!(
+                "another volume named {name} was created meanwhile; the complete restore is in volume {other}"
+            );
+            Err(failure("exists", text))
+        }
+        result => Ok(result.map(drop)?),
+    }
+}

@@ -1,0 +1,37 @@
+//! Encrypted, incremental backups of volumes (docs/backups.md, docs/design/backups.md).
+//!
+//! A [`Repository`] on any mirror target holds packs of compressed data, and one manifest per backup. [`create()`] reads a
+//! snapshot through a [`SnapshotReader`], and [`Restore`] sends a backup to a sink of `polyfs-transfer`. All calls block.
+#![warn(missing_docs)]
+
+mod baseline;
+mod create;
+mod delta;
+mod error;
+mod format;
+mod packer;
+mod packs;
+mod parallel;
+mod prune;
+mod repository;
+mod restore;
+mod retention;
+mod selection;
+mod source;
+mod store;
+mod table;
+#[cfg(test)]
+mod tests;
+mod verify;
+mod walk;
+
+pub use baseline::Baseline;
+pub use create::{Progress, create};
+pub use error::Error;
+pub use format::{SnapshotId, Summary, VolumeOptions, exercise_decoders};
+pub use prune::{PruneOptions, Pruned, prune};
+pub use repository::{Listing, Repository};
+pub use restore::Restore;
+pub use retention::Retention;
+pub use source::{Pending, SnapshotReader};
+pub use verify::{Verification, verify};

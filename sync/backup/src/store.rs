@@ -1,0 +1,223 @@
+//! Write-once files on a mirror target, with retries. A file appears whole and durable, or not at all.
+
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use polyfs_mirror::{Attributes, Entry, Remote, Rename, TreePath, Upload, Writes};
+
+use crate::error::{Error, Result};
+use crate::parallel;
+
+/// Only from inside the control directory does every target rename without replacing.
+pub(crate) const STAGING_DIR: &str = ".polyfs-mirror/backup";
+/// Small requests in flight.
+pub(crate) const THREADS: usize = 8;
+/// The pauses double from one second.
+const RETRIES: u32 = 6;
+/// Far above any manifest.
+const FILE_BYTES_MAX: u64 = 1 << 30;
+
+pub(crate) struct Store {
+    remote: Arc<dyn Remote>,
+    /// Until the target has responded once, a failure is more likely a mistake than an outage.
+    has_responded: AtomicBool,
+    pub(crate) sent_bytes: AtomicU64,
+}
+
+fn tree_path(path: &str) -> TreePath {
+    TreePath::new(path).expect("the repository's names are valid")
+}
+
+fn with_mode(mode: u32) -> Attributes {
+    Attributes {
+        mode: Some(mode),
+        owner: None,
+    }
+}
+
+fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+impl Store {
+    pub(crate) fn new(remote: Arc<dyn Remote>) -> Self {
+        Self {
+            remote,
+            has_responded: AtomicBool::new(false),
+            sent_bytes: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn connect(&self) -> Result<()> {
+        self.has_responded.store(false, Ordering::Relaxed);
+        let begun = self.remote.begin();
+        begun.map_err(|cause| Error::Target("reach the target".into(), cause))
+    }
+
+    /// Lets the target be unmounted.
+    pub(crate) fn disconnect(&self) {
+        self.remote.end();
+    }
+
+    fn retry<T>(&self, verb: &str, path: &str, call: &dyn Fn() -> io::Result<T>) -> Result<T> {
+        let mut retries = 0;
+        loop {
+            let error = match call() {
+                Ok(value) => {
+                    self.has_responded.store(true, Ordering::Relaxed);
+                    return Ok(value);
+                }
+                Err(error) => error,
+            };
+            let is_transient = matches!(
+                error.kind(),
+                ErrorKind::NotConnected | ErrorKind::TimedOut | ErrorKind::ResourceBusy
+            );
+            if !is_transient || retries == RETRIES || !self.has_responded.load(Ordering::Relaxed) {
+                let path = if path.is_empty() { "the target" } else { path };
+                return Err(Error::Target(format!("{verb} {path}"), error));
+            }
+            tracing::warn!(path, %error, "the target failed; retrying");
+            std::thread::sleep(Duration::from_secs(1 << retries));
+            retries += 1;
+            // If this fails, so does the next attempt.
+            drop(self.remote.begin());
+        }
+    }
+
+    /// A directory that does not exist is empty.
+    pub(crate) fn list(&self, dir: &str) -> Result<Vec<(String, Entry)>> {
+        let path = tree_path(dir);
+        let found = self.retry("list", dir, &|| if_exists(self.remote.list(&path)))?;
+        let named = |(name, entry): (Vec<u8>, Entry)| {
+            path.join(&name).ok()?;
+            Some((String::from_utf8(name).ok()?, entry))
+        };
+        Ok(found.into_iter().flatten().filter_map(named).collect())
+    }
+
+    pub(crate) fn stat(&self, path: &str) -> Result<Option<Entry>> {
+        self.retry("read", path, &|| self.remote.stat(&tree_path(path)))
+    }
+
+    /// The part of a range that lies within the file. `None` if the file has gone.
+    pub(crate) fn read_range(
+        &self,
+        path: &str,
+        entry: &Entry,
+        range: Range<u64>,
+    ) -> Result<Option<Vec<u8>>> {
+        let range = range.start.min(entry.size)..range.end.min(entry.size);
+        self.retry("read", path, &|| {
+            let file = tree_path(path);
+            if_exists(self.remote.read_range(&file, entry, range.clone()))
+        })
+    }
+
+    pub(crate) fn read(&self, path: &str) -> Result<Option<Vec<u8>>> {
+        match self.stat(path)? {
+            Some(entry) if !entry.is_dir() => self.read_range(path, &entry, 0..FILE_BYTES_MAX),
+            _ => Ok(None),
+        }
+    }
+
+    /// Creates the repository's own directory, unless it exists.
+    pub(crate) fn create_root(&self) -> Result<()> {
+        self.retry("create", "", &|| self.make_dir(&TreePath::root()))
+    }
+
+    fn make_dir(&self, dir: &TreePath) -> io::Result<()> {
+        if self.remote.stat(dir)?.is_some() {
+            return Ok(());
+        }
+        match self.remote.create_dir(dir, with_mode(0o700)) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Runs `create`, and again after making the directories above `path`. A missing root stays an error.
+    fn with_parents(&self, path: &TreePath, create: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
+        if if_exists(create())?.is_some() {
+            return Ok(());
+        }
+        let parents = Vec::from_iter(path.ancestors().filter(|it| !it.is_root()));
+        parents.iter().rev().try_for_each(|it| self.make_dir(it))?;
+        create()
+    }
+
+    fn upload(&self, path: &TreePath, bytes: &[u8]) -> io::Result<()> {
+        let upload = Upload {
+            attributes: with_mode(0o600),
+            ..Upload::file(bytes.len() as u64)
+        };
+        self.with_parents(path, &|| {
+            self.remote.write(path, &upload, &mut &*bytes).map(drop)
+        })
+    }
+
+    fn publish(&self, path: &TreePath, bytes: &[u8]) -> io::Result<()> {
+        if self.remote.capabilities().writes != Writes::Staged {
+            return self.upload(path, bytes);
+        }
+        let staged = [tree_path(&format!(
+            "{STAGING_DIR}/{:016x}",
+            rand::random::<u64>()
+        ))];
+        let result = self.upload(&staged[0], bytes).and_then(|()| {
+            self.remote.sync(&staged)?;
+            self.with_parents(path, &|| {
+                self.remote.rename(&staged[0], path, Rename::NoReplace)
+            })
+        });
+        if result.is_err() {
+            // Prune removes what this cannot.
+            drop(self.remote.remove_file(&staged[0]));
+        }
+        result
+    }
+
+    /// Creates a file. Returns false if another content has taken the name.
+    pub(crate) fn create(&self, path: &str, bytes: &[u8]) -> Result<bool> {
+        let file = tree_path(path);
+        let is_new = self.retry("write", path, &|| match self.publish(&file, bytes) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(false),
+            result => result.map(|()| true),
+        })?;
+        let length = bytes.len() as u64;
+        self.sent_bytes.fetch_add(length, Ordering::Relaxed);
+        // An earlier attempt may have succeeded without a response.
+        if !is_new && self.read(path)?.as_deref() != Some(bytes) {
+            return Ok(false);
+        }
+        let mut names = Vec::from_iter(file.ancestors().filter(|it| !it.is_root()));
+        names.push(file);
+        self.retry("sync", path, &|| self.remote.sync(&names))?;
+        Ok(true)
+    }
+
+    /// Creates a file whose name is random.
+    pub(crate) fn create_unique(&self, path: &str, bytes: &[u8]) -> Result<()> {
+        let taken = || Error::Target(format!("write {path}"), ErrorKind::AlreadyExists.into());
+        self.create(path, bytes)?.then_some(()).ok_or_else(taken)
+    }
+
+    /// Durably removes those of the files that exist.
+    pub(crate) fn remove(&self, paths: &[String]) -> Result<()> {
+        let Some(first) = paths.first() else {
+            return Ok(());
+        };
+        parallel::try_for_each(THREADS, paths, &|path| {
+            let remove = || if_exists(self.remote.remove_file(&tree_path(path))).map(drop);
+            self.retry("remove", path, &remove)
+        })?;
+        let names = Vec::from_iter(paths.iter().map(|it| tree_path(it)));
+        self.retry("sync", first, &|| self.remote.sync(&names))
+    }
+}
