@@ -132,8 +132,10 @@ fn an_interrupted_backup_is_continued_with_the_changes_since() {
     source
         .volume
         .write("first-name", 5000, b"changed meanwhile");
-    // The journals protect the packs.
-    assert_eq!(prune(&target, 1, 200).unwrap().deleted_bytes, 0);
+    // The journals protect their packs. The last pack has none.
+    prune(&target, 1, 200).unwrap();
+    let counts = ["packs/", "unfinished/"].map(|dir| paths(&target, dir).len());
+    assert_eq!(counts, [3, 3]);
     let (id, done) = source.back_up(&target);
     assert!(
         done.read_bytes < 5000 && done.sent_bytes < 20_000,
