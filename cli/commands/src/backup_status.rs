@@ -5,9 +5,9 @@ use std::time::Duration;
 use polyfs_access::status::Known;
 use polyfs_access::volume::backups;
 use polyfs_cli_support::format::{table, utc};
-use polyfs_schema::backup::BackupInfo;
 use polyfs_schema::escape::escaped;
 use polyfs_schema::level::Level;
+use polyfs_schema::volume::backup::BackupInfo;
 use serde_json::{Value, json};
 
 use crate::cluster::ClusterAccess;
@@ -116,9 +116,9 @@ fn to_text(all: &[BackupInfo], volumes: &[Value]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use polyfs_schema::backup::{BackupKey, BackupRecord};
     use polyfs_schema::ids::VolumeId;
     use polyfs_schema::schedule::Interval;
+    use polyfs_schema::volume::backup::{BackupKey, BackupRecord};
 
     use super::*;
 

@@ -58,7 +58,8 @@ async fn watch(options: &CommonOptions) -> anyhow::Result<()> {
         let backups = Backups::fetch(&access, &known).await;
         let hosts = Hosts::fetch(&access, &known).await;
         let status = blocks.annotate(present(&known, volumes.as_ref(), &hosts));
-        let (json, text) = backups.annotate(mirrors.annotate(hosts.annotate(survey.annotate(status))));
+        let (json, text) =
+            backups.annotate(mirrors.annotate(hosts.annotate(survey.annotate(status))));
         let is_read = match (options.json, std::io::stdout().is_terminal()) {
             (true, _) => output::print_to_reader(&json.to_string()),
             (false, true) => output::redraw(&text),

@@ -13,7 +13,6 @@ extern crate std;
 pub mod acl;
 pub mod admin;
 pub mod attr;
-pub mod backup;
 pub mod batch;
 pub mod clone;
 pub mod codec;

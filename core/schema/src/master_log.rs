@@ -280,7 +280,7 @@ pub enum Entry {
     /// Replaces a host's report, and drops the expired ones. Level 8.
     Host(super::host::Reporter, super::host::HostRecord),
     /// The result of a backup. Level 8.
-    Backup(super::backup::BackupEntry),
+    Backup(super::volume::backup::BackupEntry),
 }
 
 impl Entry {

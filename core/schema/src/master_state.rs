@@ -165,7 +165,10 @@ pub enum Piece {
     /// A host's report. Level 8.
     Host(super::host::Reporter, super::host::HostRecord),
     /// A volume's last backup on one target. Level 8.
-    Backup(super::backup::BackupKey, super::backup::BackupRecord),
+    Backup(
+        super::volume::backup::BackupKey,
+        super::volume::backup::BackupRecord,
+    ),
 }
 
 impl Group {

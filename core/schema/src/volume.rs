@@ -1,5 +1,6 @@
 //! The records, log entries and messages of volumes and quotas. All of them need feature level 4.
 
+pub mod backup;
 mod lifecycle;
 mod naming;
 mod options;
@@ -223,7 +224,7 @@ pub enum VolumeRequest {
     /// The writers of all exclusive volumes. Level 8.
     Writers,
     /// The last backups of all volumes, after applying the entry if there is one. Level 8.
-    Backups(Option<super::backup::BackupEntry>),
+    Backups(Option<backup::BackupEntry>),
 }
 
 impl VolumeRequest {
@@ -314,7 +315,7 @@ pub enum VolumeReply {
     /// The host of the writable mount of each exclusive volume that has one. Level 8.
     Writers(BTreeMap<VolumeId, String>),
     /// The last backups; `None` if the entry was refused. Level 8.
-    Backups(Option<Vec<super::backup::BackupInfo>>),
+    Backups(Option<Vec<backup::BackupInfo>>),
 }
 
 /// A volume as an operator sees it.

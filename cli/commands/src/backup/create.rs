@@ -9,18 +9,20 @@ use polyfs_args::CommonOptions;
 use polyfs_args::backup_options::{Create, Location};
 use polyfs_backup::{Baseline, Error, Progress, Repository, SnapshotId, Summary, VolumeOptions};
 use polyfs_cli_support::format::bytes;
-use polyfs_cli_support::output;
 use polyfs_cli_support::paths::real;
 use polyfs_cli_support::signals::{self, ShutdownSignals};
+use polyfs_cli_support::{container, output};
 use polyfs_connect::client;
 use polyfs_connect::snapshot_queries::SnapshotQueries;
 use polyfs_net::runtime::Runtime as _;
 use polyfs_remotes::Target;
-use polyfs_schema::backup::{BackupEntry, BackupKey, BackupRecord, FinishedBackup, TEXT_BYTES_MAX};
 use polyfs_schema::level::Level;
 use polyfs_schema::schedule::Interval;
 use polyfs_schema::snapshot::SnapshotInfo;
 use polyfs_schema::volume::VolumeInfo;
+use polyfs_schema::volume::backup::{
+    BackupEntry, BackupKey, BackupRecord, FinishedBackup, TEXT_BYTES_MAX,
+};
 use serde_json::json;
 
 use super::reader::ClusterReader;
@@ -82,6 +84,9 @@ impl<'a> Runner<'a> {
         location: &'a Location,
         access: ClusterAccess,
     ) -> anyhow::Result<Self> {
+        site.target
+            .directory()
+            .map_or(Ok(()), container::require_persistent)?;
         if let Some(path) = site.target.directory()
             && let Some(mount) = polyfs_fuse::polyfs_around(&real(path))
         {

@@ -9,6 +9,7 @@ use polyfs_access::volume::erasure::{self, ErasureError};
 use polyfs_access::volume::{self, staging};
 use polyfs_args::backup_options::Restore as Options;
 use polyfs_backup::{Error, Repository, Restore};
+use polyfs_cli_support::container;
 use polyfs_cli_support::format::{bytes, utc};
 use polyfs_cli_support::output::{self, usage};
 use polyfs_cli_support::signals::{self, ShutdownSignals};
@@ -68,6 +69,10 @@ pub(super) fn run(options: &Options) -> Outcome {
     let path = options.path.as_deref().unwrap_or_default();
     let path = EntryPath::parse(path.as_encoded_bytes())
         .map_err(|error| usage(format!("invalid --path: {error}")))?;
+    options
+        .to_dir
+        .as_deref()
+        .map_or(Ok(()), container::require_persistent)?;
     let site = Site::new(&options.location)?;
     let job = prepare(&site, options, path).map_err(|error| site.failure(ACTION, &error))?;
     let job = Arc::new(job);

@@ -110,7 +110,8 @@ impl Facts {
             node.response = responses.remove(&node.id);
         }
         let status = blocks.annotate(status::present(&known, volumes.as_ref(), &hosts));
-        let (status, _) = backups.annotate(mirrors.annotate(hosts.annotate(security.annotate(status))));
+        let (status, _) =
+            backups.annotate(mirrors.annotate(hosts.annotate(security.annotate(status))));
         Self {
             known,
             status,

@@ -232,5 +232,11 @@ fn backup(backup: &Value) -> Option<Finding> {
     let advice = format!(
         "Check the target, and the schedule's log on {host}. `polyfs backup forget` drops backups that are no longer made. To try one now:"
     );
-    Some(Problem::BackupBehind.warning(text, (advice.as_str(), "polyfs backup create VOLUME TARGET --passphrase-file FILE")))
+    Some(Problem::BackupBehind.warning(
+        text,
+        (
+            advice.as_str(),
+            "polyfs backup create VOLUME TARGET --passphrase-file FILE",
+        ),
+    ))
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use polyfs_daemon::handle::{NodeHandle, REQUESTS};
-use polyfs_schema::backup::BackupInfo;
 use polyfs_schema::metrics::{MountReport, OPERATIONS};
 use polyfs_schema::mirror::MirrorInfo;
 use polyfs_schema::shard_health::ErasureStatus;
 use polyfs_schema::status::{ClusterStatus, NodeState, Verdict};
+use polyfs_schema::volume::backup::BackupInfo;
 use polyfs_schema::volume::{Phase, Quota, VolumeInfo};
 
 use super::exposition::Exposition;

@@ -251,9 +251,9 @@ fn the_state_is_restored_from_its_pieces() {
 
 #[test]
 fn the_last_backup_survives_failures_duplicates_and_a_reload() {
-    use polyfs_schema::backup::{BackupEntry, BackupKey, BackupRecord, FinishedBackup};
     use polyfs_schema::schedule::Interval;
     use polyfs_schema::snapshot::Era;
+    use polyfs_schema::volume::backup::{BackupEntry, BackupKey, BackupRecord, FinishedBackup};
 
     let time = |seconds| Timestamp { seconds, nanos: 0 };
     let entry = |volume, attempt| {

@@ -3,11 +3,13 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use polyfs_schema::backup::{BackupEntry, BackupInfo, BackupKey, BackupRecord, TEXT_BYTES_MAX};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::snapshot::Era;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::VolumeRecord;
+use polyfs_schema::volume::backup::{
+    BackupEntry, BackupInfo, BackupKey, BackupRecord, TEXT_BYTES_MAX,
+};
 
 use crate::entry::Reply;
 

@@ -10,13 +10,13 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_schema::backup::BackupInfo;
 use polyfs_schema::clone::{CloneRecord, ImportSeal};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::messages::{Action, Name};
 use polyfs_schema::planted;
 use polyfs_schema::schedule::Schedule;
 use polyfs_schema::time::Timestamp;
+use polyfs_schema::volume::backup::BackupInfo;
 use polyfs_schema::volume::check_name;
 use polyfs_schema::volume::{
     Phase, VolumeChange, VolumeEntry, VolumeError, VolumeRecord, VolumeSettings,

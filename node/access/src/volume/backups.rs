@@ -1,7 +1,7 @@
 //! Reads and updates the master's record of each volume's last backup.
 
 use polyfs_net::runtime::Runtime;
-use polyfs_schema::backup::{BackupEntry, BackupInfo};
+use polyfs_schema::volume::backup::{BackupEntry, BackupInfo};
 use polyfs_schema::volume::{VolumeError, VolumeReply, VolumeRequest};
 
 use super::admin;

@@ -4,10 +4,10 @@ use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
-use super::ids::VolumeId;
-use super::schedule::Interval;
-use super::snapshot::Era;
-use super::time::Timestamp;
+use crate::ids::VolumeId;
+use crate::schedule::Interval;
+use crate::snapshot::Era;
+use crate::time::Timestamp;
 
 /// The longest target, host name, ID or error, in bytes.
 pub const TEXT_BYTES_MAX: usize = 300;
