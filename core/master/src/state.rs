@@ -359,10 +359,7 @@ impl MasterState {
             Entry::Snapshot(entry) => snapshots::apply(self, entry),
             Entry::Token(entry) => tokens::apply(self, entry),
             Entry::Dissolve { in_favour_of } => self.dissolve(in_favour_of),
-            Entry::Backup(entry) => match self.catalog.get(entry.key.volume) {
-                Some(_) => self.catalog.backups.apply(entry),
-                None => Reply::NotFound,
-            },
+            Entry::Backup(entry) => self.catalog.record_backup(entry),
             Entry::Mirror(entry) => mirrors::apply(&mut self.mirrors, entry),
             Entry::Host(reporter, record) => hosts::apply(self, reporter, record),
             Entry::Tell { topic, what, why } => {

@@ -16,7 +16,7 @@ use polyfs_schema::messages::{Action, Name};
 use polyfs_schema::planted;
 use polyfs_schema::schedule::Schedule;
 use polyfs_schema::time::Timestamp;
-use polyfs_schema::volume::backup::BackupInfo;
+use polyfs_schema::volume::backup::{BackupEntry, BackupInfo};
 use polyfs_schema::volume::check_name;
 use polyfs_schema::volume::{
     Phase, VolumeChange, VolumeEntry, VolumeError, VolumeRecord, VolumeSettings,
@@ -24,6 +24,7 @@ use polyfs_schema::volume::{
 use polyfs_schema::writer::WriterEpoch;
 
 use super::backups::BackupTable;
+use crate::entry::Reply;
 
 /// The name of [`VolumeId::DEFAULT`].
 pub const DEFAULT_NAME: &str = "default";
@@ -176,6 +177,13 @@ impl Catalog {
 
     pub(crate) fn set_writer_epoch(&mut self, id: VolumeId, epoch: WriterEpoch) {
         self.writer_epochs.insert(id, epoch);
+    }
+
+    pub(crate) fn record_backup(&mut self, entry: BackupEntry) -> Reply {
+        match self.get(entry.key.volume) {
+            Some(_) => self.backups.apply(entry),
+            None => Reply::NotFound,
+        }
     }
 
     /// The last backups of the volumes that are not removed, with their ages at `now`.
