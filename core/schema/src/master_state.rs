@@ -164,6 +164,11 @@ pub enum Piece {
     WriterEpoch(VolumeId, super::writer::WriterEpoch),
     /// A host's report. Level 8.
     Host(super::host::Reporter, super::host::HostRecord),
+    /// A volume's last backup on one target. Level 8.
+    Backup(
+        super::volume::backup::BackupKey,
+        super::volume::backup::BackupRecord,
+    ),
 }
 
 impl Group {

@@ -1,5 +1,6 @@
 //! The records, log entries and messages of volumes and quotas. All of them need feature level 4.
 
+pub mod backup;
 mod lifecycle;
 mod naming;
 mod options;
@@ -222,6 +223,8 @@ pub enum VolumeRequest {
     ErasureStatus,
     /// The writers of all exclusive volumes. Level 8.
     Writers,
+    /// The last backups of all volumes, after applying the entry if there is one. Level 8.
+    Backups(Option<backup::BackupEntry>),
 }
 
 impl VolumeRequest {
@@ -241,7 +244,7 @@ impl VolumeRequest {
         {
             return Level::INTEGRITY;
         }
-        if matches!(self, Self::Writers) {
+        if matches!(self, Self::Writers | Self::Backups(_)) {
             return Level::INTEGRITY;
         }
         if matches!(
@@ -311,6 +314,8 @@ pub enum VolumeReply {
     ErasureStatus(Option<super::shard_health::ErasureStatus>),
     /// The host of the writable mount of each exclusive volume that has one. Level 8.
     Writers(BTreeMap<VolumeId, String>),
+    /// The last backups; `None` if the entry was refused. Level 8.
+    Backups(Option<Vec<backup::BackupInfo>>),
 }
 
 /// A volume as an operator sees it.

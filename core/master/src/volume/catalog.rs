@@ -16,11 +16,15 @@ use polyfs_schema::messages::{Action, Name};
 use polyfs_schema::planted;
 use polyfs_schema::schedule::Schedule;
 use polyfs_schema::time::Timestamp;
+use polyfs_schema::volume::backup::{BackupEntry, BackupInfo};
 use polyfs_schema::volume::check_name;
 use polyfs_schema::volume::{
     Phase, VolumeChange, VolumeEntry, VolumeError, VolumeRecord, VolumeSettings,
 };
 use polyfs_schema::writer::WriterEpoch;
+
+use super::backups::BackupTable;
+use crate::entry::Reply;
 
 /// The name of [`VolumeId::DEFAULT`].
 pub const DEFAULT_NAME: &str = "default";
@@ -54,6 +58,7 @@ pub struct Catalog {
     erasure: Option<BTreeMap<VolumeId, Duration>>,
     /// An epoch outlasts the setting, so that a fenced mount stays fenced.
     writer_epochs: BTreeMap<VolumeId, WriterEpoch>,
+    pub(crate) backups: BackupTable,
 }
 
 impl Default for Catalog {
@@ -65,6 +70,7 @@ impl Default for Catalog {
             schedules: BTreeMap::new(),
             erasure: None,
             writer_epochs: BTreeMap::new(),
+            backups: BackupTable::default(),
         }
     }
 }
@@ -171,6 +177,19 @@ impl Catalog {
 
     pub(crate) fn set_writer_epoch(&mut self, id: VolumeId, epoch: WriterEpoch) {
         self.writer_epochs.insert(id, epoch);
+    }
+
+    pub(crate) fn record_backup(&mut self, entry: BackupEntry) -> Reply {
+        match self.get(entry.key.volume) {
+            Some(_) => self.backups.apply(entry),
+            None => Reply::NotFound,
+        }
+    }
+
+    /// The last backups of the volumes that are not removed, with their ages at `now`.
+    #[must_use]
+    pub fn last_backups(&self, now: Timestamp) -> Vec<BackupInfo> {
+        self.backups.list(&self.records, now)
     }
 
     /// A volume's settings.
@@ -334,6 +353,7 @@ impl Catalog {
         if forgets {
             self.clones.remove(&id);
             self.writer_epochs.remove(&id);
+            self.backups.forget_volume(id);
             self.schedules.remove(&id);
         } else if let VolumeChange::Schedule(new) = change {
             self.set_schedule(id, new.clone());
