@@ -15,6 +15,7 @@ use std::time::Instant;
 
 use nix::sys::statfs;
 use nix::sys::statvfs::{fstatvfs, statvfs};
+use nix::unistd::{SysconfVar, sysconf};
 use polyfs_store::aligned::AlignedBuffer;
 use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode, Space};
 
@@ -305,7 +306,7 @@ impl Disk for FileDisk {
     }
 
     fn writes_blocks_alone(&self) -> bool {
-        is_ext4_of_small_blocks(&self.file)
+        has_small_pages() && is_ext4_of_small_blocks(&self.file)
     }
 
     fn sync_data(&self) -> Result<(), DiskError> {
@@ -352,6 +353,13 @@ impl Disk for FileDisk {
             done => done.map_err(|error| disk_error(&error, &self.name, offset)),
         }
     }
+}
+
+/// A larger page would hold blocks of both buffered and direct writes. If one dirties the page during the other, the kernel
+/// cannot invalidate it, and fails the file's next sync with EIO.
+fn has_small_pages() -> bool {
+    let bytes = sysconf(SysconfVar::PAGE_SIZE).ok().flatten();
+    bytes.is_some_and(|bytes| usize::try_from(bytes) == Ok(DIRECT_ALIGNMENT))
 }
 
 /// ext4 remembers for each of its blocks whether it is dirty. Others may remember it for a folio (XFS before Linux 6.6).
