@@ -4,15 +4,13 @@
 
 mod discovery;
 mod exclusive;
-mod install;
 mod missing_agents;
 mod registration;
 mod report;
 mod restarts;
-mod secret;
 
 use std::convert::Infallible;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -20,10 +18,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use bollard::Docker;
 use bollard::models::SystemInfo;
+use polyfs_supervisor::{install, secret};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::host_dir::{self, Entry, HostDir};
+use crate::host_dir::{Entry, HostDir};
 use crate::log_file::Follower;
 use crate::settings::Settings;
 use crate::{control, engine};
@@ -80,12 +79,10 @@ pub fn run(config: &Config) -> Result<()> {
 
 async fn serve(config: &Config) -> Result<Infallible> {
     let docker = engine::connect(&config.socket).await?;
-    let dir = HostDir(Path::new(HOST_MOUNT).join(host_dir::NAME));
+    let dir = HostDir(Path::new(HOST_MOUNT).join(crate::HOST_DIR_NAME));
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir.0);
     created.with_context(|| format!("cannot create {}", dir.0.display()))?;
-    let lock = File::create(dir.path(Entry::AgentLock))?;
-    lock.try_lock()
-        .context("another PolyFS agent is running on this host")?;
+    let _lock = dir.lock_for_agent()?;
     let mut log = Follower::new(dir.path(Entry::Log))?;
     tokio::spawn(async move {
         loop {
@@ -95,7 +92,11 @@ async fn serve(config: &Config) -> Result<Infallible> {
     });
     let mut agent = Agent::install(config, docker.clone(), dir.clone()).await?;
     tokio::spawn(exclusive::watch(docker.clone(), dir.clone()));
-    let host_path = config.host_path.join(host_dir::NAME).display().to_string();
+    let host_path = config
+        .host_path
+        .join(crate::HOST_DIR_NAME)
+        .display()
+        .to_string();
     let reporter = HostReporter::new(docker.clone(), dir.clone(), host_path).await?;
     tokio::spawn(reporter.run(agent.has_stale_secret.subscribe()));
     tokio::spawn(restarts::watch(docker, dir));
@@ -182,21 +183,17 @@ impl<'a> Agent<'a> {
         }
         settings.save(&self.dir)?;
         install::wrapper(&self.dir, &settings.waypoints)?;
-        registration::ensure(&self.docker, &self.config.host_path.join(host_dir::NAME)).await?;
+        registration::ensure(
+            &self.docker,
+            &self.config.host_path.join(crate::HOST_DIR_NAME),
+        )
+        .await?;
         ensure!(
             !self.dir.is_stopped(),
             "this host's node is stopped for maintenance; `polyfs docker start` starts it"
         );
         let response = control::call(&self.dir, &control::Request::default()).await?;
-        let applied = &response.progress.settings;
-        // An older plugin drops the fields that it does not know, so the whole settings cannot be compared.
-        ensure!(
-            applied.release == settings.release && applied.node_flags == settings.node_flags,
-            "the plugin is applying new settings"
-        );
-        if let Some(reason) = response.progress.pending {
-            bail!(reason);
-        }
+        response.progress.check(&settings)?;
         Ok(fs::write(READY_FILE, "")?)
     }
 }

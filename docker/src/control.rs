@@ -2,19 +2,12 @@
 //!
 //! The two sides may be of different releases: only add fields.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, Result};
-use serde::de::DeserializeOwned;
+use polyfs_supervisor::reconciler::Progress;
+use polyfs_supervisor::socket;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::UnixStream;
 
-use crate::host_dir::{Entry, HostDir};
-use crate::settings::Settings;
-
-const TIMEOUT: Duration = Duration::from_secs(10);
-const MESSAGE_BYTES_MAX: u64 = 4 << 20;
+use crate::host_dir::HostDir;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -44,32 +37,7 @@ pub(crate) struct Response {
     pub(crate) fenced: Vec<String>,
 }
 
-/// How far the plugin has got with its settings.
-#[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Progress {
-    pub(crate) settings: Settings,
-    /// What the plugin is waiting for, or `None` once the settings are in effect.
-    pub(crate) pending: Option<String>,
-}
-
 pub(crate) async fn call(dir: &HostDir, request: &Request) -> Result<Response> {
-    let exchange = async {
-        let mut stream = UnixStream::connect(dir.path(Entry::ControlSocket)).await?;
-        send(&mut stream, request).await?;
-        receive(&mut stream).await
-    };
-    exchange.await.context("cannot reach the plugin")
-}
-
-pub(crate) async fn send(stream: &mut UnixStream, message: &impl Serialize) -> Result<()> {
-    let bytes = serde_json::to_vec(message)?;
-    tokio::time::timeout(TIMEOUT, stream.write_all(&bytes)).await??;
-    Ok(stream.shutdown().await?)
-}
-
-pub(crate) async fn receive<T: DeserializeOwned>(stream: &mut UnixStream) -> Result<T> {
-    let (mut limited, mut bytes) = (stream.take(MESSAGE_BYTES_MAX), Vec::new());
-    tokio::time::timeout(TIMEOUT, limited.read_to_end(&mut bytes)).await??;
-    Ok(serde_json::from_slice(&bytes)?)
+    let response = socket::call(dir, request, socket::TIMEOUT).await;
+    response.context("cannot reach the plugin")
 }

@@ -2,55 +2,42 @@
 //!
 //! The [`agent`] is an ordinary container. It writes the binary, the secret and the settings to a directory on the host,
 //! and creates the managed [`plugin`]. The plugin runs the host's waypoint, node and mounts as child processes of that
-//! binary, so this crate links none of the filesystem. See docs/docker.md.
+//! binary, through `polyfs-supervisor`. See docs/docker.md.
 
 pub mod agent;
-mod command;
 mod control;
 mod engine;
-mod host_dir;
-mod local_host;
 mod log_file;
-mod options;
 pub mod plugin;
-mod settings;
 mod uninstall;
 mod unshadow;
 
-pub use local_host::{LocalHost, Maintenance};
+use polyfs_supervisor::local_host::LocalHost;
+use polyfs_supervisor::{
+    block_on, command, host_dir, options, parse_cluster_id, settings, termination,
+};
 pub use uninstall::uninstall;
 
-use polyfs_schema::ids::ClusterId;
-use tokio::signal::unix::{SignalKind, signal};
+/// The host directory's name. It differs from the default data directory of `polyfs up`.
+const HOST_DIR_NAME: &str = "polyfs-docker";
 
-/// Runs `work` on a single-threaded executor.
-fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    let executor = builder.enable_all().build()?;
-    let result = executor.block_on(work);
-    executor.shutdown_background();
-    result
+/// Imports the local volume `name` as the cluster volume `to`, and removes it. Returns the new name.
+///
+/// # Errors
+/// If it hides no cluster volume, a container uses it, or the import fails. The local volume is then kept.
+pub fn unshadow(
+    host: &LocalHost,
+    socket: &str,
+    name: &str,
+    to: Option<&str>,
+) -> anyhow::Result<String> {
+    block_on(unshadow::run(host.dir(), socket, name, to))
 }
 
-/// Handles SIGTERM and SIGINT from now on. The future completes on the first of them.
-fn termination() -> std::io::Result<impl Future<Output = ()>> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    Ok(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    })
-}
-
-/// The inverse of the ID's `Display`.
-fn parse_cluster_id(text: &str) -> Option<ClusterId> {
-    u128::from_str_radix(text.trim(), 16).ok().map(ClusterId)
-}
-
-/// A random UUID.
-fn unique_id() -> std::io::Result<String> {
-    let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid")?;
-    Ok(id.trim().to_owned())
+/// Ends all mounts of this host. The agent then restarts their containers.
+///
+/// # Errors
+/// If the engine is unreachable, or cannot restart the plugin.
+pub async fn restart_plugin(socket: &str) -> anyhow::Result<()> {
+    engine::restart_plugin(&engine::connect(socket).await?).await
 }

@@ -4,30 +4,25 @@
 
 mod api;
 mod catalog;
-mod health;
 mod leaked_masks;
-mod mount_table;
-mod mounts;
-mod process;
-mod reconciler;
 mod root_options;
-mod service;
-mod users;
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
+use polyfs_supervisor::mount_table::Scope;
+use polyfs_supervisor::mounts::{self, Mounts, Source};
+use polyfs_supervisor::reconciler::{Progress, Reconciler};
+use polyfs_supervisor::socket::{self, listen};
 use tokio::net::UnixListener;
 use tokio::sync::watch;
 
-use crate::control::{self, Progress, Request, Response};
+use crate::control::{Request, Response};
 use crate::host_dir::{Entry, HostDir};
 use crate::log_file;
 use catalog::Catalog;
-use mounts::Mounts;
-use reconciler::Reconciler;
 use root_options::RootMarks;
 
 /// Where the plugin sees the host directory.
@@ -39,6 +34,8 @@ const SOCKET_DIR: &str = "/run/docker/plugins";
 
 /// Docker kills a plugin 10 s after SIGTERM. The mounts get most of that, because they may hold unsaved writes.
 const MOUNTS_GRACE: Duration = Duration::from_secs(7);
+/// Docker abandons a mount request after 120 s.
+const MOUNT_WAIT: Duration = Duration::from_secs(80);
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs the plugin until SIGTERM or SIGINT.
@@ -63,7 +60,13 @@ async fn serve(dir: HostDir) -> Result<()> {
     tracing::info!("plugin started");
     leaked_masks::remove();
     let catalog = Catalog::start(dir.clone());
-    let mounts = Arc::new(Mounts::new(dir.clone())?);
+    let config = mounts::Config {
+        root: MOUNT_ROOT.into(),
+        label: "docker",
+        wait: MOUNT_WAIT,
+        scope: Scope::AllNamespaces,
+    };
+    let mounts = Arc::new(Mounts::new(dir.clone(), config)?);
     let (progress, progress_receiver) = watch::channel(Progress::default());
     let marks = Arc::new(RootMarks::default());
     let router = api::router(catalog.clone(), mounts.clone(), marks.clone());
@@ -78,7 +81,7 @@ async fn serve(dir: HostDir) -> Result<()> {
         loop {
             tokio::time::sleep(UPKEEP_INTERVAL).await;
             reopen_log(&dir);
-            marks.sweep(|name, path| mounts.is_unbound(name, path));
+            marks.sweep(|name, path| mounts.is_unbound(&Source::writable(name), path));
             mounts.sweep(|name| catalog.contains(name)).await;
         }
     };
@@ -104,25 +107,21 @@ fn reopen_log(dir: &HostDir) {
     }
 }
 
-fn listen(path: &Path) -> Result<UnixListener> {
-    let _absent = std::fs::remove_file(path);
-    UnixListener::bind(path).with_context(|| format!("cannot listen at {}", path.display()))
-}
-
 async fn serve_agent(
-    socket: UnixListener,
+    listener: UnixListener,
     mounts: Arc<Mounts>,
     progress: watch::Receiver<Progress>,
 ) {
     loop {
         let exchange = async {
-            let (mut stream, _) = socket.accept().await?;
-            let Request { mut containers } = control::receive(&mut stream).await?;
+            let (mut stream, _) = listener.accept().await?;
+            let Request { mut containers } = socket::receive(&mut stream, socket::TIMEOUT).await?;
             let fenced = containers
                 .iter()
-                .filter(|container| mounts.is_fenced(container));
+                .filter(|container| mounts.is_fenced(container.pid));
             let fenced = fenced.map(|container| container.id.clone()).collect();
-            containers.retain(|container| mounts.is_disconnected(container));
+            containers
+                .retain(|container| mounts.is_disconnected(container.pid, &container.volumes));
             let response = Response {
                 progress: progress.borrow().clone(),
                 mount_epoch: mounts.epoch(),
@@ -132,7 +131,7 @@ async fn serve_agent(
                     .collect(),
                 fenced,
             };
-            control::send(&mut stream, &response).await
+            socket::send(&mut stream, &response).await
         };
         if let Err(error) = exchange.await {
             tracing::warn!(%error, "request from the agent failed");

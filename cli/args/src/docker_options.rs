@@ -93,11 +93,11 @@ pub struct Agent {
     pub cache_size: Option<u64>,
 }
 
-fn absolute(text: &str) -> Result<PathBuf, String> {
+pub(crate) fn absolute(text: &str) -> Result<PathBuf, String> {
     let path = text.starts_with('/').then(|| text.into());
     path.ok_or_else(|| "the path must be absolute".into())
 }
 
-fn timeout(text: &str) -> Result<String, String> {
+pub(crate) fn timeout(text: &str) -> Result<String, String> {
     mount_options::check_timeout(text).map(|()| text.into())
 }

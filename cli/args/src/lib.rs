@@ -6,6 +6,7 @@
 pub mod briefcase_options;
 pub mod configuration;
 pub mod docker_options;
+pub mod kubernetes_options;
 pub mod mirror_options;
 pub mod mount_options;
 pub mod recovery_options;
@@ -140,6 +141,9 @@ pub enum Command {
     /// Write the manual pages to a directory.
     #[command(hide = true)]
     ManPages { directory: PathBuf },
+    /// Provide volumes to Kubernetes.
+    #[command(subcommand)]
+    Kubernetes(kubernetes_options::KubernetesCommand),
 }
 
 /// The most nodes that may run in one process.

@@ -2,12 +2,14 @@
 //!
 //! Checks and errors name a [`Remedy`]. Only this module knows how to carry one out.
 
+mod kubernetes;
+
 use polyfs_cli_support::output;
 use polyfs_daemon::repair::Repair;
-use polyfs_docker::LocalHost;
 use polyfs_net::find::FindError;
 use polyfs_runtime_tokio::LockError;
 use polyfs_schema::host::Installation;
+use polyfs_supervisor::local_host::LocalHost;
 
 /// What fixes a problem. A `&'static str` is the first sentence of the advice, which holds for every installation.
 #[derive(Clone, Debug)]
@@ -80,6 +82,7 @@ impl Remedy {
             Installation::Native => self.native(),
             Installation::Docker { dir } => self.docker(dir, None),
             Installation::Swarm { dir, service } => self.docker(dir, Some(service)),
+            Installation::Kubernetes { dir, namespace } => kubernetes::fix(self, dir, namespace),
         }
     }
 
@@ -155,7 +158,7 @@ impl Remedy {
 
     /// `service` is the agent's on Swarm.
     fn docker(&self, dir: &str, service: Option<&str>) -> Fix {
-        let (polyfs, dir) = (docker_command(dir), quoted(dir));
+        let (polyfs, dir) = (host_command(dir), quoted(dir));
         let (start, log) = (
             format!("{polyfs} docker start"),
             format!("sudo tail -n 50 {dir}/plugin.log"),
@@ -268,7 +271,7 @@ fn upgrade(more: &str, service: Option<&str>) -> Fix {
     }
 }
 
-fn docker_command(dir: &str) -> String {
+fn host_command(dir: &str) -> String {
     format!("sudo {}/polyfs", quoted(dir))
 }
 
@@ -276,7 +279,22 @@ fn docker_command(dir: &str) -> String {
 pub(crate) fn polyfs_command(installation: &Installation) -> String {
     match installation {
         Installation::Native => "polyfs".into(),
-        Installation::Docker { dir } | Installation::Swarm { dir, .. } => docker_command(dir),
+        Installation::Docker { dir } | Installation::Swarm { dir, .. } => host_command(dir),
+        Installation::Kubernetes { namespace, .. } => {
+            format!(
+                "kubectl -n {} exec ds/polyfs-agent -- polyfs",
+                quoted(namespace)
+            )
+        }
+    }
+}
+
+/// The host directory, and the subcommand that maintains the node. A native installation has neither.
+fn maintenance(installation: &Installation) -> Option<(&str, &'static str)> {
+    match installation {
+        Installation::Native => None,
+        Installation::Docker { dir } | Installation::Swarm { dir, .. } => Some((dir, "docker")),
+        Installation::Kubernetes { dir, .. } => Some((dir, "kubernetes")),
     }
 }
 
@@ -359,35 +377,33 @@ impl Advisor {
     }
 
     fn hint_for_error(&self, error: &anyhow::Error) -> Option<String> {
-        let (Installation::Docker { dir } | Installation::Swarm { dir, .. }) = &self.local else {
-            return None;
-        };
+        let (dir, tool) = maintenance(&self.local)?;
         if let Some(error) = error.downcast_ref() {
             return self.hint(&Remedy::of_search(error)?);
         }
-        let polyfs = docker_command(dir);
+        let polyfs = host_command(dir);
         if let Some(LockError::InUse(_)) = error.downcast_ref() {
             return self.hint_for_running_node();
         }
         Some(match Repair::of(error)? {
             Repair::StartEmpty => format!(
-                "On this host, `{polyfs} docker rejoin` sets the directory aside and adds a new node"
+                "On this host, `{polyfs} {tool} rejoin` sets the directory aside and adds a new node"
             ),
             Repair::AcceptLogLoss => format!(
-                "On this host, `{polyfs} docker rejoin` sets the directory aside and adds a new node. To accept the loss instead: `{polyfs} docker stop && {polyfs} node accept-log-loss --data {}/node && {polyfs} docker start`",
+                "On this host, `{polyfs} {tool} rejoin` sets the directory aside and adds a new node. To accept the loss instead: `{polyfs} {tool} stop && {polyfs} node accept-log-loss --data {}/node && {polyfs} {tool} start`",
                 quoted(dir)
             ),
-            Repair::FinishRecovery => format!("On this host, that is `{polyfs} docker recover`"),
+            Repair::FinishRecovery => format!("On this host, that is `{polyfs} {tool} recover`"),
             _ => return None,
         })
     }
 
     /// How to stop a node whose data directory a command needs.
     pub(crate) fn hint_for_running_node(&self) -> Option<String> {
-        let polyfs = polyfs_command(&self.local);
-        (self.local != Installation::Native).then(|| {
+        maintenance(&self.local).map(|(dir, tool)| {
+            let polyfs = host_command(dir);
             format!(
-                "On this host, `{polyfs} docker stop` stops the node, and `{polyfs} docker recover` does a whole recovery"
+                "On this host, `{polyfs} {tool} stop` stops the node, and `{polyfs} {tool} recover` does a whole recovery"
             )
         })
     }
@@ -411,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn no_remedy_on_docker_starts_a_process_by_hand_or_through_systemd() {
+    fn no_remedy_in_containers_starts_a_process_by_hand_or_through_systemd() {
         let all = [
             Remedy::AddNode(""),
             Remedy::AddMachine,
@@ -433,10 +449,23 @@ mod tests {
             Remedy::Recover,
             Remedy::RestartMirror(String::new()),
         ];
-        for installation in [swarm(), Installation::Docker { dir: "/d".into() }] {
+        let kubernetes = Installation::Kubernetes {
+            dir: "/d".into(),
+            namespace: "polyfs".into(),
+        };
+        for installation in [
+            swarm(),
+            Installation::Docker { dir: "/d".into() },
+            kubernetes.clone(),
+        ] {
+            let is_docker = installation != kubernetes;
             let advisor = advisor(installation.clone(), installation);
             for remedy in &all {
                 let hint = advisor.hint(remedy).unwrap();
+                assert!(
+                    is_docker || !hint.to_lowercase().contains("docker"),
+                    "{hint}"
+                );
                 for native in [
                     "systemctl",
                     "journalctl",

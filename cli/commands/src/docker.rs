@@ -2,7 +2,7 @@
 
 mod exchange;
 pub(crate) mod maintenance;
-mod recover;
+pub(crate) mod recover;
 mod survivors;
 
 use anyhow::{Context as _, bail};
@@ -10,9 +10,10 @@ use polyfs_args::docker_options::{Agent, DockerCommand};
 use polyfs_args::security_options::CredentialOptions;
 use polyfs_cli_support::output;
 use polyfs_connect::cluster::{ClusterAddress, reach};
-use polyfs_docker::{LocalHost, agent, plugin, uninstall};
+use polyfs_docker::{agent, plugin, uninstall};
 use polyfs_schema::host::{HostReply, HostRequest};
 use polyfs_schema::level::Level;
+use polyfs_supervisor::local_host::LocalHost;
 
 use crate::cluster::block_on;
 
@@ -38,7 +39,8 @@ pub(crate) fn run(command: DockerCommand, credentials: &CredentialOptions) -> an
         DockerCommand::Recover(options) => recover::run(&local_host()?, &options),
         DockerCommand::Unshadow(options) => {
             let (socket, volume) = (&options.engine.docker_socket, &options.volume);
-            let to = local_host()?.unshadow(socket, volume, options.to.as_deref())?;
+            let to =
+                polyfs_docker::unshadow(&local_host()?, socket, volume, options.to.as_deref())?;
             output::print(&format!(
                 "the local files are now the volume {to}, and containers on this host get the cluster's {volume}"
             ))
@@ -48,12 +50,12 @@ pub(crate) fn run(command: DockerCommand, credentials: &CredentialOptions) -> an
 }
 
 fn local_host() -> anyhow::Result<LocalHost> {
-    LocalHost::detect().context(
+    LocalHost::detect().filter(|host| host.tool() == "docker").context(
         "this command needs the host's own polyfs, which the agent installs; run it as `sudo /var/lib/polyfs-docker/polyfs docker ...`",
     )
 }
 
-async fn report(host: &LocalHost) -> anyhow::Result<()> {
+pub(crate) async fn report(host: &LocalHost) -> anyhow::Result<()> {
     let (reporter, report) = host.report()?;
     let access = reach(ClusterAddress {
         waypoints: host.waypoints(false)?,

@@ -14,9 +14,9 @@ pub(crate) mod tolerance;
 use std::process::ExitCode;
 
 use polyfs_args::{Cluster, Doctor};
-use polyfs_docker::LocalHost;
 use polyfs_net::find::FindError;
 use polyfs_schema::escape::escaped;
+use polyfs_supervisor::local_host::LocalHost;
 use serde_json::{Value, json};
 
 use self::facts::Facts;

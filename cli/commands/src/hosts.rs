@@ -9,7 +9,6 @@ use futures::future::select_ok;
 use polyfs_access::hosts;
 use polyfs_access::status::Known;
 use polyfs_daemon::node::RunningNode;
-use polyfs_docker::LocalHost;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::admin::{Answer, Request};
 use polyfs_schema::escape::escaped;
@@ -20,6 +19,7 @@ use polyfs_schema::host::{
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_supervisor::local_host::LocalHost;
 use serde_json::{Value, json};
 
 use crate::advice::{Advisor, Fix, polyfs_command, quoted};
@@ -102,7 +102,7 @@ impl HostWarning<'_> {
 fn missing_agent_fix(manager: &HostReport, missing: &MissingAgent) -> Fix {
     let service = match &manager.installation {
         Installation::Swarm { service, .. } => quoted(service),
-        Installation::Native | Installation::Docker { .. } => "polyfs_agent".into(),
+        _ => "polyfs_agent".into(),
     };
     let (advice, command) = match missing.cause {
         MissingAgentCause::Unschedulable => (

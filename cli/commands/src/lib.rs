@@ -18,6 +18,7 @@ mod erasure;
 mod fsck;
 mod hosts;
 mod http;
+mod kubernetes;
 mod listen;
 mod logging;
 mod man_pages;
@@ -140,6 +141,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Salvage(options) => salvage::run(&options)?,
         Command::ManPages { directory } => man_pages::write(&directory)?,
         Command::Docker(command) => docker::run(command, &invocation.credentials)?,
+        Command::Kubernetes(command) => kubernetes::run(command)?,
         Command::Completions { shell } => {
             output::print(polyfs_args::completions(shell).trim_end())?
         }

@@ -23,7 +23,7 @@ pub fn require_persistent(path: &Path) -> anyhow::Result<()> {
     Err(usage(format!(
         "{} is in this container's own filesystem, and would be lost with the container; name a path on a volume or \
          bind mount (docker run -v HOST_DIR:DIR), or run the host's own command: POLYFS_DIR/polyfs-docker/polyfs, \
-         by default in /var/lib",
+         by default in /var/lib, or on Kubernetes /var/lib/polyfs-kubernetes/polyfs",
         path.display()
     )))
 }

@@ -26,6 +26,13 @@ pub enum Installation {
         /// The name of the agent's service.
         service: String,
     },
+    /// The DaemonSets of the Kubernetes manifest.
+    Kubernetes {
+        /// Their directory on the host.
+        dir: String,
+        /// Their namespace.
+        namespace: String,
+    },
 }
 
 /// The author of a report.

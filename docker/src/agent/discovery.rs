@@ -16,7 +16,7 @@ use futures::future::join_all;
 use tokio::net::TcpStream;
 
 use crate::engine::found;
-use crate::host_dir::{Entry, HostDir};
+use crate::host_dir::HostDir;
 use crate::settings::{Settings, WAYPOINT_PORT};
 
 /// Not part of the stack, so it outlives `docker stack rm`.
@@ -47,8 +47,7 @@ pub(super) struct Discovery {
 
 impl Discovery {
     pub(super) fn new(docker: Docker, dir: HostDir) -> Result<Self> {
-        let host_id = dir.read(Entry::HostId)?.map_or_else(crate::unique_id, Ok)?;
-        dir.write(Entry::HostId, &host_id)?;
+        let host_id = dir.host_id()?;
         Ok(Self {
             docker,
             dir,

@@ -8,12 +8,13 @@ use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::{Json, Router};
 use bytes::Bytes;
+use polyfs_supervisor::mounts::{Mounts, Source};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::catalog::{Catalog, Volume};
-use super::mounts::Mounts;
-use super::root_options::{self, RootMarks};
+use super::root_options::RootMarks;
+use crate::options::ROOT_KEYS;
 
 /// The arguments of all methods.
 #[derive(Default, Deserialize)]
@@ -64,6 +65,7 @@ async fn handle(State(driver): State<Driver>, uri: Uri, body: Bytes) -> (StatusC
 impl Driver {
     async fn call(&self, method: &str, body: &[u8]) -> Result<Value> {
         let Request { name, id, opts } = Request::parse(body)?;
+        let source = Source::writable(&name);
         Ok(match method {
             "/Plugin.Activate" => json!({"Implements": ["VolumeDriver"]}),
             // `docker volume prune` leaves global volumes alone.
@@ -77,33 +79,30 @@ impl Driver {
                 let volume = self.catalog.get(&name).await.context("no such volume")?;
                 json!({"Volume": self.describe(&volume)})
             }
-            "/VolumeDriver.Path" => json!({"Mountpoint": self.mounts.path(&name)}),
+            "/VolumeDriver.Path" => json!({"Mountpoint": self.mounts.path(&source)}),
             "/VolumeDriver.Mount" => {
                 let is_shared = || self.catalog.is_shared(&name);
-                let path = self.mounts.acquire(&name, &id, is_shared).await?;
+                let path = self.mounts.acquire(&source, &id, is_shared).await?;
                 let options = self.catalog.root_options(&name).await;
                 self.marks.on_mount(&name, &id, &path, options).await;
                 json!({"Mountpoint": path})
             }
             "/VolumeDriver.Unmount" => {
                 self.marks.on_unmount(&name, &id).await;
-                self.mounts.release(&name, &id).await;
+                self.mounts.release(&source, &id).await;
                 json!({})
             }
             "/VolumeDriver.Create" => {
                 let options = opts.unwrap_or_default();
                 self.catalog.create(&name, &options).await?;
-                if root_options::KEYS
-                    .iter()
-                    .any(|key| options.contains_key(*key))
-                {
+                if ROOT_KEYS.iter().any(|key| options.contains_key(*key)) {
                     let root = self.catalog.root_options(&name).await;
                     root.warn_of_defaults(&name, &options);
                 }
                 json!({})
             }
             "/VolumeDriver.Remove" => {
-                self.mounts.release_all(&name).await;
+                self.mounts.release_all(&source).await;
                 self.catalog.remove(&name).await?;
                 json!({})
             }
@@ -114,7 +113,7 @@ impl Driver {
     fn describe(&self, volume: &Volume) -> Value {
         json!({
             "Name": volume.name,
-            "Mountpoint": self.mounts.path(&volume.name),
+            "Mountpoint": self.mounts.path(&Source::writable(&volume.name)),
             "CreatedAt": volume.created,
             "Status": volume.details,
         })

@@ -12,25 +12,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::root_options::{self, RootOptions};
+use super::root_options::RootOptions;
 use crate::command;
 use crate::host_dir::{Entry, HostDir};
-use crate::options::{EXCLUSIVE, asks_for_exclusive};
+use crate::options::{EXCLUSIVE, FROM, asks_for_exclusive, create_command};
 
-/// The driver options, each a flag of `polyfs volume create`.
-const OPTIONS: [&str; 9] = [
-    "size",
-    "files",
-    "uid",
-    "gid",
-    "mode",
-    "metadata",
-    EXCLUSIVE,
-    "schedule",
-    "erasure-after",
-];
-/// The option that names a volume or snapshot to clone.
-const FROM: &str = "from";
 /// Docker waits two minutes for a new volume. The cluster finishes a longer copy by itself.
 const CLONE_TIMEOUT: Duration = Duration::from_secs(110);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
@@ -273,66 +259,9 @@ fn entry(name: String) -> (String, Volume) {
     )
 }
 
-fn create_command(name: &str, options: &BTreeMap<String, String>) -> Result<Vec<String>> {
-    let mut options = options.clone();
-    let source = options.remove(FROM);
-    if source.is_some()
-        && let Some(key) = root_options::KEYS
-            .into_iter()
-            .find(|key| options.contains_key(*key))
-    {
-        bail!(
-            "the option {key} cannot be combined with {FROM}: a clone keeps the owner and mode of its source"
-        );
-    }
-    let verb = if source.is_some() { "clone" } else { "create" };
-    let mut words = Vec::from(["volume", verb, "--json"].map(String::from));
-    words.extend(flags(&options)?);
-    words.push("--".into());
-    words.extend(source);
-    words.push(name.into());
-    Ok(words)
-}
-
-fn flags(options: &BTreeMap<String, String>) -> Result<Vec<String>> {
-    let flag = |(key, value): (&String, &String)| {
-        let key = key.replace('_', "-");
-        ensure!(
-            OPTIONS.contains(&key.as_str()),
-            "unknown volume option {key:?}; the options are {}, {FROM}",
-            OPTIONS.join(", ")
-        );
-        // `-o exclusive` has an empty value.
-        Ok(match key == EXCLUSIVE && value.is_empty() {
-            true => format!("--{key}"),
-            false => format!("--{key}={value}"),
-        })
-    };
-    options.iter().map(flag).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_option_cannot_set_another_flag() {
-        let flag = |key: &str, value: &str| flags(&BTreeMap::from([(key.into(), value.into())]));
-        assert_eq!(flag("size", "--help").unwrap(), ["--size=--help"]);
-        assert_eq!(
-            flag("metadata", "deferred").unwrap(),
-            ["--metadata=deferred"]
-        );
-        assert_eq!(
-            flag("schedule", "1h:24,1d:7").unwrap(),
-            ["--schedule=1h:24,1d:7"]
-        );
-        assert_eq!(flag("erasure_after", "7d").unwrap(), ["--erasure-after=7d"]);
-        assert_eq!(flag("exclusive", "").unwrap(), ["--exclusive"]);
-        assert_eq!(flag("exclusive", "false").unwrap(), ["--exclusive=false"]);
-        let error = flag("config", "file").unwrap_err().to_string();
-        assert!(error.contains("size, files, uid, gid, mode"), "{error}");
-    }
 
     #[test]
     fn a_volume_is_shared_only_if_the_cluster_has_said_so() {
@@ -341,26 +270,6 @@ mod tests {
         assert!(is_shared(r#"{"name":"a","id":2}"#), "an earlier release");
         assert!(!is_shared(r#"{"name":"a","id":2,"exclusive":true}"#));
         assert!(!entry("a".into()).1.is_shared());
-    }
-
-    #[test]
-    fn from_makes_a_clone() {
-        let command = |key: &str| {
-            create_command(
-                "new",
-                &[(FROM.into(), "db@monday".into()), (key.into(), "7".into())].into(),
-            )
-        };
-        assert_eq!(
-            command("files").unwrap().join(" "),
-            "volume clone --json --files=7 -- db@monday new"
-        );
-        assert!(
-            command("uid")
-                .unwrap_err()
-                .to_string()
-                .contains("uid cannot be combined")
-        );
     }
 
     #[tokio::test]

@@ -15,8 +15,8 @@ use anyhow::{Context as _, Result};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-/// The options that describe the root.
-pub(super) const KEYS: [&str; 3] = ["uid", "gid", "mode"];
+use crate::options::ROOT_KEYS;
+
 const DEFAULT_MODE: u32 = 0o755;
 /// During an outage, calls on the mount block.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
@@ -51,7 +51,7 @@ impl RootOptions {
 
     /// Warns of the `given` options that will not hold, because they have the default value.
     pub(super) fn warn_of_defaults(self, volume: &str, given: &BTreeMap<String, String>) {
-        for (option, value) in KEYS.into_iter().zip([self.uid, self.gid, self.mode]) {
+        for (option, value) in ROOT_KEYS.into_iter().zip([self.uid, self.gid, self.mode]) {
             if value.is_none() && given.contains_key(option) {
                 tracing::warn!(
                     volume,

@@ -41,6 +41,10 @@ pub const TARGETS: &[Target] = &[
         run: polyfs_transfer::tar::exercise_decoders,
     },
     Target {
+        name: "kubernetes",
+        run: polyfs_kubernetes::exercise_decoders,
+    },
+    Target {
         name: "cache",
         run: cache::run,
     },

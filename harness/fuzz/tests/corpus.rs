@@ -59,7 +59,7 @@ macro_rules! replays {
     };
 }
 
-replays! { briefcase tar cache messages mirror values frames log records snapshot config requests region }
+replays! { briefcase tar kubernetes cache messages mirror values frames log records snapshot config requests region }
 
 /// The corpus would be of little use if the decoders rejected all of it.
 #[test]

@@ -1,4 +1,4 @@
-//! `polyfs docker stop`, `start` and `rejoin`, and the node's side of them.
+//! `polyfs docker stop`, `start` and `rejoin`, the same for Kubernetes, and the node's side of them.
 
 use std::fs::TryLockError;
 use std::time::{Duration, Instant};
@@ -8,12 +8,13 @@ use futures::future::select_ok;
 use polyfs_access::status::{Known, look};
 use polyfs_cli_support::output;
 use polyfs_connect::cluster::{ClusterAddress, reach};
-use polyfs_docker::{LocalHost, Maintenance};
 use polyfs_master::controller::health::Verdict;
 use polyfs_master::status::{ClusterStatus, NodeState};
 use polyfs_net::links::cluster_at;
 use polyfs_net::runtime::Net as _;
 use polyfs_runtime_tokio::{SocketNet, TokioRuntime, lock_data_dir, lock_data_dir_shared};
+use polyfs_schema::host::Installation;
+use polyfs_supervisor::local_host::{LocalHost, Maintenance};
 use tokio::time::sleep;
 
 use super::exchange;
@@ -27,10 +28,13 @@ const PLUGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node that the master refuses responds for a moment before it exits.
 const RESPONSES_MIN: u32 = 3;
 
-/// Completes once the node of this process may run, which outside Docker is at once.
+/// Completes once the node of this process may run, which in a native installation is at once.
 pub(crate) async fn until_started() {
     if let Some(host) = LocalHost::detect().filter(LocalHost::is_stopped) {
-        tracing::warn!("stopped for maintenance; waiting for `polyfs docker start`");
+        tracing::warn!(
+            "stopped for maintenance; waiting for `polyfs {} start`",
+            host.tool()
+        );
         while host.is_stopped() {
             stand_in(&host).await;
             sleep(POLL_INTERVAL).await;
@@ -55,7 +59,7 @@ async fn stand_in(host: &LocalHost) -> Option<()> {
     Some(())
 }
 
-/// Completes once the node of this process must stop, which outside Docker is never.
+/// Completes once the node of this process must stop, which in a native installation is never.
 pub(crate) async fn until_stopped() -> anyhow::Error {
     let Some(host) = LocalHost::detect() else {
         return std::future::pending().await;
@@ -67,7 +71,7 @@ pub(crate) async fn until_stopped() -> anyhow::Error {
 }
 
 /// Returns when the node has released its data directory.
-pub(super) async fn stop(host: &LocalHost, maintenance: &Maintenance) -> anyhow::Result<()> {
+pub(crate) async fn stop(host: &LocalHost, maintenance: &Maintenance) -> anyhow::Result<()> {
     maintenance.stop_node()?;
     let deadline = Instant::now() + STOP_TIMEOUT;
     loop {
@@ -77,15 +81,24 @@ pub(super) async fn stop(host: &LocalHost, maintenance: &Maintenance) -> anyhow:
             Ok(_) => return Ok(()),
             Err(TryLockError::WouldBlock) => ensure!(
                 Instant::now() < deadline,
-                "the node has not stopped within {STOP_TIMEOUT:?}; it may be hung, or still run an earlier release. Restart Docker on this host, and run this command again"
+                "the node has not stopped within {STOP_TIMEOUT:?}; it may be hung, or still run an earlier release. Restart {} on this host, and run this command again",
+                supervisor(host)
             ),
             Err(TryLockError::Error(error)) => return Err(error).context("cannot lock the data"),
         }
     }
 }
 
+/// What an operator starts in order to run the node.
+fn supervisor(host: &LocalHost) -> &'static str {
+    match host.installation() {
+        Installation::Kubernetes { .. } => "the pod polyfs-host",
+        _ => "Docker",
+    }
+}
+
 /// Returns when the node serves.
-pub(super) async fn start(host: &LocalHost, maintenance: &Maintenance) -> anyhow::Result<()> {
+pub(crate) async fn start(host: &LocalHost, maintenance: &Maintenance) -> anyhow::Result<()> {
     maintenance.start_node()?;
     await_node(host, String::new()).await
 }
@@ -109,9 +122,9 @@ async fn await_node(host: &LocalHost, mut shown: String) -> anyhow::Result<()> {
                     pending
                 }
                 Err(_) if plugin_seen.elapsed() < PLUGIN_TIMEOUT => None,
-                Err(error) => return Err(error).context(
-                    "the node starts with the plugin, which is not running; start Docker and the PolyFS agent on this host",
-                ),
+                Err(error) => return Err(error).context(format!(
+                    "the node's supervisor is not running; start {} and the PolyFS agent on this host", supervisor(host)
+                )),
             };
             if let Some(reason) = pending.filter(|reason| *reason != shown) {
                 output::notice(&format!("waiting: {reason}"));
@@ -119,7 +132,7 @@ async fn await_node(host: &LocalHost, mut shown: String) -> anyhow::Result<()> {
             }
             ensure!(
                 started.elapsed() < START_TIMEOUT,
-                "the node has not started within {START_TIMEOUT:?}, and the plugin keeps trying: {shown}"
+                "the node has not started within {START_TIMEOUT:?}, and its supervisor keeps trying: {shown}"
             );
         }
         sleep(POLL_INTERVAL).await;
@@ -127,7 +140,7 @@ async fn await_node(host: &LocalHost, mut shown: String) -> anyhow::Result<()> {
 }
 
 /// Replaces the node with a new one. Only a cluster that serves all data without the old one can fill it.
-pub(super) async fn rejoin(host: &LocalHost) -> anyhow::Result<()> {
+pub(crate) async fn rejoin(host: &LocalHost) -> anyhow::Result<()> {
     let (maintenance, address) = (host.maintain()?, host.node_address()?);
     let Some(status) = available_status(host).await? else {
         bail!(
@@ -142,8 +155,9 @@ pub(super) async fn rejoin(host: &LocalHost) -> anyhow::Result<()> {
     let is_down = |state| matches!(state, NodeState::Silent | NodeState::Dead);
     if let Some(node) = old.iter().find(|node| !is_down(node.state)) {
         bail!(
-            "nothing was changed: this host is a running member, as node {}. To replace it anyway, run `polyfs docker stop` and wait 10 s",
-            node.id
+            "nothing was changed: this host is a running member, as node {}. To replace it anyway, run `polyfs {} stop` and wait 10 s",
+            node.id,
+            host.tool()
         );
     }
     stop(host, &maintenance).await?;

@@ -1,4 +1,4 @@
-//! `polyfs docker recover`: all steps of a recovery on one host.
+//! `polyfs docker recover` and `polyfs kubernetes recover`: all steps of a recovery on one host.
 //!
 //! Once another survivor may act on this host's report, the node stays stopped and the reports stay on disk, until the
 //! recovery has finished or `polyfs docker start` abandons it. A node that ran would be fenced out.
@@ -12,11 +12,12 @@ use futures::future::join_all;
 use polyfs_args::{docker_options, recovery_options};
 use polyfs_cli_support::output;
 use polyfs_daemon::offline;
-use polyfs_docker::{LocalHost, Maintenance};
 use polyfs_net::runtime::Net as _;
 use polyfs_recovery::{self as recovery, Inventory};
 use polyfs_runtime_tokio::SocketNet;
+use polyfs_schema::host::Installation;
 use polyfs_schema::ids::ClusterId;
+use polyfs_supervisor::local_host::{LocalHost, Maintenance};
 
 use super::exchange::{self, Contact, Shared};
 use super::maintenance;
@@ -44,15 +45,15 @@ struct Agreement {
     cluster: Option<ClusterId>,
 }
 
-pub(super) fn run(host: &LocalHost, options: &docker_options::Recover) -> anyhow::Result<()> {
-    let maintenance = host.maintain()?;
+pub(crate) fn run(host: &LocalHost, options: &docker_options::Recover) -> anyhow::Result<()> {
+    let (maintenance, tool) = (host.maintain()?, host.tool());
     let paths = stopped_nodes::directories(&[host.node_data()])
-        .context("this host has no data to recover; run `polyfs docker rejoin` after the others have recovered")?;
+        .with_context(|| format!("this host has no data to recover; run `polyfs {tool} rejoin` after the others have recovered"))?;
     let was_stopped = host.is_stopped();
     if !host.recovery_dir().exists() {
         ensure!(
             cluster::block_on(maintenance::available_status(host))?.is_none(),
-            "nothing to recover: the cluster is available. If it was recovered without this host, run `polyfs docker rejoin`"
+            "nothing to recover: the cluster is available. If it was recovered without this host, run `polyfs {tool} rejoin`"
         );
     }
     let recovered = match rebuild(host, &maintenance, options, &paths) {
@@ -62,23 +63,34 @@ pub(super) fn run(host: &LocalHost, options: &docker_options::Recover) -> anyhow
             if is_intact && !was_stopped && !host.recovery_dir().join(MEMBERS).exists() {
                 maintenance.start_node()?;
             } else {
-                output::notice(
-                    "This host's node stays stopped. Run this command again, or `polyfs docker start` if no survivor has recovered.",
-                );
+                output::notice(&format!(
+                    "This host's node stays stopped. Run this command again, or `polyfs {tool} start` if no survivor has recovered."
+                ));
             }
             return Err(error);
         }
     };
     output::print(&format!("Recovered as cluster {recovered}."))?;
     cluster::block_on(async {
-        let socket = &options.engine.docker_socket;
-        let replaced = maintenance.replace_mounts(socket, recovered).await;
+        let replaced = replace_mounts(host, &options.engine.docker_socket, recovered).await;
         maintenance::start(host, &maintenance).await?;
         replaced.context("the node runs, but the containers still have mounts of the old cluster; restart Docker on this host")
     })?;
-    output::print(
-        "The agent restarts the containers with PolyFS volumes. Next: run `polyfs fsck`, and add hosts. One that returns with its old data needs `polyfs docker rejoin`.",
-    )
+    output::print(&format!(
+        "The agent restarts the containers with PolyFS volumes. Next: run `polyfs fsck`, and add hosts. One that returns with its old data needs `polyfs {tool} rejoin`."
+    ))
+}
+
+/// Ends the mounts of the cluster that `recovered` replaces. On Kubernetes, the supervisor does so when it reads the new ID.
+async fn replace_mounts(
+    host: &LocalHost,
+    socket: &str,
+    recovered: ClusterId,
+) -> anyhow::Result<()> {
+    if !matches!(host.installation(), Installation::Kubernetes { .. }) {
+        polyfs_docker::restart_plugin(socket).await?;
+    }
+    host.dir().set_cluster(recovered)
 }
 
 fn rebuild(
@@ -90,9 +102,10 @@ fn rebuild(
     if let Ok(bytes) = std::fs::read(host.recovery_dir().join(RECOVERED)) {
         return Ok(recovery::from_file("cluster ID", &bytes)?);
     }
-    output::notice(
-        "stopping this host's node, until it is recovered or you run `polyfs docker start`",
-    );
+    output::notice(&format!(
+        "stopping this host's node, until it is recovered or you run `polyfs {} start`",
+        host.tool()
+    ));
     cluster::block_on(maintenance::stop(host, maintenance))?;
     maintenance.save_for_recovery(STARTED, b"")?;
     let agreement = match offline::interrupted_recovery(paths)? {
@@ -210,7 +223,7 @@ fn commit(maintenance: &Maintenance, survivors: &mut Survivors) -> anyhow::Resul
 fn follow(host: &LocalHost, address: &str, cluster: ClusterId) -> anyhow::Result<Agreement> {
     let members = load(host, COMMITTED)?.with_context(|| {
         format!(
-            "the host at {address} has recovered the cluster without this one; run `polyfs docker rejoin`"
+            "the host at {address} has recovered the cluster without this one; run `polyfs {} rejoin`", host.tool()
         )
     })?;
     Ok(Agreement {

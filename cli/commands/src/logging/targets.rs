@@ -1,12 +1,12 @@
 //! Keeps the log filters of released versions working.
 //!
-//! An event's target is its module path, and modules have since moved out of the crates `polyfs`, `polyfs_core` and
-//! `polyfs_node`. A filter may use either the released or the current path.
+//! An event's target is its module path, and modules have since moved out of the crates `polyfs`, `polyfs_core`,
+//! `polyfs_docker` and `polyfs_node`. A filter may use either the released or the current path.
 
 use std::collections::BTreeSet;
 
 /// A filter is translated only if one of its targets starts with one of these.
-const RELEASED_CRATES: [&str; 3] = ["polyfs::", "polyfs_core", "polyfs_node"];
+const RELEASED_CRATES: [&str; 4] = ["polyfs::", "polyfs_core", "polyfs_docker", "polyfs_node"];
 
 /// The released and the current path of the modules that log. A row also covers the submodules that have no row of their own.
 const MOVED: &[(&str, &str)] = &[
@@ -22,6 +22,7 @@ const MOVED: &[(&str, &str)] = &[
     ("polyfs::farewell", "polyfs_mount::shutdown"),
     ("polyfs::timeout", "polyfs_mount::unmount"),
     ("polyfs_core::client", "polyfs_client"),
+    ("polyfs_docker::plugin", "polyfs_supervisor"),
     ("polyfs_node", "polyfs_access"),
     ("polyfs_node::shard::client", "polyfs_access::shard"),
     ("polyfs_node::client", "polyfs_driver"),

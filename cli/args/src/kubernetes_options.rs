@@ -1,0 +1,67 @@
+//! The arguments of `polyfs kubernetes`.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use crate::docker_options::{Recover, absolute, timeout};
+use crate::{mount_options, values};
+
+#[derive(clap::Subcommand, Debug)]
+pub enum KubernetesCommand {
+    /// Install this release on the node, serve CSI, and provision volumes. Runs in the DaemonSet polyfs-agent.
+    Agent(Agent),
+    /// Run the node's waypoint, storage node and mounts. Runs in the DaemonSet polyfs-host.
+    Host,
+    /// Stop this host's storage node until `polyfs kubernetes start`, even across reboots. Its pods use the other nodes.
+    Stop,
+    /// Let this host's storage node run again after `polyfs kubernetes stop`, and wait until it does.
+    Start,
+    /// Add this host to its cluster as a new storage node, after it was removed, fenced out or damaged.
+    ///
+    /// The old data directory is renamed, and never deleted.
+    Rejoin,
+    /// Rebuild a cluster that has lost its quorum for good. Run it on every surviving host at the same time.
+    ///
+    /// Changes that only the missing hosts had are lost. It stops this host's storage node, waits for the other
+    /// survivors, shows what may be lost, and asks. The pods with PolyFS volumes are then replaced.
+    #[command(mut_arg("docker_socket", |flag| flag.hide(true)))]
+    Recover(Recover),
+    /// Send the agent's report to the cluster, and print the cluster's ID.
+    #[command(hide = true)]
+    Report,
+}
+
+#[derive(clap::Args, Debug)]
+#[non_exhaustive]
+pub struct Agent {
+    /// The name of this Kubernetes node.
+    #[arg(long, value_name = "NAME", env = "POLYFS_NODE_NAME")]
+    pub node_name: String,
+    /// The address at which other nodes reach this one.
+    #[arg(long, value_name = "IP", env = "POLYFS_NODE_IP")]
+    pub node_ip: IpAddr,
+    /// Kubelet's root directory, which must be mounted at the same path.
+    #[arg(long, value_name = "DIR", default_value = "/var/lib/kubelet", value_parser = absolute)]
+    pub kubelet_dir: PathBuf,
+    /// The node's directory that is mounted at /state. Advice names it.
+    #[arg(long, value_name = "DIR", default_value = "/var/lib/polyfs-kubernetes", value_parser = absolute)]
+    pub host_dir: PathBuf,
+    /// Mount the existing cluster with these waypoints, and store nothing on this node.
+    #[arg(long, value_name = "ADDR", env = "POLYFS_WAYPOINT", value_delimiter = ',', value_parser = values::waypoint_address)]
+    pub waypoint: Vec<String>,
+    /// Disk space to offer on this node, such as 500GB [default: the whole disk, less the headroom].
+    #[arg(long, value_name = "SIZE", env = "POLYFS_CAPACITY", value_parser = values::capacity)]
+    pub capacity: Option<u64>,
+    /// Free space to leave on this node's disk, such as 20GB, 15% or 0 [default: 10%, at most 5GiB].
+    #[arg(long, value_name = "SIZE|PERCENT", env = "POLYFS_HEADROOM", value_parser = values::headroom)]
+    pub headroom: Option<values::Headroom>,
+    /// Serve the web console, /metrics and /healthz at HOST or HOST:PORT [default port: 7780].
+    #[arg(long, value_name = "ADDR", env = "POLYFS_HTTP", value_parser = values::http_listen)]
+    pub http: Option<String>,
+    /// Fail a system call on a volume with EIO after this long without progress [default: 30s].
+    #[arg(long, value_name = "DURATION|never", env = "POLYFS_TIMEOUT", value_parser = timeout)]
+    pub timeout: Option<String>,
+    /// Cache up to this much file data on this node's disk, for all volumes together [default: no cache].
+    #[arg(long, value_name = "SIZE", env = "POLYFS_CACHE_SIZE", value_parser = mount_options::cache_size)]
+    pub cache_size: Option<u64>,
+}

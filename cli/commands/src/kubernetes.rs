@@ -1,0 +1,55 @@
+//! `polyfs kubernetes`: the processes of the two DaemonSets, and the commands that maintain a host.
+
+use anyhow::Context as _;
+use polyfs_args::kubernetes_options::{Agent, KubernetesCommand};
+use polyfs_cli_support::output;
+use polyfs_kubernetes::{HOST_DIR, agent, host};
+use polyfs_supervisor::local_host::LocalHost;
+
+use crate::cluster::block_on;
+use crate::docker::{maintenance, recover, report};
+
+pub(crate) fn run(command: KubernetesCommand) -> anyhow::Result<()> {
+    match command {
+        KubernetesCommand::Agent(options) => agent::run(&config(options)),
+        KubernetesCommand::Host => host::run(),
+        KubernetesCommand::Stop => {
+            let host = local_host()?;
+            block_on(maintenance::stop(&host, &host.maintain()?))?;
+            output::print("this host's node is stopped, until `polyfs kubernetes start`")
+        }
+        KubernetesCommand::Start => {
+            let host = local_host()?;
+            block_on(maintenance::start(&host, &host.maintain()?))?;
+            output::print("this host's node is running")
+        }
+        KubernetesCommand::Rejoin => block_on(maintenance::rejoin(&local_host()?)),
+        KubernetesCommand::Recover(options) => recover::run(&local_host()?, &options),
+        KubernetesCommand::Report => block_on(report(&local_host()?)),
+    }
+}
+
+fn local_host() -> anyhow::Result<LocalHost> {
+    LocalHost::detect().filter(|host| host.tool() == "kubernetes").context(
+        "this command needs the host's own polyfs; run it in that host's agent pod, or as `sudo /var/lib/polyfs-kubernetes/polyfs kubernetes ...`",
+    )
+}
+
+fn config(options: Agent) -> agent::Config {
+    let mut config = agent::Config::default();
+    config.node_name = options.node_name;
+    config.node_ip = Some(options.node_ip);
+    config.kubelet_dir = options.kubelet_dir;
+    config.host_path = options.host_dir;
+    config.waypoints = options.waypoint;
+    let (node, mount) = (&mut config.node_flags, &mut config.mount_flags);
+    node.extend(options.capacity.map(|bytes| format!("--capacity={bytes}")));
+    node.extend(options.headroom.map(|value| format!("--headroom={value}")));
+    node.extend(options.http.map(|address| format!("--http={address}")));
+    mount.extend(options.timeout.map(|time| format!("--timeout={time}")));
+    if let Some(bytes) = options.cache_size {
+        mount.push(format!("--cache-dir={HOST_DIR}/cache"));
+        mount.push(format!("--cache-size={bytes}"));
+    }
+    config
+}

@@ -1,0 +1,175 @@
+//! Translates a `CreateVolume` request into the volume options that Docker also uses.
+
+use std::collections::BTreeMap;
+
+use polyfs_supervisor::options::{EXCLUSIVE, FROM, asks_for_exclusive};
+
+use crate::capability::{Access, Writers};
+use crate::messages::{CapacityRange, CreateVolumeRequest};
+use crate::status::{Code, Result, require};
+
+/// The smallest quota that a volume can have.
+const SIZE_MIN: i64 = 8 << 10;
+
+pub(crate) type Options = BTreeMap<String, String>;
+
+/// A volume to create.
+#[derive(Debug)]
+pub(crate) struct Plan {
+    pub(crate) options: Options,
+    pub(crate) is_exclusive: bool,
+    /// Returned with each later call for the volume.
+    pub(crate) context: Options,
+}
+
+impl Plan {
+    pub(crate) fn new(request: &CreateVolumeRequest) -> Result<Self> {
+        let invalid = |message: &str| Err(Code::InvalidArgument.with(message));
+        let accesses = Access::parse_all(&request.volume_capabilities)?;
+        if !request.mutable_parameters.is_empty() {
+            return invalid("mutable parameters are not supported; use `polyfs volume set`");
+        }
+        let mut options = request.parameters.clone();
+        if options.contains_key("size") {
+            return invalid("the parameter size is not allowed: the requested capacity sets it");
+        }
+        let has_many_writers = accesses.iter().any(|it| it.writers == Writers::Many);
+        let needs_exclusive = accesses.iter().any(Access::needs_exclusive);
+        let is_exclusive = match options.get(EXCLUSIVE) {
+            None => needs_exclusive && !has_many_writers,
+            value => asks_for_exclusive(value),
+        };
+        if is_exclusive && has_many_writers {
+            return invalid(
+                "an exclusive volume cannot have writers on many nodes; drop the parameter exclusive, or that access mode",
+            );
+        }
+        if let Some(source) = &request.volume_content_source {
+            let (Some(volume), None) = (&source.volume, &source.snapshot) else {
+                return invalid(
+                    "the source must be a volume; for a snapshot, set the parameter from to VOLUME@SNAPSHOT",
+                );
+            };
+            require("source volume ID", &volume.id)?;
+            if options.insert(FROM.into(), volume.id.clone()).is_some() {
+                return invalid("the parameter from cannot be combined with a data source");
+            }
+        }
+        // A clone would inherit the option. Otherwise it is left out, for clusters that do not know it.
+        if is_exclusive || options.contains_key(FROM) {
+            let value = is_exclusive.to_string();
+            options.entry(EXCLUSIVE.into()).or_insert(value);
+        }
+        let metadata = options.entry("metadata".into());
+        metadata.or_insert_with(|| "deferred".into());
+        if let Some(size) = quota(&request.capacity_range.clone().unwrap_or_default())? {
+            options.insert("size".into(), size.to_string());
+        }
+        let opt_out =
+            (needs_exclusive && !is_exclusive).then(|| (EXCLUSIVE.into(), "false".into()));
+        Ok(Self {
+            options,
+            is_exclusive,
+            context: opt_out.into_iter().collect(),
+        })
+    }
+}
+
+/// Whether a volume's context lets a single-node access mode use a shared volume.
+pub(crate) fn permits_sharing(context: &Options) -> bool {
+    context.contains_key(EXCLUSIVE) && !asks_for_exclusive(context.get(EXCLUSIVE))
+}
+
+/// The quota in bytes, or `None` if the range is open at both ends.
+pub(crate) fn quota(range: &CapacityRange) -> Result<Option<i64>> {
+    let (required, limit) = (range.required_bytes, range.limit_bytes);
+    let size = if required > 0 { required } else { limit }.max(SIZE_MIN);
+    match (required, limit) {
+        (0, 0) => Ok(None),
+        _ if required < 0 || limit < 0 => {
+            Err(Code::InvalidArgument.with("the capacity is negative"))
+        }
+        (_, 1..) if size > limit => Err(Code::OutOfRange.with(format!(
+            "the volume needs {size} bytes, but the limit is {limit}"
+        ))),
+        _ => Ok(Some(size)),
+    }
+}
+
+/// Whether a volume with this quota, or with none, satisfies the range.
+pub(crate) fn satisfies(size: Option<i64>, range: &CapacityRange) -> bool {
+    let size = size.unwrap_or(i64::MAX);
+    size >= range.required_bytes && (range.limit_bytes == 0 || size <= range.limit_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::messages::Mode::{MultiNodeMultiWriter, MultiNodeReaderOnly, SingleNodeMultiWriter};
+    use crate::messages::{Mode, VolumeCapability, VolumeContentSource};
+
+    fn request(modes: &[Mode], parameters: &[(&str, &str)]) -> CreateVolumeRequest {
+        let capability = |mode: &Mode| VolumeCapability::filesystem(*mode, &[]);
+        let parameter = |&(key, value): &(&str, &str)| (key.into(), value.into());
+        CreateVolumeRequest {
+            volume_capabilities: modes.iter().map(capability).collect(),
+            parameters: parameters.iter().map(parameter).collect(),
+            ..CreateVolumeRequest::default()
+        }
+    }
+
+    #[test]
+    fn a_volume_for_one_writing_node_is_exclusive_unless_it_opts_out() {
+        let plan = |modes: &[Mode], parameters: &[(&str, &str)]| {
+            let plan = Plan::new(&request(modes, parameters)).unwrap();
+            let option = asks_for_exclusive(plan.options.get(EXCLUSIVE));
+            assert_eq!(option, plan.is_exclusive);
+            (plan.is_exclusive, permits_sharing(&plan.context))
+        };
+        let (once, many, readers) = (
+            SingleNodeMultiWriter,
+            MultiNodeMultiWriter,
+            MultiNodeReaderOnly,
+        );
+        assert_eq!(plan(&[once], &[]), (true, false));
+        assert_eq!(plan(&[readers, once], &[]), (true, false));
+        assert_eq!(plan(&[once], &[(EXCLUSIVE, "false")]), (false, true));
+        assert_eq!(plan(&[once, many], &[]), (false, true));
+        assert_eq!(plan(&[many], &[]), (false, false));
+        assert_eq!(plan(&[readers], &[]), (false, false));
+        assert!(Plan::new(&request(&[many], &[(EXCLUSIVE, "true")])).is_err());
+    }
+
+    #[test]
+    fn a_shared_clone_does_not_inherit_exclusivity() {
+        let mut request = request(&[MultiNodeMultiWriter], &[]);
+        request.volume_content_source = Some(VolumeContentSource::clone_of("db".into()));
+        let options = Plan::new(&request).unwrap().options;
+        assert_eq!(
+            [&options[FROM], &options[EXCLUSIVE], &options["metadata"]],
+            ["db", "false", "deferred"]
+        );
+        request.parameters.insert(FROM.into(), "other".into());
+        assert!(Plan::new(&request).is_err());
+    }
+
+    #[test]
+    fn the_quota_lies_within_the_range() {
+        let quota = |required_bytes, limit_bytes| {
+            let range = CapacityRange {
+                required_bytes,
+                limit_bytes,
+            };
+            let size = quota(&range).map_err(|status| status.code)?;
+            assert!(satisfies(size, &range));
+            Ok(size)
+        };
+        assert_eq!(quota(0, 0), Ok(None));
+        assert_eq!(quota(1, 0), Ok(Some(SIZE_MIN)));
+        assert_eq!(quota(0, 1 << 20), Ok(Some(1 << 20)));
+        assert_eq!(quota(1 << 20, 1 << 30), Ok(Some(1 << 20)));
+        assert_eq!(quota(1 << 30, 1 << 20), Err(Code::OutOfRange));
+        assert_eq!(quota(0, 100), Err(Code::OutOfRange));
+        assert_eq!(quota(-1, 0), Err(Code::InvalidArgument));
+    }
+}

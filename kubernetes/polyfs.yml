@@ -1,0 +1,152 @@
+# Replicated volumes on the disks of a Kubernetes cluster's nodes. See docs/kubernetes.md.
+#
+#   kubectl apply -f polyfs.yml
+#
+# To use another image or directory, replace every occurrence of polyfs:latest, /var/lib/polyfs-kubernetes or /var/lib/kubelet.
+apiVersion: v1
+kind: Namespace
+metadata:
+  name: polyfs
+  labels: {pod-security.kubernetes.io/enforce: privileged}
+---
+apiVersion: storage.k8s.io/v1
+kind: CSIDriver
+metadata: {name: polyfs}
+spec:
+  # An attachment would delay a failover by six minutes. Exclusive volumes enforce ReadWriteOnce instead.
+  attachRequired: false
+  fsGroupPolicy: File
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: polyfs}
+provisioner: polyfs
+allowVolumeExpansion: true
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: polyfs-agent, namespace: polyfs}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: polyfs-agent}
+rules:
+  # Provisioning and expansion.
+  - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, watch, create, patch, delete]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, watch, patch]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
+  - {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [get]}
+  - {apiGroups: [""], resources: [events], verbs: [create]}
+  # Zones, and replacing the pods of a failed node or mount.
+  - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
+  - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: polyfs-agent}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: polyfs-agent}
+subjects: [{kind: ServiceAccount, name: polyfs-agent, namespace: polyfs}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: polyfs-agent, namespace: polyfs}
+rules:
+  # RBAC cannot limit creation to a name.
+  - {apiGroups: [""], resources: [secrets, configmaps], verbs: [create]}
+  - {apiGroups: [""], resources: [secrets], resourceNames: [polyfs], verbs: [get]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [polyfs-bootstrap], verbs: [get]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [polyfs-waypoints], verbs: [get, patch]}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create]}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [polyfs-leader], verbs: [get, patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: polyfs-agent, namespace: polyfs}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: polyfs-agent}
+subjects: [{kind: ServiceAccount, name: polyfs-agent, namespace: polyfs}]
+---
+# Installs the release, serves CSI and provisions volumes. Replacing it does not affect mounted volumes.
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: polyfs-agent, namespace: polyfs}
+spec:
+  selector:
+    matchLabels: {app.kubernetes.io/name: polyfs, app.kubernetes.io/component: agent}
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate: {maxUnavailable: 1}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: polyfs, app.kubernetes.io/component: agent}
+    spec:
+      serviceAccountName: polyfs-agent
+      priorityClassName: system-node-critical
+      hostNetwork: true
+      enableServiceLinks: false
+      nodeSelector: {kubernetes.io/os: linux}
+      tolerations: [{operator: Exists}]
+      containers:
+        - name: agent
+          image: polyfs:latest
+          imagePullPolicy: IfNotPresent
+          command: [/bin/polyfs, kubernetes, agent, --kubelet-dir=/var/lib/kubelet, --host-dir=/var/lib/polyfs-kubernetes]
+          envFrom:
+            - configMapRef: {name: polyfs-settings, optional: true}
+          env:
+            # `kubectl exec` finds the script that knows the waypoints and the secret.
+            - {name: PATH, value: "/state:/bin"}
+            - {name: POLYFS_NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            - {name: POLYFS_NODE_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
+          securityContext: {privileged: true}
+          resources:
+            requests: {cpu: 10m, memory: 32Mi}
+          # An update moves on to the next node only when this one is serving again.
+          startupProbe:
+            exec: {command: [/bin/sh, -c, test -e /run/polyfs-ready]}
+            periodSeconds: 3
+            timeoutSeconds: 10
+            failureThreshold: 1000000
+          volumeMounts:
+            - {name: state, mountPath: /state, mountPropagation: HostToContainer}
+            - {name: kubelet, mountPath: /var/lib/kubelet, mountPropagation: Bidirectional}
+      volumes:
+        - {name: state, hostPath: {path: /var/lib/polyfs-kubernetes, type: DirectoryOrCreate}}
+        - {name: kubelet, hostPath: {path: /var/lib/kubelet, type: Directory}}
+---
+# Runs the storage node and the mounts, and upgrades them in place. DRAIN A NODE BEFORE YOU DELETE THIS POD.
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: polyfs-host, namespace: polyfs}
+spec:
+  selector:
+    matchLabels: {app.kubernetes.io/name: polyfs, app.kubernetes.io/component: host}
+  updateStrategy: {type: OnDelete}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: polyfs, app.kubernetes.io/component: host}
+    spec:
+      automountServiceAccountToken: false
+      priorityClassName: system-node-critical
+      hostNetwork: true
+      # A mount inspects its callers in /proc.
+      hostPID: true
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 120
+      nodeSelector: {kubernetes.io/os: linux}
+      tolerations: [{operator: Exists}]
+      containers:
+        - name: host
+          image: polyfs:latest
+          imagePullPolicy: IfNotPresent
+          command: [/bin/polyfs, kubernetes, host]
+          securityContext: {privileged: true}
+          # No memory limit and no liveness probe: either could end every mount of the node at once.
+          resources:
+            requests: {cpu: 100m, memory: 256Mi}
+          volumeMounts:
+            - {name: state, mountPath: /state, mountPropagation: Bidirectional}
+            # The mounts in this directory show which volumes are in use.
+            - {name: kubelet, mountPath: /var/lib/kubelet, mountPropagation: HostToContainer, readOnly: true}
+      volumes:
+        - {name: state, hostPath: {path: /var/lib/polyfs-kubernetes, type: DirectoryOrCreate}}
+        - {name: kubelet, hostPath: {path: /var/lib/kubelet, type: Directory}}

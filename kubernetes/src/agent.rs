@@ -1,0 +1,245 @@
+//! The agent: installs the release on its node, keeps the settings current, and serves CSI.
+//!
+//! It is not on the data path, so mounted volumes keep working while it is stopped or replaced.
+
+use std::convert::Infallible;
+use std::fs;
+use std::net::IpAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use polyfs_csi::{Controller, NAME, Services, grpc};
+use polyfs_supervisor::host_dir::{self, HostDir};
+use polyfs_supervisor::settings::Settings;
+use polyfs_supervisor::{install, mount_service, secret, socket};
+use tokio::sync::Notify;
+
+use crate::api::{Api, Kind};
+use crate::discovery::Discovery;
+use crate::objects::Node;
+use crate::{HOST_DIR, dead_mounts, leader, registration, report};
+
+/// The startup probe tests for this file. It stays during a later outage, which a new agent would not fix.
+const READY_FILE: &str = "/run/polyfs-ready";
+/// A copy of the Secret, which commands can try against the other nodes.
+const SECRET_FILE: &str = "/run/polyfs-secret";
+const SECRET_INTERVAL: Duration = Duration::from_secs(60);
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+/// With the value `false`, a node only mounts.
+const STORAGE_LABEL: &str = "polyfs/storage";
+const STARTING_INTERVAL: Duration = Duration::from_secs(1);
+const READY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The agent's command line.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Config {
+    pub node_name: String,
+    /// The address at which other nodes reach this one.
+    pub node_ip: Option<IpAddr>,
+    /// Kubelet's root directory, which the pod mounts at the same path.
+    pub kubelet_dir: PathBuf,
+    /// The node's directory that is mounted at [`HOST_DIR`].
+    pub host_path: PathBuf,
+    /// Waypoints of an existing cluster. With these, the node only mounts.
+    pub waypoints: Vec<String>,
+    /// Additional flags for `polyfs node`.
+    pub node_flags: Vec<String>,
+    /// Additional flags for `polyfs mount`.
+    pub mount_flags: Vec<String>,
+}
+
+/// Runs the agent until SIGTERM or SIGINT.
+///
+/// # Errors
+/// If its pod is misconfigured or the installation fails. Later errors are logged and retried.
+pub fn run(config: &Config) -> Result<()> {
+    ensure!(
+        Path::new(install::MANIFEST).exists() && Path::new(HOST_DIR).is_dir(),
+        "only the DaemonSet polyfs-agent runs this command; see docs/kubernetes.md"
+    );
+    let registry = config.kubelet_dir.join("plugins_registry");
+    ensure!(
+        registry.is_dir(),
+        "{} is not kubelet's root directory; replace it throughout the manifest",
+        config.kubelet_dir.display()
+    );
+    let dir = HostDir::new(HOST_DIR);
+    fs::set_permissions(HOST_DIR, fs::Permissions::from_mode(0o700))?;
+    let _lock = dir.lock_for_agent()?;
+    let registration = registry.join(format!("{NAME}.sock"));
+    let result = polyfs_supervisor::block_on(async {
+        tokio::select! {
+            () = polyfs_supervisor::termination()? => Ok(()),
+            result = serve(config, &dir, &registration) => result,
+        }
+    });
+    let _absent = fs::remove_file(registration);
+    result
+}
+
+async fn serve(config: &Config, dir: &HostDir, registration: &Path) -> Result<()> {
+    ensure!(
+        config.waypoints.is_empty() || !dir.has_joined(),
+        "POLYFS_WAYPOINT would stop this node's storage; unset it, or uninstall PolyFS and move its directory aside"
+    );
+    let (api, node) = (&Api::in_cluster()?, &config.node_name);
+    report::save(dir, config, &api.namespace)?;
+    let agent = Agent {
+        config,
+        api,
+        dir,
+        release: install::runtime(Path::new("/"), dir)?,
+        discovery: Discovery::new(api, dir, node)?,
+        role: None,
+        stale_since: None,
+    };
+    let configured = Notify::new();
+    let driver = async {
+        // The commands need the settings. Those of an earlier agent will do.
+        if Settings::load(dir).is_err() {
+            configured.notified().await;
+        }
+        let endpoint = config.kubelet_dir.join(format!("plugins/{NAME}/csi.sock"));
+        let parent = endpoint.parent().expect("the socket is in a directory");
+        fs::create_dir_all(parent)?;
+        fs::set_permissions(parent, fs::Permissions::from_mode(0o700))?;
+        let controller = Arc::new(Controller::new(dir.clone()));
+        let services = Services::new(dir.clone(), node.clone(), controller.clone());
+        let (csi, kubelet) = (socket::listen(&endpoint)?, socket::listen(registration)?);
+        tokio::select! {
+            () = grpc::serve(csi, Arc::new(services)) => {}
+            () = registration::serve(kubelet, &endpoint) => {}
+            () = dead_mounts::watch(api, dir, node, &config.kubelet_dir) => {}
+            () = report::run(dir) => {}
+            () = leader::run(api, dir, node, &controller) => {}
+        }
+        Ok(())
+    };
+    tokio::select! {
+        result = driver => result,
+        never = agent.run(&configured) => match never {},
+    }
+}
+
+/// What the node's labels ask for.
+struct Role {
+    /// `None` if the node only mounts.
+    address: Option<IpAddr>,
+    zone_flag: String,
+}
+
+struct Agent<'a> {
+    config: &'a Config,
+    api: &'a Api,
+    dir: &'a HostDir,
+    release: String,
+    discovery: Discovery<'a>,
+    /// Read once, with the secret, so that a change reaches one node at a time, by a rolling restart.
+    role: Option<Role>,
+    /// When the Secret was last found not to be the cluster's.
+    stale_since: Option<Instant>,
+}
+
+impl Agent<'_> {
+    async fn run(mut self, configured: &Notify) -> Infallible {
+        let mut logged = None;
+        loop {
+            let problem = self.reconcile(configured).await.err();
+            let problem = problem.map(|error| format!("{error:#}"));
+            let interval = problem
+                .as_ref()
+                .map_or(READY_INTERVAL, |_| STARTING_INTERVAL);
+            if logged.as_ref() != Some(&problem) {
+                match &problem {
+                    Some(reason) => tracing::info!("not ready: {reason}"),
+                    None => tracing::info!("ready"),
+                }
+                logged = Some(problem);
+            }
+            tokio::time::sleep(interval).await;
+        }
+    }
+
+    /// Brings the node up to date. An error gives the reason why it is not ready.
+    async fn reconcile(&mut self, configured: &Notify) -> Result<()> {
+        let (config, is_external) = (self.config, !self.config.waypoints.is_empty());
+        if self.role.is_none()
+            || self
+                .stale_since
+                .is_some_and(|at| at.elapsed() > SECRET_INTERVAL)
+        {
+            self.install_secret().await?;
+        }
+        if self.role.is_none() {
+            self.role = Some(self.read_role().await?);
+        }
+        let role = self.role.as_ref().expect("the role has been read");
+        let mut settings = Settings {
+            release: self.release.clone(),
+            waypoints: config.waypoints.clone(),
+            node_flags: [config.node_flags.clone(), vec![role.zone_flag.clone()]].concat(),
+            mount_flags: config.mount_flags.clone(),
+            ..Settings::default()
+        };
+        if !is_external {
+            self.discovery.fill(role.address, &mut settings).await?;
+        }
+        install::wrapper(self.dir, &settings.waypoints)?;
+        settings.save(self.dir)?;
+        configured.notify_one();
+        ensure!(
+            !self.dir.is_stopped(),
+            "this node is stopped for maintenance; `polyfs kubernetes start` starts it"
+        );
+        let state = mount_service::state(self.dir).await;
+        let state = state.context("the pod polyfs-host is not running")?;
+        state.progress.check(&settings)?;
+        Ok(fs::write(READY_FILE, "")?)
+    }
+
+    async fn install_secret(&mut self) -> Result<()> {
+        let text = self
+            .discovery
+            .secret(!self.config.waypoints.is_empty())
+            .await?;
+        host_dir::replace(Path::new(SECRET_FILE), text.as_bytes(), 0o600)?;
+        let peers = Settings::load(self.dir)
+            .unwrap_or_default()
+            .other_waypoints();
+        let is_stale = secret::reconcile(self.dir, Path::new(SECRET_FILE), peers).await?;
+        if is_stale && self.stale_since.is_none() {
+            tracing::warn!(
+                "the Secret is not the cluster's; keeping this node's. New nodes cannot join until it has the current one"
+            );
+        }
+        self.stale_since = is_stale.then(Instant::now);
+        Ok(())
+    }
+
+    async fn read_role(&self) -> Result<Role> {
+        let name = &self.config.node_name;
+        let node = self.api.get::<Node>(Kind::NODE, "", name).await?;
+        let labels = node
+            .with_context(|| format!("there is no node {name}"))?
+            .metadata
+            .labels;
+        let is_excluded = labels.get(STORAGE_LABEL).is_some_and(|it| it == "false");
+        if is_excluded && self.dir.has_joined() {
+            tracing::warn!(
+                "ignoring the label {STORAGE_LABEL}=false: this node already stores data"
+            );
+        }
+        let zone = labels.get(ZONE_LABEL).filter(|zone| !zone.is_empty());
+        Ok(Role {
+            address: self
+                .config
+                .node_ip
+                .filter(|_| !is_excluded || self.dir.has_joined()),
+            zone_flag: zone.map_or_else(|| "--no-zone".into(), |zone| format!("--zone={zone}")),
+        })
+    }
+}

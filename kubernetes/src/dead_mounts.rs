@@ -1,0 +1,111 @@
+//! Deletes this node's pods whose mount has died or was fenced. They would otherwise keep running and fail every call.
+//!
+//! Restarting their containers would not help, because kubelet publishes a volume once for each pod.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Result;
+use polyfs_supervisor::host_dir::HostDir;
+use polyfs_supervisor::mount_service;
+use polyfs_supervisor::mount_table::MountTable;
+
+use crate::api::{Api, Kind};
+use crate::events;
+use crate::objects::Pod;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Never returns.
+pub(crate) async fn watch(api: &Api, dir: &HostDir, node_name: &str, kubelet_dir: &Path) {
+    let (mut handled, mut has_failed) = (BTreeSet::new(), false);
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        // While the supervisor is down, a new pod could not start either.
+        let Ok(affected) = affected_pods(dir, kubelet_dir).await else {
+            continue;
+        };
+        handled.retain(|uid| affected.contains(uid));
+        if handled == affected {
+            continue;
+        }
+        let result = replace(api, node_name, &(&affected - &handled)).await;
+        match &result {
+            Ok(()) => handled = affected,
+            Err(error) if !has_failed => {
+                tracing::warn!("cannot delete pods with dead mounts; retrying: {error:#}");
+            }
+            Err(_) => {}
+        }
+        has_failed = result.is_err();
+    }
+}
+
+/// The UIDs of the pods with a mount that the supervisor does not serve.
+async fn affected_pods(dir: &HostDir, kubelet_dir: &Path) -> Result<BTreeSet<String>> {
+    let published = || -> Result<BTreeSet<(String, String)>> {
+        let table = MountTable::read()?;
+        let entries = table.entries().iter().filter(|entry| entry.is_polyfs);
+        let pods = entries.filter_map(|entry| {
+            Some((
+                pod_uid(kubelet_dir, &entry.path)?.into(),
+                entry.device.clone(),
+            ))
+        });
+        Ok(pods.collect())
+    };
+    // Only a mount that was published both before and after the response must be in it.
+    let mut suspects = published()?;
+    if !suspects.is_empty() {
+        let active = mount_service::state(dir).await?.mounts;
+        suspects.retain(|(_, device)| active.iter().all(|mount| mount.device != *device));
+    }
+    if !suspects.is_empty() {
+        suspects = &suspects & &published()?;
+    }
+    Ok(suspects.into_iter().map(|(uid, _)| uid).collect())
+}
+
+/// The pod that a CSI target path belongs to.
+fn pod_uid<'a>(kubelet_dir: &Path, target: &'a Path) -> Option<&'a str> {
+    let relative = target.strip_prefix(kubelet_dir).ok()?.to_str()?;
+    match relative.split('/').collect::<Vec<_>>()[..] {
+        ["pods", uid, "volumes", "kubernetes.io~csi", _, "mount"] => Some(uid),
+        _ => None,
+    }
+}
+
+async fn replace(api: &Api, node_name: &str, uids: &BTreeSet<String>) -> Result<()> {
+    let selector = format!("spec.nodeName={node_name}");
+    for pod in api.list::<Pod>(Kind::POD, &selector).await?.items {
+        let metadata = &pod.metadata;
+        if !uids.contains(&metadata.uid) || metadata.is_deleted() || pod.has_finished() {
+            continue;
+        }
+        let message = if metadata.has_controller() {
+            api.delete(Kind::POD, metadata, None).await?;
+            "deleted the pod: the mount of a PolyFS volume has ended or was fenced"
+        } else {
+            "the mount of a PolyFS volume has ended or was fenced; delete this pod and create it again"
+        };
+        events::warning(api, Kind::POD, metadata, "VolumeDisconnected", message).await;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_csi_target_names_a_pod() {
+        let uid = |path| pod_uid(Path::new("/k"), Path::new(path));
+        assert_eq!(
+            uid("/k/pods/u/volumes/kubernetes.io~csi/pv/mount"),
+            Some("u")
+        );
+        assert_eq!(uid("/k/pods/u/volume-subpaths/host/main/0"), None);
+        assert_eq!(uid("/state/mounts/f00d"), None);
+    }
+}

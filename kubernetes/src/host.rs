@@ -1,0 +1,63 @@
+//! The host pod: runs the supervisor from the host directory.
+//!
+//! The pod outlives upgrades, so its image may be old. It therefore mounts the installed programs and libraries over its
+//! own, and executes the installed binary.
+
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use nix::mount::{MsFlags, mount};
+use polyfs_supervisor::host_dir::{Entry, HostDir};
+use polyfs_supervisor::{install, mount_service};
+
+use crate::HOST_DIR;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Runs the node's waypoint, storage node and mounts until SIGTERM or SIGINT.
+///
+/// # Errors
+/// If this process is not in the host pod, or that lacks privileges.
+pub fn run() -> Result<()> {
+    let dir = HostDir::new(HOST_DIR);
+    ensure!(
+        Path::new(install::MANIFEST).exists() && Path::new(HOST_DIR).is_dir(),
+        "only the DaemonSet polyfs-host runs this command; see docs/kubernetes.md"
+    );
+    let binary = dir.path(Entry::Binary);
+    if std::env::args_os()
+        .next()
+        .is_some_and(|name| name == binary)
+    {
+        return mount_service::run(dir, "kubernetes");
+    }
+    // The agent writes the settings last.
+    if dir.read(Entry::Settings)?.is_none() {
+        tracing::info!("waiting for this node's agent");
+    }
+    while dir.read(Entry::Settings)?.is_none() {
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    for name in ["bin", "lib", "lib64"] {
+        let (source, target) = (
+            dir.path(Entry::Runtime).join(name),
+            Path::new("/").join(name),
+        );
+        if source.is_dir() {
+            std::fs::create_dir_all(&target)?;
+            mount(
+                Some(&source),
+                &target,
+                None::<&str>,
+                MsFlags::MS_BIND,
+                None::<&str>,
+            )
+            .with_context(|| format!("cannot mount /{name}; the pod must be privileged"))?;
+        }
+    }
+    let error = Command::new(&binary).args(["kubernetes", "host"]).exec();
+    Err(error).with_context(|| format!("cannot run {}", binary.display()))
+}

@@ -1,0 +1,65 @@
+//! Runs the cluster-wide tasks while this agent holds the Lease.
+
+use std::time::Duration;
+
+use polyfs_csi::Controller;
+use polyfs_supervisor::host_dir::HostDir;
+use polyfs_supervisor::volumes;
+use tokio::time::sleep;
+
+use crate::api::{Api, Kind};
+use crate::cache::Cache;
+use crate::failover::Failover;
+use crate::lease::Election;
+use crate::objects::{Claim, Node, Volume};
+use crate::{discovery, provisioner};
+
+/// How often the leader checks that it can reach the storage cluster. It resigns for as long if it cannot.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The objects that the leader watches.
+pub(crate) struct Caches {
+    pub(crate) claims: Cache<Claim>,
+    pub(crate) volumes: Cache<Volume>,
+    pub(crate) nodes: Cache<Node>,
+}
+
+/// Never returns.
+pub(crate) async fn run(api: &Api, dir: &HostDir, node_name: &str, controller: &Controller) {
+    let mut election = Election::new(api, node_name);
+    loop {
+        let end = election.acquire().await;
+        tracing::info!("elected leader");
+        let caches = Caches {
+            claims: Cache::new(Kind::CLAIM),
+            volumes: Cache::new(Kind::VOLUME),
+            nodes: Cache::new(Kind::NODE),
+        };
+        let failover = Failover::new(api, dir, &caches);
+        // Leaving this drops all work in progress, and kills its commands.
+        tokio::select! {
+            biased;
+            () = election.hold(end) => {
+                tracing::warn!("lost the Lease");
+                continue;
+            }
+            () = until_disconnected(dir) => tracing::warn!("cannot reach the storage cluster; resigning"),
+            () = caches.claims.run(api) => {}
+            () = caches.volumes.run(api) => {}
+            () = caches.nodes.run(api) => {}
+            () = provisioner::run(api, &caches, controller) => {}
+            () = failover.run() => {}
+            () = discovery::prune_waypoints(api) => {}
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Another node may still reach the cluster.
+async fn until_disconnected(dir: &HostDir) {
+    let mut failures = 0;
+    while failures < 2 {
+        sleep(CHECK_INTERVAL).await;
+        failures = volumes::list(dir).await.map_or(failures + 1, |_| 0);
+    }
+}

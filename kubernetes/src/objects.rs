@@ -1,0 +1,223 @@
+//! The fields of Kubernetes objects that the agent reads. It writes objects as JSON literals.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+pub(crate) type Strings = BTreeMap<String, String>;
+
+/// An object with a specification and a status.
+#[derive(Clone, Default, Deserialize)]
+pub(crate) struct Object<Spec, Status> {
+    pub(crate) metadata: Metadata,
+    #[serde(default)]
+    pub(crate) spec: Spec,
+    #[serde(default)]
+    pub(crate) status: Status,
+}
+
+pub(crate) type Claim = Object<ClaimSpec, ClaimStatus>;
+pub(crate) type Lease = Object<LeaseSpec, IgnoredAny>;
+pub(crate) type Node = Object<IgnoredAny, NodeStatus>;
+pub(crate) type Pod = Object<PodSpec, PhaseStatus>;
+pub(crate) type Volume = Object<VolumeSpec, PhaseStatus>;
+
+#[derive(Deserialize)]
+pub(crate) struct List<T> {
+    pub(crate) metadata: Metadata,
+    pub(crate) items: Vec<T>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Metadata {
+    pub(crate) name: String,
+    pub(crate) namespace: String,
+    pub(crate) uid: String,
+    pub(crate) resource_version: String,
+    pub(crate) deletion_timestamp: Option<String>,
+    pub(crate) deletion_grace_period_seconds: Option<i64>,
+    pub(crate) labels: Strings,
+    pub(crate) annotations: Strings,
+    pub(crate) finalizers: Vec<String>,
+    pub(crate) owner_references: Vec<Owner>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Owner {
+    pub(crate) controller: bool,
+}
+
+/// A reference to a claim, or a data source.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Reference {
+    pub(crate) api_group: Option<String>,
+    pub(crate) kind: String,
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    pub(crate) uid: String,
+}
+
+/// A ConfigMap, or a Secret, whose values are in base64.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Data {
+    pub(crate) metadata: Metadata,
+    pub(crate) data: Strings,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct StorageClass {
+    pub(crate) provisioner: String,
+    pub(crate) parameters: Strings,
+    pub(crate) reclaim_policy: String,
+    pub(crate) mount_options: Vec<String>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct ClaimSpec {
+    pub(crate) access_modes: Vec<String>,
+    pub(crate) resources: Resources,
+    pub(crate) storage_class_name: String,
+    pub(crate) volume_name: String,
+    pub(crate) volume_mode: String,
+    pub(crate) selector: Option<IgnoredAny>,
+    pub(crate) data_source: Option<Reference>,
+    pub(crate) data_source_ref: Option<Reference>,
+    pub(crate) volume_attributes_class_name: String,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Resources {
+    pub(crate) requests: Capacity,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Capacity {
+    pub(crate) storage: String,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct ClaimStatus {
+    pub(crate) phase: String,
+    pub(crate) capacity: Capacity,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct VolumeSpec {
+    pub(crate) capacity: Capacity,
+    pub(crate) claim_ref: Option<Reference>,
+    pub(crate) csi: CsiSource,
+    pub(crate) persistent_volume_reclaim_policy: String,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct CsiSource {
+    pub(crate) driver: String,
+    pub(crate) volume_handle: String,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct PhaseStatus {
+    pub(crate) phase: String,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct LeaseSpec {
+    pub(crate) holder_identity: String,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct NodeStatus {
+    pub(crate) conditions: Vec<Condition>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Condition {
+    pub(crate) r#type: String,
+    pub(crate) status: String,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct PodSpec {
+    pub(crate) tolerations: Vec<Toleration>,
+    pub(crate) volumes: Vec<PodVolume>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Toleration {
+    pub(crate) key: String,
+    pub(crate) effect: String,
+    pub(crate) toleration_seconds: Option<i64>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct PodVolume {
+    #[serde(rename = "name")]
+    _name: IgnoredAny,
+    pub(crate) persistent_volume_claim: Option<ClaimSource>,
+    /// Any other source, by the name of its type.
+    #[serde(flatten)]
+    pub(crate) other: BTreeMap<String, IgnoredAny>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct ClaimSource {
+    pub(crate) claim_name: String,
+    pub(crate) read_only: bool,
+}
+
+impl Metadata {
+    pub(crate) const fn is_deleted(&self) -> bool {
+        self.deletion_timestamp.is_some()
+    }
+
+    /// Whether a controller replaces the object when it is deleted.
+    pub(crate) fn has_controller(&self) -> bool {
+        self.owner_references.iter().any(|owner| owner.controller)
+    }
+
+    pub(crate) fn annotation(&self, key: &str) -> Option<&str> {
+        self.annotations.get(key).map(String::as_str)
+    }
+}
+
+impl Node {
+    /// `True`, `False`, or `Unknown` while its kubelet is unreachable.
+    pub(crate) fn readiness(&self) -> Option<&str> {
+        let mut conditions = self.status.conditions.iter();
+        Some(&conditions.find(|it| it.r#type == "Ready")?.status)
+    }
+}
+
+impl Pod {
+    pub(crate) fn has_finished(&self) -> bool {
+        matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
+    }
+}
+
+impl Volume {
+    /// The name of the PolyFS volume, unless another driver serves it.
+    pub(crate) fn handle(&self) -> Option<&str> {
+        let csi = &self.spec.csi;
+        (csi.driver == polyfs_csi::NAME).then_some(&csi.volume_handle)
+    }
+}

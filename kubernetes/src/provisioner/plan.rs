@@ -1,0 +1,195 @@
+//! Decides what a claim or PersistentVolume needs.
+//!
+//! A finalizer always covers a volume, so none leaks whenever the agent is killed. The claim has it from before the volume
+//! is created until the PersistentVolume exists. That has it until the volume is deleted, or is to be retained.
+
+use polyfs_csi::NAME;
+
+use crate::objects::{Claim, Metadata, Reference, Volume};
+use crate::quantity;
+
+pub(super) const FINALIZER: &str = "polyfs/volume";
+/// Kubernetes sets this on a claim when it is time to provision, which may be after its pod is scheduled.
+const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ClaimAction {
+    Provision,
+    /// The PersistentVolume now covers the volume.
+    RemoveFinalizer,
+    /// The claim was deleted or bound elsewhere, and may have a volume without a PersistentVolume.
+    Abandon,
+    Expand,
+}
+
+impl ClaimAction {
+    /// The reason that Kubernetes' own controllers give to such a failure.
+    pub(super) const fn failure(self) -> &'static str {
+        match self {
+            Self::Provision | Self::RemoveFinalizer => "ProvisioningFailed",
+            Self::Abandon => "ProvisioningCleanupFailed",
+            Self::Expand => "VolumeResizeFailed",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum VolumeAction {
+    /// Delete the volume, and then the PersistentVolume.
+    Delete,
+    /// Let the PersistentVolume go, and keep the volume.
+    RemoveFinalizer,
+}
+
+/// The name of both the volume and the PersistentVolume that are provisioned for a claim.
+pub(super) fn volume_name(claim: &Claim) -> String {
+    format!("pvc-{}", claim.metadata.uid)
+}
+
+/// The PersistentVolume that [`for_claim`] needs.
+pub(super) fn relevant_volume(claim: &Claim) -> String {
+    match has_finalizer(&claim.metadata) || claim.spec.volume_name.is_empty() {
+        true => volume_name(claim),
+        false => claim.spec.volume_name.clone(),
+    }
+}
+
+pub(super) fn has_finalizer(object: &Metadata) -> bool {
+    object.finalizers.iter().any(|name| name == FINALIZER)
+}
+
+pub(super) fn data_source(claim: &Claim) -> Option<&Reference> {
+    let spec = &claim.spec;
+    spec.data_source_ref.as_ref().or(spec.data_source.as_ref())
+}
+
+/// Whether this driver created the PersistentVolume. It never deletes the volume of any other.
+pub(crate) fn is_provisioned(volume: &Volume) -> bool {
+    volume.handle().is_some() && volume.metadata.annotation(PROVISIONED_BY) == Some(NAME)
+}
+
+pub(super) fn for_claim(claim: &Claim, volume: Option<&Volume>) -> Option<ClaimAction> {
+    let (metadata, spec) = (&claim.metadata, &claim.spec);
+    // A populator provisions a claim of its own, fills it, and rebinds the volume.
+    let has_populator = data_source(claim).is_some_and(|source| {
+        let group = source.api_group.as_deref().unwrap_or_default();
+        !["", "snapshot.storage.k8s.io"].contains(&group)
+    });
+    let is_waiting = metadata.annotation(PROVISIONER) == Some(NAME)
+        && spec.volume_name.is_empty()
+        && !metadata.is_deleted()
+        && !has_populator;
+    if is_waiting && volume.is_none() {
+        return Some(ClaimAction::Provision);
+    }
+    if has_finalizer(metadata) {
+        return Some(
+            match volume.is_some() || spec.volume_name == volume_name(claim) {
+                true => ClaimAction::RemoveFinalizer,
+                false => ClaimAction::Abandon,
+            },
+        );
+    }
+    volume?.handle()?;
+    let requested = quantity::bytes(&spec.resources.requests.storage).unwrap_or(i64::MAX);
+    let is_too_small = requested > quantity::bytes(&claim.status.capacity.storage)?;
+    (claim.status.phase == "Bound" && is_too_small).then_some(ClaimAction::Expand)
+}
+
+pub(super) fn for_volume(volume: &Volume) -> Option<VolumeAction> {
+    let (metadata, spec) = (&volume.metadata, &volume.spec);
+    let is_claimed = spec.claim_ref.as_ref().is_some_and(|it| !it.uid.is_empty());
+    let is_to_delete =
+        is_provisioned(volume) && is_claimed && spec.persistent_volume_reclaim_policy == "Delete";
+    if is_to_delete {
+        // A PersistentVolume that was deleted before its claim keeps the finalizer until it is released.
+        let is_done = metadata.is_deleted() && !has_finalizer(metadata);
+        return (volume.status.phase == "Released" && !is_done).then_some(VolumeAction::Delete);
+    }
+    (metadata.is_deleted() && has_finalizer(metadata)).then_some(VolumeAction::RemoveFinalizer)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    fn claim() -> Claim {
+        let metadata = json!({"uid": "1", "annotations": {PROVISIONER: NAME}});
+        let spec = json!({"resources": {"requests": {"storage": "2Gi"}}});
+        from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
+    }
+
+    fn volume(policy: &str, phase: &str) -> Volume {
+        from_value(json!({
+            "metadata": {"annotations": {PROVISIONED_BY: NAME}, "finalizers": [FINALIZER]},
+            "spec": {"csi": {"driver": NAME}, "claimRef": {"uid": "1"}, "persistentVolumeReclaimPolicy": policy},
+            "status": {"phase": phase},
+        }))
+        .unwrap()
+    }
+
+    #[test]
+    fn a_volume_is_abandoned_only_if_no_persistent_volume_ever_had_it() {
+        let (mut claim, volume) = (claim(), volume("Delete", "Bound"));
+        assert_eq!(for_claim(&claim, None), Some(ClaimAction::Provision));
+        claim.metadata.finalizers.push(FINALIZER.into());
+        assert_eq!(for_claim(&claim, None), Some(ClaimAction::Provision));
+        let handed_over = Some(ClaimAction::RemoveFinalizer);
+        assert_eq!(for_claim(&claim, Some(&volume)), handed_over);
+
+        claim.spec.volume_name = "static".into();
+        assert_eq!(relevant_volume(&claim), "pvc-1");
+        assert_eq!(for_claim(&claim, None), Some(ClaimAction::Abandon));
+
+        claim.spec.volume_name.clear();
+        claim.metadata.deletion_timestamp = Some(String::new());
+        assert_eq!(for_claim(&claim, None), Some(ClaimAction::Abandon));
+        assert_eq!(for_claim(&claim, Some(&volume)), handed_over);
+        claim.spec.volume_name = "pvc-1".into();
+        assert_eq!(for_claim(&claim, None), handed_over);
+    }
+
+    #[test]
+    fn other_drivers_and_populators_keep_their_claims() {
+        let mut populated = claim();
+        populated.spec.data_source_ref = from_value(json!({"apiGroup": "images.test"})).unwrap();
+        assert_eq!(for_claim(&populated, None), None);
+        let mut foreign = claim();
+        foreign.metadata.annotations.clear();
+        assert_eq!(for_claim(&foreign, None), None);
+    }
+
+    #[test]
+    fn a_bound_claim_expands_until_its_status_shows_the_request() {
+        let (mut claim, mut volume) = (claim(), volume("Delete", "Bound"));
+        claim.spec.volume_name = "pvc-1".into();
+        claim.status.phase = "Bound".into();
+        claim.status.capacity.storage = "2048Mi".into();
+        assert_eq!(for_claim(&claim, Some(&volume)), None);
+        claim.status.capacity.storage = "2G".into();
+        assert_eq!(for_claim(&claim, Some(&volume)), Some(ClaimAction::Expand));
+        volume.spec.csi.driver = "other".into();
+        assert_eq!(for_claim(&claim, Some(&volume)), None);
+    }
+
+    #[test]
+    fn only_a_released_volume_with_the_policy_delete_is_deleted() {
+        use VolumeAction::{Delete, RemoveFinalizer};
+        for (policy, phase, expected) in [
+            ("Delete", "Released", [Some(Delete), Some(Delete)]),
+            ("Delete", "Bound", [None, None]),
+            ("Retain", "Released", [None, Some(RemoveFinalizer)]),
+        ] {
+            let mut volume = volume(policy, phase);
+            let before = for_volume(&volume);
+            volume.metadata.deletion_timestamp = Some(String::new());
+            assert_eq!([before, for_volume(&volume)], expected, "{policy} {phase}");
+        }
+        let mut by_hand = volume("Delete", "Released");
+        by_hand.metadata.annotations.clear();
+        assert_eq!(for_volume(&by_hand), None);
+    }
+}

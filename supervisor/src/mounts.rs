@@ -1,0 +1,485 @@
+//! The host's mounts: one `polyfs mount` process per volume in use, shared by its containers unless the volume is
+//! exclusive.
+//!
+//! Each mount gets a new directory, which is deleted with it. A path that Docker still holds then fails to resolve,
+//! instead of giving a container an empty local directory.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use futures::future::join_all;
+use nix::mount::{MntFlags, umount2};
+use nix::sys::signal::Signal;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
+use tokio::time::{sleep, timeout};
+
+use crate::command;
+use crate::host_dir::{Entry, HostDir};
+use crate::mount_table::{self, HostMounts, Scope};
+use crate::process::Process;
+use crate::settings::Settings;
+use crate::users::Users;
+
+/// How much longer than [`Config::wait`] a request for a mount may take.
+const START_MARGIN: Duration = Duration::from_secs(10);
+const HELD_INTERVAL: Duration = Duration::from_millis(500);
+/// Together these stay below the 60 s that Docker allows for an unmount request.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
+const STOP_GRACE: Duration = Duration::from_secs(15);
+/// If no container has a mount this long after the last request for it, Docker has failed to release it.
+const STALE_AFTER: Duration = Duration::from_secs(600);
+const UPGRADE_RETRY: Duration = Duration::from_secs(100);
+
+/// How an orchestrator uses the mounts.
+pub struct Config {
+    /// The directory of the mount points.
+    pub root: PathBuf,
+    /// Stands for the mount points in metrics.
+    pub label: &'static str,
+    /// How long a container waits for the cluster, and for an exclusive volume.
+    pub wait: Duration,
+    pub scope: Scope,
+}
+
+/// What a mount shows. A volume can have a writable and a read-only mount.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Source {
+    pub volume: String,
+    pub is_read_only: bool,
+}
+
+impl Source {
+    pub fn writable(volume: &str) -> Self {
+        Self {
+            volume: volume.into(),
+            is_read_only: false,
+        }
+    }
+
+    pub fn read_only(volume: &str) -> Self {
+        Self {
+            is_read_only: true,
+            ..Self::writable(volume)
+        }
+    }
+}
+
+/// A mount that is running and not fenced.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ActiveMount {
+    pub source: Source,
+    pub path: PathBuf,
+    /// As in the mount table.
+    pub device: String,
+}
+
+/// A mount point, which is detached and deleted on drop.
+struct Directory(PathBuf);
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        let _not_mounted = umount2(&self.0, MntFlags::MNT_DETACH);
+        if let Err(error) = fs::remove_dir(&self.0) {
+            tracing::warn!(path = %self.0.display(), %error, "cannot delete a mount point");
+        }
+    }
+}
+
+struct Mount {
+    keeper: Process,
+    directory: Directory,
+    device: String,
+    users: Users,
+    requested_at: Instant,
+    release: String,
+    upgrade: Option<Upgrade>,
+}
+
+/// An upgrade that the keeper was asked for.
+struct Upgrade {
+    release: String,
+    started: Instant,
+    /// How many status lines the keeper had printed before.
+    lines: usize,
+}
+
+impl Mount {
+    fn is_bound(&self, host: &HostMounts) -> bool {
+        host.is_bound(&self.device, &self.directory.0)
+    }
+
+    /// Adds a user, unless the volume is exclusive and another container has it.
+    fn admit(&mut self, user: &str, is_shared: bool, scope: Scope) -> bool {
+        let now = Instant::now();
+        let is_bound = || {
+            HostMounts::read(scope)
+                .map_or(true, |host| host.is_bound(&self.device, &self.directory.0))
+        };
+        let is_admitted = is_shared || self.users.admit_alone(user, now, is_bound);
+        if is_admitted {
+            self.users.add(user, now);
+            self.requested_at = now;
+        }
+        is_admitted
+    }
+
+    /// Names the container that has the mount.
+    fn holder(&self, scope: Scope) -> String {
+        let host = HostMounts::read(scope).ok();
+        let id = host.and_then(|host| host.container_of(&self.device, &self.directory.0));
+        id.map_or_else(
+            || "another container".into(),
+            |id| format!("container {id}"),
+        )
+    }
+
+    fn may_be_unused(&self) -> bool {
+        self.users.is_empty() || self.requested_at.elapsed() > STALE_AFTER
+    }
+
+    fn poll_upgrade(&mut self, release: &str) {
+        let lines = self.keeper.lines();
+        let succeeded = self.keeper.last_line().starts_with("upgraded");
+        if let Some(done) = self
+            .upgrade
+            .take_if(|upgrade| succeeded && lines > upgrade.lines)
+        {
+            self.release = done.release;
+        }
+        self.upgrade
+            .take_if(|upgrade| upgrade.started.elapsed() > UPGRADE_RETRY);
+        if self.release != release && self.upgrade.is_none() {
+            self.keeper.signal(Signal::SIGUSR2);
+            self.upgrade = Some(Upgrade {
+                release: release.into(),
+                started: Instant::now(),
+                lines,
+            });
+        }
+    }
+}
+
+pub struct Mounts {
+    dir: HostDir,
+    config: Config,
+    table: Mutex<BTreeMap<Source, Mount>>,
+    /// Mounts that have lost their exclusive volume. They stay until their containers have stopped.
+    fenced: Mutex<Vec<Mount>>,
+    /// Serialises mounting and unmounting per volume. Volumes never wait for each other.
+    locks: Mutex<BTreeMap<Source, Weak<AsyncMutex<()>>>>,
+    instance: String,
+    deaths: AtomicU64,
+}
+
+impl Mounts {
+    /// Clears the mount points that an earlier supervisor left.
+    pub fn new(dir: HostDir, config: Config) -> Result<Self> {
+        for entry in fs::read_dir(&config.root)? {
+            drop(Directory(entry?.path()));
+        }
+        Ok(Self {
+            dir,
+            config,
+            table: Mutex::default(),
+            fenced: Mutex::default(),
+            locks: Mutex::default(),
+            instance: crate::unique_id()?,
+            deaths: AtomicU64::new(0),
+        })
+    }
+
+    pub fn path(&self, source: &Source) -> Option<PathBuf> {
+        Some(self.table.lock().get(source)?.directory.0.clone())
+    }
+
+    /// Whether the volume is mounted at `path`, and no container has it.
+    pub fn is_unbound(&self, source: &Source, path: &Path) -> bool {
+        self.table.lock().get(source).is_some_and(|mount| {
+            mount.directory.0 == path && self.host_mounts().is_ok_and(|host| !mount.is_bound(&host))
+        })
+    }
+
+    /// Adds a user to the volume's mount, which is started if necessary. Waits while another container has an exclusive volume.
+    pub async fn acquire(
+        self: &Arc<Self>,
+        source: &Source,
+        user: &str,
+        is_shared: impl Fn() -> bool,
+    ) -> Result<PathBuf> {
+        let end = Instant::now() + self.config.wait;
+        let acquire = async {
+            loop {
+                let guard = self.lock(source).await;
+                let is_new = self.ensure_started(source, end).await?;
+                let is_shared = is_new || is_shared();
+                {
+                    let mut table = self.table.lock();
+                    let mount = table.get_mut(source).context("the mount has exited")?;
+                    if mount.admit(user, is_shared, self.config.scope) {
+                        return Ok(mount.directory.0.clone());
+                    }
+                    if Instant::now() >= end {
+                        let (name, holder) = (&source.volume, mount.holder(self.config.scope));
+                        bail!(
+                            "volume {name} is exclusive, and {holder} on this host uses it; stop that one first"
+                        );
+                    }
+                }
+                drop(guard);
+                sleep(HELD_INTERVAL).await;
+            }
+        };
+        let late = |_| anyhow!("the cluster is unavailable; run `polyfs status` for the cause");
+        timeout(self.config.wait + START_MARGIN, acquire)
+            .await
+            .map_err(late)?
+    }
+
+    /// Returns whether the mount is new. The caller holds the volume's lock.
+    async fn ensure_started(self: &Arc<Self>, source: &Source, end: Instant) -> Result<bool> {
+        self.discard_dead();
+        if self.path(source).is_some() {
+            return Ok(false);
+        }
+        let mount = self
+            .start(source, end.saturating_duration_since(Instant::now()))
+            .await?;
+        let (mounts, keeper) = (self.clone(), mount.keeper.clone());
+        self.table.lock().insert(source.clone(), mount);
+        tokio::spawn(async move {
+            keeper.failed().await;
+            mounts.discard_dead();
+        });
+        Ok(true)
+    }
+
+    /// Removes a user, known or not. Saves the mount's writes, and stops it if it is now unused.
+    pub async fn release(&self, source: &Source, user: &str) {
+        if let Some(mount) = self.table.lock().get_mut(source) {
+            mount.users.remove(user);
+        }
+        self.save_and_stop(source, |mount| mount.users.is_empty())
+            .await;
+    }
+
+    /// Removes a user, known or not. The mount then stays for as long as the mount table shows it in use.
+    pub fn forget(&self, source: &Source, user: &str) {
+        if let Some(mount) = self.table.lock().get_mut(source) {
+            mount.users.remove(user);
+        }
+    }
+
+    pub fn active(&self) -> Vec<ActiveMount> {
+        let table = self.table.lock();
+        let mounts = table.iter().map(|(source, mount)| ActiveMount {
+            source: source.clone(),
+            path: mount.directory.0.clone(),
+            device: mount.device.clone(),
+        });
+        mounts.collect()
+    }
+
+    /// Whether [`Self::sweep`] has a mount to stop.
+    pub fn has_unused(&self) -> bool {
+        self.host_mounts().is_ok_and(|host| {
+            let table = self.table.lock();
+            table
+                .values()
+                .any(|mount| mount.may_be_unused() && !mount.is_bound(&host))
+        })
+    }
+
+    /// Drops all users. Docker removes only a volume that no container refers to, so any that remain are stale.
+    pub async fn release_all(&self, source: &Source) {
+        if let Some(mount) = self.table.lock().get_mut(source) {
+            mount.users = Users::default();
+        }
+        self.release(source, "").await;
+    }
+
+    /// Stops the mounts that Docker did not release, or that could not be saved when it did.
+    pub async fn sweep(&self, exists: impl Fn(&str) -> bool) {
+        self.stop_fenced().await;
+        let has_candidates = self.table.lock().values().any(Mount::may_be_unused);
+        let Some(Ok(host)) = has_candidates.then(|| self.host_mounts()) else {
+            return;
+        };
+        let mut unused = Vec::new();
+        for (source, mount) in self.table.lock().iter_mut() {
+            if mount.is_bound(&host) {
+                mount.requested_at = Instant::now();
+            } else if mount.may_be_unused() {
+                unused.push(source.clone());
+            }
+        }
+        join_all(unused.iter().map(async |source| {
+            if exists(&source.volume) {
+                self.save_and_stop(source, Mount::may_be_unused).await;
+            } else {
+                self.stop_if(source, Mount::may_be_unused).await;
+            }
+        }))
+        .await;
+    }
+
+    /// Stops the fenced mounts that no container has any more.
+    async fn stop_fenced(&self) {
+        let has_any = !self.fenced.lock().is_empty();
+        let Some(Ok(host)) = has_any.then(|| self.host_mounts()) else {
+            return;
+        };
+        let unused: Vec<_> = self
+            .fenced
+            .lock()
+            .extract_if(.., |mount| !mount.is_bound(&host))
+            .collect();
+        join_all(unused.iter().map(|mount| mount.keeper.stop(STOP_GRACE))).await;
+    }
+
+    /// Has the keepers replace their workers with `release`. Returns whether all have done so.
+    pub fn upgrade(&self, release: &str) -> bool {
+        let mut table = self.table.lock();
+        for mount in table.values_mut() {
+            mount.poll_upgrade(release);
+        }
+        table.values().all(|mount| mount.release == release)
+    }
+
+    pub fn epoch(&self) -> String {
+        format!("{}/{}", self.instance, self.deaths.load(Ordering::Relaxed))
+    }
+
+    /// Whether the container with this process lacks the live mount of one of its volumes, and has an unknown one instead.
+    pub fn is_disconnected(&self, pid: i32, volumes: &[String]) -> bool {
+        let mut devices = mount_table::devices_of(pid);
+        let table = self.table.lock();
+        let is_live = |name: &String| {
+            table
+                .get(&Source::writable(name))
+                .is_some_and(|mount| devices.contains(&mount.device))
+        };
+        let has_all = volumes.iter().all(is_live);
+        devices.retain(|device| table.values().all(|mount| mount.device != *device));
+        !has_all && !devices.is_empty()
+    }
+
+    /// Whether the container with this process has a mount that has lost its exclusive volume.
+    pub fn is_fenced(&self, pid: i32) -> bool {
+        let devices = mount_table::devices_of(pid);
+        self.fenced
+            .lock()
+            .iter()
+            .any(|mount| devices.contains(&mount.device))
+    }
+
+    pub async fn stop(&self) {
+        let mut mounts = std::mem::take(&mut *self.fenced.lock());
+        mounts.extend(std::mem::take(&mut *self.table.lock()).into_values());
+        join_all(mounts.iter().map(|mount| mount.keeper.stop(STOP_GRACE))).await;
+    }
+
+    fn host_mounts(&self) -> Result<HostMounts> {
+        HostMounts::read(self.config.scope)
+    }
+
+    async fn lock(&self, source: &Source) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut locks = self.locks.lock();
+            locks.retain(|_, lock| lock.strong_count() > 0);
+            let lock = locks
+                .get(source)
+                .and_then(Weak::upgrade)
+                .unwrap_or_default();
+            locks.insert(source.clone(), Arc::downgrade(&lock));
+            lock
+        };
+        lock.lock_owned().await
+    }
+
+    async fn start(&self, source: &Source, wait: Duration) -> Result<Mount> {
+        let (name, settings) = (&source.volume, Settings::load(&self.dir)?);
+        let directory = Directory(self.config.root.join(crate::unique_id()?));
+        fs::create_dir(&directory.0)?;
+        let mut command = command::polyfs(&self.dir, &settings);
+        command.args([
+            "mount",
+            &format!("--wait={}s", wait.as_secs()),
+            &format!("--volume={name}"),
+        ]);
+        command
+            .arg("--config")
+            .arg(self.dir.path(Entry::MountConfig));
+        command.args(source.is_read_only.then_some("--read-only"));
+        // The directory is new for each mount, so as a label it would start new series.
+        command.env("POLYFS_MOUNT_LABEL", self.config.label);
+        command.args(&settings.mount_flags).arg(&directory.0);
+        let keeper = Process::spawn(&format!("mount {name}"), &mut command)?;
+        keeper.printed(1).await?;
+        Ok(Mount {
+            keeper,
+            device: mount_table::device_at(&directory.0).context("the mount has disappeared")?,
+            directory,
+            users: Users::default(),
+            requested_at: Instant::now(),
+            release: settings.release,
+            upgrade: None,
+        })
+    }
+
+    fn discard_dead(&self) {
+        let mut table = self.table.lock();
+        let has_failed = |keeper: &Process| keeper.is_fenced() || !keeper.is_running();
+        for (Source { volume, .. }, mount) in
+            table.extract_if(.., |_, mount| has_failed(&mount.keeper))
+        {
+            if mount.keeper.is_fenced() {
+                tracing::error!(volume, "mount was fenced; its container will be stopped");
+                self.fenced.lock().push(mount);
+            } else {
+                tracing::error!(volume, "mount exited unexpectedly");
+            }
+            self.deaths.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// A mount that cannot save its writes keeps running, and saves them when the cluster is back.
+    async fn save_and_stop(&self, source: &Source, is_unused: fn(&Mount) -> bool) {
+        let Some(path) = self.path(source) else {
+            return;
+        };
+        let (started, path) = (Instant::now(), path.to_string_lossy());
+        let output = command::output(&self.dir, &["sync", &path], SYNC_TIMEOUT).await;
+        match output.and_then(command::checked) {
+            Ok(_) => {
+                self.stop_if(source, |mount| {
+                    is_unused(mount) && mount.requested_at <= started
+                })
+                .await
+            }
+            Err(error) => {
+                tracing::warn!(volume = source.volume, %error, "sync failed; keeping the mount")
+            }
+        }
+    }
+
+    /// Never stops a mount that a container has, whatever Docker's requests add up to.
+    async fn stop_if(&self, source: &Source, is_unused: impl Fn(&Mount) -> bool) {
+        let _guard = self.lock(source).await;
+        let may_stop = self.table.lock().get(source).is_some_and(|mount| {
+            is_unused(mount) && self.host_mounts().is_ok_and(|host| !mount.is_bound(&host))
+        });
+        let mount = may_stop.then(|| self.table.lock().remove(source)).flatten();
+        if let Some(mount) = mount {
+            mount.keeper.stop(STOP_GRACE).await;
+        }
+    }
+}

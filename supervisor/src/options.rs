@@ -1,0 +1,131 @@
+//! The volume options of Docker and of CSI, and the commands that apply them.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, bail, ensure};
+
+/// The option's name, and a key of `polyfs volume list --json`.
+pub const EXCLUSIVE: &str = "exclusive";
+/// The driver options, each a flag of `polyfs volume create`.
+const OPTIONS: [&str; 9] = [
+    "size",
+    "files",
+    "uid",
+    "gid",
+    "mode",
+    "metadata",
+    EXCLUSIVE,
+    "schedule",
+    "erasure-after",
+];
+/// The option that names a volume or snapshot to clone.
+pub const FROM: &str = "from";
+/// The options that describe the root.
+pub const ROOT_KEYS: [&str; 3] = ["uid", "gid", "mode"];
+
+/// Whether the option has a value that turns it on. Only a clear "no" does not.
+pub fn asks_for_exclusive(value: Option<&String>) -> bool {
+    value.is_some_and(|value| {
+        let value = value.trim().to_ascii_lowercase();
+        !["false", "f", "no", "n", "off", "0"].contains(&value.as_str())
+    })
+}
+
+/// The arguments of the command that creates or clones a volume.
+pub fn create_command(name: &str, options: &BTreeMap<String, String>) -> Result<Vec<String>> {
+    let mut options = options.clone();
+    let source = options.remove(FROM);
+    if source.is_some()
+        && let Some(key) = ROOT_KEYS.into_iter().find(|key| options.contains_key(*key))
+    {
+        bail!(
+            "the option {key} cannot be combined with {FROM}: a clone keeps the owner and mode of its source"
+        );
+    }
+    let verb = if source.is_some() { "clone" } else { "create" };
+    let mut words = Vec::from(["volume", verb, "--json"].map(String::from));
+    words.extend(flags(&options)?);
+    words.push("--".into());
+    words.extend(source);
+    words.push(name.into());
+    Ok(words)
+}
+
+/// The arguments of the command that applies the options of a clone to it again.
+pub fn set_command(name: &str, options: &BTreeMap<String, String>) -> Result<Vec<String>> {
+    let mut options = options.clone();
+    options.remove(FROM);
+    let mut words = Vec::from(["volume", "set", "--json"].map(String::from));
+    words.extend(flags(&options)?);
+    words.extend(["--", name].map(String::from));
+    Ok(words)
+}
+
+fn flags(options: &BTreeMap<String, String>) -> Result<Vec<String>> {
+    let flag = |(key, value): (&String, &String)| {
+        let key = key.replace('_', "-");
+        ensure!(
+            OPTIONS.contains(&key.as_str()),
+            "unknown volume option {key:?}; the options are {}, {FROM}",
+            OPTIONS.join(", ")
+        );
+        // `-o exclusive` has an empty value.
+        Ok(match key == EXCLUSIVE && value.is_empty() {
+            true => format!("--{key}"),
+            false => format!("--{key}={value}"),
+        })
+    };
+    options.iter().map(flag).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_option_cannot_set_another_flag() {
+        let flag = |key: &str, value: &str| flags(&BTreeMap::from([(key.into(), value.into())]));
+        assert_eq!(flag("size", "--help").unwrap(), ["--size=--help"]);
+        assert_eq!(
+            flag("metadata", "deferred").unwrap(),
+            ["--metadata=deferred"]
+        );
+        assert_eq!(
+            flag("schedule", "1h:24,1d:7").unwrap(),
+            ["--schedule=1h:24,1d:7"]
+        );
+        assert_eq!(flag("erasure_after", "7d").unwrap(), ["--erasure-after=7d"]);
+        assert_eq!(flag("exclusive", "").unwrap(), ["--exclusive"]);
+        assert_eq!(flag("exclusive", "false").unwrap(), ["--exclusive=false"]);
+        let error = flag("config", "file").unwrap_err().to_string();
+        assert!(error.contains("size, files, uid, gid, mode"), "{error}");
+    }
+
+    #[test]
+    fn from_makes_a_clone() {
+        let command = |key: &str| {
+            create_command(
+                "new",
+                &[(FROM.into(), "db@monday".into()), (key.into(), "7".into())].into(),
+            )
+        };
+        assert_eq!(
+            command("files").unwrap().join(" "),
+            "volume clone --json --files=7 -- db@monday new"
+        );
+        assert!(
+            command("uid")
+                .unwrap_err()
+                .to_string()
+                .contains("uid cannot be combined")
+        );
+    }
+
+    #[test]
+    fn only_a_true_value_asks_for_an_exclusive_volume() {
+        let asks = |value: &str| asks_for_exclusive(Some(&value.into()));
+        assert_eq!(["", "true", "Yes"].map(asks), [true; 3]);
+        assert_eq!(["false", "OFF", "0"].map(asks), [false; 3]);
+        assert!(!asks_for_exclusive(None));
+    }
+}

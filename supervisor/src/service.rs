@@ -1,0 +1,76 @@
+//! Keeps a waypoint or node running, with exponential backoff between restarts.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use tokio::process::Command;
+
+use crate::process::Process;
+
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+const STOP_GRACE: Duration = Duration::from_secs(60);
+
+pub(crate) struct Service {
+    name: &'static str,
+    process: Option<Process>,
+    ready_since: Option<Instant>,
+    backoff: Duration,
+    /// When and why the last process exited, until its successor is ready.
+    failure: Option<(Instant, String)>,
+}
+
+impl Service {
+    pub(crate) fn new(name: &'static str) -> Self {
+        Self {
+            name,
+            process: None,
+            ready_since: None,
+            backoff: BACKOFF_MIN,
+            failure: None,
+        }
+    }
+
+    /// Starts `command` if no process is running and the backoff has passed.
+    pub(crate) async fn poll(&mut self, mut command: Command) -> Result<()> {
+        if let Some(process) = self.process.take_if(|process| !process.is_running()) {
+            let reason = process.exited().await;
+            tracing::error!(service = self.name, reason, "process exited; restarting it");
+            self.backoff = match self.ready_since.take() {
+                Some(since) if since.elapsed() > BACKOFF_MAX => BACKOFF_MIN,
+                _ => BACKOFF_MAX.min(self.backoff * 2),
+            };
+            self.failure = Some((Instant::now(), reason));
+        }
+        let is_due = self
+            .failure
+            .as_ref()
+            .is_none_or(|(at, _)| at.elapsed() >= self.backoff);
+        match &self.process {
+            None if is_due => self.process = Some(Process::spawn(self.name, &mut command)?),
+            Some(process) if process.lines() > 0 => {
+                self.ready_since.get_or_insert_with(Instant::now);
+                self.failure = None;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// How long the process has been ready, or why it is not.
+    pub(crate) fn uptime(&self) -> Result<Duration> {
+        match (self.ready_since, &self.failure) {
+            (Some(since), _) => Ok(since.elapsed()),
+            (None, Some((_, reason))) => bail!("the {} failed: {reason}", self.name),
+            (None, None) => bail!("the {} is starting", self.name),
+        }
+    }
+
+    /// Stops the process. The next poll starts one at once.
+    pub(crate) async fn stop(&mut self) {
+        if let Some(process) = &self.process {
+            process.stop(STOP_GRACE).await;
+        }
+        *self = Self::new(self.name);
+    }
+}
