@@ -8,13 +8,16 @@ use anyhow::{Context as _, Result};
 use polyfs_processes as process;
 use serde_json::json;
 
-/// Writes an archive that `docker load` imports as `polyfs:latest`. `binary` must run on this machine.
-pub(crate) fn build(root: &Path, binary: &Path, output: &Path) -> Result<()> {
+use crate::platform::Platform;
+
+/// Writes an archive that `docker load` imports as `polyfs:latest`. `binary` must be built for `platform`.
+pub(crate) fn build(root: &Path, binary: &Path, output: &Path, platform: &Platform) -> Result<()> {
     let work = tempfile::tempdir()?;
     let script = r#"sh "$1/docker/rootfs.sh" "$2" "$3/rootfs"
         tar -c -f "$3/layer.tar" -C "$3/rootfs" --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner .
         sha256sum <"$3/layer.tar" >"$3/digest""#;
     let mut command = process::bash(script, &[root, binary, work.path()]);
+    platform.configure_rootfs(&mut command);
     process::check(
         "assembling the image",
         &mut command,
@@ -22,7 +25,7 @@ pub(crate) fn build(root: &Path, binary: &Path, output: &Path) -> Result<()> {
     )?;
     let digest = fs::read_to_string(work.path().join("digest"))?;
     let digest = digest.get(..64).context("sha256sum printed no digest")?;
-    let architecture = match std::env::consts::ARCH {
+    let architecture = match platform.architecture() {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         other => other,

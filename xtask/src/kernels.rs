@@ -56,7 +56,19 @@ pub(crate) struct Options {
     kernel: Option<String>,
     /// Run only these test scripts, such as page-cache
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    tests: Vec<String>,
+    pub(crate) tests: Vec<String>,
+}
+
+impl Options {
+    /// The binary for this machine, which is built unless it was given.
+    pub(crate) fn binary(&self, workspace: &Workspace) -> Result<PathBuf> {
+        match &self.binary {
+            Some(path) => path
+                .canonicalize()
+                .with_context(|| format!("cannot use the binary {}", path.display())),
+            None => build(workspace),
+        }
+    }
 }
 
 /// Tests every selected kernel, also after a failure.
@@ -66,12 +78,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         "the guests run the host's programs, so they need an x86-64 host"
     );
     let workspace = Workspace::load()?;
-    let binary = match &options.binary {
-        Some(path) => path
-            .canonicalize()
-            .with_context(|| format!("cannot use the binary {}", path.display()))?,
-        None => build(&workspace)?,
-    };
+    let binary = options.binary(&workspace)?;
     install::debian(PACKAGES)?;
     let scripts = workspace.root.join("xtask/src/kernels");
     let (mut oldest, mut failed) = (None, Vec::new());

@@ -11,6 +11,7 @@
 
 mod accept;
 mod api;
+mod arm64;
 mod bench;
 mod ci;
 mod docker28;
@@ -19,9 +20,11 @@ mod image;
 mod install;
 mod jepsen;
 mod kernels;
+mod kubernetes;
 mod nightly;
 mod package;
 mod planted;
+mod platform;
 mod released;
 mod scripts;
 mod sim;

@@ -10,7 +10,7 @@ use polyfs_processes::{self as process, Echo};
 
 use crate::sim::{self, Floor};
 use crate::workspace::Workspace;
-use crate::{accept, api, fuzz, jepsen, kernels, planted, released};
+use crate::{accept, api, arm64, fuzz, jepsen, kernels, planted, released};
 
 /// The parts, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -41,6 +41,8 @@ enum Part {
     Jepsen,
     /// The mount tests on Debian's Linux 6.1 and 5.10, under QEMU
     Kernels,
+    /// The arm64 build under QEMU: the format fixtures, a mixed cluster, and the mount tests with 16 KiB pages
+    Arm64,
     /// A rolling upgrade from the previous release, under load
     Upgrade,
     /// The acceptance tests that `accept --list` marks as long
@@ -98,6 +100,7 @@ impl Part {
             Self::Fuzz => fuzz::run(&fuzz::Arguments::each(FUZZ_SECONDS)),
             Self::Jepsen => real_clusters(Metadata::Durable),
             Self::Kernels => kernels::run(&arguments.kernels),
+            Self::Arm64 => arm64::test(&arguments.kernels),
             Self::Upgrade => upgrade(arguments),
             Self::Accept => accept::long(),
             Self::Docker28 => accept::on_docker28(arguments.kernels.binary.clone()),

@@ -12,6 +12,8 @@ use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
 use polyfs_processes::{self as process, Echo};
 
+use crate::arm64;
+use crate::platform::Platform;
 use crate::workspace::Workspace;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -32,6 +34,14 @@ const COPIED: &[(&str, &str)] = &[
     ("docker/polyfs.yml", "share/doc/polyfs/docker/polyfs.yml"),
     ("docker/compose.yml", "share/doc/polyfs/docker/compose.yml"),
     ("docker/examples", "share/doc/polyfs/docker/examples"),
+    (
+        "kubernetes/polyfs.yml",
+        "share/doc/polyfs/kubernetes/polyfs.yml",
+    ),
+    (
+        "kubernetes/examples",
+        "share/doc/polyfs/kubernetes/examples",
+    ),
 ];
 
 /// A kind of package.
@@ -54,6 +64,9 @@ pub(crate) struct Arguments {
     /// Package this binary instead of building one with the dist profile
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
+    /// Make packages for this target instead of this machine; a cross build needs root on Debian
+    #[arg(long, value_name = "TRIPLE", value_parser = [arm64::TARGET])]
+    target: Option<String>,
     /// The output directory [default: target/packages]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -62,11 +75,16 @@ pub(crate) struct Arguments {
 /// Makes the packages and prints their paths.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let workspace = Workspace::load()?;
+    let platform = match arguments.target {
+        Some(_) if !cfg!(target_arch = "aarch64") => arm64::platform(&workspace)?,
+        _ => Platform::Native,
+    };
     let binary = match &arguments.binary {
         Some(path) => path
             .canonicalize()
             .with_context(|| format!("cannot use the binary {}", path.display()))?,
-        None => build(&workspace)?,
+        None if platform == Platform::Native => build(&workspace)?,
+        None => arm64::build(&workspace, "dist")?,
     };
     let default = workspace.target.join("packages");
     let out = std::path::absolute(arguments.out.as_ref().unwrap_or(&default))?;
@@ -75,6 +93,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         root: &workspace.root,
         binary: &binary,
         out: &out,
+        platform: &platform,
     };
     let formats = match arguments.formats.as_slice() {
         [] => Format::value_variants(),
@@ -103,7 +122,7 @@ fn build(workspace: &Workspace) -> Result<PathBuf> {
     Ok(workspace.target.join("dist/polyfs"))
 }
 
-/// Makes packages for this machine's architecture. All paths are absolute.
+/// Makes packages for one architecture. All paths are absolute.
 pub(crate) struct Packager<'a> {
     /// The repository.
     pub(crate) root: &'a Path,
@@ -111,12 +130,13 @@ pub(crate) struct Packager<'a> {
     pub(crate) binary: &'a Path,
     /// An existing output directory.
     pub(crate) out: &'a Path,
+    pub(crate) platform: &'a Platform,
 }
 
 impl Packager<'_> {
     /// Makes the tarball and returns its path.
     pub(crate) fn tarball(&self) -> Result<PathBuf> {
-        let (staging, name) = (tempfile::tempdir_in(self.out)?, base_name());
+        let (staging, name) = (tempfile::tempdir_in(self.out)?, self.base_name());
         let tree = staging.path().join(&name);
         self.stage(&tree, "/usr/local", "site-functions")?;
         normalise_modes(&tree)?;
@@ -143,15 +163,13 @@ impl Packager<'_> {
             |words: &[&str]| output(Command::new(words[0]).args(&words[1..]).current_dir(&tree));
         let sums = in_tree(&["find", "usr", "-type", "f", "-exec", "md5sum", "{}", "+"])?;
         write(&tree.join("DEBIAN/md5sums"), &sums)?;
-        let architecture = in_tree(&["dpkg", "--print-architecture"])?;
+        let architecture = match self.platform {
+            Platform::Native => in_tree(&["dpkg", "--print-architecture"])?,
+            Platform::Arm64 { .. } => "arm64".into(),
+        };
         let size = in_tree(&["du", "-sk", "--apparent-size"])?;
-        // dpkg-shlibdeps runs only in what looks like a source package.
-        write(&staging.path().join("debian/control"), "Source: polyfs\n")?;
-        let mut shlibdeps = Command::new("dpkg-shlibdeps");
-        shlibdeps.args(["-O", "debian/polyfs/usr/bin/polyfs"]);
-        let libraries = output(shlibdeps.current_dir(staging.path()))?;
-        let libraries = libraries.trim().strip_prefix("shlibs:Depends=");
-        let depends: Vec<_> = libraries.into_iter().chain(["fuse3"]).collect();
+        let libraries = self.library_dependencies(staging.path())?;
+        let depends: Vec<_> = libraries.as_deref().into_iter().chain(["fuse3"]).collect();
         let control = fs::read_to_string(self.root.join("contrib/debian/control.in"))?
             .replace("@VERSION@", VERSION)
             .replace("@ARCHITECTURE@", architecture.trim())
@@ -168,9 +186,38 @@ impl Packager<'_> {
         Ok(path)
     }
 
+    /// The packages with the libraries that the binary in `staging` needs, as a `Depends` value.
+    fn library_dependencies(&self, staging: &Path) -> Result<Option<String>> {
+        let binary = "debian/polyfs/usr/bin/polyfs";
+        if *self.platform != Platform::Native {
+            // dpkg-shlibdeps would need the foreign libraries to be installed.
+            let mut readelf = Command::new(self.platform.tool("readelf"));
+            let versions = output(
+                readelf
+                    .args(["--version-info", binary])
+                    .current_dir(staging),
+            )?;
+            let (major, minor) =
+                newest_glibc(&versions).context("the binary does not use glibc")?;
+            return Ok(Some(format!("libc6 (>= {major}.{minor}), libgcc-s1")));
+        }
+        // dpkg-shlibdeps runs only in what looks like a source package.
+        write(&staging.join("debian/control"), "Source: polyfs\n")?;
+        let mut shlibdeps = Command::new("dpkg-shlibdeps");
+        let libraries = output(shlibdeps.args(["-O", binary]).current_dir(staging))?;
+        Ok(libraries
+            .trim()
+            .strip_prefix("shlibs:Depends=")
+            .map(String::from))
+    }
+
+    fn base_name(&self) -> String {
+        format!("polyfs-{VERSION}-{}-linux", self.platform.architecture())
+    }
+
     fn image(&self) -> Result<PathBuf> {
-        let path = self.out.join(format!("{}-image.tar", base_name()));
-        crate::image::build(self.root, self.binary, &path)?;
+        let path = self.out.join(format!("{}-image.tar", self.base_name()));
+        crate::image::build(self.root, self.binary, &path, self.platform)?;
         Ok(path)
     }
 
@@ -179,7 +226,7 @@ impl Packager<'_> {
         let polyfs = tree.join("bin/polyfs");
         create_parent(&polyfs)?;
         output(
-            Command::new("strip")
+            Command::new(self.platform.tool("strip"))
                 .arg("-o")
                 .arg(&polyfs)
                 .arg(self.binary),
@@ -201,11 +248,16 @@ impl Packager<'_> {
             ("fish", "share/fish/vendor_completions.d/polyfs.fish"),
             ("zsh", &format!("share/zsh/{zsh_directory}/_polyfs")),
         ] {
-            let script = output(Command::new(&polyfs).args(["completions", shell]))?;
+            let script = output(self.platform.command(&polyfs).args(["completions", shell]))?;
             write(&tree.join(path), &script)?;
         }
         let man = tree.join("share/man");
-        output(Command::new(&polyfs).arg("man-pages").arg(man.join("man1")))?;
+        output(
+            self.platform
+                .command(&polyfs)
+                .arg("man-pages")
+                .arg(man.join("man1")),
+        )?;
         output(Command::new("gzip").arg("-9nr").arg(man)).map(drop)
     }
 
@@ -221,8 +273,13 @@ impl Packager<'_> {
     }
 }
 
-fn base_name() -> String {
-    format!("polyfs-{VERSION}-{}-linux", std::env::consts::ARCH)
+/// The highest version such as `GLIBC_2.34` in the output of readelf.
+fn newest_glibc(text: &str) -> Option<(u32, u32)> {
+    let versions = text.split_whitespace().filter_map(|word| {
+        let mut numbers = word.strip_prefix("GLIBC_")?.split('.').map(str::parse);
+        Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+    });
+    versions.max()
 }
 
 fn create_parent(path: &Path) -> Result<()> {
@@ -258,4 +315,14 @@ fn output(command: &mut Command) -> Result<String> {
         String::from_utf8_lossy(&output.stderr)
     );
     Ok(String::from_utf8(output.stdout)?)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn glibc_versions_are_compared_as_numbers() {
+        let text =
+            "Name: GLIBC_2.9 Name: GLIBC_2.34 Name: GLIBC_2.3.4 Name: GLIBC_PRIVATE GCC_4.2.0";
+        assert_eq!(super::newest_glibc(text), Some((2, 34)));
+    }
 }

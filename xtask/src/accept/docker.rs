@@ -7,6 +7,7 @@ use polyfs_processes as process;
 
 use super::{Context, Figure, Line, Needs};
 use crate::image;
+use crate::platform::Platform;
 
 const LIMIT: Duration = Duration::from_secs(1800);
 
@@ -67,7 +68,12 @@ pub(super) const MANAGERS: Line = Line {
 
 pub(super) fn script(context: &Context, file: &str, case: &str) -> Result<Figure> {
     let work = context.directory("d")?;
-    image::build(&context.root, &context.binary, &work.join("polyfs.tar"))?;
+    image::build(
+        &context.root,
+        &context.binary,
+        &work.join("polyfs.tar"),
+        &Platform::Native,
+    )?;
     let mut command = process::command("unshare");
     command.args([
         "--net",
@@ -79,6 +85,7 @@ pub(super) fn script(context: &Context, file: &str, case: &str) -> Result<Figure
     ]);
     command.arg(context.root.join("xtask/src/accept/scripts").join(file));
     command.env("POLYFS_CACHE", crate::install::cache());
+    command.env(crate::kubernetes::VARIABLE, crate::kubernetes::directory()?);
     let output = process::check(case, command.arg(case).current_dir(work), LIMIT)?;
     let checks = output.lines().filter(|line| line.starts_with("ok "));
     let figures = output

@@ -34,6 +34,7 @@ mod idle;
 mod jepsen;
 mod keeper;
 mod kernel;
+mod kubernetes;
 mod links;
 mod live;
 mod load;
@@ -177,6 +178,7 @@ const TABLE: &[&Line] = &[
     &bad_usage::LOSSES,
     &docker::SINGLE,
     &docker_volumes::OPTIONS,
+    &kubernetes::SINGLE,
     &hosts::VALUES,
     &hosts::NAMES,
     &hosts::BTRFS,
@@ -239,6 +241,12 @@ const LONG: &[&Line] = &[
     &docker_volumes::MIRRORS,
     &operate::HOSTS,
     &operate::RECOVERY,
+    &kubernetes::CLAIMS,
+    &kubernetes::FAULTS,
+    &kubernetes::SHARING,
+    &kubernetes::POSTGRES,
+    &kubernetes::EXTERNAL,
+    &kubernetes::RECOVERY,
     &elastic::SMALL,
     &controller::LARGE,
     &outage::QUORUM_LONG,
@@ -386,6 +394,19 @@ pub(crate) fn rolling_upgrade(
         "the rolling upgrade did not pass"
     );
     Ok(())
+}
+
+/// Opens the stored fixtures with `binary`.
+pub(crate) fn open_fixtures(binary: PathBuf) -> Result<()> {
+    let options = runner::Options {
+        binary: Some(binary),
+        jobs: 1,
+        ..runner::Options::default()
+    };
+    all_pass(
+        &[&format::OLD, &format::RELEASED, &fixture::RELEASED_VOLUMES],
+        &options,
+    )
 }
 
 /// `cargo xtask fixture`: has `binary`, a build of the latest release, write that release's fixture.

@@ -49,6 +49,7 @@ fn packager(context: &Context) -> Packager<'_> {
         root: &context.root,
         binary: &context.binary,
         out: &context.scratch,
+        platform: &crate::platform::Platform::Native,
     }
 }
 

@@ -232,6 +232,9 @@ fn prepare(workspace: &Workspace, line: &Line) -> Result<()> {
     if line.id == super::console::CONSOLE.id {
         install::npm_packages(workspace)?;
     }
+    if line.id.starts_with("kubernetes-") {
+        crate::kubernetes::install(&workspace.root)?;
+    }
     suites::install(line.id, &workspace.shared())
 }
 

@@ -27,6 +27,7 @@ pub(super) const BUSY: &[&str] = &[
     "cluster-contended",
     "kernel-page-cache",
     "fault-kill",
+    "kubernetes-single",
     "live-postgres",
     "jepsen-kill",
     "jepsen-halves",

@@ -1,0 +1,297 @@
+"""Tests three real nodes: kubernetes_failover.py sharing|postgres|recovery."""
+
+import contextlib
+import itertools
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from functools import partial
+from typing import NamedTuple
+
+from docker_hosts import output, passed, sh, timed, until
+from docker_swarm import POSTGRES, SERVERS
+from kubernetes_cluster import (
+    MANIFEST,
+    REPOSITORY,
+    Node,
+    apply,
+    await_agents,
+    await_event,
+    await_pods,
+    build_image,
+    claim,
+    cluster,
+    get,
+    is_ready,
+    pod,
+    polyfs,
+    run_in,
+)
+from kubernetes_single import (
+    RWO,
+    await_replacement,
+    check_writer,
+    install,
+    stateful_set,
+)
+
+ROLLOUT = "kubectl -n polyfs rollout status ds/polyfs-agent --timeout 380s"
+
+
+def await_health(count: int) -> None:
+    def is_healthy() -> bool:
+        status = polyfs("status")
+        alive = [it for it in status.get("nodes", []) if it["state"] == "alive"]
+        return len(alive) == count and (count < 3 or status["health"] == "ok")
+
+    await_agents(3)
+    until(f"{count} storage nodes are healthy", is_healthy)
+
+
+def sharing(nodes: list[Node]) -> None:
+    sh("kubectl label node node3 polyfs/storage=false")
+    install()
+    for node in nodes:
+        apply(pod(node.name, "shared", nodeName=node.name))
+    await_pods(*(node.name for node in nodes))
+    for writer, reader in itertools.permutations(nodes, 2):
+        output(run_in(writer.name, f"echo {reader.name} >/data/message"))
+        assert output(run_in(reader.name, "cat /data/message")) == reader.name
+    await_health(2)
+    assert not nodes[2].processes("polyfs", "node")
+    passed("pods on three nodes share a volume, and a labelled node stores nothing")
+
+    apply(claim("once", RWO), pod("first", "once", nodeName="node1"))
+    await_pods("first")
+    apply(pod("second", "once", nodeName="node2"))
+    await_event("second", nodes[0].address)
+    assert not is_ready(get("pods", "second"))
+    output(run_in("first", "echo handed over >/data/file"))
+    sh("kubectl delete pod first")
+    await_pods("second")
+    assert output(run_in("second", "cat /data/file")) == "handed over"
+    passed("ReadWriteOnce admits one node at a time")
+
+    sh("kubectl label node node3 polyfs/storage-")
+    sh(f"kubectl -n polyfs rollout restart ds/polyfs-agent; {ROLLOUT}")
+    await_health(3)
+    check_writer()
+
+
+class Commit(NamedTuple):
+    number: int
+    instance: str
+    sent: float
+    acknowledged: float
+
+
+class Ledger:
+    """Inserts numbered rows into each instance for as long as that accepts them."""
+
+    def __init__(self) -> None:
+        self.commits: list[Commit] = []
+        self.numbers = itertools.count()
+        self.client = threading.Thread()
+
+    @staticmethod
+    def server() -> str:
+        address = get("pods", "postgres-0")["status"]["podIP"]
+        return f"host={address} user=postgres connect_timeout=10 keepalives_idle=3"
+
+    def query(self, sql: str) -> str:
+        return sh(f"{POSTGRES}/psql -XAtc '{sql}' '{self.server()}'")
+
+    def connect(self) -> None:
+        """Starts a client of the current instance. Earlier clients keep their connections."""
+        await_pods("postgres-0")
+        ready = [f"{POSTGRES}/pg_isready", "-qd"]
+        until("PostgreSQL is up", lambda: subprocess.call([*ready, self.server()]) == 0)
+        self.query("create table if not exists ledger (n int primary key)")
+        self.client = threading.Thread(
+            target=self.write, args=[self.server()], daemon=True
+        )
+        self.client.start()
+        self.await_commits()
+
+    def write(self, server: str) -> None:
+        command = [f"{POSTGRES}/psql", "-qAtXv", "ON_ERROR_STOP=1", server]
+        pipe = subprocess.PIPE
+        with (
+            contextlib.suppress(BrokenPipeError),
+            subprocess.Popen(command, stdin=pipe, stdout=pipe) as psql,
+        ):
+            assert psql.stdin and psql.stdout
+            while True:
+                number, sent = next(self.numbers), time.monotonic()
+                # psql runs the query only if the insert has been acknowledged.
+                sql = f"insert into ledger values ({number});\nselect pg_postmaster_start_time();\n"
+                psql.stdin.write(sql.encode())
+                psql.stdin.flush()
+                if not (instance := psql.stdout.readline().decode()):
+                    return
+                self.commits.append(Commit(number, instance, sent, time.monotonic()))
+                time.sleep(0.1)
+
+    def await_commits(self) -> None:
+        """Fails if the latest client has seen any error."""
+        goal = len(self.commits) + 20
+        until(
+            "rows are committed",
+            lambda: len(self.commits) > goal or not self.client.is_alive(),
+        )
+        assert self.client.is_alive(), "a statement failed"
+
+    def verify(self) -> None:
+        commits = self.commits.copy()
+        lost = {it.number for it in commits} - set(
+            map(int, self.query("table ledger").split())
+        )
+        assert not lost, f"acknowledged rows are lost: {sorted(lost)}"
+        terms: dict[str, list[Commit]] = {}
+        for commit in sorted(commits, key=lambda it: it.sent):
+            terms.setdefault(commit.instance, []).append(commit)
+        for old, new in itertools.pairwise(terms.values()):
+            assert old[-1].sent < new[0].acknowledged, (old[-1], new[0])
+        passed(f"{len(terms)} instances took turns; all {len(commits)} rows are there")
+
+
+def upgrade(nodes: list[Node]) -> None:
+    # The next release: the same program in a different file.
+    sh(f"""cat node1/state/runtime/bin/polyfs >binary; chmod +x binary
+        echo next >note; objcopy --add-section .note.release=note binary
+        sh {REPOSITORY}/docker/rootfs.sh binary next""")
+    image = build_image("next", "polyfs:next")
+    for node in nodes:
+        node.load(image)
+    with timed("upgrade"):
+        sh(
+            f"sed 's|polyfs:latest|polyfs:next|' {MANIFEST} | kubectl apply -f -; {ROLLOUT}"
+        )
+    workers = [pid for node in nodes for pid in node.processes("polyfs-worker")]
+    servers = [pid for node in nodes for pid in node.processes("polyfs", "node")]
+    assert len(workers) >= 2 and len(servers) == 3
+    for pid in workers + servers:
+        sh(f"cmp /proc/{pid}/exe next/bin/polyfs")
+    passed("all nodes and workers run the new binary")
+
+
+@contextlib.contextmanager
+def partition(node: Node, nodes: list[Node]) -> Iterator[None]:
+    """The node loses its peers and the control plane. Its frames to them go to an address that nobody has."""
+    peers = [it.address for it in nodes if it is not node]
+    for peer in peers:
+        node.sh(
+            f"ip neigh replace {peer} dev eth0 lladdr 02:00:00:77:ff:ff nud permanent"
+        )
+    # Clients of its pods stay connected, so any commit that the old instance acknowledges is noticed.
+    node.sh(
+        "ip rule add iif lo to 10.77.0.254 blackhole; ip rule add iif lo to 10.96.0.1 blackhole"
+    )
+    yield
+    node.sh("ip rule del iif lo to 10.77.0.254; ip rule del iif lo to 10.96.0.1")
+    for peer in peers:
+        node.sh(f"ip neigh del {peer} dev eth0")
+
+
+@contextlib.contextmanager
+def power_off(node: Node, _nodes: list[Node]) -> Iterator[None]:
+    node.power_off()
+    yield
+    node.power_on()
+
+
+def fail_over(nodes: list[Node], ledger: Ledger) -> None:
+    for fault in power_off, partition:
+        old = get("pods", "postgres-0")
+        [failed] = [it for it in nodes if it.name == old["spec"]["nodeName"]]
+        with fault(failed, nodes), timed(f"{fault.__name__} to the next commit"):
+            await_replacement("postgres-0", old)
+            ledger.connect()
+        await_health(3)
+        until("the old instance is gone", lambda: not failed.processes("postgres"))  # noqa: B023
+        ledger.await_commits()
+        ledger.verify()
+
+
+def postgres(nodes: list[Node]) -> None:
+    sh(SERVERS)
+    image = build_image("servers", "postgres:17", Entrypoint=["docker-entrypoint.sh"])
+    for node in nodes:
+        node.load(image)
+    install()
+    await_health(3)
+    sh("kubectl create secret generic postgres --from-literal=password=test")
+    sh(f"kubectl apply -f {REPOSITORY}/kubernetes/examples/postgres.yml")
+    ledger = Ledger()
+    ledger.connect()
+
+    sh("kubectl -n polyfs delete pods -l app.kubernetes.io/component=agent")
+    await_agents(3)
+    for node in nodes:
+        node.kill("kubelet", "--node-ip")
+    upgrade(nodes)
+    ledger.await_commits()
+    check_writer()
+    sh("kubectl delete pod writer")
+    passed("new agents, restarted kubelets and an upgrade failed no call")
+
+    fail_over(nodes, ledger)
+
+    with timed("all nodes reboot"):
+        for node in nodes:
+            node.power_off()
+        for node in nodes:
+            node.power_on()
+        ready = [f"{POSTGRES}/pg_isready", "-qt2", "-d"]
+
+        def is_back() -> bool:
+            is_running = is_ready(get("pods", "postgres-0"))
+            return is_running and subprocess.call([*ready, ledger.server()]) == 0
+
+        until("PostgreSQL is back", is_back, 600)
+    ledger.connect()
+    ledger.verify()
+    await_health(3)
+    sh(f"{POSTGRES}/pg_amcheck --install-missing --heapallindexed '{ledger.server()}'")
+    passed("pg_amcheck is clean")
+
+
+def recovery(nodes: list[Node]) -> None:
+    survivor, command = nodes[0], "/var/lib/polyfs-kubernetes/polyfs"
+    install()
+    await_health(3)
+    sh("kubectl delete pod writer")
+    apply(stateful_set(pod("app", "shared", nodeName=survivor.name)))
+    await_pods("app-0")
+    output(run_in("app-0", "echo kept >/data/file; sync /data/file"))
+    survivor.sh(f"{command} kubernetes stop")
+    survivor.sh(f"{command} kubernetes start")
+    await_health(3)
+
+    old = get("pods", "app-0")
+    for node in nodes[1:]:
+        node.power_off()
+    advice = f"sudo {command} kubernetes recover"
+    until(
+        "doctor names the recovery",
+        lambda: advice in survivor.attempt(f"{command} doctor").stdout,
+    )
+    survivor.sh(f"{command} kubernetes recover --yes")
+    await_replacement("app-0", old)
+    assert output(run_in("app-0", "cat /data/file")) == "kept"
+    passed("the survivor has recovered, and its pod has the data")
+
+    for node in nodes[1:]:
+        node.power_on()
+    for node in nodes[1:]:
+        until(f"{node.name} has booted", partial(node.processes, "kubernetes", "host"))
+        node.sh(f"{command} kubernetes rejoin")
+    await_health(3)
+
+
+if __name__ == "__main__":
+    case = {"sharing": sharing, "postgres": postgres, "recovery": recovery}[sys.argv[1]]
+    with cluster(3, has_disks=True) as all_nodes:
+        case(all_nodes)

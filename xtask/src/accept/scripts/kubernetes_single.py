@@ -1,0 +1,390 @@
+"""Tests the manifest on one real node: kubernetes_single.py basics|claims|faults|external."""
+
+import json
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+from docker_hosts import attempt, output, passed, sh, timed, until
+from kubernetes_cluster import (
+    IDLE,
+    MANIFEST,
+    SERVER,
+    Node,
+    apply,
+    await_agents,
+    await_event,
+    await_pods,
+    claim,
+    cluster,
+    get,
+    is_ready,
+    pod,
+    polyfs,
+    request,
+    run_in,
+)
+
+# Exits on the first failed call. It holds a descriptor and a lock throughout.
+WRITER = """
+exec 3>>/data/log; flock 3; n=0
+while :; do
+    n=$((n + 1)); echo $n >&3; sync /data/log; echo $n >/data/new; mv /data/new /data/count
+    [ "$(cat /data/count)" = $n ]; sleep 0.5
+done
+"""
+RWX, RWO, RWOP = "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"
+SOURCE = {"kind": "PersistentVolumeClaim", "name": "shared"}
+
+
+def storage_class(name: str, **fields: object) -> Any:
+    kind = {"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass"}
+    return kind | {"metadata": {"name": name}, "provisioner": "polyfs"} | fields
+
+
+def stateful_set(template: Any) -> Any:
+    name, spec = (
+        template["metadata"]["name"],
+        template["spec"] | {"restartPolicy": "Always"},
+    )
+    return {
+        "apiVersion": "apps/v1",
+        "kind": "StatefulSet",
+        "metadata": {"name": name},
+        "spec": {
+            "selector": {"matchLabels": {"app": name}},
+            "template": {"metadata": {"labels": {"app": name}}, "spec": spec},
+        },
+    }
+
+
+def volume_of(name: str) -> str:
+    return f"pvc-{get('persistentvolumeclaims', name)['metadata']['uid']}"
+
+
+def volumes() -> dict[str, Any]:
+    return {it["name"]: it for it in polyfs("volume list")}
+
+
+def install() -> None:
+    """Also starts the pod `writer` on the claim `shared`."""
+    with timed("apply to first write"):
+        sh(f"kubectl apply -f {MANIFEST}")
+        apply(claim("shared", RWX, "8Mi"), pod("writer", "shared", WRITER))
+        await_pods("writer")
+        output(run_in("writer", "until [ -e /data/count ]; do sleep 0.1; done"))
+
+
+def check_writer(name: str = "writer") -> None:
+    output(
+        run_in(
+            name,
+            'n=$(cat /data/count); while [ "$(cat /data/count)" = $n ]; do sleep 0.2; done',
+        )
+    )
+    passed(f"{name} has seen no error")
+
+
+def field(number: int, value: int | str | bytes) -> bytes:
+    """A protobuf field whose value or length is below 128."""
+    if isinstance(value, int):
+        return bytes([number << 3, value])
+    data = value.encode() if isinstance(value, str) else value
+    assert len(data) < 128
+    return bytes([number << 3 | 2, len(data)]) + data
+
+
+def csi(node: Node, method: str, *fields: bytes) -> int:
+    """Calls the driver's socket, and returns the status code."""
+    message = b"".join(fields)
+    Path("share/request").write_bytes(b"\0" + len(message).to_bytes(4, "big") + message)
+    headers = node.sh(f"""curl -sS --http2-prior-knowledge -D - -o /dev/null --data-binary @/share/request \
+        -H content-type:application/grpc --unix-socket /var/lib/kubelet/plugins/polyfs/csi.sock \
+        http://localhost/csi.v1.{method}""")
+    return int(headers.split("grpc-status: ")[1].split()[0])
+
+
+def check_specification(node: Node) -> None:
+    ok, not_found, exists, precondition = 0, 5, 6, 9
+    name, one_writer = field(1, "direct"), field(2, b"") + field(3, field(1, 6))
+    many_writers = field(2, b"") + field(3, field(1, 5))
+    first, second = "/var/lib/kubelet/a b", "/var/lib/kubelet/second"
+
+    def publish(path: str, read_only: int = 0) -> int:
+        fields = field(4, path), field(5, one_writer), field(6, read_only)
+        return csi(node, "Node/NodePublishVolume", name, *fields)
+
+    def unpublish(path: str) -> int:
+        return csi(node, "Node/NodeUnpublishVolume", name, field(2, path))
+
+    def create(capability: bytes) -> int:
+        return csi(node, "Controller/CreateVolume", name, field(3, capability))
+
+    def delete() -> int:
+        return csi(node, "Controller/DeleteVolume", name)
+
+    def expect(found: list[int], *expected: int) -> None:
+        assert found == list(expected), (found, expected)
+
+    expect([publish(first), delete()], not_found, ok)
+    expect(
+        [create(one_writer), create(one_writer), create(many_writers)], ok, ok, exists
+    )
+    expect([publish(first), publish(first), publish(first, 1)], ok, ok, exists)
+    expect(
+        [publish(second), delete(), publish(second, 1)], precondition, precondition, ok
+    )
+    assert "Read-only" in node.attempt(f"touch {second}/file").stderr
+    expect([unpublish(first), unpublish(first), unpublish(second)], ok, ok, ok)
+    node.sh(f"test ! -e '{first}'; mkdir {second}; touch {second}/precious")
+    assert unpublish(second) != ok
+    node.sh(f"rm {second}/precious; rmdir {second}")
+    until("a released volume can be deleted", lambda: delete() == ok, 60)
+    passed("CSI calls are idempotent, and return the specified codes")
+
+
+def start_workloads() -> None:
+    user = {"runAsUser": 1000, "runAsGroup": 1000, "fsGroup": 2000}
+    private, reader = (
+        pod("private", "kept", securityContext=user),
+        pod("reader", "shared"),
+    )
+    private["spec"]["containers"][0]["volumeMounts"].append(
+        {"name": "data", "mountPath": "/part", "subPath": "part"}
+    )
+    reader["spec"]["volumes"][0]["persistentVolumeClaim"]["readOnly"] = True
+    options = {"parameters": {"files": "500"}, "mountOptions": ["noexec"]}
+    apply(
+        storage_class("retain", reclaimPolicy="Retain", **options),
+        storage_class("typo", parameters={"colour": "red"}),
+        storage_class("invalid", parameters={"metadata": "fast"}),
+        claim("kept", RWO, storageClassName="retain"),
+        claim("typo", RWO, storageClassName="typo"),
+        claim("invalid", RWO, storageClassName="invalid"),
+        claim("block", RWO, volumeMode="Block"),
+        claim("copy", "ReadOnlyMany", dataSource=SOURCE),
+        private,
+        reader,
+        pod("viewer", "copy"),
+    )
+    await_pods("private", "reader", "viewer")
+
+
+def check_claims() -> None:
+    await_event("typo", 'unknown volume option "colour"')
+    await_event("invalid", "possible values: durable, deferred")
+    await_event("block", "cannot be a block device")
+    found = volumes()
+    shared, kept = found[volume_of("shared")], found[volume_of("kept")]
+    assert (shared["size"], shared["metadata"], shared["exclusive"]) == (
+        8 << 20,
+        "deferred",
+        False,
+    )
+    assert (kept["files"], kept["exclusive"], kept["writer"]) == (
+        500,
+        True,
+        "10.77.0.1",
+    ), kept
+    script = "echo 1 >/part/file; stat -c %g /data/part/file; grep -c '/data fuse.*noexec' /proc/mounts"
+    assert output(run_in("private", script)).split() == ["2000", "1"]
+    passed("parameters, mount options, fsGroup and subPath hold")
+    for name in "reader", "viewer":
+        done = run_in(name, "head -n 1 /data/log; touch /data/file")
+        assert done.stdout == "1\n" and "Read-only" in done.stderr, done
+    passed("a reader and a clone have the data, and cannot write")
+
+    fill = "dd if=/dev/zero of=/data/large bs=1M count=12 conv=fsync"
+    apply(claim("small", RWOP, "8Mi"), pod("filler", "small"))
+    await_pods("filler")
+    assert "quota" in run_in("filler", fill).stderr.lower()
+    apply(claim("small", RWOP, "64Mi"))
+
+    def status() -> Any:
+        return get("persistentvolumeclaims", "small")["status"]
+
+    until("the claim has grown", lambda: status()["capacity"]["storage"] == "64Mi")
+    until(
+        "the pod can use the space", lambda: run_in("filler", fill).returncode == 0, 60
+    )
+
+    def has_statistics() -> bool:
+        pods = request("GET", "nodes/node1/proxy/stats/summary")["pods"]
+        data = [it for each in pods for it in each.get("volume", []) if "pvcRef" in it]
+        return any(
+            it["capacityBytes"] == 64 << 20 and it["usedBytes"] >= 12 << 20
+            for it in data
+        )
+
+    until("kubelet reports the usage", has_statistics)
+
+
+def await_cleanup(node: Node, *kept: str) -> None:
+    def names(path: str) -> set[str]:
+        return {it["metadata"]["name"] for it in request("GET", path)["items"]}
+
+    until("no claim is left", lambda: not names("persistentvolumeclaims"), 400)
+    until(
+        "no PersistentVolume is left",
+        lambda: names("persistentvolumes") == set(kept),
+        400,
+    )
+    until(
+        "no mount is left",
+        lambda: not node.mounts() and not node.processes("polyfs", "mount"),
+    )
+    assert set(volumes()) == {"default", *kept}, volumes()
+    assert not node.sh("ls /var/lib/polyfs-kubernetes/mounts")
+
+
+def basics(node: Node) -> None:
+    install()
+    start_workloads()
+    check_claims()
+    check_specification(node)
+    sh("kubectl -n polyfs rollout restart ds/polyfs-agent")
+    sh("kubectl -n polyfs rollout status ds/polyfs-agent --timeout 200s")
+    check_writer()
+    kept = volume_of("kept")
+    sh("kubectl delete pods,pvc --all --wait=false")
+    await_cleanup(node, kept)
+    sh(f"kubectl delete pv {kept} --timeout 100s")
+    assert kept in volumes()
+    passed("Delete removes a volume, and Retain keeps it")
+
+
+def kill_agent(node: Node) -> None:
+    """Deleting the pod too spares the wait for kubelet's backoff."""
+    until("the agent runs", lambda: node.processes("kubernetes", "agent"))
+    pods = get("pods", namespace="polyfs")["items"]
+    node.kill("kubernetes", "agent")
+    for name in (it["metadata"]["name"] for it in pods):
+        if name.startswith("polyfs-agent"):
+            request("DELETE", f"namespaces/polyfs/pods/{name}")
+
+
+def claims(node: Node) -> None:
+    install()
+    path = "namespaces/default/persistentvolumeclaims"
+    for batch in range(5):
+        names = [f"c{batch}-{number}" for number in range(10)]
+        for name in names:
+            request("POST", path, claim(name, RWO if batch % 2 else RWX))
+        for name in names[:2]:
+            request("POST", "namespaces/default/pods", pod(name, name))
+        # The finalizer is on a claim only while its volume is being created.
+        deadline = time.monotonic() + 200
+        while "polyfs/volume" not in json.dumps(request("GET", path)):
+            assert time.monotonic() < deadline, "no claim is being provisioned"
+            time.sleep(0.02)
+        time.sleep(0.1 * batch)
+        kill_agent(node)
+        for name in names[5:]:
+            request("DELETE", f"{path}/{name}")
+        await_pods(*names[:2])
+    check_writer()
+    sh("kubectl delete pods,pvc --all --wait=false")
+    kill_agent(node)
+    until(
+        "deletion has begun",
+        lambda: len(request("GET", "persistentvolumes")["items"]) < 25,
+    )
+    kill_agent(node)
+    await_cleanup(node)
+
+
+def await_replacement(name: str, old: Any) -> None:
+    def is_replaced() -> bool:
+        new = get("pods", name)
+        return is_ready(new) and new["metadata"]["uid"] != old["metadata"]["uid"]
+
+    until(f"{name} has been replaced", is_replaced, 400)
+
+
+def faults(node: Node) -> None:
+    install()
+    apply(
+        claim("db", RWOP),
+        stateful_set(
+            pod("db", "db", f"echo x >>/data/starts; sync /data/starts; {IDLE}")
+        ),
+    )
+    await_pods("db-0")
+    node.kill("kubelet", "--node-ip")
+    sh("sleep 15")
+    check_writer()
+
+    for victim in ("polyfs", f"--volume={volume_of('db')}"), ("kubernetes", "host"):
+        old = get("pods", "db-0")
+        node.kill(*victim)
+        await_replacement("db-0", old)
+    assert output(run_in("db-0", "cat /data/starts")).split() == ["x"] * 3
+    passed(
+        "a pod is replaced after its keeper or the host pod has died, and has its data"
+    )
+
+    secret = get("secrets", "polyfs", "polyfs")["data"]
+    sh("kubectl delete pods,sts --all --timeout 200s")
+    sh(f"kubectl delete -f {MANIFEST} --timeout 300s")
+    assert not node.mounts() and not node.processes("polyfs", "node")
+    sh(f"kubectl apply -f {MANIFEST}")
+    apply(pod("again", "db"))
+    await_pods("again")
+    assert output(run_in("again", "wc -l </data/starts")) == "3"
+    assert get("secrets", "polyfs", "polyfs")["data"] == secret
+    await_agents(1)
+    assert (
+        attempt("kubectl -n polyfs exec ds/polyfs-agent -- polyfs fsck").returncode == 0
+    )
+    passed("a second installation finds the data and the secret")
+
+
+def external(node: Node) -> None:
+    sh(f"""tar xOf share/polyfs.tar layer.tar | tar x ./bin/polyfs; bin/polyfs secret new >secret
+        export POLYFS_SECRET_FILE=secret POLYFS_WAYPOINT={SERVER}
+        bin/polyfs waypoint --listen {SERVER}:7790 >waypoint.log 2>&1 &
+        bin/polyfs node --data data --listen {SERVER}:7791 >node.log 2>&1 &
+        kubectl create namespace polyfs
+        kubectl -n polyfs create configmap polyfs-settings --from-literal=POLYFS_WAYPOINT={SERVER}
+        kubectl -n polyfs create secret generic polyfs --from-file=secret=secret""")
+    install()
+    await_agents(1)
+    assert not node.processes("polyfs", "node")
+    passed("a node mounts an existing cluster, and stores nothing")
+
+    agent = "kubectl -n polyfs exec -i ds/polyfs-agent -- polyfs volume"
+    sh(
+        f"{agent} export {volume_of('shared')} >volume.tar; {agent} import archive - <volume.tar"
+    )
+    source = {"driver": "polyfs", "volumeHandle": "archive"}
+    spec = {
+        "storageClassName": "polyfs",
+        "accessModes": [RWO],
+        "capacity": {"storage": "1Gi"},
+        "csi": source,
+    }
+    static = {
+        "apiVersion": "v1",
+        "kind": "PersistentVolume",
+        "metadata": {"name": "archive"},
+        "spec": spec,
+    }
+    apply(
+        static, claim("archive", RWO, volumeName="archive"), pod("archivist", "archive")
+    )
+    await_event("archivist", "polyfs volume set archive --exclusive")
+    sh(f"{agent} set archive --exclusive")
+    await_pods("archivist")
+    assert output(run_in("archivist", "head -n 1 /data/log")) == "1"
+    passed(
+        "an imported volume serves a claim, but for ReadWriteOnce only if it is exclusive"
+    )
+
+
+if __name__ == "__main__":
+    case = {"basics": basics, "claims": claims, "faults": faults, "external": external}[
+        sys.argv[1]
+    ]
+    with cluster(1) as [only_node]:
+        case(only_node)
