@@ -366,7 +366,7 @@ impl Filesystem for Adapter {
         }
         let pages = Arc::clone(&self.pages);
         pages.note_reader(ino, request.pid());
-        let read = pages.start_read(ino, fh, offset + u64::from(size));
+        let read = pages.start_read(ino, fh, request.pid(), offset..offset + u64::from(size));
         self.call(request, call, move |outcome| {
             pages.finish_read(ino, read);
             match outcome {
@@ -397,6 +397,7 @@ impl Filesystem for Adapter {
                     write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
                 ),
             },
+            tid: request.pid(),
             ino,
             fh,
             offset,

@@ -13,10 +13,10 @@ use fuser::{
     Errno, FileHandle, FopenFlags, Generation, INodeNo, LockOwner, Owner, ReplyAttr, ReplyData,
     ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyXattr, Request,
 };
-use polyfs_client::kernel_cache::names;
+use polyfs_client::kernel_cache::{AttrReply, AttrRequest, names};
 use polyfs_driver::ClientHandle;
 use polyfs_schema::acl::AclKind;
-use polyfs_schema::attr::{FileKind, NewInode};
+use polyfs_schema::attr::{Attr, FileKind, NewInode};
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::NAME_BYTES_MAX;
 use polyfs_schema::place::{Cookie, Ino};
@@ -330,7 +330,7 @@ impl Adapter {
         dirs.listings.looked_up(entry.0);
         let answer = move |outcome: Outcome, dirs: &DirectoryCache, caches_name: bool| match outcome
         {
-            Ok(Reply::Attr(attr)) => {
+            Ok(Reply::Attr(mut attr)) => {
                 if attr.kind != FileKind::Directory {
                     files.named(numbers.number(attr.ino));
                     whereabouts.shown_none(tid, (dir, here));
@@ -373,7 +373,8 @@ impl Adapter {
                 }
                 // What the kernel may not know yet it could not be told to drop.
                 // A LOOKUP under a new name leaves a cached ACL in place; the GETATTR that follows drops it.
-                let keep = if known.contains(number)
+                let keep = if !hide_own_writes(&client, AttrRequest::Entry, &mut attr)
+                    && known.contains(number)
                     && attr.mode & AclKind::Access.flag() == 0
                     && !acls.contains(number)
                     && (attr.kind != FileKind::Directory || dirs.is_current(&attr))
@@ -434,7 +435,14 @@ impl Adapter {
                     reply.attr(&KEEP, &numbers.attr(&attr));
                 });
             }
-            Ok(Reply::Attr(attr)) => reply.attr(&client.keep_attr(&attr), &numbers.attr(&attr)),
+            Ok(Reply::Attr(mut attr)) => {
+                let purpose = reader.map_or(AttrRequest::Stat, |_| AttrRequest::Read);
+                if hide_own_writes(&client, purpose, &mut attr) {
+                    pages.when_repaired(number, move || reply.attr(&KEEP, &numbers.attr(&attr)));
+                } else {
+                    reply.attr(&client.keep_attr(&attr), &numbers.attr(&attr));
+                }
+            }
             other => reply.error(failure(other)),
         });
     }
@@ -526,6 +534,18 @@ impl Adapter {
             }
         });
     }
+}
+
+/// Prepares a reply so that the kernel keeps its pages across the mount's own writes. If so, the reply must have no timeout.
+fn hide_own_writes(client: &ClientHandle, request: AttrRequest, attr: &mut Attr) -> bool {
+    if attr.kind != FileKind::Regular {
+        return false;
+    }
+    let reply = client.attr_reply(request, attr);
+    if let AttrReply::WithMtime(mtime) = reply {
+        attr.mtime = mtime;
+    }
+    reply != AttrReply::Current
 }
 
 fn enter(outcome: Outcome, numbers: Numbers, reply: ReplyEntry) {
@@ -626,6 +646,7 @@ impl Adapter {
             plus,
         };
         let (pages, numbers) = (Arc::clone(&self.pages), self.numbers);
+        let client = self.client.clone();
         self.call(request, call, move |outcome| match outcome {
             Ok(Reply::Entries(mut entries)) => {
                 for entry in &mut entries {
@@ -633,6 +654,11 @@ impl Adapter {
                     entry
                         .attr
                         .take_if(|attr| pages.is_mixed(numbers.number(attr.ino)));
+                    if let Some(attr) = &mut entry.attr
+                        && pages.is_open(numbers.number(attr.ino))
+                    {
+                        hide_own_writes(&client, AttrRequest::Entry, attr);
+                    }
                 }
                 let ends = u32::try_from(entries.len()).is_ok_and(|len| len < ENTRIES_PER_READ);
                 let entries = entries.into();

@@ -33,6 +33,7 @@ mod preempted;
 mod privileges;
 mod probe;
 mod proc_files;
+mod racing_reads;
 mod readers;
 mod requests;
 mod session;

@@ -4,11 +4,15 @@
 //! kernel: [`crate::writes`] does.
 
 use std::collections::{BTreeSet, HashMap};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use fuser::{FileHandle, INodeNo};
 use parking_lot::{Condvar, Mutex};
 use polyfs_collections::SortedMap;
 
+use crate::racing_reads::RacingReads;
 use crate::worker::record::CachedHandle;
 
 /// The largest page size of supported machines. Rounding to it is safe on all of them.
@@ -54,12 +58,19 @@ struct File {
     last_write: u64,
     /// Direct writes in flight, and the attribute replies held for each.
     writes: SortedMap<u64, (WriteRange, Vec<HeldReply>)>,
+    racing_reads: RacingReads,
+    /// Invalidations of pages that raced with a buffered write, and the attribute replies held for each.
+    repairs: SortedMap<u64, Vec<HeldReply>>,
 }
 
 impl File {
     fn fill(&mut self, end: u64) {
         self.fills += 1;
         self.cached_end = self.cached_end.max(end.next_multiple_of(PAGE_BYTES_MAX));
+    }
+
+    fn is_unused(&self) -> bool {
+        self.handles.is_empty() && self.repairs.is_empty()
     }
 
     fn is_mixed(&self) -> bool {
@@ -72,6 +83,7 @@ impl File {
 pub(crate) struct PageCache {
     files: Mutex<HashMap<INodeNo, File>>,
     read_finished: Condvar,
+    last_repair: AtomicU64,
 }
 
 /// How a file was opened.
@@ -142,14 +154,14 @@ impl PageCache {
         if let Some(file) = files.get_mut(&ino) {
             file.handles.remove(&fh);
             file.cache_users.remove(&fh.0);
-            if file.handles.is_empty() {
+            if file.is_unused() {
                 files.remove(&ino);
             }
         }
     }
 
     pub(crate) fn is_open(&self, ino: INodeNo) -> bool {
-        self.files.lock().contains_key(&ino)
+        self.with(ino, |file| !file.handles.is_empty())
     }
 
     /// Whether the handle was opened for synchronous writes.
@@ -172,9 +184,64 @@ impl PageCache {
         self.with(ino, |file| file.fill(end));
     }
 
-    /// The kernel reads pages up to `end`. Returns the ID for [`Self::finish_read`].
-    pub(crate) fn start_read(&self, ino: INodeNo, fh: FileHandle, end: u64) -> u64 {
+    /// A thread's buffered write has been applied. Returns whether the cache may hold the bytes that it replaced.
+    pub(crate) fn has_raced(&self, ino: INodeNo, tid: u32, written: &Range<u64>) -> bool {
+        self.with(ino, |file| file.racing_reads.finish_write(tid, written))
+    }
+
+    /// Call before the reply to such a write. Returns the ID for [`Self::finish_repair`].
+    pub(crate) fn start_repair(&self, ino: INodeNo) -> u64 {
+        let id = self.last_repair.fetch_add(1, Ordering::Relaxed) + 1;
+        self.with(ino, |file| file.repairs.insert(id, Vec::new()));
+        id
+    }
+
+    /// The write's pages have been dropped.
+    pub(crate) fn finish_repair(&self, ino: INodeNo, id: u64) {
+        let mut files = self.files.lock();
+        let Some(file) = files.get_mut(&ino) else {
+            return;
+        };
+        let held = file.repairs.remove(&id);
+        if file.is_unused() {
+            files.remove(&ino);
+        }
+        drop(files);
+        held.into_iter().flatten().for_each(|reply| reply());
+    }
+
+    /// Calls `reply` once the repairs that have started so far are finished.
+    pub(crate) fn when_repaired(
+        self: Arc<Self>,
+        ino: INodeNo,
+        reply: impl FnOnce() + Send + 'static,
+    ) {
+        let last = self.last_repair.load(Ordering::Relaxed);
+        self.when_repaired_to(ino, last, Box::new(reply));
+    }
+
+    fn when_repaired_to(self: Arc<Self>, ino: INodeNo, last: u64, reply: HeldReply) {
+        let mut files = self.files.lock();
+        let file = files.get_mut(&ino);
+        if let Some((_, held)) = file.and_then(|file| file.repairs.range_mut(..=last).next()) {
+            let this = Arc::clone(&self);
+            return held.push(Box::new(move || this.when_repaired_to(ino, last, reply)));
+        }
+        drop(files);
+        reply();
+    }
+
+    /// A thread reads pages. Returns the ID for [`Self::finish_read`].
+    pub(crate) fn start_read(
+        &self,
+        ino: INodeNo,
+        fh: FileHandle,
+        tid: u32,
+        range: Range<u64>,
+    ) -> u64 {
+        let end = range.end;
         self.with(ino, |file| {
+            file.racing_reads.record(tid, range);
             // A direct handle uses the cache too once it is mapped.
             file.cache_users.insert(fh.0);
             file.fill(end);
@@ -328,6 +395,19 @@ mod tests {
         cache.released(INO, READER);
         cache.start_write(INO, APPEND);
         assert_eq!(stat(180), Some(180));
+    }
+
+    #[test]
+    fn a_read_waits_for_the_repairs_that_preceded_it() {
+        let cache = Arc::new(followed_log());
+        let [first, second] = [(); 2].map(|()| cache.start_repair(INO));
+        let (sender, replies) = std::sync::mpsc::channel();
+        Arc::clone(&cache).when_repaired(INO, move || sender.send(()).unwrap());
+        cache.start_repair(INO);
+        cache.finish_repair(INO, first);
+        assert!(replies.try_recv().is_err());
+        cache.finish_repair(INO, second);
+        assert_eq!(replies.try_recv(), Ok(()));
     }
 
     #[test]

@@ -29,6 +29,7 @@ const WAITING_WRITES_MAX: usize = BACKGROUND_MAX as usize * 3 / 4;
 /// One WRITE request.
 pub(crate) struct Write {
     pub(crate) caller: Caller,
+    pub(crate) tid: u32,
     pub(crate) ino: INodeNo,
     pub(crate) fh: FileHandle,
     pub(crate) offset: u64,
@@ -125,8 +126,26 @@ impl Writes {
         // An append may be cached at an outdated end of file. The next GETATTR corrects the size and drops those pages; an
         // invalidation from here could make the kernel ignore that reply.
         self.apply(write, |this, write, outcome| {
+            if !write.is_mapped() {
+                this.repair_if_raced(&write);
+            }
             this.finish(&write, outcome, reply);
         });
+    }
+
+    /// Drops a write's pages if they may be stale, and no new mtime will. The write may keep them locked until its reply, so
+    /// the next read(2) waits for that instead.
+    fn repair_if_raced(&self, write: &Write) {
+        let (ino, range) = (write.ino, write.offset..write.range().end);
+        if self.pages.has_raced(ino, write.tid, &range)
+            && self.client.holds_mtime(self.numbers.ino(ino))
+        {
+            let (pages, id) = (Arc::clone(&self.pages), self.pages.start_repair(ino));
+            self.invalidator.run(move |kernel| {
+                drop_pages(kernel, ino, range.start, range.end - range.start);
+                pages.finish_repair(ino, id);
+            });
+        }
     }
 
     fn write_direct(self: Arc<Self>, write: Write, reply: ReplyWrite) {

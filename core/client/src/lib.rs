@@ -75,6 +75,7 @@ pub use self::env::ClientConfig;
 use self::env::Env;
 use self::handover::Handover;
 pub use self::handover::{ImportError, SuspendError};
+use self::kernel_cache::{AttrReply, AttrRequest};
 pub use self::links::LinkSample;
 use self::metadata::kernel_attrs::LATE;
 pub use self::notices::{LossCause, Notice};
@@ -281,6 +282,18 @@ impl Client {
     #[must_use]
     pub fn keeps_pages(&self, now: Now, handle: Handle) -> bool {
         pages::keeps_pages(&self.parts.files, now, handle)
+    }
+
+    /// How the kernel must get a regular file's attributes, so that it keeps its pages across the mount's own writes.
+    #[must_use]
+    pub fn attr_reply(&mut self, now: Now, request: AttrRequest, attr: &Attr) -> AttrReply {
+        pages::attr_reply(&mut self.parts.files, now.mono, request, attr)
+    }
+
+    /// Whether [`Self::attr_reply`] may hide the file's latest write from the kernel.
+    #[must_use]
+    pub fn holds_mtime(&self, ino: Ino) -> bool {
+        pages::holds_mtime(&self.parts.files, ino)
     }
 
     /// The size of a file in use as this mount last knew it, buffered writes included.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use polyfs_client::SuspendError;
+use polyfs_client::kernel_cache::{AttrReply, AttrRequest};
 use polyfs_client::port::{CallId, Input, Signal};
 use polyfs_schema::attr::Attr;
 use polyfs_schema::level::Level;
@@ -44,6 +45,8 @@ pub(crate) trait Calls: Send + Sync {
     fn level(&self) -> Level;
     fn now(&self) -> Instant;
     fn keeps_pages(&self, handle: Handle) -> bool;
+    fn attr_reply(&self, request: AttrRequest, attr: &Attr) -> AttrReply;
+    fn holds_mtime(&self, ino: Ino) -> bool;
     fn cached_size(&self, ino: Ino) -> Option<u64>;
     fn write_losses(&self) -> u64;
     fn set_sync_on_close(&self, enabled: bool);
@@ -143,6 +146,18 @@ impl ClientHandle {
     #[must_use]
     pub fn keeps_pages(&self, handle: Handle) -> bool {
         self.0.keeps_pages(handle)
+    }
+
+    /// How the kernel must get a regular file's attributes. For [`AttrReply::Unstored`] this has sent the invalidation.
+    #[must_use]
+    pub fn attr_reply(&self, request: AttrRequest, attr: &Attr) -> AttrReply {
+        self.0.attr_reply(request, attr)
+    }
+
+    /// Whether [`Self::attr_reply`] may hide the file's latest write from the kernel.
+    #[must_use]
+    pub fn holds_mtime(&self, ino: Ino) -> bool {
+        self.0.holds_mtime(ino)
     }
 
     /// The size of a file in use as this mount last knew it, buffered writes included.

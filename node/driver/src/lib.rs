@@ -28,6 +28,7 @@ use openraft_rt::AsyncRuntime;
 use openraft_rt::Select2;
 use parking_lot::Mutex;
 use polyfs_access::{Access, LocalNode};
+use polyfs_client::kernel_cache::{AttrReply, AttrRequest};
 use polyfs_client::port::{CallId, Input, MessageId, Output, Signal};
 use polyfs_client::{Client, ClientConfig, Notice};
 pub use polyfs_client::{ImportError, SuspendError};
@@ -599,6 +600,20 @@ impl<R: Runtime> Calls for Arc<Driver<R>> {
     fn keeps_pages(&self, handle: Handle) -> bool {
         let now = self.access.runtime().now();
         self.inner.lock().client.keeps_pages(now, handle)
+    }
+
+    fn attr_reply(&self, request: AttrRequest, attr: &Attr) -> AttrReply {
+        let now = self.access.runtime().now();
+        let mut inner = self.inner.lock();
+        let reply = inner.client.attr_reply(now, request, attr);
+        if let (AttrReply::Unstored, Some(drop_attr)) = (reply, &inner.drop_attr) {
+            drop_attr(attr.ino);
+        }
+        reply
+    }
+
+    fn holds_mtime(&self, ino: Ino) -> bool {
+        self.inner.lock().client.holds_mtime(ino)
     }
 
     fn cached_size(&self, ino: Ino) -> Option<u64> {

@@ -20,6 +20,15 @@ pub(super) const PAGE_CACHE: Line = Line {
     run: page_cache,
 };
 
+pub(super) const OWN_WRITES: Line = Line {
+    id: "kernel-own-writes",
+    title: "a cached file needs no READ after the mount's own writes, and follows all other changes",
+    needs: Needs::Mount,
+    packages: PACKAGES,
+    limit: Duration::from_secs(300),
+    run: own_writes,
+};
+
 pub(super) const MOUNT_CRASH: Line = Line {
     id: "kernel-mount-crash",
     title: "per-write sync flags, replaced files, polyfs sync and --sync-on-close survive a killed mount",
@@ -34,6 +43,21 @@ fn page_cache(context: &Context) -> Result<Figure> {
     let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
     let script = include_str!("scripts/page-cache.py");
     let figure = run_script(context, script, &[&one.point, &two.point])?;
+    one.stop()?;
+    two.stop()?;
+    Ok(figure)
+}
+
+fn own_writes(context: &Context) -> Result<Figure> {
+    let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
+    let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
+    let worker = two.worker_id()?.to_string();
+    let script = include_str!("scripts/own_writes.py");
+    let figure = run_script(
+        context,
+        script,
+        &[&one.point, &two.point, Path::new(&worker)],
+    )?;
     one.stop()?;
     two.stop()?;
     Ok(figure)

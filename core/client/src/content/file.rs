@@ -17,6 +17,7 @@ use super::fsync_predictor::FsyncPredictor;
 use super::inode::Content;
 use super::job::Job;
 use super::lease_state::{LeaseState, RecallStage, Recalling};
+use super::own_writes::OwnWrites;
 use super::queued::ContentCall;
 use crate::port::CallId;
 
@@ -95,6 +96,7 @@ pub(super) struct FileState {
     pub(super) lease: LeaseState,
     pub(super) content: Content,
     pub(super) pages: Pages,
+    pub(super) own_writes: OwnWrites,
     pub(super) bases: super::bases::Bases,
     pub(super) back: WriteBack,
     pub(super) queue: VecDeque<ContentCall>,

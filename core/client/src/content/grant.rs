@@ -141,6 +141,7 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, mut grant: Grant, route: &Rout
         since: now,
         until: term_end(route.sent),
     });
+    file.own_writes.on_new_lease();
     let (mut size, mut mtime) = (grant.attr.size, grant.attr.mtime);
     if file.has_bytes() {
         size = size.max(file.content.size);

@@ -29,6 +29,7 @@ pub(super) mod lease;
 mod lease_state;
 mod map;
 pub(super) mod outage;
+mod own_writes;
 pub(super) mod pages;
 mod pending_read;
 mod pipeline;

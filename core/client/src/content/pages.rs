@@ -20,6 +20,7 @@ use super::file::{DelayedInvalidation, FileState};
 use super::lease_state::RecallStage;
 use super::replies;
 use crate::env::Env;
+use crate::kernel_cache::{AttrReply, AttrRequest};
 use crate::metadata::kernel_attrs::LATE;
 use crate::port::{CallId, Output};
 use crate::tasks::Tasks;
@@ -78,9 +79,45 @@ pub(super) fn mark_stale(files: &mut ContentCache, ino: Ino) {
     file.pages.generation = generation;
     file.pages.proven = false;
     // Open handles cannot have read pages before the first grant.
-    if file.opens > 0 && file.content.attr.is_some() {
-        file.pages.stale = true;
+    let is_open = file.opens > 0 && file.content.attr.is_some();
+    file.pages.stale |= is_open;
+    file.own_writes.on_stale(is_open);
+}
+
+/// A write is about to be buffered. Unless it `is_cached` in the kernel's pages, its mtime makes the kernel drop them.
+pub(super) fn on_write(files: &mut ContentCache, env: &Env, ino: Ino, is_cached: bool) {
+    let file = &files.by_ino[&ino];
+    // A write makes the kernel ignore a concurrent reply, which may be the one that drops stale pages.
+    let told = file.pages.told_stale;
+    let may_be_stale = file.pages.stale || told.is_some_and(|told| env.now.mono <= told + TOLD);
+    let keeps = is_cached && (!may_be_stale || planted!("mtime_held_over_stale_pages"));
+    let before = file.content.latest().filter(|_| keeps).cloned();
+    match before.map(|attr| files.with_dirty(env, attr).mtime) {
+        Some(mtime) => files.file(ino).own_writes.on_cached_write(mtime),
+        None => files.file(ino).own_writes.release_mtime(),
     }
+}
+
+/// Decides how the kernel gets a regular file's attributes.
+pub(crate) fn attr_reply(
+    files: &mut ContentCache,
+    now: Instant,
+    request: AttrRequest,
+    attr: &Attr,
+) -> AttrReply {
+    let Some(file) = files.by_ino.get_mut(&attr.ino) else {
+        return AttrReply::Current;
+    };
+    if !file.allows(LeaseKind::Exclusive, now) || !file.shows(now) {
+        file.own_writes.release_mtime();
+    }
+    file.own_writes.reply(request, attr)
+}
+
+/// Whether the kernel may keep a file's pages although it has just been written.
+pub(crate) fn holds_mtime(files: &ContentCache, ino: Ino) -> bool {
+    let file = files.by_ino.get(&ino);
+    file.is_some_and(|file| file.own_writes.holds_mtime())
 }
 
 /// Another mount changed the content before the kernel had dropped its pages.
@@ -200,6 +237,10 @@ pub(crate) fn keep_attr(cx: &mut ContentContext<'_>, now: Now, attr: &Attr) -> D
 
 /// Invalidates the kernel's attributes of a newly opened file, unless a content lease covers them.
 pub(super) fn on_open(cx: &mut ContentContext<'_>, ino: Ino) {
+    let file = cx.files.file(ino);
+    if file.opens == 1 {
+        file.own_writes.on_first_open(file.content.latest());
+    }
     if !is_valid_until(cx.files, cx.tasks, ino, cx.env.now.mono + LATE) {
         cx.metadata.views.invalidate_kernel_attr(ino);
     }

@@ -149,6 +149,7 @@ fn start_change(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) -> St
         file.back.want_all();
         return Started::Waits;
     }
+    file.own_writes.release_mtime();
     let content = &mut file.content;
     let plan = match call {
         ContentCall::SetSize { size, .. } => {

@@ -15,7 +15,7 @@ use super::context::ContentContext;
 use super::file::{SyncWaiter, write_back_due};
 use super::job::Finish;
 use super::queued::ContentCall;
-use super::{commit, lease, plan, replies};
+use super::{commit, lease, pages, plan, replies};
 use crate::env::Env;
 use crate::notices::LossCause;
 use crate::requests::table::Requests;
@@ -77,6 +77,7 @@ pub(super) fn buffer(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) 
         replies::send(cx, *id, Ok(reply));
         return Started::Yes;
     }
+    pages::on_write(cx.files, cx.env, ino, offset.is_some() && !flags.direct);
     cx.files.writes += 1;
     cx.files.unsaved.touch(ino);
     let batch_bytes = WRITE_BACK_SOON.min(cx.requests.buffer_limit() / 4);

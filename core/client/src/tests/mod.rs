@@ -27,6 +27,7 @@ mod mkdir;
 mod names;
 mod open_prediction;
 mod outages;
+mod own_writes;
 mod pages;
 mod posix;
 mod prefetch;

@@ -1,0 +1,152 @@
+//! Which mtime the kernel gets after the mount's own writes, and so whether it keeps its pages.
+
+use core::time::Duration;
+
+use bytes::Bytes;
+use polyfs_schema::attr::{Attr, SetAttr};
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, Handle};
+
+use super::content::{BOTH, create, open, sync, write};
+use super::harness::Net;
+use super::names::attr;
+use crate::kernel_cache::{AttrReply, AttrRequest};
+
+type File = (Ino, Handle);
+
+fn request(net: &mut Net, (ino, handle): File, request: AttrRequest) -> (Attr, AttrReply) {
+    let call = match request {
+        AttrRequest::Read => Call::Revalidate { ino, handle },
+        AttrRequest::Entry | AttrRequest::Stat => Call::GetAttr { ino },
+    };
+    let attr = attr(net.call(0, call));
+    let now = net.both();
+    let reply = net.clients[0].attr_reply(now, request, &attr);
+    (attr, reply)
+}
+
+fn reply(net: &mut Net, file: File, kind: AttrRequest) -> AttrReply {
+    request(net, file, kind).1
+}
+
+/// A file that mount 0 has read and then written, and the reply that keeps its pages.
+fn rewritten() -> (Net, File, AttrReply) {
+    let mut net = Net::new(2, 1);
+    let file = create(&mut net, 0);
+    write(&mut net, 0, file, 0, b"old");
+    sync(&mut net, 0, file.0);
+    assert_eq!(
+        reply(&mut net, file, AttrRequest::Stat),
+        AttrReply::Current,
+        "it has no reader"
+    );
+    let (before, _) = request(&mut net, file, AttrRequest::Read);
+    write(&mut net, 0, file, 0, b"new");
+    (net, file, AttrReply::WithMtime(before.mtime))
+}
+
+#[test]
+fn the_mtime_is_held_back_across_writes_and_syncs() {
+    let (mut net, file, kept) = rewritten();
+    for offset in 0..5 {
+        assert_eq!(reply(&mut net, file, AttrRequest::Read), kept);
+        assert_eq!(reply(&mut net, file, AttrRequest::Entry), kept);
+        let (shown, stat) = request(&mut net, file, AttrRequest::Stat);
+        assert_eq!(stat, AttrReply::Unstored);
+        assert_ne!(AttrReply::WithMtime(shown.mtime), kept);
+        write(&mut net, 0, file, offset, b"more");
+        sync(&mut net, 0, file.0);
+        net.pass(Duration::from_secs(3));
+    }
+}
+
+#[test]
+fn every_other_change_of_the_content_shows_in_the_mtime() {
+    let changes: [fn(&mut Net, File); 4] = [
+        |net, (ino, _)| {
+            let theirs = (ino, open(net, 1, ino, BOTH));
+            write(net, 1, theirs, 0, b"far");
+        },
+        |net, _| net.lose_leases(|_| {}),
+        |net, (ino, handle)| {
+            let data = Bytes::from_static(b"tail");
+            let append = Call::Write {
+                ino,
+                handle,
+                offset: None,
+                data,
+                mapped: false,
+            };
+            net.call(0, append).unwrap();
+        },
+        |net, (ino, _)| {
+            let truncate = Call::SetAttr {
+                ino,
+                set: SetAttr::default(),
+                size: Some(1),
+                handle: None,
+            };
+            net.call(0, truncate).unwrap();
+        },
+    ];
+    for (number, change) in changes.into_iter().enumerate() {
+        let (mut net, file, kept) = rewritten();
+        sync(&mut net, 0, file.0);
+        change(&mut net, file);
+        write(&mut net, 0, file, 0, b"own");
+        let (shown, reply) = request(&mut net, file, AttrRequest::Read);
+        assert!(
+            reply != kept && AttrReply::WithMtime(shown.mtime) != kept,
+            "change {number}"
+        );
+    }
+}
+
+/// The kernel ignores a reply that races with a write, so the write's mtime must drop the pages instead.
+#[test]
+fn no_mtime_is_held_back_while_stale_pages_may_remain() {
+    let (mut net, file, _) = rewritten();
+    let theirs = (file.0, open(&mut net, 1, file.0, BOTH));
+    write(&mut net, 1, theirs, 0, b"far");
+    for _ in 0..2 {
+        write(&mut net, 0, file, 0, b"own");
+        assert_eq!(reply(&mut net, file, AttrRequest::Read), AttrReply::Current);
+    }
+    net.pass(Duration::from_secs(2));
+    write(&mut net, 0, file, 0, b"own");
+    assert_ne!(reply(&mut net, file, AttrRequest::Read), AttrReply::Current);
+    assert_eq!(
+        reply(&mut net, file, AttrRequest::Stat),
+        AttrReply::Current,
+        "the kernel may lack the size"
+    );
+}
+
+#[test]
+fn the_kernel_stores_new_permissions() {
+    let (mut net, file, _) = rewritten();
+    let set = SetAttr {
+        mode: Some(0o400),
+        ..SetAttr::default()
+    };
+    net.call(
+        1,
+        Call::SetAttr {
+            ino: file.0,
+            set,
+            size: None,
+            handle: None,
+        },
+    )
+    .unwrap();
+    let (shown, reply) = request(&mut net, file, AttrRequest::Stat);
+    assert_eq!((shown.mode, reply), (0o400, AttrReply::Current));
+}
+
+#[test]
+fn the_kernel_caches_attributes_again_once_writes_cease() {
+    let (mut net, file, kept) = rewritten();
+    let held = (0..9999).take_while(|_| reply(&mut net, file, AttrRequest::Read) == kept);
+    assert_eq!(held.count(), 4096);
+    assert!(!net.clients[0].holds_mtime(file.0));
+}
