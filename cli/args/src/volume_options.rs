@@ -156,7 +156,8 @@ impl Limits {
 /// The flags for a volume's settings.
 #[derive(Args, Debug)]
 pub struct Modes {
-    /// When creates, renames, deletes and attribute changes become durable.
+    /// When creates, renames, deletes and attribute changes become durable. A new volume follows the cluster's
+    /// default_metadata, unless it is exclusive and so deferred.
     #[arg(long, value_name = "MODE", ignore_case = true)]
     pub metadata: Option<MetadataMode>,
     /// Admit only one writable mount at a time, as a database needs. `--exclusive=false` shares the volume again.
@@ -172,7 +173,7 @@ pub struct Modes {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum MetadataMode {
-    /// Before the call returns. New volumes start with this.
+    /// Before the call returns.
     Durable,
     /// In order, and at the latest at an fsync, as on ext4. Faster for small files, but a crashed mount loses its last changes
     /// and blocks their directories for 10 s.

@@ -2,6 +2,7 @@
 //!
 //! Each mount reports to one node. A reader asks all nodes, so it needs no quorum.
 
+pub(crate) mod deferral;
 mod exposition;
 pub(crate) mod live;
 mod series;

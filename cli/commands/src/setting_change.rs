@@ -9,6 +9,10 @@ const SMALL_REGION_BYTES: u64 = 64_000_000;
 
 /// Converts `text` to the stored form, which every release reads alike.
 pub(crate) fn normalize(name: &str, text: &str) -> Result<String, String> {
+    let invalid = |cause| format!("invalid value '{}' for {name}: {cause}", escaped(text));
+    if name == settings::DEFAULT_METADATA {
+        return settings::check(name, text).map_err(invalid);
+    }
     let unit = settings::unit(name)?;
     let value = match unit {
         Unit::Count | Unit::OddCount => units::count(text),
@@ -23,7 +27,7 @@ pub(crate) fn normalize(name: &str, text: &str) -> Result<String, String> {
     };
     let stored = value
         .and_then(|value| settings::check_value(name, value))
-        .map_err(|cause| format!("invalid value '{}' for {name}: {cause}", escaped(text)))?;
+        .map_err(invalid)?;
     if unit == Unit::BytesPerSecond && units::is_ambiguous(text) {
         tracing::warn!("reading {text} as bytes per second; for bits, use a unit such as Mbit/s");
     }

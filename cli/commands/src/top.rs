@@ -12,7 +12,7 @@ use polyfs_schema::escape::escaped;
 use serde_json::Value;
 
 use crate::cluster;
-use crate::metrics::{Collected, live};
+use crate::metrics::{Collected, deferral, live};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The length of each table while the screen refreshes.
@@ -31,7 +31,8 @@ pub(crate) fn run(options: &Top) -> anyhow::Result<()> {
                     "no node returned its load: the nodes are unreachable, or need an upgrade; run `polyfs status` for the cause"
                 );
             }
-            let json = live::current(&all);
+            let mut json = live::current(&all);
+            json["suggest_deferred"] = deferral::suggestions(&access, &all).await.into();
             let is_read = match (options.common.json, repeats) {
                 (true, true) => output::print_to_reader(&json.to_string()),
                 (true, false) => output::print_to_reader(&format!("{json:#}")),
@@ -107,6 +108,11 @@ fn to_text(json: &Value, rows_max: usize) -> String {
     );
     if sections.is_empty() {
         sections.push("no mount reports its load".into());
+    }
+    for volume in items(&json["suggest_deferred"]).iter().map(name) {
+        sections.push(format!(
+            "volume {volume} mostly waits for metadata commits; `polyfs volume set {volume} --metadata deferred` is faster, but a crashed mount then loses its last unsynced changes"
+        ));
     }
     for node in items(&json["missing_nodes"]) {
         sections.push(format!(

@@ -4,22 +4,31 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Context as _;
+use polyfs_access::volume;
+use polyfs_args::volume_options::MetadataMode;
 use polyfs_args::{NODES_MAX, Up};
 use polyfs_cli_support::output::usage;
 use polyfs_cli_support::signals;
 use polyfs_connect::cluster::LOCAL_WAYPOINT;
 use polyfs_daemon::node::{self, JoinConfig, RunningNode};
 use polyfs_daemon::waypoint::{self, WaypointError};
-use polyfs_mount::in_process::Ended;
+use polyfs_mount::in_process::{Ended, VOLUME};
 use polyfs_runtime_tokio::TokioRuntime;
+use polyfs_schema::volume::{Setting, VolumeError};
 
+use crate::cluster::ClusterAccess;
 use crate::data_dir::{data_dir, node_directory};
 use crate::hosts::NodeReport;
 use crate::http::Http;
 use crate::listen::warn_if_open;
 use crate::{cluster, mount, path_checks};
+
+/// How long a resumed cluster may take to raise its feature level.
+const LEVEL_WAIT: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Runs until a signal or an unmount.
 pub(crate) fn run(options: &Up) -> anyhow::Result<()> {
@@ -50,13 +59,26 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
     http.attach(&nodes);
     let _reports: Vec<_> = nodes.iter().map(|it| NodeReport::send(&**it)).collect();
     let first = nodes.first_mut().context("there is at least one node")?;
-    let result = mount::run_in_process(
-        &mut **first,
-        &options.mountpoint,
-        options.mounting,
-        &mut end,
-    )
+    let access = first.handle().access();
+    let result = async {
+        if let Some(mode) = options.metadata {
+            tokio::select! {
+                biased;
+                () = end.wait() => return Ok(Ended::Signalled),
+                reason = first.ended() => return Err(reason),
+                set = set_metadata(&access, mode) => set.context("cannot apply --metadata")?,
+            }
+        }
+        mount::run_in_process(
+            &mut **first,
+            &options.mountpoint,
+            options.mounting,
+            &mut end,
+        )
+        .await
+    }
     .await;
+    drop(access);
     if options.listen.is_some() && matches!(result, Ok(Ended::Unmounted)) {
         tracing::warn!(
             "unmounted; this node and its waypoint are stopping too. Run polyfs up again if other nodes depend on them"
@@ -66,6 +88,29 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
         node.stop().await;
     }
     result.map(|_| ())
+}
+
+/// Sets the mode of the volume that is about to be mounted. Like the mount, it waits for a quorum without a limit.
+async fn set_metadata(access: &ClusterAccess, mode: MetadataMode) -> Result<(), VolumeError> {
+    let choice = [(Setting::DeferredMetadata, mode == MetadataMode::Deferred)];
+    let mut level_wait = LEVEL_WAIT;
+    loop {
+        let set = async {
+            volume::configure(access, &volume::find(access, VOLUME).await?, &choice).await
+        };
+        match set.await {
+            Err(VolumeError::Unavailable) => tracing::warn!(
+                "not mounted yet: the cluster has no quorum; start the nodes that polyfs status lists as unreachable"
+            ),
+            Err(VolumeError::Unsupported | VolumeError::SettingsUnsupported)
+                if !level_wait.is_zero() =>
+            {
+                level_wait = level_wait.saturating_sub(RETRY_PAUSE);
+            }
+            result => return result.map(drop),
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
 }
 
 /// Refuses to start fewer nodes than the directory holds: they might never reach a quorum.

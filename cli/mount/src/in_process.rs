@@ -19,7 +19,7 @@ use crate::shutdown::ShutdownSocket;
 use crate::{reporter, unmount};
 
 /// The volume that is created when a cluster bootstraps.
-const VOLUME: &str = "default";
+pub const VOLUME: &str = "default";
 /// How often to check for an external unmount.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The same, while `polyfs umount` is waiting.

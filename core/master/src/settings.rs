@@ -16,7 +16,14 @@ use polyfs_schema::messages::SettingHelp;
 /// The default rate limit of a node's outgoing Raft snapshots, in bytes per second.
 pub const MOVE_RATE_DEFAULT: u64 = 200_000_000;
 
-/// All settings, with defaults for those that were not set.
+/// The name of the setting that gives new volumes their metadata mode. Admin clients apply it. Level 8.
+pub const DEFAULT_METADATA: &str = "default_metadata";
+/// Its default.
+pub const DURABLE: &str = "durable";
+/// Its other value.
+pub const DEFERRED: &str = "deferred";
+
+/// The numeric settings, with defaults for those that were not set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settings {
     /// The number of a region's voters; odd.
@@ -204,7 +211,16 @@ pub fn lines(stored: &BTreeMap<String, String>) -> Vec<SettingLine> {
         default: setting.unit.write(setting.default),
         help: setting.help.released_text(),
     };
-    ALL.map(line).into()
+    let metadata = SettingLine {
+        name: DEFAULT_METADATA.into(),
+        value: stored
+            .get(DEFAULT_METADATA)
+            .map_or(DURABLE, String::as_str)
+            .into(),
+        default: DURABLE.into(),
+        help: SettingHelp::DefaultMetadata.released_text(),
+    };
+    ALL.map(line).into_iter().chain([metadata]).collect()
 }
 
 /// Formats a duration like a setting's value.
@@ -218,21 +234,27 @@ pub fn span(time: Duration) -> String {
 /// # Errors
 /// A message that lists the settings.
 pub fn check_name(name: &str) -> Result<(), String> {
+    if name == DEFAULT_METADATA {
+        return Ok(());
+    }
     find(name).map(drop)
 }
 
 fn find(name: &str) -> Result<Setting, String> {
     let found = ALL.into_iter().find(|setting| setting.name == name);
     found.ok_or_else(|| {
+        if name == DEFAULT_METADATA {
+            return format!("{name} is {DURABLE} or {DEFERRED}");
+        }
         let names = ALL.map(|setting| setting.name).join(", ");
-        format!("there is no such setting; these are: {names}")
+        format!("there is no such setting; these are: {names}, {DEFAULT_METADATA}")
     })
 }
 
 /// The unit of a setting.
 ///
 /// # Errors
-/// When there is no such setting.
+/// When there is no such setting, or it is not a number.
 pub fn unit(name: &str) -> Result<Unit, String> {
     find(name).map(|setting| setting.unit)
 }
@@ -250,6 +272,12 @@ pub fn check_value(name: &str, value: u64) -> Result<String, String> {
 /// # Errors
 /// A message that says what is wrong with the name or the value.
 pub fn check(name: &str, text: &str) -> Result<String, String> {
+    let mode = [DURABLE, DEFERRED]
+        .into_iter()
+        .find(|mode| mode.eq_ignore_ascii_case(text));
+    if let Some(mode) = mode.filter(|_| name == DEFAULT_METADATA) {
+        return Ok(mode.into());
+    }
     let setting = find(name)?;
     let write = |value| setting.unit.write(value);
     setting.read(text).map(write).ok_or_else(|| {
@@ -281,6 +309,7 @@ mod tests {
             ("moves_per_node", "2", "2"),
             ("move_rate", "80Mb/s", "10MB/s"),
             ("move_rate", "30 mb", "30MB/s"),
+            ("default_metadata", "Deferred", "deferred"),
         ] {
             assert_eq!(check(name, text).as_deref(), Ok(kept));
             stored.insert(name.into(), kept.into());
@@ -309,6 +338,8 @@ mod tests {
             ("dead_after", "1s", "from 5s"),
             ("region_size", "99999999999TiB", "to 1TiB"),
             ("moves_per_node", "0", "from 1"),
+            ("default_metadata", "1", "durable or deferred"),
+            ("replicas", "deferred", "odd"),
             ("replica", "3", "replicas, master_replicas"),
         ] {
             let refusal = check(name, text).expect_err(name);

@@ -1,4 +1,4 @@
-//! Acceptance test for deferred metadata: two mounts, fsync of a directory, and kill -9.
+//! Acceptance tests for deferred metadata: how a volume gets it, and what survives kill -9.
 
 use std::fs::{self, File};
 use std::ops::Range;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use polyfs_processes::metadata::Metadata;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, free_address};
 use super::{Context, Figure, Line, Needs, up};
 
 pub(super) const CRASH: Line = Line {
@@ -20,7 +20,24 @@ pub(super) const CRASH: Line = Line {
     run,
 };
 
+pub(super) const MODES: Line = Line {
+    id: "deferred-modes",
+    title: "up --metadata, default_metadata and --exclusive choose the mode, and top suggests it",
+    needs: Needs::Mount,
+    packages: up::PACKAGES,
+    limit: Duration::from_secs(300),
+    run: modes,
+};
+
 const FILES: usize = 100;
+
+fn modes(context: &Context) -> Result<Figure> {
+    let address = free_address()?;
+    let arguments = [context.binary.as_path(), Path::new(&address)];
+    let script = include_str!("scripts/metadata_modes.sh");
+    context.bash("modes", script, &arguments, MODES.limit)?;
+    Ok(Figure::count(3, "starts", ""))
+}
 
 fn create(dir: &Path, numbers: Range<usize>) -> Result<()> {
     for number in numbers {

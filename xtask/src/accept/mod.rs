@@ -141,6 +141,7 @@ const TABLE: &[&Line] = &[
     &erasure::BASIC,
     &entries::UNTAR,
     &deferred::CRASH,
+    &deferred::MODES,
     &copy::COPY,
     &watch::WATCH,
     &briefcase::COMMUTE,

@@ -6,6 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::level::Level;
 use polyfs_schema::messages::{AdminRefusal, RefusalReason};
 use polyfs_schema::time::Instant;
 
@@ -54,6 +55,14 @@ impl Controller {
         let (entry, mut losses, force) = match order {
             Order::Set { name, value } => {
                 let value = settings::check(name, value).map_err(RefusalReason::Other)?;
+                // An earlier master would not list it.
+                if name == settings::DEFAULT_METADATA && state.level < Level::INTEGRITY {
+                    let reason = alloc::format!(
+                        "{name} needs feature level {}; upgrade all nodes and mounts first",
+                        Level::INTEGRITY
+                    );
+                    return Err(RefusalReason::Other(reason).into());
+                }
                 let name = name.clone();
                 (Entry::Set { name, value }, Vec::new(), false)
             }

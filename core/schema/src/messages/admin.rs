@@ -133,5 +133,6 @@ messages! {
             => "a region is split at this many requests per second";
         MovesPerNode = "moves_per_node", "replicas that a node receives at a time, and as many that it sends";
         MoveRate = "move_rate", "how fast a node sends replicas to others";
+        DefaultMetadata = "default_metadata", "the metadata mode of new volumes: durable or deferred";
     }
 }

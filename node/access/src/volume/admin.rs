@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use polyfs_master::operator::{Answer, Request};
+use polyfs_master::settings::{DEFAULT_METADATA, DEFERRED};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
@@ -56,7 +57,8 @@ pub async fn create<R: Runtime>(
     create_with(access, name, options, &[]).await
 }
 
-/// [`create`] with settings turned on or off.
+/// [`create`] with settings turned on or off. Unless they choose a metadata mode, a new exclusive volume defers metadata, and
+/// any other follows the cluster's `default_metadata`. An existing volume keeps its mode.
 ///
 /// # Errors
 /// As [`create`], and when a setting is turned on below its feature level.
@@ -71,7 +73,7 @@ pub async fn create_with<R: Runtime>(
         options.quota(),
         options.root(Salt(access.runtime().random())),
     );
-    let entry = match VolumeSettings::default().with_all(choices) {
+    let entry = match initial_settings(access, choices).await? {
         none if none == VolumeSettings::default() => VolumeEntry::Create {
             name: name.into(),
             quota,
@@ -96,6 +98,41 @@ pub async fn create_with<R: Runtime>(
         return Err(VolumeError::Exists(name.into()));
     }
     Ok(volume)
+}
+
+async fn initial_settings<R: Runtime>(
+    access: &Access<R>,
+    choices: &[(Setting, bool)],
+) -> Result<VolumeSettings, VolumeError> {
+    let chosen = VolumeSettings::default().with_all(choices);
+    if choices
+        .iter()
+        .any(|(setting, _)| *setting == Setting::DeferredMetadata)
+    {
+        return Ok(chosen);
+    }
+    let defers = chosen.has(Setting::Exclusive) || defers_by_default(access).await?;
+    Ok(chosen.with(Setting::DeferredMetadata, defers))
+}
+
+async fn defers_by_default<R: Runtime>(access: &Access<R>) -> Result<bool, VolumeError> {
+    let now = || access.runtime().now().mono;
+    let deadline = now() + TIMEOUT;
+    while now() < deadline {
+        match access
+            .ask_master(MasterRequest::Operator(Request::Settings))
+            .await
+        {
+            Some(MasterReply::Operator(Answer::Settings(lines))) => {
+                return Ok(lines
+                    .iter()
+                    .any(|it| it.name == DEFAULT_METADATA && it.value == DEFERRED));
+            }
+            Some(_) => break,
+            None => {}
+        }
+    }
+    Err(VolumeError::Unavailable)
 }
 
 /// The settings of all volumes. A missing volume has the defaults, as all do below feature level 5.
