@@ -8,6 +8,7 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::attr::{Attr, DirPart};
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{MetaOp, RequestBody};
+use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{LockOwner, OpenFlags, Outcome};
 
 use super::ids::TaskId;
@@ -60,6 +61,8 @@ pub(super) struct Task {
     /// Waiting for a directory's salt.
     pub(super) salt: Option<Ino>,
     pub(super) sleeping: bool,
+    /// When its last timer fires.
+    pub(super) wake: Instant,
     /// Its last attribute query, which is repeated if it races with a write.
     pub(super) attr_query: Option<AttrQuery>,
 }
@@ -136,6 +139,7 @@ impl Tasks {
             then,
             salt: None,
             sleeping: false,
+            wake: Instant(0),
             attr_query: None,
         };
         self.running.insert(id, task);

@@ -1,7 +1,7 @@
 //! Stores an inode's file locks, and the session to which they are delegated (P8).
 //!
 //! This module decides when locks may be delegated. The schema's `locks` finds conflicts, the leader sends recalls, and a
-//! client waits for a lock by retrying (P6).
+//! client waits for a lock by retrying (P6), when the leader notifies it or after a pause.
 //!
 //! ```text
 //!            SetLock requests a delegation and succeeds, and no other session has a lock
@@ -27,7 +27,8 @@ use polyfs_schema::vfs::{LockOwner, LockRange};
 use super::inode;
 pub(crate) use polyfs_schema::records::LockOutcome as Outcome;
 
-fn get(state: &dyn KvRead, ino: Ino) -> Result<Record, KvError> {
+/// An inode's locks.
+pub(super) fn get(state: &dyn KvRead, ino: Ino) -> Result<Record, KvError> {
     match state.get(&key::of_inode(Kind::Locks, ino))? {
         Some(bytes) => Ok(Stored::from_stored(&bytes)?),
         None => Ok(Record::default()),

@@ -222,6 +222,8 @@ pub enum RecallKind {
     Locks,
     /// Commit all deferred changes and return the directory lease whose number is the round. Level 5.
     Directory,
+    /// A lock that this client was refused may be free now. It is a hint, and is not acknowledged. Level 8.
+    LockFreed,
 }
 
 /// A client's periodic renewal of all its leases and views on one node (P8).

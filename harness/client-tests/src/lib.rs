@@ -7,6 +7,7 @@
 extern crate alloc;
 
 mod deferred;
+mod locks;
 mod snapshots;
 
 use polyfs_schema::place::{Bucket, Ino, Place, Salt};

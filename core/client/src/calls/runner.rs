@@ -71,7 +71,23 @@ pub(super) fn on_response(parts: &mut Parts, id: TaskId, answer: Answer, route: 
 fn wake_task_at(parts: &mut Parts, id: TaskId, at: Instant) {
     if let Some(task) = parts.tasks.get_mut(id) {
         task.sleeping = true;
+        // The last pause may have ended early.
+        parts
+            .env
+            .timers
+            .unset(core::mem::replace(&mut task.wake, at), Wake::Task(id));
         parts.env.timers.set(at, Wake::Task(id));
+    }
+}
+
+/// Makes the calls that wait for a lock on this file retry now.
+pub(crate) fn wake_lock_waiters(parts: &mut Parts, ino: Ino) {
+    for call in parts.locks.lock_calls(|of| of == ino) {
+        if let Some((id, task)) = parts.tasks.replying_to(call)
+            && task.op.on_lock_freed()
+        {
+            step_waiting(parts, id, OpEvent::Woken);
+        }
     }
 }
 
@@ -351,13 +367,15 @@ pub(super) fn finish(parts: &mut Parts, id: TaskId, outcome: Outcome) {
     }
 }
 
-/// Does the work that the content cache has queued for the call layer.
+/// Does the work that the content cache and the delegations have queued for the call layer.
 pub(crate) fn run_deferred(parts: &mut Parts) {
     loop {
         if let Some(id) = parts.tasks.next_spawned() {
             step(parts, id, OpEvent::Start, None);
         } else if let Some(close) = parts.files.next_close() {
             locking::release_on_close(parts, close.id, close.ino, Some(close.owner), close.outcome);
+        } else if let Some(ino) = parts.locks.delegations.next_freed() {
+            wake_lock_waiters(parts, ino);
         } else {
             return;
         }

@@ -145,7 +145,7 @@ pub(super) fn drive_recall(cx: &mut ContentContext<'_>, ino: Ino) {
         return send_return(cx, ino, recall.serial);
     }
     let done = match recall.want {
-        RecallKind::View | RecallKind::Locks | RecallKind::Directory => {
+        RecallKind::View | RecallKind::Locks | RecallKind::Directory | RecallKind::LockFreed => {
             panic!("no content lease is concerned when a view or locks are recalled")
         }
         RecallKind::Flush => {

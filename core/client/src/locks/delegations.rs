@@ -5,7 +5,7 @@
 
 use alloc::vec::Vec;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::handover::OwnerRecord;
 use polyfs_schema::limits::LOCK_CALLS_ASKED;
 use polyfs_schema::locks::{HeldLock, Locks};
@@ -60,6 +60,8 @@ pub(crate) struct Delegations {
     threshold: u32,
     /// The locks of a snapshot mount. Regions never see them, because they would apply to the live files.
     private: Option<SortedMap<Ino, Locks<LockOwner>>>,
+    /// Files on which a local call has released or weakened a lock. Their waiters have yet to be woken.
+    freed: SortedSet<Ino>,
 }
 
 impl Delegations {
@@ -122,6 +124,14 @@ impl Delegations {
             revoked: false,
         });
         Some(self.last_request)
+    }
+
+    pub(crate) fn note_freed(&mut self, ino: Ino) {
+        self.freed.insert(ino);
+    }
+
+    pub(crate) fn next_freed(&mut self) -> Option<Ino> {
+        self.freed.pop_first()
     }
 
     pub(crate) fn wait(&mut self, ino: Ino, task: TaskId) {
@@ -264,6 +274,7 @@ impl Default for Delegations {
             files: SortedMap::new(),
             last_request: 0,
             private: None,
+            freed: SortedSet::new(),
             threshold: LOCK_CALLS_ASKED,
         }
     }

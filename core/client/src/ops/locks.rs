@@ -1,13 +1,14 @@
 //! Lock, unlock and test calls. They run locally if the file's locks are delegated.
 //!
-//! A blocking lock polls, because a waiting request would occupy a slot (P6).
+//! A blocking lock retries, because a waiting request would occupy a slot (P6). It does so when a lock is freed, and after
+//! a pause in case that notice is lost.
 
 use core::time::Duration;
 
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{MetaOp, MetaQuery, MetaReply, RequestBody};
-use polyfs_schema::vfs::{LockOwner, LockRange, Reply};
+use polyfs_schema::vfs::{LockKind, LockOwner, LockRange, Reply};
 
 use super::machine::{Next, Op, OpContext, OpEvent};
 use crate::locks::delegations::{GrantStatus, LockRoute};
@@ -35,6 +36,8 @@ pub(crate) struct LockCall {
     pause: Duration,
     /// It is pausing after a conflict.
     blocked: bool,
+    /// A lock was freed during the current attempt, whose conflict may thus be outdated.
+    was_freed: bool,
     /// The next conflict ends the wait with this error; a grant still counts.
     stop: Option<FsError>,
     cancelled: bool,
@@ -50,6 +53,7 @@ impl LockCall {
             want,
             pause: PAUSE_MIN,
             blocked: false,
+            was_freed: false,
             stop: None,
             cancelled: false,
             undoing: false,
@@ -70,6 +74,7 @@ impl LockCall {
 
     fn begin(&mut self, cx: &mut OpContext<'_>) -> Next {
         let (ino, owner) = (self.ino, self.owner);
+        self.was_freed = false;
         let locks = match cx.delegations.route(ino, cx.session_valid) {
             LockRoute::Local(locks) => locks,
             LockRoute::Wait => return Next::AwaitLocks(ino),
@@ -78,11 +83,15 @@ impl LockCall {
         match self.want {
             Want::Set { lock, .. } => {
                 let taken = locks.set(owner, lock);
+                if taken.is_ok() && lock.kind == LockKind::Shared {
+                    cx.delegations.note_freed(ino);
+                }
                 self.taken(cx, taken)
             }
             Want::Test(lock) => Next::Done(Ok(Reply::Lock(locks.in_the_way(owner, lock)))),
             Want::Unlock(start, end) => {
                 locks.unlock(owner, start, end);
+                cx.delegations.note_freed(ino);
                 self.done()
             }
         }
@@ -128,6 +137,9 @@ impl LockCall {
                 if let Some(error) = self.stop {
                     return Next::fail(error);
                 }
+                if self.was_freed {
+                    return self.begin(cx);
+                }
                 self.blocked = true;
                 let pause = self.pause;
                 self.pause = (self.pause * 3 / 2).min(PAUSE_MAX);
@@ -168,6 +180,11 @@ impl Op for LockCall {
             OpEvent::Meta(reply) => self.answered(cx, reply),
             OpEvent::Stats(_) => Next::fail(FsError::Io),
         }
+    }
+
+    fn on_lock_freed(&mut self) -> bool {
+        self.was_freed = true;
+        self.blocked
     }
 
     fn stop_lock_wait(&mut self, error: FsError) -> Option<Next> {

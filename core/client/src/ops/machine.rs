@@ -93,6 +93,10 @@ pub(crate) trait Op: core::fmt::Debug + Send {
     fn cancel(&mut self, _waiting: bool) -> Option<Next> {
         None
     }
+    /// A lock on its file may be free now. Returns whether it is pausing after a conflict.
+    fn on_lock_freed(&mut self) -> bool {
+        false
+    }
     /// A lock call fails with this error instead of waiting for the lock's holder. `Some` if it is doing so now.
     fn stop_lock_wait(&mut self, _error: FsError) -> Option<Next> {
         None

@@ -25,7 +25,12 @@ pub(super) fn on_applied(
         .on_applied(cx, &parts.quota, session, applied)?;
     match (applied, &operation.recipient) {
         (Applied::Answer(answer), _) => match operation.recipient {
-            Recipient::Client(_) => respond(cx, &operation, answer),
+            Recipient::Client(_) => {
+                parts
+                    .lock_waiters
+                    .on_applied(cx.env, cx.state, &operation, &answer)?;
+                respond(cx, &operation, answer)
+            }
             Recipient::Query(query) => continue_query(parts, cx, query, answer),
         },
         (Applied::Seen(inos), _) => operations::propose(parts, cx, operation, inos),

@@ -108,7 +108,10 @@ fn on_applied(
             let waiting = parts.unseals.on_applied(cx.env, chunk, &applied);
             admit_all(parts, cx, waiting)?;
         }
-        Some(Job::End { session }) => cx.inheritance.on_session_ended(cx.state, session)?,
+        Some(Job::End { session }) => {
+            cx.inheritance.on_session_ended(cx.state, session)?;
+            parts.lock_waiters.on_session_ended(cx.env, cx.state)?;
+        }
         Some(Job::Unawaited) | None => {}
         Some(
             job @ (Job::Query(_)

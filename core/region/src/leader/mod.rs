@@ -31,6 +31,7 @@ mod events;
 mod feed;
 mod intents;
 mod leases;
+mod lock_waiters;
 mod operations;
 mod participant;
 mod parts;

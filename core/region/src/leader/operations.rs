@@ -65,13 +65,16 @@ pub(super) fn start(
     // A file that was created under an earlier leader may have been leased to another session since.
     let joined = wanted_lease(&body).is_some()
         && slot::recorded(cx.state, header.session, header.slot)?.is_some();
-    let operation = Operation {
+    let mut operation = Operation {
         recipient: Recipient::Client(asker),
         header,
         body,
         payload,
         joined,
     };
+    parts
+        .lock_waiters
+        .withhold_delegation(cx.env.now.mono, &mut operation);
     if let Some((ino, holder)) = delegations::conflicting(cx.state, &operation)? {
         let job = Job::Operation(operation);
         parts.delegations.wait_for_locks(cx.env, ino, holder, job);

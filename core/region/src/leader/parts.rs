@@ -5,6 +5,7 @@ use super::coordinator::Coordinator;
 use super::delegations::Delegations;
 use super::directories::Directories;
 use super::eras::EraGate;
+use super::lock_waiters::LockWaiters;
 use super::quota::QuotaGate;
 use super::unseal::UnsealGate;
 
@@ -16,6 +17,7 @@ pub(super) struct Parts {
     pub(super) coordinator: Coordinator,
     pub(super) eras: EraGate,
     pub(super) directories: Directories,
+    pub(super) lock_waiters: LockWaiters,
     pub(super) delegations: Delegations,
     pub(super) quota: QuotaGate,
 }

@@ -1,7 +1,7 @@
 //! Deferred metadata: what it costs, what another mount sees, and what survives.
 
 mod losses;
-mod world;
+pub(crate) mod world;
 
 use alloc::format;
 use alloc::vec;

@@ -19,7 +19,9 @@ use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, 
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine, ReplicaPlace};
 use polyfs_schema::place::Places;
-use polyfs_schema::request::{Answer, ChunkName, DataOp, DataReply, RequestBody, Space};
+use polyfs_schema::request::{
+    Answer, ChunkName, DataOp, DataReply, RecallKind, RequestBody, Space,
+};
 use polyfs_schema::snapshot::{EraNotice, SnapshotRequest};
 use polyfs_schema::time::{Instant, Now, Timestamp};
 use polyfs_schema::vfs::{Call, Outcome};
@@ -38,7 +40,7 @@ fn config_of_mount() -> ClientConfig {
     }
 }
 
-pub(super) struct World {
+pub(crate) struct World {
     pub clients: Vec<Client>,
     pub now: Now,
     /// Log entries of both regions.
@@ -47,6 +49,10 @@ pub(super) struct World {
     pub waits: usize,
     /// The requests of mount 0 that match are dropped.
     pub drops: fn(&RequestBody) -> bool,
+    /// The leader's recalls and notices, lost ones included.
+    pub recalls: Vec<RecallKind>,
+    /// Those of this kind are lost.
+    pub loses: Option<RecallKind>,
     pub write_error: Option<FsError>,
     pub low_on_space: bool,
     /// The time between the deliveries of two requests.
@@ -68,7 +74,11 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
+        Self::at(Level::BATCHES)
+    }
+
+    pub(crate) fn at(level: Level) -> Self {
         let wall = Timestamp {
             seconds: 1000,
             nanos: 0,
@@ -93,7 +103,7 @@ impl World {
         };
         let mut state = MemKv::default();
         region::found(&mut state, &descriptor, Some(&root)).unwrap();
-        region::raise_level(&mut state, Level::BATCHES).unwrap();
+        region::raise_level(&mut state, level).unwrap();
         let config = Config {
             group: GroupId(1),
             term: 1,
@@ -101,10 +111,10 @@ impl World {
             requests_max: 999,
         };
         let mut leader = Leader::new(config, 1, now, &state).unwrap();
-        leader.set_level(Level::BATCHES);
+        leader.set_level(level);
         let mount = |seed| {
             let mut client = Client::new(config_of_mount(), seed, now);
-            client.set_level(Level::BATCHES);
+            client.set_level(level);
             client.set_volume_settings(
                 VolumeSettings::default().with(Setting::DeferredMetadata, true),
             );
@@ -116,6 +126,8 @@ impl World {
             entries: 0,
             waits: 0,
             drops: |_| false,
+            recalls: Vec::new(),
+            loses: None,
             write_error: None,
             low_on_space: false,
             spacing: Duration::ZERO,
@@ -137,19 +149,23 @@ impl World {
         world
     }
 
-    pub(super) fn call(&mut self, mount: usize, call: Call) -> Outcome {
+    pub(crate) fn call(&mut self, mount: usize, call: Call) -> Outcome {
         let id = self.start(mount, call);
         self.finish(id)
     }
 
-    pub(super) fn start(&mut self, mount: usize, call: Call) -> CallId {
+    pub(crate) fn start(&mut self, mount: usize, call: Call) -> CallId {
         self.calls += 1;
         let id = CallId(self.calls);
         self.input(mount, port::Input::Call { id, call });
         id
     }
 
-    pub(super) fn finish(&mut self, id: CallId) -> Outcome {
+    pub(crate) fn has_finished(&self, id: CallId) -> bool {
+        self.outcomes.contains_key(&id)
+    }
+
+    pub(crate) fn finish(&mut self, id: CallId) -> Outcome {
         self.waits += usize::from(!self.outcomes.contains_key(&id));
         for _ in 0..100_000 {
             if let Some(outcome) = self.outcomes.remove(&id) {
@@ -161,7 +177,7 @@ impl World {
     }
 
     /// Hands mount 0 over to a new client.
-    pub(super) fn reload(&mut self) {
+    pub(crate) fn reload(&mut self) {
         let limit = Duration::from_secs(2);
         self.clients[0].suspend(self.now, limit).unwrap();
         self.input(0, port::Input::Tick);
@@ -175,7 +191,7 @@ impl World {
     }
 
     /// Resumes the suspended mount 0, or a successor with its record.
-    pub(super) fn resume(&mut self, record: Option<&[u8]>) {
+    pub(crate) fn resume(&mut self, record: Option<&[u8]>) {
         if let Some(record) = record {
             let settings = self.clients[0].volume_settings();
             (self.clients[0], _) = Client::import(config_of_mount(), 3, self.now, record).unwrap();
@@ -186,7 +202,7 @@ impl World {
     }
 
     /// Ends the first session of mount 0, and waits until it has another.
-    pub(super) fn expire_session(&mut self) {
+    pub(crate) fn expire_session(&mut self) {
         let session = SessionId(1);
         self.ended.insert(session);
         for _ in 0..4 {
@@ -196,7 +212,7 @@ impl World {
         self.drops = |_| false;
     }
 
-    pub(super) fn pass(&mut self, millis: u64) {
+    pub(crate) fn pass(&mut self, millis: u64) {
         for _ in 0..millis {
             self.now = Now {
                 mono: self.now.mono + STEP,
@@ -224,7 +240,7 @@ impl World {
         }
     }
 
-    pub(super) fn input(&mut self, mount: usize, input: port::Input) {
+    pub(crate) fn input(&mut self, mount: usize, input: port::Input) {
         self.inbox.push_back((mount, input));
         self.run_clients();
     }
@@ -422,6 +438,10 @@ impl World {
                     ));
                 }
                 Output::Recall { session, recall } => {
+                    self.recalls.push(recall.want);
+                    if self.loses == Some(recall.want) {
+                        continue;
+                    }
                     let mount = self.sessions[session.0 as usize - 1];
                     self.inbox
                         .push_back((mount, port::Input::Recall { node: NODE, recall }));

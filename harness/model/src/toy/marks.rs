@@ -97,6 +97,8 @@ pub const MARKS: &Table = &[
             "mount died",
             "mount upgraded",
             "mount paused",
+            "notice of a freed lock",
+            "notice of a freed lock lost",
             "prefetched leases",
             "prefetched listing",
             "read position refused",
@@ -164,6 +166,7 @@ pub(super) fn of(event: &Event) -> Option<&'static str> {
             RecallKind::View => "view recalled",
             RecallKind::Directory => "directory recalled",
             RecallKind::Locks => "locks recalled",
+            RecallKind::LockFreed => "notice of a freed lock",
         }),
         Event::AskOpen { .. } => Some("orphan asked after"),
         Event::LeasesRenewed { by, .. } => {
