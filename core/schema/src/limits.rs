@@ -86,7 +86,7 @@ pub const LOCKS_MAX: usize = 4096;
 pub const LOCK_CALLS_ASKED: u32 = 4;
 /// A file with more locked ranges is not delegated: the granting response lists them, and is cached in its slot.
 pub const LOCKS_DELEGATED_MAX: usize = 64;
-/// After a recall, a lock delegation is not granted again for this long.
+/// A lock delegation that its holder returns as contended is not granted again for this long.
 pub const LOCKS_CONTENDED: Duration = Duration::from_secs(10);
 /// A request that waits for a lock delegation's return is refused after this long. Its retry repeats the recall.
 pub const LOCKS_AWAITED: Duration = Duration::from_millis(400);

@@ -176,7 +176,7 @@ pub enum MetaOp {
     /// are unknown, so every inode in the region is in doubt.
     EndSession { session: SessionId, unheard: bool },
     /// Returns a lock delegation with the current locks, or `None` if it was never used. Ignored if the grant has ended. If
-    /// `recalled`, the locks are not delegated again for a while.
+    /// `recalled`, the locks are contended, and are not delegated again for a while.
     ReturnLocks {
         ino: Ino,
         grant: u64,

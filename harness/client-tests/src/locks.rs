@@ -161,3 +161,26 @@ fn a_waiter_that_keeps_losing_polls_no_faster() {
     assert!(!world.has_finished(waiting));
     assert!(world.entries <= 11, "{} entries", world.entries);
 }
+
+/// The entries and recalls of 40 turns, in which the mounts alternate and each make `calls` lock calls and an unlock.
+fn cost_of_turns(calls: usize) -> (usize, usize) {
+    let (mut world, ino) = shared_file(Level::INTEGRITY);
+    for turn in 0..60 {
+        if turn == 20 {
+            (world.entries, world.recalls) = (0, Vec::new());
+        }
+        (0..calls).for_each(|_| lock(&mut world, ino, PROGRAMS[turn % 2], LockKind::Exclusive));
+        unlock(&mut world, ino, PROGRAMS[turn % 2]);
+    }
+    (world.entries, world.recalls.len())
+}
+
+#[test]
+fn a_hand_over_costs_two_entries() {
+    assert_eq!(
+        cost_of_turns(8),
+        (80, 40),
+        "SQLite passes the delegation on"
+    );
+    assert_eq!(cost_of_turns(1), (80, 0), "a mutex needs none");
+}

@@ -248,7 +248,7 @@ fn tell(world: &World) {
 const CALM_MARKS: [&str; 18] = [
     "locks delegated",
     "locked without asking",
-    "locks returned at close",
+    "locks returned, none held",
     "answered by the kernel",
     "view granted",
     "answered from a view",

@@ -16,6 +16,11 @@ use polyfs_schema::vfs::LockOwner;
 
 use crate::ids::TaskId;
 
+/// A delegation that serves fewer calls saves no more entries than its recall costs.
+const USEFUL_CALLS: u32 = 2;
+/// After this many such delegations in a row, the locks are returned as contended.
+const WASTED_MAX: u32 = 3;
+
 /// A pending request for a delegation.
 #[derive(Clone, Copy, Debug)]
 struct DelegationRequest {
@@ -42,12 +47,28 @@ enum Stage {
 struct File {
     /// Lock calls since it was opened.
     calls: u32,
+    /// Their number when the delegation was granted.
+    calls_at_grant: u32,
+    /// The delegations in a row that were recalled before they were useful.
+    wasted: u32,
     request: Option<DelegationRequest>,
     stage: Stage,
     /// The last grant that was returned.
     returned: Option<u64>,
     /// Tasks that wait for a request or return to finish.
     waiting: Vec<TaskId>,
+}
+
+impl File {
+    /// Records the recall of a delegation that served this many calls. Returns whether the locks count as contended.
+    const fn note_recall(&mut self, served: u32) -> bool {
+        self.wasted = if served < USEFUL_CALLS {
+            self.wasted.saturating_add(1)
+        } else {
+            0
+        };
+        self.wasted >= WASTED_MAX
+    }
 }
 
 /// All files whose locks this mount uses.
@@ -146,7 +167,9 @@ impl Delegations {
         };
         let (grant, locks) = (*grant, locks.iter().copied().collect());
         file.stage = Stage::Returning { grant };
-        Some(return_of(ino, grant, Some(locks), recalled))
+        let is_contended =
+            recalled && file.note_recall(file.calls.saturating_sub(file.calls_at_grant));
+        Some(return_of(ino, grant, Some(locks), is_contended))
     }
 
     /// Begins to return a delegation that was never used.
@@ -160,7 +183,7 @@ impl Delegations {
             request.revoked = true;
         }
         file.stage = Stage::Returning { grant };
-        return_of(ino, grant, None, true)
+        return_of(ino, grant, None, file.note_recall(0))
     }
 
     pub(crate) fn take_waiting(&mut self, ino: Ino) -> Vec<TaskId> {
@@ -183,7 +206,8 @@ impl Delegations {
     }
 
     pub(crate) fn count_call(&mut self, ino: Ino) {
-        self.files.entry(ino).or_default().calls += 1;
+        let file = self.files.entry(ino).or_default();
+        file.calls = file.calls.saturating_add(1);
     }
 
     pub(crate) fn reset_count(&mut self, ino: Ino) {
@@ -217,6 +241,7 @@ impl Delegations {
             && !request.revoked
             && matches!(file.stage, Stage::Remote)
         {
+            file.calls_at_grant = file.calls;
             file.stage = Stage::Local {
                 grant: number,
                 locks: locks.clone().into(),

@@ -120,15 +120,16 @@ fn delegated_locks_conflict_with_other_mounts() {
     assert!(net.cluster.lock_recalls > 0);
     assert_eq!(net.call(1, set(ino, A, 1)), Err(FsError::WouldBlock));
     assert_eq!(net.call(1, set(ino, A, 0)), Ok(Reply::Done), "it was freed");
-    // The locks are contended, so the region manages them for a while.
-    let recalls = net.cluster.lock_recalls;
+    // After three useless delegations the locks are contended, so the region manages them for a while.
     net.call(1, unlock(ino, A, 0)).unwrap();
     net.call(0, unlock(ino, B, 1)).unwrap();
-    for _ in 0..3 {
+    for turn in 0..9 {
         assert_eq!(net.call(0, set(ino, A, 0)), Ok(Reply::Done));
+        let is_delegated = net.cluster.locks[&ino].delegated.is_some();
+        // Each operation takes a second here, so the pause ends once, and the next useless delegation renews it.
+        assert_eq!(is_delegated, turn < 3 || turn == 7, "turn {turn}");
         assert_eq!(net.call(1, set(ino, A, 0)), Err(FsError::WouldBlock));
     }
-    assert_eq!(net.cluster.lock_recalls, recalls);
 }
 
 #[test]

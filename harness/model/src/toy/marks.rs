@@ -90,7 +90,7 @@ pub const MARKS: &Table = &[
             "locked without asking",
             "locks delegated",
             "locks recalled",
-            "locks returned at close",
+            "locks returned as contended",
             "locks returned unused",
             "locks returned, none held",
             "locks returned, some held",
@@ -239,9 +239,9 @@ fn of_command(body: &CommandBody) -> Option<&'static str> {
             locks, recalled, ..
         }) => Some(match (locks, recalled) {
             (None, _) => "locks returned unused",
-            (Some(locks), true) if !locks.is_empty() => "locks returned, some held",
-            (Some(_), true) => "locks returned, none held",
-            (Some(_), false) => "locks returned at close",
+            (Some(_), true) => "locks returned as contended",
+            (Some(locks), false) if !locks.is_empty() => "locks returned, some held",
+            (Some(_), false) => "locks returned, none held",
         }),
         CommandBody::Meta(MetaOp::Reclaimed { .. }) => Some("garbage reclaimed"),
         CommandBody::Meta(MetaOp::Takeover { .. }) => Some("takeover"),
