@@ -69,6 +69,7 @@ pub(crate) fn finish(
         return;
     };
     parts.metadata.views.end_mutation(&retired.affected);
+    driver::admit_views(&mut parts.deferral, &mut parts.metadata.views, &answer);
     let last = parts.env.last_message();
     if let (Some(route), Some(views)) = (&route, views.flatten()) {
         view_leases::on_grant(&mut parts.content_context(), route, views);

@@ -20,6 +20,7 @@ use super::state::{Deferral, Miss};
 use super::{gate, ownership};
 use crate::content::context::ContentContext;
 use crate::content::deferred_files;
+use crate::metadata::views::Views;
 use crate::notices::LossCause;
 use crate::requests::pending::Owner;
 use crate::requests::send;
@@ -292,7 +293,8 @@ fn on_applied(
         Err(error) => (Vec::new(), Some(Stop::Failed(error))),
     };
     for (result, number) in results.iter().zip(&mut numbers) {
-        if let Some(entry) = layer.queue.commit(number, now) {
+        if let Some(mut entry) = layer.queue.commit(number, now) {
+            resume_views(cx, &mut entry);
             on_committed(layer, cx, &entry, result);
         }
     }
@@ -317,8 +319,16 @@ fn on_applied(
     }
 }
 
-fn resume_views(cx: &mut ContentContext<'_>, entry: &Entry) {
-    cx.metadata.views.end_mutation(&entry.views);
+/// Lets the views in the response to a batch be cached, except those that a queued change still affects. They serve calls
+/// after the leases have been returned. [`on_response`] must follow.
+pub(crate) fn admit_views(layer: &mut Deferral, views: &mut Views, answer: &Answer) {
+    if let Answer::Meta(Ok(MetaReply::Deferred(DeferredReply::Applied { results, .. }))) = answer {
+        layer.queue.end_suspensions(results.len(), views);
+    }
+}
+
+fn resume_views(cx: &mut ContentContext<'_>, entry: &mut Entry) {
+    entry.end_suspension(&mut cx.metadata.views);
     cx.metadata
         .views
         .changed(&entry.views, cx.env.last_message());
@@ -331,7 +341,6 @@ fn on_committed(
     entry: &Entry,
     result: &ChangeResult,
 ) {
-    resume_views(cx, entry);
     if let Change::Make { ino, .. } = entry.timed.change
         && let Some(inode) = layer.inodes.get_mut(ino)
     {
@@ -375,8 +384,8 @@ pub(crate) fn discard(layer: &mut Deferral, cx: &mut ContentContext<'_>, cause: 
             FsError::Io
         };
     let mut inos = SortedSet::new();
-    for entry in layer.queue.discard() {
-        resume_views(cx, &entry);
+    for mut entry in layer.queue.discard() {
+        resume_views(cx, &mut entry);
         inos.extend(inodes_of(&entry.timed.change));
         if let Change::Make { ino, .. } = entry.timed.change {
             if layer.lost.len() >= LOST_MAX {

@@ -16,7 +16,7 @@ use polyfs_schema::planted;
 use polyfs_schema::request::ContentOp;
 use polyfs_schema::time::{Instant, Timestamp};
 
-use crate::metadata::views::ViewKey;
+use crate::metadata::views::{ViewKey, Views};
 use crate::routing::RegionMap;
 
 /// How long a change waits for others to join its batch.
@@ -35,8 +35,18 @@ pub(super) struct Entry {
     pub(super) timed: TimedChange,
     /// The views that stay suspended until it commits.
     pub(super) views: Vec<ViewKey>,
+    is_suspending: bool,
     since: Instant,
     awaits_chunk: bool,
+}
+
+impl Entry {
+    /// Ends the suspension of its views, once.
+    pub(super) fn end_suspension(&mut self, views: &mut Views) {
+        if core::mem::take(&mut self.is_suspending) {
+            views.end_mutation(&self.views);
+        }
+    }
 }
 
 /// A new file's only chunk.
@@ -140,6 +150,7 @@ impl Queue {
             Entry {
                 timed,
                 views,
+                is_suspending: true,
                 since,
                 awaits_chunk: false,
             },
@@ -249,6 +260,15 @@ impl Queue {
         }
         (self.in_flight, self.sent) = (numbers, now);
         batch
+    }
+
+    /// Ends the suspensions of the first `count` changes in flight.
+    pub(super) fn end_suspensions(&mut self, count: usize, views: &mut Views) {
+        for number in self.in_flight.iter().take(count) {
+            if let Some(entry) = self.entries.get_mut(number) {
+                entry.end_suspension(views);
+            }
+        }
     }
 
     /// Ends the request in flight, and returns the numbers of its changes.

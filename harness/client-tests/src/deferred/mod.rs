@@ -388,6 +388,25 @@ fn the_calls_of_cp_git_and_rm_do_not_wait() {
 }
 
 #[test]
+fn committed_changes_stay_cached_after_their_lease_and_follow_other_mounts() {
+    let (mut world, dir) = start();
+    let files = [("small", 10), ("large", 9000)];
+    let inos = files.map(|(name, size)| put(&mut world, dir, name, size));
+    rename(&mut world, dir, "small", "moved", RenameMode::Replace);
+    world.pass(5000);
+    world.queries = 0;
+    for (name, size) in [("moved", 10), ("large", 9000)] {
+        assert_eq!(attr(lookup(&mut world, 0, dir, name)).size, size);
+    }
+    assert_eq!(lookup(&mut world, 0, dir, "small"), Err(FsError::NotFound));
+    assert_eq!(world.queries, 0);
+    let name = "large".into();
+    world.call(1, Call::Unlink { dir, name }).unwrap();
+    assert_eq!(lookup(&mut world, 0, dir, "large"), Err(FsError::NotFound));
+    assert_same_attrs(&mut world, &[dir, inos[0]]);
+}
+
+#[test]
 fn every_durability_point_commits_the_whole_queue() {
     let (mut world, dir) = start();
     let (ino, handle) = create(

@@ -45,6 +45,8 @@ pub(crate) struct World {
     pub now: Now,
     /// Log entries of both regions.
     pub entries: usize,
+    /// Metadata queries of both mounts.
+    pub queries: usize,
     /// Calls that were not answered at once.
     pub waits: usize,
     /// The requests of mount 0 that match are dropped.
@@ -124,6 +126,7 @@ impl World {
             clients: vec![mount(1), mount(2)],
             now,
             entries: 0,
+            queries: 0,
             waits: 0,
             drops: |_| false,
             recalls: Vec::new(),
@@ -261,6 +264,9 @@ impl World {
 
     fn deliver(&mut self, mount: usize, output: port::Output) {
         let asker = |message: MessageId| Asker(message.0 * 2 + mount as u64);
+        if let port::Output::Send { request, .. } = &output {
+            self.queries += usize::from(matches!(request.body, RequestBody::MetaQuery(_)));
+        }
         match output {
             port::Output::Reply { id, outcome } => {
                 assert!(self.outcomes.insert(id, outcome).is_none())
