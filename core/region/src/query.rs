@@ -145,9 +145,9 @@ impl Reader<'_> {
             }
             MetaQuery::Part { dir } => self.part(*dir),
             // Only a leader grants leases and views.
-            MetaQuery::PrefetchFiles { .. } | MetaQuery::PrefetchDir { .. } => {
-                Ok(Err(FsError::Invalid.into()))
-            }
+            MetaQuery::PrefetchFiles { .. }
+            | MetaQuery::PrefetchDir { .. }
+            | MetaQuery::PrefetchEntries { .. } => Ok(Err(FsError::Invalid.into())),
             // Only a leader starts and renews change logs.
             MetaQuery::Feed(_) => Ok(Err(FsError::Invalid.into())),
             MetaQuery::Named { chunks } => self.named(chunks),

@@ -81,6 +81,8 @@ pub enum MetaQuery {
     Feed(super::feed::FeedQuery),
     /// A query for or about a clone. Level 6.
     Clone(super::clone::CloneQuery),
+    /// [`Self::PrefetchDir`] for the entries that follow `after`. It also serves the holder of the directory's lease. Level 8.
+    PrefetchEntries { dir: Ino, after: Cookie },
 }
 
 /// Operations on a metadata region. Each is one log entry, or starts a transaction.

@@ -1,5 +1,6 @@
 //! Ends requests and delivers each response to the part that owns it.
 
+use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
@@ -85,13 +86,25 @@ pub(crate) fn finish(
     if let Answer::Meta(Ok(reply)) = &answer {
         parts.metadata.hints.learn_reply(reply);
     }
-    if let RequestBody::MetaQuery(MetaQuery::ReadDir { dir, .. } | MetaQuery::PrefetchDir { dir }) =
-        retired.body
+    if let RequestBody::MetaQuery(
+        MetaQuery::ReadDir { dir, .. }
+        | MetaQuery::PrefetchDir { dir }
+        | MetaQuery::PrefetchEntries { dir, .. },
+    ) = retired.body
         && let Answer::Meta(Ok(MetaReply::Entries { end: true, .. })) = answer
     {
         parts
             .metadata
             .index_listing(&parts.regions, &parts.env, dir);
+    }
+    if let RequestBody::MetaQuery(MetaQuery::Lookup {
+        dir, lease: None, ..
+    }) = retired.body
+        && let (Owner::Task(..), Answer::Meta(Ok(MetaReply::Inode { attr, .. }))) =
+            (retired.owner, &answer)
+        && attr.kind != FileKind::Directory
+    {
+        prefetch::on_stat_miss(&mut parts.content_context(), dir);
     }
     if let RequestBody::MetaOp(MetaOp::SetLock {
         ino,

@@ -1,4 +1,4 @@
-//! Requests the leases, first bytes and listings that a tree walk is predicted to need. Failures are ignored.
+//! Requests the leases, first bytes and listings that a program is predicted to need. Failures are ignored.
 
 use alloc::vec::Vec;
 
@@ -42,6 +42,28 @@ pub(crate) fn on_open(cx: &mut ContentContext<'_>, ino: Ino) {
             .opened(cx.env.now.mono, ino)
     {
         request_predicted(cx);
+    }
+}
+
+/// A lookup of a file needed a query, and no open is expected to follow.
+pub(crate) fn on_stat_miss(cx: &mut ContentContext<'_>, dir: Ino) {
+    let now = cx.env.now.mono;
+    if cx.env.level < Level::INTEGRITY
+        || cx.regions.spans_regions(dir)
+        || cx.files.prefetch.free_bytes() < LISTING_BYTES
+        || !cx.session.is_valid(now)
+    {
+        return;
+    }
+    let entries = cx.metadata.views.attr(dir, now).map(|attr| attr.size);
+    if let Some(after) = cx.metadata.hints.stat_predictor.missed(now, dir, entries) {
+        let query = MetaQuery::PrefetchEntries { dir, after };
+        submit(
+            cx,
+            Target::Page(dir),
+            LISTING_BYTES,
+            RequestBody::MetaQuery(query),
+        );
     }
 }
 
@@ -101,7 +123,13 @@ fn request_predicted(cx: &mut ContentContext<'_>) {
             .cached_response(cx.regions, cx.session, cx.env, &list)
             .is_none()
         {
-            let query = MetaQuery::PrefetchDir { dir };
+            let query = match cx.env.level >= Level::INTEGRITY {
+                true => MetaQuery::PrefetchEntries {
+                    dir,
+                    after: Cookie::DOT_DOT,
+                },
+                false => MetaQuery::PrefetchDir { dir },
+            };
             submit(
                 cx,
                 Target::Listing(dir),
@@ -135,6 +163,21 @@ pub(crate) fn on_response(
                 .hints
                 .walk_predictor
                 .listed(now, dir, Cookie::DOT_DOT, &entries);
+        }
+        (
+            Some(Target::Page(dir)),
+            Answer::Meta(Ok(MetaReply::Entries {
+                entries,
+                end: false,
+            })),
+            _,
+        ) => {
+            if let Some(last) = entries.last() {
+                cx.metadata
+                    .hints
+                    .stat_predictor
+                    .continue_after(dir, last.cookie);
+            }
         }
         (Some(Target::Head(ino)), answer, route) => on_head(cx, ino, id, &answer, route),
         (_, _, _) => {}

@@ -48,6 +48,8 @@ impl Head {
 pub(super) enum Target {
     Leases,
     Listing(Ino),
+    /// Entries of a directory whose files are being looked up.
+    Page(Ino),
     Head(Ino),
 }
 

@@ -86,6 +86,7 @@ impl MetadataCache {
             | MetaQuery::Map { .. }
             | MetaQuery::PrefetchFiles { .. }
             | MetaQuery::PrefetchDir { .. }
+            | MetaQuery::PrefetchEntries { .. }
             | MetaQuery::Feed(_)
             | MetaQuery::ReadLink { .. }
             | MetaQuery::GetXattr { .. }

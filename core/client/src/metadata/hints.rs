@@ -14,6 +14,7 @@ use polyfs_schema::time::Timestamp;
 
 use super::open_predictor::OpenPredictor;
 use super::paths::Paths;
+use super::stat_predictor::StatPredictor;
 use super::walk_predictor::WalkPredictor;
 
 /// The capacity of each table.
@@ -28,6 +29,7 @@ pub(crate) struct Hints {
     acls: SortedMap<(Ino, AclKind), (u64, Bytes)>,
     names: SortedMap<(Ino, Name), Option<Seen>>,
     pub(crate) open_predictor: OpenPredictor,
+    pub(crate) stat_predictor: StatPredictor,
     pub(crate) walk_predictor: WalkPredictor,
     pub(crate) paths: Paths,
     /// Reserved numbers for directories to be made.

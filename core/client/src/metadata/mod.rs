@@ -6,6 +6,7 @@ pub(super) mod kernel_attrs;
 mod listings;
 pub(super) mod open_predictor;
 pub(super) mod paths;
+mod stat_predictor;
 pub(super) mod views;
 pub(super) mod walk_predictor;
 

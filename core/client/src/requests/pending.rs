@@ -212,6 +212,7 @@ pub(super) fn wants_lease(body: &RequestBody) -> bool {
                 | MetaQuery::GetAttr { .. }
                 | MetaQuery::PrefetchFiles { .. }
                 | MetaQuery::PrefetchDir { .. }
+                | MetaQuery::PrefetchEntries { .. }
                 | MetaQuery::ReadDir { .. }
                 | MetaQuery::Part { .. }
         ) | RequestBody::MetaOp(MetaOp::SetLock {

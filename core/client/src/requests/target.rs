@@ -25,6 +25,7 @@ fn meta_query_place(query: &MetaQuery) -> Place {
         | MetaQuery::Map { ino, .. }
         | MetaQuery::PrefetchFiles { first: ino, .. }
         | MetaQuery::PrefetchDir { dir: ino }
+        | MetaQuery::PrefetchEntries { dir: ino, .. }
         | MetaQuery::ReadLink { ino }
         | MetaQuery::GetXattr { ino, .. }
         | MetaQuery::ListXattr { ino }

@@ -36,8 +36,11 @@ pub(super) fn respond(
         let reply = MetaReply::Grants(grants(cx, header.session, *first, others)?);
         let views = view_grants::of_reply(cx, header, prefetch, &reply);
         Answer::Meta(Ok(reply)).with_views(views)
-    } else if let MetaQuery::PrefetchDir { dir } = prefetch {
-        listing(cx, header, *dir)?
+    } else if let Some((dir, list)) = page(prefetch) {
+        // From level 8, a client relies on its own suspension of the views that its queued changes affect.
+        let holder =
+            matches!(prefetch, MetaQuery::PrefetchEntries { .. }).then_some(header.session);
+        listing(cx, header, holder, (dir, list))?
     } else {
         unreachable!("the caller passes only prefetch queries")
     };
@@ -77,23 +80,48 @@ fn grants(
     Ok(grants)
 }
 
-fn listing(cx: &mut LeaseContext<'_>, header: &Header, dir: Ino) -> Result<Answer, KvError> {
+/// The directory and the query that a prefetch of entries stands for.
+pub(super) const fn page(prefetch: &MetaQuery) -> Option<(Ino, MetaQuery)> {
+    let (dir, cookie) = if let MetaQuery::PrefetchDir { dir } = *prefetch {
+        (dir, Cookie::DOT_DOT)
+    } else if let MetaQuery::PrefetchEntries { dir, after } = *prefetch {
+        (dir, after)
+    } else {
+        return None;
+    };
+    Some((
+        dir,
+        MetaQuery::ReadDir {
+            dir,
+            cookie,
+            limit: PREFETCH_ENTRIES_MAX,
+            plus: true,
+        },
+    ))
+}
+
+/// Skips what a directory lease covers, unless `holder` has it.
+fn listing(
+    cx: &mut LeaseContext<'_>,
+    header: &Header,
+    holder: Option<SessionId>,
+    (dir, list): (Ino, MetaQuery),
+) -> Result<Answer, KvError> {
     let state = cx.state;
     let stat = MetaQuery::GetAttr { ino: dir };
-    let list = MetaQuery::ReadDir {
-        dir,
-        cookie: Cookie::DOT_DOT,
-        limit: PREFETCH_ENTRIES_MAX,
-        plus: true,
+    let is_hidden = |ino| -> Result<bool, KvError> {
+        let lease = dir_lease::covering(state, ino)?;
+        Ok(lease.is_some_and(|it| Some(it.holder.session) != holder)
+            && !planted!("prefetch_ignores_dir_lease"))
     };
     let read = |part| query::meta(state, part, &[], header.session);
     let (false, Ok(inode), Ok(MetaReply::Entries { mut entries, end })) =
-        (is_deferred(state, dir)?, read(&stat)?, read(&list)?)
+        (is_hidden(dir)?, read(&stat)?, read(&list)?)
     else {
         return Ok(Answer::Meta(Err(FsError::WouldBlock)));
     };
     for entry in &mut entries {
-        if entry.attr.is_some() && is_deferred(state, entry.ino)? {
+        if entry.attr.is_some() && is_hidden(entry.ino)? {
             entry.attr = None;
         }
     }

@@ -27,7 +27,9 @@ pub(super) fn run(
     }
     match query.request.body.clone() {
         RequestBody::MetaQuery(
-            asked @ (MetaQuery::PrefetchFiles { .. } | MetaQuery::PrefetchDir { .. }),
+            asked @ (MetaQuery::PrefetchFiles { .. }
+            | MetaQuery::PrefetchDir { .. }
+            | MetaQuery::PrefetchEntries { .. }),
         ) => prefetch::respond(cx, query, &asked),
         RequestBody::AtSnapshot(id, body) => {
             snapshot_reads::respond(cx, query.asker, &query.request.header, id, &body)

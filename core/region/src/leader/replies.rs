@@ -129,6 +129,7 @@ fn wanted_lease(asked: &MetaQuery, reply: &MetaReply) -> Option<(Ino, LeaseKind,
         | MetaQuery::Map { .. }
         | MetaQuery::PrefetchFiles { .. }
         | MetaQuery::PrefetchDir { .. }
+        | MetaQuery::PrefetchEntries { .. }
         | MetaQuery::Feed(_)
         | MetaQuery::ReadLink { .. }
         | MetaQuery::ReadDir { .. }

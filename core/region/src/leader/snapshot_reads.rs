@@ -8,8 +8,7 @@ use bytes::Bytes;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::{KvError, KvRead};
-use polyfs_schema::limits::{PREFETCH_ENTRIES_MAX, PREFETCH_FILES_MAX};
-use polyfs_schema::place::Cookie;
+use polyfs_schema::limits::PREFETCH_FILES_MAX;
 use polyfs_schema::request::{
     Answer, Header, LeaseKind, LeaseSerial, MetaQuery, MetaReply, NameView, Refusal, RequestBody,
     Views,
@@ -88,13 +87,7 @@ fn read(
     query: &MetaQuery,
     serial: LeaseSerial,
 ) -> Result<(Answer, Views), KvError> {
-    if let MetaQuery::PrefetchDir { dir } = *query {
-        let list = MetaQuery::ReadDir {
-            dir,
-            cookie: Cookie::DOT_DOT,
-            limit: PREFETCH_ENTRIES_MAX,
-            plus: true,
-        };
+    if let Some((dir, list)) = prefetch::page(query) {
         let (answer, mut views) = read(view, id, &list, serial)?;
         let (_, own) = read(view, id, &MetaQuery::GetAttr { ino: dir }, serial)?;
         views.attrs.splice(..0, own.attrs);

@@ -124,6 +124,7 @@ pub fn requirement(body: &RequestBody) -> (Access, Target) {
             | MetaQuery::Clone(CloneQuery::Bases { ino, .. })
             | MetaQuery::PrefetchFiles { first: ino, .. }
             | MetaQuery::PrefetchDir { dir: ino }
+            | MetaQuery::PrefetchEntries { dir: ino, .. }
             | MetaQuery::ReadLink { ino }
             | MetaQuery::GetXattr { ino, .. }
             | MetaQuery::ListXattr { ino }

@@ -1,6 +1,7 @@
 //! Deferred metadata: what it costs, what another mount sees, and what survives.
 
 mod losses;
+mod walks;
 pub(crate) mod world;
 
 use alloc::format;

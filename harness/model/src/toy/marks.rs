@@ -190,7 +190,9 @@ fn of_request(body: &RequestBody) -> Option<&'static str> {
             ..
         }) => Some("exclusive lease awaited"),
         RequestBody::MetaQuery(MetaQuery::PrefetchFiles { .. }) => Some("prefetched leases"),
-        RequestBody::MetaQuery(MetaQuery::PrefetchDir { .. }) => Some("prefetched listing"),
+        RequestBody::MetaQuery(
+            MetaQuery::PrefetchDir { .. } | MetaQuery::PrefetchEntries { .. },
+        ) => Some("prefetched listing"),
         RequestBody::LeaseDone(LeaseDone::Downgraded(..)) => Some("lease shared"),
         RequestBody::LeaseDone(LeaseDone::Released(..)) => Some("lease given back"),
         RequestBody::LeaseDone(LeaseDone::Flushed(..)) => Some("flush answered"),
