@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 use polyfs_schema::attr::{FileKind, Name};
 use polyfs_schema::command::Applied;
 use polyfs_schema::deferred::{
-    CHANGES_MAX, Change, ChangeResult, DeferredOp, DeferredReply, ReturnedLease, SPARES_MAX, Stop,
-    TimedChange,
+    AHEAD_DIRS_MAX, AHEAD_ENTRIES_MAX, AcquiredDir, CHANGES_MAX, Change, ChangeResult, DeferredOp,
+    DeferredReply, ReturnedLease, SPARES_MAX, Stop, TimedChange,
 };
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Fence, SessionId};
@@ -43,6 +43,9 @@ pub(super) fn apply(
     };
     match op {
         DeferredOp::Acquire { dir, grant } => acquire(state, places, *dir, holder(grant)),
+        DeferredOp::AcquireAhead { dirs, grant } => {
+            acquire_ahead(state, places, dirs, holder(grant))
+        }
         DeferredOp::Reserve {
             dir,
             grant,
@@ -83,6 +86,36 @@ fn acquire(
         false => None,
     };
     Ok(respond(DeferredReply::Acquired { lease, attr, names }))
+}
+
+fn acquire_ahead(
+    state: &mut dyn Kv,
+    places: Places,
+    dirs: &[Ino],
+    holder: Delegation,
+) -> Result<Applied, KvError> {
+    let Some(first) = dirs.first() else {
+        return Ok(UNAVAILABLE);
+    };
+    // The leader has checked only this volume's quota.
+    let volume = volume_of(state, *first)?;
+    let (mut acquired, mut entries_left) = (Vec::new(), AHEAD_ENTRIES_MAX);
+    let here = dirs
+        .iter()
+        .filter(|dir| places.covers(dir.bucket().places()));
+    for &dir in here.take(AHEAD_DIRS_MAX) {
+        if let Some(fragment) = entry::fragment(state, places, dir)?
+            && Some(fragment.volume) == volume
+            && fragment.entries <= entries_left
+            && let Applied::Answer(Answer::Meta(Ok(MetaReply::Deferred(reply)))) =
+                acquire(state, places, dir, holder)?
+            && let DeferredReply::Acquired { lease, attr, names } = reply
+        {
+            entries_left -= fragment.entries;
+            acquired.push(AcquiredDir { lease, attr, names });
+        }
+    }
+    Ok(respond(DeferredReply::AcquiredAhead(acquired)))
 }
 
 fn all_names(

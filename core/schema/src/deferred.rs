@@ -1,4 +1,4 @@
-//! Directory leases and the changes that a client defers under them (P12). All of them need feature level 5.
+//! Directory leases and the changes that a client defers under them (P12). They need feature level 5.
 
 mod rules;
 
@@ -6,7 +6,9 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::rules::{CHANGES_MAX, NUMBERS_PER_LEASE, SPARES_MAX};
+pub use self::rules::{
+    AHEAD_DIRS_MAX, AHEAD_ENTRIES_MAX, CHANGES_MAX, NUMBERS_PER_LEASE, SPARES_MAX,
+};
 use super::attr::{Attr, Name, NewInode, SetAttr};
 use super::data::Run;
 use super::error::FsError;
@@ -50,6 +52,9 @@ pub enum DeferredOp {
     },
     /// Returns those of the leases that lie in the region of the first. One that has ended is ignored.
     Release { leases: Vec<ReturnedLease> },
+    /// Acquires the leases of those directories that no other client is using, in the region and volume of the first. The
+    /// response grants views of their entries. Level 8.
+    AcquireAhead { dirs: Vec<Ino>, grant: u64 },
 }
 
 /// A lease that its holder returns.
@@ -142,6 +147,19 @@ pub enum DeferredReply {
     },
     /// The directories that lie in other regions, whose leases must be returned there.
     Released { elsewhere: Vec<Ino> },
+    /// The leases that were available. Level 8.
+    AcquiredAhead(Vec<AcquiredDir>),
+}
+
+/// A directory whose lease was granted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcquiredDir {
+    /// The lease.
+    pub lease: DirLease,
+    /// The directory's attributes.
+    pub attr: Attr,
+    /// All its entries, unless there are too many.
+    pub names: Option<Vec<(Name, Seen)>>,
 }
 
 /// The result of an applied [`Change`].

@@ -167,6 +167,11 @@ impl<'a> Footprint<'a> {
                 needs_space: true,
                 ..Self::reading(vec![*dir], Access::Write)
             },
+            DeferredOp::AcquireAhead { dirs, .. } => Self {
+                needs_space: true,
+                level: Level::INTEGRITY,
+                ..Self::reading(dirs.clone(), Access::Write)
+            },
             DeferredOp::Release { leases } => {
                 Self::reading(leases.iter().map(|it| it.dir).collect(), Access::Write)
             }
@@ -293,7 +298,10 @@ impl MetaOp {
             Self::Reclaimed { chunks } => {
                 Footprint::reading(chunks.iter().map(|chunk| chunk.ino).collect(), Access::Cluster)
             }
-            Self::Deferred(op) => Footprint { level: Level::BATCHES, ..Footprint::deferred(op) },
+            Self::Deferred(op) => {
+                let footprint = Footprint::deferred(op);
+                Footprint { level: footprint.level.max(Level::BATCHES), ..footprint }
+            }
             Self::Volume(op) if op.action.is_for_snapshots() => {
                 Footprint { level: Level::SNAPSHOTS, ..Footprint::new(Some(op.place), Access::Cluster) }
             }

@@ -5,19 +5,19 @@ use core::time::Duration;
 
 use bytes::Bytes;
 use polyfs_collections::{SortedMap, SortedSet};
-use polyfs_schema::deferred::{Change, ChangeResult, DeferredOp, DeferredReply, Stop};
+use polyfs_schema::deferred::{AcquiredDir, Change, ChangeResult, DeferredOp, DeferredReply, Stop};
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{
     Answer, ChunkName, DataOp, MetaOp, MetaQuery, MetaReply, RequestBody, Seen,
 };
 
-use super::inodes::Inode;
-use super::leases::{LeasedDir, Leases};
+use super::lease_credits::LeaseCredits;
+use super::leases::Leases;
 use super::ownership::BACKOFF;
 use super::queue::{Entry, inodes_of};
 use super::state::{Deferral, Miss};
-use super::{gate, ownership};
+use super::{ahead, gate, ownership};
 use crate::content::context::ContentContext;
 use crate::content::deferred_files;
 use crate::metadata::views::Views;
@@ -67,6 +67,7 @@ pub(crate) fn drive(layer: &mut Deferral, cx: &mut ContentContext<'_>) {
     }
     ownership::pass_open_files(layer, cx);
     gate::resume(layer, cx);
+    ahead::request(layer, cx);
     send_releases(layer, cx);
     match layer.queue.due().filter(|_| layer.failure.is_none()) {
         Some(due) if now < due => cx.env.timers.set(due, Wake::Deferred),
@@ -212,6 +213,13 @@ pub(crate) fn on_response(
         RequestBody::MetaOp(MetaOp::Deferred(DeferredOp::Acquire { dir, .. })) => {
             on_acquired(layer, cx, dir, result)
         }
+        RequestBody::MetaOp(MetaOp::Deferred(DeferredOp::AcquireAhead { dirs, .. })) => {
+            let acquired = match result {
+                Ok(MetaReply::Deferred(DeferredReply::AcquiredAhead(acquired))) => acquired,
+                _ => Vec::new(),
+            };
+            ahead::on_response(layer, cx, &dirs, acquired);
+        }
         RequestBody::MetaOp(MetaOp::Deferred(DeferredOp::Reserve { .. })) => {
             (layer.leases.reserving, layer.leases.spares_used) = (None, now);
             match result {
@@ -263,19 +271,15 @@ fn on_acquired(
     result: Result<MetaReply, FsError>,
 ) {
     let now = cx.env.now.mono;
-    let Some(request) = layer.leases.acquiring.remove(&dir) else {
+    if !layer.leases.acquiring.contains_key(&dir) {
         return;
-    };
-    if let Ok(MetaReply::Deferred(DeferredReply::Acquired { lease, attr, names })) = result {
-        if !request.is_cancelled {
-            layer
-                .leases
-                .held
-                .insert(dir.bucket(), LeasedDir::new(lease, names, now));
-            return layer.inodes.insert(Inode::existing(attr));
-        }
-        layer.leases.give_back_unused(lease);
     }
+    if let Ok(MetaReply::Deferred(DeferredReply::Acquired { lease, attr, names })) = result
+        && ownership::install(layer, now, AcquiredDir { lease, attr, names })
+    {
+        return;
+    }
+    layer.leases.acquiring.remove(&dir);
     layer.leases.back_off(dir, now + BACKOFF);
 }
 
@@ -413,5 +417,5 @@ pub(crate) fn discard(layer: &mut Deferral, cx: &mut ContentContext<'_>, cause: 
 /// The leases have ended with the session. The caller must give up this layer's requests.
 pub(crate) fn on_session_loss(layer: &mut Deferral, cx: &mut ContentContext<'_>) {
     discard(layer, cx, LossCause::SessionExpired);
-    layer.leases = Leases::default();
+    (layer.leases, layer.credits) = (Leases::default(), LeaseCredits::default());
 }

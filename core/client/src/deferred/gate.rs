@@ -201,6 +201,7 @@ fn prepare_ordinary(
         }
         Call::ReadDir { ino, .. } => {
             watch(layer, id, *ino, call);
+            layer.credits.on_listing();
             layer.queue.last_of(*ino)
         }
         Call::Open { ino, flags } if flags.truncate => {

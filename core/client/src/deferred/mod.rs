@@ -8,14 +8,17 @@
 //! | `driver` | sends the queue, handles responses, and reports a loss |
 //! | `gate` | decides whether a call is answered, held or passed on |
 //! | `names`, `files` | local answers |
+//! | `ahead` | requests leases ahead of a tree walk |
 //! | `ownership` | takes over directories and inodes, and gives them up |
-//! | `state`, `queue`, `leases`, `inodes`, `calls` | the state |
+//! | `state`, `queue`, `leases`, `lease_credits`, `inodes`, `calls` | the state |
 
+mod ahead;
 mod calls;
 pub(super) mod driver;
 mod files;
 pub(super) mod gate;
 mod inodes;
+mod lease_credits;
 mod leases;
 mod names;
 mod ownership;

@@ -7,14 +7,14 @@ use core::time::Duration;
 
 use bytes::Bytes;
 use polyfs_schema::attr::{Attr, FileKind};
-use polyfs_schema::deferred::{Change, DeferredOp, DirLease, TimedChange};
+use polyfs_schema::deferred::{AcquiredDir, Change, DeferredOp, DirLease, TimedChange};
 use polyfs_schema::limits::INLINE_BYTES_MAX;
 use polyfs_schema::place::{Bucket, Ino, Places};
 use polyfs_schema::request::{ContentEffects, ContentOp, MetaOp, RequestBody, Space};
-use polyfs_schema::time::Timestamp;
+use polyfs_schema::time::{Instant, Timestamp};
 
 use super::inodes::Inode;
-use super::leases::Acquiring;
+use super::leases::{Acquiring, LeasedDir};
 use super::queue::inodes_of;
 use super::state::{Deferral, Miss};
 use crate::content::context::ContentContext;
@@ -43,7 +43,7 @@ pub(super) fn submit(cx: &mut ContentContext<'_>, op: DeferredOp) {
 }
 
 /// Request IDs keep rising through a handover, as grant numbers must.
-const fn next_grant(layer: &mut Deferral, cx: &mut ContentContext<'_>) -> u64 {
+pub(super) const fn next_grant(layer: &mut Deferral, cx: &mut ContentContext<'_>) -> u64 {
     layer.leases.last_grant = cx.env.next_request().0;
     layer.leases.last_grant
 }
@@ -90,7 +90,29 @@ pub(super) fn lease(
         },
     );
     submit(cx, DeferredOp::Acquire { dir, grant });
+    if cx.metadata.hints.walk_predictor.has_entered(now, dir) {
+        layer.credits.on_miss(now);
+    }
     Err(Miss::Retry)
+}
+
+/// Starts to use a granted lease, or returns it if its request was cancelled. Returns whether it is used.
+pub(super) fn install(
+    layer: &mut Deferral,
+    now: Instant,
+    AcquiredDir { lease, attr, names }: AcquiredDir,
+) -> bool {
+    let request = layer.leases.acquiring.remove(&lease.dir);
+    if request.is_none_or(|it| it.is_cancelled) {
+        layer.leases.give_back_unused(lease);
+        return false;
+    }
+    layer
+        .leases
+        .held
+        .insert(lease.dir.bucket(), LeasedDir::new(lease, names, now));
+    layer.inodes.insert(Inode::existing(attr));
+    true
 }
 
 /// A leased directory that this region already has. A request for spares names one to prove its volume.
@@ -177,6 +199,9 @@ pub(super) fn enqueue(
         views.push(ViewKey::Attr(ino));
         deferred_files::set_unsaved(cx.files, ino, true);
         if let Some(dir) = layer.leases.held.get_mut(&ino.bucket()) {
+            if dir.changes == 0 {
+                layer.credits.on_first_use(now, dir.lease.dir);
+            }
             dir.last_change = now;
             dir.changes += 1;
         }

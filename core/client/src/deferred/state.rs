@@ -14,6 +14,7 @@ use polyfs_schema::volume::Setting;
 
 use super::calls::Calls;
 use super::inodes::Inodes;
+use super::lease_credits::LeaseCredits;
 use super::leases::Leases;
 use super::queue::Queue;
 use crate::content::context::ContentContext;
@@ -55,6 +56,7 @@ pub(super) enum Miss {
 pub(crate) struct Deferral {
     pub(super) queue: Queue,
     pub(super) leases: Leases,
+    pub(super) credits: LeaseCredits,
     pub(super) inodes: Inodes,
     pub(super) calls: Calls,
     /// The volume has had deferred metadata during this mount.

@@ -23,6 +23,8 @@ const RECENT: Duration = Duration::from_secs(10);
 const GAP_MAX: usize = 3;
 /// The most entries that one prediction examines.
 const SCAN_MAX: usize = 96;
+/// The same for a prediction of directory leases.
+const LEASE_SCAN_MAX: usize = 1024;
 /// The next batch starts when at most this many of the upcoming files have been predicted.
 const FILES_AHEAD_MIN: usize = 24;
 const DIRS_AHEAD: usize = 8;
@@ -38,6 +40,8 @@ struct Entry {
     is_dir: bool,
     predicted_until: Instant,
     opened_until: Instant,
+    /// Its directory lease has been requested ahead.
+    leased_until: Instant,
 }
 
 impl Entry {
@@ -138,6 +142,7 @@ impl WalkPredictor {
                     is_dir: entry.kind == FileKind::Directory,
                     predicted_until: Instant(0),
                     opened_until: Instant(0),
+                    leased_until: Instant(0),
                 });
             }
         }
@@ -217,12 +222,12 @@ impl WalkPredictor {
     }
 
     /// The next entries in depth-first order, with their locations.
-    fn upcoming(&self) -> Vec<(Ino, usize, &Entry)> {
+    fn upcoming(&self, scan_max: usize) -> Vec<(Ino, usize, &Entry)> {
         let is_recursive = self.descents > 1;
         let mut found = Vec::new();
         let mut at = self.last_open.map(|ino| (ino, 0));
         // Stale listings may form a cycle.
-        for _ in 0..SCAN_MAX {
+        for _ in 0..scan_max {
             let Some((dir, index)) = at else { break };
             at = match self.listings.get(&dir).and_then(|it| it.entries.get(index)) {
                 Some(entry) => {
@@ -243,6 +248,33 @@ impl WalkPredictor {
         found
     }
 
+    /// Whether a walk has recently entered this directory from its parent's listing.
+    pub(crate) fn has_entered(&self, now: Instant, dir: Ino) -> bool {
+        let location = self.locations.get(&dir);
+        location
+            .is_some_and(|(parent, index)| now < self.listings[parent].entries[*index].opened_until)
+    }
+
+    /// The directories that the walk enters next, except those whose leases were requested.
+    pub(crate) fn unleased_dirs(&self, now: Instant) -> Vec<Ino> {
+        let entries = self
+            .upcoming(LEASE_SCAN_MAX)
+            .into_iter()
+            .map(|(_, _, entry)| entry);
+        let due = entries.filter(|it| it.is_dir && it.leased_until.max(it.opened_until) <= now);
+        due.map(|it| it.ino).collect()
+    }
+
+    /// A directory's lease has been requested ahead. Its listing comes with it.
+    pub(crate) fn note_lease_request(&mut self, now: Instant, dir: Ino) {
+        if let Some((parent, index)) = self.locations.get(&dir)
+            && let Some(listing) = self.listings.get_mut(parent)
+        {
+            let entry = &mut listing.entries[*index];
+            (entry.leased_until, entry.predicted_until) = (now + RECENT, now + RECENT);
+        }
+    }
+
     /// Spends credits on at most so many upcoming files and directories.
     pub(crate) fn predict(
         &mut self,
@@ -260,8 +292,10 @@ impl WalkPredictor {
         if files_max + dirs_max == 0 {
             return prediction;
         }
-        let (dirs, files): (Vec<_>, Vec<_>) =
-            self.upcoming().into_iter().partition(|it| it.2.is_dir);
+        let (dirs, files): (Vec<_>, Vec<_>) = self
+            .upcoming(SCAN_MAX)
+            .into_iter()
+            .partition(|it| it.2.is_dir);
         let ahead = files.iter().take_while(|it| !it.2.is_due(now)).count();
         let batch = if ahead <= FILES_AHEAD_MIN.min(files_max) {
             files_max

@@ -7,6 +7,7 @@ use core::time::Duration;
 use bytes::Bytes;
 use polyfs_collections::SortedMap;
 use polyfs_schema::attr::SetAttr;
+use polyfs_schema::deferred::DeferredOp;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal};
 use polyfs_schema::place::{Ino, Place, Places};
 use polyfs_schema::request::{DataOp, MetaOp, MetaQuery, RequestBody, SlotUse, Space};
@@ -215,10 +216,12 @@ pub(super) fn wants_lease(body: &RequestBody) -> bool {
                 | MetaQuery::PrefetchEntries { .. }
                 | MetaQuery::ReadDir { .. }
                 | MetaQuery::Part { .. }
-        ) | RequestBody::MetaOp(MetaOp::SetLock {
-            delegate: Some(_),
-            ..
-        })
+        ) | RequestBody::MetaOp(
+            MetaOp::SetLock {
+                delegate: Some(_),
+                ..
+            } | MetaOp::Deferred(DeferredOp::AcquireAhead { .. })
+        )
     ) || matches!(body, RequestBody::MetaOp(op) if op.footprint().is_cached())
 }
 

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use polyfs_schema::command::{Applied, CommandBody};
+use polyfs_schema::deferred::DeferredReply;
 use polyfs_schema::kv::KvError;
 use polyfs_schema::request::{Answer, MetaReply};
 use polyfs_schema::txn::TxnReply;
@@ -113,6 +114,9 @@ fn respond(
         }
     }
     let views = match (body, &answer) {
+        (_, Answer::Meta(Ok(MetaReply::Deferred(DeferredReply::AcquiredAhead(dirs))))) => {
+            view_grants::of_acquired(cx, header, dirs)?
+        }
         (CommandBody::Meta(op), Answer::Meta(Ok(_))) => view_grants::after_change(cx, header, op)?,
         (_, _) => None,
     };

@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::command::{Applied, CommandBody};
-use polyfs_schema::deferred::{DeferredOp, DeferredReply};
+use polyfs_schema::deferred::{AHEAD_DIRS_MAX, DeferredOp, DeferredReply};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::kv::KvError;
@@ -105,6 +105,37 @@ impl Directories {
         Ok(Some(query))
     }
 
+    /// Reduces a request for leases ahead of their use to the directories that need no recall.
+    pub(super) fn skip_contended(
+        &self,
+        cx: &LeaseContext<'_>,
+        operation: &mut Operation,
+    ) -> Result<(), KvError> {
+        let (now, session) = (cx.env.now.mono, operation.header.session);
+        let CommandBody::Meta(MetaOp::Deferred(DeferredOp::AcquireAhead { dirs, .. })) =
+            &mut operation.body
+        else {
+            return Ok(());
+        };
+        if slot::recorded(cx.state, session, operation.header.slot)?.is_some() {
+            return Ok(());
+        }
+        for dir in core::mem::take(dirs).into_iter().take(AHEAD_DIRS_MAX) {
+            if cx.env.descriptor.places.covers(dir.bucket().places())
+                && !self.is_withheld(now, dir)
+                && cx
+                    .views
+                    .cached_in_bucket(now, dir.bucket(), session)
+                    .is_empty()
+                && dir_lease::get(cx.state, dir.bucket())?.is_none()
+                && volume_of(cx.state, dir)?.is_some()
+            {
+                dirs.push(dir);
+            }
+        }
+        Ok(())
+    }
+
     /// The response to a request for leases that is not proposed. If a delayed duplicate succeeds, the client returns that
     /// lease when it is recalled.
     pub(super) fn refusal(
@@ -113,11 +144,19 @@ impl Directories {
         quota: &QuotaGate,
         operation: &Operation,
     ) -> Result<Option<Answer>, KvError> {
-        let CommandBody::Meta(MetaOp::Deferred(
-            op @ (DeferredOp::Acquire { dir, grant } | DeferredOp::Reserve { dir, grant, .. }),
-        )) = &operation.body
-        else {
+        const UNAVAILABLE: Answer = Answer::Meta(Err(FsError::WouldBlock));
+        let CommandBody::Meta(MetaOp::Deferred(op)) = &operation.body else {
             return Ok(None);
+        };
+        let (dir, grant) = match op {
+            DeferredOp::Acquire { dir, grant } | DeferredOp::Reserve { dir, grant, .. } => {
+                (dir, grant)
+            }
+            DeferredOp::AcquireAhead { dirs, grant } => match dirs.first() {
+                Some(dir) => (dir, grant),
+                None => return Ok(Some(UNAVAILABLE)),
+            },
+            DeferredOp::Apply { .. } | DeferredOp::Release { .. } => return Ok(None),
         };
         let session = operation.header.session;
         if slot::recorded(cx.state, session, operation.header.slot)?.is_some() {
@@ -139,7 +178,7 @@ impl Directories {
                 delegations::recall(cx.env, (*dir, RecallKind::Directory), lost.holder);
             }
         }
-        Ok((!is_available).then_some(Answer::Meta(Err(FsError::WouldBlock))))
+        Ok((!is_available).then_some(UNAVAILABLE))
     }
 
     /// Follows up an applied operation. A new lease stops further views, but its response must wait for those that other
@@ -154,24 +193,14 @@ impl Directories {
         let Applied::Answer(Answer::Meta(Ok(MetaReply::Deferred(reply)))) = &applied else {
             return Ok(applied);
         };
+        let mut viewed = Vec::new();
         match reply {
             DeferredReply::Acquired { lease, .. } => {
-                let mut viewed = Vec::new();
-                for ino in cx
-                    .views
-                    .cached_in_bucket(cx.env.now.mono, lease.dir.bucket(), session)
-                {
-                    if dir_lease::covering(cx.state, ino)?
-                        .is_some_and(|it| it.holder.session == session)
-                    {
-                        viewed.push(ino);
-                    }
-                }
-                if !viewed.is_empty()
-                    && !planted!("dir_lease_beside_views")
-                    && !planted!("view_not_recalled")
-                {
-                    return Ok(Applied::Seen(viewed));
+                viewed = viewed_elsewhere(cx, session, lease.dir)?
+            }
+            DeferredReply::AcquiredAhead(dirs) => {
+                for dir in dirs {
+                    viewed.extend(viewed_elsewhere(cx, session, dir.lease.dir)?);
                 }
             }
             DeferredReply::Applied { results, .. } => {
@@ -185,6 +214,12 @@ impl Directories {
                 }
             }
             DeferredReply::Reserved(_) | DeferredReply::Released { .. } => {}
+        }
+        if !viewed.is_empty()
+            && !planted!("dir_lease_beside_views")
+            && !planted!("view_not_recalled")
+        {
+            return Ok(Applied::Seen(viewed));
         }
         Ok(applied)
     }
@@ -214,6 +249,24 @@ impl Directories {
         }
         Ok(())
     }
+}
+
+/// The inodes under a session's lease on `dir` of which other clients have views.
+fn viewed_elsewhere(
+    cx: &LeaseContext<'_>,
+    session: SessionId,
+    dir: Ino,
+) -> Result<Vec<Ino>, KvError> {
+    let mut viewed = Vec::new();
+    for ino in cx
+        .views
+        .cached_in_bucket(cx.env.now.mono, dir.bucket(), session)
+    {
+        if dir_lease::covering(cx.state, ino)?.is_some_and(|it| it.holder.session == session) {
+            viewed.push(ino);
+        }
+    }
+    Ok(viewed)
 }
 
 /// No other client has used a file that was created under a current lease. Fencing it after a failover would only discard

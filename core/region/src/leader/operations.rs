@@ -80,6 +80,7 @@ pub(super) fn start(
         parts.delegations.wait_for_locks(cx.env, ino, holder, job);
         return Ok(());
     }
+    parts.directories.skip_contended(cx, &mut operation)?;
     if let Some(answer) = parts.directories.refusal(cx, &parts.quota, &operation)? {
         cx.env.respond(asker, answer);
         return Ok(());

@@ -6,13 +6,14 @@
 use alloc::vec::Vec;
 
 use polyfs_schema::attr::{Attr, DirPart, FileKind, Name};
+use polyfs_schema::deferred::AcquiredDir;
 use polyfs_schema::error::FsError;
 use polyfs_schema::footprint::EntryKey;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::KvError;
 use polyfs_schema::level::Level;
-use polyfs_schema::limits::LEASE_TERM;
-use polyfs_schema::place::{Ino, NameHash, Salt};
+use polyfs_schema::limits::{LEASE_TERM, PREFETCH_ENTRIES_MAX};
+use polyfs_schema::place::{Cookie, Ino, NameHash, Salt};
 use polyfs_schema::planted;
 use polyfs_schema::request::{Header, MetaOp, MetaQuery, MetaReply, NameView, Seen, Views};
 use polyfs_schema::vfs::DirEntry;
@@ -95,6 +96,44 @@ pub(super) fn after_change(
         .chain(found.attrs.iter().map(|attr| attr.ino));
     if dir_lease::foreign(cx.state, header.session, inos)?.is_some() {
         return Ok(None);
+    }
+    Ok(grant(cx, header, found))
+}
+
+/// Views of the directories that were leased ahead of a walk, and of their entries.
+pub(super) fn of_acquired(
+    cx: &mut LeaseContext<'_>,
+    header: &Header,
+    dirs: &[AcquiredDir],
+) -> Result<Option<Views>, KvError> {
+    let session = header.session;
+    if cx.views.is_unresponsive(session, cx.env.now.mono) {
+        return Ok(None);
+    }
+    let mut found = Found::default();
+    for dir in dirs.iter().map(|it| it.lease.dir) {
+        // The response to a retry may name a lease that has ended.
+        if dir_lease::covering(cx.state, dir)?.is_none_or(|it| it.holder.session != session) {
+            continue;
+        }
+        let list = MetaQuery::ReadDir {
+            dir,
+            cookie: Cookie::DOT_DOT,
+            limit: PREFETCH_ENTRIES_MAX,
+            plus: true,
+        };
+        for query in [MetaQuery::GetAttr { ino: dir }, list] {
+            let Ok(reply) = query::meta(cx.state, &query, &[], session)? else {
+                break;
+            };
+            let Found { names, attrs, .. } = found_in(&query, &reply);
+            found.names.extend(names);
+            for attr in attrs {
+                if dir_lease::foreign(cx.state, session, [attr.ino])?.is_none() {
+                    found.attrs.push(attr);
+                }
+            }
+        }
     }
     Ok(grant(cx, header, found))
 }

@@ -15,6 +15,10 @@ use crate::vfs::RenameMode;
 pub const CHANGES_MAX: usize = 256;
 /// The most spare leases that one entry grants.
 pub const SPARES_MAX: usize = 64;
+/// The most leases that one entry grants ahead of their use.
+pub const AHEAD_DIRS_MAX: usize = 32;
+/// The most entries that those directories have together.
+pub const AHEAD_ENTRIES_MAX: u64 = 512;
 /// The inode numbers that a lease reserves.
 pub const NUMBERS_PER_LEASE: u32 = 65_536;
 

@@ -3,6 +3,7 @@
 //! Now and then it syncs, unlocks, or visits the directories of other mounts, which recalls their leases.
 
 pub(crate) mod calls;
+pub(crate) mod sweep;
 
 use std::collections::VecDeque;
 

@@ -15,6 +15,7 @@ use rand::{Rng as _, RngExt as _};
 use super::events::Event;
 use super::world::{World, nanos};
 use crate::burst::Burst;
+use crate::burst::sweep::Sweep;
 use crate::history::ClientId;
 use crate::marks::{Marks, Table};
 
@@ -27,6 +28,7 @@ pub const DEFERRED_MARKS: &Table = &[(
         "batch stopped and continued",
         "directory recalled",
         "recall of a directory lost",
+        "leases granted ahead",
         "mount died with deferred changes",
         "loss of deferred changes reported",
         "deferral switched off with changes queued",
@@ -42,7 +44,7 @@ const EXPIRY_MILLIS: Range<u64> = 10_000..14_000;
 pub enum Programs {
     /// The usual random calls.
     Random,
-    /// A [`Burst`] on each thread.
+    /// A [`Burst`] on each thread; with [`World::walks_trees`], a program that builds and changes trees.
     Bursts,
 }
 
@@ -50,6 +52,7 @@ pub(super) struct Deferral {
     programs: Programs,
     is_on: bool,
     bursts: BTreeMap<(ClientId, u32), Burst>,
+    sweeps: BTreeMap<(ClientId, u32), Sweep>,
     stats: BTreeMap<ClientId, DeferredStats>,
     /// The one mount that was paused until its session expired.
     expired: Option<ClientId>,
@@ -69,6 +72,7 @@ impl Deferral {
                 }
             }
             Event::Answer { answer, .. } if asks_to_resend(answer) => "batch stopped and continued",
+            Event::Answer { answer, .. } if grants_ahead(answer) => "leases granted ahead",
             _ => return,
         };
         self.marks.note(mark);
@@ -102,6 +106,16 @@ fn asks_to_resend(answer: &Answer) -> bool {
     }
 }
 
+fn grants_ahead(answer: &Answer) -> bool {
+    match answer {
+        Answer::Viewed(answer, _) => grants_ahead(answer),
+        Answer::Meta(Ok(MetaReply::Deferred(DeferredReply::AcquiredAhead(dirs)))) => {
+            !dirs.is_empty()
+        }
+        _ => false,
+    }
+}
+
 impl World {
     /// Makes the volume defer metadata, with short breaks. Call it before the run.
     pub fn defer_metadata(&mut self, programs: Programs) {
@@ -109,6 +123,7 @@ impl World {
             programs,
             is_on: true,
             bursts: BTreeMap::new(),
+            sweeps: BTreeMap::new(),
             stats: BTreeMap::new(),
             expired: None,
             reader: None,
@@ -155,9 +170,11 @@ impl World {
             self.calls_left = call.is_some().into();
             return call;
         }
+        // A break returns all leases, so that the next walk needs new ones.
+        let (on, off) = if self.walks_trees { (50, 2) } else { (400, 20) };
         if self
             .random
-            .random_ratio(1, if deferral.is_on { 400 } else { 20 })
+            .random_ratio(1, if deferral.is_on { on } else { off })
         {
             deferral.is_on = !deferral.is_on;
             if !deferral.is_on && deferral.has_queued(client) {
@@ -175,6 +192,14 @@ impl World {
             return self.draw_call(client);
         }
         self.calls_left = self.calls_left.checked_sub(1)?;
+        if self.walks_trees {
+            let sweep = deferral.sweeps.entry((client, thread));
+            return Some(
+                sweep
+                    .or_insert_with(|| Sweep::new(root, self.random.next_u64()))
+                    .next_call(),
+            );
+        }
         let program = deferral.bursts.entry((client, thread));
         program
             .or_insert_with(|| Burst::new(root, self.random.next_u64()))
@@ -220,6 +245,8 @@ impl World {
         };
         if let Some(program) = deferral.bursts.get_mut(&(client, thread)) {
             program.learn(call, &outcome);
+        } else if let Some(sweep) = deferral.sweeps.get_mut(&(client, thread)) {
+            sweep.learn(call, &outcome);
         }
         match (call, &outcome) {
             // An unlinked open file ends with the session.

@@ -89,6 +89,30 @@ fn passes(weather: Weather, required: &[&str]) {
 }
 
 #[test]
+fn leases_and_listings_ahead_of_a_walk_are_linearizable() {
+    let count = polyfs_seeds::requested().map_or(6, |_| usize::MAX);
+    for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
+        let (mut marks, mut listings) = (Marks::of(DEFERRED_MARKS), 0);
+        for seed in seeds(weather).take(count) {
+            let mut world = World::new(config(seed, weather), seed);
+            world.defer_metadata(Programs::Bursts);
+            world.walks_trees = true;
+            if let Err(failure) = judge(&mut world, weather, &mut marks) {
+                tell(&world);
+                panic!("{} seed {seed}: {}", weather.name(), failure.text);
+            }
+            listings += world.marks().times("prefetched listing");
+        }
+        let ahead = marks.times("leases granted ahead");
+        eprintln!(
+            "{}: leases ahead {ahead}, listings {listings}",
+            weather.name()
+        );
+        assert!(super::is_replay() || (ahead > 0 && listings > 0));
+    }
+}
+
+#[test]
 fn crash_seeds_calm() {
     passes(
         Weather::Calm,
