@@ -81,6 +81,8 @@ pub enum MetaQuery {
     Feed(super::feed::FeedQuery),
     /// A query for or about a clone. Level 6.
     Clone(super::clone::CloneQuery),
+    /// [`Self::PrefetchDir`] for the entries that follow `after`. It also serves the holder of the directory's lease. Level 8.
+    PrefetchEntries { dir: Ino, after: Cookie },
 }
 
 /// Operations on a metadata region. Each is one log entry, or starts a transaction.
@@ -176,7 +178,7 @@ pub enum MetaOp {
     /// are unknown, so every inode in the region is in doubt.
     EndSession { session: SessionId, unheard: bool },
     /// Returns a lock delegation with the current locks, or `None` if it was never used. Ignored if the grant has ended. If
-    /// `recalled`, the locks are not delegated again for a while.
+    /// `recalled`, the locks are contended, and are not delegated again for a while.
     ReturnLocks {
         ino: Ino,
         grant: u64,

@@ -5,7 +5,7 @@
 
 use alloc::vec::Vec;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::handover::OwnerRecord;
 use polyfs_schema::limits::LOCK_CALLS_ASKED;
 use polyfs_schema::locks::{HeldLock, Locks};
@@ -15,6 +15,11 @@ use polyfs_schema::request::{Answer, MetaOp, MetaReply};
 use polyfs_schema::vfs::LockOwner;
 
 use crate::ids::TaskId;
+
+/// A delegation that serves fewer calls saves no more entries than its recall costs.
+const USEFUL_CALLS: u32 = 2;
+/// After this many such delegations in a row, the locks are returned as contended.
+const WASTED_MAX: u32 = 3;
 
 /// A pending request for a delegation.
 #[derive(Clone, Copy, Debug)]
@@ -42,12 +47,28 @@ enum Stage {
 struct File {
     /// Lock calls since it was opened.
     calls: u32,
+    /// Their number when the delegation was granted.
+    calls_at_grant: u32,
+    /// The delegations in a row that were recalled before they were useful.
+    wasted: u32,
     request: Option<DelegationRequest>,
     stage: Stage,
     /// The last grant that was returned.
     returned: Option<u64>,
     /// Tasks that wait for a request or return to finish.
     waiting: Vec<TaskId>,
+}
+
+impl File {
+    /// Records the recall of a delegation that served this many calls. Returns whether the locks count as contended.
+    const fn note_recall(&mut self, served: u32) -> bool {
+        self.wasted = if served < USEFUL_CALLS {
+            self.wasted.saturating_add(1)
+        } else {
+            0
+        };
+        self.wasted >= WASTED_MAX
+    }
 }
 
 /// All files whose locks this mount uses.
@@ -60,6 +81,8 @@ pub(crate) struct Delegations {
     threshold: u32,
     /// The locks of a snapshot mount. Regions never see them, because they would apply to the live files.
     private: Option<SortedMap<Ino, Locks<LockOwner>>>,
+    /// Files on which a local call has released or weakened a lock. Their waiters have yet to be woken.
+    freed: SortedSet<Ino>,
 }
 
 impl Delegations {
@@ -124,6 +147,14 @@ impl Delegations {
         Some(self.last_request)
     }
 
+    pub(crate) fn note_freed(&mut self, ino: Ino) {
+        self.freed.insert(ino);
+    }
+
+    pub(crate) fn next_freed(&mut self) -> Option<Ino> {
+        self.freed.pop_first()
+    }
+
     pub(crate) fn wait(&mut self, ino: Ino, task: TaskId) {
         self.files.entry(ino).or_default().waiting.push(task);
     }
@@ -136,7 +167,9 @@ impl Delegations {
         };
         let (grant, locks) = (*grant, locks.iter().copied().collect());
         file.stage = Stage::Returning { grant };
-        Some(return_of(ino, grant, Some(locks), recalled))
+        let is_contended =
+            recalled && file.note_recall(file.calls.saturating_sub(file.calls_at_grant));
+        Some(return_of(ino, grant, Some(locks), is_contended))
     }
 
     /// Begins to return a delegation that was never used.
@@ -150,7 +183,7 @@ impl Delegations {
             request.revoked = true;
         }
         file.stage = Stage::Returning { grant };
-        return_of(ino, grant, None, true)
+        return_of(ino, grant, None, file.note_recall(0))
     }
 
     pub(crate) fn take_waiting(&mut self, ino: Ino) -> Vec<TaskId> {
@@ -173,7 +206,8 @@ impl Delegations {
     }
 
     pub(crate) fn count_call(&mut self, ino: Ino) {
-        self.files.entry(ino).or_default().calls += 1;
+        let file = self.files.entry(ino).or_default();
+        file.calls = file.calls.saturating_add(1);
     }
 
     pub(crate) fn reset_count(&mut self, ino: Ino) {
@@ -207,6 +241,7 @@ impl Delegations {
             && !request.revoked
             && matches!(file.stage, Stage::Remote)
         {
+            file.calls_at_grant = file.calls;
             file.stage = Stage::Local {
                 grant: number,
                 locks: locks.clone().into(),
@@ -264,6 +299,7 @@ impl Default for Delegations {
             files: SortedMap::new(),
             last_request: 0,
             private: None,
+            freed: SortedSet::new(),
             threshold: LOCK_CALLS_ASKED,
         }
     }

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use polyfs_schema::command::{Applied, CommandBody};
+use polyfs_schema::deferred::DeferredReply;
 use polyfs_schema::kv::KvError;
 use polyfs_schema::request::{Answer, MetaReply};
 use polyfs_schema::txn::TxnReply;
@@ -25,7 +26,12 @@ pub(super) fn on_applied(
         .on_applied(cx, &parts.quota, session, applied)?;
     match (applied, &operation.recipient) {
         (Applied::Answer(answer), _) => match operation.recipient {
-            Recipient::Client(_) => respond(cx, &operation, answer),
+            Recipient::Client(_) => {
+                parts
+                    .lock_waiters
+                    .on_applied(cx.env, cx.state, &operation, &answer)?;
+                respond(cx, &operation, answer)
+            }
             Recipient::Query(query) => continue_query(parts, cx, query, answer),
         },
         (Applied::Seen(inos), _) => operations::propose(parts, cx, operation, inos),
@@ -108,6 +114,9 @@ fn respond(
         }
     }
     let views = match (body, &answer) {
+        (_, Answer::Meta(Ok(MetaReply::Deferred(DeferredReply::AcquiredAhead(dirs))))) => {
+            view_grants::of_acquired(cx, header, dirs)?
+        }
         (CommandBody::Meta(op), Answer::Meta(Ok(_))) => view_grants::after_change(cx, header, op)?,
         (_, _) => None,
     };

@@ -1,7 +1,8 @@
 //! Deferred metadata: what it costs, what another mount sees, and what survives.
 
 mod losses;
-mod world;
+mod walks;
+pub(crate) mod world;
 
 use alloc::format;
 use alloc::vec;
@@ -385,6 +386,25 @@ fn the_calls_of_cp_git_and_rm_do_not_wait() {
         .unwrap();
     assert_eq!(world.waits, 0);
     assert_same_attrs(&mut world, &[dir, sub, ino, symlink]);
+}
+
+#[test]
+fn committed_changes_stay_cached_after_their_lease_and_follow_other_mounts() {
+    let (mut world, dir) = start();
+    let files = [("small", 10), ("large", 9000)];
+    let inos = files.map(|(name, size)| put(&mut world, dir, name, size));
+    rename(&mut world, dir, "small", "moved", RenameMode::Replace);
+    world.pass(5000);
+    world.queries = 0;
+    for (name, size) in [("moved", 10), ("large", 9000)] {
+        assert_eq!(attr(lookup(&mut world, 0, dir, name)).size, size);
+    }
+    assert_eq!(lookup(&mut world, 0, dir, "small"), Err(FsError::NotFound));
+    assert_eq!(world.queries, 0);
+    let name = "large".into();
+    world.call(1, Call::Unlink { dir, name }).unwrap();
+    assert_eq!(lookup(&mut world, 0, dir, "large"), Err(FsError::NotFound));
+    assert_same_attrs(&mut world, &[dir, inos[0]]);
 }
 
 #[test]

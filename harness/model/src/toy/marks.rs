@@ -90,13 +90,15 @@ pub const MARKS: &Table = &[
             "locked without asking",
             "locks delegated",
             "locks recalled",
-            "locks returned at close",
+            "locks returned as contended",
             "locks returned unused",
             "locks returned, none held",
             "locks returned, some held",
             "mount died",
             "mount upgraded",
             "mount paused",
+            "notice of a freed lock",
+            "notice of a freed lock lost",
             "prefetched leases",
             "prefetched listing",
             "read position refused",
@@ -164,6 +166,7 @@ pub(super) fn of(event: &Event) -> Option<&'static str> {
             RecallKind::View => "view recalled",
             RecallKind::Directory => "directory recalled",
             RecallKind::Locks => "locks recalled",
+            RecallKind::LockFreed => "notice of a freed lock",
         }),
         Event::AskOpen { .. } => Some("orphan asked after"),
         Event::LeasesRenewed { by, .. } => {
@@ -187,7 +190,9 @@ fn of_request(body: &RequestBody) -> Option<&'static str> {
             ..
         }) => Some("exclusive lease awaited"),
         RequestBody::MetaQuery(MetaQuery::PrefetchFiles { .. }) => Some("prefetched leases"),
-        RequestBody::MetaQuery(MetaQuery::PrefetchDir { .. }) => Some("prefetched listing"),
+        RequestBody::MetaQuery(
+            MetaQuery::PrefetchDir { .. } | MetaQuery::PrefetchEntries { .. },
+        ) => Some("prefetched listing"),
         RequestBody::LeaseDone(LeaseDone::Downgraded(..)) => Some("lease shared"),
         RequestBody::LeaseDone(LeaseDone::Released(..)) => Some("lease given back"),
         RequestBody::LeaseDone(LeaseDone::Flushed(..)) => Some("flush answered"),
@@ -236,9 +241,9 @@ fn of_command(body: &CommandBody) -> Option<&'static str> {
             locks, recalled, ..
         }) => Some(match (locks, recalled) {
             (None, _) => "locks returned unused",
-            (Some(locks), true) if !locks.is_empty() => "locks returned, some held",
-            (Some(_), true) => "locks returned, none held",
-            (Some(_), false) => "locks returned at close",
+            (Some(_), true) => "locks returned as contended",
+            (Some(locks), false) if !locks.is_empty() => "locks returned, some held",
+            (Some(_), false) => "locks returned, none held",
         }),
         CommandBody::Meta(MetaOp::Reclaimed { .. }) => Some("garbage reclaimed"),
         CommandBody::Meta(MetaOp::Takeover { .. }) => Some("takeover"),
