@@ -34,7 +34,7 @@ pub fn executor() -> io::Result<tokio::runtime::Runtime> {
     Ok(executor)
 }
 
-/// Waits for less than this are about something else, and end when they were asked to: appends rest for up to 8 ms.
+/// Waits for less than this are not ticks, and end on time.
 const SHORT: Duration = Duration::from_millis(10);
 
 /// Waits for less than this end at once: tokio's own would take until its next millisecond. openraft waits a microsecond
