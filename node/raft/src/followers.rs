@@ -1,7 +1,7 @@
 //! Decides which followers a leader sends entries to at once, and which get them in delayed batches.
 //!
 //! A quorum is the leader and half of its group. While that half responds promptly, the other followers get the entries
-//! of each [`REST`] period in one request, which costs them much less. As soon as an entry is late to commit, all
+//! of each [`BatchTimers::rest`] period in one request, which costs them much less. As soon as an entry is late to commit, all
 //! followers get everything. A commit still counts any follower that has the entry (P2).
 
 use std::collections::VecDeque;
@@ -11,12 +11,9 @@ use polyfs_schema::ids::ReplicaId;
 use polyfs_schema::time::Instant;
 
 use super::acknowledged::Acknowledged;
+use super::batch_timers::BatchTimers;
 use super::types::Vote;
 
-/// The longest delay for a follower outside the preferred quorum.
-pub(super) const REST: Duration = Duration::from_millis(8);
-/// An entry that is uncommitted this long after it was sent goes to all followers. Millisecond timers add up to 1 ms.
-const LATE: Duration = Duration::from_millis(2);
 /// A follower is prompt if it has responded to an append, even an empty one, within this time.
 const PROMPT: Duration = Duration::from_millis(100);
 /// A follower that responds this many times faster than another is preferred to it.
@@ -98,6 +95,22 @@ impl Followers {
         }
     }
 
+    /// The timers of a stream whose connection has this round trip. The leader's own log writes take `write_time`.
+    pub(super) fn timers(
+        &self,
+        stream: StreamId,
+        round_trip: Duration,
+        write_time: Duration,
+    ) -> BatchTimers {
+        let Some(place) = self.place(stream) else {
+            return BatchTimers::SHORTEST;
+        };
+        let own = self.order[place].took;
+        let preferred = self.order[..place].iter().map(|follower| follower.took);
+        let quorum = preferred.max().unwrap_or(own).max(write_time);
+        BatchTimers::new(own, quorum, round_trip)
+    }
+
     /// Removes a stream that has ended.
     pub(super) fn remove_stream(&mut self, stream: StreamId) {
         self.order.retain(|follower| follower.stream != stream);
@@ -116,13 +129,18 @@ impl Followers {
         }
     }
 
-    /// How long a delayed follower may wait before it checks again: until an entry after `committed` would be late.
+    /// How long a delayed follower may wait before it checks again: until an entry after `committed` is `late` old.
     /// `None` if one already is.
-    pub(super) fn may_rest_for(&mut self, committed: u64, now: Instant) -> Option<Duration> {
+    pub(super) fn may_rest_for(
+        &mut self,
+        committed: u64,
+        late: Duration,
+        now: Instant,
+    ) -> Option<Duration> {
         self.settled(committed);
         let oldest = self.unsettled.front().map_or(now, |(_, sent)| *sent);
-        let late = oldest + LATE;
-        (now < late).then(|| late.since(now))
+        let due = oldest + late;
+        (now < due).then(|| due.since(now))
     }
 
     fn settled(&mut self, committed: u64) {
@@ -135,8 +153,7 @@ impl Followers {
         }
     }
 
-    /// Whether a follower's entries may be delayed by [`REST`], because the preferred followers form a quorum with the
-    /// leader.
+    /// Whether a follower's entries may be delayed, because the preferred followers form a quorum with the leader.
     pub(super) fn may_wait(&self, stream: StreamId, electorate: &Electorate, now: Instant) -> bool {
         let prompt = |follower: &&Follower| follower.answered.is_some_and(|at| now < at + PROMPT);
         let Some(place) = self.place(stream) else {
@@ -283,6 +300,7 @@ mod tests {
     }
 
     const NOT: Option<Duration> = None;
+    const LATE: Duration = BatchTimers::SHORTEST.late;
 
     fn ms(span: u64) -> Option<Duration> {
         Some(Duration::from_millis(span))
@@ -291,17 +309,17 @@ mod tests {
     #[test]
     fn no_follower_is_delayed_while_an_entry_is_late() {
         let (mut followers, _) = group::<2>(0);
-        let nothing_under_way = followers.may_rest_for(0, at(1));
+        let nothing_under_way = followers.may_rest_for(0, LATE, at(1));
         assert_eq!(nothing_under_way, ms(2));
         followers.sent(7, 4, at(10));
         followers.sent(9, 4, at(11));
-        assert_eq!(followers.may_rest_for(4, at(10)), ms(2));
-        assert_eq!(followers.may_rest_for(4, at(11)), ms(1));
-        assert_eq!(followers.may_rest_for(6, at(12)), NOT);
-        let what_follows_is_younger = followers.may_rest_for(7, at(12));
+        assert_eq!(followers.may_rest_for(4, LATE, at(10)), ms(2));
+        assert_eq!(followers.may_rest_for(4, LATE, at(11)), ms(1));
+        assert_eq!(followers.may_rest_for(6, LATE, at(12)), NOT);
+        let what_follows_is_younger = followers.may_rest_for(7, LATE, at(12));
         assert_eq!(what_follows_is_younger, ms(1));
-        assert_eq!(followers.may_rest_for(7, at(13)), NOT);
-        let all_is_committed = followers.may_rest_for(9, at(50));
+        assert_eq!(followers.may_rest_for(7, LATE, at(13)), NOT);
+        let all_is_committed = followers.may_rest_for(9, LATE, at(50));
         assert_eq!(all_is_committed, ms(2));
     }
 
@@ -311,9 +329,9 @@ mod tests {
         let (mut followers, _) = group::<2>(0);
         followers.sent(7, 4, at(10));
         followers.sent(7, 4, at(12));
-        assert_eq!(followers.may_rest_for(4, at(12)), NOT);
+        assert_eq!(followers.may_rest_for(4, LATE, at(12)), NOT);
         followers.sent(7, 7, at(13));
-        assert_eq!(followers.may_rest_for(7, at(20)), ms(2));
+        assert_eq!(followers.may_rest_for(7, LATE, at(20)), ms(2));
     }
 
     #[test]
@@ -324,7 +342,7 @@ mod tests {
             followers.remove_stream(stream);
         }
         followers.follows(ReplicaId(0), 0);
-        assert_eq!(followers.may_rest_for(5, at(100)), ms(2));
+        assert_eq!(followers.may_rest_for(5, LATE, at(100)), ms(2));
     }
 
     #[test]

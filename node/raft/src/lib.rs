@@ -12,6 +12,7 @@
 mod acknowledged;
 mod alarm;
 mod ballot;
+mod batch_timers;
 mod campaign_delay;
 pub mod config;
 mod confirmations;

@@ -32,19 +32,16 @@ use super::{
     stream_result, unreachable_rpc,
 };
 use crate::alarm::Alarm;
+use crate::batch_timers::BatchTimers;
 use crate::confirmations::Confirmations;
-use crate::followers::{Electorate, Followers, REST, StreamId};
+use crate::followers::{Electorate, Followers, StreamId};
 use crate::leader_contact::LeaderContact;
 use crate::log_driver::SharedLog;
 use crate::state::GroupState;
-use crate::types::{LogId, Vote, entry_bytes};
+use crate::types::{Entry, LogId, Vote, entry_bytes};
 
-/// An empty append waits this long to be merged into one with entries. openraft sends one for each commit.
-const HOLD: Duration = Duration::from_millis(5);
-
-/// While entries flow, a follower gets a new commit index at most this often, and so applies entries in batches. Only a
-/// new leader would wait for that.
-const COMMIT_INTERVAL: Duration = Duration::from_millis(5);
+/// How often a backlog or a deferred request is reconsidered.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(8);
 
 /// The timer of a stream that has nothing to wait for.
 const IDLE: Duration = Duration::from_secs(3600);
@@ -130,6 +127,8 @@ pub(super) struct AppendStream<R: Runtime, S> {
     /// Consecutive checks that found none.
     stalled_checks: u32,
     input: Option<S>,
+    /// As of the last response.
+    timers: BatchTimers,
     /// Set while no input is read, so that entries accumulate into one request.
     resting: Option<Rest<<R::Async as AsyncRuntime>::Instant>>,
     backlog: Backlog,
@@ -219,6 +218,7 @@ where
             checked: <R::Async as AsyncRuntime>::Instant::now(),
             stalled_checks: 0,
             input: Some(input),
+            timers: BatchTimers::SHORTEST,
             resting: None,
             backlog: Backlog::new(network.backlogs.clone()),
             results,
@@ -266,7 +266,7 @@ where
         let held_until = held.map(|(_, until)| *until);
         let look = self.resting.map(|rest| rest.look);
         let waits = self.backlog.waits() || self.deferred.is_some();
-        let review = waits.then(|| NowPlus::now_plus(REST));
+        let review = waits.then(|| NowPlus::now_plus(REVIEW_INTERVAL));
         let times = [answer_by, held_until, look, review].into_iter().flatten();
         let wake = times.min().unwrap_or_else(|| NowPlus::now_plus(IDLE));
         let wants_input = match self.backlog.is_empty() {
@@ -379,15 +379,18 @@ where
         if result.is_ok() {
             let took = <R::Async as AsyncRuntime>::Instant::now() - sent;
             let now = self.log.runtime().now().mono;
+            let round_trip = self.sender.conn.stats().round_trip;
+            let write_time = self.log.write_time();
             let mut followers = self.followers.lock();
             followers.answered(self.id, now, took);
+            self.timers = followers.timers(self.id, round_trip, write_time);
             if let Ok(Some(matching)) = result {
                 let to = self.sender.ends.to;
                 followers.acknowledged.note(to, self.vote, matching);
             }
             // The confirmation is also reused for later reads.
             let mut reach = sent + (ANSWER_REACH - CONFIRMED_FOR);
-            if took >= DISTANT && self.sender.conn.stats().round_trip >= DISTANT {
+            if took >= DISTANT && round_trip >= DISTANT {
                 // Withholding it would cost most commits a second round trip.
                 self.confirmations.note_provisional(now);
                 reach = sent + took;
@@ -420,7 +423,7 @@ where
             return Ok(());
         }
         if request.entries.is_empty() {
-            let until = <R::Async as AsyncRuntime>::Instant::now_plus(HOLD);
+            let until = <R::Async as AsyncRuntime>::Instant::now_plus(self.timers.hold);
             // The second supersedes the first, and keeps its deadline.
             let until = self.held.take().map_or(until, |(_, until)| until);
             self.held = Some((request, until));
@@ -429,11 +432,15 @@ where
         // The response to this request also covers the held one, since it reports how far the log matches.
         self.held = None;
         let now = <R::Async as AsyncRuntime>::Instant::now();
-        self.rest(&request, now);
+        let hold = if is_large(&request.entries) {
+            // The follower keeps payloads in memory until it applies them.
+            BatchTimers::SHORTEST.hold
+        } else {
+            self.rest_until(now + self.timers.rest, now);
+            self.timers.hold
+        };
         match self.commit_sent {
-            Some((committed, at))
-                if now < at + COMMIT_INTERVAL && committed < request.leader_commit =>
-            {
+            Some((committed, at)) if now < at + hold && committed < request.leader_commit => {
                 let commit_later = Request::<R> {
                     vote: request.vote,
                     prev_log_id: request.entries.last().map(|entry| entry.log_id),
@@ -443,22 +450,14 @@ where
                 let mut request = request;
                 request.leader_commit = committed;
                 // Sent with the next entries, if they come soon after it is due.
-                self.held = Some((commit_later, at + COMMIT_INTERVAL + HOLD));
+                self.held = Some((commit_later, at + hold * 2));
                 self.send(&request)
             }
             _ => self.send(&request),
         }
     }
 
-    /// Delays the next request, if the group commits without this follower.
-    fn rest(&mut self, request: &Request<R>, now: <R::Async as AsyncRuntime>::Instant) {
-        let many = request.entries.len() >= MANY_ENTRIES;
-        if !many && request.entries.iter().map(entry_bytes).sum::<usize>() < LARGE_BYTES {
-            self.rest_until(now + REST, now);
-        }
-    }
-
-    /// Delays until `end` at most, as long as the group commits without this follower.
+    /// Delays the next request until `end` at most, as long as the group commits without this follower.
     fn rest_until(
         &mut self,
         end: <R::Async as AsyncRuntime>::Instant,
@@ -466,8 +465,11 @@ where
     ) {
         let mono = self.log.runtime().now().mono;
         let mut followers = self.followers.lock();
-        let waits = now < end && followers.may_wait(self.id, &self.electorate(), mono);
-        let unless_late = followers.may_rest_for(self.state.applied_index(), mono);
+        let waits = now < end
+            && followers.transferred != Some(self.vote)
+            && followers.may_wait(self.id, &self.electorate(), mono);
+        let unless_late =
+            followers.may_rest_for(self.state.applied_index(), self.timers.late, mono);
         self.resting = unless_late.filter(|_| waits).map(|span| Rest {
             look: end.min(now + span),
             end,
@@ -539,6 +541,10 @@ where
         self.sent.push_back(now);
         Ok(())
     }
+}
+
+fn is_large(entries: &[Entry]) -> bool {
+    entries.len() >= MANY_ENTRIES || entries.iter().map(entry_bytes).sum::<usize>() >= LARGE_BYTES
 }
 
 /// Deadlines in openraft's instant type.
