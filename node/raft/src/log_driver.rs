@@ -13,6 +13,7 @@
 
 mod appends;
 mod bulk;
+mod mark_timer;
 mod segments;
 mod stalls;
 mod waiting;
@@ -24,7 +25,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
-use openraft_rt::{AsyncRuntime, Instant as _, Select2};
+use openraft_rt::{AsyncRuntime, Select2};
 use parking_lot::{Mutex, MutexGuard};
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::notify::Notify;
@@ -43,12 +44,11 @@ use polyfs_store::wal::{
 pub(super) use self::appends::{NewEntry, StagedEntry, Waiter};
 use self::appends::{Pins, Staged, Stored};
 use self::bulk::{in_log, write_extents};
+use self::mark_timer::MarkTimer;
 use self::stalls::SpaceFor;
 use crate::alarm::Alarm;
 use crate::health::{Health, NodeFailure};
 
-/// When the log falls idle the mark is written alone after this (P10).
-const MARK_AFTER: Duration = Duration::from_millis(10);
 /// Payloads of extents kept in memory for replication and apply, in bytes.
 const BULK_BYTES_MAX: usize = 64 << 20;
 /// How long a full log waits before it tries again.
@@ -587,7 +587,7 @@ impl<R: Runtime> Inner<R> {
     async fn write_batches(self: Arc<Self>) {
         let mut idle = false;
         let mut alarm = Alarm::<R::Async>::default();
-        let mut mark_at = <R::Async as AsyncRuntime>::Instant::now() + MARK_AFTER;
+        let mut mark = MarkTimer::<<R::Async as AsyncRuntime>::Instant>::new();
         while !self.stopped.load(Ordering::Acquire) {
             let taken = {
                 let mut log_state = self.log_state.lock();
@@ -603,7 +603,7 @@ impl<R: Runtime> Inner<R> {
                         return;
                     }
                     self.carry_forward().await;
-                    mark_at = <R::Async as AsyncRuntime>::Instant::now() + MARK_AFTER;
+                    mark.written(idle);
                     idle = false;
                 }
                 Ok(None) if idle => {
@@ -613,7 +613,7 @@ impl<R: Runtime> Inner<R> {
                 }
                 Ok(None) => {
                     let work = self.work.notified();
-                    let waited = R::Async::select2(work, alarm.until(mark_at)).await;
+                    let waited = R::Async::select2(work, alarm.until(mark.due())).await;
                     idle = matches!(waited, Select2::Second(()));
                 }
                 Err(error) => {

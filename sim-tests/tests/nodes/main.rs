@@ -8,6 +8,7 @@
 mod support;
 
 mod bursts;
+mod commits;
 mod digests;
 mod disk_faults;
 mod exclusive;

@@ -440,7 +440,7 @@ impl LogIndex {
         }))
     }
 
-    /// The mark, to be written alone when the log has been idle for up to 10 ms (P10). None when it is written
+    /// The mark, to be written alone when the log has become idle (P10). None when it is written
     /// already, or something waits or is in flight.
     ///
     /// # Errors
