@@ -16,7 +16,7 @@ use super::kv::{RegionKv, Rows};
 use super::layer_stack::{LayerSet, Turn};
 use super::layers::{Groups, Layers, Node, Pages, State, TableKind};
 use super::pending::{Tables, Viewed};
-use super::record::{GroupRecord, join};
+use super::record::{GroupRecord, StoredKey};
 use crate::disk::Dir;
 use crate::extent_ref::ExtentRef;
 use crate::extents::{Changes, ChunkPages, PageMap, PageMaps, PageMapsMut};
@@ -188,17 +188,23 @@ pub struct LineageState<'b, D: Dir> {
 
 impl<D: Dir> RegionKv for LineageState<'_, D> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        let found = self.layers().get::<State>(&join(self.lineage, key))?;
+        let found = self
+            .layers()
+            .get::<State>(&StoredKey::new(self.lineage, key))?;
         Ok(found.map(|value| value.to_vec()))
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
-        set::<State>(self.own, &join(self.lineage, key), Some(value.into()));
+        set::<State>(
+            self.own,
+            &StoredKey::new(self.lineage, key),
+            Some(value.into()),
+        );
         Ok(())
     }
 
     fn delete(&mut self, key: &[u8]) -> Result<(), StoreError> {
-        set::<State>(self.own, &join(self.lineage, key), None);
+        set::<State>(self.own, &StoredKey::new(self.lineage, key), None);
         Ok(())
     }
 
@@ -233,12 +239,16 @@ impl<D: Dir> PageMaps for BatchMaps<'_, D> {
 impl<D: Dir> PageMapsMut for BatchMaps<'_, D> {
     fn store(&mut self, key: &[u8], map: PageMap) -> Result<(), StoreError> {
         self.inner.fragmentation.note_map(self.lineage, key, &map);
-        set::<Pages>(self.own, &join(self.lineage, key), Some(Arc::new(map)));
+        set::<Pages>(
+            self.own,
+            &StoredKey::new(self.lineage, key),
+            Some(Arc::new(map)),
+        );
         Ok(())
     }
 
     fn remove(&mut self, key: &[u8]) -> Result<(), StoreError> {
-        set::<Pages>(self.own, &join(self.lineage, key), None);
+        set::<Pages>(self.own, &StoredKey::new(self.lineage, key), None);
         Ok(())
     }
 }
@@ -262,7 +272,8 @@ impl<D: Dir> LineageState<'_, D> {
     /// # Errors
     /// I/O errors.
     pub fn has(&self, key: &[u8]) -> Result<bool, StoreError> {
-        self.layers().has::<State>(&join(self.lineage, key))
+        self.layers()
+            .has::<State>(&StoredKey::new(self.lineage, key))
     }
 
     fn maps(&mut self) -> BatchMaps<'_, D> {
@@ -439,7 +450,7 @@ impl<D: Dir> LineageState<'_, D> {
             .layers()
             .keys::<Pages>((self.lineage, from, to), limit)?;
         for key in &keys {
-            let stored = join(self.lineage, key);
+            let stored = StoredKey::new(self.lineage, key);
             match self.layers().get::<Pages>(&stored) {
                 Ok(map) => {
                     let runs = map.iter().flat_map(|map| map.runs());

@@ -16,8 +16,8 @@ use super::kv::Rows;
 use super::layer_stack::{Base, LayerSet, Table};
 use super::pending::{Cursor, Layer, Size, Source, Tables, Value};
 use super::record::{
-    Bytes, GROUPS, GroupRecord, LineageRange, NODE, PAGES, STATE, Tag, bounds, corrupt, join,
-    split, unseal,
+    Bytes, GROUPS, GroupRecord, LineageRange, NODE, PAGES, STATE, StoredKey, Tag, bounds, corrupt,
+    join, split, unseal,
 };
 use crate::disk::Dir;
 use crate::extents::PageMap;
@@ -36,6 +36,10 @@ pub(super) trait TableKind {
     fn stored(base: &Base) -> &Table;
     /// Decodes a stored value.
     fn decode(bytes: &[u8]) -> Result<Self::Value, StoreError>;
+    /// Decodes a cached value, without a copy if it is plain bytes.
+    fn decode_shared(bytes: Value) -> Result<Self::Value, StoreError> {
+        Self::decode(&bytes)
+    }
     /// Calls `take` with the bytes to be stored.
     fn encode<T>(value: &Self::Value, take: impl FnOnce(&[u8]) -> T) -> T;
 }
@@ -60,6 +64,9 @@ macro_rules! plain_table {
             }
             fn decode(bytes: &[u8]) -> Result<Value, StoreError> {
                 Ok(bytes.into())
+            }
+            fn decode_shared(bytes: Value) -> Result<Value, StoreError> {
+                Ok(bytes)
             }
             fn encode<T>(value: &Value, take: impl FnOnce(&[u8]) -> T) -> T {
                 take(value)
@@ -183,7 +190,7 @@ impl<D: Dir> Layers<'_, D> {
     fn get_stored<K: TableKind>(&self, key: &[u8]) -> Result<Option<K::Value>, StoreError> {
         let Table { rows, recent, .. } = K::stored(&self.layer_set.base);
         if let Some(value) = recent.value(key) {
-            return K::decode(&value).map(Some);
+            return K::decode_shared(value).map(Some);
         }
         if recent.is_empty(key, key) {
             return Ok(None);
@@ -321,7 +328,10 @@ impl<D: Dir> Layers<'_, D> {
         lineage: Lineage,
         key: &[u8],
     ) -> Result<Option<Arc<PageMap>>, StoreError> {
-        let (key, recent) = (join(lineage, key), &self.layer_set.base.pages.recent);
+        let (key, recent) = (
+            StoredKey::new(lineage, key),
+            &self.layer_set.base.pages.recent,
+        );
         if let Some(found) = self.pending::<Pages, _>(&key, Option::clone) {
             return Ok(found);
         }
@@ -329,7 +339,7 @@ impl<D: Dir> Layers<'_, D> {
             return Ok(Some(map));
         }
         let stored = self.get_stored::<Pages>(&key)?;
-        Ok(stored.inspect(|map| recent.note_map(key, Arc::clone(map))))
+        Ok(stored.inspect(|map| recent.note_map(key.to_vec(), Arc::clone(map))))
     }
 
     /// A group's record.

@@ -3,7 +3,7 @@
 //! A stored value is `CRC32C (4 bytes, little endian) | bytes`, and the checksum covers the table, key and bytes. redb
 //! does not verify what it reads, so this is what detects a corrupt value, or one under the wrong key.
 
-use std::ops::Bound;
+use std::ops::{Bound, Deref};
 
 use polyfs_schema::ids::{GroupId, Lineage};
 use redb::TableDefinition;
@@ -79,6 +79,38 @@ pub(super) fn join(lineage: Lineage, key: &[u8]) -> Vec<u8> {
     stored.extend_from_slice(&lineage.0.to_be_bytes());
     stored.extend_from_slice(key);
     stored
+}
+
+/// Stored keys up to this length need no allocation. Only those with a long name exceed it.
+const INLINE_KEY_BYTES: usize = 96;
+
+/// As [`join`], for one lookup or change. Applying an entry needs about fifteen.
+pub(super) enum StoredKey {
+    Inline([u8; INLINE_KEY_BYTES], usize),
+    Allocated(Vec<u8>),
+}
+
+impl StoredKey {
+    pub(super) fn new(lineage: Lineage, key: &[u8]) -> Self {
+        let (mut bytes, len) = ([0; INLINE_KEY_BYTES], 8 + key.len());
+        if len > INLINE_KEY_BYTES {
+            return Self::Allocated(join(lineage, key));
+        }
+        bytes[..8].copy_from_slice(&lineage.0.to_be_bytes());
+        bytes[8..len].copy_from_slice(key);
+        Self::Inline(bytes, len)
+    }
+}
+
+impl Deref for StoredKey {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Inline(bytes, len) => &bytes[..*len],
+            Self::Allocated(bytes) => bytes,
+        }
+    }
 }
 
 /// The lineage and key of a stored key; None when it is too short to be one.
@@ -163,6 +195,15 @@ mod tests {
             rotten[at] ^= 0x10;
             assert!(unseal(Tag::State, &key, &rotten).is_err());
             assert!(unseal(Tag::State, &key, &stored[..at]).is_err());
+        }
+    }
+
+    #[test]
+    fn a_stored_key_is_the_same_inline_and_allocated() {
+        let key: Vec<u8> = (1..=200).collect();
+        for len in 0..key.len() {
+            let (lineage, key) = (Lineage(0x0102_0304), &key[..len]);
+            assert_eq!(*StoredKey::new(lineage, key), *join(lineage, key));
         }
     }
 

@@ -13,7 +13,7 @@ use super::error::StoreError;
 use super::kv::Rows;
 use super::layer_stack::LayerSet;
 use super::layers::{Layers, Pages, State};
-use super::record::{GroupRecord, join};
+use super::record::{GroupRecord, StoredKey};
 use crate::disk::Dir;
 use crate::extents::{ChunkPages, PageMap, PageMaps, ReadGuard};
 
@@ -61,7 +61,7 @@ impl<D: Dir> StateView<D> {
     /// # Errors
     /// `Corrupt`, I/O errors.
     pub fn get(&self, lineage: Lineage, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        let found = self.layers().get::<State>(&join(lineage, key))?;
+        let found = self.layers().get::<State>(&StoredKey::new(lineage, key))?;
         Ok(found.map(|value| value.to_vec()))
     }
 
