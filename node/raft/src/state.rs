@@ -359,6 +359,11 @@ impl<R: Runtime> SharedState<R> {
         self.inner.durable.lock().get(&group).cloned()
     }
 
+    /// The last entry that a replica had applied at the last checkpoint.
+    fn durably_applied(&self, group: GroupId) -> Option<LogId> {
+        self.inner.durable.lock().get(&group)?.applied
+    }
+
     /// Lets checkpoints keep a retired replica's state, although its log may not reach that far.
     pub fn keep_as_is(&self, group: GroupId, record: &ReplicaRecord) {
         let mut kept = self.inner.by_snapshot.lock();
@@ -512,10 +517,7 @@ impl<R: Runtime> GroupState<R> {
 
     /// Whether an entry is durable here, in the log or the state, and so may be acknowledged.
     pub(super) async fn is_durable(&self, id: LogId) -> Result<bool, LogError> {
-        let applied = self
-            .shared
-            .durable(self.group)
-            .and_then(|record| record.applied);
+        let applied = self.shared.durably_applied(self.group);
         if applied.is_some_and(|applied| applied.index() >= id.index()) {
             return Ok(true);
         }
