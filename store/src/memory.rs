@@ -96,6 +96,9 @@ struct Machine {
     fail_sync_at: Option<(u64, DiskError)>,
     cached_writes: BTreeMap<u64, u64>,
     bytes_written: BTreeMap<u64, usize>,
+    /// The bytes read through direct handles.
+    direct_read_bytes: usize,
+    is_cache_cold: bool,
     power_lost: bool,
     cannot_punch: bool,
     seed: u64,
@@ -157,6 +160,18 @@ impl MemoryDir {
         let file = machine.names.get(name);
         let writes = file.and_then(|file| machine.cached_writes.get(file));
         writes.copied().unwrap_or(0)
+    }
+
+    /// Sets whether all files report that their content is not in the page cache.
+    #[cfg(test)]
+    pub(crate) fn set_cache_cold(&self, is_cold: bool) {
+        self.lock().is_cache_cold = is_cold;
+    }
+
+    /// The bytes read through direct handles since the last call.
+    #[cfg(test)]
+    pub(crate) fn take_direct_read_bytes(&self) -> usize {
+        std::mem::take(&mut self.lock().direct_read_bytes)
     }
 
     /// The bytes written to a file since the last restart.
@@ -464,10 +479,15 @@ impl Disk for MemoryDisk {
         Ok(machine.files[&self.file].current.len() as u64)
     }
 
+    fn is_at_hand(&self, _: u64, _: u64) -> bool {
+        !self.lock().is_cache_cold
+    }
+
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
         self.check_alignment(offset, buffer);
         let mut machine = self.lock();
         machine.alive()?;
+        machine.direct_read_bytes += if self.direct { buffer.len() } else { 0 };
         let start = position(offset);
         let first = (self.file, start / BLOCK_BYTES);
         let end = (self.file, (start + buffer.len()).div_ceil(BLOCK_BYTES));

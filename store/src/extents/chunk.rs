@@ -16,10 +16,22 @@ use super::data_file::{IoMode, Writer};
 use super::files::{BLOCK, DataFiles};
 use super::page_map::{PAGES_PER_CHUNK, PageMap, PageSum, Piece};
 use super::run::BlockRun;
-use crate::aligned::AlignedBuffer;
+use crate::aligned::{AlignedBuffer, BLOCK_BYTES};
 use crate::disk::Dir;
 use crate::extent_ref::ExtentRef;
 use crate::state::StoreError;
+
+/// From this size, filling the page cache and copying from it costs much more than a direct read.
+const DIRECT_READ_BYTES_MIN: usize = 256 << 10;
+
+/// Whether a read fills the page cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CachePolicy {
+    /// It always does.
+    Fill,
+    /// Large pieces that are not cached are read directly.
+    BypassIfLarge,
+}
 
 /// Where page maps are read from.
 pub trait PageMaps {
@@ -97,14 +109,30 @@ impl<D: Dir, M: PageMaps> ChunkPages<'_, D, M> {
     /// # Panics
     /// When the range leaves the chunk.
     pub fn read(&self, key: &[u8], offset: u64, len: usize) -> Result<Bytes, StoreError> {
+        self.read_with(CachePolicy::Fill, key, offset, len)
+    }
+
+    /// As [`Self::read`], with a choice of caching.
+    pub(crate) fn read_with(
+        &self,
+        policy: CachePolicy,
+        key: &[u8],
+        offset: u64,
+        len: usize,
+    ) -> Result<Bytes, StoreError> {
         let range = check_range(offset, len);
         let Some(map) = self.maps.load(key)? else {
             return Ok(vec![0; len].into());
         };
         let pages = pages_of(&range);
-        let mut buffer = vec![0; usize::from(pages.end - pages.start) * PAGE_BYTES];
-        self.fill(key, &map, &pages, &mut buffer)?;
-        let skip = within(offset % BLOCK);
+        let bytes = pages.len() * PAGE_BYTES;
+        // A direct read goes straight into an aligned buffer. An `AlignedBuffer` of this size would be a new mapping.
+        let may_bypass = policy == CachePolicy::BypassIfLarge && bytes >= DIRECT_READ_BYTES_MIN;
+        let alignment = if may_bypass { BLOCK_BYTES } else { 1 };
+        let mut buffer = vec![0; bytes + alignment - 1];
+        let start = buffer.as_ptr().align_offset(alignment);
+        self.fill_with(policy, key, &map, &pages, &mut buffer[start..start + bytes])?;
+        let skip = start + within(offset % BLOCK);
         Ok(Bytes::from(buffer).slice(skip..skip + len))
     }
 
@@ -157,11 +185,30 @@ impl<D: Dir, M: PageMaps> ChunkPages<'_, D, M> {
         pages: &Range<u16>,
         buffer: &mut [u8],
     ) -> Result<(), StoreError> {
+        self.fill_with(CachePolicy::Fill, key, map, pages, buffer)
+    }
+
+    fn fill_with(
+        &self,
+        policy: CachePolicy,
+        key: &[u8],
+        map: &PageMap,
+        pages: &Range<u16>,
+        buffer: &mut [u8],
+    ) -> Result<(), StoreError> {
         let sum = PageSum::new(self.maps.lineage(), key);
         for piece in map.parts(pages.clone()) {
             let at = usize::from(piece.pages().start - pages.start) * PAGE_BYTES;
             let target = &mut buffer[at..];
-            let mut bad = self.fill_piece(&sum, &piece, IoMode::Buffered, target)?;
+            let bypasses = policy == CachePolicy::BypassIfLarge
+                && piece.pages().len() * PAGE_BYTES >= DIRECT_READ_BYTES_MIN
+                && self.files.read_waits(piece.run());
+            let mode = if bypasses {
+                IoMode::Direct
+            } else {
+                IoMode::Buffered
+            };
+            let mut bad = self.fill_piece(&sum, &piece, mode, target)?;
             if bad.is_some() {
                 bad = self.fill_piece(&sum, &piece, IoMode::Direct, target)?;
             }

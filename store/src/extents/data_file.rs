@@ -1,13 +1,13 @@
 //! One data file, with a direct and a buffered handle.
 //!
-//! Blocks are read through the page cache. After a checksum failure the caller reads them again with [`IoMode::Direct`]
-//! before it reports corruption. Long runs are written directly. Short ones are buffered, because the kernel submits
-//! many of them at once, while each direct write would wait for the disk.
+//! Blocks are usually read through the page cache. After a checksum failure the caller reads them again with
+//! [`IoMode::Direct`] before it reports corruption. Long runs are written directly. Short ones are buffered, because the
+//! kernel submits many of them at once, while each direct write would wait for the disk.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 
-use crate::aligned::AlignedBuffer;
+use crate::aligned::{AlignedBuffer, BLOCK_BYTES};
 use crate::disk::{Dir, Disk, DiskError, OpenMode};
 
 /// How to read or write.
@@ -80,6 +80,9 @@ impl<F: Disk> DataFile<F> {
     }
 
     fn read_aligned(&self, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
+        if buffer.as_ptr().align_offset(BLOCK_BYTES) == 0 {
+            return self.disk.read_at(offset, buffer);
+        }
         let mut aligned = AlignedBuffer::new(buffer.len());
         aligned.resize_for_read(buffer.len());
         self.disk.read_at(offset, aligned.as_mut_slice())?;

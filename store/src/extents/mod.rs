@@ -29,6 +29,7 @@ pub use run::BlockRun;
 
 pub(crate) use allocator::Changes;
 pub(crate) use checksum::Crc;
+pub(crate) use chunk::CachePolicy;
 pub(crate) use files::ReadGuard;
 
 #[cfg(test)]

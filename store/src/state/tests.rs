@@ -7,6 +7,7 @@ mod defrag;
 mod headroom;
 mod merged;
 mod moved_pages;
+mod streaming;
 mod threads;
 mod toy_log;
 

@@ -15,7 +15,7 @@ use super::layer_stack::LayerSet;
 use super::layers::{Layers, Pages, State};
 use super::record::{GroupRecord, StoredKey};
 use crate::disk::Dir;
-use crate::extents::{ChunkPages, PageMap, PageMaps, ReadGuard};
+use crate::extents::{CachePolicy, ChunkPages, PageMap, PageMaps, ReadGuard};
 
 /// A read-only snapshot of the whole state. Hold it no longer than needed: dropped space waits for it, and what it
 /// shows stays in memory or in the database.
@@ -24,6 +24,7 @@ pub struct StateView<D: Dir> {
     layer_set: LayerSet,
     _guard: ReadGuard,
     inner: Arc<Inner<D>>,
+    cache_policy: CachePolicy,
 }
 
 impl<D: Dir> Drop for StateView<D> {
@@ -45,7 +46,15 @@ impl<D: Dir> StateView<D> {
             layer_set,
             _guard: guard,
             inner,
+            cache_policy: CachePolicy::Fill,
         })
+    }
+
+    /// Makes large reads of uncached file data bypass the page cache. For data that the recipient caches itself.
+    #[must_use]
+    pub fn streaming(mut self) -> Self {
+        self.cache_policy = CachePolicy::BypassIfLarge;
+        self
     }
 
     pub(super) fn layers(&self) -> Layers<'_, D> {
@@ -143,7 +152,8 @@ impl<D: Dir> StateView<D> {
         len: usize,
     ) -> Result<Content, StoreError> {
         self.inner.fragmentation.note_activity();
-        self.chunks(lineage).read(chunk, offset, len)
+        self.chunks(lineage)
+            .read_with(self.cache_policy, chunk, offset, len)
     }
 
     /// Verifies a whole chunk on the disk, bypassing the page cache. Returns false if it does not exist.

@@ -14,6 +14,7 @@ use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::request::{ChunkName, DataReply, Request};
 use polyfs_schema::security::Rights;
 use polyfs_schema::split::Split;
+use polyfs_store::state::StateView;
 
 use super::GroupState;
 use super::fetched::{Fetched, Part};
@@ -54,8 +55,17 @@ impl<R: Runtime> GroupState<R> {
         &self,
         read: impl FnOnce(&dyn KvRead) -> Result<T, KvError>,
     ) -> Result<T, KvError> {
+        self.read_view(std::convert::identity, read)
+    }
+
+    /// As [`Self::read`], through a view that `configure` has changed.
+    fn read_view<T>(
+        &self,
+        configure: fn(StateView<R::Dir>) -> StateView<R::Dir>,
+        read: impl FnOnce(&dyn KvRead) -> Result<T, KvError>,
+    ) -> Result<T, KvError> {
         let holding = self.holding();
-        let view = self.shared.db().view();
+        let view = self.shared.db().view().map(configure);
         let view = view.map_err(|error| KvError::Failed(error.to_string()))?;
         let kv = ViewKv::new(&view, holding, &self.waiting);
         let read = read(&kv);
@@ -80,8 +90,10 @@ impl<R: Runtime> GroupState<R> {
     ) -> Option<(DataReply, Bytes)> {
         // The record changes after the state, so the view includes this entry.
         let (holding, applied) = (self.holding(), self.applied_entry());
-        let read =
-            self.read(|state| region::replica_read::respond(state, applied, rights, request));
+        // Other reads fill the page cache, since the group's task may repeat them and must not wait for the disk.
+        let read = self.read_view(StateView::streaming, |state| {
+            region::replica_read::respond(state, applied, rights, request)
+        });
         read.ok()?.filter(|_| self.still_holds(holding))
     }
 
