@@ -1,7 +1,9 @@
 //! The interface between a group's log and its state machine.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use polyfs_master::state::MasterState;
 use polyfs_region::split::Pieces;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::request::Leadership;
@@ -9,7 +11,7 @@ use polyfs_schema::split::Split;
 use polyfs_schema::time::Now;
 
 use crate::leading::Leading;
-use crate::types::{GroupApplied, GroupCommand};
+use crate::types::{GroupApplied, GroupCommand, LogId};
 
 /// What a group's entries do: a pure function of state and entry.
 pub trait Machine: Send + Sync + 'static {
@@ -18,6 +20,27 @@ pub trait Machine: Send + Sync + 'static {
     /// # Errors
     /// Only if the store fails, which stops the replica. A rejected command is a response, not an error.
     fn apply(&self, kv: &mut dyn Kv, command: &GroupCommand) -> Result<GroupApplied, KvError>;
+
+    /// [`Self::apply`] for the entry `id`, on the state after the entry `previous`. A machine may cache under these IDs.
+    ///
+    /// # Errors
+    /// As [`Self::apply`].
+    fn apply_after(
+        &self,
+        kv: &mut dyn Kv,
+        command: &GroupCommand,
+        previous: Option<LogId>,
+        id: LogId,
+    ) -> Result<GroupApplied, KvError> {
+        let _ = (previous, id);
+        self.apply(kv, command)
+    }
+
+    /// The master's state after the entry `applied`, if this machine has it decoded.
+    fn master_state_at(&self, applied: LogId) -> Option<Arc<MasterState>> {
+        let _ = applied;
+        None
+    }
 
     /// Applies a split whose members are the group's; `None` when it changes nothing.
     ///

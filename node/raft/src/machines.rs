@@ -2,16 +2,16 @@
 //!
 //! The master's state is stored with one key for each piece.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyfs_collections::SortedMap;
+use parking_lot::Mutex;
 use polyfs_master::entry::{Entry, Reply};
 use polyfs_master::state::{MasterState, Piece};
 use polyfs_region::leader::port::{Input, Output, Token};
 use polyfs_region::leader::{Config, Leader};
 use polyfs_region::split::{self, Pieces};
-use polyfs_schema::codec;
 use polyfs_schema::command::LoggedCommand;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
@@ -21,10 +21,11 @@ use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::split::Split;
 use polyfs_schema::stored::Stored;
 use polyfs_schema::time::{Instant, Now};
+use polyfs_schema::{codec, planted};
 
 use crate::leading::Leading;
 use crate::machine::Machine;
-use crate::types::{GroupApplied, GroupCommand};
+use crate::types::{GroupApplied, GroupCommand, LogId};
 
 /// The most requests that a region's leader handles at a time.
 const REQUESTS_MAX: usize = 4096;
@@ -33,7 +34,7 @@ const REQUESTS_MAX: usize = 4096;
 #[must_use]
 pub fn of_group(group: GroupId) -> Arc<dyn Machine> {
     if group == GroupId::MASTER {
-        Arc::new(Master)
+        Arc::new(Master::default())
     } else {
         Arc::new(Region)
     }
@@ -118,29 +119,110 @@ impl Leading for Leader {
     }
 }
 
-/// Group 0. Its entries are rare, so each one reads the whole state and writes the changes.
-struct Master;
+/// Group 0. It keeps its decoded state between entries, and encodes only the pieces that an entry changes.
+#[derive(Default)]
+struct Master {
+    /// The state after this entry. If that entry's commit failed, or a snapshot was installed, no later entry follows it.
+    latest: Mutex<Option<(LogId, Arc<MasterState>)>>,
+}
 
 impl Machine for Master {
     fn apply(&self, kv: &mut dyn Kv, command: &GroupCommand) -> Result<GroupApplied, KvError> {
-        let entry = Entry::from_stored(&command.head)?;
-        let mut state = master_state(kv)?;
-        let before = stored(&state);
-        let reply: Reply = match entry {
-            Entry::All { at, entries } => state.apply_all(at, Entry::unpack(&entries)?),
-            entry => state.apply(entry),
-        };
-        let after = stored(&state);
-        for key in before.keys().filter(|key| !after.contains_key(*key)) {
-            kv.delete(key)?;
-        }
-        for (key, value) in &after {
-            if before.get(key) != Some(value) {
-                kv.put(key, value)?;
-            }
-        }
-        Ok(GroupApplied::Master(codec::encode(&reply).into()))
+        let before = master_state(kv)?;
+        Ok(apply_to_master(kv, &before, command)?.0)
     }
+
+    fn apply_after(
+        &self,
+        kv: &mut dyn Kv,
+        command: &GroupCommand,
+        previous: Option<LogId>,
+        id: LogId,
+    ) -> Result<GroupApplied, KvError> {
+        let before = match previous.and_then(|previous| self.master_state_at(previous)) {
+            Some(state) => state,
+            None => Arc::new(master_state(kv)?),
+        };
+        let (applied, after) = apply_to_master(kv, &before, command)?;
+        *self.latest.lock() = Some((id, Arc::new(after)));
+        Ok(applied)
+    }
+
+    fn master_state_at(&self, applied: LogId) -> Option<Arc<MasterState>> {
+        let latest = self.latest.lock();
+        let (id, state) = latest.as_ref()?;
+        (*id == applied || planted!("stale_master_state_reused")).then(|| Arc::clone(state))
+    }
+}
+
+/// Applies a command to the state that `kv` holds. Returns the new state, as a restarted replica would decode it.
+fn apply_to_master(
+    kv: &mut dyn Kv,
+    before: &MasterState,
+    command: &GroupCommand,
+) -> Result<(GroupApplied, MasterState), KvError> {
+    let mut state = before.clone();
+    // The tables that grow with the cluster are compared in place, and the rest as pieces.
+    let rest_before = without_large_tables(&mut state, |state| keyed_pieces(state));
+    let reply: Reply = match Entry::from_stored(&command.head)? {
+        Entry::All { at, entries } => state.apply_all(at, Entry::unpack(&entries)?),
+        entry => state.apply(entry),
+    };
+    write_changes(kv, &before.nodes, &state.nodes, |id, it| {
+        Piece::Node(*id, it.clone())
+    })?;
+    write_changes(kv, &before.groups, &state.groups, |id, it| {
+        Piece::Group(*id, it.clone())
+    })?;
+    write_changes(kv, &before.sessions, &state.sessions, |id, it| {
+        Piece::Session(*id, it.clone())
+    })?;
+    without_large_tables(&mut state, |state| {
+        let rest = keyed_pieces(state);
+        write_changes(kv, &rest_before, &rest, |_, piece| piece.clone())?;
+        // Some records are implied by others, so apply and decoding could disagree about them.
+        *state =
+            MasterState::from_pieces(rest.into_values()).expect("the pieces include the header");
+        Ok::<_, KvError>(())
+    })?;
+    Ok((GroupApplied::Master(codec::encode(&reply).into()), state))
+}
+
+fn without_large_tables<T>(state: &mut MasterState, work: impl FnOnce(&mut MasterState) -> T) -> T {
+    use std::mem::take;
+    let tables = (
+        take(&mut state.nodes),
+        take(&mut state.groups),
+        take(&mut state.sessions),
+    );
+    let result = work(state);
+    (state.nodes, state.groups, state.sessions) = tables;
+    result
+}
+
+fn keyed_pieces(state: &MasterState) -> BTreeMap<Vec<u8>, Piece> {
+    state.pieces().map(|piece| (key(&piece), piece)).collect()
+}
+
+/// Stores the difference between two versions of a table, in one pass over both.
+fn write_changes<K: Ord, V: PartialEq>(
+    kv: &mut dyn Kv,
+    before: &BTreeMap<K, V>,
+    after: &BTreeMap<K, V>,
+    piece: fn(&K, &V) -> Piece,
+) -> Result<(), KvError> {
+    let mut before = before.iter().peekable();
+    for (id, value) in after {
+        while let Some((removed, old)) = before.next_if(|(old_id, _)| *old_id < id) {
+            kv.delete(&key(&piece(removed, old)))?;
+        }
+        let old = before.next_if(|(old_id, _)| *old_id == id);
+        if old.is_none_or(|(_, old)| old != value) {
+            let piece = piece(id, value);
+            kv.put(&key(&piece), &piece.to_stored())?;
+        }
+    }
+    before.try_for_each(|(removed, old)| kv.delete(&key(&piece(removed, old))))
 }
 
 /// The master's state, as stored.
@@ -162,17 +244,10 @@ pub fn master_state(kv: &dyn KvRead) -> Result<MasterState, KvError> {
 /// # Errors
 /// As [`KvError`].
 pub fn found_master(kv: &mut dyn Kv, state: &MasterState) -> Result<(), KvError> {
-    for (key, value) in stored(state) {
-        kv.put(&key, &value)?;
+    for (key, piece) in keyed_pieces(state) {
+        kv.put(&key, &piece.to_stored())?;
     }
     Ok(())
-}
-
-fn stored(state: &MasterState) -> SortedMap<Vec<u8>, Vec<u8>> {
-    let pieces = state.pieces();
-    pieces
-        .map(|piece| (key(&piece), piece.to_stored()))
-        .collect()
 }
 
 fn key(piece: &Piece) -> Vec<u8> {

@@ -492,6 +492,12 @@ impl<R: Runtime> GroupState<R> {
         self.record.lock().holding()
     }
 
+    /// The group's state machine.
+    #[must_use]
+    pub fn machine(&self) -> &dyn Machine {
+        &*self.machine
+    }
+
     /// The replica's current record.
     #[must_use]
     pub fn record(&self) -> ReplicaRecord {

@@ -25,6 +25,7 @@ mod levels;
 mod log;
 mod log_space;
 mod log_tail;
+mod master_state;
 mod missing_files;
 mod old_pages;
 mod outside;

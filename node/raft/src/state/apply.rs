@@ -240,7 +240,7 @@ impl<R: Runtime> GroupState<R> {
                 .is_none_or(|applied| applied.index() < entry.log_id.index()),
             "an entry is applied once, in order"
         );
-        record.applied = Some(entry.log_id);
+        let previous = record.applied.replace(entry.log_id);
         match &entry.payload {
             EntryPayload::Blank => Ok(GroupApplied::Nothing),
             EntryPayload::Normal(command) => {
@@ -249,7 +249,10 @@ impl<R: Runtime> GroupState<R> {
                     return Ok(GroupApplied::Nothing);
                 }
                 kv.next_entry(command.extent);
-                self.machine.apply(kv, command).map_err(io::Error::other)
+                let applied = self
+                    .machine
+                    .apply_after(kv, command, previous, entry.log_id);
+                applied.map_err(io::Error::other)
             }
             EntryPayload::Membership(membership) => {
                 record.membership = StoredMembership::new(Some(entry.log_id), membership.clone());

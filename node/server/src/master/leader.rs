@@ -51,7 +51,7 @@ pub(crate) struct MasterLeader<R: Runtime> {
     pub(super) router: Router<R>,
     pub(super) mounts: Arc<polyfs_net::sessions::Sessions>,
     term: Mutex<Option<Term>>,
-    /// The state as of an applied entry, so that it is not decoded for each heartbeat.
+    /// The state as of an applied entry for which the state machine has none, such as the first of a term.
     decoded: Mutex<Option<(LogId, Arc<MasterState>)>>,
 }
 
@@ -90,6 +90,9 @@ impl<R: Runtime> MasterLeader<R> {
         let replica = self.replica()?;
         // Read first, so that the state is at least as new as this entry.
         let applied = replica.state().record().applied?;
+        if let Some(state) = replica.state().machine().master_state_at(applied) {
+            return Some(state);
+        }
         if let Some((of, state)) = &*self.decoded.lock()
             && *of == applied
         {
