@@ -36,6 +36,8 @@ pub(super) struct Env {
     pub(super) now: Now,
     /// The feature level that the cluster is known to have reached.
     pub(super) level: Level,
+    /// See [`Client::minimise_idle_traffic`](crate::Client::minimise_idle_traffic).
+    pub(super) minimises_idle_traffic: bool,
     pub(super) volume_settings: VolumeSettings,
     pub(super) era: MountEra,
     pub(super) rng: Rng,
@@ -56,6 +58,7 @@ impl Env {
             config,
             now,
             level: Level::FIRST,
+            minimises_idle_traffic: false,
             volume_settings: VolumeSettings::default(),
             era: MountEra::default(),
             rng: Rng::new(seed),
@@ -67,6 +70,11 @@ impl Env {
             contexts: SortedMap::new(),
             last_id: 0,
         }
+    }
+
+    /// Whether the driver and all nodes support map changes and dormant mounts.
+    pub(super) fn may_idle(&self) -> bool {
+        self.minimises_idle_traffic && self.level >= Level::INTEGRITY
     }
 
     pub(super) fn context(&self, id: CallId) -> CallContext {

@@ -146,10 +146,18 @@ fn on_session_event(parts: &mut Parts, event: SessionEvent) {
         SessionEvent::Ended => session_loss::recover(parts),
         SessionEvent::Map(lines) => {
             parts.regions.replace(lines);
-            leaders::follow_splits(&mut parts.content_context());
-            parts.requests.unpark();
-            parts.session.drive(&mut parts.env);
+            on_new_map(parts);
+        }
+        SessionEvent::MapChanges(lines) => {
+            parts.regions.update(lines);
+            on_new_map(parts);
         }
         SessionEvent::Stats(task, stats) => runner::step(parts, task, OpEvent::Stats(stats), None),
     }
+}
+
+fn on_new_map(parts: &mut Parts) {
+    leaders::follow_splits(&mut parts.content_context());
+    parts.requests.unpark();
+    parts.session.drive(&mut parts.env);
 }

@@ -183,6 +183,11 @@ impl Client {
         self.parts.requests.use_reliable_transport();
     }
 
+    /// From level 8, makes the client request changes of the region map instead of the whole map.
+    pub const fn minimise_idle_traffic(&mut self) {
+        self.parts.env.minimises_idle_traffic = true;
+    }
+
     /// Names the nodes on this machine, whose replicas serve reads instead of a remote leader.
     pub fn set_local_nodes(&mut self, nodes: Vec<polyfs_schema::ids::NodeId>) {
         self.parts.requests.local_replicas.set_nodes(nodes);

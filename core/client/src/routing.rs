@@ -47,19 +47,10 @@ pub(super) struct RegionMap {
 impl RegionMap {
     /// Installs the master's map, keeping local knowledge that is newer: later epochs, confirmed leaders and new regions.
     pub(super) fn replace(&mut self, lines: Vec<RegionLine>) {
-        let mut fresh = SortedMap::new();
-        for mut line in lines {
-            if let Some(old) = self.lines.get(&line.group) {
-                if old.epoch > line.epoch {
-                    line.epoch = old.epoch;
-                    line.places = old.places;
-                }
-                // A client can learn of an election before the master does.
-                let proven = self.served.get(&line.group).copied();
-                line.leader = proven.or(line.leader).or(old.leader);
-            }
-            fresh.insert(line.group, line);
-        }
+        let lines = lines
+            .into_iter()
+            .map(|line| (line.group, self.with_local_knowledge(line)));
+        let mut fresh: SortedMap<_, _> = lines.collect();
         let succeeds = |line: &RegionLine, old: &RegionLine| {
             line.space == old.space
                 && line.epoch >= old.epoch
@@ -71,6 +62,34 @@ impl RegionMap {
         self.lines.append(&mut fresh);
         self.served.clear();
         self.reindex();
+    }
+
+    /// Installs the regions that have changed at the master. A split changes all the regions that it involves.
+    pub(super) fn update(&mut self, lines: Vec<RegionLine>) {
+        let mut has_new_bounds = false;
+        for line in lines {
+            let line = self.with_local_knowledge(line);
+            let (group, bounds) = (line.group, (line.epoch, line.places));
+            self.served.remove(&group);
+            let old = self.lines.insert(group, line);
+            has_new_bounds |= old.is_none_or(|old| (old.epoch, old.places) != bounds);
+        }
+        if has_new_bounds {
+            self.reindex();
+        }
+    }
+
+    fn with_local_knowledge(&self, mut line: RegionLine) -> RegionLine {
+        if let Some(old) = self.lines.get(&line.group) {
+            if old.epoch > line.epoch {
+                line.epoch = old.epoch;
+                line.places = old.places;
+            }
+            // A client can learn of an election before the master does.
+            let proven = self.served.get(&line.group).copied();
+            line.leader = proven.or(line.leader).or(old.leader);
+        }
+        line
     }
 
     fn reindex(&mut self) {

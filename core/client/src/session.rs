@@ -33,6 +33,7 @@ enum Purpose {
     Renew,
     Close,
     Map,
+    MapChanges,
     Stats(TaskId),
     /// Makes this session a holder of the mounted snapshot.
     Pin(SessionId),
@@ -70,6 +71,8 @@ pub(super) struct Session {
     /// The session cannot expire before this.
     valid_until: Instant,
     map_wanted: bool,
+    /// The version of the installed map; `None` while the whole map is needed.
+    map_base: Option<u64>,
     /// Buffered writes may not fit. True until the first renewal.
     low_on_space: bool,
     /// The latest known version of the region map.
@@ -94,6 +97,7 @@ impl Session {
             opening_since: None,
             valid_until: Instant(0),
             map_wanted: true,
+            map_base: None,
             low_on_space: true,
             map_version: 0,
             root: None,
@@ -183,8 +187,18 @@ impl Session {
             }
             Stage::Denied | Stage::Gone => return,
         }
-        if self.map_wanted {
-            self.send_once(env, Purpose::Map, MasterRequest::Map);
+        if self.map_wanted
+            && !self.is_in_flight(Purpose::Map)
+            && !self.is_in_flight(Purpose::MapChanges)
+        {
+            match self.map_base.filter(|_| env.may_idle()) {
+                Some(version) => self.send(
+                    env,
+                    Purpose::MapChanges,
+                    MasterRequest::MapSince { version },
+                ),
+                None => self.send(env, Purpose::Map, MasterRequest::Map),
+            }
         }
     }
 
@@ -228,12 +242,18 @@ impl Session {
     fn observe_map_version(&mut self, env: &mut Env, version: u64) {
         if self.map_version < version && !planted!("old_map_kept") {
             self.map_version = version;
-            self.refresh_map(env);
+            self.update_map(env);
         }
     }
 
-    /// Fetches the region map again.
+    /// Fetches the whole region map again. Unlike its changes, it names the current leader of every region.
     pub(super) fn refresh_map(&mut self, env: &mut Env) {
+        self.map_base = None;
+        self.update_map(env);
+    }
+
+    /// Fetches the changes of the region map.
+    pub(super) fn update_map(&mut self, env: &mut Env) {
         if !self.map_wanted {
             self.map_wanted = true;
             self.drive(env);
@@ -257,9 +277,11 @@ impl Session {
                 self.renew_at = again;
                 env.timers.set(again, Wake::Session);
             }
-            Purpose::Open | Purpose::Close | Purpose::Map | Purpose::Pin(_) => {
-                env.timers.set(again, Wake::Session)
-            }
+            Purpose::Open
+            | Purpose::Close
+            | Purpose::Map
+            | Purpose::MapChanges
+            | Purpose::Pin(_) => env.timers.set(again, Wake::Session),
         }
     }
 
@@ -323,10 +345,7 @@ impl Session {
             MasterReply::NoVolume => self.on_refused(env),
             MasterReply::WriterRefused(refusal) => self.on_writer_refused(env, refusal),
             MasterReply::Map { version, lines } => {
-                // A newer version may have been announced since.
-                self.map_wanted = version < self.map_version;
-                self.map_version = self.map_version.max(version);
-                return Some(SessionEvent::Map(lines));
+                return Some(self.on_map(purpose, version, lines));
             }
             MasterReply::Stats(stats) => {
                 if let Purpose::Stats(task) = purpose {
@@ -338,9 +357,25 @@ impl Session {
             | MasterReply::Joined(_)
             | MasterReply::ComeBackEmpty
             | MasterReply::Removed
+            | MasterReply::RenewedWithSettings { .. }
             | MasterReply::Operator(_) => {}
         }
         None
+    }
+
+    fn on_map(&mut self, purpose: Purpose, version: u64, lines: Vec<RegionLine>) -> SessionEvent {
+        let is_whole = purpose == Purpose::Map;
+        if is_whole || self.map_base.is_some() {
+            self.map_base = Some(version);
+        }
+        // A newer version may have been announced since, or the whole map requested.
+        self.map_wanted = version < self.map_version || self.map_base.is_none();
+        self.map_version = self.map_version.max(version);
+        if is_whole {
+            SessionEvent::Map(lines)
+        } else {
+            SessionEvent::MapChanges(lines)
+        }
     }
 
     fn on_opened(&mut self, env: &mut Env, live: Live) -> Option<SessionEvent> {
@@ -504,5 +539,6 @@ pub(super) enum SessionEvent {
     Reconfirmed,
     Ended,
     Map(Vec<RegionLine>),
+    MapChanges(Vec<RegionLine>),
     Stats(TaskId, FsStats),
 }

@@ -11,6 +11,7 @@ use super::ids::{BootNumber, Epoch, GroupId, NodeId, Renewal, ReplicaId, Session
 use super::place::{Ino, Places};
 use super::status::ClusterStatus;
 use super::vfs::FsStats;
+use super::volume::VolumeSettings;
 use super::writer::{OpenWriter, WriterRefusal};
 
 /// The location of a replica.
@@ -75,6 +76,28 @@ pub enum MasterRequest {
     Operator(admin::Request),
     /// [`Self::OpenSession`] after [`WriterRefusal::EpochRequired`]. Level 8.
     OpenWriter(OpenWriter),
+    /// [`Self::Renew`], which also returns the settings of the session's volume. Level 8.
+    RenewWithSettings {
+        /// The renewing session.
+        session: SessionId,
+    },
+    /// [`Self::Map`] with only the regions that changed after a version. Level 8.
+    MapSince {
+        /// The version of the sender's map.
+        version: u64,
+    },
+}
+
+impl MasterRequest {
+    /// The session that this request renews, if it is a renewal.
+    #[must_use]
+    pub const fn renewed_session(&self) -> Option<SessionId> {
+        if let Self::Renew { session, .. } | Self::RenewWithSettings { session } = self {
+            Some(*session)
+        } else {
+            None
+        }
+    }
 }
 
 /// A store's join request.
@@ -125,7 +148,7 @@ pub enum MasterReply {
     Map {
         /// Its version; grows with each change.
         version: u64,
-        /// All regions.
+        /// All regions, or those that [`MasterRequest::MapSince`] selects.
         lines: Vec<RegionLine>,
     },
     /// The cluster's total and free space.
@@ -153,4 +176,15 @@ pub enum MasterReply {
     },
     /// The volume does not admit this writable session. Level 8.
     WriterRefused(WriterRefusal),
+    /// [`Self::Renewed`] for [`MasterRequest::RenewWithSettings`]. Level 8.
+    RenewedWithSettings {
+        /// The session's renewal number from now on.
+        renewal: Renewal,
+        /// The version of the region map.
+        map: u64,
+        /// Free space is so low that buffered writes may not fit.
+        low_on_space: bool,
+        /// The settings of the session's volume.
+        settings: VolumeSettings,
+    },
 }

@@ -165,6 +165,7 @@ fn start<R: Runtime>(
     mounted: Option<oneshot::Sender<Result<Ino, Name>>>,
 ) -> ClientHandle {
     client.use_reliable_transport();
+    client.minimise_idle_traffic();
     // Only a handshake reveals a node on this machine.
     for node in access.links().addresses().into_keys() {
         drop(access.links().to(node));
@@ -383,16 +384,19 @@ impl<R: Runtime> Driver<R> {
         let mount = Arc::clone(self);
         self.access.runtime().spawn(async move {
             let request = mount.statfs.outgoing(request, mount.level());
-            let reply = mount.access.ask_master(request.clone()).await;
-            let next = reply
-                .as_ref()
-                .and_then(|reply| mount_settings::follow_up(&request, reply, mount.level()));
-            match reply.map(|reply| mount.statfs.incoming(reply)) {
-                Some(reply) => mount.feed(Input::MasterAnswer { message, reply }),
-                None => mount.feed(Input::MasterSilent { message }),
-            }
+            let request = mount_settings::outgoing(request, mount.level());
+            let Some(reply) = mount.access.ask_master(request.clone()).await else {
+                return mount.feed(Input::MasterSilent { message });
+            };
+            let next = mount_settings::follow_up(&request, &reply, mount.level());
+            let (reply, mut settings) = mount_settings::incoming(mount.statfs.incoming(reply));
+            mount.feed(Input::MasterAnswer { message, reply });
             if let Some(next) = next {
-                let settings = mount_settings::received(mount.access.ask_master(next).await);
+                settings = Some(mount_settings::received(
+                    mount.access.ask_master(next).await,
+                ));
+            }
+            if let Some(settings) = settings {
                 mount.drive(|inner| {
                     inner.client.set_volume_settings(settings);
                     Input::Tick

@@ -1,9 +1,41 @@
-//! How a mount follows its volume's settings: it requests them whenever its session was opened or renewed.
+//! How a mount follows its volume's settings: it requests them whenever its session was opened or renewed. From level 8,
+//! the renewal itself returns them.
 
 use polyfs_master::operator::{Answer, Request};
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::volume::{VolumeReply, VolumeRequest, VolumeSettings};
+
+/// Makes a renewal return the settings too, if the master supports that.
+pub(crate) fn outgoing(request: MasterRequest, level: Level) -> MasterRequest {
+    match request {
+        MasterRequest::Renew { session, .. } if level >= Level::INTEGRITY => {
+            MasterRequest::RenewWithSettings { session }
+        }
+        request => request,
+    }
+}
+
+/// Separates the settings from the response that the client expects.
+pub(crate) fn incoming(reply: MasterReply) -> (MasterReply, Option<VolumeSettings>) {
+    let MasterReply::RenewedWithSettings {
+        renewal,
+        map,
+        low_on_space,
+        settings,
+    } = reply
+    else {
+        return (reply, None);
+    };
+    (
+        MasterReply::Renewed {
+            renewal,
+            map,
+            low_on_space,
+        },
+        Some(settings),
+    )
+}
 
 /// The request that follows this exchange with the master, if any.
 pub(crate) fn follow_up(

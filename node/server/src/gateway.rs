@@ -44,9 +44,11 @@ impl TokenCall {
     fn refuse_session(self) {
         let reply = match self.body {
             Call::Request(_) => Reply::Answer(Answer::Refused(Refusal::SessionEnded)),
-            Call::Master(MasterRequest::Renew { .. } | MasterRequest::CloseSession { .. }) => {
-                Reply::Master(MasterReply::SessionOver)
-            }
+            Call::Master(
+                MasterRequest::Renew { .. }
+                | MasterRequest::RenewWithSettings { .. }
+                | MasterRequest::CloseSession { .. },
+            ) => Reply::Master(MasterReply::SessionOver),
             _ => Reply::Refused(Refused::NotYours),
         };
         (self.answer)(reply, Bytes::new());
@@ -192,7 +194,7 @@ impl<R: Runtime> Gateway<R> {
             }
             (Call::Master(request), _) => {
                 // The master needs a route for its notices.
-                if let MasterRequest::Renew { session, .. } = request {
+                if let Some(session) = request.renewed_session() {
                     self.sessions
                         .heard(session, &Route::Conn(Arc::clone(&from)));
                 }

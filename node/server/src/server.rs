@@ -280,7 +280,7 @@ impl<R: Runtime> Server<R> {
     /// Passes a request to the master, with the feature level of the mount that sent it.
     fn master_call(&self, from: &Arc<Conn>, id: u64, request: MasterRequest) {
         // The master needs a route for its notices.
-        if let MasterRequest::Renew { session, .. } = request {
+        if let Some(session) = request.renewed_session() {
             self.node
                 .sessions()
                 .heard(session, &Route::Conn(Arc::clone(from)));

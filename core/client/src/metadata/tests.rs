@@ -370,6 +370,8 @@ impl Mount {
                         | MasterRequest::Status
                         | MasterRequest::Join(_)
                         | MasterRequest::OpenWriter(_)
+                        | MasterRequest::RenewWithSettings { .. }
+                        | MasterRequest::MapSince { .. }
                         | MasterRequest::Operator(_) => MasterReply::Renewed {
                             renewal: Renewal(1),
                             map: 0,

@@ -221,6 +221,8 @@ impl Cluster {
             | MasterRequest::Status
             | MasterRequest::Join(_)
             | MasterRequest::OpenWriter(_)
+            | MasterRequest::RenewWithSettings { .. }
+            | MasterRequest::MapSince { .. }
             | MasterRequest::Operator(_) => MasterReply::Stats(FsStats::default()),
         }
     }

@@ -37,6 +37,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         Call::ReportMount(report) => Permission::InSession(report.session),
         Call::Master(request) => match request {
             MasterRequest::Renew { session, .. }
+            | MasterRequest::RenewWithSettings { session }
             | MasterRequest::CloseSession { session }
             | MasterRequest::Operator(admin::Request::Snapshot(
                 SnapshotRequest::Mount { session, .. } | SnapshotRequest::Ack { session, .. },
@@ -47,6 +48,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
             MasterRequest::OpenSession { .. }
             | MasterRequest::OpenWriter(_)
             | MasterRequest::Map
+            | MasterRequest::MapSince { .. }
             | MasterRequest::Stats => Permission::Granted,
             MasterRequest::Operator(admin::Request::Token(TokenRequest::Rights {
                 token, ..

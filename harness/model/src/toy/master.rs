@@ -94,6 +94,8 @@ impl Master {
             | MasterRequest::Status
             | MasterRequest::Join(_)
             | MasterRequest::OpenWriter(_)
+            | MasterRequest::RenewWithSettings { .. }
+            | MasterRequest::MapSince { .. }
             | MasterRequest::Operator(_) => MasterReply::Stats(FsStats::default()),
         }
     }

@@ -9,6 +9,7 @@ mod cuts;
 mod hosts;
 pub(crate) mod leader;
 mod mirrors;
+mod read_rounds;
 pub(crate) mod session_ends;
 pub(crate) mod shards;
 mod snapshot_cleanup;
@@ -35,7 +36,7 @@ use polyfs_schema::heartbeat::{Heard, Heartbeat};
 use polyfs_schema::host::HostRequest;
 use polyfs_schema::ids::{Renewal, SessionId};
 use polyfs_schema::level::{Level, Levels};
-use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest, RegionLine};
+use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest};
 use polyfs_schema::planted;
 use polyfs_schema::security::{PublicKey, TokenEntry};
 use polyfs_schema::snapshot::SnapshotRequest;
@@ -45,6 +46,7 @@ use crate::context::Context;
 use crate::groups::Groups;
 use crate::master::controller::ControllerDriver;
 use crate::master::leader::MasterLeader;
+use crate::master::read_rounds::ReadRounds;
 use crate::master::session_ends::SessionEnds;
 use crate::master_client::{HeartbeatExtras, LocalMaster};
 
@@ -58,6 +60,7 @@ pub struct Master<R: Runtime> {
     leader: Arc<MasterLeader<R>>,
     controller: Arc<ControllerDriver<R>>,
     ends: Arc<SessionEnds<R>>,
+    rounds: Arc<ReadRounds<R>>,
 }
 
 impl<R: Runtime> Master<R> {
@@ -74,6 +77,7 @@ impl<R: Runtime> Master<R> {
             leader: Arc::clone(leader),
             controller: Arc::clone(controller),
             ends: Arc::clone(ends),
+            rounds: ReadRounds::new(leader),
         })
     }
 
@@ -159,20 +163,8 @@ impl<R: Runtime> Master<R> {
                 let entry = Entry::CreateWriter { token, request };
                 self.open_session(token, mount, entry).await
             }
-            MasterRequest::Renew { session, .. } => {
-                volumes::note_host(&self.leader, session, &mount.address);
-                self.leader
-                    .notify_controller(ControllerInput::Mount(session, mount))?;
-                Some(match self.renew(session).await? {
-                    Some(renewal) => MasterReply::Renewed {
-                        renewal,
-                        map: self.leader.state()?.header.map_version,
-                        low_on_space: self.leader.is_low_on_space()?
-                            || volumes::is_near_quota(&self.leader, session),
-                    },
-                    None => MasterReply::SessionOver,
-                })
-            }
+            MasterRequest::Renew { session, .. } => self.renew(session, mount, false).await,
+            MasterRequest::RenewWithSettings { session } => self.renew(session, mount, true).await,
             MasterRequest::CloseSession { session } => {
                 self.end(session).await?;
                 let state = self.leader.state()?;
@@ -184,11 +176,11 @@ impl<R: Runtime> Master<R> {
             }
             MasterRequest::Map => {
                 self.leader.read_index().await?;
-                let (version, mut lines) = self.leader.state()?.map_since(0);
-                for line in &mut lines {
-                    self.add_leader(line);
-                }
-                Some(MasterReply::Map { version, lines })
+                self.map_since(0)
+            }
+            MasterRequest::MapSince { version } => {
+                self.rounds.confirm().await?;
+                self.map_since(version)
             }
             MasterRequest::Stats => Some(MasterReply::Stats(self.leader.cluster_stats()?)),
             MasterRequest::Status => {
@@ -258,8 +250,9 @@ impl<R: Runtime> Master<R> {
         self.leader
             .notify_controller(ControllerInput::Mount(session, mount))?;
         let announced = self.controller.announced_raise();
-        // Its read index also covers a raise that has finished, or that an earlier master proposed.
-        let renewal = self.renew(session).await??;
+        let renewal = self.extend(session).await??;
+        // This also covers a raise that has finished, or that an earlier master proposed.
+        self.leader.read_index().await?;
         let is_supported = announced <= Some(newest) && self.leader.state()?.level <= newest;
         (is_supported || planted!("session_opened_during_raise")).then_some(renewal)
     }
@@ -323,13 +316,64 @@ impl<R: Runtime> Master<R> {
         }
     }
 
-    fn add_leader(&self, line: &mut RegionLine) {
-        let reported = self.leader.reported_leader(line.group);
-        line.leader = reported.or_else(|| self.groups.leader_of(line.group));
+    /// The regions that changed after version `since` of the map, with their leaders.
+    fn map_since(&self, since: u64) -> Option<MasterReply> {
+        let state = self.leader.state()?;
+        // A version from the future belongs to a history that a restored backup has replaced.
+        let since = if since > state.header.map_version {
+            0
+        } else {
+            since
+        };
+        let (version, mut lines) = state.map_since(since);
+        for line in &mut lines {
+            let reported = self.leader.reported_leader(line.group);
+            line.leader = reported.or_else(|| self.groups.leader_of(line.group));
+        }
+        Some(MasterReply::Map { version, lines })
     }
 
-    /// Returns a renewal's number once leadership is confirmed. The inner `None` means that the session has ended.
-    async fn renew(self: &Arc<Self>, session: SessionId) -> Option<Option<Renewal>> {
+    /// Serves a mount's periodic renewal.
+    async fn renew(
+        self: &Arc<Self>,
+        session: SessionId,
+        mount: MountInfo,
+        with_settings: bool,
+    ) -> Option<MasterReply> {
+        volumes::note_host(&self.leader, session, &mount.address);
+        self.leader
+            .notify_controller(ControllerInput::Mount(session, mount))?;
+        let renewal = self.extend(session).await?;
+        self.rounds.confirm().await?;
+        let Some(renewal) = renewal else {
+            return Some(MasterReply::SessionOver);
+        };
+        let state = self.leader.state()?;
+        let map = state.header.map_version;
+        let low_on_space =
+            self.leader.is_low_on_space()? || volumes::is_near_quota(&self.leader, session);
+        if !with_settings {
+            return Some(MasterReply::Renewed {
+                renewal,
+                map,
+                low_on_space,
+            });
+        }
+        let volume = state.sessions.get(&session).map(|it| it.volume);
+        let settings = volume
+            .map(|volume| state.catalog.settings(volume))
+            .unwrap_or_default();
+        Some(MasterReply::RenewedWithSettings {
+            renewal,
+            map,
+            low_on_space,
+            settings,
+        })
+    }
+
+    /// Extends a session and returns its renewal number. The inner `None` means that the session has ended. The result
+    /// counts only once a later read index has confirmed this leadership.
+    async fn extend(self: &Arc<Self>, session: SessionId) -> Option<Option<Renewal>> {
         let renewed = self.leader.with_sessions(|sessions, now, token| {
             sessions.handle_input(now, Input::Renew { session, token });
             let mut mine = None;
@@ -347,7 +391,6 @@ impl<R: Runtime> Master<R> {
         for session in ended {
             self.end(session).await;
         }
-        self.leader.read_index().await?;
         Some(mine)
     }
 
