@@ -1,6 +1,7 @@
 //! Routes inputs, timers and the events of lower parts to their handlers.
 
 use polyfs_schema::request::RecallKind;
+use polyfs_schema::vfs::Call;
 
 use super::calls::{completion, dispatch, locking, runner, signals};
 use super::content::{disk_results, leaders, lease, queue, recall, renewal, view_leases};
@@ -19,6 +20,10 @@ pub(super) fn handle(parts: &mut Parts, input: Input) {
     let now = parts.env.now.mono;
     match input {
         Input::Call { id, call } => {
+            // Monitoring calls statfs(2) on idle mounts.
+            if !matches!(call, Call::StatFs) {
+                leaders::note_call(&mut parts.files, &mut parts.env);
+            }
             parts.env.deadlines.start(now, id, &call);
             dispatch::start(parts, id, call);
         }
@@ -80,6 +85,7 @@ pub(super) fn handle(parts: &mut Parts, input: Input) {
     signals::clean_up_abandoned(parts);
     unmount::drive(parts);
     completion::send_ready(parts);
+    leaders::watch_requests(&mut parts.content_context());
     if parts.metadata.hints.paths.needs_pruning() {
         let in_use = parts.files.used_files();
         parts.metadata.hints.paths.prune(in_use);
@@ -88,7 +94,7 @@ pub(super) fn handle(parts: &mut Parts, input: Input) {
 
 fn on_timer(parts: &mut Parts, wake: Wake) {
     match wake {
-        Wake::Session => parts.session.drive(&mut parts.env),
+        Wake::Session | Wake::Renewal => parts.session.drive(&mut parts.env),
         // The layer is driven after every input.
         Wake::Deferred => {}
         Wake::Era => era_notices::on_timer(parts),
@@ -157,6 +163,7 @@ fn on_session_event(parts: &mut Parts, event: SessionEvent) {
 }
 
 fn on_new_map(parts: &mut Parts) {
+    leaders::review_dormancy(&mut parts.files, &mut parts.env, None);
     leaders::follow_splits(&mut parts.content_context());
     parts.requests.unpark();
     parts.session.drive(&mut parts.env);

@@ -59,7 +59,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_schema::attr::Attr;
-use polyfs_schema::ids::SessionId;
+use polyfs_schema::ids::{GroupId, NodeId, SessionId};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::{Instant, Now};
@@ -69,7 +69,7 @@ use polyfs_schema::writer::WriterRefusal;
 
 use self::calls::signals;
 pub use self::content::cache::DEFERRED_QUEUE;
-use self::content::{disk_results, pages};
+use self::content::{disk_results, leaders, pages};
 pub use self::deferred::state::DeferredStats;
 pub use self::env::ClientConfig;
 use self::env::Env;
@@ -183,13 +183,32 @@ impl Client {
         self.parts.requests.use_reliable_transport();
     }
 
-    /// From level 8, makes the client request changes of the region map instead of the whole map.
+    /// From level 8, makes the client request changes of the region map instead of the whole map, and stop its lease frames
+    /// while it is unused. The driver must call [`Self::on_leader_change`].
     pub const fn minimise_idle_traffic(&mut self) {
         self.parts.env.minimises_idle_traffic = true;
     }
 
+    /// A node has announced a leader change, or the connection to it has closed. The driver follows it with `Input::Tick`.
+    pub fn on_leader_change(&mut self, now: Now, node: NodeId) {
+        self.parts.env.now = now;
+        leaders::review_dormancy(&mut self.parts.files, &mut self.parts.env, Some(node));
+    }
+
+    /// Whether the client only renews its session. Its timers may then be late by tens of milliseconds.
+    #[must_use]
+    pub fn is_dormant(&self) -> bool {
+        leaders::is_dormant(&self.parts.files) && self.parts.requests.is_idle()
+    }
+
+    /// The nodes with a replica of a region, according to the client's map.
+    #[must_use]
+    pub fn replica_nodes(&self, group: GroupId) -> Vec<NodeId> {
+        self.parts.regions.replicas(group).collect()
+    }
+
     /// Names the nodes on this machine, whose replicas serve reads instead of a remote leader.
-    pub fn set_local_nodes(&mut self, nodes: Vec<polyfs_schema::ids::NodeId>) {
+    pub fn set_local_nodes(&mut self, nodes: Vec<NodeId>) {
         self.parts.requests.local_replicas.set_nodes(nodes);
     }
 

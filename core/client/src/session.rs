@@ -66,6 +66,8 @@ pub(super) struct Session {
     nonce: u64,
     in_flight: SortedMap<MessageId, (Purpose, Instant)>,
     renew_at: Instant,
+    /// The last [`Wake::Renewal`].
+    renewal_timeout: Instant,
     /// When the first open request was sent.
     opening_since: Option<Instant>,
     /// The session cannot expire before this.
@@ -94,6 +96,7 @@ impl Session {
             nonce,
             in_flight: SortedMap::new(),
             renew_at: Instant(0),
+            renewal_timeout: Instant(0),
             opening_since: None,
             valid_until: Instant(0),
             map_wanted: true,
@@ -230,7 +233,12 @@ impl Session {
         let now = env.now.mono;
         self.in_flight.insert(message, (purpose, now));
         let timeout = env.links.longest_timeout(REQUEST_DEADLINE);
-        env.timers.set(now + timeout, Wake::Session);
+        if purpose == Purpose::Renew && env.may_idle() {
+            self.renewal_timeout = now + timeout;
+            env.timers.set(self.renewal_timeout, Wake::Renewal);
+        } else {
+            env.timers.set(now + timeout, Wake::Session);
+        }
         env.out.push_back(Output::SendMaster { message, request });
     }
 
@@ -325,6 +333,7 @@ impl Session {
                 map,
                 low_on_space,
             } => {
+                env.timers.unset(self.renewal_timeout, Wake::Renewal);
                 self.low_on_space = low_on_space;
                 if let Stage::Open(live) = &mut self.stage {
                     live.renewal = live.renewal.max(renewal);

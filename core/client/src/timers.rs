@@ -22,12 +22,14 @@ pub(super) enum Wake {
     Deferred,
     Era,
     DiskCache(LookupId),
+    /// The timeout of a session renewal, which is cancelled by its response.
+    Renewal,
 }
 
 impl Wake {
     const fn reason(self) -> &'static str {
         match self {
-            Self::Session => "session",
+            Self::Session | Self::Renewal => "session",
             Self::Leases => "leases",
             Self::Request(_) => "request",
             Self::Probe(_) => "leader probe",

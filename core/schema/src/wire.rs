@@ -145,6 +145,12 @@ pub enum Message<R: RaftTypes> {
         /// The peer that has the payloads.
         source: super::raft::PayloadSource,
     },
+    /// The sender has begun or ceased to lead a region in which the session may hold leases. Sent only if both ends support
+    /// level 8.
+    LeaderChanged {
+        /// The addressed session.
+        session: SessionId,
+    },
 }
 
 impl<R: RaftTypes> Message<R> {

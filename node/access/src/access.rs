@@ -19,6 +19,7 @@ use polyfs_net::conn::Answerer;
 use polyfs_net::conn::{Conn, Incoming, Peer};
 use polyfs_net::find::{FIND_DEADLINE, FindError, Finder};
 use polyfs_net::links::Links;
+use polyfs_net::notify::Notify;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::sessions::Sessions;
 use polyfs_net::wire::{Call, Members, Message, Refused, Reply};
@@ -30,10 +31,13 @@ use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::request::Request;
 use polyfs_schema::time::Instant;
 
+use crate::link_usage::LinkUsage;
 use crate::local_node::LocalNode;
 
 /// How often a process that is not a node refreshes the member list.
 const RENEW_EVERY: Duration = Duration::from_secs(3);
+/// The same for an idle mount. Its first request refreshes the list too.
+const RENEW_IDLE: Duration = Duration::from_secs(60);
 /// The same while the master does not respond.
 const RENEW_SOON: Duration = Duration::from_millis(500);
 /// The pause before a retry when no node knows the master.
@@ -61,7 +65,12 @@ struct Inner<R: Runtime> {
     position: Position<R>,
     /// The node that last responded as the master.
     master: Mutex<Option<NodeId>>,
-    renewed: Mutex<Instant>,
+    /// When the member list was last refreshed; `None` if that is urgent.
+    renewed: Mutex<Option<Instant>>,
+    /// Wakes the task that refreshes the member list.
+    refresher: Arc<Notify>,
+    /// Set by [`Access::connect_on_demand`].
+    usage: Mutex<Option<LinkUsage>>,
 }
 
 enum Position<R: Runtime> {
@@ -118,7 +127,9 @@ impl<R: Runtime> Access<R> {
 
     fn with(runtime: R, links: Links<R>, sessions: Arc<Sessions>, position: Position<R>) -> Self {
         let inner = Inner {
-            renewed: Mutex::new(runtime.now().mono),
+            renewed: Mutex::new(Some(runtime.now().mono)),
+            refresher: Arc::default(),
+            usage: Mutex::new(None),
             runtime,
             links,
             sessions,
@@ -166,6 +177,34 @@ impl<R: Runtime> Access<R> {
         matches!(&self.inner.position, Position::Inside(node) if node.is_stopped())
     }
 
+    /// Makes a process that is not a node close its unused connections while it is idle, and refresh the member list rarely.
+    pub fn connect_on_demand(&self) {
+        if matches!(self.inner.position, Position::Outside(_)) {
+            let now = self.inner.runtime.now().mono;
+            self.inner
+                .usage
+                .lock()
+                .get_or_insert_with(|| LinkUsage::new(now));
+        }
+    }
+
+    /// Connects to a node in the background, or keeps the connection to it open for another minute.
+    pub fn keep_connected(&self, node: NodeId) {
+        self.note_use(node, true);
+        drop(self.inner.links.to(node));
+    }
+
+    /// Records the use of a connection. An idle mount's periodic messages are routine.
+    fn note_use(&self, node: NodeId, is_routine: bool) {
+        if let Some(usage) = &mut *self.inner.usage.lock() {
+            let now = self.inner.runtime.now().mono;
+            usage.note_use(now, node);
+            if !is_routine && usage.note_request(now) {
+                self.inner.refresher.notify();
+            }
+        }
+    }
+
     /// The node of this process, if it is `node`.
     pub(crate) fn here(&self, node: NodeId) -> Option<&dyn LocalNode<R>> {
         match &self.inner.position {
@@ -192,6 +231,7 @@ impl<R: Runtime> Access<R> {
 
     /// Sends a call to another node, connecting first if necessary. `answer` is called once.
     pub fn send(&self, node: NodeId, call: Call, payload: Vec<Bytes>, answer: Answerer) {
+        self.note_use(node, false);
         if let Some(conn) = self.inner.links.to(node) {
             return conn.ask(call, payload, answer);
         }
@@ -213,6 +253,10 @@ impl<R: Runtime> Access<R> {
         payload: Vec<Bytes>,
         within: Duration,
     ) -> Option<(Reply, Bytes)> {
+        if !matches!(call, Call::Members) {
+            // The address of a node that is not connected may be outdated or unknown.
+            self.note_use(node, is_routine(&call) && self.inner.links.reaches(node));
+        }
         let asked = async {
             let conn = self.inner.links.reach(node).await?;
             conn.call(call, payload).await.ok()
@@ -237,7 +281,7 @@ impl<R: Runtime> Access<R> {
     /// `None` if none responds before the request's deadline; the request may still have been executed.
     pub async fn ask_master(&self, request: MasterRequest) -> Option<MasterReply> {
         let give_up = self.inner.runtime.now().mono + self.links().deadline(REQUEST_DEADLINE);
-        let mut others = self.shuffled_nodes();
+        let mut others = None;
         let mut next = *self.inner.master.lock();
         loop {
             let left = give_up.since(self.inner.runtime.now().mono);
@@ -247,12 +291,12 @@ impl<R: Runtime> Access<R> {
             }
             let asked = match next.take() {
                 Some(node) => node,
-                None => match others.pop() {
+                None => match others.get_or_insert_with(|| self.shuffled_nodes()).pop() {
                     Some(node) => node,
                     None => {
                         self.renew_soon();
                         self.inner.runtime.sleep(PAUSE.min(left)).await;
-                        others = self.shuffled_nodes();
+                        others = None;
                         continue;
                     }
                 },
@@ -393,26 +437,73 @@ impl<R: Runtime> Access<R> {
 
     /// Schedules a refresh of the member list within [`RENEW_SOON`].
     fn renew_soon(&self) {
-        *self.inner.renewed.lock() = Instant::default();
+        *self.inner.renewed.lock() = None;
+        self.inner.refresher.notify();
     }
 
-    /// Refreshes the member list until the last handle is dropped.
+    /// Refreshes the member list and closes unused connections, until the last handle is dropped.
     async fn refresh_loop(inner: Weak<Inner<R>>) {
         while let Some(inner) = inner.upgrade() {
-            let runtime = inner.runtime.clone();
+            let (runtime, refresher) = (inner.runtime.clone(), Arc::clone(&inner.refresher));
             let access = Self { inner };
-            let due = *access.inner.renewed.lock() + RENEW_EVERY <= runtime.now().mono;
-            if due {
+            if access.until_refresh().is_zero() {
                 access.renew_members().await;
-                *access.inner.renewed.lock() = runtime.now().mono;
+                *access.inner.renewed.lock() = Some(runtime.now().mono);
             }
+            access.close_unused();
+            let pause = access.until_refresh().saturating_sub(RENEW_SOON);
             drop(access);
             runtime.rest(RENEW_SOON).await;
+            R::Async::select2(refresher.notified(), runtime.rest(pause)).await;
+        }
+    }
+
+    fn is_idle(&self) -> bool {
+        let now = self.inner.runtime.now().mono;
+        let usage = self.inner.usage.lock();
+        usage.as_ref().is_some_and(|usage| usage.is_idle(now))
+    }
+
+    /// The time until the member list is due. Its response also announces a raise of the feature level.
+    fn until_refresh(&self) -> Duration {
+        let gate = self.links().gate();
+        let interval = match self.is_idle() && gate.level() == Some(gate.known().newest) {
+            true => RENEW_IDLE,
+            false => RENEW_EVERY,
+        };
+        let renewed = *self.inner.renewed.lock();
+        renewed.map_or(Duration::ZERO, |at| {
+            (at + interval).since(self.inner.runtime.now().mono)
+        })
+    }
+
+    /// A busy mount keeps its connections: on a distant link, a handshake would delay a failover.
+    fn close_unused(&self) {
+        if !self.is_idle() {
+            return;
+        }
+        let (links, now) = (self.links(), self.inner.runtime.now().mono);
+        for node in links.addresses().into_keys() {
+            let is_unused = |usage: &LinkUsage| usage.is_unused(now, node);
+            // A connection is never silent unless a response is outstanding.
+            if links.stats(node).is_some_and(|link| link.silence.is_zero())
+                && self.inner.usage.lock().as_ref().is_some_and(is_unused)
+                && let Some(conn) = links.to(node)
+            {
+                conn.close();
+            }
         }
     }
 
     async fn renew_members(&self) {
-        for node in self.shuffled_nodes() {
+        let mut nodes = self.shuffled_nodes();
+        let is_on_demand = self.inner.usage.lock().is_some();
+        if is_on_demand {
+            let (connected, others): (Vec<NodeId>, Vec<NodeId>) =
+                nodes.iter().partition(|node| self.links().reaches(**node));
+            nodes = [connected, others].concat();
+        }
+        for node in nodes {
             if self.members_of(node).await.is_some() {
                 return;
             }
@@ -451,8 +542,17 @@ impl<R: Runtime> Drop for Inner<R> {
     fn drop(&mut self) {
         if let Position::Outside(_) = self.position {
             self.links.stop();
+            self.refresher.notify();
         }
     }
+}
+
+/// Whether an idle mount makes this call too.
+const fn is_routine(call: &Call) -> bool {
+    let Call::Master(request) = call else {
+        return false;
+    };
+    request.renewed_session().is_some() || matches!(request, MasterRequest::MapSince { .. })
 }
 
 fn is_dialable(address: &str) -> bool {
@@ -468,7 +568,8 @@ impl Incoming for Mailbox {
         match message {
             Message::Recall { session, .. }
             | Message::AskOpen { session, .. }
-            | Message::Era { session, .. } => {
+            | Message::Era { session, .. }
+            | Message::LeaderChanged { session } => {
                 if let Peer::Node(peer) = from.peer() {
                     self.0.deliver(session, peer.node, message);
                 }

@@ -8,6 +8,7 @@ pub mod diagnosis;
 pub mod feed;
 pub mod fsck;
 pub mod hosts;
+mod link_usage;
 mod local_node;
 pub mod metrics;
 pub mod mirrors;

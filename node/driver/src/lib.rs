@@ -13,6 +13,7 @@ mod link_samples;
 mod losses;
 pub mod meter;
 mod mount_settings;
+mod replica_links;
 mod sealed_reads;
 mod snapshot;
 mod statfs;
@@ -37,7 +38,7 @@ use polyfs_net::runtime::Runtime;
 use polyfs_net::sessions::Route;
 use polyfs_net::wire::{Message, Reply};
 use polyfs_schema::attr::{Attr, Name};
-use polyfs_schema::ids::{NodeId, SessionId};
+use polyfs_schema::ids::{GroupId, NodeId, SessionId};
 use polyfs_schema::lease::LeaseFrame;
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::MasterRequest;
@@ -53,6 +54,7 @@ pub use self::handle::{ClientHandle, Done, OnUnsaved, Suspended};
 use self::link_samples::link_samples;
 pub use self::losses::LOSS_LOG_TARGET;
 use self::losses::Losses;
+use self::replica_links::ConnectedRegions;
 use self::sealed_reads::SealedReads;
 pub use self::snapshot::open_snapshot;
 use self::statfs::Statfs;
@@ -166,10 +168,7 @@ fn start<R: Runtime>(
 ) -> ClientHandle {
     client.use_reliable_transport();
     client.minimise_idle_traffic();
-    // Only a handshake reveals a node on this machine.
-    for node in access.links().addresses().into_keys() {
-        drop(access.links().to(node));
-    }
+    replica_links::connect_at_start(access);
     let inner = Inner {
         client,
         waiting: SortedMap::new(),
@@ -189,6 +188,7 @@ fn start<R: Runtime>(
         access: access.clone(),
         sealed: SealedReads::new(access),
         inner: Mutex::new(inner),
+        connected: Mutex::default(),
         invalidate: Mutex::new(None),
         lost: Mutex::new(None),
         losses: Losses::default(),
@@ -230,6 +230,7 @@ struct Driver<R: Runtime> {
     access: Access<R>,
     sealed: Arc<SealedReads<R>>,
     inner: Mutex<Inner>,
+    connected: Mutex<ConnectedRegions>,
     invalidate: Mutex<Option<InodeCallback>>,
     lost: Mutex<Option<InodeCallback>>,
     losses: Losses,
@@ -348,6 +349,9 @@ impl<R: Runtime> Driver<R> {
                 Message::Recall { recall, .. } => mount.feed(Input::Recall { node, recall }),
                 Message::Era { session, notice } => mount.feed(Input::Era { session, notice }),
                 Message::AskOpen { inos, .. } => mount.feed(Input::AskOpen { inos }),
+                Message::LeaderChanged { .. } => {
+                    mount.update(&mut |inner, now| inner.client.on_leader_change(now, node));
+                }
                 _ => {}
             }
         }));
@@ -362,8 +366,21 @@ impl<R: Runtime> Driver<R> {
         let mount = Arc::clone(self);
         let answer = move |reply, payload| mount.answered(message, reply, payload);
         let timeout = || self.inner.lock().client.timeout();
+        let group = request.header.group;
         self.sealed
             .request(node, request, payload, timeout, Box::new(answer));
+        self.connect_replicas(group);
+    }
+
+    fn connect_replicas(&self, group: GroupId) {
+        let now = self.access.runtime().now().mono;
+        if !self.connected.lock().note_use(now, group) {
+            return;
+        }
+        let nodes = self.inner.lock().client.replica_nodes(group);
+        for node in nodes {
+            self.access.keep_connected(node);
+        }
     }
 
     fn answered(self: &Arc<Self>, message: MessageId, reply: Reply, payload: Bytes) {
@@ -407,6 +424,9 @@ impl<R: Runtime> Driver<R> {
 
     fn renew_leases(self: &Arc<Self>, message: MessageId, node: NodeId, frame: LeaseFrame) {
         self.listen_as(frame.session);
+        for group in &frame.regions {
+            self.connect_replicas(*group);
+        }
         let mount = Arc::clone(self);
         let confirmed = move |reply, _: Bytes| match reply {
             Reply::LeasesRenewed(by) => mount.feed(Input::LeasesRenewed { message, node, by }),
@@ -430,11 +450,11 @@ impl<R: Runtime> Driver<R> {
         let mut sample_at = Instant::default();
         loop {
             let now = self.access.runtime().now().mono;
-            if now >= sample_at {
+            if now >= sample_at && !self.inner.lock().client.is_dormant() {
                 sample_at = now + LINK_SAMPLE_INTERVAL;
                 self.sample_links();
             }
-            let pause = {
+            let (pause, is_dormant) = {
                 let mut inner = self.inner.lock();
                 if inner.over {
                     return;
@@ -446,10 +466,14 @@ impl<R: Runtime> Driver<R> {
                     return self.is_abandoned.store(true, Ordering::Release);
                 }
                 inner.armed = inner.client.poll_timeout().map(|(at, _)| at);
-                inner.armed.map_or(IDLE, |at| at.since(now).min(IDLE))
+                let pause = inner.armed.map_or(IDLE, |at| at.since(now));
+                (pause, inner.client.is_dormant() && !pause.is_zero())
             };
-            let slept =
-                R::Async::select2(self.wakeup.notified(), self.access.runtime().sleep(pause)).await;
+            let (runtime, woken) = (self.access.runtime(), self.wakeup.notified());
+            let slept = match is_dormant {
+                true => R::Async::select2(woken, runtime.rest(pause)).await,
+                false => R::Async::select2(woken, runtime.sleep(pause.min(IDLE))).await,
+            };
             if let Select2::Second(()) = slept {
                 self.feed(Input::Tick);
             }
@@ -476,7 +500,9 @@ impl Inner {
         let notices = notices.inspect(|notice| losses.record(notice));
         effects.splice(..0, notices.map(Effect::Report));
         let next_timeout = self.client.poll_timeout().map(|(at, _)| at);
-        if next_timeout.is_some_and(|at| self.armed.is_none_or(|armed| at < armed)) {
+        let is_closer = next_timeout.is_some_and(|at| self.armed.is_none_or(|armed| at < armed));
+        // A cancelled timer must not wake an idle process.
+        if is_closer || (self.client.is_dormant() && next_timeout != self.armed) {
             self.armed = next_timeout;
             wakeup.notify();
         }

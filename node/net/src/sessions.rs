@@ -8,8 +8,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{NodeId, SessionId};
+use polyfs_schema::level::Level;
+use polyfs_schema::planted;
 
-use crate::conn::Conn;
+use crate::conn::{Conn, Peer};
 use crate::wire::Message;
 
 /// A route to a mount.
@@ -33,10 +35,34 @@ impl Sessions {
         }
     }
 
-    /// Forgets the routes over a closed connection.
+    /// Forgets the routes over a closed connection. If its peer is a node, that node may have exited, and has lost its
+    /// routes to the mounts of this process, which learn it as a change of leaders.
     pub fn closed(&self, conn: &Conn) {
-        let here = |route: &Route| matches!(route, Route::Conn(of) if of.number() == conn.number());
-        self.0.lock().retain(|_, route| !here(route));
+        let mut local = Vec::new();
+        self.0.lock().retain(|session, route| match route {
+            Route::Conn(of) => of.number() != conn.number(),
+            Route::Local(deliver) => {
+                local.push((*session, Arc::clone(deliver)));
+                true
+            }
+        });
+        if let Peer::Node(peer) = conn.peer() {
+            for (session, deliver) in local {
+                deliver(peer.node, Message::LeaderChanged { session });
+            }
+        }
+    }
+
+    /// Notifies a mount that this node, `from`, has begun or ceased to lead one of its regions.
+    pub fn announce_leader_change(&self, session: SessionId, from: NodeId) {
+        let is_supported = match self.0.lock().get(&session) {
+            Some(Route::Conn(conn)) => conn.peer_knows(Level::INTEGRITY),
+            Some(Route::Local(_)) => true,
+            None => false,
+        };
+        if is_supported && !planted!("leader_change_unannounced") {
+            self.tell(session, from, Message::LeaderChanged { session });
+        }
     }
 
     /// Forgets the route to an ended mount in this process.

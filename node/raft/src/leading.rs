@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use polyfs_region::leader::port::{Input, Output, Token};
+use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::request::DataQuery;
@@ -35,6 +36,10 @@ pub trait Leading: Send {
     fn is_outlived(&self, state: &dyn KvRead) -> Result<bool, KvError> {
         let _ = state;
         Ok(false)
+    }
+    /// The sessions that may hold leases in the group.
+    fn admitted_sessions(&self) -> Vec<SessionId> {
+        Vec::new()
     }
     /// The next output, if any.
     fn poll_output(&mut self) -> Option<Output>;

@@ -13,7 +13,7 @@ use polyfs_region::leader::port::{Input, Output, Token};
 use polyfs_region::leader::{Config, Leader};
 use polyfs_region::split::{self, Pieces};
 use polyfs_schema::command::LoggedCommand;
-use polyfs_schema::ids::GroupId;
+use polyfs_schema::ids::{GroupId, SessionId};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::request::{DataQuery, Leadership};
@@ -100,6 +100,10 @@ impl Leading for Leader {
 
     fn is_outlived(&self, state: &dyn KvRead) -> Result<bool, KvError> {
         Self::is_outlived(self, state)
+    }
+
+    fn admitted_sessions(&self) -> Vec<SessionId> {
+        Self::admitted_sessions(self).collect()
     }
 
     fn deletion_eras(&self) -> &[VolumeEra] {

@@ -479,6 +479,7 @@ impl<R: Runtime> Driver<R> {
                     self.term = term;
                     self.led_since = now.mono;
                     *self.last_request.lock() = Some(now.mono);
+                    self.announce_leader_change();
                 }
                 Err(error) => tracing::warn!(%group, %error, "cannot start the region leader"),
             }
@@ -489,7 +490,16 @@ impl<R: Runtime> Driver<R> {
     fn lose_leadership(&mut self) {
         // A late response may depose a leader that has just become quiescent. No coalesced heartbeat may name it then.
         self.replica.wake(RAFT_ELECTION_MIN);
+        self.announce_leader_change();
         self.end_leadership(&self.not_leader());
+    }
+
+    /// A dormant mount sends no lease frames, so it would not notice that a new leader waits for it.
+    fn announce_leader_change(&self) {
+        for session in self.leading.iter().flat_map(|it| it.admitted_sessions()) {
+            self.sessions
+                .announce_leader_change(session, self.links.me().node);
+        }
     }
 
     fn end_leadership(&mut self, refusal: &Refusal) {

@@ -380,7 +380,8 @@ impl<R: Runtime> Incoming for Server<R> {
             }
             Message::Recall { session, .. }
             | Message::AskOpen { session, .. }
-            | Message::Era { session, .. } => {
+            | Message::Era { session, .. }
+            | Message::LeaderChanged { session } => {
                 if let Peer::Node(peer) = from.peer() {
                     self.node.sessions().deliver(session, peer.node, message);
                 }

@@ -6,6 +6,7 @@ use polyfs_schema::place::{Ino, Place, Places};
 use polyfs_schema::request::{Leadership, LeaseSerial};
 use polyfs_schema::time::Instant;
 
+use super::dormancy::Dormancy;
 use crate::port::MessageId;
 
 /// What is known of one region's leadership.
@@ -67,6 +68,7 @@ pub(super) struct Leaders {
     pub(super) led: SortedMap<GroupId, LeaderState>,
     pub(super) frames: SortedMap<MessageId, Frame>,
     pub(super) frames_at: Option<Instant>,
+    pub(super) dormancy: Dormancy,
 }
 
 impl Leaders {

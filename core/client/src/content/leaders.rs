@@ -3,6 +3,7 @@
 //! A leader is *suspected* after a broken connection, a timeout or a response without a confirmation; frames then go to
 //! all replicas until one responds as leader. The mount stays in contact with every region that it has leased from,
 //! because a new leader waits for it. If there are many, frames omit the idle ones, so that these can become quiescent.
+//! An unused mount becomes [dormant](super::dormancy), and sends almost none.
 //!
 //! A split counts as a leader change for all resulting regions (P5): leases belong to places, not groups.
 
@@ -61,6 +62,8 @@ pub(super) fn accept_grant(cx: &mut ContentContext<'_>, route: &Route, term: u64
 
 /// Starts tracking a region, whose leaders may wait for this mount from now on.
 pub(crate) fn track_region(cx: &mut ContentContext<'_>, route: &Route) {
+    cx.files.leaders.dormancy.note_grant(cx.env.now.mono);
+    end_dormancy(cx.files, cx.env);
     let unknown = match cx.files.leaders.led.entry(route.group) {
         Entry::Occupied(known) => return known.into_mut().used = cx.env.now.mono,
         Entry::Vacant(unknown) => unknown,
@@ -170,8 +173,81 @@ pub(crate) fn suspect(cx: &mut ContentContext<'_>, group: GroupId, node: NodeId)
         led.suspected = true;
         send_frames_soon(cx.files, cx.env);
         // The replicas may have moved.
+        refresh_map(cx);
+    }
+}
+
+/// An unused mount needs no leaders of other regions, and thousands of mounts may notice the same event.
+pub(super) fn refresh_map(cx: &mut ContentContext<'_>) {
+    if cx.files.leaders.dormancy.is_unused(cx.env.now.mono) {
+        cx.session.update_map(cx.env);
+    } else {
         cx.session.refresh_map(cx.env);
     }
+}
+
+/// A program has made a call that may use views.
+pub(crate) fn note_call(files: &mut ContentCache, env: &mut Env) {
+    files.leaders.dormancy.note_use(env.now.mono);
+    end_dormancy(files, env);
+}
+
+fn end_dormancy(files: &mut ContentCache, env: &mut Env) {
+    if files.leaders.dormancy.is_dormant() {
+        files.leaders.dormancy.leave();
+        send_frames_soon(files, env);
+    }
+}
+
+/// Whether the mount has nothing to renew but its session.
+pub(crate) fn is_dormant(files: &ContentCache) -> bool {
+    files.leaders.dormancy.is_dormant()
+}
+
+/// Makes a dormant mount contact the nodes that need a frame: new replicas in the map, and `changed`, which has announced a
+/// leader change or lost its connection.
+pub(crate) fn review_dormancy(files: &mut ContentCache, env: &mut Env, changed: Option<NodeId>) {
+    if is_dormant(files) {
+        if let Some(node) = changed {
+            files.leaders.dormancy.forget(node);
+        }
+        send_frames_soon(files, env);
+    }
+}
+
+/// A dormant mount still sends requests, such as responses to recalls. One that has to wait needs frames: the leader counts
+/// that time only while its leadership is confirmed.
+pub(crate) fn watch_requests(cx: &mut ContentContext<'_>) {
+    let check_at = cx.env.now.mono + LEASE_RENEWAL;
+    if is_dormant(cx.files) && cx.files.leaders.frames_at > Some(check_at) && !has_no_work(cx) {
+        cx.files.leaders.frames_at = Some(check_at);
+        cx.env.timers.set(check_at, Wake::Leases);
+    }
+}
+
+fn has_no_work(cx: &ContentContext<'_>) -> bool {
+    cx.files.by_ino.is_empty() && cx.requests.is_idle()
+}
+
+/// Sends frames to the leaders and replicas that would not announce a leader change.
+fn drive_dormant(cx: &mut ContentContext<'_>) {
+    let now = cx.env.now.mono;
+    let next_round = cx.files.leaders.dormancy.enter(now);
+    let leaders = &cx.files.leaders;
+    let mut nodes = SortedSet::new();
+    for (group, led) in &leaders.led {
+        let all = cx.regions.replicas(*group).chain([led.node]);
+        nodes.extend(all.filter(|node| !leaders.dormancy.is_watching(*node)));
+    }
+    for node in nodes {
+        send_frame(cx, node, Vec::new());
+    }
+    let at = match cx.files.leaders.frames.is_empty() {
+        true => next_round,
+        false => now + LEASE_RENEWAL,
+    };
+    cx.files.leaders.frames_at = Some(at);
+    cx.env.timers.set(at, Wake::Leases);
 }
 
 /// A grant has arrived. If that used up much of its term, the regular renewal could come too late.
@@ -203,6 +279,15 @@ pub(crate) fn drive(cx: &mut ContentContext<'_>) {
         return cx.env.timers.set(now + LEASE_RENEWAL, Wake::Leases);
     }
     suspect_unresponsive(cx);
+    let is_suspicious = cx.files.leaders.led.values().any(|led| led.suspected);
+    if cx.env.may_idle()
+        && !is_suspicious
+        && cx.files.leaders.dormancy.is_unused(now)
+        && has_no_work(cx)
+    {
+        return drive_dormant(cx);
+    }
+    cx.files.leaders.dormancy.leave();
     let leaders = &cx.files.leaders;
     let mut nodes: SortedSet<NodeId> = leaders.led.values().map(|led| led.node).collect();
     // An idle region's new leader also waits for this mount, which would not otherwise find it.
@@ -211,7 +296,7 @@ pub(crate) fn drive(cx: &mut ContentContext<'_>) {
     for (group, _) in leaders.led.iter().filter(unsure) {
         nodes.extend(cx.regions.replicas(*group));
     }
-    let pause = match leaders.led.values().any(|led| led.suspected) {
+    let pause = match is_suspicious {
         true => PROBE_PAUSE,
         false => LEASE_RENEWAL,
     };
@@ -301,6 +386,7 @@ pub(crate) fn frame_undelivered(cx: &mut ContentContext<'_>, message: MessageId)
     let Some(frame) = cx.files.leaders.frames.remove(&message) else {
         return false;
     };
+    cx.files.leaders.dormancy.forget(frame.node);
     suspect_node(cx, frame.node);
     true
 }

@@ -14,6 +14,7 @@ pub(super) mod deferred_files;
 mod dirty;
 mod disk_lookups;
 pub(super) mod disk_results;
+mod dormancy;
 mod effects;
 mod file;
 pub(super) mod follow_up;

@@ -33,6 +33,7 @@ pub(crate) fn on_response(
     if frame.node != node {
         return;
     }
+    cx.files.leaders.dormancy.note_response(node, frame.sent);
     let mut assertions = Vec::new();
     for renewed in by {
         let by = renewed.by;
@@ -46,7 +47,7 @@ pub(crate) fn on_response(
         let is_new =
             leaders::observe_leader(cx, by, LeaderState::new(node, frame.sent, epoch, places));
         if is_new && !cx.regions.knows(by.group, epoch) {
-            cx.session.refresh_map(cx.env);
+            leaders::refresh_map(cx);
         }
         if renewed.waits {
             assertions.extend(assertion(cx.files, cx.env, by, places));

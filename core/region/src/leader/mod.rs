@@ -159,6 +159,11 @@ impl Leader {
         Ok(record::descriptor(state)?.epoch != self.env.descriptor.epoch)
     }
 
+    /// The sessions that may hold leases here, for which the next leader will wait.
+    pub fn admitted_sessions(&self) -> impl Iterator<Item = SessionId> {
+        self.leases.admitted_sessions()
+    }
+
     /// The sessions whose reassertions it still waits for.
     pub fn awaited_sessions(&self) -> impl Iterator<Item = SessionId> {
         self.leases.awaited_sessions()

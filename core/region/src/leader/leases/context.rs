@@ -68,6 +68,10 @@ impl LeaseParts {
         }
     }
 
+    pub(crate) fn admitted_sessions(&self) -> impl Iterator<Item = SessionId> {
+        self.holders.admitted().iter().copied()
+    }
+
     pub(crate) fn awaited_sessions(&self) -> impl Iterator<Item = SessionId> {
         self.inheritance.awaited_sessions()
     }
