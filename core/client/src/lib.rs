@@ -198,7 +198,11 @@ impl Client {
     /// Whether the client only renews its session. Its timers may then be late by tens of milliseconds.
     #[must_use]
     pub fn is_dormant(&self) -> bool {
-        leaders::is_dormant(&self.parts.files) && self.parts.requests.is_idle()
+        let parts = &self.parts;
+        parts.env.may_idle()
+            && parts.session.live().is_some()
+            && parts.requests.is_idle()
+            && leaders::needs_no_frames(&parts.files)
     }
 
     /// The nodes with a replica of a region, according to the client's map.

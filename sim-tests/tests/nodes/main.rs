@@ -21,6 +21,7 @@ mod groups;
 mod growth;
 mod headroom;
 mod hibernation;
+mod idle_mounts;
 mod levels;
 mod log;
 mod log_space;

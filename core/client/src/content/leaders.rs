@@ -200,14 +200,14 @@ fn end_dormancy(files: &mut ContentCache, env: &mut Env) {
 }
 
 /// Whether the mount has nothing to renew but its session.
-pub(crate) fn is_dormant(files: &ContentCache) -> bool {
-    files.leaders.dormancy.is_dormant()
+pub(crate) fn needs_no_frames(files: &ContentCache) -> bool {
+    files.leaders.dormancy.is_dormant() || files.leaders.led.is_empty()
 }
 
 /// Makes a dormant mount contact the nodes that need a frame: new replicas in the map, and `changed`, which has announced a
 /// leader change or lost its connection.
 pub(crate) fn review_dormancy(files: &mut ContentCache, env: &mut Env, changed: Option<NodeId>) {
-    if is_dormant(files) {
+    if files.leaders.dormancy.is_dormant() {
         if let Some(node) = changed {
             files.leaders.dormancy.forget(node);
         }
@@ -219,7 +219,10 @@ pub(crate) fn review_dormancy(files: &mut ContentCache, env: &mut Env, changed: 
 /// that time only while its leadership is confirmed.
 pub(crate) fn watch_requests(cx: &mut ContentContext<'_>) {
     let check_at = cx.env.now.mono + LEASE_RENEWAL;
-    if is_dormant(cx.files) && cx.files.leaders.frames_at > Some(check_at) && !has_no_work(cx) {
+    if cx.files.leaders.dormancy.is_dormant()
+        && cx.files.leaders.frames_at > Some(check_at)
+        && !has_no_work(cx)
+    {
         cx.files.leaders.frames_at = Some(check_at);
         cx.env.timers.set(check_at, Wake::Leases);
     }

@@ -72,6 +72,11 @@ impl Fabric {
         self.with_host(name, |host| host.ip)
     }
 
+    /// The bytes that a machine has sent so far.
+    pub(crate) fn bytes_sent(&self, name: &str) -> u64 {
+        self.world.network().bytes_sent(&self.machine(name))
+    }
+
     /// The runtime of a machine, which is booted if necessary.
     pub(crate) fn host(&self, name: &str) -> SimRuntime {
         self.with_host(
