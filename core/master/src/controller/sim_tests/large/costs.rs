@@ -135,12 +135,10 @@ fn whole_state(cluster: &mut Cluster) {
     });
     let store = |state: &MasterState| state.pieces().map(|it| it.to_stored()).collect::<Vec<_>>();
     let stored = store(state);
-    // A node decodes the state to apply an entry, encodes it twice to find the changes, and decodes it again to serve requests.
-    cost("master entry", |_| {
-        for _ in 0..2 {
-            let pieces = stored.iter().map(|it| Piece::from_stored(it).unwrap());
-            black_box(store(&MasterState::from_pieces(pieces).unwrap()));
-        }
+    // A node decodes the state at its start, and after a snapshot or an election.
+    cost("master state", |_| {
+        let pieces = stored.iter().map(|it| Piece::from_stored(it).unwrap());
+        black_box(MasterState::from_pieces(pieces).unwrap());
         stored.iter().map(Vec::len).sum()
     });
     let map = cost("region map", |_| {
