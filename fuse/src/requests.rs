@@ -4,7 +4,7 @@
 //! for read-ahead, for direct I/O or for an exiting process, so a thread checks on those callers.
 //! Under a keeper it also applies the crash rule to each call, and holds lock waits back during an upgrade.
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak, mpsc};
 
 use fuser::{Request, RequestId};
 use parking_lot::Mutex;
@@ -112,6 +112,8 @@ type HeldWaits = SortedMap<RequestId, (Caller, Call, Done)>;
 pub(crate) struct Requests {
     client: ClientHandle,
     waiting: Mutex<SortedMap<RequestId, Waiting>>,
+    /// Wakes the watching thread, which sleeps while no caller needs it.
+    wake_watcher: mpsc::SyncSender<()>,
     /// Set in a worker.
     files: OnceLock<Arc<OpenFiles>>,
     /// `Some` during an upgrade.
@@ -123,9 +125,11 @@ pub(crate) struct Requests {
 impl Requests {
     /// Starts the watching thread, which ends when the result is dropped.
     pub(crate) fn start(client: ClientHandle) -> std::io::Result<Arc<Self>> {
+        let (wake_watcher, woken) = mpsc::sync_channel(1);
         let requests = Arc::new(Self {
             client,
             waiting: Mutex::default(),
+            wake_watcher,
             files: OnceLock::new(),
             held: Mutex::default(),
             activity: Activity::default(),
@@ -133,7 +137,7 @@ impl Requests {
         let watched = Arc::downgrade(&requests);
         std::thread::Builder::new()
             .name("polyfs-signals".into())
-            .spawn(move || watch(&watched))?;
+            .spawn(move || watch(&watched, &woken))?;
         Ok(requests)
     }
 
@@ -310,6 +314,10 @@ impl Requests {
             withdrawn: false,
         };
         self.waiting.lock().insert(caller.request, waiting);
+        if waiting.kind != Kind::Other {
+            // If the channel is full, the thread has a wake-up pending.
+            let _ = self.wake_watcher.try_send(());
+        }
         let requests = Arc::clone(self);
         let done = move |outcome: Outcome| {
             let _step = step;
@@ -359,17 +367,25 @@ impl Requests {
             self.client.interrupt(call, waiting.signal());
         }
     }
+
+    /// Reports the signals of the callers that the kernel may not interrupt. Returns whether there are such callers.
+    fn check_callers(&self) -> bool {
+        let mut all: Vec<Waiting> = self.waiting.lock().values().copied().collect();
+        all.retain(|waiting| waiting.kind != Kind::Other && !waiting.interrupted);
+        for waiting in &all {
+            self.report(waiting);
+        }
+        !all.is_empty()
+    }
 }
 
-fn watch(requests: &Weak<Requests>) {
-    while let Some(requests) = requests.upgrade() {
-        let all: Vec<Waiting> = requests.waiting.lock().values().copied().collect();
-        for waiting in all {
-            if waiting.kind != Kind::Other && !waiting.interrupted {
-                requests.report(&waiting);
+fn watch(requests: &Weak<Requests>, woken: &mpsc::Receiver<()>) {
+    for () in woken {
+        loop {
+            std::thread::sleep(INTERRUPT_AFTER);
+            if !requests.upgrade().is_some_and(|it| it.check_callers()) {
+                break;
             }
         }
-        drop(requests);
-        std::thread::sleep(INTERRUPT_AFTER);
     }
 }

@@ -25,10 +25,17 @@ mod gnu {
     use std::sync::OnceLock;
     use std::time::Duration;
 
+    use openraft_rt::{AsyncRuntime as _, Instant as _};
+    use openraft_rt_tokio::{TokioInstant, TokioRuntime as Tokio};
+
+    use crate::grid;
+
     /// A process that uses less than a tenth of this, in this, is idle.
     const LOOK: Duration = Duration::from_secs(1);
     /// After so many looks at an idle process its heap shrinks.
     const IDLE_LOOKS: u64 = 30;
+    /// From then on each look stands for so many, since a wake-up is most of what an idle process costs.
+    const LOOKS_MERGED: u32 = 5;
     /// Address and bytes of what is to be in huge pages.
     static KEPT: OnceLock<(usize, usize)> = OnceLock::new();
 
@@ -76,15 +83,20 @@ mod gnu {
     pub(super) async fn shrink_when_idle() {
         let (mut used, mut idle_looks) = (cpu_time(), 0_u64);
         while KEPT.get().is_some() {
-            tokio::time::sleep(LOOK).await;
+            let looks = if idle_looks < IDLE_LOOKS {
+                1
+            } else {
+                LOOKS_MERGED
+            };
+            Tokio::sleep_until(grid::next(TokioInstant::now() + LOOK * looks, grid::SLOT)).await;
             let before = std::mem::replace(&mut used, cpu_time());
-            if used.saturating_sub(before) >= LOOK / 10 {
+            if used.saturating_sub(before) >= LOOK * looks / 10 {
                 if std::mem::take(&mut idle_looks) >= IDLE_LOOKS {
                     advise(libc::MADV_HUGEPAGE);
                 }
                 continue;
             }
-            idle_looks += 1;
+            idle_looks += u64::from(looks);
             if idle_looks.is_multiple_of(IDLE_LOOKS) {
                 // Or the kernel would fill the holes again, to make huge pages.
                 advise(libc::MADV_NOHUGEPAGE);

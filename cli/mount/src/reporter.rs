@@ -1,4 +1,4 @@
-//! Sends a mount's measurements to a node, over a connection that the mount already has.
+//! Sends a mount's measurements to a node, if possible over a connection that the mount already has.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -8,7 +8,8 @@ use polyfs_connect::cluster::ClusterAccess;
 use polyfs_connect::metrics::{clock, request};
 use polyfs_driver::{ClientHandle, meter};
 use polyfs_net::Runtime as _;
-use polyfs_net::wire::{Call, Reply};
+use polyfs_net::wire::{Call, Refused, Reply};
+use polyfs_schema::ids::NodeId;
 use polyfs_schema::metrics::{MountLabels, MountReport, MountSample};
 
 use crate::config::MountConfig;
@@ -16,6 +17,8 @@ use crate::config::MountConfig;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// An unchanged sample is repeated this often.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+/// The longest pause after nodes have refused reports because they keep too many.
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Stores a report in the node of this process, and returns whether it was accepted.
 type ReportSink = Box<dyn Fn(MountReport) -> bool + Send + Sync>;
@@ -73,14 +76,15 @@ async fn run(
     labels: MountLabels,
 ) {
     let id = access.runtime().random();
-    let mut choice = usize::from(id.to_le_bytes()[0]);
+    let mut recipient = Recipient::default();
     let (mut sampled, mut due, mut sent) = (Instant::now(), Instant::now(), MountSample::default());
     for sequence in 0.. {
         let Some((session, sample)) = meter::sample(&client) else {
             return;
         };
         let window = std::mem::replace(&mut sampled, Instant::now()).elapsed();
-        if sample != sent || sampled >= due {
+        let is_unchanged = sample == sent;
+        if !is_unchanged || sampled >= due {
             let report = MountReport {
                 id,
                 sequence,
@@ -91,36 +95,64 @@ async fn run(
             };
             let is_accepted = match &local {
                 Some(store) => store(report),
-                None => send(&access, choice, report).await,
+                None => recipient.send(&access, report).await,
             };
             if is_accepted {
                 (sent, due) = (sample, sampled + IDLE_INTERVAL);
-            } else {
-                choice += 1;
+            }
+        }
+        if !recipient.backoff.is_zero() {
+            tokio::time::sleep(recipient.backoff).await;
+            continue;
+        }
+        if is_unchanged && sampled < due {
+            tokio::select! {
+                () = access.runtime().rest(due.saturating_duration_since(Instant::now())) => continue,
+                // The next sample's load begins here.
+                () = meter::next_call(&client) => sampled = Instant::now(),
             }
         }
         tokio::time::sleep_until((sampled + INTERVAL).into()).await;
     }
 }
 
-/// Chooses among the connected nodes that respond.
-async fn send(access: &ClusterAccess, choice: usize, report: MountReport) -> bool {
-    let mut nodes: Vec<_> = access.links().addresses().into_keys().collect();
-    nodes.retain(|node| {
-        access
-            .links()
-            .stats(*node)
-            .is_some_and(|link| link.is_responsive())
-    });
-    let Some(index) = choice.checked_rem(nodes.len()) else {
-        return false;
-    };
-    let reply = request(
-        access.clone(),
-        nodes[index],
-        Call::ReportMount(Box::new(report)),
-    );
-    matches!(reply.await, Some(Reply::Reported))
+/// The node that receives a mount's reports.
+#[derive(Default)]
+struct Recipient {
+    /// It accepted the last report.
+    node: Option<NodeId>,
+    /// Zero unless the last report found no room.
+    backoff: Duration,
+}
+
+impl Recipient {
+    /// Returns whether the report was accepted.
+    async fn send(&mut self, access: &ClusterAccess, report: MountReport) -> bool {
+        let is_responsive = |node: &NodeId| {
+            let link = access.links().stats(*node);
+            link.is_some_and(|link| link.is_responsive())
+        };
+        let node = self.node.take().filter(is_responsive).or_else(|| {
+            let mut nodes: Vec<_> = access.links().addresses().into_keys().collect();
+            // All idle mounts are connected to the same few nodes, which may be full.
+            nodes.retain(|node| !self.backoff.is_zero() || is_responsive(node));
+            let choice = usize::try_from(access.runtime().random() >> 32).ok()?;
+            Some(nodes[choice.checked_rem(nodes.len())?])
+        });
+        let Some(node) = node else {
+            return false;
+        };
+        access.keep_connected(node);
+        let reply = request(access.clone(), node, Call::ReportMount(Box::new(report))).await;
+        self.backoff = match reply {
+            Some(Reply::Refused(Refused::Overloaded)) => {
+                (self.backoff * 2).clamp(INTERVAL, BACKOFF_MAX)
+            }
+            _ => Duration::ZERO,
+        };
+        self.node = matches!(reply, Some(Reply::Reported)).then_some(node);
+        self.node.is_some()
+    }
 }
 
 /// Reads `comm`, because reading `cmdline` can wait for a page fault on this mount.

@@ -554,6 +554,7 @@ impl Inner {
                 }
                 Output::Gone => {
                     self.over = true;
+                    self.meter.wake_reporter();
                     effects.push(Effect::Gone(std::mem::take(&mut self.gone)));
                 }
                 output => effects.push(Effect::Do(output)),

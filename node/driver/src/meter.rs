@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::channel::oneshot;
 use polyfs_access::metrics::{Clock, HELD_LOCKS_MAX, WANTED_LOCKS_MAX, label};
 use polyfs_collections::SortedMap;
 use polyfs_schema::error::FsError;
@@ -32,10 +33,17 @@ pub(super) struct Meter {
     latencies: [Histogram; OPERATIONS.len()],
     sample: MountSample,
     refused: SortedMap<(Ino, LockOwner), LockRange>,
+    /// Dropped to end a wait in [`next_call`].
+    awaits_call: Option<oneshot::Sender<()>>,
 }
 
 impl Meter {
-    pub(super) fn begin(&self, call: &Call) -> Option<Started> {
+    pub(super) fn wake_reporter(&mut self) {
+        self.awaits_call = None;
+    }
+
+    pub(super) fn begin(&mut self, call: &Call) -> Option<Started> {
+        self.wake_reporter();
         Some(Started {
             at: self.clock?(),
             operation: operation(call),
@@ -83,6 +91,19 @@ impl Meter {
 /// Measures the client's calls from now on.
 pub fn start(client: &ClientHandle, clock: Clock) {
     client.0.inner().lock().meter.clock = Some(clock);
+}
+
+/// Waits until a call has begun since the last sample, or the mount has ended.
+pub async fn next_call(client: &ClientHandle) {
+    let (sender, called) = oneshot::channel();
+    {
+        let mut inner = client.0.inner().lock();
+        if inner.over || !inner.waiting.is_empty() || inner.meter.sample.recent.operations > 0 {
+            return;
+        }
+        inner.meter.awaits_call = Some(sender);
+    }
+    let _ = called.await;
 }
 
 /// Takes a sample, without the names of processes. `None` before [`start`] and after the unmount.

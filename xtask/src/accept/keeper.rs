@@ -145,10 +145,12 @@ fn postgres(context: &Context) -> Result<Figure> {
 
 fn idle(context: &Context) -> Result<Figure> {
     const MOUNTS: usize = 50;
-    const WATCHED: Duration = Duration::from_secs(60);
+    /// A mount keeps the lease of a closed file for 10 s.
+    const SETTLING: Duration = Duration::from_secs(15);
+    const WATCHED: Duration = Duration::from_secs(45);
     const MEGABYTES_TARGET: u64 = 500;
     /// Of one core. The test fails only well beyond it, because it depends on the machine.
-    const PERCENT_TARGET: f64 = 5.0;
+    const PERCENT_TARGET: f64 = 2.0;
 
     let cluster = Cluster::secured(&context.binary, &context.scratch, 3)?;
     let (mut mounts, mut processes) = (Vec::new(), Vec::new());
@@ -166,6 +168,7 @@ fn idle(context: &Context) -> Result<Figure> {
             .map(|&id| Ok(inspect::usage(id)?.cpu))
             .sum()
     };
+    std::thread::sleep(SETTLING);
     let before = cpu()?;
     std::thread::sleep(WATCHED);
     let percent = cpu()?.saturating_sub(before).div_duration_f64(WATCHED) * 100.0;
