@@ -280,7 +280,7 @@ impl<R: Runtime> Server<R> {
     /// Passes a request to the master, with the feature level of the mount that sent it.
     fn master_call(&self, from: &Arc<Conn>, id: u64, request: MasterRequest) {
         // The master needs a route for its notices.
-        if let MasterRequest::Renew { session, .. } = request {
+        if let Some(session) = request.renewed_session() {
             self.node
                 .sessions()
                 .heard(session, &Route::Conn(Arc::clone(from)));
@@ -380,7 +380,8 @@ impl<R: Runtime> Incoming for Server<R> {
             }
             Message::Recall { session, .. }
             | Message::AskOpen { session, .. }
-            | Message::Era { session, .. } => {
+            | Message::Era { session, .. }
+            | Message::LeaderChanged { session } => {
                 if let Peer::Node(peer) = from.peer() {
                     self.node.sessions().deliver(session, peer.node, message);
                 }
