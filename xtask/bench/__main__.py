@@ -1,0 +1,49 @@
+"""Runs a benchmark as root on Debian, in namespaces of its own. `cargo xtask bench` calls this."""
+
+import argparse
+import os
+import shutil
+import sys
+from pathlib import Path
+
+from . import compare, faults, idle, ratios
+from .commands import Failure
+from .counts import measure
+
+
+def main() -> int:
+    common = argparse.ArgumentParser(add_help=False)
+    common.add_argument("--binary", type=Path, required=True, help="the polyfs binary")
+    common.add_argument("--disk", type=Path, default=Path("/var/tmp"), help="a directory on the disk to measure")
+    common.add_argument("--out", type=Path, help="write the results to this JSON file")
+    parser = argparse.ArgumentParser(prog="bench", description=__doc__)
+    tools = parser.add_subparsers(required=True)
+    for name, description, add_options, run in (
+        ("compare", compare.__doc__, compare.add_options, compare.main),
+        ("ratios", ratios.__doc__, ratios.add_options, ratios.main),
+        ("counts", measure.__doc__, measure.add_options, measure.main),
+        ("idle", idle.__doc__, idle.add_options, idle.main),
+        ("faults", faults.__doc__, faults.add_options, faults.main),
+    ):
+        summary = (description or "").partition("\n")[0]
+        tool = tools.add_parser(name, parents=[common], help=summary, description=description)
+        add_options(tool)
+        tool.set_defaults(run=run)
+    options = parser.parse_args()
+    options.binary = options.binary.absolute()
+    if not shutil.which(options.binary):
+        parser.error(f"{options.binary} is not an executable file")
+    for directory in [options.disk] + ([options.out.parent] if options.out else []):
+        if not directory.is_dir():
+            parser.error(f"{directory} is not a directory")
+    if os.geteuid() != 0:
+        parser.error("mounting and dropping caches needs root")
+    try:
+        return int(options.run(options))
+    except Failure as failure:
+        print(f"error: {failure}", file=sys.stderr)
+        return 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

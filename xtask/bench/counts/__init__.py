@@ -1,0 +1,1 @@
+"""Counts of what one operation costs a PolyFS cluster."""

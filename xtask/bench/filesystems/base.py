@@ -1,0 +1,110 @@
+"""What all filesystems share: their directories, processes and mounts."""
+
+import contextlib
+import os
+import signal
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+
+from ..commands import Failure, Word, progress, run, wait_until
+from ..usage import with_descendants
+
+
+@dataclass(frozen=True)
+class Fault:
+    """A signal to some servers. SIGSTOP stands for a lost host."""
+
+    label: str
+    servers: tuple[str, ...]
+    signal: int = signal.SIGKILL
+    restart_after: float | None = None
+
+
+def is_mounted(point: Path) -> bool:
+    """Does not touch the mount, which would hang without its server."""
+    escaped = str(point).replace(" ", r"\040")
+    return f" {escaped} fuse" in Path("/proc/mounts").read_text()
+
+
+class Filesystem:
+    """Some servers and their mounts. The sandbox ends whatever is still running."""
+
+    def __init__(self, name: str, home: Path) -> None:
+        self.name = name
+        self.point = home / "mnt" / name
+        self.data, self.runtime, self.logs = (home / part / name for part in ("data", "run", "log"))
+        for directory in (self.point, self.data, self.runtime, self.logs):
+            directory.mkdir(parents=True)
+        self.servers: dict[str, subprocess.Popen[bytes]] = {}
+        self.clients: dict[Path, subprocess.Popen[bytes]] = {}
+
+    def start_servers(self) -> None:
+        """Starts the servers that are not running, and waits until they serve."""
+
+    def mount_command(self, point: Path) -> list[Word] | None:
+        """A client that stays in the foreground; `None` if the filesystem needs none."""
+        return None
+
+    def configure(self) -> None:
+        """Runs after the first mount."""
+
+    def faults(self) -> list[Fault]:
+        """The faults to measure. The list may depend on which servers lead at the moment."""
+        return []
+
+    def start(self) -> None:
+        progress(f"starting {self.name}")
+        self.start_servers()
+        self.mount(self.point)
+        self.configure()
+
+    def spawn(self, log: str, *command: Word) -> subprocess.Popen[bytes]:
+        with (self.logs / f"{log}.out").open("ab") as output:
+            words = [str(word) for word in command]
+            try:
+                return subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True)
+            except OSError as error:
+                raise Failure(f"cannot run {words[0]}: {error.strerror}") from error
+
+    def serve(self, name: str, *command: Word) -> None:
+        if name not in self.servers or self.servers[name].poll() is not None:
+            self.servers[name] = self.spawn(name, *command)
+
+    def mount(self, point: Path) -> None:
+        if command := self.mount_command(point):
+            point.mkdir(exist_ok=True)
+            client = self.clients[point] = self.spawn(f"mount-{point.name}", *command)
+            wait_until(f"the mount at {point}", lambda: is_mounted(point) or client.poll() is not None, pause=0.05)
+            if client.poll() is not None:
+                raise Failure(f"the client of {self.name} exited with {client.returncode}; see {self.logs}")
+            wait_until(f"a response from {point}", point.stat)
+
+    def unmount(self, point: Path) -> None:
+        if client := self.clients.pop(point, None):
+            wait_until(f"the unmount of {point}", lambda: not is_mounted(point) or run("umount", point) == "", 30)
+            wait_until(f"the client of {point} to exit", lambda: client.poll() is not None, pause=0.05)
+
+    def remount(self) -> None:
+        """Replaces the client, which empties its caches."""
+        self.unmount(self.point)
+        self.mount(self.point)
+
+    def pids_of(self, server: str) -> list[int]:
+        return with_descendants([self.servers[server].pid])
+
+    def pids(self) -> dict[str, list[int]]:
+        return {
+            "server": [pid for server in self.servers for pid in self.pids_of(server)],
+            "client": with_descendants(client.pid for client in self.clients.values()),
+        }
+
+    def stop(self) -> None:
+        for point in list(self.clients):
+            self.unmount(point)
+        for pid in self.pids()["server"]:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        for server in self.servers.values():
+            server.wait()
+        self.servers.clear()

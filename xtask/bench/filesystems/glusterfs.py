@@ -1,0 +1,66 @@
+"""GlusterFS: three servers with a brick each, and a volume with three replicas. fsync waits for all bricks."""
+
+import contextlib
+import signal
+from pathlib import Path
+
+from .. import packages
+from ..commands import Word, run, wait_until
+from .base import Fault, Filesystem
+
+HOSTS = {f"server{number}": f"127.1.1.{number}" for number in (1, 2, 3)}
+
+
+class GlusterFs(Filesystem):
+    def gluster(self, *words: Word) -> str:
+        socket = self.runtime / "server1/glusterd.sock"
+        return run("gluster", "--mode=script", "--wignore", f"--glusterd-sock={socket}", *words)
+
+    def start_daemon(self, server: str) -> None:
+        data, runtime, logs = self.data / server, self.runtime / server, self.logs / server
+        for directory in (data / "glusterd", data / "brick", runtime, logs):
+            directory.mkdir(parents=True, exist_ok=True)
+        settings = {
+            "working-directory": data / "glusterd",
+            "transport.socket.bind-address": HOSTS[server],
+            "run-directory": runtime,
+            "glusterd-sockfile": runtime / "glusterd.sock",
+            "cluster-test-mode": logs,
+        }
+        options = [f"--xlator-option=management.{name}={value}" for name, value in settings.items()]
+        unpacked = packages.tree("glusterfs") / "etc/glusterfs/glusterd.vol"
+        if unpacked.exists():
+            options.append(f"--volfile={unpacked}")
+        self.serve(server, "glusterd", "--no-daemon", f"--log-file={logs}/glusterd.log", *options)
+
+    def start_servers(self) -> None:
+        is_new = not self.servers
+        for directory in ("/var/log/glusterfs", "/run/gluster"):
+            Path(directory).mkdir(exist_ok=True)
+        for server in HOSTS:
+            self.start_daemon(server)
+        wait_until("glusterd", lambda: self.gluster("pool", "list"))
+        if is_new:
+            others = list(HOSTS.values())[1:]
+            wait_until("the other servers", lambda: all(self.gluster("peer", "probe", host) for host in others))
+        wait_until("the pool", lambda: self.gluster("peer", "status").count("Peer in Cluster (Connected)") == 2)
+        if is_new:
+            bricks = [f"{host}:{self.data}/{server}/brick" for server, host in HOSTS.items()]
+            self.gluster("volume", "create", "vol", "replica", 3, *bricks, "force")
+        self.gluster("volume", "start", "vol", "force")
+        wait_until("the bricks", lambda: self.gluster("volume", "status", "vol", "detail", "--xml").count("<status>1<") == 3)
+
+    def mount_command(self, point: Path) -> list[Word]:
+        servers = [f"--volfile-server={host}" for host in HOSTS.values()]
+        return ["glusterfs", "--no-daemon", *servers, "--volfile-id=/vol", f"--log-file={self.logs}/client.log", point]
+
+    def pids_of(self, server: str) -> list[int]:
+        """The brick and the self-heal daemon detach themselves."""
+        pids = set(super().pids_of(server))
+        for file in (self.runtime / server).rglob("*.pid"):
+            with contextlib.suppress(OSError, ValueError):
+                pids.add(int(file.read_text()))
+        return sorted(pids)
+
+    def faults(self) -> list[Fault]:
+        return [Fault("kill -9 a server", ("server2",)), Fault("freeze a server", ("server2",), signal.SIGSTOP)]

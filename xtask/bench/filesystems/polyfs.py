@@ -1,0 +1,97 @@
+"""PolyFS: a waypoint and three nodes, each a process."""
+
+import json
+import signal
+from pathlib import Path
+from typing import Any
+
+from ..commands import Word, run, wait_until
+from .base import Fault, Filesystem
+
+WAYPOINT_PORT, NODE_PORT, HTTP_PORT = 7790, 7791, 7780
+
+
+class PolyFs(Filesystem):
+    """`network` is the first three bytes of its addresses.
+
+    With `is_bridged`, each node has its own network namespace, so every connection uses TCP.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        home: Path,
+        binary: Path,
+        network: str,
+        *,
+        metadata: str = "durable",
+        has_secret: bool = False,
+        is_bridged: bool = False,
+        has_metrics: bool = False,
+    ) -> None:
+        super().__init__(name, home)
+        self.binary, self.metadata, self.has_metrics = binary, metadata, has_metrics
+        self.hosts = {f"node{number}": f"{network}.{number}" for number in (1, 2, 3)}
+        self.gateway = f"{network}.254"
+        self.waypoint = f"{self.gateway}:{WAYPOINT_PORT}"
+        self.secret: list[Word] = []
+        # Prefixes of the commands, which enter a network namespace.
+        self.enter: dict[str, list[Word]] = {}
+        if has_secret:
+            file = self.runtime / "secret"
+            file.touch(0o600)
+            file.write_text(run(binary, "secret", "new"))
+            self.secret = ["--secret-file", file]
+        if is_bridged:
+            self.create_bridge()
+
+    def create_bridge(self) -> None:
+        run("ip", "link", "add", "switch", "up", "type", "bridge")
+        run("ip", "address", "add", f"{self.gateway}/24", "dev", "switch")
+        for node, host in self.hosts.items():
+            run("ip", "netns", "add", node)
+            run("ip", "link", "add", node, "up", "master", "switch", "type", "veth", "peer", "name", "eth0", "netns", node)
+            run("ip", "-n", node, "address", "add", f"{host}/24", "dev", "eth0")
+            for device in ("eth0", "lo"):
+                run("ip", "-n", node, "link", "set", device, "up")
+            self.enter[node] = ["nsenter", f"--net=/run/netns/{node}"]
+
+    def command(self, *words: Word) -> list[Word]:
+        return [self.binary, *words, "--waypoint", self.waypoint, *self.secret]
+
+    def addresses(self) -> list[str]:
+        return [self.waypoint, *(f"{host}:{NODE_PORT}" for host in self.hosts.values())]
+
+    def status(self) -> Any:
+        return json.loads(run(*self.command("status", "--json")))
+
+    def master(self) -> str:
+        """The server that is the master."""
+        status = self.status()
+        address = next(node["address"] for node in status["nodes"] if node["id"] == status["master"])
+        return next(node for node, host in self.hosts.items() if address == f"{host}:{NODE_PORT}")
+
+    def is_healthy(self) -> bool:
+        status = self.status()
+        return bool(status["health"] == "ok" and len(status["nodes"]) == len(self.hosts))
+
+    def set_metadata(self, mode: str) -> None:
+        self.metadata = mode
+        run(*self.command("volume", "set", "default", "--metadata", mode))
+
+    def start_servers(self) -> None:
+        self.serve("waypoint", self.binary, "waypoint", "--listen", self.waypoint, *self.secret)
+        for node, host in self.hosts.items():
+            http = ["--http", f"{host}:{HTTP_PORT}"] if self.has_metrics else []
+            command = self.command("node", "--data", self.data / node, "--listen", f"{host}:{NODE_PORT}", *http)
+            self.serve(node, *self.enter.get(node, []), *command)
+        wait_until(f"{self.name} to be healthy", self.is_healthy, pause=1)
+        if self.metadata != "durable":
+            self.set_metadata(self.metadata)
+
+    def mount_command(self, point: Path) -> list[Word]:
+        return [*self.enter.get("mount", []), *self.command("mount", point, "--wait", "60s")]
+
+    def faults(self) -> list[Fault]:
+        master = (self.master(),)
+        return [Fault("kill -9 the master's node", master), Fault("freeze the master's node", master, signal.SIGSTOP)]

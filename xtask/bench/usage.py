@@ -1,0 +1,34 @@
+"""Reads the CPU time and memory of processes."""
+
+import contextlib
+import time
+from collections.abc import Iterable
+from pathlib import Path
+
+
+def with_descendants(pids: Iterable[int]) -> list[int]:
+    found = list(pids)
+    for pid in found:
+        for children in Path(f"/proc/{pid}/task").glob("*/children"):
+            with contextlib.suppress(OSError):
+                found += map(int, children.read_text().split())
+    return found
+
+
+def cpu_seconds(pids: Iterable[int]) -> float:
+    """Includes threads that have ended, but no process that has."""
+    total = 0.0
+    for pid in pids:
+        with contextlib.suppress(OSError):
+            # The ID of the process's CPU clock, as clock_getcpuclockid(3) returns it.
+            total += time.clock_gettime((~pid << 3) | 2)
+    return total
+
+
+def megabytes(pid: int, field: str = "Rss") -> float:
+    """A field of smaps_rollup; 0 if the process has ended."""
+    with contextlib.suppress(OSError):
+        for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
+            if line.startswith(f"{field}:"):
+                return int(line.split()[1]) * 1024 / 1e6
+    return 0
