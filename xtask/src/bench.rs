@@ -1,29 +1,37 @@
 //! Compares PolyFS with the local disk and other distributed filesystems on this machine.
 //!
-//! The harness is in `bench/` of [`Workspace::shared`]. A run takes long and needs idle CPUs, so it is not part of CI.
+//! The harness is the Python package in `xtask/bench/`. A run takes long and needs idle CPUs, so it is not part of CI.
 
 mod chart;
 mod results;
 mod verdict;
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
 use self::results::Results;
+use crate::install;
 use crate::workspace::Workspace;
 use polyfs_processes::{self as process, Echo};
 
 /// `cargo xtask bench`.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
+    /// What to measure
+    #[arg(value_enum, default_value_t)]
+    tool: Tool,
     /// The harness's long profile instead of its quick one
     #[arg(long)]
     full: bool,
-    /// What to compare with; `deferred` and `tls` are further PolyFS clusters
-    #[arg(long, value_delimiter = ',', value_parser = PEERS, default_value = "glusterfs")]
+    /// What to compare with; `deferred` and `tls` are further PolyFS clusters [default: glusterfs; for ratios also cephfs and moosefs]
+    #[arg(long, value_delimiter = ',', value_parser = PEERS)]
     peers: Vec<String>,
+    /// Only these rows of the ratios, such as pgbench,untar,idle
+    #[arg(long, value_name = "NAMES")]
+    rows: Option<String>,
     /// Leave GlusterFS out
     #[arg(long)]
     no_glusterfs: bool,
@@ -33,21 +41,75 @@ pub(crate) struct Arguments {
     /// Use this binary instead of building polyfs with the dist profile
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
-    /// Where the results go (JSON); the table is printed
-    #[arg(long, default_value = "/var/tmp/polyfs-bench.json")]
-    out: PathBuf,
+    /// Where the results go (JSON); the table is printed [default: /var/tmp/polyfs-bench.json, or polyfs-TOOL.json]
+    #[arg(long)]
+    out: Option<PathBuf>,
     /// Put the table and the chart into docs/performance.md
     #[arg(long)]
     write: bool,
     /// Measure nothing: report on the results of an earlier run
     #[arg(long)]
     report: bool,
-    /// Given to the harness as it is
+    /// Options for the harness; `-- --help` lists them
     #[arg(last = true)]
     more: Vec<String>,
 }
 
-const PEERS: [&str; 6] = [
+/// A subcommand of the harness.
+#[derive(Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
+enum Tool {
+    /// Every workload on every filesystem
+    #[default]
+    Compare,
+    /// The performance targets
+    Ratios,
+    /// The requests, log entries and system calls of one operation
+    Counts,
+    /// The cost of 200 idle mounts
+    Idle,
+    /// The pause of writes when servers fail
+    Faults,
+}
+
+impl Tool {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Compare => "compare",
+            Self::Ratios => "ratios",
+            Self::Counts => "counts",
+            Self::Idle => "idle",
+            Self::Faults => "faults",
+        }
+    }
+}
+
+impl Arguments {
+    fn out(&self) -> PathBuf {
+        let name = match self.tool {
+            Tool::Compare => "bench",
+            tool => tool.name(),
+        };
+        let default = || format!("/var/tmp/polyfs-{name}.json").into();
+        self.out.clone().unwrap_or_else(default)
+    }
+
+    /// `None` leaves the choice to the harness.
+    fn peers(&self) -> Option<Vec<&str>> {
+        let mut peers = match (self.peers.is_empty(), self.tool) {
+            (false, _) => self.peers.iter().map(String::as_str).collect(),
+            (true, Tool::Compare) => vec!["glusterfs"],
+            (true, Tool::Ratios) => vec!["glusterfs", "cephfs", "moosefs"],
+            (true, _) => return None,
+        };
+        peers.retain(|peer| *peer != "glusterfs" || !self.no_glusterfs);
+        Some(peers)
+    }
+}
+
+/// What the harness needs before it can fetch the other programs.
+const PACKAGES: [&str; 5] = ["python3", "iproute2", "gcc", "libc6-dev", "git"];
+const PEERS: [&str; 7] = [
+    "bindfs",
     "deferred",
     "tls",
     "glusterfs",
@@ -76,24 +138,48 @@ const MARKS: (&str, &str) = (
 /// Starts everything, measures, and takes everything down.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let workspace = Workspace::load()?;
-    let harness = workspace.shared().join("bench");
+    let is_comparison = arguments.tool == Tool::Compare;
     ensure!(
-        harness.join("bench.py").is_file(),
-        "{} is not there; set POLYFS_SHARED to the directory that holds bench/",
-        harness.join("bench.py").display()
+        is_comparison || !(arguments.report || arguments.write),
+        "--report and --write apply only to `bench compare`"
     );
+    if arguments.more.iter().any(|word| word == "--help") {
+        return harness(&workspace, arguments.tool, &["--help".into()]);
+    }
     if !arguments.report {
         ensure!(
             nix::unistd::geteuid().is_root(),
             "mounting and dropping caches needs root"
         );
-        everything(arguments, &workspace, &harness)?;
+        measure(arguments, &workspace)?;
     }
-    report(arguments, &workspace)
+    if is_comparison {
+        report(arguments, &workspace)?;
+    }
+    Ok(())
 }
 
-fn everything(arguments: &Arguments, workspace: &Workspace, harness: &Path) -> Result<()> {
-    let built = match &arguments.binary {
+fn harness(workspace: &Workspace, tool: Tool, options: &[OsString]) -> Result<()> {
+    let mut command = process::command("python3");
+    command
+        .args(["-B", "-m", "bench", tool.name()])
+        .args(options)
+        .env("PYTHONPATH", workspace.root.join("xtask"));
+    let finished = process::run(&mut command, LIMIT, Echo::Show)?;
+    ensure!(
+        finished.success(),
+        "`bench {}` failed or missed a target",
+        tool.name()
+    );
+    Ok(())
+}
+
+fn measure(arguments: &Arguments, workspace: &Workspace) -> Result<()> {
+    install::debian(&PACKAGES)?;
+    if arguments.peers.iter().any(|peer| peer == "seaweedfs") {
+        install::seaweedfs()?;
+    }
+    let binary = match &arguments.binary {
         Some(binary) => binary.clone(),
         None => {
             let mut build =
@@ -102,42 +188,46 @@ fn everything(arguments: &Arguments, workspace: &Workspace, harness: &Path) -> R
             workspace.target.join("dist/polyfs")
         }
     };
-    let home = format!("polyfs-bench-{}", std::process::id());
-    let home = std::path::absolute(arguments.disk.join(home))?;
-    let compare = |peers: &[&str], out: &Path, options: &[String]| {
-        std::fs::create_dir_all(&home)?;
-        // The harness finds processes by this name.
-        let binary = home.join("polyfs");
-        std::fs::copy(&built, &binary).with_context(|| built.display().to_string())?;
-        let mut command = process::command("bash");
-        command
-            .arg(workspace.root.join("xtask/src/bench/targets.sh"))
-            .args(["compare", &format!("polyfs {}", peers.join(" "))])
-            .arg(if arguments.full { "--full" } else { "--quick" })
-            .arg("--out")
-            .arg(out)
-            .args(options)
-            .env("HARNESS", harness)
-            .env("POLYFS_BIN", binary)
-            .env("PEERS_ROOT", &home);
-        let finished = process::run(&mut command, LIMIT, Echo::Show)?;
-        ensure!(
-            finished.success(),
-            "the harness failed; see {}/log",
-            home.display()
+    let is_comparison = arguments.tool == Tool::Compare;
+    let run = |peers: Option<&Vec<&str>>, out: &Path, more: &[String]| {
+        let paths = [
+            ("--binary", &*binary),
+            ("--disk", &arguments.disk),
+            ("--out", out),
+        ];
+        let mut options: Vec<OsString> = Vec::new();
+        options.extend(
+            paths
+                .iter()
+                .flat_map(|(flag, path)| [flag.into(), path.into()]),
         );
-        Ok(std::fs::remove_dir_all(&home)?)
+        options.extend(peers.map(|peers| format!("--peers={}", peers.join(",")).into()));
+        options.extend(
+            arguments
+                .rows
+                .iter()
+                .map(|rows| format!("--rows={rows}").into()),
+        );
+        options.extend(arguments.full.then(|| "--full".into()));
+        options.extend(is_comparison.then(|| "--quiet".into()));
+        options.extend(more.iter().map(OsString::from));
+        harness(workspace, arguments.tool, &options)
     };
-    let undisturbed = undisturbed(&arguments.out);
+    let (out, mut peers) = (arguments.out(), arguments.peers());
+    let undisturbed = undisturbed(&out);
     if undisturbed.exists() {
         std::fs::remove_file(&undisturbed)?;
     }
-    let mut peers: Vec<&str> = arguments.peers.iter().map(String::as_str).collect();
-    peers.retain(|peer| *peer != "glusterfs" || !arguments.no_glusterfs);
-    compare(&peers, &arguments.out, &arguments.more)?;
-    if arguments.more.is_empty() {
-        peers.retain(|peer| *peer == "glusterfs");
-        compare(&peers, &undisturbed, &UNDISTURBED.map(str::to_owned))?;
+    run(peers.as_ref(), &out, &arguments.more)?;
+    if is_comparison && arguments.more.is_empty() {
+        peers
+            .get_or_insert_default()
+            .retain(|peer| *peer == "glusterfs");
+        run(
+            peers.as_ref(),
+            &undisturbed,
+            &UNDISTURBED.map(str::to_owned),
+        )?;
     }
     Ok(())
 }
@@ -149,7 +239,7 @@ fn undisturbed(out: &Path) -> PathBuf {
 
 /// Prints the table and the verdict, and updates the docs if asked to.
 fn report(arguments: &Arguments, workspace: &Workspace) -> Result<()> {
-    let mut results = Results::load(&arguments.out)?;
+    let mut results = Results::load(&arguments.out())?;
     let text = format!("{}\n\n{}", results.circumstances(), results.table());
     println!("{text}");
     if arguments.write {
@@ -160,7 +250,7 @@ fn report(arguments: &Arguments, workspace: &Workspace) -> Result<()> {
             chart::draw(&results)?,
         )?;
     }
-    let undisturbed = undisturbed(&arguments.out);
+    let undisturbed = undisturbed(&arguments.out());
     if undisturbed.is_file() {
         let warm = Results::load(&undisturbed)?;
         println!(

@@ -131,6 +131,11 @@ fn test_servers() -> Result<()> {
             process::check(name, &mut command, APT_LIMIT)?;
         }
     }
+    seaweedfs()
+}
+
+/// Installs [`SEAWEEDFS`] into the cache.
+pub(crate) fn seaweedfs() -> Result<()> {
     let weed = cache().join("bin/weed");
     ensure!(
         weed.is_file() || fetch_built(&SEAWEEDFS, "weed"),

@@ -70,11 +70,6 @@ impl Workspace {
         self.packages.iter().find(|package| package.name == name)
     }
 
-    /// The directory beside the work tree with suites and benchmarks that are not part of this repository.
-    pub(crate) fn shared(&self) -> PathBuf {
-        std::env::var_os("POLYFS_SHARED").map_or_else(|| self.root.join("../shared"), PathBuf::from)
-    }
-
     /// `git ARGS` in the root; its standard output.
     pub(crate) fn git(&self, arguments: &[&str]) -> Result<String> {
         let mut command = process::command("git");

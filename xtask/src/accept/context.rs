@@ -16,8 +16,6 @@ pub(crate) struct Context {
     pub(crate) root: PathBuf,
     /// Where cargo builds.
     pub(crate) target: PathBuf,
-    /// The directory that holds suites/ and bench/.
-    pub(crate) shared: PathBuf,
     /// The release build of polyfs.
     pub(crate) binary: PathBuf,
     /// The previous release, for the upgrade test.

@@ -359,12 +359,7 @@ fn all_pass(lines: &[&'static Line], options: &runner::Options) -> Result<()> {
     let workspace = Workspace::load()?;
     let outcomes = runner::run(&workspace, lines, options)?;
     runner::print_table(&outcomes);
-    let shared = workspace.shared();
-    let available = |line: &&&Line| suites::absent(line.id, &shared).is_none();
-    let (passed, all) = (
-        runner::counts(&outcomes).passed,
-        lines.iter().filter(available).count(),
-    );
+    let (passed, all) = (runner::counts(&outcomes).passed, lines.len());
     ensure!(passed == all as u64, "{passed} of {all} tests passed");
     Ok(())
 }

@@ -88,7 +88,6 @@ pub(crate) fn run_line(arguments: &LineArguments) -> Result<()> {
     let line = find(&arguments.id).context("no such line")?;
     let workspace = Workspace::load()?;
     let context = Context {
-        shared: workspace.shared(),
         target: workspace.target,
         root: workspace.root,
         binary: arguments.binary.clone(),
@@ -183,7 +182,7 @@ pub(super) fn print_table(outcomes: &[Outcome]) {
     println!("\naccept result: {result}. {passed} passed; {failed} failed");
 }
 
-/// Skipped lines count as neither; CI skips only the suites that are absent.
+/// Skipped tests count as neither. CI skips none.
 pub(super) fn counts(outcomes: &[Outcome]) -> Counts {
     let count = |verdict| {
         let same = outcomes.iter().filter(|outcome| outcome.result == verdict);
@@ -207,9 +206,6 @@ fn judge(
     scratch: &Path,
     options: &Options,
 ) -> (Verdict, Option<Figure>, String) {
-    if let Some(reason) = suites::absent(line.id, &workspace.shared()) {
-        return (Verdict::Skipped, None, reason);
-    }
     if let Some(missing) = unmet(line) {
         let verdict = if in_ci() {
             Verdict::Failed
@@ -232,7 +228,7 @@ fn prepare(workspace: &Workspace, line: &Line) -> Result<()> {
     if line.id == super::console::CONSOLE.id {
         install::npm_packages(workspace)?;
     }
-    suites::install(line.id, &workspace.shared())
+    suites::install(line.id, &workspace.root)
 }
 
 fn unmet(line: &Line) -> Option<String> {

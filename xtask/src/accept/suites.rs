@@ -1,9 +1,6 @@
-//! Lines about independent suites: other people's idea of what a filesystem must do, on a mount of three nodes.
+//! Acceptance tests that run independent test suites on a mount of three nodes.
 //!
-//! The suites lie outside this repository, in `suites/` of the directory that [`Workspace::shared`] names; each has an
-//! `install.sh` and a `run.sh MOUNTPOINT OUTDIR` whose last line counts. What each must reach is a constant here.
-//!
-//! [`Workspace::shared`]: crate::workspace::Workspace::shared
+//! Each suite has an `install.sh` and a `run.sh MOUNTPOINT OUTDIR` in `xtask/suites/`. What it must reach is a constant here.
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,7 +16,7 @@ use polyfs_processes as process;
 struct Suite {
     /// The ID of its acceptance test.
     id: &'static str,
-    /// Its directory in `suites/`.
+    /// Its directory in `xtask/suites/`.
     name: &'static str,
     /// How many cases must run rather than be skipped.
     cases_min: u32,
@@ -30,14 +27,14 @@ struct Suite {
 
 const FSX_SUITE: Suite = Suite {
     id: "suite-fsx",
-    name: "fsx-rs",
+    name: "fsx",
     cases_min: 14,
     known_failures: &[],
     limit: Duration::from_secs(10 * 60),
 };
 const PJDFSTEST_SUITE: Suite = Suite {
     id: "suite-pjdfstest",
-    name: "pjdfstest-rs",
+    name: "pjdfstest",
     cases_min: 384,
     // Below a long mount point their socket paths exceed the 107 bytes of unix(7), on any filesystem.
     known_failures: &[
@@ -99,14 +96,14 @@ impl Suite {
 
     fn run(
         &self,
-        shared: &Path,
+        root: &Path,
         script: &str,
         arguments: &[&Path],
         limit: Duration,
     ) -> Result<String> {
         let mut command = process::command("bash");
         command
-            .arg(shared.join("suites").join(self.name).join(script))
+            .arg(root.join("xtask/suites").join(self.name).join(script))
             .args(arguments)
             .env("POLYFS_SUITES_DIR", install::cache().join("suites"))
             // What a suite builds has nothing to do with our flags and target directory.
@@ -137,23 +134,10 @@ impl Suite {
     }
 }
 
-/// The reason to skip the test `id`, if it runs a suite and `shared` has no suites.
-pub(super) fn absent(id: &str, shared: &Path) -> Option<String> {
-    let suites = shared.join("suites");
-    (Suite::of(id).is_some() && !suites.is_dir()).then(|| {
-        format!(
-            "{} does not exist; set POLYFS_SHARED to the directory that holds suites/",
-            suites.display()
-        )
-    })
-}
-
 /// Installs the suite that the test `id` runs, if it runs one.
-pub(super) fn install(id: &str, shared: &Path) -> Result<()> {
+pub(super) fn install(id: &str, root: &Path) -> Result<()> {
     Suite::of(id).map_or(Ok(()), |suite| {
-        suite
-            .run(shared, "install.sh", &[], INSTALL_LIMIT)
-            .map(drop)
+        suite.run(root, "install.sh", &[], INSTALL_LIMIT).map(drop)
     })
 }
 
@@ -162,7 +146,7 @@ fn suite(context: &Context, suite: &Suite) -> Result<Figure> {
     let mount = cluster.mount("m")?;
     let results = context.directory("results")?;
     let output = suite.run(
-        &context.shared,
+        &context.root,
         "run.sh",
         &[&mount.point, &results],
         suite.limit,
@@ -212,13 +196,6 @@ mod tests {
         assert!(APPS_SUITE.check(6, 1, "python rc=1\n").is_err());
         assert!(APPS_SUITE.check(6, 1, "").is_err(), "an unnamed failure");
         assert!(APPS_SUITE.check(6, 0, "").is_err(), "a skipped case");
-    }
-
-    #[test]
-    fn only_suites_are_skipped_without_the_shared_directory() {
-        let nowhere = Path::new("/nonexistent");
-        assert!(absent(FSX.id, nowhere).is_some_and(|why| why.contains("POLYFS_SHARED")));
-        assert_eq!(absent("up-start", nowhere), None);
     }
 
     #[test]

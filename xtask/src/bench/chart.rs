@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Write as _};
 
-use super::results::{Metric, Results, rounded};
+use super::results::{Metric, Results, UNREPLICATED, rounded};
 
 /// Each panel's metric and title.
 const PANELS: [(&str, &str); 12] = [
@@ -31,7 +31,7 @@ const BAR_LENGTH: f64 = 135.0;
 /// Returns the chart as an SVG document.
 pub(super) fn draw(results: &Results) -> Result<String, fmt::Error> {
     let mut targets = results.targets();
-    targets.retain(|(name, _)| *name != "native");
+    targets.retain(|(name, _)| !UNREPLICATED.contains(name));
     let panels: Vec<_> = PANELS
         .iter()
         .filter_map(|(name, title)| Some((results.metrics.get(*name)?, title)))

@@ -7,8 +7,9 @@ use anyhow::{Context as _, Result};
 use serde::Deserialize;
 
 /// Each target's name in the results and its heading, in the order of the columns.
-const TARGETS: [(&str, &str); 8] = [
+const TARGETS: [(&str, &str); 9] = [
     ("native", "local disk"),
+    ("bindfs", "bindfs"),
     ("polyfs", "PolyFS"),
     ("deferred", "PolyFS deferred"),
     ("tls", "PolyFS TCP+TLS"),
@@ -17,6 +18,8 @@ const TARGETS: [(&str, &str); 8] = [
     ("moosefs", "MooseFS"),
     ("seaweedfs", "SeaweedFS"),
 ];
+/// The references, which keep one copy.
+pub(super) const UNREPLICATED: [&str; 2] = ["native", "bindfs"];
 const WARM: &str = "fio seq read 1M warm";
 
 /// What the harness wrote.
@@ -68,7 +71,9 @@ impl Metric {
     /// A replicated filesystem's speed as a fraction of the fastest one's.
     pub(super) fn share_of_best(&self, target: &str) -> Option<f64> {
         let speed = |name: &str| {
-            let value = self.median(name).filter(|_| name != "native")?;
+            let value = self
+                .median(name)
+                .filter(|_| !UNREPLICATED.contains(&name))?;
             Some(if self.higher_is_better {
                 value
             } else {
