@@ -120,6 +120,11 @@ impl Directories {
         if slot::recorded(cx.state, session, operation.header.slot)?.is_some() {
             return Ok(());
         }
+        // A token's request was authorised for this volume, even if its first directory is skipped.
+        let volume = match dirs.first() {
+            Some(first) => volume_of(cx.state, *first)?,
+            None => None,
+        };
         for dir in core::mem::take(dirs).into_iter().take(AHEAD_DIRS_MAX) {
             if cx.env.descriptor.places.covers(dir.bucket().places())
                 && !self.is_withheld(now, dir)
@@ -128,7 +133,7 @@ impl Directories {
                     .cached_in_bucket(now, dir.bucket(), session)
                     .is_empty()
                 && dir_lease::get(cx.state, dir.bucket())?.is_none()
-                && volume_of(cx.state, dir)?.is_some()
+                && volume_of(cx.state, dir)?.is_some_and(|it| Some(it) == volume)
             {
                 dirs.push(dir);
             }
@@ -249,6 +254,19 @@ impl Directories {
         }
         Ok(())
     }
+}
+
+/// The directory that a request for leases ahead counts as changing, while other clients may use an earlier leader's views.
+/// The request then waits for those, like any change. This leader knows only its own views.
+pub(super) fn beside_inherited_views(cx: &LeaseContext<'_>, operation: &Operation) -> Option<Ino> {
+    let CommandBody::Meta(MetaOp::Deferred(DeferredOp::AcquireAhead { dirs, .. })) =
+        &operation.body
+    else {
+        return None;
+    };
+    let waits = cx.inheritance.awaits_others(operation.header.session)
+        && !planted!("leases_ahead_of_inherited_views");
+    dirs.first().copied().filter(|_| waits)
 }
 
 /// The inodes under a session's lease on `dir` of which other clients have views.

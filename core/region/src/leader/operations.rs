@@ -19,7 +19,7 @@ use super::parts::Parts;
 use super::pending::{Incoming, Job, Operation, Parked, Recipient};
 use super::port::Asker;
 use super::quota::Verdict;
-use super::{delegations, spanning};
+use super::{delegations, directories, spanning};
 use crate::{dir_lease, invalidation, slot};
 
 /// The lease that an operation requests on the file that it creates.
@@ -172,6 +172,7 @@ pub(super) fn propose(
         | CommandBody::Forget { .. }
         | CommandBody::Unleased { .. } => {}
     }
+    inos.extend(directories::beside_inherited_views(cx, &operation));
     let mut command = cx.env.command(&operation.header, operation.body.clone());
     if let Some(lease) = dir_lease::blocking(cx.state, &command)? {
         let job = Job::Operation(operation);

@@ -500,6 +500,56 @@ fn a_lease_is_announced_only_after_views_of_its_files_are_gone() {
     assert_eq!(*names, Some(vec![(b"a".to_vec(), file(ino))]));
 }
 
+/// A region that supports leases ahead.
+fn at_level_8() -> Region {
+    let mut region = Region::new();
+    region::raise_level(&mut region.state, Level::INTEGRITY).unwrap();
+    region.leader = lead(&region.state, 1, region.now);
+    region
+}
+
+fn acquire_ahead(dirs: &[Ino]) -> RequestBody {
+    let (dirs, grant) = (dirs.into(), 9);
+    deferred(DeferredOp::AcquireAhead { dirs, grant })
+}
+
+#[test]
+fn a_new_leader_announces_no_lease_while_earlier_views_may_be_in_use() {
+    let single = deferred(DeferredOp::Acquire { dir: DIR, grant: 9 });
+    for request in [single, acquire_ahead(&[OUTSIDE, DIR])] {
+        for is_retry in [false, true] {
+            let mut region = at_level_8();
+            if is_retry {
+                region.call(HOLDER, request.clone()).unwrap();
+                region.sequence -= 1;
+            }
+            region::session::admit(&mut region.state, OTHER).unwrap();
+            region.fail_over();
+            let sent = region.send(HOLDER, request.clone());
+            assert!(region.answers.is_empty(), "{:?}", region.answers);
+            region.pass(polyfs_schema::limits::LEASE_TERM);
+            assert!(matches!(region.answers[&sent], Answer::Meta(Ok(_))));
+            let lease = dir_lease::get(&region.state, DIR.bucket()).unwrap();
+            assert_eq!(lease.unwrap().holder.session, HOLDER);
+        }
+    }
+}
+
+#[test]
+fn leases_ahead_stay_in_the_volume_of_a_skipped_first_directory() {
+    let mut region = at_level_8();
+    region.call(OTHER, acquire_ahead(&[OUTSIDE])).unwrap();
+    assert_eq!(
+        region.call(HOLDER, acquire_ahead(&[OUTSIDE, FOREIGN])),
+        Err(FsError::WouldBlock)
+    );
+    region
+        .call(HOLDER, acquire_ahead(&[OUTSIDE, FOREIGN, DIR]))
+        .unwrap();
+    let lease = dir_lease::get(&region.state, DIR.bucket()).unwrap();
+    assert_eq!(lease.unwrap().dir, DIR);
+}
+
 #[test]
 fn no_lease_is_granted_beside_an_intent() {
     let mut region = Region::new();
