@@ -9,11 +9,12 @@ use polyfs_master::entry::Entry;
 use polyfs_net::find::Finder;
 use polyfs_net::frame::PREFIX_BYTES;
 use polyfs_net::wire::Message;
+use polyfs_region::orphan;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, VolumeId};
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine, ReplicaPlace};
-use polyfs_schema::place::Places;
+use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::request::Space;
 use polyfs_schema::time::Now;
 use polyfs_schema::vfs::{Call, OpenFlags, Reply};
@@ -84,17 +85,17 @@ async fn renew(access: &Access<SimRuntime>) {
     );
 }
 
+/// The region that holds an inode.
+fn region_of(cluster: &Cluster, ino: Ino) -> RegionLine {
+    let master = cluster.leader(GroupId::MASTER).expect("it is led");
+    let (_, lines) = cluster.state(master).map_since(0);
+    let holds = |line: &RegionLine| line.space == Space::Meta && line.places.contains(ino.place());
+    (lines.into_iter().find(holds)).expect("regions tile the places")
+}
+
 /// The region that holds the volume's root, and the node that leads it.
 fn root_leader(cluster: &Cluster) -> (GroupId, u64) {
-    let place = VolumeId::DEFAULT.root().place();
-    let any = *cluster.nodes.keys().next().expect("a node runs");
-    let (_, lines) = cluster.state(any).map_since(0);
-    let holds_root = |line: &&RegionLine| line.space == Space::Meta && line.places.contains(place);
-    let group = lines
-        .iter()
-        .find(holds_root)
-        .expect("regions tile the places")
-        .group;
+    let group = region_of(cluster, VolumeId::DEFAULT.root()).group;
     (group, cluster.leader(group).expect("it is led"))
 }
 
@@ -244,6 +245,42 @@ fn a_mount_connects_on_demand_and_closes_unused_connections() {
         time::sleep(Duration::from_secs(150)).await;
         assert!(connections() <= 4, "{} connections", connections());
         assert_eq!(mount.read(mount.root, "large").await, content);
+    });
+}
+
+/// A mkdir in the root reserves its number in a random region, which the mount need not use otherwise.
+#[test]
+fn a_dormant_mount_keeps_no_deleted_file() {
+    once(async || {
+        let cluster = cluster_of(9, 6, Levels::BUILD).await;
+        let mut mounts = Vec::new();
+        let (dir, access) = loop {
+            let machine = format!("idle{}", mounts.len());
+            let (mount, access) = used_mount(&cluster, &machine).await;
+            let dir = mount.make_dir(&format!("of {machine}")).await;
+            mounts.push(mount);
+            if region_of(&cluster, dir).group != root_leader(&cluster).0 {
+                break (dir, access);
+            }
+        };
+        time::sleep(Duration::from_secs(150)).await;
+        let (other, _) = used_mount(&cluster, "other").await;
+        other.write(dir, "deleted", b"small").await;
+        let name = "deleted".into();
+        let deleted = other.call(Call::Unlink { dir, name }).await;
+        deleted.expect("the file exists");
+        time::sleep(SETTLING).await;
+        let region = region_of(&cluster, dir);
+        for place in region.replicas {
+            let replica = cluster.nodes[&place.node.0].replica(region.group);
+            let replica = replica.expect("the cluster is at rest");
+            let kept = replica.state().read(|state| orphan::list(state, 1));
+            assert_eq!(kept, Ok(vec![]), "a dormant mount keeps a file");
+            assert!(
+                access.links().reaches(place.node),
+                "a dormant mount keeps no route to {place:?}"
+            );
+        }
     });
 }
 

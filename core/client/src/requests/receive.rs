@@ -6,7 +6,8 @@ use core::time::Duration;
 use bytes::Bytes;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::place::Ino;
-use polyfs_schema::request::{self, Answer, DataReply, Refusal, RequestBody, Space};
+use polyfs_schema::planted;
+use polyfs_schema::request::{self, Answer, DataReply, MetaOp, Refusal, RequestBody, Space};
 
 use super::context::RequestContext;
 use super::pending::{Flight, Follower, Owner, wants_lease};
@@ -30,7 +31,7 @@ pub(crate) enum RequestEvent {
         answer: Answer,
         route: Route,
         views: Option<request::Views>,
-        /// The region's leaders may wait for this mount's leases from now on.
+        /// The region's leaders may wait for this mount from now on.
         may_lease: bool,
     },
     /// The request must fail because disks are full.
@@ -122,7 +123,13 @@ pub(crate) fn on_response(
     if !may_be_follower {
         cx.regions.served_by(flight.group, flight.node);
     }
-    let may_lease = wants_lease(&cx.requests.open[&id].body);
+    let body = &cx.requests.open[&id].body;
+    // After a reservation the region asks this mount about its orphans (P9). An idle mount is reachable only where it sends
+    // lease frames.
+    let needs_route = cx.env.minimises_idle_traffic
+        && matches!(body, RequestBody::MetaOp(MetaOp::Reserve { .. }))
+        && !planted!("reservation_untracked");
+    let may_lease = wants_lease(body) || needs_route;
     Some(RequestEvent::Completed {
         id,
         answer,
