@@ -1,7 +1,10 @@
 //! Moves the files of a local volume that hides a cluster volume into the cluster, and removes the local one.
 
 use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::{fs, io};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bollard::Docker;
@@ -62,6 +65,9 @@ pub(crate) async fn run(
     for id in finished_tasks(name, docker.list_containers(Some(options)).await?)? {
         engine::found(docker.remove_container(&id, None).await)?;
     }
+    let files = Path::new(&volume.mountpoint);
+    let version = || fingerprint(files).with_context(|| format!("cannot read {}", files.display()));
+    let imported = version()?;
     // The script, because the binary may need the image's libraries.
     let mut import = tokio::process::Command::new(dir.path(Entry::Wrapper));
     import.args(["volume", "import", "--", &to, &volume.mountpoint]);
@@ -71,6 +77,11 @@ pub(crate) async fn run(
     );
     // With the local volume gone, the same request would remove the cluster's.
     let removal = async {
+        // A container with --rm leaves no reference.
+        ensure!(
+            version()? == imported,
+            "its files changed during the import"
+        );
         find(&docker, dir, name).await?;
         anyhow::Ok(
             docker
@@ -93,6 +104,22 @@ async fn find(docker: &Docker, dir: &HostDir, name: &str) -> Result<Volume> {
             "no local volume on this host hides a cluster volume {name}; `polyfs status` names the host that has one"
         )
     })
+}
+
+/// A number that changes with any file or directory below `root`.
+fn fingerprint(root: &Path) -> io::Result<u64> {
+    let (mut pending, mut sum) = (vec![root.to_owned()], 0_u64);
+    while let Some(path) = pending.pop() {
+        let (inode, mut hasher) = (fs::symlink_metadata(&path)?, DefaultHasher::new());
+        (&path, inode.len(), inode.ctime(), inode.ctime_nsec()).hash(&mut hasher);
+        sum = sum.wrapping_add(hasher.finish());
+        if inode.is_dir() {
+            for entry in fs::read_dir(&path)? {
+                pending.push(entry?.path());
+            }
+        }
+    }
+    Ok(sum)
 }
 
 fn default_name(volume: &str, host: &str) -> String {
@@ -145,6 +172,22 @@ mod tests {
             let error = check(state, label).unwrap_err().to_string();
             assert!(error.contains("in use by db;"), "{error}");
         }
+    }
+
+    #[test]
+    fn the_fingerprint_follows_writes_but_not_reads() {
+        let root = tempfile::tempdir().unwrap();
+        let (file, version) = (root.path().join("a/b"), || {
+            fingerprint(root.path()).unwrap()
+        });
+        fs::create_dir(root.path().join("a")).unwrap();
+        std::os::unix::fs::symlink("..", root.path().join("a/loop")).unwrap();
+        fs::write(&file, "old").unwrap();
+        let first = version();
+        fs::read(&file).unwrap();
+        assert_eq!(version(), first);
+        fs::write(&file, "newer").unwrap();
+        assert_ne!(version(), first);
     }
 
     #[test]
