@@ -135,7 +135,9 @@ impl<'a> Agent<'a> {
             config.waypoints.is_empty() || !dir.has_joined(),
             "POLYFS_WAYPOINT would stop this host's storage node; unset it, or uninstall PolyFS and move its directory aside"
         );
-        let has_stale_secret = install_secret(config, &docker.info().await?, &dir).await?;
+        let info = docker.info().await?;
+        save_engine_root(&info, &dir)?;
+        let has_stale_secret = install_secret(config, &info, &dir).await?;
         if has_stale_secret {
             tracing::warn!(
                 "the deployed secret is not the cluster's; keeping this host's. New hosts cannot join until you deploy the current one"
@@ -144,9 +146,7 @@ impl<'a> Agent<'a> {
         match &config.secret_file {
             Some(_) => {}
             None if dir.read(Entry::Secret)?.is_some() => {}
-            None if config.waypoints.is_empty()
-                && discovery::swarm(&docker.info().await?).is_none() =>
-            {
+            None if config.waypoints.is_empty() && discovery::swarm(&info).is_none() => {
                 dir.write(Entry::Secret, &install::generate_secret()?)?;
             }
             None => bail!("all hosts of a cluster need the same secret; set POLYFS_SECRET_FILE"),
@@ -165,6 +165,7 @@ impl<'a> Agent<'a> {
     /// Brings the host up to date. An error gives the reason why it is not ready.
     async fn reconcile(&mut self) -> Result<()> {
         let info = self.docker.info().await?;
+        save_engine_root(&info, &self.dir)?;
         // The other hosts may have been unreachable when the secret was chosen.
         if *self.has_stale_secret.borrow() && self.secret_chosen_at.elapsed() > SECRET_INTERVAL {
             let is_stale = install_secret(self.config, &info, &self.dir).await?;
@@ -208,6 +209,12 @@ async fn install_secret(config: &Config, info: &SystemInfo, dir: &HostDir) -> Re
         false => config.waypoints.clone(),
     };
     secret::reconcile(dir, path, peers).await
+}
+
+/// The plugin reads the containers' options there.
+fn save_engine_root(info: &SystemInfo, dir: &HostDir) -> Result<()> {
+    let root = info.docker_root_dir.as_deref();
+    root.map_or(Ok(()), |root| dir.write(Entry::EngineRoot, root))
 }
 
 fn zone_flag(info: &SystemInfo) -> String {

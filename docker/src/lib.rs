@@ -7,6 +7,7 @@
 pub mod agent;
 mod control;
 mod engine;
+mod exclusive;
 mod log_file;
 pub mod plugin;
 mod uninstall;

@@ -2,8 +2,10 @@
 //!
 //! Docker starts plugins before containers and stops them after, so the node outlives the containers that use it.
 
+mod admission;
 mod api;
 mod catalog;
+mod containers;
 mod leaked_masks;
 mod root_options;
 
@@ -22,6 +24,7 @@ use tokio::sync::watch;
 use crate::control::{Request, Response};
 use crate::host_dir::{Entry, HostDir};
 use crate::log_file;
+use admission::Admission;
 use catalog::Catalog;
 use root_options::RootMarks;
 
@@ -69,7 +72,12 @@ async fn serve(dir: HostDir) -> Result<()> {
     let mounts = Arc::new(Mounts::new(dir.clone(), config)?);
     let (progress, progress_receiver) = watch::channel(Progress::default());
     let marks = Arc::new(RootMarks::default());
-    let router = api::router(catalog.clone(), mounts.clone(), marks.clone());
+    let admission = Admission {
+        dir: dir.clone(),
+        catalog: catalog.clone(),
+        mounts: mounts.clone(),
+    };
+    let router = api::router(admission, marks.clone());
     tokio::spawn(axum::serve(api_socket, router).into_future());
     tokio::spawn(serve_agent(
         control_socket,

@@ -28,6 +28,8 @@ pub enum Entry {
     Joined,
     /// The last known list of volumes.
     Catalog,
+    /// The path of the Docker engine's data directory.
+    EngineRoot,
     NodeData,
     WaypointState,
     /// The mount points, unless Docker provides a directory for them.
@@ -68,6 +70,7 @@ impl HostDir {
             Entry::HostId => "host-id",
             Entry::Joined => "joined",
             Entry::Catalog => "volumes.json",
+            Entry::EngineRoot => "engine-root",
             Entry::NodeData => "node",
             Entry::WaypointState => "waypoint/clusters",
             Entry::Mounts => "mounts",

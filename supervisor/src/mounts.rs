@@ -18,7 +18,7 @@ use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout_at};
 
 use crate::command;
 use crate::host_dir::{Entry, HostDir};
@@ -216,6 +216,17 @@ impl Mounts {
         is_shared: impl Fn() -> bool,
     ) -> Result<PathBuf> {
         let end = Instant::now() + self.config.wait;
+        self.acquire_until(source, user, end, is_shared).await
+    }
+
+    /// As [`Self::acquire`], for a request that has used a part of its time.
+    pub async fn acquire_until(
+        self: &Arc<Self>,
+        source: &Source,
+        user: &str,
+        end: Instant,
+        is_shared: impl Fn() -> bool,
+    ) -> Result<PathBuf> {
         let acquire = async {
             loop {
                 let guard = self.lock(source).await;
@@ -239,7 +250,7 @@ impl Mounts {
             }
         };
         let late = |_| anyhow!("the cluster is unavailable; run `polyfs status` for the cause");
-        timeout(self.config.wait + START_MARGIN, acquire)
+        timeout_at((end + START_MARGIN).into(), acquire)
             .await
             .map_err(late)?
     }

@@ -1,23 +1,21 @@
-//! Applies the option `exclusive` to volumes that already exist.
+//! Stops a running container that asks for an exclusive volume, and cannot have it.
 //!
-//! Docker passes options to the plugin only for a new volume, but records them with each container. A container that asks
-//! for an exclusive volume relies on being its only writer, so it either gets that or is stopped.
+//! The plugin normally settles this before the start. This check covers a plugin whose process is of an earlier release,
+//! or cannot read the engine's files.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use bollard::Docker;
 use bollard::models::{ContainerInspectResponse, ContainerSummary};
-use serde::Deserialize;
 
-use crate::command;
 use crate::engine::{self, found};
+use crate::exclusive;
 use crate::host_dir::HostDir;
 use crate::options::{EXCLUSIVE, asks_for_exclusive};
 
 const INTERVAL: Duration = Duration::from_secs(2);
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(25);
 
 pub(super) async fn watch(docker: Docker, dir: HostDir) {
     let mut enforcer = Enforcer {
@@ -65,8 +63,8 @@ impl Enforcer {
         };
         for volume in requested(&details).filter(|name| user.has(name)) {
             let mut obstacle = self.other_user(volume, user, users).await?;
-            if obstacle.is_none() {
-                obstacle = self.make_exclusive(volume).await?;
+            if obstacle.is_none() && exclusive::is_shared(&self.dir, volume).await? {
+                obstacle = exclusive::convert(&self.dir, volume).await?;
             }
             if let Some(reason) = obstacle {
                 let container = &user.id;
@@ -112,33 +110,6 @@ impl Enforcer {
         }
         Ok(None)
     }
-
-    /// Returns the reason if the cluster refuses.
-    async fn make_exclusive(&self, volume: &str) -> Result<Option<String>> {
-        let mut response = self
-            .run(&["volume", "show", "--json", "--", volume])
-            .await?;
-        if response.volume.is_some_and(|volume| !volume.exclusive) {
-            response = self
-                .run(&["volume", "set", "--json", "--exclusive=true", "--", volume])
-                .await?;
-            if response.volume.is_some() {
-                tracing::info!(
-                    volume,
-                    "made the volume exclusive, as a container's options ask"
-                );
-            }
-        }
-        response.refusal()
-    }
-
-    async fn run(&self, arguments: &[&str]) -> Result<Response> {
-        let output = command::output(&self.dir, arguments, COMMAND_TIMEOUT).await?;
-        match serde_json::from_slice(&output.stdout) {
-            Ok(response) => Ok(response),
-            Err(error) => command::checked(output).and(Err(error.into())),
-        }
-    }
 }
 
 /// A container with PolyFS volumes.
@@ -170,31 +141,6 @@ fn requested(container: &ContainerInspectResponse) -> impl Iterator<Item = &str>
     })
 }
 
-/// The output of a volume command.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Response {
-    volume: Option<Volume>,
-    code: String,
-    why: String,
-}
-
-#[derive(Clone, Copy, Deserialize)]
-struct Volume {
-    exclusive: bool,
-}
-
-impl Response {
-    /// An outage is an error: it is no reason to stop a container.
-    fn refusal(self) -> Result<Option<String>> {
-        match self.code.as_str() {
-            _ if self.volume.is_some() => Ok(None),
-            "mounted" | "refused" => Ok(Some(self.why)),
-            _ => bail!(self.why),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -212,14 +158,5 @@ mod tests {
         ];
         let container = serde_json::from_value(json!({"HostConfig": {"Mounts": mounts}})).unwrap();
         assert!(requested(&container).eq(["db"]));
-    }
-
-    #[test]
-    fn only_a_refusal_stops_a_container() {
-        let refusal = |json| serde_json::from_str::<Response>(json).unwrap().refusal();
-        assert_eq!(refusal(r#"{"volume":{"exclusive":true}}"#).unwrap(), None);
-        let several = refusal(r#"{"code":"mounted","why":"two writers"}"#);
-        assert_eq!(several.unwrap().unwrap(), "two writers");
-        assert!(refusal(r#"{"code":"unavailable","why":"no master"}"#).is_err());
     }
 }

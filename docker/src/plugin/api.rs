@@ -12,6 +12,7 @@ use polyfs_supervisor::mounts::{Mounts, Source};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::admission::Admission;
 use super::catalog::{Catalog, Volume};
 use super::root_options::RootMarks;
 use crate::options::ROOT_KEYS;
@@ -37,15 +38,17 @@ impl Request {
 
 #[derive(Clone)]
 struct Driver {
+    admission: Admission,
     catalog: Arc<Catalog>,
     mounts: Arc<Mounts>,
     marks: Arc<RootMarks>,
 }
 
-pub(super) fn router(catalog: Arc<Catalog>, mounts: Arc<Mounts>, marks: Arc<RootMarks>) -> Router {
+pub(super) fn router(admission: Admission, marks: Arc<RootMarks>) -> Router {
     Router::new().fallback(handle).with_state(Driver {
-        catalog,
-        mounts,
+        catalog: admission.catalog.clone(),
+        mounts: admission.mounts.clone(),
+        admission,
         marks,
     })
 }
@@ -81,8 +84,7 @@ impl Driver {
             }
             "/VolumeDriver.Path" => json!({"Mountpoint": self.mounts.path(&source)}),
             "/VolumeDriver.Mount" => {
-                let is_shared = || self.catalog.is_shared(&name);
-                let path = self.mounts.acquire(&source, &id, is_shared).await?;
+                let path = self.admission.acquire(&name, &id).await?;
                 let options = self.catalog.root_options(&name).await;
                 self.marks.on_mount(&name, &id, &path, options).await;
                 json!({"Mountpoint": path})

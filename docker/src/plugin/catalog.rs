@@ -40,7 +40,11 @@ pub(super) struct Volume {
 
 impl Volume {
     fn is_shared(&self) -> bool {
-        !self.details.is_empty() && self.details.get(EXCLUSIVE) != Some(&true.into())
+        !self.details.is_empty() && !self.is_exclusive()
+    }
+
+    fn is_exclusive(&self) -> bool {
+        self.details.get(EXCLUSIVE) == Some(&true.into())
     }
 }
 
@@ -58,7 +62,7 @@ struct State {
     fresh_at: Option<Instant>,
     /// When the first refresh after it started. Waits count from here, so an outage delays only the first lookups.
     pending_since: Option<Instant>,
-    /// When this host last created or removed a volume. A refresh that started earlier is outdated.
+    /// When this host last created, changed or removed a volume. A refresh that started earlier is outdated.
     changed_at: Option<Instant>,
 }
 
@@ -95,6 +99,19 @@ impl Catalog {
     pub(super) fn is_shared(&self, name: &str) -> bool {
         let state = self.state.borrow();
         state.volumes.get(name).is_some_and(Volume::is_shared)
+    }
+
+    pub(super) fn is_exclusive(&self, name: &str) -> bool {
+        let state = self.state.borrow();
+        state.volumes.get(name).is_some_and(Volume::is_exclusive)
+    }
+
+    /// Keeps only the name of a volume that was just created or changed, until a later refresh.
+    pub(super) fn invalidate(&self, name: &str) {
+        self.update(|state| {
+            state.volumes.extend([entry(name.into())]);
+            state.changed_at = Some(Instant::now());
+        });
     }
 
     pub(super) async fn root_options(&self, name: &str) -> RootOptions {
@@ -149,10 +166,7 @@ impl Catalog {
                 _ => bail!(failure.why),
             }
         }
-        self.update(|state| {
-            state.volumes.extend([entry(name.into())]);
-            state.changed_at = Some(Instant::now());
-        });
+        self.invalidate(name);
         Ok(())
     }
 

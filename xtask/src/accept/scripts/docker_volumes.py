@@ -13,6 +13,7 @@ from docker_single import CREATE, RUN, SERVE, has_data, install, is_mounted
 
 AGENT = "$(docker ps -q -f name=agent)"
 SAVE = "sh -c 'echo kept | dd of=/data/file conv=fsync'"
+ASKS = "--mount target=/data,volume-driver=polyfs,volume-opt=exclusive=true,source="
 BACKGROUND = ThreadPoolExecutor()
 
 
@@ -67,14 +68,38 @@ def turns(host: Host) -> None:
 
 
 def existing_volumes(host: Host) -> None:
-    asks = "--mount target=/data,volume-driver=polyfs,volume-opt=exclusive=true,source="
-    host.sh(f"{SERVE} --name intruder --restart always {asks}data app sleep 1d")
-    until("a shared volume's user stays", lambda: not is_running(host, "intruder"))
+    """The agent is paused, so the plugin alone must apply the option."""
+    host.sh(f"docker pause {AGENT}")
+    intruder = f"{RUN} --name intruder {ASKS}data app touch /data/intruded"
+    host.refuses(intruder, "cannot make volume data exclusive: another container")
+    assert host.sh(f"{RUN} --rm -v data:/data app ls /data") == "file"
+    assert not is_exclusive(host, "data")
+    passed("a container that is not starting has no effect on a shared volume")
+
+    host.sh(f"""{CREATE} old; on_host mkdir /run/{{a,b}}
+        for point in a b; do polyfs mount /run/$point --volume old --daemon; done
+        docker create --name new --network none {ASKS}old app sleep 1d""")
+    host.refuses("docker start new", "several writable mounts")
+    host.sh("polyfs umount /run/a; polyfs umount /run/b; docker start new")
+    assert is_exclusive(host, "old")
+    passed("an existing volume is exclusive before its container starts")
+    host.sh(f"docker exec new {SAVE}; docker rm -f new intruder")
+    host.sh(f"docker unpause {AGENT}")
+
+
+def blind_plugin(host: Host) -> None:
+    """The agent steps in for a plugin that cannot read the containers' options."""
+    host.sh(f"docker pause {AGENT}")
+    (host.state / "engine-root").write_text("/absent")
+    host.sh(f"{CREATE} later")
+    for volume in "data", "later":
+        host.sh(f"{SERVE} --name on-{volume} {ASKS}{volume} app sleep 1d")
+    host.sh(f"docker unpause {AGENT}")
+    until("the agent stops a second user", lambda: not is_running(host, "on-data"))
+    until("the agent converts a volume", lambda: is_exclusive(host, "later"))
     assert has_data(host) and not is_exclusive(host, "data")
     assert "cannot be made exclusive" in agent_log(host)
-    host.sh(f"{CREATE} old; {SERVE} --name new {asks}old app sleep 1d")
-    until("an existing volume becomes exclusive", lambda: is_exclusive(host, "old"))
-    host.sh(f"docker exec new {SAVE}; docker rm -f new intruder")
+    host.sh("docker rm -f on-data on-later")
 
 
 def destinations(host: Host) -> None:
@@ -153,6 +178,22 @@ def fenced(host: Host) -> None:
     passed("it can be started again, and sees its successor's files")
 
 
+def new_master(host: Host) -> None:
+    """A new master learns a session's host at its next renewal, which a frozen one never sends."""
+    host.sh(
+        f"{CREATE} -o exclusive idle; {SERVE} --name idle -v idle:/data app sleep 1d"
+    )
+    [worker] = host.processes("polyfs-worker", "--volume=idle")
+    os.kill(worker, signal.SIGSTOP)
+    host.kill("polyfs", "node")
+    until("the master is back", lambda: host.poll("polyfs volume show idle"))
+    host.sh("""on_host mkdir /run/idle; polyfs mount /run/idle --volume idle --daemon
+        polyfs umount /run/idle""")
+    os.kill(worker, signal.SIGCONT)
+    host.sh("docker rm -f idle")
+    passed("a mount waits for a holder that the master cannot name")
+
+
 def masks(host: Host) -> None:
     """A tmpfs stands in for sysfs, since few test machines have powercap."""
     virtual = "/sys/devices/virtual"
@@ -179,7 +220,7 @@ def masks(host: Host) -> None:
 if __name__ == "__main__":
     CASES = {
         "options": [root_options, turns, existing_volumes, destinations, binds],
-        "exclusive": [holders, masks],
+        "exclusive": [holders, new_master, blind_plugin, masks],
     }
     with network(1, "--bridge none --iptables=false") as (only,):
         for step in [install, *CASES[sys.argv[1]]]:

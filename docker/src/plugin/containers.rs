@@ -1,0 +1,104 @@
+//! Finds out whether the container that is being started has the option `exclusive`.
+//!
+//! A mount request names neither its container nor that container's options, and the engine does not respond to an
+//! inspection of a container while it starts it. So the plugin reads the options from the engine's files, and takes a
+//! container that cannot be inspected for the one that is starting.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use anyhow::{Context as _, Result};
+use futures::future::join_all;
+use serde_json::Value;
+use tokio::time::timeout;
+
+use crate::engine::{self, found};
+use crate::host_dir::{Entry, HostDir};
+use crate::options::{EXCLUSIVE, asks_for_exclusive};
+
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
+const ENGINE_SOCKET: &str = "run/docker.sock";
+
+/// The host's root, as the engine's shim sees it. A bind mount would not do, because an installed plugin cannot get one.
+fn host_root() -> PathBuf {
+    format!("/proc/{}/root", std::os::unix::process::parent_id()).into()
+}
+
+/// The IDs of this host's containers, running or not, that ask for `volume` to be exclusive.
+pub(super) async fn asking_for_exclusive(dir: &HostDir, volume: &str) -> Result<Vec<String>> {
+    let engine_root = dir.read(Entry::EngineRoot)?;
+    let engine_root = engine_root.context("the agent has not saved the engine's directory")?;
+    let directory = host_root()
+        .join(engine_root.trim_start_matches('/'))
+        .join("containers");
+    let volume = volume.to_owned();
+    let search = move || {
+        search(&directory, &volume).with_context(|| format!("cannot read {}", directory.display()))
+    };
+    tokio::task::spawn_blocking(search).await?
+}
+
+fn search(directory: &Path, volume: &str) -> io::Result<Vec<String>> {
+    let mut ids = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        // A container that is being created or removed lacks the file, and the engine never starts a damaged one.
+        let bytes = fs::read(entry.path().join("hostconfig.json")).unwrap_or_default();
+        if asks(&serde_json::from_slice(&bytes).unwrap_or_default(), volume) {
+            ids.push(entry.file_name().to_string_lossy().into_owned());
+        }
+    }
+    Ok(ids)
+}
+
+fn asks(host_config: &Value, volume: &str) -> bool {
+    let mut mounts = host_config["Mounts"].as_array().into_iter().flatten();
+    mounts.any(|mount| {
+        let value = &mount["VolumeOptions"]["DriverConfig"]["Options"][EXCLUSIVE];
+        mount["Source"] == volume && asks_for_exclusive(value.as_str().map(String::from).as_ref())
+    })
+}
+
+/// Whether one of these containers may be starting. In doubt it is, as while the engine boots and serves no requests.
+pub(super) async fn may_be_starting(ids: &[String]) -> bool {
+    let inspect_all = async {
+        let socket = host_root().join(ENGINE_SOCKET);
+        let docker = engine::connect(&socket.to_string_lossy()).await?;
+        for details in join_all(ids.iter().map(|id| docker.inspect_container(id, None))).await {
+            found(details)?;
+        }
+        anyhow::Ok(())
+    };
+    !matches!(timeout(INSPECT_TIMEOUT, inspect_all).await, Ok(Ok(())))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_true_option_on_the_same_volume_counts() {
+        let directory = tempfile::tempdir().unwrap();
+        let config = |source: &str, value: &str| {
+            let options = json!({"DriverConfig": {"Options": {"exclusive": value}}});
+            json!({"Mounts": [{"Source": "web"}, {"Source": source, "VolumeOptions": options}]})
+                .to_string()
+        };
+        for (id, text) in [
+            ("asks", config("db", "true")),
+            ("declines", config("db", "false")),
+            ("other", config("db2", "true")),
+            ("no-mounts", r#"{"Mounts":null}"#.into()),
+            ("damaged", "{".into()),
+        ] {
+            fs::create_dir(directory.path().join(id)).unwrap();
+            fs::write(directory.path().join(id).join("hostconfig.json"), text).unwrap();
+        }
+        fs::create_dir(directory.path().join("being-created")).unwrap();
+        assert_eq!(search(directory.path(), "db").unwrap(), ["asks"]);
+        assert!(search(directory.path(), "web").unwrap().is_empty());
+    }
+}
