@@ -6,6 +6,7 @@ use futures::future::LocalBoxFuture;
 use polyfs_client::{ClientConfig, ImportError};
 use polyfs_driver::{ClientHandle, OpenClientError};
 use polyfs_schema::ids::SessionId;
+use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::place::Ino;
 
 use crate::cluster::ClusterAccess;
@@ -14,6 +15,8 @@ use crate::cluster::ClusterAccess;
 const HELD_INTERVAL: Duration = Duration::from_millis(250);
 /// How much longer a writer waits for one that has already ended. All regions normally record that within a second.
 const ENDING_GRACE: Duration = Duration::from_secs(8);
+/// What a new master sends as the host of a session that has not renewed with it. Hosts are not replicated.
+const UNKNOWN_HOST: &str = "an unknown host";
 
 /// Resolves to a client and the root directory of its volume.
 pub type Opening = LocalBoxFuture<'static, Result<(ClientHandle, Ino), OpenClientError>>;
@@ -38,31 +41,37 @@ pub fn reopen(
 }
 
 /// Repeats `open` while it fails with [`OpenClientError::Held`], until `end` if there is one. Logs each new holder.
+///
+/// It waits longer for a holder that the master cannot name yet, which either renews its session or loses the volume.
 pub async fn wait_for_volume<T>(
     end: Option<Instant>,
     mut open: impl AsyncFnMut() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let mut logged = None;
     loop {
-        let error = match open().await {
+        let mut error = match open().await {
             Ok(opened) => return Ok(opened),
             Err(error) => error,
         };
         let Some(OpenClientError::Held {
             host, is_ending, ..
-        }) = error.downcast_ref()
+        }) = error.downcast_mut()
         else {
             return Err(error);
         };
-        let grace = if *is_ending {
-            ENDING_GRACE
-        } else {
-            Duration::ZERO
+        let is_named = host != UNKNOWN_HOST;
+        let grace = match (is_named, *is_ending) {
+            (false, _) => SESSION_TERM + ENDING_GRACE,
+            (true, true) => ENDING_GRACE,
+            (true, false) => Duration::ZERO,
         };
         if end.is_some_and(|end| Instant::now() >= end + grace) {
+            if !is_named {
+                *host = "a host that has not contacted the master since its election".into();
+            }
             return Err(error);
         }
-        if !is_ending && logged.replace(host.clone()).as_ref() != Some(host) {
+        if is_named && !*is_ending && logged.replace(host.clone()).as_ref() != Some(host) {
             tracing::warn!("waiting: {error}");
         }
         tokio::time::sleep(HELD_INTERVAL).await;
