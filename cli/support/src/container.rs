@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use crate::output::usage;
@@ -17,7 +18,7 @@ const EPHEMERAL: [&str; 3] = ["/", "/dev", "/dev/shm"];
 /// # Errors
 /// A usage error if `path` is on the container's own filesystem, instead of a volume or bind mount.
 pub fn require_persistent(path: &Path) -> anyhow::Result<()> {
-    if !Path::new(IMAGE_MARKER).exists() || !is_on_any(path, &EPHEMERAL) {
+    if !Path::new(IMAGE_MARKER).exists() || !may_be_on_any(path, &EPHEMERAL, mount_id) {
         return Ok(());
     }
     Err(usage(format!(
@@ -28,17 +29,23 @@ pub fn require_persistent(path: &Path) -> anyhow::Result<()> {
     )))
 }
 
-/// Whether the deepest existing directory of `path` is on the same mount as one of `directories`.
-fn is_on_any(path: &Path, directories: &[&str]) -> bool {
+/// Whether the deepest existing directory of `path` may be on the same mount as one of `directories`.
+///
+/// Device numbers are only the fallback: with some storage drivers the root and a bind mount share one, so they refuse more.
+fn may_be_on_any(path: &Path, directories: &[&str], mount_id: fn(&Path) -> Option<u64>) -> bool {
     let real = paths::real(path);
-    let directory = real.ancestors().find(|ancestor| ancestor.is_dir());
-    directory.and_then(mount_id).is_some_and(|id| {
-        let mut ids = directories.iter().map(|it| mount_id(Path::new(it)));
-        ids.any(|other| other == Some(id))
+    let Some(directory) = real.ancestors().find(|ancestor| ancestor.is_dir()) else {
+        return true;
+    };
+    let device = |path: &Path| fs::metadata(path).ok().map(|it| it.dev());
+    let mut others = directories.iter().map(Path::new);
+    others.any(|other| match (mount_id(directory), mount_id(other)) {
+        (Some(id), Some(other_id)) => id == other_id,
+        _ => device(directory).is_none_or(|own| device(other) == Some(own)),
     })
 }
 
-/// Device numbers would not do: with some storage drivers, the root and a bind mount share one.
+/// `None` without /proc, or if the directory cannot be read.
 fn mount_id(directory: &Path) -> Option<u64> {
     let file = File::open(directory).ok()?;
     let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
@@ -52,11 +59,18 @@ mod tests {
 
     #[test]
     fn a_path_belongs_to_the_mount_where_it_would_be_created() {
-        let is_on_root = |path| is_on_any(Path::new(path), &["/"]);
+        let is_on_root = |path| may_be_on_any(Path::new(path), &["/"], mount_id);
         assert!(is_on_root("/no such/directory"));
         assert!(is_on_root("/proc/../no such"));
         assert!(is_on_root("/proc/self/root/no such"), "a symbolic link");
         assert!(!is_on_root("/proc/no such/directory"));
         assert!(!is_on_root("/proc/version"));
+    }
+
+    #[test]
+    fn without_mount_ids_the_device_decides() {
+        let is_on_root = |path| may_be_on_any(Path::new(path), &["/", "/no such"], |_| None);
+        assert!(is_on_root("/no such/directory"));
+        assert!(!is_on_root("/proc/no such"));
     }
 }
