@@ -69,6 +69,17 @@ fn check_empty(root: &OwnedFd) -> io::Result<()> {
     Ok(())
 }
 
+/// Whether `name` resolves to a file with another spelling, which must not be replaced. Most names need no listing.
+fn is_alias(
+    name: &[u8],
+    exists: impl Fn(&[u8]) -> bool,
+    list: impl FnOnce() -> io::Result<Vec<Vec<u8>>>,
+) -> io::Result<bool> {
+    let mut variants = [name.to_ascii_lowercase(), name.to_ascii_uppercase()].into_iter();
+    let is_suspect = !name.is_ascii() || variants.any(|it| it != name && exists(&it));
+    Ok(is_suspect && exists(name) && !list()?.iter().any(|it| it == name))
+}
+
 impl Filesystem for Destination {
     type Dir = Arc<OwnedFd>;
     type File = File;
@@ -150,6 +161,12 @@ impl Filesystem for Destination {
     }
 
     fn unlink(&self, dir: &Self::Dir, name: &[u8]) -> io::Result<()> {
+        let exists = |name: &[u8]| fs::statat(&**dir, name, AtFlags::SYMLINK_NOFOLLOW).is_ok();
+        if is_alias(name, exists, || names_in(dir))? {
+            return Err(io::Error::other(
+                "this filesystem takes its name for that of another file, such as by ignoring case; choose another filesystem",
+            ));
+        }
         Ok(fs::unlinkat(&**dir, name, AtFlags::empty())?)
     }
 
@@ -231,4 +248,28 @@ fn failed(action: &str, error: Errno) -> io::Error {
     };
     let error = io::Error::from(error);
     io::Error::new(error.kind(), format!("failed to {action}: {error}{advice}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_that_differs_only_in_case_is_an_alias_where_case_is_ignored() {
+        let stored = ["Makefile", "É", "16384"];
+        let check = |name: &str, fold: fn(&str) -> String| {
+            let exists = |name: &[u8]| {
+                let name = fold(str::from_utf8(name).unwrap());
+                stored.iter().any(|it| fold(it) == name)
+            };
+            is_alias(name.as_bytes(), exists, || Ok(stored.map(Vec::from).into())).unwrap()
+        };
+        for name in ["makefile", "MAKEFILE", "é"] {
+            assert!(check(name, str::to_lowercase), "{name}");
+            assert!(!check(name, str::to_owned), "{name}");
+        }
+        for name in stored.into_iter().chain(["absent", "ü"]) {
+            assert!(!check(name, str::to_lowercase), "{name}");
+        }
+    }
 }
