@@ -75,9 +75,7 @@ def form(hosts: list[Host], role: str) -> None:
 
 
 def load_servers(host: Host) -> None:
-    host.sh(
-        "docker import -c 'CMD [\"nginx\"]' servers.tar nginx:stable"
-    )
+    host.sh("docker import -c 'CMD [\"nginx\"]' servers.tar nginx:stable")
     entrypoint = """-c 'ENTRYPOINT ["docker-entrypoint.sh"]' -c 'CMD ["postgres"]'"""
     host.sh(f"docker import {entrypoint} servers.tar postgres:17")
     host.sync()
@@ -197,10 +195,14 @@ def power_cut(hosts: list[Host], database: Database) -> None:
     await_health(hosts)
 
 
-def partition(hosts: list[Host], database: Database) -> None:
+def partition(hosts: list[Host], database: Database, has_script: bool = False) -> None:
+    """Without an exclusive volume, single-writer.sh must stop the old instance in time."""
     run, isolated = database.load(), database.host
     sh(f"ip link set {isolated.name} nomaster")
     database.find([host for host in hosts if host is not isolated])
+    if has_script:
+        assert "postgres:" not in isolated.sh("on_host busybox ps -o args")
+        passed("the partitioned instance has stopped itself")
     sh(f"ip link set {isolated.name} master switch")
     await_health(hosts)
     until("its mount stops", lambda: not isolated.processes("--volume=db_data"))
