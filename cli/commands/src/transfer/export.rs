@@ -21,8 +21,10 @@ use tempfile::TempPath;
 use super::{Session, copy, describe, local_failure, on_thread, progress_bar};
 use crate::cluster;
 
-/// File name extensions that promise a compressed archive.
-const COMPRESSED: [&str; 9] = ["gz", "tgz", "zst", "tzst", "xz", "txz", "bz2", "lz4", "zip"];
+/// File name extensions that promise a compressed or encrypted archive.
+const ENCODED: [&str; 11] = [
+    "age", "gpg", "gz", "tgz", "zst", "tzst", "xz", "txz", "bz2", "lz4", "zip",
+];
 
 /// The kinds of destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +43,9 @@ impl Format {
         }
         let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
         let has_slash = path.as_os_str().as_encoded_bytes().ends_with(b"/");
+        let inner = Path::new(path.file_stem().unwrap_or_default()).extension();
+        let is_encoded = inner.is_some_and(|it| it.eq_ignore_ascii_case("tar"))
+            || ENCODED.iter().any(|it| extension == *it);
         match path.metadata().map(|it| it.file_type()) {
             Ok(found) if found.is_dir() => Ok(Self::Directory),
             Ok(found) if found.is_fifo() || found.is_char_device() => Ok(Self::Pipe),
@@ -50,8 +55,8 @@ impl Format {
             }
             Err(_) if has_slash => Ok(Self::Directory),
             Err(_) if extension == "tar" => Ok(Self::TarFile),
-            Err(_) if COMPRESSED.iter().any(|it| extension == *it) => Err(usage(
-                "an export is not compressed; pipe it, as in `polyfs volume export NAME | gzip > FILE`",
+            Err(_) if is_encoded => Err(usage(
+                "an export is not compressed or encrypted; pipe it, as in `polyfs volume export NAME | gzip > FILE`",
             )),
             Err(_) => Ok(Self::Directory),
         }
@@ -208,7 +213,9 @@ mod tests {
             assert_eq!(format(name), Some(Format::Directory), "{name}");
         }
         assert_eq!(format("old.tar"), None);
-        assert_eq!(format("new.tar.gz"), None);
+        for name in ["new.tar.gz", "new.tar.lz", "new.tar.gpg", "new.age"] {
+            assert_eq!(format(name), None, "{name}");
+        }
         assert_eq!(Format::of("-".as_ref()).ok(), Some(Format::Stdout));
         assert_eq!(Format::of("/dev/null".as_ref()).ok(), Some(Format::Pipe));
     }
