@@ -19,6 +19,21 @@ pub(crate) fn directory() -> Result<PathBuf> {
     Ok(std::path::absolute(install::cache().join(name))?)
 }
 
+/// Why this machine cannot run the test nodes, if it cannot. `cargo xtask install` changes neither cause.
+pub(crate) fn unsupported() -> Option<&'static str> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let has_micromamba = std::env::split_paths(&path).any(|it| it.join("micromamba").is_file());
+    let has_programs = has_micromamba || directory().is_ok_and(|it| it.is_dir());
+    obstacle(Path::new("/sys/fs/cgroup"), has_programs)
+}
+
+fn obstacle(cgroups: &Path, has_programs: bool) -> Option<&'static str> {
+    if cgroups.join("cgroup.controllers").exists() {
+        return Some("needs cgroup v1");
+    }
+    (!has_programs).then_some("needs micromamba")
+}
+
 /// Puts the programs in the cache, unless they are there. `root` is the repository.
 pub(crate) fn install(root: &Path) -> Result<()> {
     std::fs::create_dir_all(install::cache())?;
@@ -26,4 +41,18 @@ pub(crate) fn install(root: &Path) -> Result<()> {
     command.arg(root.join("xtask/src/kubernetes/fetch.sh"));
     command.arg(VERSION).arg(directory()?);
     process::check("fetching Kubernetes", &mut command, LIMIT).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_nodes_need_cgroup_v1_and_their_programs() {
+        let cgroups = tempfile::tempdir().unwrap();
+        assert_eq!(obstacle(cgroups.path(), true), None);
+        assert_eq!(obstacle(cgroups.path(), false), Some("needs micromamba"));
+        std::fs::write(cgroups.path().join("cgroup.controllers"), "").unwrap();
+        assert_eq!(obstacle(cgroups.path(), true), Some("needs cgroup v1"));
+    }
 }

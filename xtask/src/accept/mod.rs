@@ -376,7 +376,8 @@ fn all_pass(lines: &[&'static Line], options: &runner::Options) -> Result<()> {
     let workspace = Workspace::load()?;
     let outcomes = runner::run(&workspace, lines, options)?;
     runner::print_table(&outcomes);
-    let (passed, all) = (runner::counts(&outcomes).passed, lines.len());
+    let supported = lines.iter().filter(|it| runner::unsupported(it).is_none());
+    let (passed, all) = (runner::counts(&outcomes).passed, supported.count());
     ensure!(passed == all as u64, "{passed} of {all} tests passed");
     Ok(())
 }

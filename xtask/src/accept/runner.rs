@@ -182,7 +182,7 @@ pub(super) fn print_table(outcomes: &[Outcome]) {
     println!("\naccept result: {result}. {passed} passed; {failed} failed");
 }
 
-/// Skipped tests count as neither. CI skips none.
+/// Skipped tests count as neither. CI skips only those that are [`unsupported`].
 pub(super) fn counts(outcomes: &[Outcome]) -> Counts {
     let count = |verdict| {
         let same = outcomes.iter().filter(|outcome| outcome.result == verdict);
@@ -206,6 +206,9 @@ fn judge(
     scratch: &Path,
     options: &Options,
 ) -> (Verdict, Option<Figure>, String) {
+    if let Some(reason) = unsupported(line) {
+        return (Verdict::Skipped, None, reason.to_owned());
+    }
     if let Some(missing) = unmet(line) {
         let verdict = if in_ci() {
             Verdict::Failed
@@ -232,6 +235,12 @@ fn prepare(workspace: &Workspace, line: &Line) -> Result<()> {
         crate::kubernetes::install(&workspace.root)?;
     }
     suites::install(line.id, &workspace.root)
+}
+
+/// Why this kind of machine cannot run the test. Unlike a missing package, that is no failure in CI.
+pub(super) fn unsupported(line: &Line) -> Option<&'static str> {
+    let is_kubernetes = line.id.starts_with("kubernetes-");
+    is_kubernetes.then(crate::kubernetes::unsupported)?
 }
 
 fn unmet(line: &Line) -> Option<String> {
