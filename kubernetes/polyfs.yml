@@ -36,6 +36,8 @@ rules:
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, watch, patch]}
   - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
   - {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [get]}
+  # Its UID tells this cluster's PersistentVolumes from copies of another's.
+  - {apiGroups: [""], resources: [namespaces], resourceNames: [kube-system], verbs: [get]}
   - {apiGroups: [""], resources: [events], verbs: [create]}
   # Zones, and replacing the pods of a failed node or mount.
   - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}

@@ -2,7 +2,7 @@
 
 use polyfs_supervisor::host_dir::HostDir;
 use polyfs_supervisor::options::{self, FROM};
-use polyfs_supervisor::volumes::{self, Cause, VolumeInfo};
+use polyfs_supervisor::volumes::{self, VolumeInfo};
 
 use crate::capability::{Access, Writers};
 use crate::in_flight::InFlight;
@@ -17,14 +17,24 @@ use crate::status::{Code, Result, missing, require};
 pub struct Controller {
     dir: HostDir,
     volumes: InFlight,
+    defers_metadata: bool,
 }
 
 impl Controller {
+    /// Volumes get the defaults of `polyfs volume create`.
     pub fn new(dir: HostDir) -> Self {
         Self {
             dir,
             volumes: InFlight::default(),
+            defers_metadata: false,
         }
+    }
+
+    /// With true, deferred metadata is the default whatever the cluster's `default_metadata`.
+    #[must_use]
+    pub const fn deferring_metadata(mut self, defers: bool) -> Self {
+        self.defers_metadata = defers;
+        self
     }
 
     /// `CreateVolume`. The cluster continues a clone that outlasts the call.
@@ -35,6 +45,9 @@ impl Controller {
         let name = &request.name;
         require("name", name)?;
         let mut plan = Plan::new(request)?;
+        if self.defers_metadata {
+            plan.defer_by_default();
+        }
         let range = request.capacity_range.clone().unwrap_or_default();
         let command = |options: &Options| {
             let words = options::create_command(name, options);
@@ -77,6 +90,14 @@ impl Controller {
         })
     }
 
+    /// Changes nothing.
+    ///
+    /// # Errors
+    /// If the cluster is unavailable.
+    pub async fn exists(&self, id: &str) -> Result<bool> {
+        Ok(volumes::find(&self.dir, id).await?.is_some())
+    }
+
     /// A clone must have space for the data of its source. A snapshot's size is not known.
     async fn check_source(&self, source: &str, range: &CapacityRange) -> Result<()> {
         if source.contains('@') {
@@ -98,14 +119,7 @@ impl Controller {
     pub async fn delete(&self, id: &str) -> Result<()> {
         require("volume ID", id)?;
         let _guard = self.volumes.enter(id)?;
-        let words = ["volume", "remove", "--json", "--", id].map(String::from);
-        match volumes::change(&self.dir, &words).await {
-            // No volume has an invalid name.
-            Err(failure) if !matches!(failure.cause, Cause::NotFound | Cause::Usage) => {
-                Err(failure.into())
-            }
-            _ => Ok(()),
-        }
+        Ok(volumes::remove(&self.dir, id).await?)
     }
 
     /// `ControllerExpandVolume`: raises the quota, but never lowers or introduces one. Returns the capacity in bytes.

@@ -13,7 +13,9 @@ mod node;
 mod parameters;
 mod services;
 mod status;
+mod workloads;
 
 pub use controller::Controller;
 pub use services::{NAME, Services};
 pub use status::{Code, Status};
+pub use workloads::{Verdict, Workloads};

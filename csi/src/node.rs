@@ -22,12 +22,14 @@ use crate::messages::{
     NodeGetVolumeStatsResponse, NodePublishVolumeRequest, VolumeAtPath, VolumeUsage,
 };
 use crate::status::{Code, Result, Status, missing, require};
+use crate::workloads::Workloads;
 
 const BYTES: i32 = 1;
 const INODES: i32 = 2;
 
 pub(crate) struct Node {
     dir: HostDir,
+    workloads: Box<dyn Workloads>,
     targets: InFlight,
     /// The paths with a statfs in progress. During an outage each blocks a thread.
     measured: InFlight,
@@ -36,9 +38,10 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub(crate) fn new(dir: HostDir) -> Self {
+    pub(crate) fn new(dir: HostDir, workloads: Box<dyn Workloads>) -> Self {
         Self {
             dir,
+            workloads,
             targets: InFlight::default(),
             measured: InFlight::default(),
             binding: Arc::default(),
@@ -70,11 +73,27 @@ impl Node {
         let mount = mount_service::acquire(&self.dir, &source, user).await;
         let mount = mount.map_err(unavailable)?;
         let binding = self.binding.clone();
-        let result = blocking(move || bind_mount(&mount, &access, &target, &binding)).await;
+        let bound = async {
+            if volume.exclusive && access.writers == Writers::OneNode {
+                self.check_neighbours(&mount).await?;
+            }
+            blocking(move || bind_mount(&mount, &access, &target, &binding)).await
+        };
+        let result = bound.await;
         if result.is_err() {
             self.release(id, user).await;
         }
         result
+    }
+
+    /// Fails while a workload that was abandoned has the mount. The new one may be its replacement.
+    async fn check_neighbours(&self, mount: &ActiveMount) -> Result<()> {
+        let others = Vec::from_iter(users(&mount_table()?, mount).map(|it| it.path.clone()));
+        if others.is_empty() {
+            return Ok(());
+        }
+        let verdict = self.workloads.check_not_abandoned(&others).await;
+        verdict.map_err(|error| Code::FailedPrecondition.with(error))
     }
 
     /// Answers a repeated call. It needs no cluster, so that a restarted orchestrator finds its volumes during an outage.
@@ -165,6 +184,16 @@ impl Node {
     }
 }
 
+/// The workloads' bind mounts of `mount`.
+fn users<'a>(
+    table: &'a MountTable,
+    mount: &'a ActiveMount,
+) -> impl Iterator<Item = &'a MountEntry> {
+    table.entries().iter().filter(|entry| {
+        entry.device == mount.device && entry.path != mount.path && !Staged::is_staging(&entry.path)
+    })
+}
+
 fn bind_mount(
     mount: &ActiveMount,
     access: &Access,
@@ -172,11 +201,7 @@ fn bind_mount(
     binding: &Mutex<()>,
 ) -> Result<()> {
     let check_users = |table: &MountTable| {
-        let other = table.entries().iter().find(|entry| {
-            entry.device == mount.device
-                && entry.path != mount.path
-                && !Staged::is_staging(&entry.path)
-        });
+        let other = users(table, mount).next();
         match other.filter(|_| access.writers == Writers::OneWorkload) {
             None => Ok(()),
             Some(other) => Err(Code::FailedPrecondition.with(format!(

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use polyfs_supervisor::options::{EXCLUSIVE, FROM, asks_for_exclusive};
+use polyfs_supervisor::options::{EXCLUSIVE, FROM, ROOT_KEYS, asks_for_exclusive};
 
 use crate::capability::{Access, Writers};
-use crate::messages::{CapacityRange, CreateVolumeRequest};
+use crate::messages::{AccessMode, CapacityRange, CreateVolumeRequest, Mode, VolumeCapability};
 use crate::status::{Code, Result, require};
 
 /// The smallest quota that a volume can have.
@@ -35,6 +35,13 @@ impl Plan {
         }
         let has_many_writers = accesses.iter().any(|it| it.writers == Writers::Many);
         let needs_exclusive = accesses.iter().any(Access::needs_exclusive);
+        // Only an exclusive volume can keep this promise, so a class that opts out does not weaken it.
+        let is_single_writer = |it: &VolumeCapability| {
+            it.access_mode.as_ref().map(AccessMode::mode) == Some(Mode::SingleNodeSingleWriter)
+        };
+        if permits_sharing(&options) && request.volume_capabilities.iter().any(is_single_writer) {
+            options.remove(EXCLUSIVE);
+        }
         let is_exclusive = match options.get(EXCLUSIVE) {
             None => needs_exclusive && !has_many_writers,
             value => asks_for_exclusive(value),
@@ -54,14 +61,14 @@ impl Plan {
             if options.insert(FROM.into(), volume.id.clone()).is_some() {
                 return invalid("the parameter from cannot be combined with a data source");
             }
+            // A clone keeps the root of its source, and a class must be able to clone its own volumes.
+            options.retain(|key, _| !ROOT_KEYS.contains(&key.as_str()));
         }
         // A clone would inherit the option. Otherwise it is left out, for clusters that do not know it.
         if is_exclusive || options.contains_key(FROM) {
             let value = is_exclusive.to_string();
             options.entry(EXCLUSIVE.into()).or_insert(value);
         }
-        let metadata = options.entry("metadata".into());
-        metadata.or_insert_with(|| "deferred".into());
         if let Some(size) = quota(&request.capacity_range.clone().unwrap_or_default())? {
             options.insert("size".into(), size.to_string());
         }
@@ -72,6 +79,14 @@ impl Plan {
             is_exclusive,
             context: opt_out.into_iter().collect(),
         })
+    }
+
+    /// Defers metadata, unless a parameter chooses the mode or a clone inherits it.
+    pub(crate) fn defer_by_default(&mut self) {
+        if !self.options.contains_key(FROM) {
+            let metadata = self.options.entry("metadata".into());
+            metadata.or_insert_with(|| "deferred".into());
+        }
     }
 }
 
@@ -106,7 +121,7 @@ pub(crate) fn satisfies(size: Option<i64>, range: &CapacityRange) -> bool {
 mod tests {
     use super::*;
     use crate::messages::Mode::{MultiNodeMultiWriter, MultiNodeReaderOnly, SingleNodeMultiWriter};
-    use crate::messages::{Mode, VolumeCapability, VolumeContentSource};
+    use crate::messages::VolumeContentSource;
 
     fn request(modes: &[Mode], parameters: &[(&str, &str)]) -> CreateVolumeRequest {
         let capability = |mode: &Mode| VolumeCapability::filesystem(*mode, &[]);
@@ -134,6 +149,8 @@ mod tests {
         assert_eq!(plan(&[once], &[]), (true, false));
         assert_eq!(plan(&[readers, once], &[]), (true, false));
         assert_eq!(plan(&[once], &[(EXCLUSIVE, "false")]), (false, true));
+        let one_pod = Mode::SingleNodeSingleWriter;
+        assert_eq!(plan(&[one_pod], &[(EXCLUSIVE, "false")]), (true, false));
         assert_eq!(plan(&[once, many], &[]), (false, true));
         assert_eq!(plan(&[many], &[]), (false, false));
         assert_eq!(plan(&[readers], &[]), (false, false));
@@ -142,15 +159,26 @@ mod tests {
 
     #[test]
     fn a_shared_clone_does_not_inherit_exclusivity() {
-        let mut request = request(&[MultiNodeMultiWriter], &[]);
+        let mut request = request(&[MultiNodeMultiWriter], &[("uid", "7")]);
         request.volume_content_source = Some(VolumeContentSource::clone_of("db".into()));
         let options = Plan::new(&request).unwrap().options;
-        assert_eq!(
-            [&options[FROM], &options[EXCLUSIVE], &options["metadata"]],
-            ["db", "false", "deferred"]
-        );
+        assert_eq!([&options[FROM], &options[EXCLUSIVE]], ["db", "false"]);
+        assert!(!options.contains_key("uid"));
         request.parameters.insert(FROM.into(), "other".into());
         assert!(Plan::new(&request).is_err());
+    }
+
+    #[test]
+    fn a_default_metadata_mode_yields_to_a_parameter_and_to_a_source() {
+        let modes = |parameters: &[(&str, &str)]| {
+            let mut plan = Plan::new(&request(&[MultiNodeMultiWriter], parameters)).unwrap();
+            let before = plan.options.get("metadata").cloned();
+            plan.defer_by_default();
+            [before, plan.options.remove("metadata")].map(Option::unwrap_or_default)
+        };
+        assert_eq!(modes(&[]), ["", "deferred"]);
+        assert_eq!(modes(&[("metadata", "durable")]), ["durable"; 2]);
+        assert_eq!(modes(&[(FROM, "db")]), [""; 2]);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use crate::messages::{
 };
 use crate::node::Node;
 use crate::status::{Code, Result, missing};
+use crate::workloads::Workloads;
 
 /// The driver's name.
 pub const NAME: &str = "polyfs";
@@ -34,11 +35,16 @@ pub struct Services {
 
 impl Services {
     /// The supervisor's mounts in `dir` must propagate to this process, at the same path.
-    pub fn new(dir: HostDir, node_id: String, controller: Arc<Controller>) -> Self {
+    pub fn new(
+        dir: HostDir,
+        node_id: String,
+        controller: Arc<Controller>,
+        workloads: Box<dyn Workloads>,
+    ) -> Self {
         Self {
             node_id,
             controller,
-            node: Node::new(dir),
+            node: Node::new(dir, workloads),
         }
     }
 
@@ -121,13 +127,24 @@ fn capabilities(types: &[i32]) -> CapabilitiesResponse {
 
 #[cfg(test)]
 mod tests {
+    use std::path::PathBuf;
+
     use super::*;
+    use crate::Verdict;
+
+    struct Unreached;
+
+    impl Workloads for Unreached {
+        fn check_not_abandoned<'a>(&'a self, _: &'a [PathBuf]) -> Verdict<'a> {
+            unreachable!("nothing is published")
+        }
+    }
 
     #[tokio::test]
     async fn an_empty_request_is_refused_before_any_work() {
         let dir = HostDir::new("/nonexistent");
         let controller = Arc::new(Controller::new(dir.clone()));
-        let services = Services::new(dir, "node".into(), controller);
+        let services = Services::new(dir, "node".into(), controller, Box::new(Unreached));
         for method in [
             "Controller/CreateVolume",
             "Controller/DeleteVolume",

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use polyfs_csi::{Controller, NAME, Services, grpc};
 use polyfs_supervisor::host_dir::{self, HostDir};
 use polyfs_supervisor::settings::Settings;
@@ -20,7 +20,8 @@ use tokio::sync::Notify;
 use crate::api::{Api, Kind};
 use crate::discovery::Discovery;
 use crate::objects::Node;
-use crate::{HOST_DIR, dead_mounts, leader, registration, report};
+use crate::pods::LocalPods;
+use crate::{HOST_DIR, dead_mounts, defaults, leader, registration, report};
 
 /// The startup probe tests for this file. It stays during a later outage, which a new agent would not fix.
 const READY_FILE: &str = "/run/polyfs-ready";
@@ -50,6 +51,8 @@ pub struct Config {
     pub node_flags: Vec<String>,
     /// Additional flags for `polyfs mount`.
     pub mount_flags: Vec<String>,
+    /// Whether pods without the annotation `polyfs/failover` may be deleted by force.
+    pub fails_over: bool,
 }
 
 /// Runs the agent until SIGTERM or SIGINT.
@@ -107,15 +110,29 @@ async fn serve(config: &Config, dir: &HostDir, registration: &Path) -> Result<()
         let parent = endpoint.parent().expect("the socket is in a directory");
         fs::create_dir_all(parent)?;
         fs::set_permissions(parent, fs::Permissions::from_mode(0o700))?;
-        let controller = Arc::new(Controller::new(dir.clone()));
-        let services = Services::new(dir.clone(), node.clone(), controller.clone());
+        // The settings of an existing cluster are not the agents' to change.
+        let is_external = !config.waypoints.is_empty();
+        let controller = Arc::new(Controller::new(dir.clone()).deferring_metadata(is_external));
+        let pods = LocalPods {
+            api: api.clone(),
+            node_name: node.clone(),
+            kubelet_dir: config.kubelet_dir.clone(),
+        };
+        let workloads = Box::new(pods.clone());
+        let services = Services::new(dir.clone(), node.clone(), controller.clone(), workloads);
+        let lead = async {
+            if !is_external {
+                defaults::until_applied(dir).await;
+            }
+            leader::run(api, dir, config, &controller).await;
+        };
         let (csi, kubelet) = (socket::listen(&endpoint)?, socket::listen(registration)?);
         tokio::select! {
             () = grpc::serve(csi, Arc::new(services)) => {}
             () = registration::serve(kubelet, &endpoint) => {}
-            () = dead_mounts::watch(api, dir, node, &config.kubelet_dir) => {}
+            () = dead_mounts::watch(&pods, dir) => {}
             () = report::run(dir) => {}
-            () = leader::run(api, dir, node, &controller) => {}
+            () = lead => {}
         }
         Ok(())
     };
@@ -197,7 +214,14 @@ impl Agent<'_> {
         );
         let state = mount_service::state(self.dir).await;
         let state = state.context("the pod polyfs-host is not running")?;
-        state.progress.check(&settings)?;
+        if let Err(reason) = state.progress.check(&settings) {
+            let is_joining =
+                settings.address.is_some() && !settings.bootstrap && !self.dir.has_joined();
+            match is_joining {
+                true => bail!("{reason:#}; {}", self.discovery.total_loss_advice()),
+                false => return Err(reason),
+            }
+        }
         Ok(fs::write(READY_FILE, "")?)
     }
 

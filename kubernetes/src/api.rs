@@ -30,6 +30,7 @@ impl Kind {
     pub(crate) const CONFIG_MAP: Self = Self::new("v1", "ConfigMap", "configmaps");
     pub(crate) const EVENT: Self = Self::new("v1", "Event", "events");
     pub(crate) const LEASE: Self = Self::new("coordination.k8s.io/v1", "Lease", "leases");
+    pub(crate) const NAMESPACE: Self = Self::new("v1", "Namespace", "namespaces");
     pub(crate) const NODE: Self = Self::new("v1", "Node", "nodes");
     pub(crate) const POD: Self = Self::new("v1", "Pod", "pods");
     pub(crate) const SECRET: Self = Self::new("v1", "Secret", "secrets");

@@ -11,26 +11,26 @@ use polyfs_supervisor::host_dir::HostDir;
 use polyfs_supervisor::mount_service;
 use polyfs_supervisor::mount_table::MountTable;
 
-use crate::api::{Api, Kind};
+use crate::api::Kind;
 use crate::events;
-use crate::objects::Pod;
+use crate::pods::{LocalPods, pod_uid};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Never returns.
-pub(crate) async fn watch(api: &Api, dir: &HostDir, node_name: &str, kubelet_dir: &Path) {
+pub(crate) async fn watch(pods: &LocalPods, dir: &HostDir) {
     let (mut handled, mut has_failed) = (BTreeSet::new(), false);
     loop {
         tokio::time::sleep(INTERVAL).await;
         // While the supervisor is down, a new pod could not start either.
-        let Ok(affected) = affected_pods(dir, kubelet_dir).await else {
+        let Ok(affected) = affected_pods(dir, &pods.kubelet_dir).await else {
             continue;
         };
         handled.retain(|uid| affected.contains(uid));
         if handled == affected {
             continue;
         }
-        let result = replace(api, node_name, &(&affected - &handled)).await;
+        let result = replace(pods, &(&affected - &handled)).await;
         match &result {
             Ok(()) => handled = affected,
             Err(error) if !has_failed => {
@@ -67,23 +67,14 @@ async fn affected_pods(dir: &HostDir, kubelet_dir: &Path) -> Result<BTreeSet<Str
     Ok(suspects.into_iter().map(|(uid, _)| uid).collect())
 }
 
-/// The pod that a CSI target path belongs to.
-fn pod_uid<'a>(kubelet_dir: &Path, target: &'a Path) -> Option<&'a str> {
-    let relative = target.strip_prefix(kubelet_dir).ok()?.to_str()?;
-    match relative.split('/').collect::<Vec<_>>()[..] {
-        ["pods", uid, "volumes", "kubernetes.io~csi", _, "mount"] => Some(uid),
-        _ => None,
-    }
-}
-
-async fn replace(api: &Api, node_name: &str, uids: &BTreeSet<String>) -> Result<()> {
-    let selector = format!("spec.nodeName={node_name}");
-    for pod in api.list::<Pod>(Kind::POD, &selector).await?.items {
+async fn replace(pods: &LocalPods, uids: &BTreeSet<String>) -> Result<()> {
+    let api = &pods.api;
+    for pod in pods.list().await? {
         let metadata = &pod.metadata;
         if !uids.contains(&metadata.uid) || metadata.is_deleted() || pod.has_finished() {
             continue;
         }
-        let message = if metadata.has_controller() {
+        let message = if metadata.controller().is_some() {
             api.delete(Kind::POD, metadata, None).await?;
             "deleted the pod: the mount of a PolyFS volume has ended or was fenced"
         } else {
@@ -92,20 +83,4 @@ async fn replace(api: &Api, node_name: &str, uids: &BTreeSet<String>) -> Result<
         events::warning(api, Kind::POD, metadata, "VolumeDisconnected", message).await;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_csi_target_names_a_pod() {
-        let uid = |path| pod_uid(Path::new("/k"), Path::new(path));
-        assert_eq!(
-            uid("/k/pods/u/volumes/kubernetes.io~csi/pv/mount"),
-            Some("u")
-        );
-        assert_eq!(uid("/k/pods/u/volume-subpaths/host/main/0"), None);
-        assert_eq!(uid("/state/mounts/f00d"), None);
-    }
 }

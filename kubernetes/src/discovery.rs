@@ -1,13 +1,13 @@
 //! Shares the secret and the waypoints between nodes, and decides which node may bootstrap the cluster.
 //!
 //! The first agent to create the ConfigMap [`CLAIM`] may bootstrap. Members then list their addresses in [`WAYPOINTS`],
-//! through which the others join. If the namespace was deleted, members restore all three objects from their disks.
+//! through which the others join. Members restore both, and the Secret, if they were deleted.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use polyfs_supervisor::host_dir::{Entry, HostDir};
@@ -17,8 +17,8 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::api::{Api, Kind};
-use crate::objects::{Data, Node, Volume};
-use crate::provisioner;
+use crate::objects::{Data, Node, Pod, Volume};
+use crate::{defaults, provisioner};
 
 const SECRET: &str = "polyfs";
 const SECRET_KEY: &str = "secret";
@@ -30,6 +30,11 @@ const WAYPOINTS: &str = "polyfs-waypoints";
 const WAYPOINTS_MAX: usize = 7;
 /// How long an empty node leaves the creation of a secret or claim to the members of an earlier installation.
 const HEAD_START: Duration = Duration::from_secs(5);
+/// How long an empty node waits for the other agents to start. Their nodes may be down for good.
+const AGENTS_WAIT: Duration = Duration::from_secs(120);
+const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
+/// A Secret that is missing for less than this may be in the middle of being replaced.
+const SECRET_GRACE: Duration = Duration::from_secs(8);
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) struct Discovery<'a> {
@@ -38,6 +43,9 @@ pub(crate) struct Discovery<'a> {
     node_name: &'a str,
     host_id: String,
     started: Instant,
+    /// When an agent was last seen waiting to start. The head start runs from then.
+    last_pending: Instant,
+    secret_missing_since: Option<Instant>,
 }
 
 impl<'a> Discovery<'a> {
@@ -48,11 +56,13 @@ impl<'a> Discovery<'a> {
             node_name,
             host_id: dir.host_id()?,
             started: Instant::now(),
+            last_pending: Instant::now(),
+            secret_missing_since: None,
         })
     }
 
     /// The content of the Secret. If that is missing and the cluster is this installation's own, it is created.
-    pub(crate) async fn secret(&self, is_external: bool) -> Result<String> {
+    pub(crate) async fn secret(&mut self, is_external: bool) -> Result<String> {
         let (api, namespace) = (self.api, &self.api.namespace);
         if let Some(secret) = api.get::<Data>(Kind::SECRET, namespace, SECRET).await? {
             let encoded = secret.data.get(SECRET_KEY);
@@ -68,23 +78,60 @@ impl<'a> Discovery<'a> {
         let secret = match self.dir.read(Entry::Secret)? {
             Some(secret) if self.dir.has_joined() => secret,
             _ => {
-                self.check_no_cluster().await?;
+                match self.holds_claim().await? {
+                    None => self.check_no_cluster().await?,
+                    Some(is_ours) => ensure!(
+                        is_ours,
+                        "waiting for a storage node to restore the Secret {SECRET}; {}",
+                        self.total_loss_advice()
+                    ),
+                }
                 install::generate_secret()?
             }
         };
-        let object = json!({"metadata": {"name": SECRET}, "stringData": {SECRET_KEY: secret}});
-        let is_created = api.create(Kind::SECRET, namespace, object).await?;
+        let is_created = self.create_secret(&secret).await?;
         ensure!(is_created, "another node has just created the secret");
         Ok(secret)
     }
 
+    async fn create_secret(&self, secret: &str) -> Result<bool> {
+        let object = json!({"metadata": {"name": SECRET}, "stringData": {SECRET_KEY: secret}});
+        self.api
+            .create(Kind::SECRET, &self.api.namespace, object)
+            .await
+    }
+
+    /// Recreates a deleted Secret from this member's copy, so that new nodes can join.
+    async fn restore_secret(&mut self) -> Result<()> {
+        let found = self
+            .api
+            .get::<Data>(Kind::SECRET, &self.api.namespace, SECRET);
+        if found.await?.is_some() {
+            self.secret_missing_since = None;
+            return Ok(());
+        }
+        let since = self.secret_missing_since.get_or_insert_with(Instant::now);
+        if since.elapsed() >= SECRET_GRACE
+            && let Some(secret) = self.dir.read(Entry::Secret)?
+            && self.create_secret(&secret).await?
+        {
+            tracing::warn!("the Secret {SECRET} was deleted; restored it");
+            self.secret_missing_since = None;
+        }
+        Ok(())
+    }
+
     /// Sets the address, the waypoints and the permission to bootstrap. A node without an address only mounts.
     pub(crate) async fn fill(
-        &self,
+        &mut self,
         address: Option<IpAddr>,
         settings: &mut Settings,
     ) -> Result<()> {
         let is_member = self.dir.has_joined();
+        if is_member {
+            defaults::apply(self.dir).await?;
+            self.restore_secret().await?;
+        }
         if address.is_some() {
             settings.bootstrap = self.claim().await? && !is_member;
         }
@@ -100,8 +147,14 @@ impl<'a> Discovery<'a> {
         let mut hosts: BTreeSet<IpAddr> = others.filter_map(|(_, ip)| ip.parse().ok()).collect();
         ensure!(
             is_member || settings.bootstrap || !hosts.is_empty(),
-            "waiting for the first storage node; if the one in the ConfigMap {CLAIM} is gone with all data, delete that"
+            "waiting for the first storage node; {}",
+            self.total_loss_advice()
         );
+        match settings.bootstrap {
+            true if hosts.is_empty() => defaults::request(self.dir)?,
+            false if !is_member => defaults::cancel(self.dir)?,
+            _ => {}
+        }
         hosts.extend(address);
         settings.address = address;
         let waypoint = |host| SocketAddr::new(host, WAYPOINT_PORT).to_string();
@@ -109,11 +162,28 @@ impl<'a> Discovery<'a> {
         Ok(())
     }
 
+    /// Whether the claim is this node's, or `None` if there is none.
+    async fn holds_claim(&self) -> Result<Option<bool>> {
+        let claim = self
+            .api
+            .get::<Data>(Kind::CONFIG_MAP, &self.api.namespace, CLAIM);
+        Ok(claim
+            .await?
+            .map(|it| it.data.get(CLAIM_KEY) == Some(&self.host_id)))
+    }
+
+    pub(crate) fn total_loss_advice(&self) -> String {
+        let namespace = &self.api.namespace;
+        format!(
+            "if every storage node is gone with its data, run `kubectl -n {namespace} delete configmap {CLAIM} {WAYPOINTS}`"
+        )
+    }
+
     /// Creates the claim unless it exists. Returns whether it is this node's.
-    async fn claim(&self) -> Result<bool> {
+    async fn claim(&mut self) -> Result<bool> {
         let (api, namespace) = (self.api, &self.api.namespace);
-        if let Some(claim) = api.get::<Data>(Kind::CONFIG_MAP, namespace, CLAIM).await? {
-            return Ok(claim.data.get(CLAIM_KEY) == Some(&self.host_id));
+        if let Some(is_ours) = self.holds_claim().await? {
+            return Ok(is_ours);
         }
         if !self.dir.has_joined() {
             self.check_no_cluster().await?;
@@ -124,15 +194,29 @@ impl<'a> Discovery<'a> {
     }
 
     /// Fails if other nodes may have the data of an earlier installation.
-    async fn check_no_cluster(&self) -> Result<()> {
+    async fn check_no_cluster(&mut self) -> Result<()> {
+        let namespace = &self.api.namespace;
+        if self.started.elapsed() < AGENTS_WAIT {
+            let selector = format!("metadata.namespace={namespace}");
+            let pods = self.api.list::<Pod>(Kind::POD, &selector).await?.items;
+            if let Some(pod) = pods.iter().find(|pod| is_pending_agent(pod)) {
+                self.last_pending = Instant::now();
+                bail!(
+                    "waiting up to {AGENTS_WAIT:?} for the agent {} to start, because its node {} may have an earlier installation",
+                    pod.metadata.name,
+                    pod.spec.node_name
+                );
+            }
+        }
         ensure!(
-            self.started.elapsed() >= HEAD_START,
+            self.last_pending.elapsed() >= HEAD_START,
             "looking for an earlier installation"
         );
         let volumes = self.api.list::<Volume>(Kind::VOLUME, "").await?.items;
         ensure!(
-            !volumes.iter().any(provisioner::is_provisioned),
-            "waiting for a node with the data of the existing PersistentVolumes; to start from nothing, delete those"
+            !volumes.iter().any(provisioner::holds_data),
+            "waiting for a node with the data of the existing PersistentVolumes. If that is lost for good, this starts an empty cluster: `kubectl -n {namespace} create configmap {CLAIM} --from-literal={CLAIM_KEY}={}`",
+            self.host_id
         );
         Ok(())
     }
@@ -158,6 +242,11 @@ impl<'a> Discovery<'a> {
         }
         Ok(())
     }
+}
+
+fn is_pending_agent(pod: &Pod) -> bool {
+    let component = pod.metadata.labels.get(COMPONENT_LABEL);
+    component.is_some_and(|it| it == "agent") && pod.status.phase == "Pending"
 }
 
 /// Frees the entries of deleted nodes, and of failed ones if the list is full. Never returns.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use nix::mount::{MsFlags, mount};
 use polyfs_supervisor::host_dir::{Entry, HostDir};
+use polyfs_supervisor::settings::Settings;
 use polyfs_supervisor::{install, mount_service};
 
 use crate::HOST_DIR;
@@ -34,6 +35,7 @@ pub fn run() -> Result<()> {
     {
         return mount_service::run(dir, "kubernetes");
     }
+    withdraw_bootstrap(&dir)?;
     // The agent writes the settings last.
     if dir.read(Entry::Settings)?.is_none() {
         tracing::info!("waiting for this node's agent");
@@ -60,4 +62,36 @@ pub fn run() -> Result<()> {
     }
     let error = Command::new(&binary).args(["kubernetes", "host"]).exec();
     Err(error).with_context(|| format!("cannot run {}", binary.display()))
+}
+
+/// Deletes settings that permit a bootstrap, because another node may have taken the claim while this one was down.
+/// The agent writes them again if they still apply.
+fn withdraw_bootstrap(dir: &HostDir) -> Result<()> {
+    match !dir.has_joined() && Settings::load(dir).is_ok_and(|it| it.bootstrap) {
+        true => dir.remove(Entry::Settings),
+        false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unused_permission_to_bootstrap_does_not_survive_a_restart() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = HostDir::new(temporary.path());
+        let keeps_settings = |bootstrap| {
+            let settings = Settings {
+                bootstrap,
+                ..Settings::default()
+            };
+            settings.save(&dir).unwrap();
+            withdraw_bootstrap(&dir).unwrap();
+            Settings::load(&dir).is_ok()
+        };
+        assert!(!keeps_settings(true) && keeps_settings(false));
+        dir.write(Entry::Joined, "").unwrap();
+        assert!(keeps_settings(true));
+    }
 }

@@ -7,6 +7,7 @@ use polyfs_supervisor::host_dir::HostDir;
 use polyfs_supervisor::volumes;
 use tokio::time::sleep;
 
+use crate::agent::Config;
 use crate::api::{Api, Kind};
 use crate::cache::Cache;
 use crate::failover::Failover;
@@ -25,8 +26,8 @@ pub(crate) struct Caches {
 }
 
 /// Never returns.
-pub(crate) async fn run(api: &Api, dir: &HostDir, node_name: &str, controller: &Controller) {
-    let mut election = Election::new(api, node_name);
+pub(crate) async fn run(api: &Api, dir: &HostDir, config: &Config, controller: &Controller) {
+    let mut election = Election::new(api, &config.node_name);
     loop {
         let end = election.acquire().await;
         tracing::info!("elected leader");
@@ -35,7 +36,7 @@ pub(crate) async fn run(api: &Api, dir: &HostDir, node_name: &str, controller: &
             volumes: Cache::new(Kind::VOLUME),
             nodes: Cache::new(Kind::NODE),
         };
-        let failover = Failover::new(api, dir, &caches);
+        let failover = Failover::new(api, dir, &caches, config.fails_over);
         // Leaving this drops all work in progress, and kills its commands.
         tokio::select! {
             biased;

@@ -19,9 +19,10 @@ pub(crate) struct Object<Spec, Status> {
 
 pub(crate) type Claim = Object<ClaimSpec, ClaimStatus>;
 pub(crate) type Lease = Object<LeaseSpec, IgnoredAny>;
+pub(crate) type Namespace = Object<IgnoredAny, IgnoredAny>;
 pub(crate) type Node = Object<IgnoredAny, NodeStatus>;
-pub(crate) type Pod = Object<PodSpec, PhaseStatus>;
-pub(crate) type Volume = Object<VolumeSpec, PhaseStatus>;
+pub(crate) type Pod = Object<PodSpec, PodStatus>;
+pub(crate) type Volume = Object<VolumeSpec, VolumeStatus>;
 
 #[derive(Deserialize)]
 pub(crate) struct List<T> {
@@ -47,6 +48,8 @@ pub(crate) struct Metadata {
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Owner {
+    pub(crate) api_version: String,
+    pub(crate) kind: String,
     pub(crate) controller: bool,
 }
 
@@ -114,6 +117,7 @@ pub(crate) struct ClaimStatus {
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct VolumeSpec {
+    pub(crate) access_modes: Vec<String>,
     pub(crate) capacity: Capacity,
     pub(crate) claim_ref: Option<Reference>,
     pub(crate) csi: CsiSource,
@@ -129,8 +133,15 @@ pub(crate) struct CsiSource {
 
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct PhaseStatus {
+pub(crate) struct VolumeStatus {
     pub(crate) phase: String,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct PodStatus {
+    pub(crate) phase: String,
+    pub(crate) conditions: Vec<Condition>,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -155,6 +166,7 @@ pub(crate) struct Condition {
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct PodSpec {
+    pub(crate) node_name: String,
     pub(crate) tolerations: Vec<Toleration>,
     pub(crate) volumes: Vec<PodVolume>,
 }
@@ -190,9 +202,9 @@ impl Metadata {
         self.deletion_timestamp.is_some()
     }
 
-    /// Whether a controller replaces the object when it is deleted.
-    pub(crate) fn has_controller(&self) -> bool {
-        self.owner_references.iter().any(|owner| owner.controller)
+    /// The owner that replaces the object when it is deleted.
+    pub(crate) fn controller(&self) -> Option<&Owner> {
+        self.owner_references.iter().find(|owner| owner.controller)
     }
 
     pub(crate) fn annotation(&self, key: &str) -> Option<&str> {
@@ -209,6 +221,11 @@ impl Node {
 }
 
 impl Pod {
+    /// Such a pod only waits for a finalizer, and may already have a replacement.
+    pub(crate) fn is_deleted_by_force(&self) -> bool {
+        self.metadata.deletion_grace_period_seconds == Some(0)
+    }
+
     pub(crate) fn has_finished(&self) -> bool {
         matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
     }

@@ -17,7 +17,7 @@ use crate::api::{Api, Kind};
 use crate::events;
 use crate::leader::Caches;
 use crate::objects::Metadata;
-pub(crate) use plan::is_provisioned;
+pub(crate) use plan::holds_data;
 use steps::Steps;
 
 const SCAN_INTERVAL: Duration = Duration::from_millis(500);
@@ -48,7 +48,7 @@ struct Attempts {
 
 /// Never returns.
 pub(crate) async fn run(api: &Api, caches: &Caches, controller: &Controller) {
-    let steps = Steps::new(api, controller);
+    let steps = Steps::new(api, &caches.volumes, controller);
     let mut attempts = BTreeMap::<String, Attempts>::new();
     let mut running = FuturesUnordered::new();
     let mut scans = tokio::time::interval(SCAN_INTERVAL);

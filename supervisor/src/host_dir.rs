@@ -26,6 +26,8 @@ pub enum Entry {
     HostId,
     /// Exists once this host's node has been a member of a cluster.
     Joined,
+    /// Exists from before this host bootstraps a cluster until the agent has set that cluster's defaults.
+    NewCluster,
     /// The last known list of volumes.
     Catalog,
     /// The path of the Docker engine's data directory.
@@ -69,6 +71,7 @@ impl HostDir {
             Entry::MountConfig => "mount.toml",
             Entry::HostId => "host-id",
             Entry::Joined => "joined",
+            Entry::NewCluster => "new-cluster",
             Entry::Catalog => "volumes.json",
             Entry::EngineRoot => "engine-root",
             Entry::NodeData => "node",
@@ -98,6 +101,17 @@ impl HostDir {
     /// Replaces a file that only root may read.
     pub fn write(&self, entry: Entry, text: &str) -> Result<()> {
         replace(&self.path(entry), text.as_bytes(), 0o600)
+    }
+
+    /// Durably deletes a file, if it exists.
+    pub fn remove(&self, entry: Entry) -> Result<()> {
+        let path = self.path(entry);
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result
+                .and_then(|()| File::open(&self.0)?.sync_all())
+                .with_context(|| format!("cannot delete {}", path.display())),
+        }
     }
 
     /// Reads the directory's ID, and creates it first if necessary.

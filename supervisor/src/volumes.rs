@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use polyfs_schema::volume::check_name;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -72,15 +73,36 @@ pub async fn list(dir: &HostDir) -> Result<Vec<VolumeInfo>, Failure> {
 
 /// `None` if no volume has the name, or can have it.
 pub async fn find(dir: &HostDir, name: &str) -> Result<Option<VolumeInfo>, Failure> {
+    run_if_exists(dir, "show", name).await
+}
+
+/// Succeeds also if no volume has the name, or can have it.
+pub async fn remove(dir: &HostDir, name: &str) -> Result<(), Failure> {
+    run_if_exists(dir, "remove", name).await.map(drop)
+}
+
+async fn run_if_exists(
+    dir: &HostDir,
+    verb: &str,
+    name: &str,
+) -> Result<Option<VolumeInfo>, Failure> {
+    // The commands would also accept the label of a removed volume.
+    if check_name(name).is_err() {
+        return Ok(None);
+    }
     match change(
         dir,
-        &["volume", "show", "--json", "--", name].map(String::from),
+        &["volume", verb, "--json", "--", name].map(String::from),
     )
     .await
     {
-        // The command also accepts the label of a removed volume.
-        Ok(volume) => Ok(Some(volume).filter(|volume| volume.name == name)),
-        Err(failure) if matches!(failure.cause, Cause::NotFound | Cause::Usage) => Ok(None),
+        Ok(volume) => Ok(Some(volume)),
+        Err(failure) if failure.cause == Cause::NotFound => Ok(None),
+        // The name is valid, so the host's secret or waypoints are not. The volume may well exist.
+        Err(failure) if failure.cause == Cause::Usage => Err(Failure {
+            cause: Cause::Unavailable,
+            ..failure
+        }),
         Err(failure) => Err(failure),
     }
 }
@@ -119,4 +141,25 @@ async fn run<T: DeserializeOwned>(dir: &HostDir, arguments: &[&str]) -> Result<T
     }
     let stdout = command::checked(output).map_err(unavailable)?;
     serde_json::from_slice(&stdout).map_err(|error| unavailable(error.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host_dir::{Entry, replace};
+    use crate::settings::Settings;
+
+    #[tokio::test]
+    async fn a_misconfigured_host_does_not_report_a_volume_as_gone() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = HostDir::new(temporary.path());
+        Settings::default().save(&dir).unwrap();
+        let usage_error = b"#!/bin/sh\nexit 2\n";
+        replace(&dir.path(Entry::Binary), usage_error, 0o755).unwrap();
+        let failure = remove(&dir, "db").await.unwrap_err();
+        assert_eq!(failure.cause, Cause::Unavailable);
+        assert!(find(&dir, "db").await.is_err());
+        assert!(remove(&dir, "db+removed-7").await.is_ok());
+        assert!(find(&dir, "no name").await.unwrap().is_none());
+    }
 }

@@ -64,4 +64,8 @@ pub struct Agent {
     /// Cache up to this much file data on this node's disk, for all volumes together [default: no cache].
     #[arg(long, value_name = "SIZE", env = "POLYFS_CACHE_SIZE", value_parser = mount_options::cache_size)]
     pub cache_size: Option<u64>,
+    /// Delete the pods of an unreachable node by force once they have lost their exclusive volumes. With false, a pod needs
+    /// the annotation polyfs/failover=true.
+    #[arg(long, value_name = "BOOL", env = "POLYFS_FAILOVER", default_value_t = true, action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
+    pub failover: bool,
 }

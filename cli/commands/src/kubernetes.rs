@@ -42,6 +42,7 @@ fn config(options: Agent) -> agent::Config {
     config.kubelet_dir = options.kubelet_dir;
     config.host_path = options.host_dir;
     config.waypoints = options.waypoint;
+    config.fails_over = options.failover;
     let (node, mount) = (&mut config.node_flags, &mut config.mount_flags);
     node.extend(options.capacity.map(|bytes| format!("--capacity={bytes}")));
     node.extend(options.headroom.map(|value| format!("--headroom={value}")));

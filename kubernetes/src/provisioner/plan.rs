@@ -3,6 +3,7 @@
 //! A finalizer always covers a volume, so none leaks whenever the agent is killed. The claim has it from before the volume
 //! is created until the PersistentVolume exists. That has it until the volume is deleted, or is to be retained.
 
+use anyhow::{Result, bail, ensure};
 use polyfs_csi::NAME;
 
 use crate::objects::{Claim, Metadata, Reference, Volume};
@@ -12,6 +13,8 @@ pub(super) const FINALIZER: &str = "polyfs/volume";
 /// Kubernetes sets this on a claim when it is time to provision, which may be after its pod is scheduled.
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// The ID of the Kubernetes cluster that provisioned a PersistentVolume. A backup tool copies it to other clusters.
+pub(super) const ORIGIN: &str = "polyfs/kubernetes-cluster";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClaimAction {
@@ -65,8 +68,36 @@ pub(super) fn data_source(claim: &Claim) -> Option<&Reference> {
 }
 
 /// Whether this driver created the PersistentVolume. It never deletes the volume of any other.
-pub(crate) fn is_provisioned(volume: &Volume) -> bool {
-    volume.handle().is_some() && volume.metadata.annotation(PROVISIONED_BY) == Some(NAME)
+fn is_provisioned(volume: &Volume) -> bool {
+    // A copy of a provisioned one has the annotation too, but another name or handle.
+    volume.handle() == Some(volume.metadata.name.as_str())
+        && volume.metadata.annotation(PROVISIONED_BY) == Some(NAME)
+}
+
+/// Whether the PersistentVolume shows that a cluster has data that is still wanted.
+///
+/// One that waits for the provisioner does not count. Otherwise it and a new cluster would wait for each other.
+pub(crate) fn holds_data(volume: &Volume) -> bool {
+    is_provisioned(volume) && for_volume(volume).is_none()
+}
+
+/// Fails if something else may still need the volume of a released PersistentVolume. `users` are the PersistentVolumes with
+/// its handle, and `cluster` is this Kubernetes cluster's ID.
+pub(super) fn check_deletion(volume: &Volume, users: &[Volume], cluster: &str) -> Result<()> {
+    const KEEP: &str = "set the reclaim policy Retain to keep the volume";
+    if let Some(other) = users
+        .iter()
+        .find(|it| it.metadata.uid != volume.metadata.uid)
+    {
+        let name = &other.metadata.name;
+        bail!("the PersistentVolume {name} also uses this volume; delete that one, or {KEEP}");
+    }
+    let origin = volume.metadata.annotation(ORIGIN);
+    ensure!(
+        origin.is_none_or(|origin| origin == cluster),
+        "another Kubernetes cluster provisioned this volume, and may still use it; remove the annotation {ORIGIN} to delete it, or {KEEP}"
+    );
+    Ok(())
 }
 
 pub(super) fn for_claim(claim: &Claim, volume: Option<&Volume>) -> Option<ClaimAction> {
@@ -124,8 +155,8 @@ mod tests {
 
     fn volume(policy: &str, phase: &str) -> Volume {
         from_value(json!({
-            "metadata": {"annotations": {PROVISIONED_BY: NAME}, "finalizers": [FINALIZER]},
-            "spec": {"csi": {"driver": NAME}, "claimRef": {"uid": "1"}, "persistentVolumeReclaimPolicy": policy},
+            "metadata": {"name": "pvc-1", "annotations": {PROVISIONED_BY: NAME, ORIGIN: "here"}, "finalizers": [FINALIZER]},
+            "spec": {"csi": {"driver": NAME, "volumeHandle": "pvc-1"}, "claimRef": {"uid": "1"}, "persistentVolumeReclaimPolicy": policy},
             "status": {"phase": phase},
         }))
         .unwrap()
@@ -191,5 +222,33 @@ mod tests {
         let mut by_hand = volume("Delete", "Released");
         by_hand.metadata.annotations.clear();
         assert_eq!(for_volume(&by_hand), None);
+        let mut edited_copy = volume("Delete", "Released");
+        edited_copy.spec.csi.volume_handle = "archive".into();
+        assert_eq!(for_volume(&edited_copy), None);
+    }
+
+    #[test]
+    fn a_volume_that_is_used_elsewhere_is_not_deleted() {
+        let released = volume("Delete", "Released");
+        let mut users = vec![released.clone()];
+        assert!(check_deletion(&released, &users, "here").is_ok());
+        assert!(check_deletion(&released, &users, "staging").is_err());
+        users.push(released.clone());
+        users[1].metadata.uid = "other".into();
+        assert!(check_deletion(&released, &users, "here").is_err());
+    }
+
+    #[test]
+    fn only_wanted_data_prevents_a_new_cluster() {
+        for (policy, phase, expected) in [
+            ("Delete", "Bound", [true, true]),
+            ("Delete", "Released", [false, false]),
+            ("Retain", "Released", [true, false]),
+        ] {
+            let mut volume = volume(policy, phase);
+            let before = holds_data(&volume);
+            volume.metadata.deletion_timestamp = Some(String::new());
+            assert_eq!([before, holds_data(&volume)], expected, "{policy} {phase}");
+        }
     }
 }

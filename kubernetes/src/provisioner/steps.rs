@@ -9,9 +9,10 @@ use polyfs_csi::messages::{
 use polyfs_csi::{Controller, NAME};
 use serde_json::{Value, json};
 
-use super::plan::{self, ClaimAction, FINALIZER, PROVISIONED_BY, VolumeAction};
+use super::plan::{self, ClaimAction, FINALIZER, ORIGIN, PROVISIONED_BY, VolumeAction};
 use crate::api::{Api, Kind};
-use crate::objects::{Claim, Metadata, Reference, StorageClass, Volume};
+use crate::cache::Cache;
+use crate::objects::{Claim, Metadata, Namespace, Reference, StorageClass, Volume};
 use crate::{events, quantity};
 
 /// Kubelet mounts with the first mode of a PersistentVolume, so the most permissive one comes first.
@@ -26,12 +27,21 @@ const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 pub(super) struct Steps<'a> {
     api: &'a Api,
+    volumes: &'a Cache<Volume>,
     controller: &'a Controller,
 }
 
 impl<'a> Steps<'a> {
-    pub(super) const fn new(api: &'a Api, controller: &'a Controller) -> Self {
-        Self { api, controller }
+    pub(super) const fn new(
+        api: &'a Api,
+        volumes: &'a Cache<Volume>,
+        controller: &'a Controller,
+    ) -> Self {
+        Self {
+            api,
+            volumes,
+            controller,
+        }
     }
 
     pub(super) async fn reconcile_claim(&self, seen: &Metadata) -> Result<()> {
@@ -65,6 +75,8 @@ impl<'a> Steps<'a> {
         };
         if action == VolumeAction::Delete {
             let handle = &volume.spec.csi.volume_handle;
+            let users = self.volumes.filter(|it| it.handle() == volume.handle());
+            plan::check_deletion(&volume, &users, &self.cluster_id().await?)?;
             self.controller.delete(handle).await?;
             if !volume.metadata.is_deleted() {
                 tracing::info!(volume = handle, "removed the volume");
@@ -85,6 +97,9 @@ impl<'a> Steps<'a> {
             request.volume_content_source = Some(self.content_source(claim, source).await?);
         }
         if !plan::has_finalizer(metadata) {
+            // Without a cluster, nothing could remove the finalizer again.
+            let reached = self.controller.exists(&request.name).await;
+            reached.context("the storage cluster is not ready; the agents' logs show why")?;
             let finalizers = [&metadata.finalizers[..], &[FINALIZER.into()]].concat();
             let patch = json!({"metadata": {"finalizers": finalizers}});
             if !api.patch(Kind::CLAIM, metadata, patch).await? {
@@ -96,6 +111,7 @@ impl<'a> Steps<'a> {
             created.with_context(|| format!("cannot create a volume of StorageClass {name}"))?;
         let mut volume = persistent_volume(claim, &class);
         volume["spec"]["csi"]["volumeAttributes"] = json!(created.volume_context);
+        volume["metadata"]["annotations"][ORIGIN] = self.cluster_id().await?.into();
         if api.create(Kind::VOLUME, "", volume).await? {
             let message = format!("created the volume {}", created.volume_id);
             events::normal(
@@ -162,7 +178,7 @@ impl<'a> Steps<'a> {
                 .patch(Kind::CLAIM, &claim.metadata, json!({"status": capacity}))
                 .await?
         {
-            let message = format!("raised the quota to {size}");
+            let message = format!("the volume may now hold {size}");
             events::normal(
                 api,
                 Kind::CLAIM,
@@ -179,6 +195,17 @@ impl<'a> Steps<'a> {
         let others = Vec::from_iter(object.finalizers.iter().filter(|name| *name != FINALIZER));
         let patch = json!({"metadata": {"finalizers": others}});
         self.api.patch(kind, object, patch).await.map(drop)
+    }
+
+    /// Kubernetes has no ID of its own. By convention, the UID of this namespace serves as one.
+    async fn cluster_id(&self) -> Result<String> {
+        let namespace = self
+            .api
+            .get::<Namespace>(Kind::NAMESPACE, "", "kube-system");
+        let namespace = namespace
+            .await?
+            .context("there is no namespace kube-system")?;
+        Ok(namespace.metadata.uid)
     }
 
     async fn claim(&self, namespace: &str, name: &str) -> Result<Option<Claim>> {
