@@ -38,6 +38,8 @@ pub(crate) enum Remedy {
     Recover,
     /// Restarts the mirror on this host.
     RestartMirror(String),
+    /// Checks the backup schedule on this host, and tries a backup.
+    RetryBackup(String),
 }
 
 impl From<(&str, &str)> for Remedy {
@@ -52,6 +54,7 @@ pub(crate) type Fix = (String, String);
 pub(crate) const THREE_NODES: &str =
     "Start nodes on further machines; three survive the loss of one.";
 const FORGET_MIRROR: &str = "`polyfs mirror --forget` drops one that is no longer needed.";
+const FORGET_BACKUP: &str = "`polyfs backup forget` drops backups that are no longer made.";
 
 impl Remedy {
     /// The remedy for a cluster that cannot be found.
@@ -73,7 +76,11 @@ impl Remedy {
     const fn is_local(&self) -> bool {
         matches!(
             self,
-            Self::Fixed(..) | Self::UpgradeThisHost | Self::UseClusterSecret | Self::MoveData(_)
+            Self::Fixed(..)
+                | Self::UpgradeThisHost
+                | Self::UseClusterSecret
+                | Self::MoveData(_)
+                | Self::RetryBackup(_)
         )
     }
 
@@ -152,6 +159,12 @@ impl Remedy {
                 &format!("Check the target, and restart the mirror on {host}. {FORGET_MIRROR}"),
                 "systemctl restart polyfs-mirror@NAME",
             ),
+            Self::RetryBackup(host) => (
+                &format!(
+                    "Check the target, and the schedule's log on {host}. {FORGET_BACKUP} To try one now:"
+                ),
+                "polyfs backup create VOLUME TARGET --passphrase-file FILE",
+            ),
         };
         (advice.into(), command.into())
     }
@@ -166,7 +179,7 @@ impl Remedy {
         let agent = quoted(service.unwrap_or("polyfs.agent"));
         let agent_log = format!("docker logs $(docker ps -lq -f name={agent})");
         let (advice, command): (&str, &str) = match self {
-            Self::Fixed(..) => return self.native(),
+            Self::Fixed(..) | Self::RetryBackup(_) => return self.native(),
             Self::AddNode(lead) => return add_host(lead, service),
             Self::AddMachine => return add_host("Use at least three machines.", service),
             Self::AddSpace(lead) => {
@@ -448,6 +461,7 @@ mod tests {
             Remedy::SalvageSetAside,
             Remedy::Recover,
             Remedy::RestartMirror(String::new()),
+            Remedy::RetryBackup(String::new()),
         ];
         let kubernetes = Installation::Kubernetes {
             dir: "/d".into(),
@@ -499,6 +513,21 @@ mod tests {
                 "polyfs node drain n1 && polyfs status",
                 "docker service update --image IMAGE fs_agent"
             ]
+        );
+    }
+
+    #[test]
+    fn a_backup_on_kubernetes_runs_in_the_pod_that_has_the_credentials() {
+        let installation = Installation::Kubernetes {
+            dir: "/d".into(),
+            namespace: "fs".into(),
+        };
+        let advisor = advisor(installation.clone(), installation);
+        let (advice, command) = advisor.fix(&Remedy::RetryBackup("h".into()), None);
+        assert!(advice.contains("kubectl -n fs logs deploy/polyfs-backup -c schedule"));
+        assert_eq!(
+            command,
+            "kubectl -n fs exec deploy/polyfs-backup -- polyfs backup create VOLUME TARGET --passphrase-file /backup/passphrase"
         );
     }
 

@@ -10,6 +10,7 @@ use polyfs_schema::level::Level;
 use polyfs_schema::volume::backup::BackupInfo;
 use serde_json::{Value, json};
 
+use crate::advice::{Advisor, Remedy};
 use crate::cluster::ClusterAccess;
 
 /// The status does not wait longer for a master that has just responded.
@@ -100,6 +101,17 @@ fn to_text(all: &[BackupInfo], volumes: &[Value]) -> String {
         if let Some(error) = &info.record.error {
             notes += &format!("\nbackup of {}: {}", info.volume, escaped(error));
         }
+    }
+    if let Some(behind) = all
+        .iter()
+        .find(|it| matches!(state(it), "failing" | "overdue"))
+    {
+        let remedy = Remedy::RetryBackup(escaped(&behind.record.host).to_string());
+        notes.extend(
+            Advisor::local()
+                .hint(&remedy)
+                .map(|hint| format!("\n{hint}")),
+        );
     }
     let ready = volumes.iter().filter(|it| it["state"] == "ready");
     let names = ready.filter_map(|it| it["name"].as_str());

@@ -81,3 +81,10 @@ pub(super) const RECOVERY: Line = Line {
     run: |context| script(context, "kubernetes_failover.py", "recovery"),
     ..CLAIMS
 };
+
+pub(super) const BACKUP: Line = Line {
+    id: "kubernetes-backup",
+    title: "the example makes backups, and after the loss of all data a claim gets its volume back",
+    run: |context| script(context, "kubernetes_single.py", "backup"),
+    ..CLAIMS
+};

@@ -251,6 +251,7 @@ const LONG: &[&Line] = &[
     &kubernetes::POSTGRES,
     &kubernetes::EXTERNAL,
     &kubernetes::RECOVERY,
+    &kubernetes::BACKUP,
     &elastic::SMALL,
     &controller::LARGE,
     &outage::QUORUM_LONG,

@@ -1,6 +1,6 @@
 //! The commands that fix a problem on Kubernetes.
 
-use super::{FORGET_MIRROR, Fix, Remedy, host_command, quoted};
+use super::{FORGET_BACKUP, FORGET_MIRROR, Fix, Remedy, host_command, quoted};
 
 /// `dir` is the host directory. A command for one node runs on that node, and so needs no API server.
 pub(super) fn fix(remedy: &Remedy, dir: &str, namespace: &str) -> Fix {
@@ -83,6 +83,11 @@ pub(super) fn fix(remedy: &Remedy, dir: &str, namespace: &str) -> Fix {
         Remedy::RestartMirror(host) => (
             format!("Check the target, and restart the mirror, whose host name is {host}. {FORGET_MIRROR}"),
             "kubectl rollout restart deployment/NAME".into(),
+        ),
+        // These are the names in kubernetes/examples/backup.yml. The agents have no passphrase or credentials.
+        Remedy::RetryBackup(host) => (
+            format!("Check the target, and the log of the schedule on {host}: `{kubectl} logs deploy/polyfs-backup -c schedule`. {FORGET_BACKUP} To try one now:"),
+            format!("{kubectl} exec deploy/polyfs-backup -- polyfs backup create VOLUME TARGET --passphrase-file /backup/passphrase"),
         ),
     }
 }

@@ -229,14 +229,5 @@ fn backup(backup: &Value) -> Option<Finding> {
         .as_str()
         .or((state == "overdue").then_some("its schedule has missed two periods"))?;
     let text = format!("the backup of {volume} on {target} is {state}: {cause}");
-    let advice = format!(
-        "Check the target, and the schedule's log on {host}. `polyfs backup forget` drops backups that are no longer made. To try one now:"
-    );
-    Some(Problem::BackupBehind.warning(
-        text,
-        (
-            advice.as_str(),
-            "polyfs backup create VOLUME TARGET --passphrase-file FILE",
-        ),
-    ))
+    Some(Problem::BackupBehind.warning(text, Remedy::RetryBackup(host.into())))
 }

@@ -128,6 +128,7 @@ def await_pods(*names: str) -> None:
 def await_agents(count: int) -> None:
     def are_ready() -> bool:
         pods = get("pods", namespace="polyfs")["items"]
+        pods = [it for it in pods if "backup" not in it["metadata"]["name"]]
         return len(pods) == 2 * count and all(map(is_ready, pods))
 
     until("all PolyFS pods are ready", are_ready, 400)

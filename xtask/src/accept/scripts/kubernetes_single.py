@@ -1,6 +1,7 @@
-"""Tests the manifest on one real node: kubernetes_single.py basics|claims|faults|external."""
+"""Tests the manifest on one real node: kubernetes_single.py basics|claims|faults|external|backup."""
 
 import json
+import re
 import sys
 import time
 from pathlib import Path
@@ -10,6 +11,7 @@ from docker_hosts import attempt, output, passed, sh, timed, until
 from kubernetes_cluster import (
     IDLE,
     MANIFEST,
+    REPOSITORY,
     SERVER,
     Node,
     apply,
@@ -41,6 +43,17 @@ SOURCE = {"kind": "PersistentVolumeClaim", "name": "shared"}
 def storage_class(name: str, **fields: object) -> Any:
     kind = {"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass"}
     return kind | {"metadata": {"name": name}, "provisioner": "polyfs"} | fields
+
+
+def static_volume(name: str, handle: str, mode: str) -> Any:
+    spec = {
+        "storageClassName": "polyfs",
+        "accessModes": [mode],
+        "capacity": {"storage": "1Gi"},
+        "csi": {"driver": "polyfs", "volumeHandle": handle},
+    }
+    kind = {"apiVersion": "v1", "kind": "PersistentVolume"}
+    return kind | {"metadata": {"name": name}, "spec": spec}
 
 
 def stateful_set(template: Any) -> Any:
@@ -144,6 +157,57 @@ def check_specification(node: Node) -> None:
     passed("CSI calls are idempotent, and return the specified codes")
 
 
+def check_abandoned_pod(node: Node) -> None:
+    """A pod that was deleted by force may still run when its replacement starts on the same node."""
+    name, one_node = field(1, volume_of("kept")), field(2, b"") + field(3, field(1, 7))
+    parent = "/var/lib/kubelet/pods/gone/volumes/kubernetes.io~csi/pv"
+    old, new = f"{parent}/mount", "/var/lib/kubelet/replacement"
+
+    def publish(path: str) -> int:
+        fields = field(4, path), field(5, one_node)
+        return csi(node, "Node/NodePublishVolume", name, *fields)
+
+    def unpublish(path: str) -> None:
+        assert csi(node, "Node/NodeUnpublishVolume", name, field(2, path)) == 0
+
+    def is_published() -> bool:
+        # Kubelet deletes the directories of an unknown pod, unless they have a mount.
+        node.attempt(f"mkdir -p {parent}")
+        return publish(old) == 0
+
+    until("ReadWriteOnce admits a neighbour of a running pod", is_published, 60)
+    assert publish(new) == 9
+    unpublish(old)
+    assert publish(new) == 0
+    unpublish(new)
+    passed("ReadWriteOnce admits no neighbour of a pod that was deleted by force")
+
+
+def check_default_metadata() -> None:
+    polyfs("settings set default_metadata durable")
+    apply(claim("durable", RWX), claim("database", RWO))
+    names = [volume_of("durable"), volume_of("database")]
+    until(
+        "both claims are provisioned",
+        lambda: all(request("GET", f"persistentvolumes/{it}") for it in names),
+    )
+    found = volumes()
+    assert [found[it]["metadata"] for it in names] == ["durable", "deferred"]
+    passed("claims follow default_metadata as the command does")
+
+
+def check_deletion_guards() -> None:
+    name = volume_of("durable")
+    apply(static_volume("alias", name, RWX))
+    sh(f"kubectl annotate --overwrite pv {name} polyfs/kubernetes-cluster=other")
+    sh("kubectl delete pvc durable")
+    await_event(name, "the PersistentVolume alias also uses this volume")
+    sh("kubectl delete pv alias")
+    await_event(name, "another Kubernetes cluster provisioned this volume")
+    assert name in volumes()
+    sh(f"kubectl annotate pv {name} polyfs/kubernetes-cluster-")
+
+
 def start_workloads() -> None:
     user = {"runAsUser": 1000, "runAsGroup": 1000, "fsGroup": 2000}
     private, reader = (
@@ -243,6 +307,9 @@ def basics(node: Node) -> None:
     start_workloads()
     check_claims()
     check_specification(node)
+    check_abandoned_pod(node)
+    check_default_metadata()
+    check_deletion_guards()
     sh("kubectl -n polyfs rollout restart ds/polyfs-agent")
     sh("kubectl -n polyfs rollout status ds/polyfs-agent --timeout 200s")
     check_writer()
@@ -351,25 +418,14 @@ def external(node: Node) -> None:
     install()
     await_agents(1)
     assert not node.processes("polyfs", "node")
+    assert volumes()[volume_of("shared")]["metadata"] == "deferred"
     passed("a node mounts an existing cluster, and stores nothing")
 
     agent = "kubectl -n polyfs exec -i ds/polyfs-agent -- polyfs volume"
     sh(
         f"{agent} export {volume_of('shared')} >volume.tar; {agent} import archive - <volume.tar"
     )
-    source = {"driver": "polyfs", "volumeHandle": "archive"}
-    spec = {
-        "storageClassName": "polyfs",
-        "accessModes": [RWO],
-        "capacity": {"storage": "1Gi"},
-        "csi": source,
-    }
-    static = {
-        "apiVersion": "v1",
-        "kind": "PersistentVolume",
-        "metadata": {"name": "archive"},
-        "spec": spec,
-    }
+    static = static_volume("archive", "archive", RWO)
     apply(
         static, claim("archive", RWO, volumeName="archive"), pod("archivist", "archive")
     )
@@ -382,9 +438,70 @@ def external(node: Node) -> None:
     )
 
 
+def lose_all_data(node: Node) -> None:
+    """Keeps the claims, and follows the agent's advice to start an empty cluster."""
+    sh("""kubectl -n polyfs delete ds --all --cascade=foreground --timeout 200s
+        kubectl -n polyfs delete secret polyfs""")
+    assert not node.mounts()
+    node.sh("find /var/lib/polyfs-kubernetes -xdev -mindepth 1 -delete")
+    slow = pod("slow", "", nodeSelector={"no": "node"}, volumes=[])
+    slow["metadata"]["labels"] = {"app.kubernetes.io/component": "agent"}
+    del slow["spec"]["containers"][0]["volumeMounts"]
+    request("POST", "namespaces/polyfs/pods", slow)
+    sh(f"kubectl apply -f {MANIFEST}")
+
+    def await_refusal(pattern: str) -> str:
+        def matches() -> list[str]:
+            log = attempt("kubectl -n polyfs logs ds/polyfs-agent").stdout
+            return re.findall(pattern, log)
+
+        until(f"the agent logs {pattern}", matches)
+        assert not get("secrets", "polyfs", "polyfs")
+        assert not node.processes("polyfs", "node")
+        return matches()[-1]
+
+    sh(await_refusal("`(kubectl -n polyfs delete configmap .*)`"))
+    await_refusal("for the agent slow to start")
+    request("DELETE", "namespaces/polyfs/pods/slow")
+    sh(await_refusal("`(kubectl -n polyfs create configmap .*)`"))
+    await_agents(1)
+
+
+def backup(node: Node) -> None:
+    install()
+    secret = get("secrets", "polyfs", "polyfs")["data"]
+    output(run_in("writer", "echo precious >/data/file; sync /data/file"))
+    sh(f"""k="kubectl -n polyfs"; $k delete secret polyfs; kubectl delete pod writer
+        $k create secret generic polyfs-backup-passphrase --from-literal=passphrase=$(openssl rand -hex 16)
+        $k create secret generic polyfs-backup --from-literal=TARGET=/tmp/repository
+        kubectl apply -f {REPOSITORY}/kubernetes/examples/backup.yml""")
+    name = volume_of("shared")
+
+    def is_backed_up() -> bool:
+        backups = polyfs("status").get("backups") or []
+        return any(it["volume"] == name and it["id"] for it in backups)
+
+    until("the schedule has backed up the claim", is_backed_up)
+    until(
+        "a deleted Secret is restored",
+        lambda: get("secrets", "polyfs", "polyfs").get("data") == secret,
+    )
+
+    lose_all_data(node)
+    apply(pod("again", "shared"))
+    await_event("again", f"there is no volume {name}")
+    command = "kubectl -n polyfs exec deploy/polyfs-backup -- polyfs backup"
+    target = "/tmp/repository --passphrase-file /backup/passphrase"
+    sh(f"{command} restore {target} --to-volume {name}")
+    await_pods("again")
+    assert output(run_in("again", "cat /data/file")) == "precious"
+    sh(f"{command} create {name} {target} --take-over")
+    assert is_backed_up()
+    passed("the claim has its data on a new cluster, and backups continue")
+
+
 if __name__ == "__main__":
-    case = {"basics": basics, "claims": claims, "faults": faults, "external": external}[
-        sys.argv[1]
-    ]
+    cases = basics, claims, faults, external, backup
+    case = {it.__name__: it for it in cases}[sys.argv[1]]
     with cluster(1) as [only_node]:
         case(only_node)
