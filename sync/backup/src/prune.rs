@@ -223,7 +223,9 @@ impl Pruner<'_> {
                     && retention.is_none_or(|retention| {
                         let sieve = sieves.entry(&name.series);
                         let sieve = sieve.or_insert_with(|| Sieve::new(retention));
-                        sieve.keeps(manifest.summary.created)
+                        let snapshot = manifest.summary.snapshot;
+                        let volume = (snapshot.cluster, snapshot.era.volume);
+                        sieve.keeps(manifest.summary.created, volume)
                     });
                 let packs = manifest.packs.iter().map(|it| it.id);
                 if is_kept {

@@ -1,11 +1,14 @@
 //! Decides which backups of a volume are kept.
 
+use polyfs_schema::ids::{ClusterId, VolumeId};
 use polyfs_schema::schedule::{Interval, Schedule};
 use polyfs_schema::time::Timestamp;
 
 /// Which backups to keep. The newest always stays.
 ///
 /// It counts backups and not their age, so neither an outage nor a wrong clock expires any.
+///
+/// When another volume takes over a name, the last backup of its predecessor stays as long as a rule keeps its period.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Retention {
@@ -15,11 +18,13 @@ pub struct Retention {
     pub last: u32,
 }
 
-/// Applies a [`Retention`] to one volume's backups, newest first.
+/// Applies a [`Retention`] to the backups of one volume name, newest first.
 pub(crate) struct Sieve {
     last: u32,
     /// With how many more periods it keeps, and the latest of those that it has kept.
     rules: Vec<(Interval, u16, Option<i64>)>,
+    /// The volume of the previous backup.
+    volume: Option<(ClusterId, VolumeId)>,
 }
 
 impl Sieve {
@@ -28,10 +33,12 @@ impl Sieve {
         Self {
             last: retention.last.max(1),
             rules: rules.map(|(every, keep)| (*every, *keep, None)).collect(),
+            volume: None,
         }
     }
 
-    pub(crate) fn keeps(&mut self, created: Timestamp) -> bool {
+    pub(crate) fn keeps(&mut self, created: Timestamp, volume: (ClusterId, VolumeId)) -> bool {
+        let is_last_of_volume = self.volume.replace(volume) != Some(volume);
         let mut is_kept = self.last > 0;
         self.last = self.last.saturating_sub(1);
         for (interval, left, latest) in &mut self.rules {
@@ -39,6 +46,8 @@ impl Sieve {
             if *left > 0 && period != *latest {
                 (*left, *latest, is_kept) = (*left - 1, period, true);
             }
+            // A volume that was recreated empty must not displace the backup that can bring its data back.
+            is_kept |= is_last_of_volume && period == *latest;
         }
         is_kept
     }
@@ -48,6 +57,7 @@ impl Sieve {
 mod tests {
     use super::*;
 
+    /// The volume is replaced between hours 100 and 101.
     fn kept(rules: &[(u32, u16)], last: u32, hours: &[i64]) -> Vec<i64> {
         let rules = rules
             .iter()
@@ -58,7 +68,9 @@ mod tests {
             seconds: hour * 3600,
             nanos: 0,
         };
-        Vec::from_iter(hours.iter().copied().filter(|it| sieve.keeps(time(*it))))
+        let volume = |hour: i64| (ClusterId(1), VolumeId((101..200).contains(&hour).into()));
+        let is_kept = |hour: &i64| sieve.keeps(time(*hour), volume(*hour));
+        Vec::from_iter(hours.iter().copied().filter(is_kept))
     }
 
     #[test]
@@ -67,6 +79,13 @@ mod tests {
         assert_eq!(kept(&[(1, 2), (24, 3)], 0, &hours), [74, 73, 71, 47]);
         assert_eq!(kept(&[(24, 2)], 2, &hours), [74, 73, 71]);
         assert_eq!(kept(&[], 0, &hours), [74]);
+    }
+
+    #[test]
+    fn the_last_backup_of_a_replaced_volume_stays_with_its_period() {
+        assert_eq!(kept(&[(24, 1)], 0, &[102, 101, 100, 99]), [102, 100]);
+        assert_eq!(kept(&[(24, 2)], 0, &[120, 102, 100, 95]), [120, 102, 100]);
+        assert_eq!(kept(&[(24, 2)], 0, &[144, 120, 102, 100]), [144, 120]);
     }
 
     #[test]
