@@ -9,9 +9,9 @@ use crate::baseline::Baseline;
 use crate::delta::{self, Planner, Step};
 use crate::error::{Error, Result};
 use crate::format::{Journal, Manifest, Pack, SnapshotId, Summary};
-use crate::packer::{FilledPack, Packer};
+use crate::packer::{Buffers, FilledPack, Packer};
 use crate::parallel;
-use crate::repository::{ManifestName, Repository, dir};
+use crate::repository::{ManifestName, Repository, cipher_failure, dir};
 use crate::source::SnapshotReader;
 
 /// Each holds up to 2 MiB of data.
@@ -62,9 +62,10 @@ pub fn create(
     let snapshot = summary.snapshot;
     let mut planner = Planner::new(reader, snapshot.era, &chunks, &packs);
     let load = |job: Result<Vec<Step>>| delta::load(reader, job?);
-    let upload = |pack: Result<FilledPack>| upload(repository, &series, snapshot, pack?);
+    let buffers = Buffers::default();
+    let upload = |pack: Result<FilledPack>| upload(repository, &series, snapshot, pack?, &buffers);
     let (packed, uploaded) = parallel::map(READ_THREADS, &mut planner, &load, |jobs| {
-        let mut packer = Packer::new(jobs, blobs, &packs, &report);
+        let mut packer = Packer::new(jobs, blobs, &packs, &report, &buffers);
         let uploaded: Result<Vec<_>> =
             parallel::map(UPLOAD_THREADS, &mut packer, &upload, |all| all.collect());
         uploaded.map(|it| (packer.into_packed(), it))
@@ -109,10 +110,13 @@ fn upload(
     series: &str,
     snapshot: SnapshotId,
     filled: FilledPack,
+    buffers: &Buffers,
 ) -> Result<(Pack, Option<String>)> {
     let (id, chunks) = (filled.id, filled.journal);
-    let file = repository.encrypt(&filled.content)?;
-    drop(filled.content);
+    let mut file = buffers.take();
+    let encrypted = repository.cipher.encrypt_into(&filled.content, &mut file);
+    encrypted.map_err(cipher_failure)?;
+    buffers.put_back(filled.content);
     repository.store.create_unique(&id.path(), &file)?;
     let pack = Pack {
         id,
@@ -120,6 +124,7 @@ fn upload(
         tag: repository.pack_tag(&file),
         used_bytes: 0,
     };
+    buffers.put_back(file);
     if chunks.is_empty() {
         return Ok((pack, None));
     }

@@ -203,8 +203,8 @@ impl ChunkRecord {
         self.extents().map(|it| u64::from(it.end - it.start)).sum()
     }
 
-    /// Appends the bytes of the extents to `out`. Takes the data of [`Self::blobs`] from `layers`.
-    pub(crate) fn assemble(&self, layers: &mut dyn Iterator<Item = Vec<u8>>, out: &mut Vec<u8>) {
+    /// The bytes of the extents. Takes the data of [`Self::blobs`] from `layers`.
+    pub(crate) fn assemble(&self, layers: &mut dyn Iterator<Item = Vec<u8>>) -> Vec<u8> {
         let mut content = self.base.and_then(|_| layers.next()).unwrap_or_default();
         content.resize(self.length.min(CHUNK_BYTES) as usize, 0);
         for ((pages, _), patch) in self.patches.iter().zip(layers) {
@@ -215,9 +215,15 @@ impl ChunkRecord {
                 rest = later;
             }
         }
+        let mut end = 0;
         for extent in self.extents() {
-            out.extend_from_slice(&content[extent.start as usize..extent.end as usize]);
+            if extent.start as usize > end {
+                content.copy_within(extent.start as usize..extent.end as usize, end);
+            }
+            end += extent.len();
         }
+        content.truncate(end);
+        content
     }
 }
 
@@ -440,8 +446,7 @@ pub fn exercise_decoders(bytes: &[u8]) {
     round_trip::<ClusterId>(bytes);
     for record in decode_segment(bytes).unwrap_or_default() {
         if let Record::Chunk(chunk) = &record {
-            let mut data = Vec::new();
-            chunk.assemble(&mut std::iter::repeat_with(|| bytes.to_vec()), &mut data);
+            let data = chunk.assemble(&mut std::iter::repeat_with(|| bytes.to_vec()));
             assert_eq!(data.len() as u64, chunk.data_bytes());
             chunk.blobs().for_each(|it| drop(it.expand(bytes.to_vec())));
         }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use parking_lot::Mutex;
+
 use crate::create::Progress;
 use crate::delta::Loaded;
 use crate::error::Result;
@@ -17,6 +19,23 @@ const JOURNAL_CHUNKS_MAX: usize = 8192;
 /// the other segments as they were.
 const SEGMENT_RECORDS: u16 = if cfg!(test) { 8 } else { 1024 };
 const SEGMENT_BYTES_MAX: usize = 512 << 10;
+
+/// Reuses the buffers of packs. The allocator maps each one anew, and its page faults cost more than its encryption.
+#[derive(Default)]
+pub(crate) struct Buffers(Mutex<Vec<Vec<u8>>>);
+
+impl Buffers {
+    /// An empty buffer that fits a pack. Only its written pages take memory.
+    pub(crate) fn take(&self) -> Vec<u8> {
+        let unused = self.0.lock().pop();
+        unused.unwrap_or_else(|| Vec::with_capacity(PACK_BYTES * 4 / 3))
+    }
+
+    pub(crate) fn put_back(&self, mut buffer: Vec<u8>) {
+        buffer.clear();
+        self.0.lock().push(buffer);
+    }
+}
 
 /// The plaintext of a pack.
 pub(crate) struct FilledPack {
@@ -47,6 +66,7 @@ pub(crate) struct Packer<'a> {
     blobs: Table,
     old_packs: &'a BTreeMap<PackId, Pack>,
     report: &'a (dyn Fn(Progress) + Sync),
+    buffers: &'a Buffers,
     pack: FilledPack,
     segment: Vec<u8>,
     packed: Packed,
@@ -60,6 +80,7 @@ impl<'a> Packer<'a> {
         blobs: Table,
         old_packs: &'a BTreeMap<PackId, Pack>,
         report: &'a (dyn Fn(Progress) + Sync),
+        buffers: &'a Buffers,
     ) -> Self {
         let (run, number) = (rand::random(), 0);
         Self {
@@ -68,6 +89,7 @@ impl<'a> Packer<'a> {
             blobs,
             old_packs,
             report,
+            buffers,
             pack: FilledPack {
                 id: PackId { run, number },
                 content: Vec::new(),
@@ -166,8 +188,7 @@ impl Iterator for Packer<'_> {
         if self.is_done {
             return None;
         }
-        // One allocation of the final size, of which only the written pages take memory.
-        self.pack.content.reserve_exact(PACK_BYTES * 4 / 3);
+        self.pack.content = self.buffers.take();
         let filled = self.fill();
         self.is_done = !matches!(filled, Ok(false));
         let pack = FilledPack {

@@ -92,7 +92,7 @@ pub struct Repository {
     series_key: MacKey,
 }
 
-fn cipher_failure(cause: io::Error) -> Error {
+pub(crate) fn cipher_failure(cause: io::Error) -> Error {
     Error::Target("encrypt a file".into(), cause)
 }
 
@@ -413,6 +413,12 @@ impl Repository {
             listing.backups.sort_by(|a, b| a.volume.cmp(&b.volume));
             Ok(listing)
         })
+    }
+
+    /// Whether a volume has a backup, intact or not.
+    pub fn has_backups(&self, volume: &str) -> Result<bool> {
+        let series = self.series(volume);
+        Ok(self.manifest_names()?.iter().any(|it| it.series == series))
     }
 
     /// The newest backup of a volume, unless there is none or its manifest is damaged.

@@ -18,9 +18,10 @@ use crate::parallel::{self, Stream};
 use crate::repository::Repository;
 use crate::selection::Selection;
 
-/// Each holds a batch up to three times: encrypted, as blobs, and assembled.
+/// Each holds a batch up to three times: encrypted, compressed, and expanded.
 const FETCH_THREADS: usize = 4;
-const BATCH_BYTES: u64 = 4 << 20;
+/// From 4 MiB on, the allocator maps a buffer anew, and its page faults cost more than its decryption.
+const BATCH_BYTES: u64 = 3 << 20;
 const BATCH_CHUNKS_MAX: usize = 2048;
 
 type Records<'a> = Stream<'a, Result<(u64, Record)>>;
@@ -109,7 +110,8 @@ impl Restore {
             parallel::map(FETCH_THREADS, &mut batches, &fetch, |batches| {
                 let mut data = FileData {
                     batches,
-                    batch: io::Cursor::default(),
+                    batch: Vec::new().into_iter(),
+                    chunk: io::Cursor::default(),
                     failure: None,
                     totals: Totals::default(),
                     report,
@@ -169,27 +171,18 @@ fn next_batch(records: Records<'_>) -> Result<Option<Vec<ChunkRecord>>> {
     Ok((!batch.is_empty()).then_some(batch))
 }
 
-/// The bytes of the chunks' extents.
-fn fetch(packs: &PackReader<'_>, chunks: &[ChunkRecord]) -> Result<Vec<u8>> {
+/// The bytes of each chunk's extents.
+fn fetch(packs: &PackReader<'_>, chunks: &[ChunkRecord]) -> Result<Vec<Vec<u8>>> {
     let blobs = Vec::from_iter(chunks.iter().flat_map(ChunkRecord::blobs).copied());
     let mut layers = packs.read(&blobs)?.into_iter();
-    let mut data = Vec::with_capacity(
-        chunks
-            .iter()
-            .flat_map(|it| it.extents())
-            .map(|it| it.len())
-            .sum(),
-    );
-    for chunk in chunks {
-        chunk.assemble(&mut layers, &mut data);
-    }
-    Ok(data)
+    Ok(chunks.iter().map(|it| it.assemble(&mut layers)).collect())
 }
 
 /// The data of all files, one after the other.
 struct FileData<'a> {
-    batches: Stream<'a, Result<Vec<u8>>>,
-    batch: io::Cursor<Vec<u8>>,
+    batches: Stream<'a, Result<Vec<Vec<u8>>>>,
+    batch: std::vec::IntoIter<Vec<u8>>,
+    chunk: io::Cursor<Vec<u8>>,
     /// Why the last read failed.
     failure: Option<Error>,
     totals: Totals,
@@ -199,15 +192,19 @@ struct FileData<'a> {
 impl Read for FileData<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
-            let length = self.batch.read(buffer)?;
+            let length = self.chunk.read(buffer)?;
             if length > 0 || buffer.is_empty() {
                 self.totals.bytes += length as u64;
                 (self.report)(self.totals);
                 return Ok(length);
             }
+            if let Some(chunk) = self.batch.next() {
+                self.chunk = io::Cursor::new(chunk);
+                continue;
+            }
             match self.batches.next() {
                 None => return Ok(0),
-                Some(Ok(batch)) => self.batch = io::Cursor::new(batch),
+                Some(Ok(batch)) => self.batch = batch.into_iter(),
                 Some(Err(error)) => {
                     self.failure = Some(error);
                     return Err(io::ErrorKind::Other.into());

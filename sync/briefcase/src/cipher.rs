@@ -60,6 +60,11 @@ impl Cipher {
         self.0.encrypt(plaintext)
     }
 
+    /// Like [`Self::encrypt`], but appends to a buffer.
+    pub fn encrypt_into(&self, plaintext: &[u8], file: &mut Vec<u8>) -> io::Result<()> {
+        self.0.encrypt_into(plaintext, file)
+    }
+
     /// Decrypts a whole file.
     pub fn decrypt(&self, ciphertext: &[u8]) -> io::Result<Vec<u8>> {
         self.0.decrypt(ciphertext)

@@ -1,10 +1,10 @@
 //! The briefcase's keys, and the files that hold them under the passphrase.
 
-use std::io::{self, BufReader, ErrorKind, Read as _};
+use std::io::{self, BufReader, ErrorKind, Read as _, Write as _};
 
 use age::secrecy::ExposeSecret as _;
 use age::stream::StreamReader;
-use age::{DecryptError, Decryptor, pq, scrypt};
+use age::{DecryptError, Decryptor, Encryptor, pq, scrypt};
 use polyfs_mirror::planted;
 use unicode_normalization::UnicodeNormalization as _;
 use zeroize::Zeroizing;
@@ -113,10 +113,19 @@ impl Keys {
     }
 
     pub(crate) fn encrypt(&self, plaintext: &[u8]) -> io::Result<Vec<u8>> {
+        let mut file = Vec::with_capacity(plaintext.len());
+        self.encrypt_into(plaintext, &mut file).map(|()| file)
+    }
+
+    pub(crate) fn encrypt_into(&self, plaintext: &[u8], file: &mut Vec<u8>) -> io::Result<()> {
         if planted!("briefcase_plaintext") {
-            return Ok(plaintext.to_vec());
+            return file.write_all(plaintext);
         }
-        age::encrypt(&self.recipient, plaintext).map_err(io::Error::other)
+        let recipients = std::iter::once(&self.recipient as &dyn age::Recipient);
+        let encryptor = Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
+        let mut writer = encryptor.wrap_output(file)?;
+        writer.write_all(plaintext)?;
+        writer.finish().map(drop)
     }
 
     pub(crate) fn decrypt(&self, ciphertext: &[u8]) -> io::Result<Vec<u8>> {
