@@ -253,23 +253,34 @@ impl<'a> Runner<'a> {
     ) -> anyhow::Result<(Summary, Progress, String)> {
         let (repository, access) = (self.connect().await?, &self.access.clone());
         let prefix = repository.snapshot_prefix(&volume.record.name);
+        access.await_level().await;
+        let is_incremental = access.links().gate().level() >= Some(Level::INTEGRITY);
+        // A failure here must leave no snapshot, since only the baseline shows which ones the next attempt may remove.
+        let baseline = self.load_baseline(&repository, volume, is_incremental);
+        let baseline = baseline.await?;
         let options = options_of(access, volume).await?;
         let name = format!("{prefix}{:08x}", access.runtime().random() >> 32);
         let taken = tokio::select! {
             taken = snapshot::create(access, volume.id, &name) => taken?,
             () = self.signals.wait() => return Err(Interrupted.into()),
         };
+        // Failed attempts must not pile up snapshots.
+        let useful = baseline.useful_snapshots();
+        let is_useless = |it: &SnapshotInfo| {
+            it.created.seconds + UNHELD_SECONDS_MAX < taken.created.seconds
+                && !useful.contains(&it.id)
+        };
+        remove_snapshots(access, volume, &prefix, &is_useless).await;
         // The session keeps the snapshot from being removed.
         let config = Session::config(&volume.record.name, true);
         let session = Session::open(client::open_snapshot(access.clone(), config, name)).await?;
-        let is_incremental = access.links().gate().level() >= Some(Level::INTEGRITY);
         let summary = Summary::new(
             &volume.record.name,
             self.id_of(&taken),
             taken.created,
             options,
         );
-        let result = self.copy(repository, volume, summary, is_incremental).await;
+        let result = self.copy(repository, volume, summary, baseline).await;
         session.close().await;
         let is_obsolete = |it: &SnapshotInfo| match is_incremental {
             true => result.is_ok() && it.id < taken.id,
@@ -287,30 +298,30 @@ impl<'a> Runner<'a> {
         }
     }
 
-    async fn copy(
+    async fn load_baseline(
         &mut self,
-        repository: Arc<Repository>,
+        repository: &Arc<Repository>,
         volume: &VolumeInfo,
-        summary: Summary,
         is_incremental: bool,
-    ) -> anyhow::Result<(Summary, Progress)> {
+    ) -> anyhow::Result<Baseline> {
         let mut comparable = Vec::new();
         if is_incremental && !self.read_all {
             let all = snapshot::list(&self.access, volume.id).await?;
             comparable.extend(all.iter().map(|it| self.id_of(it)));
         }
+        let (name, repository) = (volume.record.name.clone(), Arc::clone(repository));
+        self.call(move || Baseline::load(&repository, &name, &comparable))
+            .await
+    }
+
+    async fn copy(
+        &mut self,
+        repository: Arc<Repository>,
+        volume: &VolumeInfo,
+        summary: Summary,
+        baseline: Baseline,
+    ) -> anyhow::Result<(Summary, Progress)> {
         let meter = Meter::new("backing up", self.location.common.json);
-        let (name, shared) = (volume.record.name.clone(), Arc::clone(&repository));
-        let baseline = self.call(move || Baseline::load(&shared, &name, &comparable));
-        let baseline = baseline.await?;
-        // Failed attempts must not pile up snapshots.
-        let useful = baseline.useful_snapshots();
-        let is_useless = |it: &SnapshotInfo| {
-            it.created.seconds + UNHELD_SECONDS_MAX < summary.created.seconds
-                && !useful.contains(&it.id)
-        };
-        let prefix = repository.snapshot_prefix(&volume.record.name);
-        remove_snapshots(&self.access, volume, &prefix, &is_useless).await;
         let reader = ClusterReader(SnapshotQueries::new(self.access.clone()));
         let total = volume.usage.bytes;
         let work = move || {

@@ -104,9 +104,14 @@ pub(super) fn prune(flags: &Prune) -> Outcome {
     (options.volumes, options.remove) = (flags.volume.clone(), flags.backup.clone());
     (options.grace, options.dry_run) = (flags.grace.grace, flags.dry_run);
     let site = Site::new(&flags.location)?;
-    let pruned = site
-        .open()
-        .and_then(|it| polyfs_backup::prune(&it, &options, now()));
+    let pruned = site.open().and_then(|repository| {
+        for volume in &options.volumes {
+            if !repository.has_backups(volume)? {
+                return Err(Error::NoBackup(format!(" of {volume}")));
+            }
+        }
+        polyfs_backup::prune(&repository, &options, now())
+    });
     let pruned = pruned.map_err(|error| site.failure("prune", &error))?;
     Ok(describe(&pruned, flags.dry_run))
 }

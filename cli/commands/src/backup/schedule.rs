@@ -112,7 +112,7 @@ impl Scheduler<'_> {
                 && staging::shown_phase(&it.record) == Phase::Ready
                 && (chosen.is_empty() || chosen.contains(&it.record.name))
         });
-        let mut backed_up = Vec::new();
+        let mut to_prune = Vec::new();
         for volume in volumes {
             let result = match self.is_covered(&volume, period).await {
                 Ok(true) => None,
@@ -124,15 +124,17 @@ impl Scheduler<'_> {
             };
             let has_failed = matches!(result, Some(Err(_)));
             let retry_at = has_failed.then(|| Instant::now() + RETRY_PAUSE);
-            self.attempts
-                .insert(volume.id, Attempt { period, retry_at });
+            let attempt = Attempt { period, retry_at };
+            let previous = self.attempts.insert(volume.id, attempt);
+            let is_retry = previous.is_some_and(|it| it.period == period);
             if let Some(result) = result {
                 self.print(&format!("volume {}", volume.record.name), result)?;
-                backed_up.extend((!has_failed).then_some(volume.record.name));
+                // Only a prune frees a full target, or removes a damaged list of packs.
+                to_prune.extend((!has_failed || !is_retry).then_some(volume.record.name));
             }
         }
-        if !backed_up.is_empty() {
-            let pruned = self.prune(backed_up).await;
+        if !to_prune.is_empty() {
+            let pruned = self.prune(to_prune).await;
             self.print("prune", pruned)?;
         }
         self.runner.disconnect();

@@ -272,7 +272,16 @@ def check_kills_and_schedule(cluster: Cluster) -> None:
     stop(schedule)
     state = next(it for it in last_backups() if it["volume"] == "large")
     assert (state["state"], state["every_seconds"]) == ("scheduled", 2), state
+    refused("prune large --keep-last 1 --volume typo", "no backup of typo")
     assert backup("prune large --keep-last 1")["kept"] == 1
+    before = snapshots("large")
+    target.put("excluded/0123456789abcdef", b"damaged")
+    os.utime(target.root / "excluded/0123456789abcdef", (0, 0))
+    refused("create large large", "is damaged")
+    assert snapshots("large") == before, "a failed backup leaves its snapshot"
+    time.sleep(2)
+    refused("schedule large --keep 2s:2 --volume large --once", "is damaged")
+    assert not os.listdir(target.root / "excluded"), "the schedule does not prune"
     assert backup("verify large")["done"]
     forget = [BINARY, "backup", "forget", "large", state["target"]]
     until("forget", lambda: subprocess.run(forget, check=False).returncode == 0, 1)
