@@ -16,7 +16,7 @@ use super::feature::Feature;
 use super::model::{CHUNK, Edit};
 use super::mount::{Mode, Mount};
 use super::workload::{SEALABLE, SMALL, WIDE_QUOTA, Workload};
-use super::{exclusive, import, outage};
+use super::{backup, exclusive, import, outage};
 
 /// These bound the cost of a run.
 pub(super) const VOLUMES_MAX: usize = 4;
@@ -77,6 +77,7 @@ pub(super) const ACTIONS: &[Action] = actions![
     roll_back,             Some(Feature::Rollbacks),   1, 0, false;
     exclusive::take_over,  Some(Feature::Exclusive),   2, 1, false;
     import::interrupt,     Some(Feature::Imports),     1, 0, false;
+    backup::increment,     Some(Feature::Backups),     2, 0, true;
 ];
 
 /// The actions of the run's features for one phase, in random order.

@@ -8,17 +8,23 @@ use polyfs_access::volume::clones::{self, CloneError};
 use polyfs_access::volume::{self, erasure, staging};
 use polyfs_access::{Access, fsck, security, snapshot, status};
 use polyfs_master::operator::{Answer, Order, Request};
+use polyfs_net::wire::Reply;
 use polyfs_region::audit::Finding;
 use polyfs_runtime_sim::{SimRuntime, World};
-use polyfs_schema::ids::VolumeId;
+use polyfs_schema::ids::{Renewal, SessionId, VolumeId};
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::place::Place;
+use polyfs_schema::request::{self, Aside, Header, RequestBody, Space};
 use polyfs_schema::security::{NewToken, Principal, PublicKey, TokenRequest};
 use polyfs_schema::snapshot::{SnapshotError, SnapshotInfo, VolumeEra};
+use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::{Quota, Setting, VolumeError, VolumeInfo, VolumeOptions};
 use polyfs_sim_tests::cluster::testbed::{Process, Testbed};
 
 /// Longer than any fault, and than the sessions of crashed mounts.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(300);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Admin {
     world: World,
@@ -192,6 +198,47 @@ impl Admin {
     pub(super) async fn remove_snapshot(&self, id: VolumeEra) {
         let remove = |access, id| async move { snapshot::remove(&access, id).await };
         self.retry("snapshot remove", id, remove).await;
+    }
+
+    /// Sends a query at a snapshot, as a backup does. Any replica of the place's region may respond.
+    pub(super) async fn query(
+        &self,
+        snapshot: VolumeEra,
+        at: (Space, Place),
+        query: RequestBody,
+    ) -> request::Answer {
+        type Arguments = ((Space, Place), RequestBody);
+        let send = |access: Access<SimRuntime>, ((space, place), body): Arguments| async move {
+            let Some(MasterReply::Map { lines, .. }) = access.ask_master(MasterRequest::Map).await
+            else {
+                return Err("the master is unreachable");
+            };
+            let mut lines = lines.into_iter();
+            let line = lines.find(|it| it.space == space && it.places.contains(place));
+            let line = line.ok_or("no region has the place")?;
+            for replica in &line.replicas {
+                let header = Header {
+                    group: line.group,
+                    epoch: line.epoch,
+                    session: SessionId::CLUSTER,
+                    renewal: Renewal(0),
+                    slot: None,
+                    seen: Timestamp::default(),
+                    aside: Aside::default(),
+                };
+                let body = body.clone();
+                let request = request::Request { header, body };
+                let response = access.request_once(replica.node, request, QUERY_TIMEOUT);
+                if let Some((Reply::Answer(answer), _)) = response.await
+                    && !matches!(answer, request::Answer::Refused(_))
+                {
+                    return Ok(answer);
+                }
+            }
+            Err("no replica responds")
+        };
+        let body = RequestBody::AtSnapshot(snapshot, query.into());
+        self.retry("backup create", (at, body), send).await
     }
 
     pub(super) async fn clone_volume(

@@ -27,6 +27,7 @@ pub(super) enum Feature {
     Recover,
     Exclusive,
     Imports,
+    Backups,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
@@ -49,7 +50,11 @@ const ODDS: &[(Feature, u64)] = &[
 ];
 
 /// More features, drawn from a generator of their own. A new one goes last, and then changes only the seeds that draw it.
-const MORE_ODDS: &[(Feature, u64)] = &[(Feature::Exclusive, 30), (Feature::Imports, 20)];
+const MORE_ODDS: &[(Feature, u64)] = &[
+    (Feature::Exclusive, 30),
+    (Feature::Imports, 20),
+    (Feature::Backups, 30),
+];
 
 /// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.
 pub(super) fn draw(world: &World, seed: u64) -> BTreeSet<Feature> {
@@ -165,6 +170,10 @@ pub(super) const MARKS: &Table = &[
     (
         "imports",
         &["interrupted import left", "interrupted import repeated"],
+    ),
+    (
+        "backups",
+        &["changed pages reported", "changed pages of a sealed file"],
     ),
     (
         "recover",

@@ -8,6 +8,7 @@
 
 mod actions;
 mod admin;
+mod backup;
 mod cluster;
 mod disk_cache;
 mod exclusive;

@@ -378,7 +378,7 @@ impl Workload {
         listing
     }
 
-    pub(super) async fn verify_snapshot(&mut self, id: VolumeEra) {
+    pub(super) async fn verify_snapshot(&mut self, id: VolumeEra) -> Listing {
         let name = self.snapshots[&id].name.clone();
         let mount = self.new_mount(id.volume, Mode::Snapshot(&name)).await;
         // The lookup of a name whose inode is lost fails only at the timeout.
@@ -391,6 +391,7 @@ impl Workload {
         for violation in snapshot.tree.check(&listing) {
             (self.cluster.journal).violation(format!("{violation} in {name}"));
         }
+        listing
     }
 
     /// Reads all volumes and snapshots through new mounts. Returns the listings of the volumes.
