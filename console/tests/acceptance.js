@@ -58,12 +58,15 @@ async function healthy() {
   const mounted = await mount(html("client"), "uploads", html("path"));
   await polyfs("snapshot", "create", "uploads", "before-upgrade");
   await Promise.all([badClients(), writeFile(`${html("path")}/file`, Buffer.alloc(4 << 20, 1), { flush: true })]);
+  await writeFile("passphrase", "open sesame", { mode: 0o600 });
+  await polyfs("backup", "create", "default", html("target"), "--passphrase-file=passphrase");
   const token = await polyfs("console");
   await logIn(token);
   await heading("Healthy");
   await shows(TOLERANCE, "store-1 may fail", `${html("host")} may fail`);
   await shows("Nodes", "rack-a", html("zone"), "of 2 GiB");
   await shows("Volumes", "4 MiB of 64 MiB", "of 5,000", "before-upgrade", html("client"), html("path"));
+  await shows("Backups", "default", html("target"), "unscheduled", / ago$/);
   await shows("Events", /n\d|uploads/);
   await page.getByRole("img", { name: /Throughput.*peak of [1-9]/ }).waitFor();
   await page.getByRole("img", { name: /Latency.*peak of [0.]*[1-9]/ }).waitFor();

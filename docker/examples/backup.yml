@@ -1,4 +1,4 @@
-# Backs up every volume to S3 each hour. See docs/backups.md.
+# Backs up every volume to S3 each hour. See docs/backups.md, and backup-sftp.yml for an SFTP server.
 #
 #   openssl rand -hex 16 | tee passphrase | docker secret create backup-passphrase -
 #   printf '%s\n' AWS_ACCESS_KEY_ID=... AWS_SECRET_ACCESS_KEY=... AWS_REGION=... | docker secret create backup-credentials -
@@ -11,7 +11,7 @@ services:
   schedule:
     image: ${POLYFS_IMAGE:-polyfs}
     # The shell exports the credentials. Add AWS_ENDPOINT_URL to them for a server other than AWS.
-    entrypoint: [sh, -c, 'set -a; . /run/secrets/backup-credentials; exec polyfs "$$@"', sh]
+    entrypoint: [/bin/sh, -aec, '. /run/secrets/backup-credentials; exec /bin/polyfs "$$@"', sh]
     command:
       - backup
       - schedule
@@ -21,13 +21,10 @@ services:
       # - --volume=db_data,web_uploads
     environment:
       POLYFS_SECRET_FILE: /run/secrets/polyfs
-      # Every host of the swarm runs a waypoint.
+      # Every host that stores data runs a waypoint.
       POLYFS_WAYPOINT: ${POLYFS_WAYPOINT:-127.0.0.1}
     networks: [host]
     secrets: [polyfs, backup-passphrase, backup-credentials]
-    volumes:
-      # The image has no certificates of its own.
-      - ${CERTIFICATES:-/etc/ssl/certs/ca-certificates.crt}:/etc/ssl/certs/ca-certificates.crt:ro
     # A second instance, as during a partition, does no harm.
     deploy:
       replicas: 1

@@ -26,7 +26,7 @@ pub(super) const FAILOVER: Line = Line {
 
 pub(super) const MIRRORS: Line = Line {
     id: "swarm-mirrors",
-    title: "the example stacks mirror a volume over SFTP and to S3 with TLS",
+    title: "the example stacks mirror and back up a volume over SFTP and to S3 with TLS",
     run: |context| script(context, "docker_mirrors.py", "mirrors"),
     ..SWARM
 };

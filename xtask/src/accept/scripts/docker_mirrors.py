@@ -1,4 +1,4 @@
-"""Deploys the mirror examples on a swarm of one host: docker_mirrors.py.
+"""Deploys the mirror and backup examples on a swarm of one host: docker_mirrors.py.
 
 The servers run beside the switch, from the tools in POLYFS_CACHE.
 """
@@ -89,6 +89,37 @@ def s3(host: Host) -> None:
     assert Bucket.SECRET not in host.sh("docker service inspect s3_mirror")
 
 
+def back_up(host: Host, stack: str, target: str, files: str) -> None:
+    """Deploys a schedule, and restores its first backup in a task of that service."""
+    host.sh(f"TARGET={target} {DEPLOY} {files} {stack}")
+    log = f"docker service logs {stack}_schedule 2>&1"
+    until(f"a backup on {target}", lambda: "backups remain" in host.poll(log))
+    load = "[ ! -e backup-credentials ] || . ./backup-credentials"
+    task = f"""docker exec -w /run/secrets "$(docker ps -q -f name={stack}_schedule)" \
+        sh -ac '{load}; polyfs backup "$@" --passphrase-file backup-passphrase' sh"""
+    restore = f"{task} restore {target} --volume shared"
+    host.refuses(f"{restore} --to-dir /tmp/out", "container's own filesystem")
+    host.refuses(f"{task} create shared /tmp/out", "container's own filesystem")
+    host.sh(f"{restore} --to-volume {stack}")
+    volume = SHARED.replace("shared", stack)
+    assert host.sh(f"docker run --rm {volume} app cat /data/new") == "new"
+    host.sh(f"docker stack rm {stack}")
+    passed(f"a backup on {target} restores")
+
+
+def backups(host: Host) -> None:
+    Path("authority.yml").write_text(AUTHORITY.replace("mirror", "schedule"))
+    host.sh(f"""docker stack rm s3
+        echo open sesame | docker secret create backup-passphrase -
+        docker secret create backup-credentials keys.env
+        docker secret create backup-key user
+        echo "[{SERVER}]:2022 $(cat server.pub)" | docker config create backup-known-hosts -""")
+    files = '-c "$STACKS/examples/backup.yml" -c authority.yml'
+    back_up(host, "backup-s3", "s3://bucket/backups", files)
+    files = '-c "$STACKS/examples/backup-sftp.yml"'
+    back_up(host, "backup-sftp", f"sftp://me@{SERVER}:2022/backups", files)
+
+
 if __name__ == "__main__":
     with network(1) as (only,):
         form([only], "manager")
@@ -96,7 +127,9 @@ if __name__ == "__main__":
         try:
             sftp(only)
             s3(only)
+            backups(only)
         except AssertionError:
-            logs = "for it in $(docker ps -aq -f name=mirror); do docker logs $it; done"
+            tasks = "$(docker ps -aq -f name=mirror -f name=schedule)"
+            logs = f"for it in {tasks}; do docker logs $it; done"
             print(only.attempt(logs).stderr[-2000:])
             raise

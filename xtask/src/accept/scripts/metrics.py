@@ -74,6 +74,28 @@ def write() -> None:
         os.fsync(file)
 
 
+def backup_rule_test() -> dict[str, Any]:
+    """Only late and failing backups fire, also before the first has finished."""
+    states = {"fresh": (5, 0), "late": (20, 0), "failing": (5, 1), "never": ("_", 1)}
+    series = [
+        {"series": f'polyfs_backup_{name}{{volume="{volume}"}}', "values": f"{it}x20"}
+        for volume, (age, failing) in states.items()
+        for name, it in [
+            ("age_seconds", age),
+            ("age_limit_seconds", 10),
+            ("failing", failing),
+        ]
+    ]
+    firing = (
+        'count by (volume) (ALERTS{alertname="PolyFSBackupBehind",alertstate="firing"})'
+    )
+    samples = [
+        {"labels": f'{{volume="{it}"}}', "value": 1} for it in states if it != "fresh"
+    ]
+    expected = {"expr": firing, "eval_time": "19m", "exp_samples": samples}
+    return {"interval": "1m", "input_series": series, "promql_expr_test": [expected]}
+
+
 def check_rules() -> None:
     """Each alert fires on series that show its problem."""
     sync = "node_disk_sync_duration_seconds_bucket"
@@ -102,7 +124,7 @@ def check_rules() -> None:
     expected = {"expr": firing, "eval_time": "55m", "exp_samples": samples}
     test = {"interval": "1m", "input_series": series, "promql_expr_test": [expected]}
     Path("rules-test.yml").write_text(
-        json.dumps({"rule_files": [str(RULES)], "tests": [test]})
+        json.dumps({"rule_files": [str(RULES)], "tests": [test, backup_rule_test()]})
     )
     run(f"{TOOLS}/promtool", "check", "rules", "--lint-fatal", str(RULES))
     run(f"{TOOLS}/promtool", "test", "rules", "rules-test.yml")
