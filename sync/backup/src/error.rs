@@ -43,11 +43,13 @@ pub enum Error {
     DamagedManifest(String),
     /// Another cluster owns the repository.
     #[error(
-        "the repository belongs to another cluster, {0}; use another target, or add --take-over if this cluster replaces that one"
+        "the repository belongs to another cluster, {0}; use another target, or run `polyfs backup create` with --take-over if this cluster replaces that one"
     )]
     OtherCluster(ClusterId),
     /// This record of the owner fails verification.
-    #[error("{0} is damaged, so the repository's cluster is unknown; add --take-over to claim it")]
+    #[error(
+        "{0} is damaged, so the repository's cluster is unknown; run `polyfs backup create` with --take-over to claim it"
+    )]
     DamagedOwner(String),
     /// A pack of the new backup went away before its manifest was written.
     #[error("{0} was removed or found damaged during the backup; run the command again")]
