@@ -36,6 +36,7 @@ use crate::listings::{Batch, Listings};
 use crate::locks::Locks;
 use crate::old_names::OldNames;
 use crate::page_cache::{OpenMode, PageCache};
+use crate::racing_reads::ANY_THREAD;
 use crate::readers::Readers;
 use crate::requests::{Caller, Requests};
 use crate::session::Stale;
@@ -300,9 +301,15 @@ impl Adapter {
 
     /// A call that is answered with attributes.
     pub(crate) fn attr(&self, request: impl Into<Caller>, call: Call, reply: ReplyAttr) {
-        let numbers = self.numbers;
+        let (numbers, pages) = (self.numbers, Arc::clone(&self.pages));
+        let truncates = matches!(call, Call::SetAttr { size: Some(_), .. });
         self.call(request, call, move |outcome| match outcome {
-            Ok(Reply::Attr(attr)) => reply.attr(&KEEP, &numbers.attr(&attr)),
+            Ok(Reply::Attr(attr)) => {
+                if truncates {
+                    pages.size(numbers.number(attr.ino), |size| size.set(attr.size));
+                }
+                reply.attr(&KEEP, &numbers.attr(&attr));
+            }
             other => reply.error(failure(other)),
         });
     }
@@ -362,6 +369,7 @@ impl Adapter {
                         enter(Ok(Reply::Attr(attr)), numbers, reply)
                     });
                 }
+                pages.size(number, |size| size.report(tid, attr.size));
                 if caches_name {
                     // The GETATTR that follows shows when the kernel has started the entry's timeout.
                     return reply.entry_with_ttls(
@@ -411,7 +419,11 @@ impl Adapter {
         let client = self.client.clone();
         let (pages, number, reader) = (Arc::clone(&self.pages), ino, fh.map(|_| request.pid()));
         let ino = numbers.ino(ino);
-        let tid = request.pid();
+        let (tid, caller, writes) = (
+            request.pid(),
+            Caller::from(request),
+            Arc::clone(&self.writes),
+        );
         let dirs = Arc::clone(&self.dirs);
         dirs.names.confirm(tid);
         let call = match fh {
@@ -437,7 +449,14 @@ impl Adapter {
             }
             Ok(Reply::Attr(mut attr)) => {
                 let purpose = reader.map_or(AttrRequest::Stat, |_| AttrRequest::Read);
-                if hide_own_writes(&client, purpose, &mut attr) {
+                let may_lag = pages.size(number, |size| size.report(tid, attr.size));
+                let is_hidden = hide_own_writes(&client, purpose, &mut attr);
+                if let Some(fh) = fh.filter(|_| may_lag) {
+                    writes.publish_size((caller, number, fh), attr.size, is_hidden, move || {
+                        pages
+                            .when_repaired(number, move || reply.attr(&KEEP, &numbers.attr(&attr)));
+                    });
+                } else if is_hidden {
                     pages.when_repaired(number, move || reply.attr(&KEEP, &numbers.attr(&attr)));
                 } else {
                     reply.attr(&client.keep_attr(&attr), &numbers.attr(&attr));
@@ -657,6 +676,9 @@ impl Adapter {
                     if let Some(attr) = &mut entry.attr
                         && pages.is_open(numbers.number(attr.ino))
                     {
+                        pages.size(numbers.number(attr.ino), |size| {
+                            size.report(ANY_THREAD, attr.size)
+                        });
                         hide_own_writes(&client, AttrRequest::Entry, attr);
                     }
                 }

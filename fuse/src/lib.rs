@@ -18,6 +18,7 @@ mod directory_cache;
 mod errno;
 mod export;
 mod invalidator;
+mod kernel_size;
 mod known;
 mod listings;
 mod lock_conflicts;

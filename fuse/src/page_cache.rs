@@ -12,6 +12,7 @@ use fuser::{FileHandle, INodeNo};
 use parking_lot::{Condvar, Mutex};
 use polyfs_collections::SortedMap;
 
+use crate::kernel_size::KernelSize;
 use crate::racing_reads::RacingReads;
 use crate::worker::record::CachedHandle;
 
@@ -59,6 +60,7 @@ struct File {
     /// Direct writes in flight, and the attribute replies held for each.
     writes: SortedMap<u64, (WriteRange, Vec<HeldReply>)>,
     racing_reads: RacingReads,
+    size: KernelSize,
     /// Invalidations of pages that raced with a buffered write, and the attribute replies held for each.
     repairs: SortedMap<u64, Vec<HeldReply>>,
 }
@@ -177,6 +179,15 @@ impl PageCache {
     /// Whether the page of `offset`, or a later one, may be cached.
     pub(crate) fn may_cache(&self, ino: INodeNo, offset: u64) -> bool {
         self.with(ino, |file| offset < file.cached_end)
+    }
+
+    /// Updates what is known about the kernel's size of an open file.
+    pub(crate) fn size<T: Default>(
+        &self,
+        ino: INodeNo,
+        update: impl FnOnce(&mut KernelSize) -> T,
+    ) -> T {
+        self.with(ino, |file| update(&mut file.size))
     }
 
     /// A buffered write has filled pages up to `end`.

@@ -122,6 +122,8 @@ impl Writes {
     fn write_buffered(self: Arc<Self>, write: Write, reply: ReplyWrite) {
         if !write.is_mapped() {
             self.pages.filled(write.ino, write.range().end);
+            self.pages
+                .size(write.ino, |size| size.start_write(write.tid));
         }
         // An append may be cached at an outdated end of file. The next GETATTR corrects the size and drops those pages; an
         // invalidation from here could make the kernel ignore that reply.
@@ -146,6 +148,47 @@ impl Writes {
                 pages.finish_repair(ino, id);
             });
         }
+    }
+
+    /// Raises the kernel's size of a file to `size`, which a racing write cannot undo, then calls `reply`. This makes the kernel
+    /// ignore that reply, so all pages are dropped in its place unless they `are_current`.
+    pub(crate) fn publish_size(
+        self: Arc<Self>,
+        (caller, ino, fh): (Caller, INodeNo, FileHandle),
+        size: u64,
+        are_current: bool,
+        reply: impl FnOnce() + Send + 'static,
+    ) {
+        let offset = size - 1;
+        let read = Call::Read {
+            ino: self.numbers.ino(ino),
+            handle: handle(fh),
+            offset,
+            size: 1,
+        };
+        let (invalidator, requests) = (self.invalidator.clone(), Arc::clone(&self.requests));
+        let repair = self.pages.start_repair(ino);
+        let store = move |outcome: Outcome| {
+            self.invalidator.clone().run(move |kernel| {
+                // Only STORE raises the size unconditionally, and it needs the last byte.
+                if let Ok(Reply::Data(last)) = outcome
+                    && !last.is_empty()
+                {
+                    log_failure(ino, kernel.store(ino, offset, &last));
+                    self.pages.size(ino, |known| known.confirm(size));
+                }
+                let from = if are_current { offset } else { 0 };
+                self.pages
+                    .invalidate(ino, from, |from| drop_pages(kernel, ino, from, 0));
+                self.pages.finish_repair(ino, repair);
+                reply();
+            });
+        };
+        invalidator.run(move |kernel| {
+            // A shared mapping may have changed that byte.
+            drop_pages(kernel, ino, offset, 1);
+            requests.call(caller, read, store);
+        });
     }
 
     fn write_direct(self: Arc<Self>, write: Write, reply: ReplyWrite) {
@@ -199,6 +242,8 @@ impl Writes {
         let Ok(Reply::Written(bytes)) = outcome else {
             return reply.error(failure(outcome));
         };
+        let end = write.offset + u64::from(bytes);
+        self.pages.size(write.ino, |size| size.finish_write(end));
         if !write.must_be_durable() || self.pages.is_synchronous(write.ino, write.fh) {
             return reply.written(bytes);
         }

@@ -1,4 +1,4 @@
-"""Names, listings and extended attributes that one mount caches follow another's changes at once.
+"""Names, listings, sizes and extended attributes that one mount caches follow another's changes at once.
 
 Usage: kernel_caches.py MOUNT_A MOUNT_B
 """
@@ -6,6 +6,7 @@ Usage: kernel_caches.py MOUNT_A MOUNT_B
 import os
 import subprocess
 import sys
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -107,10 +108,36 @@ def crossed_renames(a: Path, b: Path) -> None:
     assert sorted(os.listdir(a)) == sorted(os.listdir(b)) == ["a10", "b10"]
 
 
+def growth_beside_a_writer(a: Path, b: Path) -> None:
+    """The kernel ignores attributes that race with a write, which must not hide another mount's appends."""
+    start = 20_000
+    (a / "file").write_bytes(bytes(start))
+    here, there = (os.open(root / "file", os.O_RDWR) for root in (a, b))
+    stop = threading.Event()
+
+    def overwrite() -> None:
+        while not stop.is_set():
+            os.pwrite(here, b"x", 0)
+
+    with ThreadPoolExecutor(1) as pool:
+        writer = pool.submit(overwrite)
+        try:
+            for count in range(1, 41):
+                os.pwrite(there, b"y", start + count - 1)
+                if count % 2:
+                    assert os.lseek(here, 0, os.SEEK_END) == start + count
+                assert os.pread(here, 100, start) == b"y" * count
+        finally:
+            stop.set()
+        writer.result()
+    os.close(here)
+    os.close(there)
+
+
 def main() -> None:
     tests = [submount_stays] if os.geteuid() == 0 else []
     tests += [replaced_directory, renamed_here_then_there]
-    tests += [listings, xattrs, crossed_renames]
+    tests += [listings, xattrs, crossed_renames, growth_beside_a_writer]
     for test in tests:
         a, b = (Path(mount) / test.__name__ for mount in sys.argv[1:3])
         a.mkdir()
