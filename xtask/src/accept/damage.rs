@@ -56,7 +56,7 @@ struct Kind {
 }
 
 /// All there are in use. Nobody reads what the ballast holds, so there is nothing to say of it; a damaged watermark is ignored.
-const KINDS: [Kind; 6] = [
+const KINDS: [Kind; 7] = [
     Kind {
         file: "data-0000",
         says: &["corrupt", "data file 0"],
@@ -72,6 +72,10 @@ const KINDS: [Kind; 6] = [
     Kind {
         file: "state.redb",
         says: &["database is damaged", "state.redb", "empty one"],
+    },
+    Kind {
+        file: ".headroom",
+        says: &[],
     },
     Kind {
         file: "ballast",
