@@ -172,6 +172,12 @@ impl ClientHandle {
         self.0.inner().lock().client.deferred_stats()
     }
 
+    /// Whether the mount only renews its session.
+    #[must_use]
+    pub fn is_dormant(&self) -> bool {
+        self.0.inner().lock().client.is_dormant()
+    }
+
     /// How often this mount has had to discard buffered writes.
     #[must_use]
     pub fn write_losses(&self) -> u64 {

@@ -16,7 +16,7 @@ use super::feature::Feature;
 use super::model::{CHUNK, Edit};
 use super::mount::{Mode, Mount};
 use super::workload::{SEALABLE, SMALL, WIDE_QUOTA, Workload};
-use super::{backup, exclusive, import, outage};
+use super::{backup, default_metadata, dormancy, exclusive, import, locks, outage, walk};
 
 /// These bound the cost of a run.
 pub(super) const VOLUMES_MAX: usize = 4;
@@ -78,6 +78,10 @@ pub(super) const ACTIONS: &[Action] = actions![
     exclusive::take_over,  Some(Feature::Exclusive),   2, 1, false;
     import::interrupt,     Some(Feature::Imports),     1, 0, false;
     backup::increment,     Some(Feature::Backups),     2, 0, true;
+    dormancy::wake,        Some(Feature::Dormancy),    1, 0, false;
+    locks::take_turns,     Some(Feature::Locks),       1, 0, true;
+    walk::remove_tree,     Some(Feature::Walks),       1, 0, true;
+    default_metadata::set, Some(Feature::DefaultMetadata), 1, 0, true;
 ];
 
 /// The actions of the run's features for one phase, in random order.

@@ -116,12 +116,18 @@ impl Admin {
         self.retry("volume create", arguments, create).await
     }
 
-    pub(super) async fn is_exclusive(&self, id: VolumeId) -> bool {
+    /// Creates a volume unless it exists, and chooses no settings.
+    pub(super) async fn create_plain_volume(&self, name: &str) -> VolumeInfo {
+        let create = |access, name: String| async move {
+            volume::create(&access, &name, &VolumeOptions::default()).await
+        };
+        self.retry("volume create", name.to_owned(), create).await
+    }
+
+    pub(super) async fn has_setting(&self, id: VolumeId, setting: Setting) -> bool {
         let read = |access, ()| async move { volume::settings(&access).await };
         let settings = self.retry("volume list", (), read).await;
-        settings
-            .get(&id)
-            .is_some_and(|it| it.has(Setting::Exclusive))
+        settings.get(&id).is_some_and(|it| it.has(setting))
     }
 
     /// The first steps of an import: purges what earlier ones have left, and creates the volume to fill.

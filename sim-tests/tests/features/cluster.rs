@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyfs_master::operator::Order;
 use polyfs_master::status::{ClusterStatus, NodeState};
-use polyfs_region::sealed;
+use polyfs_region::{orphan, sealed};
 use polyfs_runtime_sim::{Machine, World};
 use polyfs_schema::erasure::Block;
 use polyfs_schema::ids::{GroupId, NodeId};
@@ -180,6 +180,12 @@ impl Cluster {
     /// The files with a sealed chunk.
     pub(super) fn sealed_inodes(&self) -> BTreeSet<Ino> {
         self.sealed_blocks().iter().map(|it| it.0.ino).collect()
+    }
+
+    /// Whether a region keeps this deleted file for a session.
+    pub(super) fn is_orphan(&self, ino: Ino) -> bool {
+        let orphans = self.collect(|state| orphan::list(state, usize::MAX));
+        orphans.iter().any(|it| it.0 == ino)
     }
 
     /// Whether the leaders have nothing left to seal.

@@ -10,6 +10,7 @@ use polyfs_driver::OpenClientError;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::snapshot::VolumeEra;
+use polyfs_schema::volume::Setting;
 
 use super::feature::Feature;
 use super::model::{Edit, FileId, Listing};
@@ -73,7 +74,7 @@ pub(super) async fn take_over(workload: &mut Workload) {
     );
 }
 
-async fn expect_held(workload: &mut Workload, volume: VolumeId) {
+pub(super) async fn expect_held(workload: &mut Workload, volume: VolumeId) {
     let (cluster, principal) = (
         Rc::clone(&workload.cluster),
         workload.principal(volume).await,
@@ -154,7 +155,7 @@ pub(super) async fn after_recover(workload: &mut Workload, lacks_master: bool) {
         return;
     }
     for (id, volume) in &mut workload.volumes {
-        let is_exclusive = cluster.admin.is_exclusive(*id).await;
+        let is_exclusive = cluster.admin.has_setting(*id, Setting::Exclusive).await;
         if is_exclusive != volume.is_exclusive && !(lacks_master || volume.tree.is_young) {
             (cluster.journal).violation(format!("recover changed an option: {}", volume.name));
         }

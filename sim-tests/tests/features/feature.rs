@@ -28,6 +28,10 @@ pub(super) enum Feature {
     Exclusive,
     Imports,
     Backups,
+    Dormancy,
+    Locks,
+    Walks,
+    DefaultMetadata,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
@@ -54,6 +58,10 @@ const MORE_ODDS: &[(Feature, u64)] = &[
     (Feature::Exclusive, 30),
     (Feature::Imports, 20),
     (Feature::Backups, 30),
+    (Feature::Dormancy, 25),
+    (Feature::Locks, 30),
+    (Feature::Walks, 35),
+    (Feature::DefaultMetadata, 20),
 ];
 
 /// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.
@@ -175,6 +183,32 @@ pub(super) const MARKS: &Table = &[
         "backups",
         &["changed pages reported", "changed pages of a sealed file"],
     ),
+    (
+        "dormancy",
+        &[
+            "dormant mount woken",
+            "snapshot of a dormant mount",
+            "fault beside a dormant mount",
+            "dormant writer kept its volume",
+        ],
+    ),
+    (
+        "locks",
+        &[
+            "lock waiters notified by the region",
+            "lock waiters of one mount notified",
+        ],
+    ),
+    (
+        "walks",
+        &[
+            "leases ahead granted",
+            "leases ahead granted to a token",
+            "leases ahead granted in a clone",
+            "walk overtaken by a reader",
+        ],
+    ),
+    ("default metadata", &["volume deferred by default"]),
     (
         "recover",
         &[

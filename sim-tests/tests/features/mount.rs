@@ -16,7 +16,8 @@ use polyfs_schema::limits::{PAGE_BYTES, WRITE_BACK_BYTES_MAX};
 use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::security::Principal;
 use polyfs_schema::vfs::{
-    AllocateMode, Call, Handle, LockOwner, OpenFlags, Outcome, RenameMode, Reply,
+    AllocateMode, Call, Handle, LockKind, LockOwner, LockRange, OpenFlags, Outcome, RenameMode,
+    Reply,
 };
 use polyfs_sim_tests::cluster::testbed::Process;
 
@@ -207,6 +208,58 @@ impl Mount {
         self.call(Call::Make { dir, name, new }).await.map(drop)
     }
 
+    pub(super) async fn remove_dir(&self, path: &str) -> Result<(), FsError> {
+        let ((dir, name), victim) = (self.parent(path).await?, None);
+        (self.call(Call::RemoveDir { dir, name, victim }).await).map(drop)
+    }
+
+    pub(super) async fn unlink(&self, path: &str) -> Result<(), FsError> {
+        let (dir, name) = self.parent(path).await?;
+        self.call(Call::Unlink { dir, name }).await.map(drop)
+    }
+
+    /// The paths of a directory's entries, in the order of its listing.
+    pub(super) async fn children(&self, path: &str) -> Result<Vec<String>, FsError> {
+        let names = self.names(self.resolve(path).await?).await?;
+        let paths = names
+            .iter()
+            .map(|it| format!("{path}/{}", it.escape_ascii()));
+        Ok(paths.collect())
+    }
+
+    /// Waits for the exclusive lock on a whole file.
+    pub(super) async fn lock(&self, file: OpenFile, owner: LockOwner) -> Result<(), FsError> {
+        let lock = LockRange {
+            start: 0,
+            end: u64::MAX,
+            kind: LockKind::Exclusive,
+            pid: 1,
+        };
+        let (ino, wait) = (file.ino, true);
+        (self
+            .call(Call::SetLock {
+                ino,
+                owner,
+                lock,
+                wait,
+            })
+            .await)
+            .map(drop)
+    }
+
+    pub(super) async fn unlock(&self, file: OpenFile, owner: LockOwner) -> Result<(), FsError> {
+        let (ino, start, end) = (file.ino, 0, u64::MAX);
+        (self
+            .call(Call::Unlock {
+                ino,
+                owner,
+                start,
+                end,
+            })
+            .await)
+            .map(drop)
+    }
+
     pub(super) async fn create(&self, path: &str, id: FileId) -> Result<OpenFile, FsError> {
         let (dir, name) = self.parent(path).await?;
         let call = Call::Create {
@@ -291,10 +344,7 @@ impl Mount {
                     victim: None,
                 }
             }
-            Edit::Delete => {
-                let (dir, name) = self.parent(path).await?;
-                Call::Unlink { dir, name }
-            }
+            Edit::Delete => return self.unlink(path).await,
         };
         self.call(call).await.map(drop)
     }

@@ -24,16 +24,28 @@ use super::mount::{Mode, Mount};
 use super::recovery::{self, CATCH_UP_MS};
 use super::run::{self, Script};
 use super::workload::{SEALABLE, SMALL, Workload};
+use super::{locks, walk};
 use crate::support;
 
 /// Inside a page, and below every size in [`SMALL`].
 const TRUNCATED_SIZE: usize = 5_000;
 
 fn check(features: &'static [Feature], nodes: usize, script: Script) {
+    check_reaching(features, nodes, &[], script);
+}
+
+/// As [`check`], and every run must reach these marks.
+fn check_reaching(features: &'static [Feature], nodes: usize, marks: &[&str], script: Script) {
     for seed in support::wanted(1..2) {
         let outcome = run::run_script(seed, false, Some((features, nodes)), script);
         let (log, violations) = (outcome.log, outcome.violations);
         assert!(violations.is_empty(), "{log}seed {seed}: {violations:?}");
+        for mark in marks {
+            assert!(
+                outcome.marks.times(mark) > 0,
+                "{log}seed {seed} lacks: {mark}"
+            );
+        }
     }
 }
 
@@ -307,5 +319,21 @@ async fn lose_holders(workload: &mut Workload) {
 fn a_sealed_read_waits_for_unreachable_holders_and_fails_at_once_without_them() {
     check(&[Feature::Sealing, Feature::Tokens], 6, |workload| {
         Box::pin(lose_holders(workload))
+    });
+}
+
+#[test]
+fn a_token_gets_lock_notices_and_leases_ahead() {
+    let marks = [
+        "lock waiters notified by the region",
+        "leases ahead granted to a token",
+    ];
+    check_reaching(&[Feature::Tokens], 3, &marks, |workload| {
+        Box::pin(async {
+            workload.create_volume("data", true, false).await;
+            locks::take_turns(workload).await;
+            walk::remove_tree(workload).await;
+            workload.unmount_all().await;
+        })
     });
 }

@@ -81,6 +81,7 @@ pub(super) fn on_response(
     acquired: Vec<AcquiredDir>,
 ) {
     layer.credits.requests = layer.credits.requests.saturating_sub(1);
+    layer.leases_ahead += acquired.len() as u64;
     for dir in acquired {
         let ino = dir.lease.dir;
         cx.metadata.hints.learn(&dir.attr);

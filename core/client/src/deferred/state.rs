@@ -38,6 +38,8 @@ pub struct DeferredStats {
     pub answered: u64,
     /// How often the queue was discarded.
     pub losses: u64,
+    /// The directory leases that were granted ahead of a walk.
+    pub leases_ahead: u64,
 }
 
 /// Why a call has no successful local answer.
@@ -66,6 +68,7 @@ pub(crate) struct Deferral {
     /// Inodes whose creation was discarded.
     pub(super) lost: SortedSet<Ino>,
     pub(super) losses: u64,
+    pub(super) leases_ahead: u64,
     pub(super) next_sweep: Instant,
     is_draining: bool,
     paused_until: Instant,
@@ -150,6 +153,7 @@ impl Deferral {
             queued: self.queue.backlog(),
             answered: self.queue.last(),
             losses: self.losses,
+            leases_ahead: self.leases_ahead,
         }
     }
 }
