@@ -15,8 +15,6 @@ use crate::cluster::ClusterAccess;
 const HELD_INTERVAL: Duration = Duration::from_millis(250);
 /// How much longer a writer waits for one that has already ended. All regions normally record that within a second.
 const ENDING_GRACE: Duration = Duration::from_secs(8);
-/// What a new master sends as the host of a session that has not renewed with it. Hosts are not replicated.
-const UNKNOWN_HOST: &str = "an unknown host";
 
 /// Resolves to a client and the root directory of its volume.
 pub type Opening = LocalBoxFuture<'static, Result<(ClientHandle, Ino), OpenClientError>>;
@@ -49,26 +47,23 @@ pub async fn wait_for_volume<T>(
 ) -> anyhow::Result<T> {
     let mut logged = None;
     loop {
-        let mut error = match open().await {
+        let error = match open().await {
             Ok(opened) => return Ok(opened),
             Err(error) => error,
         };
         let Some(OpenClientError::Held {
             host, is_ending, ..
-        }) = error.downcast_mut()
+        }) = error.downcast_ref()
         else {
             return Err(error);
         };
-        let is_named = host != UNKNOWN_HOST;
+        let is_named = !host.is_empty();
         let grace = match (is_named, *is_ending) {
             (false, _) => SESSION_TERM + ENDING_GRACE,
             (true, true) => ENDING_GRACE,
             (true, false) => Duration::ZERO,
         };
         if end.is_some_and(|end| Instant::now() >= end + grace) {
-            if !is_named {
-                *host = "a host that has not contacted the master since its election".into();
-            }
             return Err(error);
         }
         if is_named && !*is_ending && logged.replace(host.clone()).as_ref() != Some(host) {

@@ -19,7 +19,7 @@ pub enum OpenClientError {
     Held {
         /// The volume's name.
         volume: String,
-        /// The host of the other mount.
+        /// The host of the other mount; empty if a new master does not know it yet.
         host: String,
         /// That mount has ended, but some region has yet to record that.
         is_ending: bool,
@@ -27,6 +27,10 @@ pub enum OpenClientError {
 }
 
 fn held_by(host: &str, is_ending: bool) -> String {
+    let host = match host {
+        "" => "a host that has not contacted the master since its election",
+        known => known,
+    };
     if is_ending {
         format!(
             "not every region has recorded the end of its last writer, on {host}; `polyfs status` shows unavailable regions"

@@ -192,6 +192,7 @@ fn the_log_that_a_full_follower_lacks_does_not_fill_its_leader() {
             write_files(&mount, "file", 8, LARGE_FILE).await;
             for node in [1, 2] {
                 let free = cluster.nodes[&node].room().free;
+                println!("round {round}: n{node} has {} MiB", free / MIB);
                 assert!(free >= 8 * MIB, "round {round}: n{node} has {free} bytes");
             }
             remove_files(&mount, "file", 8).await;

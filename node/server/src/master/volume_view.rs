@@ -33,10 +33,13 @@ impl VolumeView {
         }
     }
 
+    /// `None` until the session has renewed with this master, because hosts are not replicated.
+    pub(crate) fn known_host(&self, session: SessionId) -> Option<&str> {
+        self.hosts.get(&session).map(String::as_str)
+    }
+
     pub(crate) fn host(&self, session: SessionId) -> &str {
-        self.hosts
-            .get(&session)
-            .map_or("an unknown host", String::as_str)
+        self.known_host(session).unwrap_or("an unknown host")
     }
 
     fn mounts(&self, state: &MasterState, volume: VolumeId) -> Vec<String> {

@@ -57,7 +57,9 @@ pub(super) fn writer_refused<R: Runtime>(
     mut refusal: WriterRefusal,
 ) -> Option<MasterReply> {
     if let WriterRefusal::Held { session, host, .. } = &mut refusal {
-        *host = with_view(master, |view, _, _| view.host(*session).to_owned())?;
+        *host = with_view(master, |view, _, _| {
+            view.known_host(*session).unwrap_or_default().to_owned()
+        })?;
     }
     Some(MasterReply::WriterRefused(refusal))
 }
