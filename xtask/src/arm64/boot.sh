@@ -29,8 +29,9 @@ aarch64-linux-gnu-strip -o "$tree/polyfs" "$foreign"
 truncate -s 8G "$work/disk"
 mkfs.ext4 -q -b 4096 "$work/disk"
 
-# The guest's node advertises a port of the host, which QEMU forwards.
+# The guest's node advertises a port of the host, which QEMU forwards. The network card's boot ROM is in
+# a package that QEMU only recommends.
 qemu-system-aarch64 -machine virt -cpu cortex-a76 -smp 2 -m 3072 -nodefaults -display none -serial stdio -no-reboot \
-  -nic "user,model=virtio-net-pci,ipv6=off,hostfwd=tcp:$host:7793-:7793" -drive "file=$work/disk,format=raw,if=virtio" \
-  -kernel "$root"/boot/vmlinuz-* -initrd "$work/initramfs.cpio" \
+  -netdev "user,id=net,ipv6=off,hostfwd=tcp:$host:7793-:7793" -device virtio-net-pci,netdev=net,romfile= \
+  -drive "file=$work/disk,format=raw,if=virtio" -kernel "$root"/boot/vmlinuz-* -initrd "$work/initramfs.cpio" \
   -append "console=ttyAMA0 quiet panic=-1 mitigations=off cryptomgr.notests -- $host $*" </dev/null

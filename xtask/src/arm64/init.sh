@@ -29,6 +29,8 @@ await_health() {
     ! { /polyfs status --json || true; } | python3 -c "$check" || return 0
     sleep 3
   done
+  echo "FAILED: the cluster did not become healthy with three nodes"
+  /polyfs status
   return 1
 }
 
@@ -38,6 +40,7 @@ await_health() {
   [ "$(python3 -c 'import mmap; print(mmap.PAGESIZE)')" = 16384 ]
   /polyfs node --data /data/node --listen 0.0.0.0:7793 --advertise "$1:7793" --join-only &
   await_health
+  echo "passed: a node with 16 KiB pages joins ($SECONDS s)"
   bash /guest.sh "$POLYFS_WAYPOINT" "${@:2}"
   # The guest's replicas have taken the same writes as the host's.
   await_health
