@@ -249,7 +249,9 @@ pub fn headroom(text: &str) -> Result<Headroom, String> {
         return Ok(Headroom::Bytes(0));
     }
     match units::size(text)? {
-        bytes @ (0 | 1_000_000..=CAPACITY_BYTES_MAX) => Ok(Headroom::Bytes(bytes)),
+        // A fraction such as 0.1 rounds to 0 too, and must not turn the headroom off.
+        0 if !text.contains(|digit| matches!(digit, '1'..='9')) => Ok(Headroom::Bytes(0)),
+        bytes @ 1_000_000..=CAPACITY_BYTES_MAX => Ok(Headroom::Bytes(bytes)),
         _ => Err("write a size such as 20GB, a percentage such as 15%, or 0".into()),
     }
 }

@@ -80,7 +80,7 @@ impl HostWarning<'_> {
         match self {
             Self::ShadowedVolume(host, volume) => (
                 format!(
-                    "On {}, stop the containers that use it. This then imports its files as a new volume, and removes only the local one:",
+                    "On {}, remove the containers that use it. This then imports its files as a new volume, and removes only the local one:",
                     host.name
                 ),
                 format!(
