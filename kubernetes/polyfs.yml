@@ -56,7 +56,7 @@ rules:
   # RBAC cannot limit creation to a name.
   - {apiGroups: [""], resources: [secrets, configmaps], verbs: [create]}
   - {apiGroups: [""], resources: [secrets], resourceNames: [polyfs], verbs: [get]}
-  - {apiGroups: [""], resources: [configmaps], resourceNames: [polyfs-bootstrap], verbs: [get]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [polyfs-bootstrap, polyfs-settings], verbs: [get]}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [polyfs-waypoints], verbs: [get, patch]}
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create]}
   - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [polyfs-leader], verbs: [get, patch]}

@@ -41,12 +41,7 @@ impl Access {
         }
         let mount = capability.mount.as_ref();
         let mount = mount.ok_or_else(|| missing("access type"))?;
-        if !["", "polyfs", "fuse.polyfs"].contains(&mount.fs_type.as_str()) {
-            let kind = &mount.fs_type;
-            return Err(Code::InvalidArgument.with(format!(
-                "a PolyFS volume cannot be formatted as {kind:?}; leave the filesystem type empty"
-            )));
-        }
+        check_filesystem_type(&mount.fs_type)?;
         let writers = match capability.access_mode.as_ref().map(|it| it.mode()) {
             None | Some(Mode::Unknown) => return Err(missing("known access mode")),
             Some(Mode::SingleNodeReaderOnly | Mode::MultiNodeReaderOnly) => Writers::None,
@@ -75,6 +70,15 @@ impl Access {
     /// Whether the workload relies on there being no writer on another node.
     pub(crate) const fn needs_exclusive(&self) -> bool {
         matches!(self.writers, Writers::OneWorkload | Writers::OneNode)
+    }
+}
+
+pub(crate) fn check_filesystem_type(kind: &str) -> Result<()> {
+    match kind {
+        "" | "polyfs" | "fuse.polyfs" => Ok(()),
+        _ => Err(Code::InvalidArgument.with(format!(
+            "a PolyFS volume cannot be formatted as {kind:?}; leave the filesystem type empty"
+        ))),
     }
 }
 

@@ -63,6 +63,11 @@ impl Controller {
                     "volume {name} exists with another capacity or access mode"
                 )));
             }
+            if volume.has_other_source(plan.options.get(FROM).map(String::as_str)) {
+                return Err(
+                    Code::AlreadyExists.with(format!("volume {name} exists with another source"))
+                );
+            }
             plan.options.remove("size");
         }
         let volume = match (plan.options.get(FROM), existing) {

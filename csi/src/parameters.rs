@@ -2,14 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use polyfs_supervisor::options::{EXCLUSIVE, FROM, ROOT_KEYS, asks_for_exclusive};
+use polyfs_supervisor::options::{EXCLUSIVE, FROM, ROOT_KEYS, asks_for_exclusive, check_key};
 
-use crate::capability::{Access, Writers};
+use crate::capability::{Access, Writers, check_filesystem_type};
 use crate::messages::{AccessMode, CapacityRange, CreateVolumeRequest, Mode, VolumeCapability};
 use crate::status::{Code, Result, require};
 
 /// The smallest quota that a volume can have.
 const SIZE_MIN: i64 = 8 << 10;
+/// Parameters with this prefix are for the orchestrator, not for the driver.
+const RESERVED_PREFIX: &str = "csi.storage.k8s.io/";
+const FILESYSTEM_TYPE: &str = "csi.storage.k8s.io/fstype";
 
 pub(crate) type Options = BTreeMap<String, String>;
 
@@ -29,10 +32,7 @@ impl Plan {
         if !request.mutable_parameters.is_empty() {
             return invalid("mutable parameters are not supported; use `polyfs volume set`");
         }
-        let mut options = request.parameters.clone();
-        if options.contains_key("size") {
-            return invalid("the parameter size is not allowed: the requested capacity sets it");
-        }
+        let mut options = volume_options(&request.parameters)?;
         let has_many_writers = accesses.iter().any(|it| it.writers == Writers::Many);
         let needs_exclusive = accesses.iter().any(Access::needs_exclusive);
         // Only an exclusive volume can keep this promise, so a class that opts out does not weaken it.
@@ -88,6 +88,23 @@ impl Plan {
             metadata.or_insert_with(|| "deferred".into());
         }
     }
+}
+
+/// Checks the names of the parameters, and drops the reserved ones.
+fn volume_options(parameters: &Options) -> Result<Options> {
+    if parameters.contains_key("size") {
+        return Err(Code::InvalidArgument
+            .with("the parameter size is not allowed: the requested capacity sets it"));
+    }
+    if let Some(kind) = parameters.get(FILESYSTEM_TYPE) {
+        check_filesystem_type(kind)?;
+    }
+    let mut options = parameters.clone();
+    options.retain(|key, _| !key.starts_with(RESERVED_PREFIX));
+    for key in options.keys() {
+        check_key(key, &["size"]).map_err(|error| Code::InvalidArgument.with(error))?;
+    }
+    Ok(options)
 }
 
 /// Whether a volume's context lets a single-node access mode use a shared volume.
@@ -199,5 +216,26 @@ mod tests {
         assert_eq!(quota(1 << 30, 1 << 20), Err(Code::OutOfRange));
         assert_eq!(quota(0, 100), Err(Code::OutOfRange));
         assert_eq!(quota(-1, 0), Err(Code::InvalidArgument));
+    }
+
+    #[test]
+    fn reserved_parameters_are_dropped_and_size_is_not_offered() {
+        let plan =
+            |key: &str, value: &str| Plan::new(&request(&[MultiNodeMultiWriter], &[(key, value)]));
+        assert!(plan(FILESYSTEM_TYPE, "polyfs").unwrap().options.is_empty());
+        assert!(
+            plan("csi.storage.k8s.io/pvc/name", "db")
+                .unwrap()
+                .options
+                .is_empty()
+        );
+        assert!(plan("erasure_after", "7d").is_ok());
+        assert!(plan(FILESYSTEM_TYPE, "ext4").is_err());
+        assert!(plan("size", "1G").is_err());
+        let message = plan("shedule", "x").unwrap_err().message;
+        assert!(
+            message.contains("schedule") && !message.contains("size"),
+            "{message}"
+        );
     }
 }

@@ -21,7 +21,7 @@ use crate::api::{Api, Kind};
 use crate::discovery::Discovery;
 use crate::objects::Node;
 use crate::pods::LocalPods;
-use crate::{HOST_DIR, dead_mounts, defaults, leader, registration, report};
+use crate::{HOST_DIR, dead_mounts, defaults, leader, registration, report, settings};
 
 /// The startup probe tests for this file. It stays during a later outage, which a new agent would not fix.
 const READY_FILE: &str = "/run/polyfs-ready";
@@ -163,6 +163,7 @@ struct Agent<'a> {
 
 impl Agent<'_> {
     async fn run(mut self, configured: &Notify) -> Infallible {
+        settings::check(self.api).await;
         let mut logged = None;
         loop {
             let problem = self.reconcile(configured).await.err();

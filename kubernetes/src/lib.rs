@@ -21,6 +21,7 @@ mod provisioner;
 mod quantity;
 mod registration;
 mod report;
+mod settings;
 
 /// Where both pods see the host directory.
 pub const HOST_DIR: &str = "/state";

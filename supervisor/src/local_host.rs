@@ -130,6 +130,12 @@ impl LocalHost {
         Ok(response.progress.pending)
     }
 
+    /// Why the node or the waypoint keeps exiting. `None` also if the supervisor does not respond.
+    pub async fn failure(&self) -> Option<String> {
+        let progress = mount_service::state(&self.dir).await.ok()?.progress;
+        progress.pending.filter(|_| progress.has_failed)
+    }
+
     /// Excludes the other commands that stop or start the node.
     ///
     /// # Errors

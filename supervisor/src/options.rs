@@ -61,14 +61,23 @@ pub fn set_command(name: &str, options: &BTreeMap<String, String>) -> Result<Vec
     Ok(words)
 }
 
+/// Fails unless `key` names an option. The error does not offer those in `withheld`.
+pub fn check_key(key: &str, withheld: &[&str]) -> Result<()> {
+    let key = key.replace('_', "-");
+    let all = OPTIONS.into_iter().chain([FROM]);
+    let offered = Vec::from_iter(all.filter(|name| !withheld.contains(name)));
+    ensure!(
+        offered.contains(&key.as_str()),
+        "unknown volume option {key:?}; the options are {}",
+        offered.join(", ")
+    );
+    Ok(())
+}
+
 fn flags(options: &BTreeMap<String, String>) -> Result<Vec<String>> {
     let flag = |(key, value): (&String, &String)| {
+        check_key(key, &[])?;
         let key = key.replace('_', "-");
-        ensure!(
-            OPTIONS.contains(&key.as_str()),
-            "unknown volume option {key:?}; the options are {}, {FROM}",
-            OPTIONS.join(", ")
-        );
         // `-o exclusive` has an empty value.
         Ok(match key == EXCLUSIVE && value.is_empty() {
             true => format!("--{key}"),

@@ -13,7 +13,7 @@ use crate::command;
 use crate::health::Status;
 use crate::host_dir::{Entry, HostDir};
 use crate::mounts::Mounts;
-use crate::service::Service;
+use crate::service::{Failed, Service};
 use crate::settings::{NODE_PORT, Settings, WAYPOINT_PORT, listen_ip};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -29,6 +29,8 @@ pub struct Progress {
     pub settings: Settings,
     /// What the supervisor is waiting for, or `None` once the settings are in effect.
     pub pending: Option<String>,
+    /// Whether `pending` is the error with which the node or the waypoint exited.
+    pub has_failed: bool,
 }
 
 impl Progress {
@@ -78,8 +80,13 @@ impl Reconciler {
                 self.applied.clone()
             });
             let pending = self.step(&settings).await.err();
+            let has_failed = pending.as_ref().is_some_and(|error| error.is::<Failed>());
             let pending = pending.map(|error| format!("{error:#}"));
-            progress.send_replace(Progress { settings, pending });
+            progress.send_replace(Progress {
+                settings,
+                pending,
+                has_failed,
+            });
             tokio::time::sleep(INTERVAL).await;
         }
     }

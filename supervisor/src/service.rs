@@ -11,6 +11,18 @@ const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 const STOP_GRACE: Duration = Duration::from_secs(60);
 
+/// The error of a service whose last process exited, and whose next is not ready yet.
+#[derive(Debug)]
+pub(crate) struct Failed(String);
+
+impl std::fmt::Display for Failed {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Failed {}
+
 pub(crate) struct Service {
     name: &'static str,
     process: Option<Process>,
@@ -61,7 +73,9 @@ impl Service {
     pub(crate) fn uptime(&self) -> Result<Duration> {
         match (self.ready_since, &self.failure) {
             (Some(since), _) => Ok(since.elapsed()),
-            (None, Some((_, reason))) => bail!("the {} failed: {reason}", self.name),
+            (None, Some((_, reason))) => {
+                Err(Failed(format!("the {} failed: {reason}", self.name)).into())
+            }
             (None, None) => bail!("the {} is starting", self.name),
         }
     }
@@ -72,5 +86,20 @@ impl Service {
             process.stop(STOP_GRACE).await;
         }
         *self = Self::new(self.name);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_that_is_only_starting_has_not_failed() {
+        let mut service = Service::new("node");
+        assert!(!service.uptime().unwrap_err().is::<Failed>());
+        service.failure = Some((Instant::now(), "no space".into()));
+        let error = service.uptime().unwrap_err();
+        assert!(error.is::<Failed>());
+        assert_eq!(error.to_string(), "the node failed: no space");
     }
 }

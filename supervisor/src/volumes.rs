@@ -25,9 +25,27 @@ pub struct VolumeInfo {
     pub exclusive: bool,
     /// The host whose session holds an exclusive volume.
     pub writer: Option<String>,
+    /// Only [`find`] reports it, and only if it is known.
+    origin: Option<Origin>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct Origin {
+    /// `None` if the volume is not a clone.
+    volume: Option<String>,
 }
 
 impl VolumeInfo {
+    /// Whether it is known not to come from `source`: a volume, `VOLUME@SNAPSHOT`, or `None` for an empty one.
+    /// Snapshots of one volume are not told apart.
+    pub fn has_other_source(&self, source: Option<&str>) -> bool {
+        // A label such as `db+removed-7` begins with the name too.
+        let wanted = source.and_then(|it| it.split(['@', '+']).next());
+        self.origin
+            .as_ref()
+            .is_some_and(|origin| origin.volume.as_deref() != wanted)
+    }
+
     /// Whether it can be mounted.
     pub fn is_ready(&self) -> bool {
         self.state == "ready"
@@ -161,5 +179,24 @@ mod tests {
         assert!(find(&dir, "db").await.is_err());
         assert!(remove(&dir, "db+removed-7").await.is_ok());
         assert!(find(&dir, "no name").await.unwrap().is_none());
+    }
+
+    #[test]
+    fn only_a_known_origin_can_differ_from_a_source() {
+        let differs = |json: &str| {
+            let volume: VolumeInfo = serde_json::from_str(json).unwrap();
+            [None, Some("db"), Some("db@monday"), Some("web")]
+                .map(|source| volume.has_other_source(source))
+        };
+        assert_eq!(differs("{}"), [false; 4]);
+        assert_eq!(differs(r#"{"origin": null}"#), [false; 4]);
+        assert_eq!(
+            differs(r#"{"origin": {"volume": null}}"#),
+            [false, true, true, true]
+        );
+        assert_eq!(
+            differs(r#"{"origin": {"volume": "db"}}"#),
+            [true, false, false, true]
+        );
     }
 }

@@ -72,6 +72,14 @@ impl Remedy {
         })
     }
 
+    /// Ends a stop for maintenance.
+    pub(crate) fn start_stopped_node(installation: &Installation) -> Self {
+        maintenance(installation).map_or(Self::StartNodes, |(dir, tool)| {
+            let command = format!("{} {tool} start", host_command(dir));
+            Self::Fixed("Start it when the work is done.".into(), command)
+        })
+    }
+
     /// Whether it acts on the machine that runs the command, rather than on those of the nodes.
     const fn is_local(&self) -> bool {
         matches!(
@@ -379,14 +387,17 @@ impl Advisor {
 
     /// Adds the fix for this kind of installation. It stays on one line, which the Docker plugin relays.
     pub(crate) fn with_hint(&self, error: anyhow::Error) -> anyhow::Error {
-        let Some(hint) = self.hint_for_error(&error) else {
-            return error;
-        };
-        let mut text = output::explain(&error);
+        self.explain(&error).map_or(error, anyhow::Error::msg)
+    }
+
+    /// The message of [`Self::with_hint`], or `None` if the error's own suits this installation.
+    pub(crate) fn explain(&self, error: &anyhow::Error) -> Option<String> {
+        let hint = self.hint_for_error(error)?;
+        let mut text = output::explain(error);
         if let Some(cause) = error.downcast_ref::<FindError>() {
             text = text.replace(&cause.to_string(), &self.describe(cause));
         }
-        anyhow::anyhow!("{text}. {hint}")
+        Some(format!("{text}. {hint}"))
     }
 
     fn hint_for_error(&self, error: &anyhow::Error) -> Option<String> {
@@ -550,5 +561,20 @@ mod tests {
             "{text}"
         );
         assert_eq!(on_swarm.hint_for_error(&anyhow::anyhow!("other")), None);
+    }
+
+    #[test]
+    fn a_missing_cluster_on_kubernetes_points_to_the_agents() {
+        let installation = Installation::Kubernetes {
+            dir: "/d".into(),
+            namespace: "fs".into(),
+        };
+        let error = anyhow::Error::from(FindError::NoCluster(vec!["w".into()]));
+        let text = advisor(installation.clone(), installation)
+            .explain(&error)
+            .unwrap();
+        assert!(text.contains("kubectl -n fs logs"), "{text}");
+        assert!(!text.contains("--waypoint"), "{text}");
+        assert_eq!(Advisor::default().explain(&error), None);
     }
 }

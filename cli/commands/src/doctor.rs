@@ -7,6 +7,7 @@ mod host;
 mod network;
 mod problem;
 pub(crate) mod setup;
+mod supervisor;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tolerance;
@@ -38,7 +39,11 @@ struct Report {
 
 /// Exits with 1 after an error, or with `--strict` a warning.
 pub(crate) fn run(options: &Doctor) -> anyhow::Result<ExitCode> {
-    let mut report = cluster::block_on(async { Ok(examine(&options.common.cluster).await) })?;
+    let mut report = cluster::block_on(async {
+        let mut report = examine(&options.common.cluster).await;
+        report.findings.extend(supervisor::check().await);
+        Ok(report)
+    })?;
     report.findings.extend([host::kernel(), host::fuse()]);
     // Running nodes report on their own disks, and this machine may only mount.
     if options.data.is_some() || report.tolerance.is_none() {

@@ -383,7 +383,7 @@ fn space_warning(line: &NodeLine) -> Option<String> {
     let free = line.capacity_bytes.saturating_sub(line.used_bytes);
     (free < line.capacity_bytes / 10).then(|| {
         format!(
-            "\nwarning: node {} has only {} left for files; delete files, free space on its disk, add a node, or change its --headroom or --capacity (POLYFS_HEADROOM or POLYFS_CAPACITY in Docker)",
+            "\nwarning: node {} has only {} left for files; delete files, free space on its disk, add a node, or change its --headroom or --capacity (POLYFS_HEADROOM or POLYFS_CAPACITY in Docker or Kubernetes)",
             line.id,
             bytes(free)
         )

@@ -18,10 +18,11 @@ use polyfs_cli_support::output::{self, usage};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::snapshot::SnapshotError;
 use polyfs_schema::volume::{
-    Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeOptions, VolumeSettings,
+    CloneRecord, Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeOptions, VolumeSettings,
 };
 use serde_json::{Value, json};
 
+use crate::advice::Advisor;
 use crate::cluster::{self, ClusterAccess};
 use crate::transfer::{Failure, export, import};
 
@@ -163,7 +164,11 @@ pub(crate) fn report(
         Ok((_, text)) => output::print(&text),
         Err(error) => {
             if common.json {
-                let json = json!({ "done": false, "code": code(&error), "why": error.to_string() });
+                // Docker's errors and Kubernetes' events show this text.
+                let why = Advisor::local()
+                    .explain(&error)
+                    .unwrap_or_else(|| error.to_string());
+                let json = json!({ "done": false, "code": code(&error), "why": why });
                 output::print(&format!("{json:#}"))?;
             }
             Err(error)
@@ -237,12 +242,41 @@ async fn execute(
 /// Looks the volume up in the list, because only that waits for usage reports after a failover.
 async fn show(access: &ClusterAccess, label: &str) -> anyhow::Result<(Value, String)> {
     let mut listing = Listing::fetch(access).await?;
+    let names: BTreeMap<_, _> = listing
+        .volumes
+        .iter()
+        .map(|it| (it.id, it.record.name.clone()))
+        .collect();
     listing.volumes.retain(|it| it.record.label(it.id) == label);
     let Some(volume) = listing.volumes.first() else {
         return Err(VolumeError::NotFound(label.into()).into());
     };
-    let json = json!({ "done": true, "volume": to_json(volume, &listing.settings) });
+    let mut json = json!({ "done": true, "volume": to_json(volume, &listing.settings) });
+    // A recovered volume has lost its origin with its creation time.
+    let records = clones::records(access)
+        .await
+        .ok()
+        .filter(|_| volume.record.created.is_some());
+    json["volume"]["origin"] = json!(records.and_then(|it| origin(volume.id, &it, &names)));
     Ok((json, to_table(&listing)))
+}
+
+/// Names the volume that `id` was cloned from, if any. `None` if that is deleted, or a restore has moved either name.
+fn origin(
+    id: VolumeId,
+    records: &BTreeMap<VolumeId, CloneRecord>,
+    names: &BTreeMap<VolumeId, String>,
+) -> Option<Value> {
+    let Some(record) = records.get(&id) else {
+        return Some(json!({ "volume": null }));
+    };
+    let source = record.origin.volume;
+    let is_restored = records.iter().any(|(copy, it)| {
+        it.restores
+            .is_some_and(|first| [id, source].contains(copy) || first == source)
+    });
+    let name = names.get(&source).filter(|_| !is_restored)?;
+    Some(json!({ "volume": name }))
 }
 
 /// Refuses an erasure policy before the volume is created. A repeated command may add a missing one.
@@ -547,5 +581,33 @@ mod tests {
                 text
             );
         }
+    }
+
+    #[test]
+    fn an_origin_is_named_only_if_it_is_certain() {
+        use polyfs_schema::snapshot::{Era, VolumeEra};
+
+        use super::{BTreeMap, CloneRecord, VolumeId, json, origin};
+
+        let (db, copy) = (VolumeId(2), VolumeId(3));
+        let record = |restores| CloneRecord {
+            origin: VolumeEra {
+                volume: db,
+                era: Era(1),
+            },
+            restores,
+            is_copied: true,
+        };
+        let names = BTreeMap::from([(db, "db".to_owned())]);
+        let mut records = BTreeMap::from([(copy, record(None))]);
+        assert_eq!(origin(db, &records, &names), Some(json!({"volume": null})));
+        assert_eq!(
+            origin(copy, &records, &names),
+            Some(json!({"volume": "db"}))
+        );
+        assert_eq!(origin(copy, &records, &BTreeMap::new()), None);
+        records.insert(VolumeId(4), record(Some(db)));
+        assert_eq!(origin(copy, &records, &names), None);
+        assert_eq!(origin(VolumeId(4), &records, &names), None);
     }
 }

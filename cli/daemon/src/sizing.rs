@@ -54,7 +54,7 @@ pub(crate) fn open_data_dir(data: &Path, headroom: Headroom) -> anyhow::Result<T
         // A new node that is full from the start could not even create the root directory.
         ensure!(
             !is_new || spare >= wanted,
-            "its disk has {} MiB free, but a new node needs {} MiB and leaves {} MiB for other programs; free some space, or lower --headroom (POLYFS_HEADROOM in Docker)",
+            "its disk has {} MiB free, but a new node needs {} MiB and leaves {} MiB for other programs; free some space, or lower --headroom (in containers POLYFS_HEADROOM, which Kubernetes reads from the ConfigMap polyfs-settings)",
             space.free >> 20,
             needed >> 20,
             wanted >> 20
@@ -83,7 +83,7 @@ fn automatic_headroom(data: &Path, wanted_bytes: u64, spare_bytes: u64) -> u64 {
     }
     if bytes < wanted_bytes {
         tracing::warn!(
-            "the disk of {} is nearly full, so this node leaves only {} MiB for other programs instead of {} MiB; free some space and restart it, or set --headroom (POLYFS_HEADROOM in Docker)",
+            "the disk of {} is nearly full, so this node leaves only {} MiB for other programs instead of {} MiB; free some space and restart it, or set --headroom (in containers POLYFS_HEADROOM, which Kubernetes reads from the ConfigMap polyfs-settings)",
             data.display(),
             bytes >> 20,
             wanted_bytes >> 20

@@ -15,6 +15,8 @@ pub(super) enum Problem<'a> {
     Security(&'a SecurityWarning),
     /// A problem that an agent has reported.
     Host(&'a HostWarning<'a>),
+    LocalNodeFailed,
+    LocalNodeStopped,
     KernelTooOld,
     CannotMount,
     DataNotWritable,
@@ -61,6 +63,8 @@ impl Problem<'_> {
             Self::Health(reason) => (Check::Health, reason.code()),
             Self::Security(warning) => (Check::Plaintext, warning.code()),
             Self::Host(warning) => (Check::Hosts, warning.code()),
+            Self::LocalNodeFailed => (Check::Hosts, "local_node_failed"),
+            Self::LocalNodeStopped => (Check::Hosts, "local_node_stopped"),
             Self::KernelTooOld => (Check::Kernel, "kernel_too_old"),
             Self::CannotMount => (Check::Fuse, "cannot_mount"),
             Self::DataNotWritable => (Check::Filesystem, "data_not_writable"),

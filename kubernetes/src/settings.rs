@@ -1,0 +1,62 @@
+//! Reports unknown keys in the ConfigMap of settings. Kubelet passes its keys to the agent as environment variables.
+
+use crate::api::{Api, Kind};
+use crate::events;
+use crate::objects::Data;
+
+const CONFIG_MAP: &str = "polyfs-settings";
+const KEYS: [&str; 8] = [
+    "POLYFS_CACHE_SIZE",
+    "POLYFS_CAPACITY",
+    "POLYFS_FAILOVER",
+    "POLYFS_HEADROOM",
+    "POLYFS_HTTP",
+    "POLYFS_LOG",
+    "POLYFS_TIMEOUT",
+    "POLYFS_WAYPOINT",
+];
+
+/// Only warns: a key may be for a later release, and a refusal would stop the driver.
+pub(crate) async fn check(api: &Api) {
+    match api
+        .get::<Data>(Kind::CONFIG_MAP, &api.namespace, CONFIG_MAP)
+        .await
+    {
+        Ok(Some(settings)) => {
+            for message in settings.data.keys().filter_map(|key| warning(key)) {
+                events::warning(
+                    api,
+                    Kind::CONFIG_MAP,
+                    &settings.metadata,
+                    "UnknownSetting",
+                    &message,
+                )
+                .await;
+            }
+        }
+        Ok(None) => {}
+        Err(error) => tracing::info!("cannot check the ConfigMap {CONFIG_MAP}: {error:#}"),
+    }
+}
+
+fn warning(key: &str) -> Option<String> {
+    (!KEYS.contains(&key)).then(|| {
+        format!(
+            "the ConfigMap {CONFIG_MAP} has the unknown key {key:?}; the settings are {}",
+            KEYS.join(", ")
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_misspelt_key_is_named() {
+        assert_eq!(warning("POLYFS_HEADROOM"), None);
+        for key in ["POLYFS_HEADROM", "HEADROOM", "polyfs_headroom"] {
+            assert!(warning(key).unwrap().contains(&format!("{key:?}")));
+        }
+    }
+}
