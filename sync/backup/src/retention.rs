@@ -1,5 +1,7 @@
 //! Decides which backups of a volume are kept.
 
+use std::collections::BTreeSet;
+
 use polyfs_schema::ids::{ClusterId, VolumeId};
 use polyfs_schema::schedule::{Interval, Schedule};
 use polyfs_schema::time::Timestamp;
@@ -8,7 +10,8 @@ use polyfs_schema::time::Timestamp;
 ///
 /// It counts backups and not their age, so neither an outage nor a wrong clock expires any.
 ///
-/// When another volume takes over a name, the last backup of its predecessor stays as long as a rule keeps its period.
+/// The rules count the backups of a name. The last backup of every earlier volume of that name also stays, because its
+/// successor may not have its data.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Retention {
@@ -23,31 +26,29 @@ pub(crate) struct Sieve {
     last: u32,
     /// With how many more periods it keeps, and the latest of those that it has kept.
     rules: Vec<(Interval, u16, Option<i64>)>,
-    /// The volume of the previous backup.
-    volume: Option<(ClusterId, VolumeId)>,
+    /// The volumes whose last backup has been kept. A volume ID is unique only within its cluster.
+    volumes: BTreeSet<(ClusterId, VolumeId)>,
 }
 
 impl Sieve {
     pub(crate) fn new(retention: &Retention) -> Self {
         let rules = retention.rules.0.iter();
         Self {
-            last: retention.last.max(1),
+            last: retention.last,
             rules: rules.map(|(every, keep)| (*every, *keep, None)).collect(),
-            volume: None,
+            volumes: BTreeSet::new(),
         }
     }
 
     pub(crate) fn keeps(&mut self, created: Timestamp, volume: (ClusterId, VolumeId)) -> bool {
-        let is_last_of_volume = self.volume.replace(volume) != Some(volume);
-        let mut is_kept = self.last > 0;
+        let is_last_of_volume = self.volumes.insert(volume);
+        let mut is_kept = is_last_of_volume || self.last > 0;
         self.last = self.last.saturating_sub(1);
         for (interval, left, latest) in &mut self.rules {
             let period = Some(interval.period(created));
             if *left > 0 && period != *latest {
                 (*left, *latest, is_kept) = (*left - 1, period, true);
             }
-            // A volume that was recreated empty must not displace the backup that can bring its data back.
-            is_kept |= is_last_of_volume && period == *latest;
         }
         is_kept
     }
@@ -57,7 +58,7 @@ impl Sieve {
 mod tests {
     use super::*;
 
-    /// The volume is replaced between hours 100 and 101.
+    /// Another volume has the name from hour 101 to hour 199.
     fn kept(rules: &[(u32, u16)], last: u32, hours: &[i64]) -> Vec<i64> {
         let rules = rules
             .iter()
@@ -82,10 +83,13 @@ mod tests {
     }
 
     #[test]
-    fn the_last_backup_of_a_replaced_volume_stays_with_its_period() {
+    fn the_last_backup_of_a_replaced_volume_never_expires() {
         assert_eq!(kept(&[(24, 1)], 0, &[102, 101, 100, 99]), [102, 100]);
         assert_eq!(kept(&[(24, 2)], 0, &[120, 102, 100, 95]), [120, 102, 100]);
-        assert_eq!(kept(&[(24, 2)], 0, &[144, 120, 102, 100]), [144, 120]);
+        assert_eq!(kept(&[(24, 1)], 0, &[144, 120, 100, 50]), [144, 100]);
+        assert_eq!(kept(&[], 1, &[144, 120, 100, 50]), [144, 100]);
+        // The first volume has its name back, so its earlier backups expire.
+        assert_eq!(kept(&[], 1, &[200, 144, 120, 100]), [200, 144]);
     }
 
     #[test]

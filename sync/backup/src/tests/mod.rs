@@ -4,6 +4,7 @@ mod content;
 mod damage;
 mod faults;
 mod format;
+mod retention;
 mod volume;
 
 use std::collections::BTreeMap;
