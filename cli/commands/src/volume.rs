@@ -368,7 +368,7 @@ pub(crate) fn progress_bar(common: &CommonOptions) -> impl Fn(Progress) + Sync +
     }
 }
 
-fn code(error: &anyhow::Error) -> &'static str {
+pub(crate) fn code(error: &anyhow::Error) -> &'static str {
     if let Some(failure) = error.downcast_ref::<Failure>() {
         return failure.code;
     }

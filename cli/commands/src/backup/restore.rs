@@ -122,7 +122,14 @@ fn prepare(site: &Site, options: &Options, path: EntryPath) -> Result<Job, Error
 
 fn to_directory(site: &Site, job: &Job, dir: &Path) -> anyhow::Result<()> {
     let sink = directory::resumable_writer(dir, job.restore.stream_id());
-    let mut sink = sink.map_err(|error| local_failure("restore to", dir, &error))?;
+    let mut sink = sink.map_err(|error| match error.kind() {
+        ErrorKind::DirectoryNotEmpty => {
+            let advice = "name a new or empty directory, or continue an interrupted restore with its --backup and --path";
+            let text = format!("cannot restore to {}: it is not empty; {advice}", dir.display());
+            failure("exists", text)
+        }
+        _ => local_failure("restore to", dir, &error),
+    })?;
     job.run(&mut *sink).map_err(|error| {
         job.warn_of_incomplete(&dir.display().to_string());
         site.failure(ACTION, &error)

@@ -9,14 +9,16 @@ use std::time::{Duration, Instant};
 use polyfs_access::volume::{self, staging};
 use polyfs_args::backup_options::ScheduleBackups;
 use polyfs_backup::{PruneOptions, Retention};
-use polyfs_cli_support::output;
+use polyfs_cli_support::output::{self, Usage};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::schedule::Interval;
 use polyfs_schema::volume::{Phase, VolumeInfo};
+use serde_json::{Value, json};
 
 use super::create::Runner;
 use super::{Interrupted, Outcome, Site, maintain, now};
 use crate::cluster;
+use crate::volume::code;
 
 /// The time between two looks for new volumes.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
@@ -41,14 +43,35 @@ struct Scheduler<'a> {
 }
 
 pub(super) fn run(options: &ScheduleBackups) -> anyhow::Result<()> {
-    let site = Site::new(&options.location)?;
+    match schedule(options) {
+        Err(error) if error.is::<Interrupted>() && !options.once => Ok(()),
+        Err(error) if options.location.common.json => {
+            output::print(&failure_json(&error).to_string())?;
+            Err(error)
+        }
+        result => result,
+    }
+}
+
+/// Gives an error that a restart cannot fix the exit code 2, at which the systemd unit stops. It keeps its text and `code`.
+fn permanent(error: anyhow::Error) -> anyhow::Error {
+    let text = output::explain(&error);
+    error.context(Usage(text))
+}
+
+fn failure_json(error: &anyhow::Error) -> Value {
+    json!({ "done": false, "code": code(error), "why": output::explain(error) })
+}
+
+fn schedule(options: &ScheduleBackups) -> anyhow::Result<()> {
+    let site = Site::new(&options.location).map_err(permanent)?;
     let interval = *options
         .keep
         .0
         .keys()
         .next()
         .expect("the parser demands a rule");
-    let result = cluster::block_on(async {
+    cluster::block_on(async {
         let access = cluster::reach(&options.location.common.cluster).await?;
         for name in &options.volume {
             volume::find(&access, name).await?;
@@ -63,11 +86,7 @@ pub(super) fn run(options: &ScheduleBackups) -> anyhow::Result<()> {
             has_failed: false,
         };
         scheduler.run().await
-    });
-    match result {
-        Err(error) if error.is::<Interrupted>() && !options.once => Ok(()),
-        result => result,
-    }
+    })
 }
 
 impl Scheduler<'_> {
@@ -128,14 +147,14 @@ impl Scheduler<'_> {
             let previous = self.attempts.insert(volume.id, attempt);
             let is_retry = previous.is_some_and(|it| it.period == period);
             if let Some(result) = result {
-                self.print(&format!("volume {}", volume.record.name), result)?;
+                self.print(Some(&volume.record.name), result)?;
                 // Only a prune frees a full target, or removes a damaged list of packs.
                 to_prune.extend((!has_failed || !is_retry).then_some(volume.record.name));
             }
         }
         if !to_prune.is_empty() {
             let pruned = self.prune(to_prune).await;
-            self.print("prune", pruned)?;
+            self.print(None, pruned)?;
         }
         self.runner.disconnect();
         Ok(())
@@ -171,14 +190,23 @@ impl Scheduler<'_> {
         Ok(maintain::describe(&self.runner.call(prune).await?, false))
     }
 
-    /// Fails only with an error that ends the schedule.
-    fn print(&mut self, subject: &str, result: Outcome) -> anyhow::Result<()> {
+    /// Prints the result of a volume's backup, or else of a prune. Fails only with an error that ends the schedule.
+    fn print(&mut self, volume: Option<&str>, result: Outcome) -> anyhow::Result<()> {
         match result {
             Ok((json, _)) if self.options.location.common.json => output::print(&json.to_string()),
             Ok((_, text)) => output::print(&text),
-            Err(error) if error.is::<Interrupted>() || self.runner.is_refused => Err(error),
+            Err(error) if error.is::<Interrupted>() => Err(error),
+            Err(error) if self.runner.is_refused => Err(permanent(error)),
             Err(error) => {
                 self.has_failed = true;
+                if self.options.location.common.json {
+                    let mut json = failure_json(&error);
+                    if let Some(name) = volume {
+                        json["volume"] = json!(name);
+                    }
+                    output::print(&json.to_string())?;
+                }
+                let subject = volume.map_or_else(|| "prune".into(), |it| format!("volume {it}"));
                 output::notice(&format!("polyfs: {subject}: {}", output::explain(&error)));
                 Ok(())
             }

@@ -234,10 +234,13 @@ def check_refusals(target: Tree) -> None:
     Path("wrong").write_text("guess\n")
     run(f"backup create data {target.url} --passphrase-file wrong", 1, "wrong pass")
     assert last_backups()[0]["state"] == "failing"
+    words = f"backup schedule {target.url} --keep daily:1 --volume data --json"
+    ended = json.loads(run(f"{words} --passphrase-file wrong", 2, "wrong pass"))
+    assert (ended["done"], ended["code"]) == (False, "refused"), ended
     refused("create data mnt", "neither empty")
     refused("list nowhere", "holds no backups")
     refused(f"restore {target.url} --to-volume data", "already exists")
-    refused(f"restore {target.url} --to-dir mnt", "not empty")
+    refused(f"restore {target.url} --to-dir mnt", "not empty; name a new")
     refused(f"restore {target.url} --to-dir out --path ../x", "`..`", 2)
     assert target.files() == before and len(last_backups()) == 1
     pack = max((it for it in before if "packs" in it), key=lambda it: len(before[it]))
@@ -280,7 +283,9 @@ def check_kills_and_schedule(cluster: Cluster) -> None:
     refused("create large large", "is damaged")
     assert snapshots("large") == before, "a failed backup leaves its snapshot"
     time.sleep(2)
-    refused("schedule large --keep 2s:2 --volume large --once", "is damaged")
+    words = f"backup schedule large --keep 2s:2 --volume large --once --json {KEY}"
+    failed = json.loads(run(words, 1, "is damaged").splitlines()[0])
+    assert (failed["volume"], failed["code"]) == ("large", "damaged"), failed
     assert not os.listdir(target.root / "excluded"), "the schedule does not prune"
     assert backup("verify large")["done"]
     forget = [BINARY, "backup", "forget", "large", state["target"]]
@@ -320,6 +325,10 @@ def check_tree() -> None:
     assert_restores(listing(tree.root), url)
     assert not snapshots("data") and len(backup(f"list {url}")) == 3
     passed("a cluster at level 7 takes the target over, and reads everything")
+    backup(f"prune {url} --keep-last 1")
+    left = [it["id"] for it in backup(f"list {url}")]
+    assert len(left) == 2 and left[0] == new, left
+    passed("the last backup of the lost cluster's volume does not expire")
 
 
 def check_faults() -> None:
