@@ -32,6 +32,8 @@ const RETRY: Duration = Duration::from_millis(200);
 /// A transfer is abandoned after this many retries without progress, and openraft starts again with a newer view. A
 /// view retains all space that is freed after it, so a receiver with a full disk would otherwise fill the sender's too.
 const STALLED_RETRIES_MAX: u32 = 10;
+/// It is abandoned at its first interruption if more than this is retained, and more than the disk has free.
+const RETAINED_BYTES_MIN: u64 = 16 << 20;
 
 /// Sends a snapshot piece by piece, resuming after interruptions, until it is installed or openraft cancels it.
 pub(super) async fn send<R: Runtime>(
@@ -81,6 +83,12 @@ async fn transfer<R: Runtime>(
         match send_pieces(network, vote, meta, view, holding, there).await {
             Ok(vote) => return Ok(vote),
             Err(TransferError::Peer(why)) => {
+                let state = &network.state.shared;
+                if state.kept_by_log() > state.room().free.max(RETAINED_BYTES_MIN)
+                    && !planted!("snapshot_pinned_for_ever")
+                {
+                    return Err(format!("snapshot transfer retains too much space: {why}"));
+                }
                 tracing::info!(name: LogEvent::SnapshotResumed.name(), why, "snapshot transfer interrupted; resuming");
             }
             Err(TransferError::Source(error)) => {
