@@ -75,6 +75,8 @@ stop
 rm disk/data/.headroom
 start --headroom 0
 stop
+# The node keeps the space of deleted files for a while, so little may be free.
+mount -o remount,size=1100m disk
 fallocate -l $(($(free_mib disk) - 90))M disk/other
 start
 store upgraded
