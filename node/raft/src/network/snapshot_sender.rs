@@ -84,7 +84,8 @@ async fn transfer<R: Runtime>(
             Ok(vote) => return Ok(vote),
             Err(TransferError::Peer(why)) => {
                 let state = &network.state.shared;
-                if state.kept_by_log() > state.room().free.max(RETAINED_BYTES_MIN)
+                let usage = state.db().data().usage();
+                if usage.kept + usage.retired > state.room().free.max(RETAINED_BYTES_MIN)
                     && !planted!("snapshot_pinned_for_ever")
                 {
                     return Err(format!("snapshot transfer retains too much space: {why}"));
