@@ -156,7 +156,7 @@ fn can_discard(survey: &Survey<'_>, info: &GroupSurvey<'_>, held: &ReplicaSurvey
             && !other.is_blocked
             && other.member.is_some_and(|it| it.matched >= member.matched)
             && other.is_alive()
-            && survey.controller.silence(survey.now, other.node) < SILENCE_MAX
+            && survey.controller.silence(survey.now, other.node) <= SILENCE_MAX
     };
     let has_quorum = info.replicas.iter().filter(is_healthy).count() * 2 > leader.voter_count();
     is_data_region(info)
