@@ -1,4 +1,4 @@
-//! Carries the summaries and reports of [survivors](super::survivors).
+//! Carries the summaries and reports of [survivors].
 //!
 //! It uses the stopped node's port, which the firewall already allows, and TLS with the cluster secret.
 
