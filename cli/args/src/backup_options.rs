@@ -47,7 +47,7 @@ pub enum BackupCommand {
 
 #[derive(Args, Debug)]
 pub struct Location {
-    /// A directory, sftp://[USER@]HOST/PATH or s3://BUCKET/PREFIX.
+    /// A directory, sftp://USER@HOST/PATH or s3://BUCKET/PREFIX.
     pub target: OsString,
     /// Read the passphrase from the first line of this file, or of stdin for `-` [default: ask].
     #[arg(long, value_name = "FILE")]
