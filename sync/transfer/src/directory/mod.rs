@@ -25,7 +25,7 @@ pub fn writer(path: &Path) -> io::Result<Box<dyn Sink>> {
     Ok(Box::new(Extractor::new(writer::Destination::open(path)?)?))
 }
 
-/// Like [`writer`], but the directory may also hold an interrupted copy of the stream that `stream_id` identifies.
+/// Like [`writer()`], but the directory may also hold an interrupted copy of the stream that `stream_id` identifies.
 pub fn resumable_writer(path: &Path, stream_id: u64) -> io::Result<Box<dyn Resumable>> {
     let marker = Marker::new(stream_id);
     let destination = match writer::Destination::reopen(path) {
