@@ -11,7 +11,7 @@ use polyfs_processes::{self as process, Echo};
 
 use crate::platform::Platform;
 use crate::workspace::Workspace;
-use crate::{accept, install, kernels};
+use crate::{accept, install};
 
 pub(crate) const TARGET: &str = "aarch64-unknown-linux-gnu";
 const LIMIT: Duration = Duration::from_secs(2 * 3600);
@@ -61,24 +61,23 @@ pub(crate) fn build(workspace: &Workspace, profile: &str) -> Result<PathBuf> {
 
 /// Opens the format fixtures under qemu-user. Then boots a kernel with 16 KiB pages, whose node joins a cluster of this
 /// machine, and runs the mount tests there.
-pub(crate) fn test(options: &kernels::Options) -> Result<()> {
+pub(crate) fn test(workspace: &Workspace, native: &Path, tests: &[String]) -> Result<()> {
     ensure!(
         cfg!(target_arch = "x86_64"),
         "this test needs an x86-64 host"
     );
-    let workspace = Workspace::load()?;
-    let (native, foreign) = (options.binary(&workspace)?, build(&workspace, "release")?);
+    let (native, foreign) = (native.to_owned(), build(workspace, "release")?);
     install::debian(&[
         "busybox-static",
         "e2fsprogs",
         "qemu-system-arm",
         "qemu-user-static",
     ])?;
-    let root = unpack(&workspace, "guest", GUEST_PACKAGES)?;
+    let root = unpack(workspace, "guest", GUEST_PACKAGES)?;
     let work = tempfile::tempdir_in(install::cache())?;
 
     let wrapper = work.path().join("polyfs");
-    let mut command = script(&workspace, "emulate.sh");
+    let mut command = script(workspace, "emulate.sh");
     process::check(
         "emulate.sh",
         command.args([&root, &foreign, &wrapper, &native]),
@@ -86,9 +85,9 @@ pub(crate) fn test(options: &kernels::Options) -> Result<()> {
     )?;
     let fixtures = accept::open_fixtures(wrapper);
 
-    let mut command = script(&workspace, "boot.sh");
+    let mut command = script(workspace, "boot.sh");
     command.args([&root, &native, &foreign]).arg(work.path());
-    let finished = process::run(command.args(&options.tests), LIMIT, Echo::Show)?;
+    let finished = process::run(command.args(tests), LIMIT, Echo::Show)?;
     ensure!(
         finished.text.contains("all arm64 tests passed"),
         "the tests with 16 KiB pages failed"

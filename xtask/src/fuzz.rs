@@ -28,21 +28,10 @@ pub(crate) struct Arguments {
     keep: bool,
 }
 
-impl Arguments {
-    /// Every target for so long.
-    pub(crate) const fn each(seconds: u64) -> Self {
-        Self {
-            target: None,
-            seconds,
-            jobs: 2,
-            keep: false,
-        }
-    }
-}
-
 const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
 /// For starting, for the last input, and for adding to the corpus.
 const SLACK: Duration = Duration::from_secs(5 * 60);
+const INPUT_TIMEOUT: &str = "-timeout=20";
 
 /// Counts edges and shows comparisons to libFuzzer.
 const FLAGS: &[&str] = &[
@@ -57,28 +46,62 @@ const FLAGS: &[&str] = &[
 /// Runs what was asked for.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let workspace = Workspace::load()?;
-    let package = workspace.package("polyfs-fuzz").context("no fuzz crate")?;
-    let folder = package.folder();
-    let all = targets(&folder.join("fuzz_targets"))?;
+    let all = targets(&workspace)?;
     let chosen: Vec<&String> = match &arguments.target {
         Some(name) => all.iter().filter(|target| *target == name).collect(),
         None => all.iter().collect(),
     };
     ensure!(!chosen.is_empty(), "the targets are {}", all.join(", "));
-    let built = build(&workspace)?;
+    let fuzzer = Fuzzer::build(&workspace)?;
     let one = |name: &String| {
-        let corpus = folder.join("corpus").join(name);
-        let grown = workspace.target.join("fuzz/grown").join(name);
-        std::fs::create_dir_all(&grown)?;
-        fuzz(&built.join(name), arguments.seconds, &[&grown, &corpus])?;
+        fuzzer.run(name, arguments.seconds)?;
         if arguments.keep {
-            let mut merge = process::command(built.join(name));
-            merge.arg("-merge=1").args([&corpus, &grown]);
-            process::check("adding to the corpus", &mut merge, SLACK)?;
+            fuzzer.keep(name)?;
         }
         Ok(())
     };
     side_by_side(&chosen, arguments.jobs, one)
+}
+
+/// The built targets. Each of these directories has an entry for every target.
+pub(crate) struct Fuzzer {
+    binaries: PathBuf,
+    corpus: PathBuf,
+    /// The inputs that earlier runs added. Those that failed are beside them, as `TARGET.found-*`.
+    grown: PathBuf,
+}
+
+impl Fuzzer {
+    pub(crate) fn build(workspace: &Workspace) -> Result<Self> {
+        Ok(Self {
+            corpus: folder(workspace)?.join("corpus"),
+            grown: workspace.target.join("fuzz/grown"),
+            binaries: build(workspace)?,
+        })
+    }
+
+    /// Replays the inputs on which a target failed before, then fuzzes it.
+    pub(crate) fn run(&self, name: &str, seconds: u64) -> Result<()> {
+        let (binary, grown) = (self.binaries.join(name), self.grown.join(name));
+        std::fs::create_dir_all(&grown)?;
+        let prefix = format!("{name}.found-");
+        for entry in std::fs::read_dir(&self.grown)? {
+            let entry = entry?;
+            if entry.file_name().to_string_lossy().starts_with(&prefix) {
+                let mut replay = process::command(&binary);
+                replay.arg(INPUT_TIMEOUT).arg(entry.path());
+                process::check(&entry.path().display().to_string(), &mut replay, SLACK)?;
+            }
+        }
+        fuzz(&binary, seconds, &[&grown, &self.corpus.join(name)])
+    }
+
+    fn keep(&self, name: &str) -> Result<()> {
+        let mut merge = process::command(self.binaries.join(name));
+        merge.arg("-merge=1");
+        merge.args([self.corpus.join(name), self.grown.join(name)]);
+        process::check("adding to the corpus", &mut merge, SLACK).map(drop)
+    }
 }
 
 /// Does something with every target, also after a failure: `jobs` of them at a time.
@@ -104,10 +127,15 @@ fn side_by_side(
     Ok(())
 }
 
-/// The names of the files in a folder.
-fn targets(folder: &Path) -> Result<Vec<String>> {
+fn folder(workspace: &Workspace) -> Result<&Path> {
+    let package = workspace.package("polyfs-fuzz").context("no fuzz crate")?;
+    Ok(package.folder())
+}
+
+/// The names of all targets.
+pub(crate) fn targets(workspace: &Workspace) -> Result<Vec<String>> {
     let mut names = Vec::new();
-    for file in std::fs::read_dir(folder)? {
+    for file in std::fs::read_dir(folder(workspace)?.join("fuzz_targets"))? {
         let path = file?.path();
         let name = path.file_stem().and_then(|name| name.to_str());
         names.extend(name.map(str::to_owned));
@@ -142,7 +170,7 @@ fn fuzz(binary: &Path, seconds: u64, corpora: &[&Path]) -> Result<()> {
     command.arg(format!("-max_total_time={seconds}"));
     command.arg(format!("-artifact_prefix={}", found.display()));
     command
-        .args(["-timeout=20", "-print_final_stats=1"])
+        .args([INPUT_TIMEOUT, "-print_final_stats=1"])
         .args(corpora);
     let limit = Duration::from_secs(seconds) + SLACK;
     let name = binary.file_name().unwrap_or_default().display();
@@ -153,7 +181,8 @@ fn fuzz(binary: &Path, seconds: u64, corpora: &[&Path]) -> Result<()> {
     let held = process::run_until(&mut command, limit, show)?.success();
     ensure!(
         held,
-        "something does not hold: mend it, and put the input named above into {}",
+        "{name} failed on an input {}*; fix the cause, and put the input into {}",
+        found.display(),
         corpora[corpora.len() - 1].display()
     );
     Ok(())

@@ -48,72 +48,41 @@ const UNAVAILABLE: i32 = 3;
 #[derive(clap::Args)]
 #[command(next_help_heading = "Options of kernels")]
 pub(crate) struct Options {
-    /// Use this binary instead of building polyfs in release
-    #[arg(long, value_name = "PATH")]
-    pub(crate) binary: Option<PathBuf>,
     /// Boot only this kernel
     #[arg(long, value_name = "VERSION", value_parser = KERNELS.map(|kernel| kernel.version))]
-    kernel: Option<String>,
+    pub(crate) kernel: Option<String>,
     /// Run only these test scripts, such as page-cache
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) tests: Vec<String>,
 }
 
-impl Options {
-    /// The binary for this machine, which is built unless it was given.
-    pub(crate) fn binary(&self, workspace: &Workspace) -> Result<PathBuf> {
-        match &self.binary {
-            Some(path) => path
-                .canonicalize()
-                .with_context(|| format!("cannot use the binary {}", path.display())),
-            None => build(workspace),
-        }
-    }
+pub(crate) fn versions() -> [&'static str; KERNELS.len()] {
+    KERNELS.map(|kernel| kernel.version)
 }
 
-/// Tests every selected kernel, also after a failure.
-pub(crate) fn run(options: &Options) -> Result<()> {
+/// Runs the given mount tests, or all, on one kernel. Returns `false` if the kernel is optional and unavailable.
+pub(crate) fn test(
+    workspace: &Workspace,
+    binary: &Path,
+    version: &str,
+    tests: &[String],
+) -> Result<bool> {
     ensure!(
         cfg!(target_arch = "x86_64"),
         "the guests run the host's programs, so they need an x86-64 host"
     );
-    let workspace = Workspace::load()?;
-    let binary = options.binary(&workspace)?;
+    let kernel = KERNELS.iter().find(|kernel| kernel.version == version);
+    let kernel = kernel.with_context(|| format!("there is no kernel {version}"))?;
     install::debian(PACKAGES)?;
     let scripts = workspace.root.join("xtask/src/kernels");
-    let (mut oldest, mut failed) = (None, Vec::new());
-    for kernel in &KERNELS {
-        if options
-            .kernel
-            .as_ref()
-            .is_some_and(|only| only != kernel.version)
-        {
-            continue;
-        }
-        match fetch(&scripts, kernel)? {
-            None => println!(
-                "skipped Linux {}: cannot get {} from the configured Debian mirror",
-                kernel.version, kernel.suite
-            ),
-            Some(root) if boot(&scripts, &root, &binary, &options.tests)? => {
-                oldest = Some(kernel.version)
-            }
-            Some(_) => failed.push(kernel.version),
-        }
-    }
-    println!("oldest kernel that passed: {}", oldest.unwrap_or("none"));
+    let Some(root) = fetch(&scripts, kernel)? else {
+        return Ok(false);
+    };
     ensure!(
-        failed.is_empty(),
-        "mount tests failed on Linux {}",
-        failed.join(" and ")
+        boot(&scripts, &root, binary, tests)?,
+        "mount tests failed on Linux {version}"
     );
-    Ok(())
-}
-
-fn build(workspace: &Workspace) -> Result<PathBuf> {
-    let mut build = workspace.cargo(&["build", "--release", "--locked", "--package", "polyfs-cli"]);
-    process::check("cargo build", &mut build, STEP_LIMIT)?;
-    Ok(workspace.target.join("release/polyfs"))
+    Ok(true)
 }
 
 /// The unpacked kernel's directory, or `None` if an optional kernel is unavailable.

@@ -62,7 +62,7 @@ enum Task {
     Accept(accept::Arguments),
     /// Run seeds of a simulation, each range in processes of its own
     Sim(sim::Arguments),
-    /// Run what takes too long for CI: more seeds, longer sequences, fuzzing, every workload under every fault; takes hours
+    /// Run what takes too long for CI: more seeds, longer sequences, fuzzing, every workload under every fault; takes hours, and can be resumed
     Nightly(nightly::Arguments),
     /// Build with a rule broken on purpose and see that its finder notices
     Planted(planted::Arguments),

@@ -41,22 +41,18 @@ pub(crate) struct Arguments {
     write: bool,
 }
 
-impl Arguments {
-    /// Each bug once.
-    pub(crate) const ALL: Self = Self {
-        name: None,
-        list: false,
-        explain: None,
-        ranges: 1,
-        write: false,
-    };
-}
-
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Table {
     #[serde(default)]
     planted: Vec<Planted>,
+}
+
+impl Table {
+    fn load(workspace: &Workspace) -> Result<Self> {
+        let text = std::fs::read_to_string(workspace.root.join(FILE)).context(FILE)?;
+        toml::from_str(&text).context(FILE)
+    }
 }
 
 /// One planted bug and the test that must find it.
@@ -99,11 +95,47 @@ struct Row<'a> {
     median: Option<u64>,
 }
 
+/// The names of all bugs.
+pub(crate) fn names(workspace: &Workspace) -> Result<Vec<String>> {
+    let bugs = Table::load(workspace)?.planted.into_iter();
+    Ok(bugs.map(|bug| bug.name).collect())
+}
+
+/// All bugs, and the build that has them.
+pub(crate) struct Bugs<'a> {
+    workspace: &'a Workspace,
+    table: Table,
+    broken: Broken,
+}
+
+impl<'a> Bugs<'a> {
+    pub(crate) fn build(workspace: &'a Workspace) -> Result<Self> {
+        let table = Table::load(workspace)?;
+        let broken = Broken::build(workspace, &Vec::from_iter(&table.planted))?;
+        Ok(Self {
+            workspace,
+            table,
+            broken,
+        })
+    }
+
+    /// Fails unless the bug's test fails with it, and passes without it.
+    pub(crate) fn find(&self, name: &str) -> Result<()> {
+        let planted = self.table.planted.iter().find(|bug| bug.name == name);
+        let hunt = Hunt {
+            workspace: self.workspace,
+            planted: planted.with_context(|| format!("{FILE} has no bug `{name}`"))?,
+            broken: &self.broken,
+        };
+        println!("{}", look_for(&hunt, 1).context("not found")?.line());
+        Ok(())
+    }
+}
+
 /// Plants each bug and reports whether it was found.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let workspace = Workspace::load()?;
-    let text = std::fs::read_to_string(workspace.root.join(FILE)).context(FILE)?;
-    let table: Table = toml::from_str(&text).context(FILE)?;
+    let table = Table::load(&workspace)?;
     let pattern = arguments.name.as_deref().unwrap_or_default();
     let chosen = table.planted.iter();
     let chosen = chosen.filter(|planted| planted.name.contains(pattern));
@@ -249,8 +281,7 @@ mod tests {
     #[test]
     fn the_table_has_the_bugs_of_the_sources() {
         let workspace = Workspace::load().unwrap();
-        let table = std::fs::read_to_string(workspace.root.join(FILE)).unwrap();
-        let table: Table = toml::from_str(&table).unwrap();
+        let table = Table::load(&workspace).unwrap();
         let rows: BTreeSet<&str> = table
             .planted
             .iter()

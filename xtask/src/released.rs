@@ -14,8 +14,6 @@ use crate::workspace::Workspace;
 pub(crate) const LATEST: &str = "893bb70";
 /// The commits of the other releases, oldest first.
 pub(crate) const EARLIER: &[&str] = &["b6a809c"];
-/// The release that the upgrade test starts from.
-const COMMIT: &str = EARLIER[0];
 const BUILD_LIMIT: Duration = Duration::from_secs(60 * 60);
 
 /// Replaces the directory `source` with a checkout of `commit`.
@@ -34,9 +32,21 @@ pub(crate) fn check_out(workspace: &Workspace, commit: &str, source: &Path) -> R
     Ok(())
 }
 
-/// The first release's binary, from the cache if it was built before.
-pub(crate) fn binary(workspace: &Workspace) -> Result<PathBuf> {
-    let home = std::path::absolute(install::cache().join(format!("polyfs-{COMMIT}")))?;
+/// The release that `binary` is a build of. A build need not know its commit, but only the latest has snapshots.
+pub(crate) fn identify(binary: &Path) -> Result<&'static str> {
+    let mut command = process::command(binary);
+    command.args(["snapshot", "--help"]);
+    let finished = process::run(&mut command, Duration::from_secs(60), process::Echo::Hide)?;
+    Ok(if finished.success() {
+        LATEST
+    } else {
+        EARLIER[0]
+    })
+}
+
+/// A release's binary, from the cache if it was built before.
+pub(crate) fn binary(workspace: &Workspace, commit: &str) -> Result<PathBuf> {
+    let home = std::path::absolute(install::cache().join(format!("polyfs-{commit}")))?;
     std::fs::create_dir_all(&home)?;
     let lock = File::create(home.join("lock"))?;
     lock.lock()?;
@@ -44,9 +54,9 @@ pub(crate) fn binary(workspace: &Workspace) -> Result<PathBuf> {
     if binary.is_file() {
         return Ok(binary);
     }
-    println!("building {COMMIT} in {}", home.display());
+    println!("building {commit} in {}", home.display());
     let (source, target) = (home.join("source"), home.join("target"));
-    check_out(workspace, COMMIT, &source)
+    check_out(workspace, commit, &source)
         .context("cannot build the release without --old-binary")?;
     // Its manifest optimises the dependencies slightly, which is fast enough for the test.
     let mut build = workspace.cargo(&["build", "--locked", "--package", "polyfs-cli"]);

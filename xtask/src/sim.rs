@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use self::coverage::Coverage;
+pub(crate) use self::coverage::Coverage;
 use crate::test_binaries::{LIB, TestBinaries};
 use crate::workspace::Workspace;
 use polyfs_processes::metadata::Metadata;
@@ -59,35 +59,8 @@ pub(crate) struct Arguments {
     out: Option<PathBuf>,
 }
 
-fn cores() -> usize {
+pub(crate) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
-}
-
-impl Arguments {
-    /// Many seeds, with the assertions and overflow checks that a release build lacks. Sequences do without: they would take hours.
-    pub(crate) fn many(floor: Floor, depth: Option<u8>, seeds: Range<u64>) -> Self {
-        Self {
-            floor,
-            weather: None,
-            metadata: Metadata::Durable,
-            depth,
-            seed: None,
-            seeds,
-            jobs: cores(),
-            release: floor == Floor::Sequence,
-            fail_fast: false,
-            explain: false,
-            out: None,
-        }
-    }
-
-    /// Many seeds on a volume with deferred metadata.
-    pub(crate) fn deferred(floor: Floor, seeds: Range<u64>) -> Self {
-        Self {
-            metadata: Metadata::Deferred,
-            ..Self::many(floor, None, seeds)
-        }
-    }
 }
 
 /// The floors of the simulation.
@@ -166,7 +139,7 @@ impl Floor {
     }
 
     /// Whether it has coverage marks, and so many seeds should meet all of them.
-    fn meets_all_marks(self, seeds: u64) -> bool {
+    pub(crate) fn meets_all_marks(self, seeds: u64) -> bool {
         match self {
             Self::Machine => seeds >= 4_000,
             Self::Controller | Self::Cluster => seeds >= 500,
@@ -186,7 +159,7 @@ impl Floor {
 }
 
 /// What a process runs, but for its seeds.
-struct Finder {
+pub(crate) struct Finder {
     floor: Floor,
     weather: Option<Weather>,
     depth: Option<u8>,
@@ -210,7 +183,7 @@ fn tests_of(floor: Floor, weather: Option<Weather>) -> Vec<String> {
 }
 
 /// The failure of a test that is asked only for sequences that do not exist.
-const NO_SUCH_SEQUENCE: &str = "no such sequence";
+pub(crate) const NO_SUCH_SEQUENCE: &str = "no such sequence";
 
 /// For one process, whatever it runs.
 const RANGE_LIMIT: Duration = Duration::from_secs(30 * 60);
@@ -410,15 +383,10 @@ impl Swarm {
         let floor = self.finder.floor.name();
         let weather = self.finder.weather;
         let weather = weather.map_or(String::new(), |of| format!(" --weather {}", of.name()));
-        let depth = self.finder.depth;
-        let depth = depth.map_or(String::new(), |depth| format!(" --depth {depth}"));
-        let metadata = match self.finder.metadata {
-            Metadata::Durable => "",
-            Metadata::Deferred => " --metadata deferred",
-        };
+        let command = command_line(self.finder.floor, self.finder.depth, self.finder.metadata);
         for seed in seeds {
             println!(
-                "FAILED seed {seed} of {floor} at {}; replay: cargo xtask sim --floor {floor}{weather}{depth}{metadata} --seed {seed}",
+                "FAILED seed {seed} of {floor} at {}; replay: {command}{weather} --seed {seed}",
                 self.commit,
             );
         }
@@ -435,16 +403,43 @@ impl Swarm {
     }
 }
 
+/// The command that runs a simulation, without its seeds.
+pub(crate) fn command_line(floor: Floor, depth: Option<u8>, metadata: Metadata) -> String {
+    let depth = depth.map_or(String::new(), |depth| format!(" --depth {depth}"));
+    let metadata = match metadata {
+        Metadata::Durable => "",
+        Metadata::Deferred => " --metadata deferred",
+    };
+    format!("cargo xtask sim --floor {}{depth}{metadata}", floor.name())
+}
+
 /// The line in which a test says why its seed failed; else how its output ends.
-fn why(finished: &Finished) -> String {
+pub(crate) fn why(finished: &Finished) -> String {
     let mut lines = finished.text.lines();
     let said = lines.find(|line| line.contains("seed ") && line.contains(" failed: "));
     said.map_or_else(|| finished.tail(), str::to_owned)
 }
 
 impl Finder {
+    /// Builds it with the assertions and overflow checks that a release build lacks. Sequences do without: they would take hours.
+    pub(crate) fn build(
+        workspace: &Workspace,
+        floor: Floor,
+        depth: Option<u8>,
+        metadata: Metadata,
+    ) -> Result<Self> {
+        Ok(Self {
+            floor,
+            weather: None,
+            depth,
+            metadata,
+            binary: build(workspace, floor, floor == Floor::Sequence)?,
+            picture: None,
+        })
+    }
+
     /// One process for a range.
-    fn attempt(&self, seeds: &Range<u64>, echo: Echo) -> Result<Finished> {
+    pub(crate) fn attempt(&self, seeds: &Range<u64>, echo: Echo) -> Result<Finished> {
         let mut command = process::command(&self.binary);
         command.args(match self.metadata {
             Metadata::Durable => tests_of(self.floor, self.weather),

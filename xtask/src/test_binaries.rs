@@ -16,6 +16,26 @@ const BUILD_LIMIT: Duration = Duration::from_secs(45 * 60);
 /// What cargo says of each that it has built.
 pub(crate) struct TestBinaries(Vec<Value>);
 
+/// One test program.
+#[derive(Clone)]
+pub(crate) struct TestBinary {
+    /// The arguments of `cargo test` that select it.
+    pub(crate) selector: String,
+    path: PathBuf,
+    /// Its package's directory.
+    folder: PathBuf,
+}
+
+impl TestBinary {
+    /// Starts it where cargo would.
+    pub(crate) fn command(&self) -> Command {
+        let mut command = polyfs_processes::command(&self.path);
+        command.current_dir(&self.folder);
+        command.env("CARGO_MANIFEST_DIR", &self.folder);
+        command
+    }
+}
+
 impl TestBinaries {
     /// Lets a `cargo test` build the integration tests of these names, or [`LIB`].
     pub(crate) fn build(cargo: &mut Command, targets: &[&str]) -> Result<Self> {
@@ -35,6 +55,27 @@ impl TestBinaries {
                 .filter(|message| message["profile"]["test"] == true)
                 .collect(),
         ))
+    }
+
+    /// All that were built.
+    pub(crate) fn all(&self, workspace: &Workspace) -> Vec<TestBinary> {
+        let describe = |built: &Value| {
+            let mut packages = workspace.packages.iter();
+            let package =
+                packages.find(|it| built["manifest_path"].as_str() == it.manifest_path.to_str())?;
+            let target = match built["target"]["kind"][0].as_str()? {
+                kind @ ("test" | "bin" | "example" | "bench") => {
+                    format!("--{kind} {}", built["target"]["name"].as_str()?)
+                }
+                _ => "--lib".to_owned(),
+            };
+            Some(TestBinary {
+                selector: format!("-p {} {target}", package.name),
+                path: built["executable"].as_str()?.into(),
+                folder: package.folder().to_owned(),
+            })
+        };
+        self.0.iter().filter_map(describe).collect()
     }
 
     /// Where one of them is.

@@ -30,6 +30,7 @@ mod files;
 mod fixture;
 mod format;
 mod formation;
+mod group;
 mod hosts;
 mod idle;
 mod jepsen;
@@ -74,9 +75,10 @@ use anyhow::{Result, bail, ensure};
 use polyfs_processes::metadata::Metadata;
 
 pub(crate) use context::{Context, Figure};
+pub(crate) use group::{Ending, Group, run_one, upgrades};
 pub(crate) use polyfs_processes::inspect::is_mounted;
 pub(crate) use polyfs_processes::{cluster, mount};
-pub(crate) use runner::{LineArguments, run_line};
+pub(crate) use runner::{LineArguments, Options, run_line};
 
 use crate::docker28;
 use crate::workspace::Workspace;
@@ -341,39 +343,11 @@ pub(crate) fn packages() -> Vec<&'static str> {
     packages
 }
 
-/// Runs the long lines.
-pub(crate) fn long() -> Result<()> {
-    all_pass(LONG, &runner::Options::default())
-}
-
-/// Runs the suites and mount tests with deferred metadata.
-pub(crate) fn on_deferred_volumes() -> Result<()> {
-    let options = runner::Options {
-        metadata: Metadata::Deferred,
-        ..runner::Options::default()
-    };
-    all_pass(DEFERRED, &options)
-}
-
-/// Runs every test that has Docker engines on Docker 28.
-pub(crate) fn on_docker28(binary: Option<PathBuf>) -> Result<()> {
-    let options = runner::Options {
-        binary,
-        docker28: Some(docker28::install()?),
-        ..runner::Options::default()
-    };
-    let all = TABLE.iter().chain(LONG).copied();
-    all_pass(
-        &Vec::from_iter(all.filter(|line| uses_docker(line))),
-        &options,
-    )
-}
-
 fn uses_docker(line: &Line) -> bool {
     line.packages.contains(&"docker.io")
 }
 
-fn all_pass(lines: &[&'static Line], options: &runner::Options) -> Result<()> {
+fn all_pass(lines: &[&'static Line], options: &Options) -> Result<()> {
     let workspace = Workspace::load()?;
     let outcomes = runner::run(&workspace, lines, options)?;
     runner::print_table(&outcomes);
@@ -383,31 +357,12 @@ fn all_pass(lines: &[&'static Line], options: &runner::Options) -> Result<()> {
     Ok(())
 }
 
-/// Runs the rolling upgrade from `old_binary` to `binary`, which defaults to a release build.
-pub(crate) fn rolling_upgrade(
-    workspace: &Workspace,
-    old_binary: PathBuf,
-    binary: Option<PathBuf>,
-) -> Result<()> {
-    let options = runner::Options {
-        binary,
-        old_binary: Some(old_binary),
-        ..runner::Options::default()
-    };
-    let outcomes = runner::run(workspace, &[&upgrade::ROLLING], &options)?;
-    ensure!(
-        runner::counts(&outcomes).passed == 1,
-        "the rolling upgrade did not pass"
-    );
-    Ok(())
-}
-
 /// Opens the stored fixtures with `binary`.
 pub(crate) fn open_fixtures(binary: PathBuf) -> Result<()> {
-    let options = runner::Options {
+    let options = Options {
         binary: Some(binary),
         jobs: 1,
-        ..runner::Options::default()
+        ..Options::default()
     };
     all_pass(
         &[&format::OLD, &format::RELEASED, &fixture::RELEASED_VOLUMES],
@@ -417,9 +372,9 @@ pub(crate) fn open_fixtures(binary: PathBuf) -> Result<()> {
 
 /// `cargo xtask fixture`: has `binary`, a build of the latest release, write that release's fixture.
 pub(crate) fn generate_fixture(binary: PathBuf) -> Result<()> {
-    let options = runner::Options {
+    let options = Options {
         binary: Some(binary),
-        ..runner::Options::default()
+        ..Options::default()
     };
     let outcomes = runner::run(&Workspace::load()?, &[&fixture::GENERATE], &options)?;
     ensure!(
@@ -467,9 +422,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         }
         return Ok(());
     }
-    let options = runner::Options {
+    let options = Options {
         binary: arguments.binary.clone(),
         old_binary: None,
+        limit: None,
         metadata: arguments.metadata,
         docker28: arguments.docker28.then(docker28::install).transpose()?,
         keep: arguments.keep,

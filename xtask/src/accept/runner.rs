@@ -21,25 +21,29 @@ const RESULT: &str = "result.json";
 /// A run's work directory is called this and its process id. Short, as are the names below it: the path of a socket
 /// on a mount has room for 107 bytes, and suites make deep ones.
 const PREFIX: &str = "pfs-";
+/// How the failure of a test that reached its limit begins.
+pub(super) const TIMED_OUT: &str = "no end within";
 const BUILD_LIMIT: Duration = Duration::from_secs(25 * 60);
 
 /// How lines are run.
-#[derive(Default)]
-pub(super) struct Options {
+#[derive(Clone, Default)]
+pub(crate) struct Options {
     /// Instead of building polyfs.
-    pub(super) binary: Option<PathBuf>,
+    pub(crate) binary: Option<PathBuf>,
     /// The previous release, for the upgrade test.
-    pub(super) old_binary: Option<PathBuf>,
+    pub(crate) old_binary: Option<PathBuf>,
     /// The mode of each new default volume.
-    pub(super) metadata: Metadata,
+    pub(crate) metadata: Metadata,
     /// Where Docker 28 is unpacked, if the test hosts are to run it instead of the installed engine.
-    pub(super) docker28: Option<PathBuf>,
+    pub(crate) docker28: Option<PathBuf>,
     /// Leave work directories.
-    pub(super) keep: bool,
+    pub(crate) keep: bool,
     /// Print nothing while running.
-    pub(super) quiet: bool,
+    pub(crate) quiet: bool,
     /// How many tests run at a time; 0 counts as 1.
-    pub(super) jobs: usize,
+    pub(crate) jobs: usize,
+    /// Stop a test after this time, if its own limit is longer.
+    pub(crate) limit: Option<Duration>,
 }
 
 /// What became of a line.
@@ -51,6 +55,13 @@ pub(super) struct Outcome {
     figure: Option<Figure>,
     detail: String,
     seconds: f64,
+}
+
+impl Outcome {
+    /// Why the test did not pass, unless it did.
+    pub(super) fn failure(&self) -> Option<&str> {
+        (self.result != Verdict::Passed).then_some(&self.detail)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
@@ -279,12 +290,12 @@ fn attempt(line: &Line, binary: &Path, scratch: &Path, options: &Options) -> Res
     if let Some(old) = &options.old_binary {
         command.arg("--old-binary").arg(old);
     }
-    let limit = line.limit;
+    let limit = line.limit.min(options.limit.unwrap_or(Duration::MAX));
     let finished = process::run(&mut command, limit, Echo::Hide)?;
     match finished.status {
         Some(status) if status.success() => {}
         Some(_) => bail!("{}", finished.text.trim().trim_start_matches("error: ")),
-        None => bail!("no end within {} s\n{}", limit.as_secs(), finished.tail()),
+        None => bail!("{TIMED_OUT} {} s\n{}", limit.as_secs(), finished.tail()),
     }
     let text = std::fs::read_to_string(scratch.join(RESULT))?;
     Ok(serde_json::from_str(&text)?)

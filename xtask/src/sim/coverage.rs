@@ -9,11 +9,11 @@ use anyhow::{Result, ensure};
 
 /// How often each mark was met.
 #[derive(Default)]
-pub(super) struct Coverage(BTreeMap<String, u64>);
+pub(crate) struct Coverage(BTreeMap<String, u64>);
 
 impl Coverage {
     /// Adds the lines `mark TIMES WHAT` of what a process has printed.
-    pub(super) fn read(&mut self, text: &str) {
+    pub(crate) fn read(&mut self, text: &str) {
         for line in text.lines() {
             if let Some((times, what)) = line
                 .strip_prefix("mark ")
@@ -23,6 +23,12 @@ impl Coverage {
                 *self.0.entry(what.to_owned()).or_default() += times;
             }
         }
+    }
+
+    /// For each mark, whether it was met.
+    pub(crate) fn into_met(self) -> BTreeMap<String, bool> {
+        let all = self.0.into_iter();
+        all.map(|(what, times)| (what, times > 0)).collect()
     }
 
     /// Fails if one stayed at zero.

@@ -1,0 +1,99 @@
+//! The parts that run every workload of `polyfs-jepsen` under every nemesis.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use polyfs_processes::metadata::Metadata;
+use polyfs_processes::{self as process, Echo, inspect};
+
+use super::setup::Setup;
+use super::suite::{Outcome, Suite};
+use crate::jepsen;
+
+/// How long the clients work in each cell.
+const SECONDS: u64 = 20;
+/// The incidents of `features` and the takeovers of `exclusive-volume` add many minutes.
+const CELL_LIMIT: Duration = Duration::from_secs(31 * 60);
+/// Holds the output of the failed cells, in a directory for each metadata mode.
+const OUT: &str = "/var/tmp/polyfs-jepsen";
+
+/// An item is `WORKLOAD/NEMESIS`.
+pub(super) fn open(setup: Setup<'_>, metadata: Metadata) -> Result<Suite<'_>> {
+    let program = jepsen::build(&setup.workspace.root, &setup.workspace.target)?;
+    let mut list = process::command(&program);
+    let list = process::check("polyfs-jepsen list", list.arg("list"), CELL_LIMIT)?;
+    let (seed, mode) = (setup.first_seed, metadata.name());
+    let arguments = move |cell: &str| {
+        let cell = cell.replace('/', " --nemesis ");
+        format!("run --workload {cell} --seconds {SECONDS} --seed {seed} --metadata {mode}")
+    };
+    let replay = move |cell: &str| {
+        let flag = setup.binary_flag();
+        format!("cargo run -p polyfs-jepsen -- {}{flag}", arguments(cell))
+    };
+    let suite = Suite::new("cells", cells(&list)?, replay, move || {
+        ensure!(nix::unistd::geteuid().is_root(), "real clusters need root");
+        let (binary, out) = (setup.binary()?, Path::new(OUT).join(mode));
+        Ok(move |cell: &str, _| {
+            let mut command = process::command(&program);
+            command.args(arguments(cell).split(' '));
+            command.arg("--binary").arg(&binary).arg("--out").arg(&out);
+            let finished = process::run(&mut command, CELL_LIMIT, Echo::Hide)?;
+            let text = finished.text.trim_end();
+            if !finished.success() {
+                let lines: Vec<&str> = text.lines().take(100).collect();
+                return Ok(Outcome::Failed(lines.join("\n")));
+            }
+            println!("{text}");
+            remove_output(&out.join(format!("{}-{seed}", cell.replace('/', "-"))));
+            Ok(Outcome::passed(1))
+        })
+    });
+    let time = Duration::from_secs(SECONDS);
+    Ok(suite.seeded().jobs(2).item_time(time))
+}
+
+/// With fresh seeds no run overwrites an earlier one, so the histories of passed cells would fill the disk.
+fn remove_output(directory: &Path) {
+    let Ok(directory) = directory.canonicalize() else {
+        return;
+    };
+    let mounts = inspect::mounts();
+    if !mounts.iter().any(|point| point.starts_with(&directory)) {
+        let _left_behind = std::fs::remove_dir_all(directory);
+    }
+}
+
+/// The cells, diagonal by diagonal, so that a part that is cut short has met each workload and each nemesis.
+fn cells(list: &str) -> Result<Vec<String>> {
+    fn names(section: &str) -> Vec<&str> {
+        let rows = section.lines().filter(|line| line.starts_with("  "));
+        rows.filter_map(|row| row.split_whitespace().next())
+            .collect()
+    }
+    let (workloads, nemeses) = list
+        .split_once("\nnemeses:\n")
+        .context("`polyfs-jepsen list` names no nemeses")?;
+    let (workloads, nemeses) = (names(workloads), names(nemeses));
+    let mut cells = Vec::new();
+    for shift in 0..workloads.len() {
+        for (index, nemesis) in nemeses.iter().enumerate() {
+            let workload = workloads[(index + shift) % workloads.len()];
+            cells.push(format!("{workload}/{nemesis}"));
+        }
+    }
+    Ok(cells)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_cell_comes_once_and_the_first_ones_cover_both_axes() {
+        let list = "workloads:\n  a  one\n  b  two\nnemeses:\n  x  one\n  y  two\n  z  three\n";
+        let expected = ["a/x", "b/y", "a/z", "b/x", "a/y", "b/z"];
+        assert_eq!(cells(list).unwrap(), expected);
+    }
+}

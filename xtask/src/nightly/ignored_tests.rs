@@ -1,0 +1,71 @@
+//! The parts that run the tests which `cargo test` ignores, each in a process of its own.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use polyfs_processes::{self as process, Echo};
+
+use super::setup::Setup;
+use super::suite::{Outcome, Suite};
+use crate::sim;
+use crate::test_binaries::{TestBinaries, TestBinary};
+
+const SCALE_TESTS: &str = "sim_tests::large::scale::";
+/// Ignored for another reason than their length. One generates test data, and the other needs a server.
+const NOT_LONG: [&str; 2] = ["::write_a_sample", "::a_real_server_conforms_and_restores"];
+const TEST_LIMIT: Duration = Duration::from_secs(2 * 3600);
+const LIST_LIMIT: Duration = Duration::from_secs(120);
+
+pub(super) fn long(setup: Setup<'_>) -> Result<Suite<'_>> {
+    let is_long = |test: &str| {
+        !test.contains(SCALE_TESTS) && !NOT_LONG.iter().any(|name| test.ends_with(name))
+    };
+    Ok(open(setup, is_long, Echo::Hide)?.jobs(sim::cores()))
+}
+
+/// These measure, so they run alone and show their output.
+pub(super) fn scale(setup: Setup<'_>) -> Result<Suite<'_>> {
+    open(setup, |test| test.contains(SCALE_TESTS), Echo::Show)
+}
+
+/// An item's name is the arguments of `cargo test` that select its test.
+fn open(setup: Setup<'_>, is_wanted: fn(&str) -> bool, echo: Echo) -> Result<Suite<'_>> {
+    let workspace = setup.workspace;
+    let mut cargo = workspace.cargo(&["test", "--locked", "--workspace", "--tests"]);
+    let mut tests = BTreeMap::new();
+    for binary in TestBinaries::build(&mut cargo, &[])?.all(workspace) {
+        let mut list = binary.command();
+        list.args(["--list", "--ignored", "--format", "terse"]);
+        let listed = process::check("listing the tests", &mut list, LIST_LIMIT)?;
+        let names = listed.lines().filter_map(|it| it.strip_suffix(": test"));
+        for test in names.filter(|test| is_wanted(test)) {
+            let item = format!("{} {test}", binary.selector);
+            tests.insert(item, (binary.clone(), test.to_owned()));
+        }
+    }
+    let items = Vec::from_iter(tests.keys().cloned());
+    let replay = |item: &str| format!("cargo test {item} -- --ignored --exact");
+    let runner = move |item: &str, left| {
+        let (binary, test) = tests.get(item).context("no such test")?;
+        run(binary, test, left, echo)
+    };
+    Ok(Suite::new("tests", items, replay, || Ok(runner)))
+}
+
+fn run(binary: &TestBinary, test: &str, left: Duration, echo: Echo) -> Result<Outcome> {
+    let mut command = binary.command();
+    command.args([test, "--ignored", "--exact"]);
+    command.args((echo == Echo::Show).then_some("--nocapture"));
+    command.env_remove("POLYFS_SEED").env_remove("POLYFS_SEEDS");
+    let finished = process::run(&mut command, left.min(TEST_LIMIT), echo)?;
+    let outcome = if finished.status.is_none() && left < TEST_LIMIT {
+        Outcome::Interrupted
+    } else if finished.success() && finished.text.contains("ok. 1 passed") {
+        println!("{test}: passed");
+        Outcome::passed(1)
+    } else {
+        Outcome::Failed(sim::why(&finished))
+    };
+    Ok(outcome)
+}

@@ -1,0 +1,73 @@
+//! The options and tools that a part is given.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use polyfs_processes::{self as process, Echo};
+
+use crate::kernels;
+use crate::workspace::Workspace;
+
+const BUILD_LIMIT: Duration = Duration::from_secs(2 * 3600);
+
+/// The flags that parts read.
+#[derive(clap::Args)]
+#[group(id = "part-options")]
+pub(super) struct Options {
+    /// Use this binary instead of building polyfs in release
+    #[arg(long, value_name = "PATH")]
+    pub(super) binary: Option<PathBuf>,
+    /// Upgrade only from this binary of a release, instead of building each release; repeatable
+    #[arg(long, value_name = "PATH")]
+    pub(super) old_binary: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(super) kernels: kernels::Options,
+}
+
+impl Options {
+    /// Rejects a wrong path now, not hours later in the first part that needs it. Returns the version of `--binary`.
+    pub(super) fn validate(&self) -> Result<Option<String>> {
+        for path in &self.old_binary {
+            version(path)?;
+        }
+        self.binary.as_deref().map(version).transpose()
+    }
+}
+
+fn version(binary: &Path) -> Result<String> {
+    let mut command = process::command(std::path::absolute(binary)?);
+    command.arg("--version");
+    let text = process::check("--version", &mut command, Duration::from_secs(60))
+        .with_context(|| format!("cannot use the binary {}", binary.display()))?;
+    Ok(text.trim().to_owned())
+}
+
+/// The input of a part.
+#[derive(Clone, Copy)]
+pub(super) struct Setup<'a> {
+    pub(super) workspace: &'a Workspace,
+    pub(super) options: &'a Options,
+    /// It stays the same when the part is resumed or retried.
+    pub(super) first_seed: u64,
+}
+
+impl Setup<'_> {
+    /// The polyfs under test: `--binary`, or else a release build.
+    pub(super) fn binary(self) -> Result<PathBuf> {
+        if let Some(path) = &self.options.binary {
+            return path.canonicalize().context("--binary");
+        }
+        let arguments = ["build", "--release", "--locked", "--package", "polyfs-cli"];
+        let mut build = self.workspace.cargo(&arguments);
+        let finished = process::run(&mut build, BUILD_LIMIT, Echo::Show)?;
+        ensure!(finished.success(), "the build of polyfs failed");
+        Ok(self.workspace.target.join("release/polyfs"))
+    }
+
+    /// ` --binary PATH` for a replay command, if it was given.
+    pub(super) fn binary_flag(self) -> String {
+        let path = self.options.binary.as_ref();
+        path.map_or_else(String::new, |it| format!(" --binary {}", it.display()))
+    }
+}
