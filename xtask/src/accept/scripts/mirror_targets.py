@@ -200,7 +200,9 @@ class Bucket(Tree):
             -s3.config=s3.json -master.telemetry=false -master.peers=none
             -master.volumeSizeLimitMB=64 -volume.max=64 -volume.minFreeSpace=0
             -filer.localSocket=filer.sock -s3.localSocket=s3.sock"""
-        serve(8333, tools / "bin/weed", *words.split())
+        # Its parts connect through fixed socket paths in /tmp, which two servers would share.
+        isolated = ["unshare", "-m", "sh", "-ec", 'mount -t tmpfs tmp /tmp; exec "$@"']
+        serve(8333, *isolated, "sh", tools / "bin/weed", *words.split())
 
     def request(self, verb: str, key: str, body: bytes = b"", query: str = "") -> bytes:
         """Sends a request with AWS Signature Version 4."""
