@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use bollard::Docker;
 use bollard::models::SystemInfo;
-use polyfs_supervisor::{install, secret};
+use polyfs_supervisor::{agent, install, secret};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -31,11 +31,8 @@ use report::HostReporter;
 
 /// Where the agent's container mounts [`Config::host_path`].
 const HOST_MOUNT: &str = "/host";
-/// The stack's health check tests for this file. It stays during a later outage, which a new agent would not fix.
-const READY_FILE: &str = "/run/polyfs-ready";
 const ZONE_LABEL: &str = "polyfs.zone=";
 const STARTING_INTERVAL: Duration = Duration::from_secs(2);
-const READY_INTERVAL: Duration = Duration::from_secs(10);
 const SECRET_INTERVAL: Duration = Duration::from_secs(60);
 const RELAY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -68,7 +65,7 @@ pub fn run(config: &Config) -> Result<()> {
         config.host_path.display()
     );
     // A restarted container keeps its files.
-    let _absent = fs::remove_file(READY_FILE);
+    let _absent = fs::remove_file(agent::READY_FILE);
     crate::block_on(async {
         tokio::select! {
             () = crate::termination()? => Ok(()),
@@ -100,22 +97,7 @@ async fn serve(config: &Config) -> Result<Infallible> {
     let reporter = HostReporter::new(docker.clone(), dir.clone(), host_path).await?;
     tokio::spawn(reporter.run(agent.has_stale_secret.subscribe()));
     tokio::spawn(restarts::watch(docker, dir));
-    let mut logged = None;
-    loop {
-        let problem = agent.reconcile().await.err();
-        let problem = problem.map(|error| format!("{error:#}"));
-        let interval = problem
-            .as_ref()
-            .map_or(READY_INTERVAL, |_| STARTING_INTERVAL);
-        if logged.as_ref() != Some(&problem) {
-            match &problem {
-                Some(reason) => tracing::info!("not ready: {reason}"),
-                None => tracing::info!("ready"),
-            }
-            logged = Some(problem);
-        }
-        sleep(interval).await;
-    }
+    Ok(agent::run(STARTING_INTERVAL, async || agent.reconcile().await).await)
 }
 
 struct Agent<'a> {
@@ -194,8 +176,7 @@ impl<'a> Agent<'a> {
             "this host's node is stopped for maintenance; `polyfs docker start` starts it"
         );
         let response = control::call(&self.dir, &control::Request::default()).await?;
-        response.progress.check(&settings)?;
-        Ok(fs::write(READY_FILE, "")?)
+        response.progress.check(&settings)
     }
 }
 
@@ -219,6 +200,5 @@ fn save_engine_root(info: &SystemInfo, dir: &HostDir) -> Result<()> {
 
 fn zone_flag(info: &SystemInfo) -> String {
     let mut labels = info.labels.iter().flatten();
-    let zone = labels.find_map(|label| label.strip_prefix(ZONE_LABEL));
-    zone.map_or_else(|| "--no-zone".into(), |zone| format!("--zone={zone}"))
+    agent::zone_flag(labels.find_map(|label| label.strip_prefix(ZONE_LABEL)))
 }

@@ -14,7 +14,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use polyfs_csi::{Controller, NAME, Services, grpc};
 use polyfs_supervisor::host_dir::{self, HostDir};
 use polyfs_supervisor::settings::Settings;
-use polyfs_supervisor::{install, mount_service, secret, socket};
+use polyfs_supervisor::{agent, install, mount_service, secret, socket};
 use tokio::sync::Notify;
 
 use crate::api::{Api, Kind};
@@ -23,8 +23,6 @@ use crate::objects::Node;
 use crate::pods::LocalPods;
 use crate::{HOST_DIR, dead_mounts, defaults, leader, registration, report, settings};
 
-/// The startup probe tests for this file. It stays during a later outage, which a new agent would not fix.
-const READY_FILE: &str = "/run/polyfs-ready";
 /// A copy of the Secret, which commands can try against the other nodes.
 const SECRET_FILE: &str = "/run/polyfs-secret";
 const SECRET_INTERVAL: Duration = Duration::from_secs(60);
@@ -32,7 +30,6 @@ const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// With the value `false`, a node only mounts.
 const STORAGE_LABEL: &str = "polyfs/storage";
 const STARTING_INTERVAL: Duration = Duration::from_secs(1);
-const READY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The agent's command line.
 #[derive(Debug, Default)]
@@ -164,22 +161,7 @@ struct Agent<'a> {
 impl Agent<'_> {
     async fn run(mut self, configured: &Notify) -> Infallible {
         settings::check(self.api).await;
-        let mut logged = None;
-        loop {
-            let problem = self.reconcile(configured).await.err();
-            let problem = problem.map(|error| format!("{error:#}"));
-            let interval = problem
-                .as_ref()
-                .map_or(READY_INTERVAL, |_| STARTING_INTERVAL);
-            if logged.as_ref() != Some(&problem) {
-                match &problem {
-                    Some(reason) => tracing::info!("not ready: {reason}"),
-                    None => tracing::info!("ready"),
-                }
-                logged = Some(problem);
-            }
-            tokio::time::sleep(interval).await;
-        }
+        agent::run(STARTING_INTERVAL, async || self.reconcile(configured).await).await
     }
 
     /// Brings the node up to date. An error gives the reason why it is not ready.
@@ -223,7 +205,7 @@ impl Agent<'_> {
                 false => return Err(reason),
             }
         }
-        Ok(fs::write(READY_FILE, "")?)
+        Ok(())
     }
 
     async fn install_secret(&mut self) -> Result<()> {
@@ -264,7 +246,7 @@ impl Agent<'_> {
                 .config
                 .node_ip
                 .filter(|_| !is_excluded || self.dir.has_joined()),
-            zone_flag: zone.map_or_else(|| "--no-zone".into(), |zone| format!("--zone={zone}")),
+            zone_flag: agent::zone_flag(zone.map(String::as_str)),
         })
     }
 }

@@ -4,6 +4,7 @@
 //! writes the [`settings`]. A *supervisor*, which outlives it, runs the [`reconciler`] and the [`mounts`]. All work is done
 //! by child processes of the installed binary, so this crate links none of the filesystem.
 
+pub mod agent;
 pub mod command;
 mod health;
 pub mod host_dir;

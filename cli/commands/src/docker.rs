@@ -13,6 +13,7 @@ use polyfs_connect::cluster::{ClusterAddress, reach};
 use polyfs_docker::{agent, plugin, uninstall};
 use polyfs_schema::host::{HostReply, HostRequest};
 use polyfs_schema::level::Level;
+use polyfs_supervisor::agent::{mount_flags, node_flags};
 use polyfs_supervisor::local_host::LocalHost;
 
 use crate::cluster::block_on;
@@ -73,26 +74,12 @@ pub(crate) async fn report(host: &LocalHost) -> anyhow::Result<()> {
 }
 
 fn config(options: Agent, credentials: &CredentialOptions) -> agent::Config {
-    let capacity = options.capacity.map(|bytes| format!("--capacity={bytes}"));
-    let timeout = options
-        .timeout
-        .map(|timeout| format!("--timeout={timeout}"));
     let mut config = agent::Config::default();
     config.socket = options.engine.docker_socket;
     config.host_path = options.host_dir;
     config.secret_file = credentials.secret_file.clone();
     config.waypoints = options.waypoint;
-    config.node_flags.extend(capacity);
-    let headroom = options.headroom.map(|value| format!("--headroom={value}"));
-    config.node_flags.extend(headroom);
-    let http = options.http.map(|address| format!("--http={address}"));
-    config.node_flags.extend(http);
-    config.mount_flags.extend(timeout);
-    if let Some(bytes) = options.cache_size {
-        let dir = format!("--cache-dir={}/cache", plugin::HOST_DIR);
-        config
-            .mount_flags
-            .extend([dir, format!("--cache-size={bytes}")]);
-    }
+    config.node_flags = node_flags(options.capacity, options.headroom, options.http);
+    config.mount_flags = mount_flags(options.timeout, options.cache_size, plugin::HOST_DIR);
     config
 }

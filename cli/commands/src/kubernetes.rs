@@ -4,6 +4,7 @@ use anyhow::Context as _;
 use polyfs_args::kubernetes_options::{Agent, KubernetesCommand};
 use polyfs_cli_support::output;
 use polyfs_kubernetes::{HOST_DIR, agent, host};
+use polyfs_supervisor::agent::{mount_flags, node_flags};
 use polyfs_supervisor::local_host::LocalHost;
 
 use crate::cluster::block_on;
@@ -43,14 +44,7 @@ fn config(options: Agent) -> agent::Config {
     config.host_path = options.host_dir;
     config.waypoints = options.waypoint;
     config.fails_over = options.failover;
-    let (node, mount) = (&mut config.node_flags, &mut config.mount_flags);
-    node.extend(options.capacity.map(|bytes| format!("--capacity={bytes}")));
-    node.extend(options.headroom.map(|value| format!("--headroom={value}")));
-    node.extend(options.http.map(|address| format!("--http={address}")));
-    mount.extend(options.timeout.map(|time| format!("--timeout={time}")));
-    if let Some(bytes) = options.cache_size {
-        mount.push(format!("--cache-dir={HOST_DIR}/cache"));
-        mount.push(format!("--cache-size={bytes}"));
-    }
+    config.node_flags = node_flags(options.capacity, options.headroom, options.http);
+    config.mount_flags = mount_flags(options.timeout, options.cache_size, HOST_DIR);
     config
 }
