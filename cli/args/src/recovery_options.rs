@@ -17,7 +17,8 @@ It shows what may be lost and asks before it changes anything. If it is interrup
 
 The cluster gets a new ID. Old members that come back are fenced out, and exit.
 
-With the Docker plugin, run this on every surviving host instead:  polyfs docker recover";
+With the Docker plugin, run this on every surviving host instead:  polyfs docker recover
+On Kubernetes:  polyfs kubernetes recover";
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = STEPS)]

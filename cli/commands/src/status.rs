@@ -20,7 +20,7 @@ use polyfs_schema::ids::NodeId;
 use polyfs_schema::messages::HealthReason;
 use serde_json::{Value, json};
 
-use crate::advice::Remedy;
+use crate::advice::{Advisor, Remedy};
 use crate::backup_status::Backups;
 use crate::erasure::SealedBlocks;
 use crate::hosts::Hosts;
@@ -45,7 +45,7 @@ pub(crate) fn run(options: &Status) -> anyhow::Result<ExitCode> {
 async fn watch(options: &CommonOptions) -> anyhow::Result<()> {
     let access = match cluster::reach(&options.cluster).await {
         Err(error) if options.json => {
-            output::print(&not_found_json(&error).to_string())?;
+            output::print(&not_found_json(&error, &Advisor::local()).to_string())?;
             return Err(error.into());
         }
         access => access?,
@@ -102,7 +102,7 @@ fn once(options: &CommonOptions) -> anyhow::Result<ExitCode> {
             )),
             Err(error) => {
                 if options.json {
-                    output::print(&format!("{:#}", not_found_json(&error)))?;
+                    output::print(&format!("{:#}", not_found_json(&error, &Advisor::local())))?;
                 }
                 Err(error.into())
             }
@@ -145,6 +145,8 @@ pub(crate) fn present(
     for node in json["nodes"].as_array_mut().into_iter().flatten() {
         node["host"] = json!(node["id"].as_u64().and_then(|id| hosts.name(NodeId(id))));
     }
+    let reasons = known.reasons();
+    json["hints"] = reasons.iter().map(|it| json!(hint(it, hosts))).collect();
     json["volumes"] = volumes.map_or(Value::Null, volume::Listing::to_json);
     (
         json,
@@ -283,7 +285,7 @@ fn headless_json(left: &Headless) -> Value {
 }
 
 /// The status when no cluster was found: the usual keys, with the error as the reason.
-fn not_found_json(error: &FindError) -> Value {
+fn not_found_json(error: &FindError, advisor: &Advisor) -> Value {
     let mut status = headless_json(&Headless {
         cluster: Default::default(),
         reachable: Default::default(),
@@ -291,7 +293,8 @@ fn not_found_json(error: &FindError) -> Value {
         nobody_at: Vec::new(),
         unled: Default::default(),
     });
-    status["why"] = json!([error.to_string()]);
+    status["why"] = json!([advisor.describe(error)]);
+    status["hints"] = json!([Remedy::of_search(error).and_then(|it| advisor.hint(&it))]);
     status["codes"] = json!(["cluster_not_found"]);
     status["cluster_id"] = match error {
         FindError::Lost(cluster) | FindError::NoMember { cluster, .. } => {
@@ -425,19 +428,22 @@ fn codes(reasons: &[HealthReason]) -> Vec<&'static str> {
     reasons.iter().map(HealthReason::code).collect()
 }
 
-/// A reason's own text names the commands of a native installation.
+/// The fix for this kind of installation. A reason's own text names the commands of a native one.
+fn hint(reason: &HealthReason, hosts: &Hosts) -> Option<String> {
+    hosts.advisor.hint(&match reason {
+        HealthReason::NodesUnreachable { .. } => Remedy::StartNodes,
+        HealthReason::RecoveryHint => Remedy::Recover,
+        HealthReason::ReplicasDiverged { .. } => Remedy::StopRestoredNode,
+        HealthReason::ReplicasSetAside { .. } => Remedy::SalvageSetAside,
+        _ => return None,
+    })
+}
+
 fn reasons(reasons: &[HealthReason], hosts: &Hosts) -> String {
     let mut text = String::new();
     for reason in reasons {
         text += &format!("  {}\n", escaped(&reason.to_string()));
-        let remedy = match reason {
-            HealthReason::NodesUnreachable { .. } => Remedy::StartNodes,
-            HealthReason::RecoveryHint => Remedy::Recover,
-            HealthReason::ReplicasDiverged { .. } => Remedy::StopRestoredNode,
-            HealthReason::ReplicasSetAside { .. } => Remedy::SalvageSetAside,
-            _ => continue,
-        };
-        if let Some(hint) = hosts.advisor.hint(&remedy) {
+        if let Some(hint) = hint(reason, hosts) {
             text += &format!("    {}\n", escaped(&hint));
         }
     }
@@ -447,6 +453,7 @@ fn reasons(reasons: &[HealthReason], hosts: &Hosts) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use polyfs_schema::host::Installation;
     use polyfs_schema::ids::{ClusterId, GroupId};
     use polyfs_schema::level::Level;
 
@@ -484,6 +491,38 @@ mod tests {
             "{text}"
         );
         assert_eq!(text.matches("drain").count(), MOVES_LISTED_MAX, "{text}");
+    }
+
+    #[test]
+    fn the_json_has_the_commands_of_the_installation() {
+        let installation = Installation::Kubernetes {
+            dir: "/d".into(),
+            namespace: "polyfs".into(),
+        };
+        let advisor = Advisor {
+            local: installation.clone(),
+            nodes: installation,
+        };
+        let error = FindError::NoCluster(vec!["w".into()]);
+        let json = not_found_json(&error, &advisor);
+        assert_eq!(json["why"], json!(["the waypoints w know of no cluster"]));
+        assert!(json["hints"][0].to_string().contains("kubectl"), "{json}");
+        let json = not_found_json(&error, &Advisor::default());
+        assert_eq!(json["why"], json!([error.to_string()]));
+        assert_eq!(json["hints"], json!([null]));
+
+        let known = Known::Headless(Headless {
+            cluster: ClusterId(7),
+            reachable: [(NodeId(1), "a:1".to_owned())].into(),
+            unreachable: [(NodeId(2), "b:1".to_owned())].into(),
+            nobody_at: Vec::new(),
+            unled: Default::default(),
+        });
+        let (json, _) = present(&known, None, &Hosts::new(Vec::new(), advisor));
+        assert_eq!(json["codes"][2], "recovery_hint");
+        let hint = json["hints"][2].to_string();
+        assert!(hint.contains("sudo /d/polyfs kubernetes recover"), "{json}");
+        assert_eq!(json["hints"][0], Value::Null);
     }
 
     #[test]
