@@ -53,7 +53,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {name: polyfs-agent, namespace: polyfs}
 rules:
-  # RBAC cannot limit creation to a name.
+  # RBAC cannot limit a POST to a name.
   - {apiGroups: [""], resources: [secrets, configmaps], verbs: [create]}
   - {apiGroups: [""], resources: [secrets], resourceNames: [polyfs], verbs: [get]}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [polyfs-bootstrap, polyfs-settings], verbs: [get]}
@@ -64,6 +64,19 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata: {name: polyfs-agent, namespace: polyfs}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: polyfs-agent}
+subjects: [{kind: ServiceAccount, name: polyfs-agent, namespace: polyfs}]
+---
+# The agents note there that nodes have data. That outlives an uninstall, so the next installation starts no second cluster.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: polyfs-agent, namespace: kube-system}
+rules:
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [polyfs-cluster], verbs: [get, create, patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: polyfs-agent, namespace: kube-system}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: polyfs-agent}
 subjects: [{kind: ServiceAccount, name: polyfs-agent, namespace: polyfs}]
 ---

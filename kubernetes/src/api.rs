@@ -1,6 +1,10 @@
 //! A client of the API server that uses the pod's service account.
 
+#[cfg(test)]
+pub(crate) mod fake;
+
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -66,6 +70,8 @@ impl Kind {
 pub(crate) struct Api {
     http: Client,
     server: String,
+    /// The directory with the service account's files.
+    account: PathBuf,
     /// This pod's namespace.
     pub(crate) namespace: String,
 }
@@ -77,11 +83,20 @@ impl Api {
         };
         let host = variable("KUBERNETES_SERVICE_HOST")?;
         let port = variable("KUBERNETES_SERVICE_PORT")?;
+        let server = match host.contains(':') {
+            true => format!("https://[{host}]:{port}"),
+            false => format!("https://{host}:{port}"),
+        };
+        Self::new(server, ACCOUNT.into())
+    }
+
+    fn new(server: String, account: PathBuf) -> Result<Self> {
         // This fails only if a provider is already installed.
         #[expect(deprecated, reason = "ring is the only provider in this build")]
         let provider = rustls::crypto::ring::default_provider();
         drop(provider.install_default());
-        let authorities = Certificate::from_pem_bundle(account_file("ca.crt")?.as_bytes())?;
+        let authorities =
+            Certificate::from_pem_bundle(account_file(&account, "ca.crt")?.as_bytes())?;
         let builder = Client::builder()
             .user_agent(concat!("polyfs/", env!("CARGO_PKG_VERSION")))
             .tls_certs_only(authorities)
@@ -90,11 +105,9 @@ impl Api {
             .connect_timeout(CONNECT_TIMEOUT);
         Ok(Self {
             http: builder.build()?,
-            server: match host.contains(':') {
-                true => format!("https://[{host}]:{port}"),
-                false => format!("https://{host}:{port}"),
-            },
-            namespace: account_file("namespace")?,
+            server,
+            namespace: account_file(&account, "namespace")?,
+            account,
         })
     }
 
@@ -154,6 +167,23 @@ impl Api {
         Ok(send(request, &[StatusCode::CONFLICT]).await?.is_some())
     }
 
+    /// Creates or updates an object by server-side apply. Unlike [`Self::create`], RBAC can limit that to a name.
+    pub(crate) async fn apply(
+        &self,
+        kind: Kind,
+        namespace: &str,
+        name: &str,
+        mut object: Value,
+    ) -> Result<()> {
+        object["apiVersion"] = kind.version.into();
+        object["kind"] = kind.name.into();
+        object["metadata"]["name"] = name.into();
+        let path = format!("{}?fieldManager=polyfs", kind.object(namespace, name));
+        let request = self.request(Method::PATCH, &path)?;
+        let request = with_body(request, "application/apply-patch+yaml", &object);
+        send(request, &[]).await.map(drop)
+    }
+
     /// Merges `patch` into the object. Returns false if that has changed or gone since `seen` was read.
     pub(crate) async fn patch(
         &self,
@@ -188,15 +218,18 @@ impl Api {
     /// Reads the token each time, because kubelet rotates it.
     fn request(&self, method: Method, path: &str) -> Result<RequestBuilder> {
         let request = self.http.request(method, format!("{}{path}", self.server));
-        Ok(request.bearer_auth(account_file("token")?).timeout(TIMEOUT))
+        Ok(request
+            .bearer_auth(account_file(&self.account, "token")?)
+            .timeout(TIMEOUT))
     }
 }
 
 const OUTDATED: [StatusCode; 2] = [StatusCode::CONFLICT, StatusCode::NOT_FOUND];
 
-fn account_file(name: &str) -> Result<String> {
-    let text = fs::read_to_string(format!("{ACCOUNT}/{name}"));
-    let text = text.with_context(|| format!("cannot read {ACCOUNT}/{name}"))?;
+fn account_file(account: &Path, name: &str) -> Result<String> {
+    let path = account.join(name);
+    let text = fs::read_to_string(&path);
+    let text = text.with_context(|| format!("cannot read {}", path.display()))?;
     Ok(text.trim().to_owned())
 }
 

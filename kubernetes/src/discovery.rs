@@ -2,6 +2,9 @@
 //!
 //! The first agent to create the ConfigMap [`CLAIM`] may bootstrap. Members then list their addresses in [`WAYPOINTS`],
 //! through which the others join. Members restore both, and the Secret, if they were deleted.
+//!
+//! Uninstalling deletes all three, but not the members' data. So members also keep the ConfigMap [`MARKER`] in another
+//! namespace. While that exists, only the operator can give the claim to an empty node.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -26,6 +29,8 @@ const CLAIM: &str = "polyfs-bootstrap";
 const CLAIM_KEY: &str = "host-id";
 /// Maps node names to IP addresses.
 const WAYPOINTS: &str = "polyfs-waypoints";
+const MARKER: &str = "polyfs-cluster";
+const MARKER_NAMESPACE: &str = "kube-system";
 /// With the host itself, these stay within the 16 waypoints that a node accepts.
 const WAYPOINTS_MAX: usize = 7;
 /// How long an empty node leaves the creation of a secret or claim to the members of an earlier installation.
@@ -129,6 +134,7 @@ impl<'a> Discovery<'a> {
     ) -> Result<()> {
         let is_member = self.dir.has_joined();
         if is_member {
+            self.create_marker().await?;
             defaults::apply(self.dir).await?;
             self.restore_secret().await?;
         }
@@ -160,6 +166,24 @@ impl<'a> Discovery<'a> {
         let waypoint = |host| SocketAddr::new(host, WAYPOINT_PORT).to_string();
         settings.waypoints = hosts.into_iter().map(waypoint).collect();
         Ok(())
+    }
+
+    async fn has_marker(&self) -> Result<bool> {
+        let marker = self
+            .api
+            .get::<Data>(Kind::CONFIG_MAP, MARKER_NAMESPACE, MARKER);
+        Ok(marker.await?.is_some())
+    }
+
+    async fn create_marker(&self) -> Result<()> {
+        if self.has_marker().await? {
+            return Ok(());
+        }
+        let note = "Nodes of this cluster have PolyFS data. While this exists, a new installation waits for one of them, and starts no empty cluster.";
+        let marker = json!({"data": {"note": note}});
+        self.api
+            .apply(Kind::CONFIG_MAP, MARKER_NAMESPACE, MARKER, marker)
+            .await
     }
 
     /// Whether the claim is this node's, or `None` if there is none.
@@ -213,12 +237,17 @@ impl<'a> Discovery<'a> {
             "looking for an earlier installation"
         );
         let volumes = self.api.list::<Volume>(Kind::VOLUME, "").await?.items;
-        ensure!(
-            !volumes.iter().any(provisioner::holds_data),
-            "waiting for a node with the data of the existing PersistentVolumes. If that is lost for good, this starts an empty cluster: `kubectl -n {namespace} create configmap {CLAIM} --from-literal={CLAIM_KEY}={}`",
+        let owner = if volumes.iter().any(provisioner::holds_data) {
+            "the existing PersistentVolumes"
+        } else if self.has_marker().await? {
+            "an earlier installation"
+        } else {
+            return Ok(());
+        };
+        bail!(
+            "waiting for a node with the data of {owner}. If that is lost for good, this starts an empty cluster: `kubectl -n {namespace} create configmap {CLAIM} --from-literal={CLAIM_KEY}={}`",
             self.host_id
-        );
-        Ok(())
+        )
     }
 
     /// Adds or corrects this node's address. After a conflict, the next round tries again.
@@ -276,4 +305,105 @@ async fn prune_one(api: &Api) -> Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use tempfile::TempDir;
+
+    use super::*;
+    use crate::api::fake::FakeServer;
+
+    struct Host {
+        name: &'static str,
+        dir: HostDir,
+        _temporary: TempDir,
+    }
+
+    impl Host {
+        fn new(name: &'static str) -> Self {
+            let temporary = tempfile::tempdir().unwrap();
+            Self {
+                name,
+                dir: HostDir::new(temporary.path()),
+                _temporary: temporary,
+            }
+        }
+
+        fn member(name: &'static str) -> Self {
+            let host = Self::new(name);
+            host.dir.write(Entry::Joined, "").unwrap();
+            host.dir.write(Entry::Secret, "old").unwrap();
+            host
+        }
+
+        /// An agent that has stopped waiting for the others to start.
+        fn agent<'a>(&'a self, api: &'a Api) -> Discovery<'a> {
+            let started = Instant::now().checked_sub(AGENTS_WAIT).unwrap();
+            Discovery {
+                started,
+                last_pending: started,
+                ..Discovery::new(api, &self.dir, self.name).unwrap()
+            }
+        }
+
+        async fn may_bootstrap(&self, api: &Api) -> Result<bool> {
+            let (mut settings, address) = (Settings::default(), [10, 0, 0, 1].into());
+            self.agent(api).fill(Some(address), &mut settings).await?;
+            Ok(settings.bootstrap)
+        }
+    }
+
+    /// The API server after an uninstall that left no PersistentVolume.
+    async fn uninstalled(member: &Host) -> FakeServer {
+        let server = FakeServer::start().await;
+        assert!(!member.may_bootstrap(&server.api).await.unwrap());
+        server.delete_namespace(&server.api.namespace);
+        server
+    }
+
+    #[tokio::test]
+    async fn one_node_of_a_first_installation_may_bootstrap() {
+        let server = FakeServer::start().await;
+        let (first, second) = (Host::new("a"), Host::new("b"));
+        assert!(first.may_bootstrap(&server.api).await.unwrap());
+        assert!(second.may_bootstrap(&server.api).await.is_err());
+        // No data exists yet, so an abandoned installation does not hold up the next.
+        server.delete_namespace(&server.api.namespace);
+        assert!(second.may_bootstrap(&server.api).await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn after_an_uninstall_an_empty_node_waits_for_a_member() {
+        let (member, empty) = (Host::member("a"), Host::new("b"));
+        let server = uninstalled(&member).await;
+        let api = &server.api;
+        for error in [
+            empty.agent(api).secret(false).await.unwrap_err(),
+            empty.may_bootstrap(api).await.unwrap_err(),
+        ] {
+            let text = error.to_string();
+            assert!(text.contains("data of an earlier installation"), "{text}");
+            assert!(text.contains(&empty.dir.host_id().unwrap()), "{text}");
+        }
+        assert_eq!(member.agent(api).secret(false).await.unwrap(), "old");
+        assert!(!member.may_bootstrap(api).await.unwrap());
+        assert!(!empty.may_bootstrap(api).await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn the_operator_can_give_up_an_earlier_installation() {
+        let (member, empty) = (Host::member("a"), Host::new("b"));
+        let server = uninstalled(&member).await;
+        let api = &server.api;
+        let data = json!({CLAIM_KEY: empty.dir.host_id().unwrap()});
+        let claim = json!({"metadata": {"name": CLAIM}, "data": data});
+        let created = api.create(Kind::CONFIG_MAP, &api.namespace, claim);
+        assert!(created.await.unwrap());
+        assert!(empty.may_bootstrap(api).await.unwrap());
+
+        let server = uninstalled(&member).await;
+        server.delete_namespace(MARKER_NAMESPACE);
+        assert!(empty.may_bootstrap(&server.api).await.unwrap());
+    }
 }
