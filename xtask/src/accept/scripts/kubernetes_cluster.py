@@ -10,9 +10,11 @@ import hashlib
 import http.client
 import json
 import os
+import re
 import signal
 import ssl
 import subprocess
+import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -104,6 +106,17 @@ def apply(*objects: object) -> None:
     listing = {"apiVersion": "v1", "kind": "List", "items": objects}
     Path("objects.json").write_text(json.dumps(listing))
     sh("kubectl apply --validate=false -f objects.json")
+
+
+def documented(heading: str, index: int = 0, **values: str) -> str:
+    """A code block under a heading of the manual, with values for its placeholders."""
+    section = (REPOSITORY / "docs/kubernetes.md").read_text().split(f"# {heading}\n")[1]
+    blocks = re.findall(r"(?:^    .*\n)+", section.split("\n#")[0], re.MULTILINE)
+    block = textwrap.dedent(blocks[index])
+    for placeholder, value in values.items():
+        assert placeholder in block, (placeholder, block)
+        block = block.replace(placeholder, value)
+    return block
 
 
 def polyfs(arguments: str) -> Any:
@@ -283,18 +296,35 @@ class Node:
 
     def processes(self, *words: str) -> list[int]:
         """The processes of this node and its pods that have all these arguments."""
-        found = []
+        found = {}
         for process in Path("/proc").glob("[0-9]*"):
             with contextlib.suppress(OSError):
                 arguments = (process / "cmdline").read_text().split("\0")
                 is_here = f"{CGROUP}-{self.name}" in (process / "cgroup").read_text()
                 if is_here and set(words) <= {os.path.basename(a) for a in arguments}:
-                    found.append(int(process.name))
-        return found
+                    parent = (
+                        (process / "stat").read_text().rpartition(")")[2].split()[1]
+                    )
+                    found[int(process.name)] = int(parent), arguments
+        # Until it calls exec, a child has its parent's arguments.
+        return [
+            pid
+            for pid, (parent_pid, arguments) in found.items()
+            if parent_pid not in found or found[parent_pid][1] != arguments
+        ]
 
     def kill(self, *words: str) -> None:
-        [pid] = self.processes(*words)
-        os.kill(pid, signal.SIGKILL)
+        """Waits for the process, which may be between two runs."""
+
+        def is_killed() -> bool:
+            with contextlib.suppress(ProcessLookupError):
+                if found := self.processes(*words):
+                    assert len(found) == 1, (words, found)
+                    os.kill(found[0], signal.SIGKILL)
+                    return True
+            return False
+
+        until(f"{' '.join(words)} is killed on {self.name}", is_killed)
 
 
 def print_diagnosis() -> None:

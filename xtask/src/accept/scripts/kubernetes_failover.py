@@ -94,23 +94,28 @@ class Ledger:
         self.commits: list[Commit] = []
         self.numbers = itertools.count()
         self.client = threading.Thread()
+        self.server = ""
 
-    @staticmethod
-    def server() -> str:
-        address = get("pods", "postgres-0")["status"]["podIP"]
-        return f"host={address} user=postgres connect_timeout=10 keepalives_idle=3"
+    def is_up(self) -> bool:
+        """Also notes the address. After a reboot, the pod's status may be outdated or have none."""
+        found = get("pods", "postgres-0")
+        if not is_ready(found) or not (address := found["status"].get("podIP")):
+            return False
+        options = "user=postgres connect_timeout=10 keepalives_idle=3"
+        self.server = f"host={address} {options}"
+        return (
+            subprocess.call([f"{POSTGRES}/pg_isready", "-qt2", "-d", self.server]) == 0
+        )
 
     def query(self, sql: str) -> str:
-        return sh(f"{POSTGRES}/psql -XAtc '{sql}' '{self.server()}'")
+        return sh(f"{POSTGRES}/psql -XAtc '{sql}' '{self.server}'")
 
     def connect(self) -> None:
         """Starts a client of the current instance. Earlier clients keep their connections."""
-        await_pods("postgres-0")
-        ready = [f"{POSTGRES}/pg_isready", "-qd"]
-        until("PostgreSQL is up", lambda: subprocess.call([*ready, self.server()]) == 0)
+        until("PostgreSQL is up", self.is_up, 480)
         self.query("create table if not exists ledger (n int primary key)")
         self.client = threading.Thread(
-            target=self.write, args=[self.server()], daemon=True
+            target=self.write, args=[self.server], daemon=True
         )
         self.client.start()
         self.await_commits()
@@ -244,17 +249,11 @@ def postgres(nodes: list[Node]) -> None:
             node.power_off()
         for node in nodes:
             node.power_on()
-        ready = [f"{POSTGRES}/pg_isready", "-qt2", "-d"]
-
-        def is_back() -> bool:
-            is_running = is_ready(get("pods", "postgres-0"))
-            return is_running and subprocess.call([*ready, ledger.server()]) == 0
-
-        until("PostgreSQL is back", is_back, 600)
+        until("PostgreSQL is back", ledger.is_up, 600)
     ledger.connect()
     ledger.verify()
     await_health(3)
-    sh(f"{POSTGRES}/pg_amcheck --install-missing --heapallindexed '{ledger.server()}'")
+    sh(f"{POSTGRES}/pg_amcheck --install-missing --heapallindexed '{ledger.server}'")
     passed("pg_amcheck is clean")
 
 
