@@ -88,3 +88,10 @@ pub(super) const BACKUP: Line = Line {
     run: |context| script(context, "kubernetes_single.py", "backup"),
     ..CLAIMS
 };
+
+pub(super) const MANUAL: Line = Line {
+    id: "kubernetes-manual",
+    title: "three nodes: the manual's commands install, rotate the secret, remove a node and replace a host pod",
+    run: |context| script(context, "kubernetes_manual.py", "manual"),
+    ..CLAIMS
+};

@@ -254,6 +254,7 @@ const LONG: &[&Line] = &[
     &kubernetes::EXTERNAL,
     &kubernetes::RECOVERY,
     &kubernetes::BACKUP,
+    &kubernetes::MANUAL,
     &elastic::SMALL,
     &controller::LARGE,
     &outage::QUORUM_LONG,

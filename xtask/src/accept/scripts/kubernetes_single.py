@@ -20,6 +20,7 @@ from kubernetes_cluster import (
     await_pods,
     claim,
     cluster,
+    documented,
     get,
     is_ready,
     pod,
@@ -323,9 +324,8 @@ def basics(node: Node) -> None:
 
 def kill_agent(node: Node) -> None:
     """Deleting the pod too spares the wait for kubelet's backoff."""
-    until("the agent runs", lambda: node.processes("kubernetes", "agent"))
-    pods = get("pods", namespace="polyfs")["items"]
     node.kill("kubernetes", "agent")
+    pods = get("pods", namespace="polyfs")["items"]
     for name in (it["metadata"]["name"] for it in pods):
         if name.startswith("polyfs-agent"):
             request("DELETE", f"namespaces/polyfs/pods/{name}")
@@ -369,6 +369,37 @@ def await_replacement(name: str, old: Any) -> None:
     until(f"{name} has been replaced", is_replaced, 400)
 
 
+def await_refusal(node: Node, pattern: str) -> str:
+    """The agent logs why it starts no cluster. Returns the pattern's last match."""
+
+    def matches() -> list[str]:
+        log = attempt("kubectl -n polyfs logs ds/polyfs-agent").stdout
+        return re.findall(pattern, log)
+
+    until(f"the agent logs {pattern}", matches)
+    assert not get("secrets", "polyfs", "polyfs")
+    assert not node.processes("polyfs", "node")
+    return matches()[-1]
+
+
+def start_from_nothing(node: Node) -> None:
+    """To an empty node, deleted data looks like that of a node that is down."""
+    old = polyfs("status")["cluster_id"]
+    sh("kubectl delete pods,pvc --all --wait=false")
+    await_cleanup(node)
+    sh(f"kubectl delete -f {MANIFEST} --timeout 300s")
+    node.sh("find /var/lib/polyfs-kubernetes -xdev -mindepth 1 -delete")
+    sh(f"kubectl apply -f {MANIFEST}")
+    await_refusal(node, "waiting for a node with the data of an earlier installation")
+    sh("kubectl -n kube-system delete configmap polyfs-cluster")
+    await_agents(1)
+    assert polyfs("status")["cluster_id"] not in (old, None)
+    account = "--as system:serviceaccount:polyfs:polyfs-agent"
+    done = attempt(f"kubectl -n kube-system {account} create configmap other")
+    assert "forbidden" in done.stderr, done
+    passed("an empty node starts a second cluster only when it is told to")
+
+
 def faults(node: Node) -> None:
     install()
     apply(
@@ -405,6 +436,7 @@ def faults(node: Node) -> None:
         attempt("kubectl -n polyfs exec ds/polyfs-agent -- polyfs fsck").returncode == 0
     )
     passed("a second installation finds the data and the secret")
+    start_from_nothing(node)
 
 
 def external(node: Node) -> None:
@@ -449,21 +481,10 @@ def lose_all_data(node: Node) -> None:
     del slow["spec"]["containers"][0]["volumeMounts"]
     request("POST", "namespaces/polyfs/pods", slow)
     sh(f"kubectl apply -f {MANIFEST}")
-
-    def await_refusal(pattern: str) -> str:
-        def matches() -> list[str]:
-            log = attempt("kubectl -n polyfs logs ds/polyfs-agent").stdout
-            return re.findall(pattern, log)
-
-        until(f"the agent logs {pattern}", matches)
-        assert not get("secrets", "polyfs", "polyfs")
-        assert not node.processes("polyfs", "node")
-        return matches()[-1]
-
-    sh(await_refusal("`(kubectl -n polyfs delete configmap .*)`"))
-    await_refusal("for the agent slow to start")
+    sh(await_refusal(node, "`(kubectl -n polyfs delete configmap .*)`"))
+    await_refusal(node, "for the agent slow to start")
     request("DELETE", "namespaces/polyfs/pods/slow")
-    sh(await_refusal("`(kubectl -n polyfs create configmap .*)`"))
+    sh(await_refusal(node, "`(kubectl -n polyfs create configmap .*)`"))
     await_agents(1)
 
 
@@ -497,6 +518,9 @@ def backup(node: Node) -> None:
     assert output(run_in("again", "cat /data/file")) == "precious"
     sh(f"{command} create {name} {target} --take-over")
     assert is_backed_up()
+    values = {"TARGET": "/tmp/repository", "pvc-UID": name, "NAME": "copy"}
+    assert name in sh(documented("Backups", 0, **values))
+    assert "copy" in volumes()
     passed("the claim has its data on a new cluster, and backups continue")
 
 
