@@ -40,6 +40,11 @@ const RESTIC: Tool = Tool {
     name: "restic",
     version: "0.18.1",
 };
+/// The linter of the release workflow, from conda-forge.
+const ACTIONLINT: Tool = Tool {
+    name: "actionlint",
+    version: "1.7.12",
+};
 /// A Debian server of the mirror and metrics tests. It is unpacked into the cache, since an installation would enable it on all interfaces.
 struct Server {
     /// The first names the directory in the cache.
@@ -115,6 +120,10 @@ pub(crate) fn install(packages: &[&str]) -> Result<()> {
         if find(tool.name).is_none() && !fetch_built(tool, tool.name) {
             cargo_install(tool)?;
         }
+    }
+    // Neither Debian nor the crate registry has it, so a machine without conda-forge does without.
+    if find(ACTIONLINT.name).is_none() && !fetch_built(&ACTIONLINT, ACTIONLINT.name) {
+        println!("cannot install actionlint from conda-forge; the workflows will not be linted");
     }
     python_tools()?;
     npm_packages(&Workspace::load()?)?;

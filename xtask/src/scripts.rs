@@ -1,4 +1,5 @@
-//! Lints the repository's scripts: ruff and mypy for Python, shellcheck for shell, eslint and tsc for JavaScript.
+//! Lints the repository's scripts: ruff and mypy for Python, shellcheck for shell, eslint and tsc for JavaScript,
+//! and actionlint for workflows.
 
 use std::time::Duration;
 
@@ -41,9 +42,24 @@ pub(crate) fn check(workspace: &Workspace) -> Result<()> {
             .current_dir(&workspace.root);
         process::check(name, &mut command, Duration::from_secs(600))?;
     }
+    workflows(workspace)?;
     let mut npm = process::command("npm");
     npm.args(["run", "lint"])
         .current_dir(install::npm_packages(workspace)?);
     process::check("eslint and tsc", &mut npm, Duration::from_secs(600))?;
     Ok(())
+}
+
+/// Runs actionlint if it is installed. Not every machine can get it.
+fn workflows(workspace: &Workspace) -> Result<()> {
+    let Some(program) = install::find("actionlint") else {
+        println!(
+            "skipped the workflows: actionlint is missing; install micromamba, and run `cargo xtask install`"
+        );
+        return Ok(());
+    };
+    let tracked = workspace.git(&["ls-files", "--", ".github/workflows"])?;
+    let mut command = process::command(program);
+    command.args(tracked.lines()).current_dir(&workspace.root);
+    process::check("actionlint", &mut command, Duration::from_secs(600)).map(drop)
 }
