@@ -37,7 +37,10 @@ impl Group {
 /// Each rolling upgrade: the release that it starts from, and its test.
 pub(crate) fn upgrades() -> Vec<(&'static str, &'static str)> {
     let releases = released::EARLIER.iter().chain([&released::LATEST]);
-    releases.map(|it| (*it, upgrade::ROLLING.id)).collect()
+    let basic = releases.map(|it| (*it, upgrade::ROLLING.id));
+    basic
+        .chain([(released::LATEST, upgrade::VOLUMES.id)])
+        .collect()
 }
 
 /// How a test ended.

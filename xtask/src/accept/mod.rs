@@ -455,7 +455,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 
 /// The line of that id.
 fn find(id: &str) -> Option<&'static Line> {
-    let unlisted = [&upgrade::ROLLING, &fixture::GENERATE];
+    let unlisted = [&upgrade::ROLLING, &upgrade::VOLUMES, &fixture::GENERATE];
     let mut all = TABLE.iter().chain(LONG).copied().chain(unlisted);
     all.find(|line| line.id == id)
 }

@@ -1,112 +1,46 @@
-//! A rolling upgrade from the previous release, under load through an old and a new mount.
+//! A rolling upgrade from a release, under load through an old and a new mount.
+//!
+//! This file uses only what every release has. [`volumes`] adds the features of the latest one.
+
+mod traffic;
+mod volumes;
 
 use std::fs::{self, File, TryLockError};
 use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
-use std::sync::mpsc::{Sender, TryRecvError, channel};
-use std::thread::JoinHandle;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 
+use self::traffic::{Totals, Traffic, finish};
+pub(super) use self::volumes::VOLUMES;
 use super::cluster::Cluster;
 use super::format::{compare, write_part};
-use super::load::Load;
 use super::tree::content;
 use super::{Context, Figure, Line, Needs};
 
 const NODES: usize = 3;
 const PARTS: [&str; 2] = ["settled", "more"];
 const BULK_BYTES: u64 = 24 << 20;
-/// Each stage lasts for at least this many fsyncs on each mount, and this long.
-const STAGE_SYNCS: u64 = 30;
-const STAGE_TIME: Duration = Duration::from_secs(3);
 
 /// Run by `cargo xtask nightly upgrade`, which supplies the old binary.
 pub(super) const ROLLING: Line = Line {
     id: "rolling-upgrade",
-    title: "a cluster of the previous release is upgraded node by node under load, and no call fails",
+    title: "a cluster of a release is upgraded node by node under load, and no call fails",
     needs: Needs::Mount,
     packages: &["attr", "fuse3"],
     limit: Duration::from_secs(30 * 60),
-    run: rolling,
+    run: |context| with_logs(context, rolling(context)),
 };
 
-/// Load that writes through one mount and verifies through another.
-struct Traffic {
-    journal: Load,
-    reader: PathBuf,
-    /// Dropping it stops `files`.
-    running: Sender<()>,
-    files: JoinHandle<Result<u64>>,
-}
-
-/// What all traffic has done.
-#[derive(Default)]
-struct Totals {
-    syncs: u64,
-    files: u64,
-    longest_sync: Duration,
-}
-
-impl Traffic {
-    fn start(context: &Context, name: &str, writer: &Path, reader: &Path) -> Result<Self> {
-        let (writer, reader) = (writer.join(name), reader.join(name));
-        fs::create_dir(&writer)?;
-        let (running, stopped) = channel();
-        Ok(Self {
-            journal: Load::writer(context, &writer),
-            reader: reader.clone(),
-            running,
-            files: std::thread::spawn(move || {
-                let mut count = 0;
-                while stopped.try_recv() == Err(TryRecvError::Empty) {
-                    replace_file(&writer, &reader, count)
-                        .with_context(|| format!("file {count} in {}", writer.display()))?;
-                    count += 1;
-                }
-                Ok(count)
-            }),
-        })
-    }
-
-    fn run_stage(&self) -> Result<()> {
-        self.journal.await_outage(STAGE_SYNCS, STAGE_TIME)
-    }
-
-    /// Fails if any of its calls failed.
-    fn finish(self, totals: &mut Totals) -> Result<()> {
-        drop(self.running);
-        let files = self
-            .files
-            .join()
-            .map_err(|_| anyhow!("the file loop panicked"))??;
-        ensure!(files > 0, "the file loop made no progress");
-        let report = self.journal.end(&self.reader)?;
-        totals.files += files;
-        totals.syncs += report.acks;
-        totals.longest_sync = totals.longest_sync.max(report.longest);
-        Ok(())
-    }
-}
-
-/// Replaces a file by a rename across directories. Sizes vary from inline to several chunks.
-fn replace_file(writer: &Path, reader: &Path, number: u64) -> Result<()> {
-    let bytes = content(number, 300 << (number % 4 * 4));
-    fs::create_dir(writer.join("staging")).context("mkdir")?;
-    let staged = writer.join("staging/file");
-    let mut file = File::create_new(&staged).context("create")?;
-    file.lock().context("flock")?;
-    file.write_all(&bytes).context("write")?;
-    file.write_all(b"excess").context("write")?;
-    file.set_len(u64::try_from(bytes.len())?)
-        .context("truncate")?;
-    file.sync_all().context("fsync")?;
-    fs::rename(staged, writer.join("file")).context("rename")?;
-    let found = fs::read(reader.join("file")).context("read")?;
-    ensure!(found == bytes, "the other mount reads different content");
-    fs::remove_dir(reader.join("staging")).context("rmdir")
+/// Adds the end of each log to a failure, because the logs are deleted with the work directory.
+fn with_logs(context: &Context, result: Result<Figure>) -> Result<Figure> {
+    result.map_err(|error| {
+        let limit = Duration::from_secs(60);
+        let logs = context.bash("tail", "tail -n 8 -- *.log", &[""; 0], limit);
+        anyhow!("{error:#}\n{}", logs.unwrap_or_default())
+    })
 }
 
 fn fill(context: &Context, root: &Path) -> Result<()> {
@@ -155,11 +89,12 @@ fn with_open_files(old: &Path, new: &Path, upgrade: impl FnOnce() -> Result<()>)
 
 /// Lowers `region_size`, waits for a split, and raises it again.
 fn split(cluster: &Cluster, size: &str) -> Result<()> {
-    let before = cluster.status()?.region_count();
+    let status = cluster.status()?;
+    let before = status.region_count();
     cluster.set("region_size", size)?;
     cluster.until("a region is split", |status| status.region_count() > before)?;
     cluster.set("region_size", "1GiB")?;
-    cluster.heal(NODES).map(drop)
+    cluster.heal(status.nodes.len()).map(drop)
 }
 
 fn upgrade_nodes(cluster: &mut Cluster, traffic: &[Traffic]) -> Result<()> {
@@ -180,15 +115,6 @@ fn upgrade_nodes(cluster: &mut Cluster, traffic: &[Traffic]) -> Result<()> {
     Ok(())
 }
 
-/// Finishes the traffic even if `result` is an error, because a failed call is its likely cause.
-fn finish(traffic: Vec<Traffic>, result: Result<()>, totals: &mut Totals) -> Result<()> {
-    let finished = traffic.into_iter().try_for_each(|one| one.finish(totals));
-    match result {
-        Ok(()) => finished,
-        Err(error) => finished.context(format!("{error:#}")).and(Err(error)),
-    }
-}
-
 fn rolling(context: &Context) -> Result<Figure> {
     let released = context
         .old_binary
@@ -197,10 +123,11 @@ fn rolling(context: &Context) -> Result<Figure> {
     let expected = context.directory("expected")?;
     fill(context, &expected)?;
     let mut cluster = Cluster::whole(released, &context.scratch, NODES)?;
+    // A new cluster reaches its release's level a moment after it has formed.
+    let old_level = cluster.await_level_above(0)?;
     let old = cluster.mount("old")?;
     fill(context, &old.point)?;
     split(&cluster, "4MiB")?;
-    let old_level = cluster.status()?.level().context("status has no level")?;
 
     cluster.set_binary(&context.binary);
     let new = cluster.mount("new")?;
