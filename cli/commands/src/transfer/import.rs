@@ -1,7 +1,7 @@
 //! `polyfs volume import`: fills a staged volume from a directory or tar stream, and publishes it.
 
 use std::fs::File;
-use std::io::IsTerminal as _;
+use std::io::{IsTerminal as _, Read};
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use polyfs_cli_support::output::{self, usage};
 use polyfs_cli_support::signals::{self, ShutdownSignals};
 use polyfs_connect::client;
 use polyfs_schema::volume::{VolumeError, VolumeInfo};
-use polyfs_transfer::{Source, Totals, directory, tar};
+use polyfs_transfer::{Entry, Kind, Sink, Source, Totals, directory, tar};
 use serde_json::{Value, json};
 
 use super::{Session, copy, describe, failure, local_failure, on_thread, progress_bar};
@@ -53,6 +53,23 @@ impl Input {
     }
 }
 
+/// Passes a tree on, and notes whether it has anything but directories.
+struct FileDetector<'a> {
+    sink: &'a mut dyn Sink,
+    has_files: bool,
+}
+
+impl Sink for FileDetector<'_> {
+    fn add(&mut self, entry: &Entry, data: &mut dyn Read) -> Result<(), polyfs_transfer::Error> {
+        self.has_files |= !matches!(entry.kind, Kind::Directory);
+        self.sink.add(entry, data)
+    }
+
+    fn finish(&mut self) -> Result<(), polyfs_transfer::Error> {
+        self.sink.finish()
+    }
+}
+
 /// Returns the result as JSON and as text.
 pub(crate) fn run(options: &Import) -> anyhow::Result<(Value, String)> {
     let path = &options.source;
@@ -77,14 +94,14 @@ async fn execute(options: &Import, input: Input) -> anyhow::Result<(Value, Strin
         let session = Session::open(client::open(access.clone(), config)).await?;
         access.await_level().await;
         let result = async {
-            let totals = fill(&session, options, input, &mut signals).await?;
-            anyhow::Ok((totals, publish(access, &staged, options).await?))
+            let copied = fill(&session, options, input, &mut signals).await?;
+            anyhow::Ok((copied, publish(access, &staged, options).await?))
         };
         let result = result.await;
         session.close().await;
         result
     };
-    let (totals, published) = match filled.await {
+    let ((totals, has_files), published) = match filled.await {
         Ok(done) => done,
         Err(error) => {
             if staging::discard(access, &staged).await.is_err() {
@@ -96,6 +113,15 @@ async fn execute(options: &Import, input: Input) -> anyhow::Result<(Value, Strin
             return Err(error);
         }
     };
+    if !has_files {
+        let source = match options.source == Path::new("-") {
+            true => "standard input".into(),
+            false => options.source.display().to_string(),
+        };
+        output::notice(&format!(
+            "warning: {source} has no files, so volume {name} has none. If you expected some, check that the source is mounted, and run `polyfs volume remove {name}` before you import again"
+        ));
+    }
     // Its session has ended since.
     let current = volume::find(access, name).await.unwrap_or(published);
     let volume = to_json(&current, &Settings::fetch(access).await?);
@@ -135,12 +161,13 @@ async fn check_ready(access: &ClusterAccess, options: &Import) -> anyhow::Result
     Ok(())
 }
 
+/// Also returns whether the source had anything but directories.
 async fn fill(
     session: &Session,
     options: &Import,
     mut input: Input,
     signals: &mut ShutdownSignals,
-) -> anyhow::Result<Totals> {
+) -> anyhow::Result<(Totals, bool)> {
     let (client, root) = (session.client.clone(), session.root);
     let overrides = options.create.options();
     let bar = progress_bar("importing", options.create.target.common.json);
@@ -150,7 +177,12 @@ async fn fill(
             bar.set_length(bytes);
         }
         let mut sink = polyfs_transfer::volume::writer(client, root, overrides)?;
-        copy(&mut *input.source, &mut *sink, &bar)
+        let mut detector = FileDetector {
+            sink: &mut *sink,
+            has_files: false,
+        };
+        let totals = copy(&mut *input.source, &mut detector, &bar)?;
+        Ok((totals, detector.has_files))
     };
     let result = on_thread(signals, work).await;
     shown.finish_and_clear();

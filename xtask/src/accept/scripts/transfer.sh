@@ -103,6 +103,13 @@ volume export options out-options >/dev/null
 [ "$(stat -c '%u %g %a' out-options)" = '5 71 700' ]
 "$polyfs" snapshot schedule options --json | grep '"keep": 2' >/dev/null
 
+# A mount point without its filesystem looks like this.
+mkdir -p vacant/lost+found
+fails 0 'warning: vacant has no files' volume import vacant vacant
+tar -C vacant -c . | fails 0 'warning: standard input has no files' volume import no-files -
+tar -C tree/many -c 1 | volume import one-file - >said 2>&1
+if grep warning said >&2; then exit 1; fi
+
 fails 1 'already exists' volume import directory tree
 fails 1 'No such file' volume import bad missing
 fails 1 'not empty' volume export directory tree
