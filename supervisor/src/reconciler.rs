@@ -162,6 +162,10 @@ impl Reconciler {
         self.node
             .poll(node_command(&self.dir, &self.applied, address))
             .await?;
+        // The node exits when it is stopped, and the operator may fix an earlier failure before starting it.
+        if self.dir.is_stopped() {
+            self.node.forget_failure();
+        }
         self.waypoint.uptime()?;
         let uptime = self.node.uptime()?;
         self.dir.write(Entry::Joined, "")?;

@@ -80,6 +80,11 @@ impl Service {
         }
     }
 
+    /// Forgets why the last process exited. If none is running, the next poll starts one at once.
+    pub(crate) fn forget_failure(&mut self) {
+        (self.failure, self.backoff) = (None, BACKOFF_MIN);
+    }
+
     /// Stops the process. The next poll starts one at once.
     pub(crate) async fn stop(&mut self) {
         if let Some(process) = &self.process {
@@ -101,5 +106,8 @@ mod tests {
         let error = service.uptime().unwrap_err();
         assert!(error.is::<Failed>());
         assert_eq!(error.to_string(), "the node failed: no space");
+        service.forget_failure();
+        let error = service.uptime().unwrap_err();
+        assert_eq!(error.to_string(), "the node is starting");
     }
 }

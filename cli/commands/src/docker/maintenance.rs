@@ -27,6 +27,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 const PLUGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node that the master refuses responds for a moment before it exits.
 const RESPONSES_MIN: u32 = 3;
+/// The error with which a stopped node exits.
+const STOPPED: &str = "stopped for maintenance";
 
 /// Completes once the node of this process may run, which in a native installation is at once.
 pub(crate) async fn until_started() {
@@ -67,7 +69,7 @@ pub(crate) async fn until_stopped() -> anyhow::Error {
     while !host.is_stopped() {
         sleep(POLL_INTERVAL).await;
     }
-    anyhow::anyhow!("stopped for maintenance")
+    anyhow::anyhow!(STOPPED)
 }
 
 /// Returns when the node has released its data directory.
@@ -119,7 +121,8 @@ async fn await_node(host: &LocalHost, mut shown: String) -> anyhow::Result<()> {
             let pending = match host.pending().await {
                 Ok(pending) => {
                     plugin_seen = Instant::now();
-                    pending
+                    // A supervisor that has missed the stop, or is of an earlier release, takes it for a failure.
+                    pending.filter(|reason| !reason.ends_with(STOPPED))
                 }
                 Err(_) if plugin_seen.elapsed() < PLUGIN_TIMEOUT => None,
                 Err(error) => return Err(error).context(format!(
@@ -132,7 +135,12 @@ async fn await_node(host: &LocalHost, mut shown: String) -> anyhow::Result<()> {
             }
             ensure!(
                 started.elapsed() < START_TIMEOUT,
-                "the node has not started within {START_TIMEOUT:?}, and its supervisor keeps trying: {shown}"
+                "the node has not started within {START_TIMEOUT:?}, and its supervisor keeps trying: {}",
+                if shown.is_empty() {
+                    "see its log"
+                } else {
+                    &shown
+                }
             );
         }
         sleep(POLL_INTERVAL).await;

@@ -122,7 +122,8 @@ def basics(hosts: list[Host]) -> None:
     host.refuses(salvage, "docker stop")
     host.sh(f"polyfs docker stop; {salvage}")
     host.refuses("polyfs docker rejoin", "unavailable")
-    output(as_user(host, findings(host)["cluster_unreachable"]["command"]))
+    started = as_user(host, findings(host)["cluster_unreachable"]["command"])
+    assert started.returncode == 0 and "failed" not in started.stderr, started
     assert host.status()["health"] == "degraded"
     passed("doctor's command starts a stopped node")
 
