@@ -5,6 +5,7 @@
 mod admission;
 mod api;
 mod catalog;
+mod compose;
 mod containers;
 mod leaked_masks;
 mod root_options;

@@ -1,8 +1,8 @@
 //! Finds out whether the container that is being started has the option `exclusive`.
 //!
 //! A mount request names neither its container nor that container's options, and the engine does not respond to an
-//! inspection of a container while it starts it. So the plugin reads the options from the engine's files, and takes a
-//! container that cannot be inspected for the one that is starting.
+//! inspection of a container while it starts it. So the plugin reads the options from the engine's files and from
+//! Compose files, and takes a container that cannot be inspected for the one that is starting.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,13 +11,17 @@ use std::{fs, io};
 use anyhow::{Context as _, Result};
 use futures::future::join_all;
 use serde_json::Value;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use super::compose::VolumeUse;
 use crate::engine::{self, found};
 use crate::host_dir::{Entry, HostDir};
 use crate::options::{EXCLUSIVE, asks_for_exclusive};
 
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A Compose file may be on a network filesystem that hangs.
+const COMPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const ENGINE_SOCKET: &str = "run/docker.sock";
 
 /// The host's root, as the engine's shim sees it. A bind mount would not do, because an installed plugin cannot get one.
@@ -32,24 +36,55 @@ pub(super) async fn asking_for_exclusive(dir: &HostDir, volume: &str) -> Result<
     let directory = host_root()
         .join(engine_root.trim_start_matches('/'))
         .join("containers");
-    let volume = volume.to_owned();
+    let name = volume.to_owned();
     let search = move || {
-        search(&directory, &volume).with_context(|| format!("cannot read {}", directory.display()))
+        search(&directory, &name).with_context(|| format!("cannot read {}", directory.display()))
     };
-    tokio::task::spawn_blocking(search).await?
+    let Found {
+        mut asking,
+        composed,
+    } = spawn_blocking(search).await??;
+    let read_files = move || {
+        let uses = composed.into_iter();
+        let uses = uses.filter(|(_, it)| it.asks_for_exclusive(&host_root()));
+        uses.map(|(id, _)| id).collect::<Vec<_>>()
+    };
+    match timeout(COMPOSE_TIMEOUT, spawn_blocking(read_files)).await {
+        Ok(ids) => asking.extend(ids?),
+        Err(_) => tracing::warn!(
+            volume,
+            "reading the Compose files timed out; if they have the option `exclusive`, run `polyfs volume set {volume} --exclusive`"
+        ),
+    }
+    Ok(asking)
 }
 
-fn search(directory: &Path, volume: &str) -> io::Result<Vec<String>> {
-    let mut ids = Vec::new();
+/// The containers that have a volume, by ID.
+#[derive(Default)]
+struct Found {
+    /// Those whose mount has the option.
+    asking: Vec<String>,
+    /// Those whose Compose files may have it.
+    composed: Vec<(String, VolumeUse)>,
+}
+
+fn search(directory: &Path, volume: &str) -> io::Result<Found> {
+    let mut found = Found::default();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        // A container that is being created or removed lacks the file, and the engine never starts a damaged one.
-        let bytes = fs::read(entry.path().join("hostconfig.json")).unwrap_or_default();
-        if asks(&serde_json::from_slice(&bytes).unwrap_or_default(), volume) {
-            ids.push(entry.file_name().to_string_lossy().into_owned());
+        // A container that is being created or removed lacks the files, and the engine never starts a damaged one.
+        let read = |name| -> Value {
+            let bytes = fs::read(entry.path().join(name)).unwrap_or_default();
+            serde_json::from_slice(&bytes).unwrap_or_default()
+        };
+        let id = entry.file_name().to_string_lossy().into_owned();
+        if asks(&read("hostconfig.json"), volume) {
+            found.asking.push(id);
+        } else if let Some(volume_use) = VolumeUse::of(&read("config.v2.json"), volume) {
+            found.composed.push((id, volume_use));
         }
     }
-    Ok(ids)
+    Ok(found)
 }
 
 fn asks(host_config: &Value, volume: &str) -> bool {
@@ -98,7 +133,7 @@ mod tests {
             fs::write(directory.path().join(id).join("hostconfig.json"), text).unwrap();
         }
         fs::create_dir(directory.path().join("being-created")).unwrap();
-        assert_eq!(search(directory.path(), "db").unwrap(), ["asks"]);
-        assert!(search(directory.path(), "web").unwrap().is_empty());
+        assert_eq!(search(directory.path(), "db").unwrap().asking, ["asks"]);
+        assert!(search(directory.path(), "web").unwrap().asking.is_empty());
     }
 }

@@ -8,12 +8,19 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from docker_hosts import Host, network, passed, until
+from docker_hosts import DOCKER_ROOT, Host, network, passed, until
 from docker_single import CREATE, RUN, SERVE, has_data, install, is_mounted
 
 AGENT = "$(docker ps -q -f name=agent)"
 SAVE = "sh -c 'echo kept | dd of=/data/file conv=fsync'"
 ASKS = "--mount target=/data,volume-driver=polyfs,volume-opt=exclusive=true,source="
+PROJECT = """
+version: "3.8"
+services:
+  db: {image: app, command: sleep 1d, network_mode: none, stop_signal: KILL, volumes: ["data:/data"]}
+volumes:
+  data: {driver: polyfs, driver_opts: {exclusive: "true"}}
+"""
 BACKGROUND = ThreadPoolExecutor()
 
 
@@ -85,6 +92,24 @@ def existing_volumes(host: Host) -> None:
     passed("an existing volume is exclusive before its container starts")
     host.sh(f"docker exec new {SAVE}; docker rm -f new intruder")
     host.sh(f"docker unpause {AGENT}")
+
+
+def compose(host: Host) -> None:
+    """Compose passes on no option of an existing volume."""
+    Path("shop.yml").write_text(PROJECT)
+    up = "docker-compose -p shop -f shop.yml up -d"
+    host.sh("polyfs volume create shop_data")
+    if not DOCKER_ROOT:
+        # Compose 1 compares the volume with the file itself.
+        host.refuses(up, "but a volume with the same name uses a different")
+        return
+    host.sh(f"{SERVE} --name other -v shop_data:/data app sleep 1d")
+    host.refuses(up, "cannot make volume shop_data exclusive: another container")
+    assert not is_exclusive(host, "shop_data")
+    host.sh(f"docker rm -f other; {up}")
+    assert is_exclusive(host, "shop_data")
+    host.sh("docker-compose -p shop -f shop.yml down")
+    passed("the option in a Compose file applies to an existing volume")
 
 
 def blind_plugin(host: Host) -> None:
@@ -220,7 +245,7 @@ def masks(host: Host) -> None:
 if __name__ == "__main__":
     CASES = {
         "options": [root_options, turns, existing_volumes, destinations, binds],
-        "exclusive": [holders, new_master, blind_plugin, masks],
+        "exclusive": [holders, compose, new_master, blind_plugin, masks],
     }
     with network(1, "--bridge none --iptables=false") as (only,):
         for step in [install, *CASES[sys.argv[1]]]:

@@ -1,0 +1,277 @@
+//! Finds the option `exclusive` in the Compose files that a container was created from.
+//!
+//! Compose passes the options of an existing volume neither to the driver nor to the container. It only labels the
+//! container with the paths of its files.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use serde_yaml_ng::Value as Yaml;
+
+use crate::options::{EXCLUSIVE, asks_for_exclusive};
+
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// A Compose container's use of one volume.
+pub(super) struct VolumeUse {
+    volume: String,
+    project: String,
+    service: String,
+    /// Where the container mounts the volume.
+    targets: Vec<String>,
+    /// The project's files on the host. Later ones override earlier ones.
+    files: Vec<PathBuf>,
+}
+
+/// An entry of the top-level `volumes`, merged from all files.
+#[derive(Default)]
+struct Declaration {
+    name: Option<String>,
+    exclusive: Option<String>,
+    /// Whether the service mounts it where the container has the volume.
+    is_at_target: bool,
+}
+
+impl VolumeUse {
+    /// `config` is the engine's `config.v2.json`. `None` unless Compose created the container, and it has the volume.
+    pub(super) fn of(config: &serde_json::Value, volume: &str) -> Option<Self> {
+        let label =
+            |name: &str| config["Config"]["Labels"][format!("com.docker.compose.{name}")].as_str();
+        let mounts = config["MountPoints"].as_object()?.iter();
+        let targets: Vec<_> = mounts
+            .filter(|(_, mount)| mount["Name"] == volume)
+            .map(|(target, _)| target.clone())
+            .collect();
+        let directory = Path::new(label("project.working_dir")?);
+        let files = label("project.config_files")?.split(',');
+        let found = Self {
+            volume: volume.into(),
+            project: label("project")?.into(),
+            service: label("service")?.into(),
+            targets,
+            files: files.map(|file| directory.join(file)).collect(),
+        };
+        (!found.targets.is_empty()).then_some(found)
+    }
+
+    /// Reads the files below `host_root`, and warns of each that may hide the option.
+    pub(super) fn asks_for_exclusive(&self, host_root: &Path) -> bool {
+        let mut declarations = BTreeMap::new();
+        for path in &self.files {
+            match load(host_root, path) {
+                Ok(file) => self.merge(&file, &mut declarations),
+                Err(error) => self.warn(&format!("cannot read {}: {error}", path.display())),
+            }
+        }
+        let mut values = declarations
+            .iter()
+            .filter(|(key, declaration)| self.matches(key, declaration))
+            .filter_map(|(_, declaration)| declaration.exclusive.as_ref());
+        values.any(|value| {
+            let has_variable = value.contains('$');
+            if has_variable {
+                self.warn("its value has a variable");
+            }
+            !has_variable && asks_for_exclusive(Some(value))
+        })
+    }
+
+    fn merge(&self, file: &Yaml, declarations: &mut BTreeMap<String, Declaration>) {
+        for (key, volume) in file["volumes"].as_mapping().into_iter().flatten() {
+            let entry = declarations.entry(text(key).unwrap_or_default());
+            let entry = entry.or_default();
+            let options = &volume["driver_opts"];
+            if is_replaced(volume) || is_replaced(options) {
+                entry.exclusive = None;
+            }
+            entry.name = text(&volume["name"]).or(entry.name.take());
+            if let Some(value) = options.get(EXCLUSIVE) {
+                entry.exclusive = text(value).filter(|_| !has_tag(value, "reset"));
+            }
+        }
+        let mounts = file["services"][&self.service]["volumes"].as_sequence();
+        for (source, target) in mounts.into_iter().flatten().filter_map(source_and_target) {
+            if self.targets.iter().any(|it| Path::new(it) == target) {
+                declarations.entry(source.into()).or_default().is_at_target = true;
+            }
+        }
+    }
+
+    fn matches(&self, key: &str, declaration: &Declaration) -> bool {
+        match &declaration.name {
+            // The variables of the shell that ran Compose are unknown here.
+            Some(name) if name.contains('$') => declaration.is_at_target,
+            Some(name) => *name == self.volume,
+            None => format!("{}_{key}", self.project) == self.volume,
+        }
+    }
+
+    fn warn(&self, reason: &str) {
+        let (volume, project) = (&self.volume, &self.project);
+        tracing::warn!(
+            volume,
+            project,
+            reason,
+            "cannot tell whether the Compose file has the option `exclusive`; if it does, run `polyfs volume set {volume} --exclusive`"
+        );
+    }
+}
+
+fn load(host_root: &Path, path: &Path) -> Result<Yaml> {
+    let file = open(host_root, path)?;
+    let metadata = file.metadata()?;
+    ensure!(
+        metadata.is_file() && metadata.len() <= FILE_BYTES_MAX,
+        "it is not a regular file of at most {FILE_BYTES_MAX} bytes"
+    );
+    let mut bytes = Vec::new();
+    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    // The parser's message could quote a password.
+    let parsed = serde_yaml_ng::from_slice(&bytes).and_then(|mut yaml: Yaml| {
+        yaml.apply_merge()?;
+        Ok(yaml)
+    });
+    parsed.map_err(|_| anyhow::anyhow!("it is not one valid YAML document"))
+}
+
+/// Resolves absolute symbolic links as the host does, which needs Linux 5.6.
+fn open(host_root: &Path, path: &Path) -> std::io::Result<File> {
+    let flags = OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
+    let how = OpenHow::new().flags(flags);
+    let how = how.resolve(ResolveFlag::RESOLVE_IN_ROOT);
+    if let Ok(descriptor) = openat2(File::open(host_root)?, path, how) {
+        return Ok(descriptor.into());
+    }
+    let path = host_root.join(path.strip_prefix("/").unwrap_or(path));
+    let mut options = File::options();
+    options.read(true).custom_flags(flags.bits()).open(path)
+}
+
+fn has_tag(value: &Yaml, tag: &str) -> bool {
+    matches!(value, Yaml::Tagged(tagged) if tagged.tag == tag)
+}
+
+/// Whether the value discards what earlier files have set.
+fn is_replaced(value: &Yaml) -> bool {
+    has_tag(value, "reset") || has_tag(value, "override")
+}
+
+fn text(value: &Yaml) -> Option<String> {
+    match value {
+        Yaml::String(text) => Some(text.clone()),
+        Yaml::Bool(flag) => Some(flag.to_string()),
+        Yaml::Number(number) => Some(number.to_string()),
+        Yaml::Tagged(tagged) => text(&tagged.value),
+        Yaml::Null | Yaml::Sequence(_) | Yaml::Mapping(_) => None,
+    }
+}
+
+/// Parses a service's mount, in the short or the long syntax.
+fn source_and_target(mount: &Yaml) -> Option<(&str, &Path)> {
+    let (source, target) = match mount.as_str() {
+        Some(short) => {
+            let mut parts = short.split(':');
+            (parts.next(), parts.next())
+        }
+        None => (mount["source"].as_str(), mount["target"].as_str()),
+    };
+    source.zip(target.map(Path::new))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use serde_json::json;
+
+    use super::*;
+
+    const ASKS: &str = "volumes: {db: {driver_opts: {exclusive: 'true'}}}";
+
+    fn container(volume: &str, files: &str) -> serde_json::Value {
+        json!({
+            "MountPoints": {"/data": {"Name": volume}},
+            "Config": {"Labels": {
+                "com.docker.compose.project": "shop",
+                "com.docker.compose.service": "postgres",
+                "com.docker.compose.project.working_dir": "/",
+                "com.docker.compose.project.config_files": files,
+            }},
+        })
+    }
+
+    fn asks(volume: &str, files: &[&str]) -> bool {
+        let root = tempfile::tempdir().unwrap();
+        let mut paths = Vec::new();
+        for (index, text) in files.iter().enumerate() {
+            fs::write(root.path().join(index.to_string()), text).unwrap();
+            paths.push(format!("/{index}"));
+        }
+        let found = VolumeUse::of(&container(volume, &paths.join(",")), volume);
+        found.unwrap().asks_for_exclusive(root.path())
+    }
+
+    #[test]
+    fn only_a_true_option_of_the_same_volume_counts() {
+        assert!(asks("shop_db", &[ASKS]));
+        assert!(!asks("shop_web", &[ASKS]) && !asks("db", &[ASKS]));
+        for (value, expected) in [("true", true), ("1", true), ("no", false), ("$X", false)] {
+            let file = ASKS.replace("'true'", value);
+            assert_eq!(asks("shop_db", &[&file]), expected, "{value}");
+        }
+        let merged = "x-safe: &safe {driver_opts: {exclusive: true}}\nvolumes: {db: {<<: *safe}}";
+        assert!(asks("shop_db", &[merged]));
+        assert!(VolumeUse::of(&container("other", "/0"), "db").is_none());
+        assert!(VolumeUse::of(&json!({"MountPoints": {"/": {"Name": "db"}}}), "db").is_none());
+    }
+
+    #[test]
+    fn a_name_with_a_variable_is_matched_by_its_mount() {
+        let named = "volumes: {db: {name: moved}}";
+        assert!(asks("moved", &[ASKS, named]) && !asks("shop_db", &[ASKS, named]));
+        for (mount, expected) in [
+            ("'db:/data/:rw'", true),
+            ("{type: volume, source: db, target: /data}", true),
+            ("'db:/other'", false),
+        ] {
+            let file = format!(
+                "services: {{postgres: {{volumes: [{mount}]}}}}\nvolumes: {{db: {{name: $NAME}}}}"
+            );
+            assert_eq!(asks("moved", &[ASKS, &file]), expected, "{mount}");
+        }
+    }
+
+    #[test]
+    fn a_later_file_overrides_an_earlier_one() {
+        for (volume, expected) in [
+            ("", true),
+            ("{driver_opts: {size: 1G}}", true),
+            ("{driver_opts: {exclusive: 'false'}}", false),
+            ("{driver_opts: {exclusive: !reset 'true'}}", false),
+            ("{driver_opts: !override {size: 1G}}", false),
+            ("!override {driver_opts: {exclusive: 'true'}}", true),
+        ] {
+            let later = format!("volumes:\n  db: {volume}");
+            assert_eq!(asks("shop_db", &[ASKS, &later]), expected, "{volume}");
+        }
+    }
+
+    #[test]
+    fn unusable_files_are_skipped_and_links_stay_on_the_host() {
+        for text in ["", "[", "7", "volumes: [db]", "volumes: {db: 7}"] {
+            assert!(!asks("shop_db", &[text]) && asks("shop_db", &[text, ASKS]));
+        }
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join("real.yml"), ASKS).unwrap();
+        std::os::unix::fs::symlink("/real.yml", root.path().join("link.yml")).unwrap();
+        nix::unistd::mkfifo(&root.path().join("fifo"), nix::sys::stat::Mode::S_IRWXU).unwrap();
+        let config = container("shop_db", "/absent,/fifo,/,link.yml");
+        let found = VolumeUse::of(&config, "shop_db").unwrap();
+        assert!(found.asks_for_exclusive(root.path()));
+    }
+}
