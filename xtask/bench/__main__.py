@@ -9,13 +9,15 @@ from pathlib import Path
 from . import compare, faults, idle, ratios
 from .commands import Failure
 from .counts import measure
+from .options import executable
 
 
 def main() -> int:
     common = argparse.ArgumentParser(add_help=False)
-    common.add_argument("--binary", type=Path, required=True, help="the polyfs binary")
+    common.add_argument("--binary", type=executable, help="the polyfs binary")
     common.add_argument("--disk", type=Path, default=Path("/var/tmp"), help="a directory on the disk to measure")
     common.add_argument("--out", type=Path, help="write the results to this JSON file")
+    common.set_defaults(report=False, add=False)
     parser = argparse.ArgumentParser(prog="bench", description=__doc__)
     tools = parser.add_subparsers(required=True)
     for name, description, add_options, run in (
@@ -30,14 +32,18 @@ def main() -> int:
         add_options(tool)
         tool.set_defaults(run=run)
     options = parser.parse_args()
-    options.binary = options.binary.absolute()
-    if not shutil.which(options.binary):
-        parser.error(f"{options.binary} is not an executable file")
+    measures = not options.report
+    if measures and not options.binary:
+        parser.error("--binary is required")
+    if (options.report or options.add) and not (options.out and options.out.is_file()):
+        parser.error("--report and --add need --out with the results of an earlier run")
     for directory in [options.disk] + ([options.out.parent] if options.out else []):
         if not directory.is_dir():
             parser.error(f"{directory} is not a directory")
-    if os.geteuid() != 0:
+    if measures and os.geteuid() != 0:
         parser.error("mounting and dropping caches needs root")
+    if measures and not options.add and options.out and options.out.is_file():
+        shutil.copyfile(options.out, options.out.with_name(f"{options.out.name}.old"))
     try:
         return int(options.run(options))
     except Failure as failure:

@@ -21,7 +21,7 @@ class Timeout(Failure):
 
 
 def run(*command: Word, timeout: float = 300, cwd: Word = "/", accept: tuple[int, ...] = (0,)) -> str:
-    """Returns a command's output. A timeout kills its whole process group."""
+    """Returns a command's output. A timeout or an interruption kills its whole process group."""
     words = [str(word) for word in command]
     try:
         child = subprocess.Popen(
@@ -39,12 +39,14 @@ def run(*command: Word, timeout: float = 300, cwd: Word = "/", accept: tuple[int
     try:
         output, errors = child.communicate(timeout=timeout)
     except subprocess.TimeoutExpired:
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(child.pid, signal.SIGKILL)
-        # A process may be stuck in a call on a mount.
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            child.communicate(timeout=5)
         raise Timeout(f"{words[0]} did not finish within {timeout:.0f} s") from None
+    finally:
+        if child.returncode is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(child.pid, signal.SIGKILL)
+            # A process may be stuck in a call on a mount.
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                child.wait(5)
     if child.returncode not in accept:
         last_lines = (errors.strip() or output.strip()).splitlines()[-3:]
         raise Failure(f"{words[0]} exited with {child.returncode}: {' | '.join(last_lines)[:400]}")

@@ -6,7 +6,7 @@ import statistics
 import time
 from pathlib import Path
 
-from . import filesystems, rounds, sandbox
+from . import filesystems, rounds, sandbox, targets
 from .commands import Failure
 from .filesystems.base import Filesystem
 from .filesystems.local import Existing
@@ -14,7 +14,6 @@ from .options import assignment, pattern, some_of
 from .results import Results
 from .usage import cpu_seconds, megabytes
 from .workloads import STEPS
-from .workloads.target import Target
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -22,7 +21,6 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--peers", type=some_of(filesystems.NAMES), default=["glusterfs"], help=", ".join(filesystems.NAMES))
     parser.add_argument("--mount", type=assignment, action="append", default=[], metavar="NAME=DIR", help="measure this too")
     parser.add_argument("--only", type=pattern, default="", help=f"a pattern for steps: {', '.join(STEPS)}")
-    parser.add_argument("--skip", type=pattern, help="a pattern for steps to leave out")
     parser.add_argument("--idle", type=float, default=10, help="for how many seconds to sample idle CPU time; 0 for none")
     parser.add_argument("--quiet", action="store_true", help="print no table")
 
@@ -48,32 +46,34 @@ def print_medians(results: Results, names: list[str]) -> None:
 
 
 def main(options: argparse.Namespace) -> bool:
-    started = list(dict.fromkeys(["native", "polyfs", *options.peers]))
+    started = list(dict.fromkeys(["native", "polyfs", *options.peers, *(["baseline"] if options.baseline else [])]))
     for name, directory in options.mount:
         if name in started or not Path(directory).is_dir():
             raise Failure(f"--mount {name}={directory} needs a new name and an existing directory")
     names = started + list(dict(options.mount))
-    steps = [step for step in STEPS if options.only.search(step) and not (options.skip and options.skip.search(step))]
+    steps = [step for step in STEPS if options.only.search(step) and not rounds.is_skipped(step, options)]
     if not steps:
         raise Failure(f"--only and --skip leave no step; the steps are {', '.join(STEPS)}")
     plan = dict.fromkeys(steps, names)
     home = sandbox.enter(options.disk, rounds.needs(plan))
     setup = rounds.create_setup(options, home)
-    running = [filesystems.create(name, home, options.binary) for name in started]
-    running += [Existing(name, home, Path(directory).absolute()) for name, directory in dict(options.mount).items()]
-    for filesystem in running:
-        filesystem.start()
-    targets = [Target(filesystem, setup) for filesystem in running]
-    sample_idle(setup.results, running, options.idle)
-    rounds.Rounds(setup, plan, targets).run(options.deadline, options.out)
-    sample_idle(setup.results, running, options.idle)
-    setup.results.save(options.out)
-    for target in targets:
+    runner = rounds.Rounds(setup, options)
+    for name in started:
+        runner.start(rounds.create_filesystem(name, home, options))
+    for name, directory in dict(options.mount).items():
+        runner.start(Existing(name, home, Path(directory).absolute()))
+    sample_idle(setup.results, [target.filesystem for target in runner.targets], options.idle)
+    runner.run(plan, setup.profile.rounds)
+    sample_idle(setup.results, [target.filesystem for target in runner.targets], options.idle)
+    runner.save()
+    for target in runner.targets:
         if isinstance(target.filesystem, Existing):
             shutil.rmtree(target.directory)
-        target.filesystem.stop()
+    runner.stop()
+    if baseline := targets.against_baseline(setup.results):
+        print(f"{baseline}\n")
     if options.quiet:
         # The caller reports the failed steps.
         return False
     print_medians(setup.results, names)
-    return bool(setup.results.failures)
+    return bool(setup.results.failures) or setup.results.was_cut_short

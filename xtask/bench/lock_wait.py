@@ -7,7 +7,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from .commands import Timeout, progress
+from .commands import Timeout
 from .filesystems.polyfs import PolyFs
 from .proxy import Proxy
 
@@ -37,10 +37,8 @@ def wake_ms(holder_path: Path, waiter_path: Path, hold_seconds: float, threads: 
     return elapsed * 1000
 
 
-def measure(home: Path, binary: Path) -> dict[str, float]:
+def measure(cluster: PolyFs) -> dict[str, float]:
     """The round trips are the whole time divided by a long round trip, so a waiter that polls shows many."""
-    progress("measuring lock waits")
-    cluster = PolyFs("locks", home, binary, "127.1.9")
     cluster.start_servers()
     proxy = Proxy(cluster.addresses())
     cluster.enter["mount"] = proxy.enter
@@ -53,6 +51,5 @@ def measure(home: Path, binary: Path) -> dict[str, float]:
         proxy.set_round_trip(milliseconds)
         times = [wake_ms(one / "lock", other / "lock", holds.uniform(0.5, 1.5), threads) for _ in range(SAMPLES)]
         medians.append(statistics.median(times))
-    cluster.stop()
     proxy.stop()
     return {"lock_wake_ms": round(medians[0], 1), "lock_wake_round_trips": round(medians[1] / ROUND_TRIP_MS, 1)}

@@ -2,7 +2,9 @@
 
 import argparse
 import re
+import shutil
 from collections.abc import Callable, Collection
+from pathlib import Path
 
 
 def some_of(choices: Collection[str]) -> Callable[[str], list[str]]:
@@ -29,6 +31,13 @@ def positive(text: str) -> int:
     if not text.isdecimal() or int(text) == 0:
         raise argparse.ArgumentTypeError(f"expected a positive integer, found {text!r}")
     return int(text)
+
+
+def executable(text: str) -> Path:
+    path = Path(text).absolute()
+    if not shutil.which(path):
+        raise argparse.ArgumentTypeError(f"{path} is not an executable file")
+    return path
 
 
 def pattern(text: str) -> re.Pattern[str]:

@@ -24,7 +24,9 @@ class Profile:
     pg_scale: int = 1
     pg_s: int = 5
     dbench_s: int = 5
+    long_mb: int = 2048
     cmd_timeout: int = 180
+    step_timeout: int = 240
 
     def changed(self, settings: list[tuple[str, int]]) -> "Profile":
         return replace(self, **dict(settings))
@@ -32,7 +34,7 @@ class Profile:
 
 PROFILES = {
     "quick": Profile(),
-    "ratios": Profile(rounds=5, fio_s=4, seq_mb=256, meta1=500, sqlite_n=5000, sqlite_s=4, pg_s=8),
+    "ratios": Profile(rounds=5, fio_s=2, seq_mb=256, meta1=500, sqlite_n=5000, sqlite_s=2, pg_s=5, dbench_s=3),
     "full": Profile(
         fio_s=5,
         seq_mb=512,
@@ -48,6 +50,7 @@ PROFILES = {
         pg_s=20,
         dbench_s=20,
         cmd_timeout=900,
+        step_timeout=3600,
     ),
     # Only shows that the harness works.
     "smoke": Profile(
@@ -63,6 +66,7 @@ PROFILES = {
         sqlite_n=5,
         pg_s=1,
         dbench_s=3,
+        long_mb=16,
     ),
 }
 PARAMETERS = [parameter.name for parameter in fields(Profile)]

@@ -4,115 +4,101 @@ Each row runs only on the filesystems that it compares. "durable" is the faster 
 """
 
 import argparse
-from dataclasses import dataclass
+from collections.abc import Callable
+from pathlib import Path
 
-from . import filesystems, idle, lock_wait, rounds, sandbox
-from .commands import Failure
+from . import filesystems, idle, lock_wait, long_write, page, rounds, sandbox, targets
+from .commands import Failure, progress
+from .filesystems.polyfs import PolyFs
 from .options import some_of
 from .results import Results
-from .workloads.target import Target
+from .watchdog import time_limit
+from .workloads import STEPS
+from .workloads.target import Setup
 
-DURABLE = ("glusterfs", "cephfs")
-PEERS = (*DURABLE, "moosefs")
-SQLITE = "sqlite3 insert, one transaction each, journal="
-
-
-@dataclass(frozen=True)
-class Ratio:
-    title: str
-    step: str
-    metric: str
-    target: float
-    against: tuple[str, ...] = DURABLE
-    ours: str = "polyfs"
-
-
-@dataclass(frozen=True)
-class Limit:
-    title: str
-    figure: str
-    target: float
-    is_minimum: bool = False
-
-
-RATIOS = {
-    "pgbench": Ratio("pgbench", "pgbench", "pgbench -c 4 (TPC-B)", 2),
-    "fsync": Ratio("4 KiB + fsync", "commit1", "fio rand write 4K fsync=1, 1 job", 2),
-    "sqlite-wal": Ratio("SQLite WAL", "sqlite_wal", f"{SQLITE}wal", 3),
-    "sqlite-journal": Ratio("SQLite journal", "sqlite_delete", f"{SQLITE}delete", 4),
-    "sequential-read": Ratio("cold sequential read", "seqread_cold", "fio seq read 1M cold", 1.8),
-    "random-read": Ratio("cold random read", "randread1", "fio rand read 4K cold QD1", 2),
-    "untar": Ratio("untar on a durable volume", "tree", "untar", 1.2, ("cephfs",)),
-    "git-clone": Ratio("deferred git clone", "git", "git clone --local", 2.5, ("moosefs",), "deferred"),
-    "rm": Ratio("deferred rm -rf", "tree", "rm -rf", 1, ("moosefs",), "deferred"),
-    "cold-stat": Ratio("deferred cold stat", "meta1", "meta 1 proc cold stat", 1, ("moosefs",), "deferred"),
-}
-LIMITS = {
-    "lock-wait": [Limit("round trips until a lock's waiter on another mount wakes", "lock_wake_round_trips", 3)],
-    "idle": [
-        Limit("idle mounts per core of the master", "mounts_per_master_core", 5000, is_minimum=True),
-        Limit("% of a core for 50 idle mounts on a host", "percent_for_50_mounts", 2),
-    ],
-}
-MEMORY = [Limit("MB of the largest node", "server_mb", 300), Limit("MB of the largest mount process", "client_mb", 150)]
+# The other steps do the same work in both metadata modes.
+METADATA_STEPS = ("meta1", "meta8", "readdir", "tree", "git", "dbench")
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
-    rows = [*RATIOS, *LIMITS]
+    rows, peers = [*targets.RATIOS, *targets.FIGURES], list(targets.PEERS)
     rounds.add_options(parser, "ratios", 720)
     parser.add_argument("--rows", type=some_of(rows), default=rows, help=", ".join(rows))
-    parser.add_argument("--peers", type=some_of(PEERS), default=list(PEERS), help="rows without any of these are left out")
+    parser.add_argument("--peers", type=some_of(filesystems.NAMES), default=peers, help="rows without any of these are left out")
+    parser.add_argument("--compare", action="store_true", help="then run the rest of the comparison once, on the same clusters")
     idle.add_options(parser)
+    page.add_options(parser)
 
 
-def ratio_line(row: Ratio, peers: list[str], results: Results) -> tuple[str, bool]:
-    metric = results.metrics.get(row.metric)
-    ratios = {peer: ratio for peer in peers if metric and (ratio := metric.ratio(row.ours, peer))}
-    has_failed = any(name in results.failures.get(row.step, {}) for name in (row.ours, *peers))
-    if has_failed or len(ratios) < len(peers):
-        return f"| {row.title} | {', '.join(peers)} | failed | {row.target:g}", False
-    fastest = min(ratios, key=ratios.__getitem__)
-    return f"| {row.title} | {fastest} | {ratios[fastest]:.2f} | {row.target:g}", ratios[fastest] >= row.target
+def target_plan(options: argparse.Namespace) -> rounds.Plan:
+    plan: rounds.Plan = {}
+    for name, row in targets.RATIOS.items():
+        peers = [peer for peer in row.against if peer in options.peers]
+        if name in options.rows and peers and not rounds.is_skipped(row.step, options):
+            plan.setdefault(row.step, []).extend([row.ours, *peers])
+    return plan
 
 
-def limit_line(row: Limit, results: Results) -> tuple[str, bool]:
-    value = results.figures[row.figure]
-    bound, is_met = ("at least", value >= row.target) if row.is_minimum else ("at most", value <= row.target)
-    return f"| {row.title} | | {value:g} | {bound} {row.target:g}", is_met
+def remaining_plan(options: argparse.Namespace, done: rounds.Plan) -> rounds.Plan:
+    names = ["native", "polyfs", "deferred", *options.peers, *(["baseline"] if options.baseline else [])]
+    return {
+        step: [name for name in names if name not in done.get(step, []) and (name != "deferred" or step in METADATA_STEPS)]
+        for step in STEPS
+        if not rounds.is_skipped(step, options)
+    }
+
+
+def measure_figures(row: str, home: Path, setup: Setup, options: argparse.Namespace) -> None:
+    """Runs one of `targets.FIGURES`."""
+    tools: dict[str, Callable[[PolyFs], dict[str, float]]] = {
+        "lock-wait": lock_wait.measure,
+        "idle": lambda cluster: idle.measure(cluster, options),
+        "memory": lambda cluster: long_write.measure(cluster, setup.profile.long_mb),
+    }
+    cluster, results = PolyFs(row, home, options.binary, "127.1.8", has_secret=row == "idle"), setup.results
+    seconds = setup.profile.step_timeout + (idle.seconds(options) if row == "idle" else 0)
+    results.failures.pop(row, None)
+    progress(f"measuring {row}")
+    try:
+        with time_limit(row, seconds, cluster.kill_clients):
+            results.figures |= tools[row](cluster)
+    except Failure as error:
+        results.fail(row, "polyfs", error)
+    results.save(options.out)
+    cluster.stop()
+
+
+def measure(options: argparse.Namespace) -> Results:
+    plan, rows = target_plan(options), [row for row in targets.FIGURES if row in options.rows]
+    if not plan and not rows:
+        raise Failure("--rows and --peers leave no row")
+    if options.baseline and not options.compare:
+        raise Failure("--baseline needs --compare")
+    earlier = Results.read(options.out) if options.add else None
+    rest = remaining_plan(options, plan) if options.compare else {}
+    needs = rounds.needs(plan) + rounds.needs(rest)
+    home = sandbox.enter(options.disk, needs)
+    setup = rounds.create_setup(options, home, earlier)
+    runner = rounds.Rounds(setup, options)
+    for name in (*filesystems.NAMES, "baseline"):
+        if name in needs:
+            runner.start(rounds.create_filesystem(name, home, options))
+    if plan:
+        runner.run(plan, setup.profile.rounds)
+    if rest:
+        progress(targets.render(setup.results))
+        runner.run_round(rest)
+    runner.stop()
+    for row in rows:
+        if runner.has_time():
+            measure_figures(row, home, setup, options)
+    return setup.results
 
 
 def main(options: argparse.Namespace) -> bool:
-    chosen = [row for name, row in RATIOS.items() if name in options.rows]
-    compared = {row: peers for row in chosen if (peers := [peer for peer in row.against if peer in options.peers])}
-    limits = [row for name, rows in LIMITS.items() if name in options.rows for row in rows]
-    if not compared and not limits:
-        raise Failure("--rows and --peers leave no row")
-    plan: rounds.Plan = {}
-    for row, peers in compared.items():
-        plan.setdefault(row.step, []).extend([row.ours, *peers])
-    home = sandbox.enter(options.disk, rounds.needs(plan))
-    setup = rounds.create_setup(options, home)
-    results = setup.results
-    running = [filesystems.create(name, home, options.binary) for name in filesystems.NAMES if name in rounds.needs(plan)]
-    for filesystem in running:
-        filesystem.start()
-    rounds.Rounds(setup, plan, [Target(filesystem, setup) for filesystem in running]).run(options.deadline, options.out)
-    for filesystem in running:
-        filesystem.stop()
-    if compared:
-        ours = [results.largest_rss_mb[row.ours] for row in compared]
-        results.figures |= {f"{role}_mb": max(it[role] for it in ours) for role in ("server", "client")}
-    lines = [ratio_line(row, peers, results) for row, peers in compared.items()]
-    try:
-        if "lock-wait" in options.rows:
-            results.figures |= lock_wait.measure(home, options.binary)
-        if "idle" in options.rows:
-            results.figures |= idle.measure(home, options)
-    finally:
-        results.save(options.out)
-        lines += [limit_line(row, results) for row in limits + MEMORY if row.figure in results.figures]
-        print(f"Profile {results.profile}, {results.rounds_complete} rounds, {results.machine['cpus']} CPUs.\n")
-        print("| work | against | measured | target | |\n|---|---|---:|---:|---|")
-        for text, is_met in lines:
-            print(f"{text} | {'met' if is_met else '**missed**'} |")
-    return not all(is_met for _, is_met in lines)
+    results = Results.read(options.out) if options.report else measure(options)
+    if baseline := targets.against_baseline(results):
+        print(f"{baseline}\n")
+    text = targets.render(results)
+    page.publish("ratios", text, options)
+    return targets.MISSED in text or bool(results.failures) or results.was_cut_short

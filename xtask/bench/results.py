@@ -8,6 +8,8 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
+from .commands import Failure, progress
+
 
 @dataclass
 class Metric:
@@ -16,12 +18,16 @@ class Metric:
     # By filesystem, one for each round.
     values: dict[str, list[float]] = field(default_factory=dict)
     cpu_s: dict[str, list[dict[str, float]]] = field(default_factory=dict)
+    # The number of the round of each value.
+    rounds: dict[str, list[int]] = field(default_factory=dict)
 
-    def ratio(self, ours: str, peer: str) -> float | None:
-        """How many times as fast as the peer: the median of the rounds' own ratios, since the machine drifts."""
-        pairs = zip(self.values.get(ours, []), self.values.get(peer, []), strict=False)
-        ratios = [a / b if self.higher_is_better else b / a for a, b in pairs if a and b]
-        return statistics.median(ratios) if ratios else None
+    def median(self, name: str) -> float | None:
+        return statistics.median(self.values[name]) if name in self.values else None
+
+    def ratios(self, ours: str, peer: str) -> list[float]:
+        """How many times as fast as the peer, in each round that has both values. The machine drifts between rounds."""
+        a, b = (dict(zip(self.rounds.get(name, []), self.values.get(name, []), strict=True)) for name in (ours, peer))
+        return [a[at] / b[at] if self.higher_is_better else b[at] / a[at] for at in a if a[at] and b.get(at)]
 
 
 def describe_machine() -> dict[str, Any]:
@@ -36,7 +42,10 @@ class Results:
     started: str = field(default_factory=lambda: time.strftime("%Y-%m-%d %H:%M:%S"))
     machine: dict[str, Any] = field(default_factory=describe_machine)
     seconds: int = 0
+    rounds_begun: int = 0
     rounds_complete: int = 0
+    # Whether `--limit` has left out steps.
+    was_cut_short: bool = False
     metrics: dict[str, Metric] = field(default_factory=dict)
     # Messages by step and filesystem.
     failures: dict[str, dict[str, list[str]]] = field(default_factory=dict)
@@ -44,10 +53,22 @@ class Results:
     load: list[tuple[int, str, str, float, float]] = field(default_factory=list)
     # By filesystem: CPU and memory before and after the rounds.
     idle: dict[str, list[dict[str, dict[str, float]]]] = field(default_factory=dict)
-    # By filesystem and role: the largest process after any step.
+    # By filesystem and role: the peak of the largest process.
     largest_rss_mb: dict[str, dict[str, float]] = field(default_factory=dict)
     # Figures that belong to no round.
     figures: dict[str, float] = field(default_factory=dict)
+
+    @staticmethod
+    def read(path: Path) -> "Results":
+        try:
+            stored = json.loads(path.read_text())
+            return Results(**stored | {"metrics": {name: Metric(**it) for name, it in stored["metrics"].items()}})
+        except (ValueError, LookupError, TypeError) as error:
+            raise Failure(f"{path} holds no results of `ratios` or `compare`: {error!r}") from error
+
+    def fail(self, step: str, filesystem: str, error: Failure) -> None:
+        self.failures.setdefault(step, {}).setdefault(filesystem, []).append(str(error))
+        progress(f"{step} failed on {filesystem}: {error}")
 
     def save(self, path: Path | None) -> None:
         save(asdict(self), path)

@@ -56,6 +56,7 @@ def supervise(disk: Path) -> int:
         command = [*unshare, sys.executable, "-m", "bench", *sys.argv[1:]]
         status = subprocess.run(command, env=environment, check=False).returncode
     finally:
+        progress(f"deleting {home}")
         for entry in home.iterdir():
             if entry.name != "log" or status == 0:
                 shutil.rmtree(entry, ignore_errors=True)

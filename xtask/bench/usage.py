@@ -25,10 +25,10 @@ def cpu_seconds(pids: Iterable[int]) -> float:
     return total
 
 
-def megabytes(pid: int, field: str = "Rss") -> float:
-    """A field of smaps_rollup; 0 if the process has ended."""
+def megabytes(pid: int, field: str = "Rss", file: str = "smaps_rollup") -> float:
+    """A field of a file in /proc; 0 if the process has ended."""
     with contextlib.suppress(OSError):
-        for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
+        for line in Path(f"/proc/{pid}/{file}").read_text().splitlines():
             if line.startswith(f"{field}:"):
                 return int(line.split()[1]) * 1024 / 1e6
     return 0

@@ -44,7 +44,7 @@ pub(crate) struct Arguments {
     /// Where the results go (JSON); the table is printed [default: /var/tmp/polyfs-bench.json, or polyfs-TOOL.json]
     #[arg(long)]
     out: Option<PathBuf>,
-    /// Put the table and the chart into docs/performance.md
+    /// Put the table, and the comparison's chart, into docs/performance.md
     #[arg(long)]
     write: bool,
     /// Measure nothing: report on the results of an earlier run
@@ -140,11 +140,17 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let workspace = Workspace::load()?;
     let is_comparison = arguments.tool == Tool::Compare;
     ensure!(
-        is_comparison || !(arguments.report || arguments.write),
-        "--report and --write apply only to `bench compare`"
+        !matches!(arguments.tool, Tool::Idle | Tool::Faults)
+            || !(arguments.report || arguments.write),
+        "--report and --write apply only to `compare`, `ratios` and `counts`"
     );
     if arguments.more.iter().any(|word| word == "--help") {
         return harness(&workspace, arguments.tool, &["--help".into()]);
+    }
+    if arguments.report && !is_comparison {
+        let mut options = vec!["--report".into(), "--out".into(), arguments.out().into()];
+        options.extend(arguments.write.then(|| "--write".into()));
+        return harness(&workspace, arguments.tool, &options);
     }
     if !arguments.report {
         ensure!(
@@ -210,6 +216,7 @@ fn measure(arguments: &Arguments, workspace: &Workspace) -> Result<()> {
         );
         options.extend(arguments.full.then(|| "--full".into()));
         options.extend(is_comparison.then(|| "--quiet".into()));
+        options.extend((arguments.write && !is_comparison).then(|| "--write".into()));
         options.extend(more.iter().map(OsString::from));
         harness(workspace, arguments.tool, &options)
     };

@@ -8,24 +8,27 @@ import argparse
 import collections
 import contextlib
 import http.client
+import json
 import os
 import re
 import time
 from pathlib import Path
 
-from .. import sandbox
-from ..commands import Failure, run
+from .. import page, sandbox
+from ..commands import Failure, progress, run
 from ..filesystems.polyfs import HTTP_PORT, PolyFs
-from ..options import pattern, some_of
+from ..options import pattern, positive, some_of
 from ..proxy import Proxy
 from ..results import save
+from ..watchdog import time_limit
 from .operations import OPERATIONS, Place, settle
-from .processes import Groups, Perf, usage
+from .processes import Groups, Perf, record_profile, usage
 from .raft_log import LogCounts
+from .table import Counts, render
 
 MODES = ("durable", "deferred")
 ROUND_TRIPS_MS = (1, 151)
-Counts = dict[str, float]
+TRIP_COUNTS = ("round_trips", "ms_at_1ms")
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -35,6 +38,9 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--trips", action="store_true", help="count the awaited round trips instead, through a delay proxy")
     parser.add_argument("--tls", action="store_true", help="give the cluster a secret")
     parser.add_argument("--no-perf", action="store_true", help="do not count system calls and FUSE requests")
+    parser.add_argument("--profile", type=Path, metavar="DIR", help="instead, save a CPU profile of each operation there")
+    parser.add_argument("--timeout", type=positive, default=300, help="the most seconds for one operation")
+    page.add_options(parser)
 
 
 def difference(after: Counts, before: Counts) -> Counts:
@@ -54,9 +60,16 @@ class Counter:
     def __init__(self, cluster: PolyFs, scratch: Path, scale: float) -> None:
         self.cluster, self.scratch, self.scale, self.runs = cluster, scratch, scale, 0
         self.points = [cluster.point / "one", cluster.point / "other"]
-        for point in self.points:
-            cluster.mount(point)
         self.logs = LogCounts([cluster.data / node for node in cluster.hosts])
+
+    def prepare(self, mode: str) -> None:
+        for point in self.points:
+            if point not in self.cluster.clients:
+                self.cluster.mount(point)
+        if mode != self.cluster.metadata:
+            self.cluster.set_metadata(mode)
+            # Mounts learn the setting with their next renewal.
+            time.sleep(3)
 
     def new_place(self) -> Place:
         self.runs += 1
@@ -106,10 +119,17 @@ class Counter:
                 sync_directory(place.directory)
             return {key: value / operations for key, value in perf.stop().items()}
 
+    def profile(self, name: str, file: Path) -> None:
+        with OPERATIONS[name](self.new_place()) as (work, _):
+            settle()
+            with record_profile(self.groups(), file):
+                work()
+
     def round_trips(self, name: str, proxy: Proxy) -> Counts:
         """The slope of the elapsed time over the round-trip time."""
         elapsed_ms = []
         for milliseconds in ROUND_TRIPS_MS:
+            proxy.set_round_trip(0)
             with OPERATIONS[name](self.new_place()) as (work, operations):
                 proxy.set_round_trip(milliseconds)
                 time.sleep(0.2)
@@ -132,11 +152,21 @@ def show(title: str, counts: Counts) -> None:
         print(f"   {line:16} {', '.join(lines[line])}", flush=True)
 
 
-def main(options: argparse.Namespace) -> bool:
+def load(path: Path) -> dict[str, Counts]:
+    try:
+        return {operation: dict(counts) for operation, counts in json.loads(path.read_text()).items()}
+    except (ValueError, TypeError, AttributeError) as error:
+        raise Failure(f"{path} holds no results of `counts`: {error!r}") from error
+
+
+def measure(options: argparse.Namespace, results: dict[str, Counts]) -> list[str]:
+    """Adds to `results`, and returns the operations that failed."""
     names = [name for name in OPERATIONS if not (options.trips and name in ("idle_second", "pgbench"))]
     chosen = [(mode, name) for mode in options.modes for name in names if options.only.search(f"{mode} {name}")]
     if not chosen:
         raise Failure(f"--only and --modes leave no operation; the operations are {', '.join(names)}")
+    if options.profile and (options.trips or options.no_perf or not options.profile.is_dir()):
+        raise Failure("--profile needs an existing directory, and neither --trips nor --no-perf")
     traces = not options.no_perf and not options.trips
     needs = ["postgresql" for _, name in chosen if name == "pgbench"] + (["perf"] if traces else [])
     home = sandbox.enter(options.disk, needs)
@@ -148,15 +178,36 @@ def main(options: argparse.Namespace) -> bool:
     if proxy:
         cluster.enter["mount"] = proxy.enter
     (home / "scratch").mkdir()
-    counter, results = Counter(cluster, home / "scratch", options.scale / (16 if proxy else 1)), {}
+    counter, failed = Counter(cluster, home / "scratch", options.scale / (16 if proxy else 1)), []
     for mode, name in chosen:
-        if mode != cluster.metadata:
-            cluster.set_metadata(mode)
-            # Mounts learn the setting with their next renewal.
-            time.sleep(3)
-        counts = counter.round_trips(name, proxy) if proxy else counter.count(name)
-        results[f"{mode} {name}"] = counts = counts | (counter.trace(name) if traces else {})
-        show(f"{mode} {name}", counts)
+        title = f"{mode} {name}"
+        try:
+            with time_limit(title, options.timeout, cluster.kill_clients):
+                counter.prepare(mode)
+                if options.profile:
+                    counter.profile(name, options.profile.absolute() / f"{mode}-{name}.data")
+                    continue
+                counts = counter.round_trips(name, proxy) if proxy else counter.count(name)
+                counts |= counter.trace(name) if traces else {}
+        except Failure as error:
+            progress(f"{title} failed: {error}")
+            failed.append(title)
+            cluster.detach_mounts()
+            continue
+        # Round trips and the other counts come from separate runs, and each replaces only its own.
+        kept = {key: value for key, value in results.get(title, {}).items() if (key in TRIP_COUNTS) != options.trips}
+        results[title] = kept | counts
+        show(title, counts)
         save(results, options.out)
     cluster.stop()
+    return failed
+
+
+def main(options: argparse.Namespace) -> bool:
+    results = load(options.out) if options.add or options.report else {}
+    failed = [] if options.report else measure(options, results)
+    if results:
+        page.publish("counts", render(results), options)
+    if failed:
+        raise Failure(f"cannot count {', '.join(failed)}")
     return False

@@ -5,9 +5,10 @@ import contextlib
 import os
 import re
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
-from ..commands import Failure
+from ..commands import Failure, progress, run
 from ..usage import cpu_seconds
 
 OPCODES = {
@@ -35,6 +36,8 @@ SYSTEM_CALLS = [
     *("fdatasync", "fsync", "pwritev2", "pwrite64", "preadv2", "pread64"),
     *("writev", "write", "sendto", "sendmsg", "recvfrom", "epoll_wait", "futex"),
 ]
+# A command for perf: it prints a line once perf has begun, and ends when it reads one.
+UNTIL_INPUT = ["--", "sh", "-c", "echo; read _; true"]
 Groups = dict[str, list[int]]
 
 
@@ -55,6 +58,27 @@ def usage(groups: Groups) -> dict[str, float]:
     return sums
 
 
+@contextlib.contextmanager
+def record_profile(groups: Groups, file: Path) -> Iterator[None]:
+    """Samples with `perf record`, and writes each group's shares by thread and function beside `file`."""
+    pids = {group: ",".join(map(str, of_group)) for group, of_group in groups.items()}
+    record = ["perf", "record", "-e", "cpu-clock", "-F", "4000", "--no-buildid", "-o", str(file), "-p", ",".join(pids.values())]
+    child = subprocess.Popen([*record, *UNTIL_INPUT], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    assert child.stdout
+    if not child.stdout.readline():
+        raise Failure("perf cannot record a profile")
+    try:
+        yield
+    finally:
+        child.communicate("\n")
+    for group, of_group in pids.items():
+        report = ["perf", "report", "--stdio", "-i", str(file), f"--pid={of_group}", "--percentage=relative"]
+        # `--pid` takes effect only with `pid` among the sort keys.
+        text = "".join(run(*report, f"--sort={keys}") for keys in ("pid,dso", "pid,symbol"))
+        file.with_suffix(f".{group}.txt").write_text(re.sub(r" +$", "", text, flags=re.MULTILINE))
+        progress(f"wrote {file.with_suffix(f'.{group}.txt')}")
+
+
 class Perf:
     """Counts with `perf stat` from its creation until `stop`."""
 
@@ -70,7 +94,7 @@ class Perf:
         self.start([f"fuse.{name}" for name in ("all", *OPCODES)], ["-a", *arguments])
 
     def start(self, names: list[str], arguments: list[str]) -> None:
-        command = ["perf", "stat", "-x,", *arguments, "--", "sh", "-c", "echo; read _; true"]
+        command = ["perf", "stat", "-x,", *arguments, *UNTIL_INPUT]
         child = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         assert child.stdout
         if not child.stdout.readline():

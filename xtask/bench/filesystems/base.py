@@ -2,13 +2,17 @@
 
 import contextlib
 import os
+import shutil
 import signal
 import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
 from ..commands import Failure, Word, progress, run, wait_until
-from ..usage import with_descendants
+from ..usage import megabytes, with_descendants
+
+# The exit code of umount if a helper of the client has unmounted it first.
+NOT_MOUNTED = 32
 
 
 @dataclass(frozen=True)
@@ -27,6 +31,12 @@ def is_mounted(point: Path) -> bool:
     return f" {escaped} fuse" in Path("/proc/mounts").read_text()
 
 
+def kill(pids: list[int]) -> None:
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+
+
 class Filesystem:
     """Some servers and their mounts. The sandbox ends whatever is still running."""
 
@@ -38,6 +48,7 @@ class Filesystem:
             directory.mkdir(parents=True)
         self.servers: dict[str, subprocess.Popen[bytes]] = {}
         self.clients: dict[Path, subprocess.Popen[bytes]] = {}
+        self.peak_mb = {"server": 0.0, "client": 0.0}
 
     def start_servers(self) -> None:
         """Starts the servers that are not running, and waits until they serve."""
@@ -81,9 +92,11 @@ class Filesystem:
             wait_until(f"a response from {point}", point.stat)
 
     def unmount(self, point: Path) -> None:
-        if client := self.clients.pop(point, None):
+        if client := self.clients.get(point):
+            self.note_memory()
             wait_until(f"the unmount of {point}", lambda: not is_mounted(point) or run("umount", point) == "", 30)
             wait_until(f"the client of {point} to exit", lambda: client.poll() is not None, pause=0.05)
+            del self.clients[point]
 
     def remount(self) -> None:
         """Replaces the client, which empties its caches."""
@@ -99,12 +112,40 @@ class Filesystem:
             "client": with_descendants(client.pid for client in self.clients.values()),
         }
 
+    def note_memory(self) -> dict[str, float]:
+        """By role, the highest resident memory that any process has had."""
+        for role, pids in self.pids().items():
+            self.peak_mb[role] = max([self.peak_mb[role], *(round(megabytes(pid, "VmHWM", "status")) for pid in pids)])
+        return self.peak_mb
+
+    def check(self) -> None:
+        for name, process in [*self.servers.items(), *self.clients.items()]:
+            if process.poll() is not None:
+                raise Failure(f"{name} exited with {process.returncode}; see {self.logs}")
+
+    def kill_clients(self) -> None:
+        """Makes the calls on their mounts fail. Any thread may call this."""
+        kill(with_descendants(client.pid for client in list(self.clients.values()) if client.returncode is None))
+
+    def detach_mounts(self) -> None:
+        self.kill_clients()
+        if points := list(filter(is_mounted, self.clients)):
+            run("umount", "--lazy", "--no-canonicalize", "--internal-only", *points, accept=(0, NOT_MOUNTED))
+        self.clients.clear()
+
+    def recover(self) -> None:
+        """Restarts the servers that have exited, and replaces the client."""
+        self.note_memory()
+        self.detach_mounts()
+        if any(server.poll() is not None for server in self.servers.values()):
+            self.start_servers()
+        self.mount(self.point)
+
     def stop(self) -> None:
-        for point in list(self.clients):
-            self.unmount(point)
-        for pid in self.pids()["server"]:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
+        """Kills the processes and deletes their data, which cannot block on a mount."""
+        self.detach_mounts()
+        kill(self.pids()["server"])
         for server in self.servers.values():
             server.wait()
         self.servers.clear()
+        shutil.rmtree(self.data, ignore_errors=True)

@@ -16,7 +16,9 @@ def sqlite(target: Target, mode: str) -> None:
 
 
 def pgbench(target: Target) -> None:
-    server, profile = Postgres(target.directory / "pg", target.setup.scratch / "pg"), target.profile
+    # A server that a failed step has left behind keeps its socket.
+    runtime = target.setup.scratch / f"pg-{target.filesystem.name}"
+    server, profile = Postgres(target.directory / "pg", runtime), target.profile
     is_new = "pg" not in target.prepared
     if is_new:
         target.empty_directory("pg")

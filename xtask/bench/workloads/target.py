@@ -69,6 +69,7 @@ class Target:
     def record(self, name: str, value: float, unit: str, measured: Measured | None = None) -> None:
         metric = self.setup.results.metrics.setdefault(name, Metric(unit, higher_is_better=unit not in ("s", "ms")))
         metric.values.setdefault(self.filesystem.name, []).append(round(value, 4))
+        metric.rounds.setdefault(self.filesystem.name, []).append(self.setup.results.rounds_begun)
         if measured:
             metric.cpu_s.setdefault(self.filesystem.name, []).append(measured.seconds)
 

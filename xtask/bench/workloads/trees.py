@@ -1,7 +1,9 @@
 """Makes a tree of source files, as a tar file and a bare git repository."""
 
 import itertools
+import os
 import shutil
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -18,14 +20,19 @@ class Tree:
     repository: Path
 
 
+def walk(source: Path) -> Iterator[Path]:
+    for directory, subdirectories, names in os.walk(source):
+        subdirectories.sort()
+        yield from (Path(directory, name) for name in sorted(names))
+
+
 def make(scratch: Path, source: Path, count: int) -> Tree:
     """The first `count` files of `source`, each directory before its subdirectories. Later calls reuse the result."""
     base = scratch / f"tree-{count}"
     tree = Tree(base / "tree.tar", base / "tree.git")
     if tree.repository.exists():
         return tree
-    paths = sorted(source.rglob("*"), key=lambda path: (path.parent.parts, path.name))
-    small = (path for path in paths if not path.is_symlink() and path.is_file() and path.stat().st_size <= FILE_BYTES_MAX)
+    small = (path for path in walk(source) if not path.is_symlink() and path.is_file() and path.stat().st_size <= FILE_BYTES_MAX)
     chosen = list(itertools.islice(small, count))
     if len(chosen) < count:
         raise Failure(f"{source} has only {len(chosen)} of {count} files; choose another with --tree")

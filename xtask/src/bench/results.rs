@@ -28,7 +28,6 @@ pub(super) struct Results {
     started: String,
     profile: String,
     seconds: Option<u64>,
-    rounds_complete: Option<u64>,
     machine: Machine,
     pub(super) metrics: BTreeMap<String, Metric>,
     pub(super) failures: BTreeMap<String, BTreeMap<String, Vec<String>>>,
@@ -80,7 +79,7 @@ impl Metric {
                 value.recip()
             })
         };
-        let speeds = self.values.keys().filter_map(|name| speed(name));
+        let speeds = TARGETS.iter().filter_map(|(name, _)| speed(name));
         Some(speed(target)? / speeds.fold(0.0, f64::max))
     }
 
@@ -105,17 +104,26 @@ impl Results {
         Ok(serde_json::from_str(&text)?)
     }
 
+    /// The most rounds that any figure has.
+    fn rounds(&self) -> Option<usize> {
+        let series = self
+            .metrics
+            .values()
+            .flat_map(|metric| metric.values.values());
+        series.map(Vec::len).max()
+    }
+
     /// When, where, and how busy the machine was.
     pub(super) fn circumstances(&self) -> String {
         let loads = self.load.iter().map(|(.., load)| *load);
         let load = median(loads.clone().collect()).unwrap_or_default();
         let worst = loads.fold(0.0, f64::max);
         format!(
-            "Run of {}, profile `{}`, {} complete rounds in {} s; {} CPUs, {} GiB, Linux {}; load average {load:.1} in \
+            "Run of {}, profile `{}`, up to {} rounds of each row in {} s; {} CPUs, {} GiB, Linux {}; load average {load:.1} in \
              the median, {worst:.1} at most.",
             self.started,
             self.profile,
-            self.rounds_complete.unwrap_or_default(),
+            self.rounds().unwrap_or_default(),
             self.seconds.unwrap_or_default(),
             self.machine.cpus,
             self.machine.mem_gb,

@@ -101,7 +101,8 @@ mod tests {
         "failures": {"git": {"native": ["x"]}}, "load": [[1, "a", "b", 0.5, 3.0]], "metrics": {
         "meta 1 proc create": {"unit": "ops/s", "higher_is_better": true,
             "values": {"polyfs": [10.0, 30.0, 20.0], "glusterfs": [10.0, 10.0, 10.0]}},
-        "rm -rf": {"unit": "s", "higher_is_better": false, "values": {"polyfs": [2.0], "glusterfs": [1.0]}}}}"#;
+        "rm -rf": {"unit": "s", "higher_is_better": false,
+            "values": {"polyfs": [2.0], "glusterfs": [1.0], "baseline": [0.5]}}}}"#;
 
     #[test]
     fn demands_are_judged_by_ratios_within_rounds() {
@@ -130,6 +131,7 @@ mod tests {
         let table = results.table();
         assert!(table.contains("| meta 1 proc create | ops/s | **20.0** | 10.0 |"));
         assert!(table.contains("| rm -rf | s | 2.00 | **1.00** |"));
+        assert!(results.circumstances().contains("up to 3 rounds"));
         assert!(table.contains("Step `git` failed on native."));
     }
 }
