@@ -290,7 +290,8 @@ pub(crate) fn config(options: &MountFlags, acl: SessionACL) -> Config {
     config.mount_options = options.to_options(is_root());
     config.acl = acl;
     config.n_threads = Some(THREADS);
-    config.clone_fd = true;
+    // The threads share one descriptor: a worker hands over only one, and some emulators cannot clone it.
+    config.clone_fd = false;
     config
 }
 

@@ -113,6 +113,7 @@ impl Connection {
     }
 
     /// A descriptor to read requests from. When it is closed, those without a reply fail with ECONNABORTED.
+    /// A duplicate is no substitute for a clone: the keeper would hold it open, and a crashed worker's requests would hang.
     #[expect(unsafe_code, reason = "ioctl(2) has no safe wrapper")]
     pub(super) fn open_queue(&self, flags: i32) -> io::Result<File> {
         let queue = File::options()
@@ -125,7 +126,15 @@ impl Connection {
         // SAFETY: the argument points to a u32 that outlives the call.
         nix::Error::result(unsafe {
             libc::ioctl(queue.as_raw_fd(), fuse_dev_ioc_clone, &raw mut source)
-        })?;
+        })
+        .map_err(|errno| clone_failed(&errno.into()))?;
         Ok(queue)
     }
+}
+
+fn clone_failed(error: &io::Error) -> io::Error {
+    let message = format!(
+        "the ioctl FUSE_DEV_IOC_CLONE failed: {error}. `polyfs mount` needs it, and an emulator or sandbox may lack it; run the command outside of those"
+    );
+    io::Error::new(error.kind(), message)
 }

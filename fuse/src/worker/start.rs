@@ -209,9 +209,7 @@ impl Worker {
         kernel.set_write_timeout(Some(PARK_LIMIT))?;
         kernel.send(&wire::init(info.protocol))?;
         // The kernel keeps other users out of a private mount.
-        let mut config = session::config(&MountFlags::default(), SessionACL::All);
-        // All requests in progress must belong to the one descriptor that is handed over.
-        config.clone_fd = false;
+        let config = session::config(&MountFlags::default(), SessionACL::All);
         let session = Session::from_fd(adapter, socket.into(), SessionACL::All, config)?;
         let mut reply = [0; 256];
         kernel.recv(&mut reply)?;

@@ -116,6 +116,7 @@ const TABLE: &[&Line] = &[
     &up::STOP,
     &up::REPLACED,
     &up::SIGNALS,
+    &up::NO_FUSE_CLONE,
     &up::POSIX,
     &up::OTHER_USER,
     &durability::KILL,

@@ -8,6 +8,7 @@ use super::cluster::free_address;
 use super::mount::{Mount, START_LIMIT};
 use super::{Context, Figure, Line, Needs, is_mounted};
 use polyfs_processes as process;
+use polyfs_processes::Echo;
 use polyfs_processes::metadata::Metadata;
 
 /// From the command to a mount that takes a write, on an empty directory: what we aim at.
@@ -77,6 +78,16 @@ pub(super) const OTHER_USER: Line = Line {
     packages: PACKAGES,
     limit: Duration::from_secs(120),
     run: other_user,
+};
+
+/// As under qemu-user.
+pub(super) const NO_FUSE_CLONE: Line = Line {
+    id: "up-no-fuse-clone",
+    title: "without the ioctl FUSE_DEV_IOC_CLONE, polyfs up works and polyfs mount fails with the cause",
+    needs: Needs::Mount,
+    packages: &["fuse3", "python3"],
+    limit: Duration::from_secs(180),
+    run: no_fuse_clone,
 };
 
 /// A filesystem of one process in the line's work directory.
@@ -249,4 +260,32 @@ fn other_user(context: &Context) -> Result<Figure> {
     context.bash("the other user", script, &[&mount.point], limit)?;
     mount.stop()?;
     Ok(Figure::count(11, "steps", "as user 65534"))
+}
+
+fn no_fuse_clone(context: &Context) -> Result<Figure> {
+    let polyfs = |arguments: &[&str]| {
+        let mut command = process::command("python3");
+        command.args(["-c", include_str!("scripts/without_fuse_clone.py")]);
+        command.arg(&context.binary).args(arguments);
+        command
+    };
+    let (address, point) = (free_address()?, context.scratch.join("mnt"));
+    let mut command = polyfs(&["up", "--listen", &address, "--data"]);
+    command.args([&context.directory("data")?, &point]);
+    let mount = Mount::start("polyfs up", &mut command, &point, &context.scratch)?;
+    let script = r#"echo written >"$1/file"; sync "$1/file"; [ "$(cat "$1/file")" = written ]"#;
+    context.bash("a write and a read", script, &[&point], START_LIMIT)?;
+
+    let second = context.directory("second")?;
+    let mut command = polyfs(&["mount", "--waypoint", &address]);
+    let refused = process::run(command.arg(&second), START_LIMIT, Echo::Hide)?;
+    let code = refused.status.and_then(|status| status.code());
+    ensure!(
+        code == Some(1) && refused.text.contains("FUSE_DEV_IOC_CLONE"),
+        "polyfs mount did not report the missing ioctl (exit code {code:?}):\n{}",
+        refused.text
+    );
+    ensure!(!is_mounted(&second), "polyfs mount left a dead mount");
+    mount.stop()?;
+    Ok(Figure::count(2, "commands", ""))
 }
