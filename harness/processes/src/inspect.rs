@@ -66,6 +66,16 @@ pub fn anonymous_bytes(id: u32) -> Result<u64> {
     Ok((private + shared) * 1024)
 }
 
+/// The number of open file descriptors.
+pub fn descriptors(id: u32) -> Result<u64> {
+    Ok(process(id)?.fd_count()?.try_into()?)
+}
+
+/// The number of threads.
+pub fn threads(id: u32) -> Result<u64> {
+    Ok(process(id)?.status()?.threads)
+}
+
 /// Whether something is mounted at exactly this canonical path. Does not touch the mount.
 pub fn is_mounted(path: &Path) -> bool {
     mounts().iter().any(|mounted| mounted == path)

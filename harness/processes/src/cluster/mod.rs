@@ -187,6 +187,12 @@ impl Cluster {
         Ok(())
     }
 
+    /// The process ID of the running waypoint.
+    pub fn waypoint_process_id(&self) -> Result<u32> {
+        let daemon = self.waypoint_daemon.as_ref();
+        Ok(daemon.context("the waypoint is not running")?.id())
+    }
+
     /// Kills the waypoint with SIGKILL.
     pub fn kill_waypoint(&mut self) -> Result<()> {
         let daemon = self.waypoint_daemon.take();
