@@ -3,14 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use polyfs_processes::cluster::{Cluster as Driver, Host, Hosts, Options};
 use polyfs_processes::metadata::Metadata;
 use polyfs_processes::mount::{Mount, unmount};
+use polyfs_processes::{self as processes, Echo};
+use serde_json::Value;
 
 use crate::client::Cache;
 use crate::disk;
@@ -34,6 +36,8 @@ pub(crate) struct Plan {
     pub(crate) own_disks: bool,
     /// Use a secret, and so TLS.
     pub(crate) secure: bool,
+    /// The extra arguments of the nodes, apart from the spare.
+    pub(crate) node_arguments: Vec<String>,
     pub(crate) metadata: Metadata,
     /// Whether clients use the page cache.
     pub(crate) cache: Cache,
@@ -133,7 +137,7 @@ impl Cluster {
             start_limit: START_LIMIT,
         };
         let mut driver = Driver::new(&plan.binary, &home, options)?;
-        driver.add(nodes)?;
+        driver.add_with(nodes, |_| Ok(plan.node_arguments.clone()))?;
         if plan.metadata == Metadata::Deferred {
             driver.set_metadata(plan.metadata)?;
         }
@@ -248,6 +252,14 @@ impl Cluster {
         Ok(Pid::from_raw(id.try_into()?))
     }
 
+    /// The process that keeps a mount and starts its workers.
+    pub(crate) fn keeper(&self, mount: usize) -> Result<Pid> {
+        let id = self.mounts[mount].as_ref().and_then(Mount::id);
+        Ok(Pid::from_raw(
+            id.context("the mount is not running")?.try_into()?,
+        ))
+    }
+
     /// Replaces an unused mount by one with empty caches.
     pub(crate) fn mount_fresh(&mut self, mount: usize) -> Result<()> {
         self.unmount(mount)?;
@@ -271,6 +283,39 @@ impl Cluster {
         running.context("the mount is not running")?.kill()?;
         self.seats[mount].vacate();
         Ok(())
+    }
+
+    /// Runs an admin command with `--json`. Returns its output, whatever its exit code.
+    pub(crate) fn query(&self, arguments: &[&str]) -> Result<Value> {
+        let mut command = self.driver.command(arguments);
+        let finished = processes::run(command.arg("--json"), HEAL_LIMIT, Echo::Hide)?;
+        // Log lines are mixed in.
+        let lines = finished.text.lines();
+        let json: String = lines
+            .filter(|line| line.starts_with([' ', '[', ']', '{', '}']))
+            .collect();
+        serde_json::from_str(&json).with_context(|| {
+            format!(
+                "polyfs {} printed\n{}",
+                arguments.join(" "),
+                finished.tail()
+            )
+        })
+    }
+
+    /// Runs a volume or snapshot command that must succeed. It waits for the sessions of killed mounts to expire.
+    pub(crate) fn admin(&self, arguments: &[&str]) -> Result<Value> {
+        let started = Instant::now();
+        loop {
+            let reply = self.query(arguments)?;
+            if reply["done"] == true {
+                return Ok(reply);
+            }
+            if reply["code"] != "mounted" || started.elapsed() > HEAL_LIMIT {
+                bail!("polyfs {} failed: {}", arguments.join(" "), reply["why"]);
+            }
+            std::thread::sleep(Duration::from_secs(1));
+        }
     }
 
     /// The master's node, if it is known and is not the spare.
@@ -314,6 +359,19 @@ impl Drop for Cluster {
         // Killed mounts are still in the mount table.
         self.seats.iter().for_each(|seat| unmount(seat.path()));
     }
+}
+
+/// Polls until `holds` returns true, for at most [`HEAL_LIMIT`].
+pub(crate) fn until(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
+    let started = Instant::now();
+    while !holds()? {
+        ensure!(
+            started.elapsed() < HEAL_LIMIT,
+            "timed out waiting until {what}"
+        );
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    Ok(())
 }
 
 /// Deletes the data of a stopped cluster, and keeps its logs.

@@ -2,6 +2,8 @@
 //!
 //! Owns its making, filling and going. The size has room for a node's reserve and a short run.
 
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -51,4 +53,24 @@ pub(crate) fn unmount_below(home: &Path) -> Result<()> {
         if [[ $point == "$1"/* ]]; then umount --lazy "$point"; fi
     done"#;
     bash("unmounting", script, &[&home.canonicalize()?])
+}
+
+/// The space of the files in and below a directory whose names start with `prefix`. They may vanish meanwhile.
+pub(crate) fn allocated_bytes(directory: &Path, prefix: &str) -> Result<u64> {
+    let entries = match std::fs::read_dir(directory) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(0),
+        entries => entries?,
+    };
+    let mut bytes = 0;
+    for entry in entries {
+        let entry = entry?;
+        let is_counted = entry.file_name().to_string_lossy().starts_with(prefix);
+        bytes += match entry.metadata() {
+            Ok(found) if found.is_dir() => allocated_bytes(&entry.path(), prefix)?,
+            Ok(found) if is_counted => found.blocks() * 512,
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
+            Ok(_) | Err(_) => 0,
+        };
+    }
+    Ok(bytes)
 }

@@ -18,6 +18,7 @@ mod network;
 mod report;
 mod run;
 mod seats;
+mod soak;
 mod takeover;
 mod verdict;
 mod workloads;
@@ -61,6 +62,8 @@ enum Command {
         #[arg(long)]
         workload: String,
     },
+    /// Run every feature under every fault on long-lived processes; exit code 1 if their resources keep growing
+    Soak(soak::Options),
     /// List workloads and nemeses
     List,
     /// One transaction of the `mmap` workload
@@ -143,6 +146,7 @@ impl Subject {
 fn main() -> ExitCode {
     let done = match Arguments::parse().command {
         Command::Run(arguments) => all(&arguments),
+        Command::Soak(options) => run_soak(&options),
         Command::Judge { history, workload } => judge(&history, &workload),
         Command::MmapStep { file, id } => workloads::mmap::transaction(&file, id).map(|()| true),
         Command::List => {
@@ -192,12 +196,61 @@ fn named<T: Copy>(
     Ok(found)
 }
 
-/// Every workload that was asked for against every nemesis; whether all went well.
-fn all(arguments: &Run) -> Result<bool> {
+fn require_root() -> Result<()> {
     ensure!(
         nix::unistd::geteuid().is_root(),
         "network namespaces and mounts need root: run it with sudo"
     );
+    Ok(())
+}
+
+/// The polyfs that was named, or else the release build.
+fn find_binary(named: Option<&Path>) -> Result<PathBuf> {
+    let built = std::env::current_exe()?.with_file_name("../release/polyfs");
+    let binary = named.unwrap_or(&built);
+    binary.canonicalize().with_context(|| {
+        format!(
+            "{}: build it with `cargo build --release`",
+            binary.display()
+        )
+    })
+}
+
+/// Replaces a run's directory by one that holds only its cluster's.
+fn recreate(home: &Path, cluster: &Path) -> Result<()> {
+    if home.exists() {
+        disk::unmount_below(home)?;
+        std::fs::remove_dir_all(home)
+            .with_context(|| format!("what an earlier run left in {}", home.display()))?;
+    }
+    std::fs::create_dir_all(home).with_context(|| format!("--out: {}", home.display()))?;
+    // Modes are what calls say; so all that is made meanwhile would be anybody's to change, could they reach it.
+    DirBuilder::new().mode(0o700).create(cluster)?;
+    Ok(())
+}
+
+/// Returns whether the soak passed.
+fn run_soak(options: &soak::Options) -> Result<bool> {
+    require_root()?;
+    let binary = find_binary(options.binary.as_deref())?;
+    let home = options.out.join(format!("soak-{}", options.seed));
+    let cluster = home.join("cluster");
+    recreate(&home, &cluster)?;
+    let samples = home.join("samples.csv");
+    let mask = umask(Mode::empty());
+    let passed = soak::run(options, &binary, &cluster.canonicalize()?, &samples);
+    umask(mask);
+    disk::unmount_below(&home)?;
+    if !options.keep {
+        cluster::remove_data(&cluster)?;
+    }
+    println!("samples and logs are in {}", home.display());
+    passed
+}
+
+/// Every workload that was asked for against every nemesis; whether all went well.
+fn all(arguments: &Run) -> Result<bool> {
+    require_root()?;
     ensure!(
         arguments.nodes > 0 && arguments.mounts > 0 && arguments.clients > 0 && arguments.jobs > 0,
         "a node, a mount, a client and a job at least"
@@ -209,14 +262,7 @@ fn all(arguments: &Run) -> Result<bool> {
         network::MACHINES_MAX - 2
     );
     let pairs = pairs(arguments)?;
-    let built = std::env::current_exe()?.with_file_name("../release/polyfs");
-    let binary = arguments.binary.as_ref().unwrap_or(&built);
-    let binary = binary.canonicalize().with_context(|| {
-        format!(
-            "{}: build it with `cargo build --release`",
-            binary.display()
-        )
-    })?;
+    let binary = find_binary(arguments.binary.as_deref())?;
     if let [(workload, nemesis)] = pairs[..] {
         return one(arguments, workload, nemesis, binary);
     }
@@ -278,14 +324,7 @@ fn one(
 
 fn run_and_judge(setup: &Setup, workload: Subject, home: &Path, arguments: &Run) -> Result<bool> {
     let name = format!("{} under {}", workload.name(), setup.nemesis.name);
-    if home.exists() {
-        disk::unmount_below(home)?;
-        std::fs::remove_dir_all(home)
-            .with_context(|| format!("what an earlier run left in {}", home.display()))?;
-    }
-    std::fs::create_dir_all(home).with_context(|| format!("--out: {}", home.display()))?;
-    // Modes are what calls say; so all that is made meanwhile would be anybody's to change, could they reach it.
-    DirBuilder::new().mode(0o700).create(&setup.home)?;
+    recreate(home, &setup.home)?;
     let mask = umask(Mode::empty());
     let outcome = match workload {
         Subject::Calls(workload) => run::run(setup, workload),

@@ -2,7 +2,7 @@
 //!
 //! Owns the table of faults: how each begins, and how it ends. When it does is the run's affair.
 
-mod admin;
+pub(crate) mod admin;
 mod changes;
 
 use anyhow::Result;
@@ -311,7 +311,12 @@ const fn nemesis(name: &'static str, about: &'static str, begin: Begin) -> Nemes
     Nemesis { name, about, begin }
 }
 
-fn one_of(names: &[&str], cluster: &mut Cluster, random: &mut ChaCha8Rng) -> Result<Harm> {
+/// Begins the fault of one of these nemeses.
+pub(crate) fn one_of(
+    names: &[&str],
+    cluster: &mut Cluster,
+    random: &mut ChaCha8Rng,
+) -> Result<Harm> {
     let name = names.choose(random).expect("there are some");
     let nemesis = TABLE.iter().find(|nemesis| nemesis.name == *name);
     (nemesis.expect("a name of the table").begin)(cluster, random)

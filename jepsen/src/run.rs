@@ -58,6 +58,7 @@ impl Setup {
             mounts: self.mounts,
             own_disks: self.nemesis.fills_disks(),
             secure: self.secure,
+            node_arguments: Vec::new(),
             metadata: self.metadata,
             cache: self.cache,
         }

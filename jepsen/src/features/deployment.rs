@@ -4,12 +4,11 @@ use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use parking_lot::Mutex;
 use polyfs_processes::cluster::Host;
-use polyfs_processes::{self as processes, Echo};
 use rand::seq::IndexedRandom as _;
 use rand_chacha::ChaCha8Rng;
 use serde_json::Value;
@@ -18,7 +17,7 @@ use super::image::{self, Image, Reading};
 use super::ledger::{self, Damage, Ledger, Time};
 use super::selection::{Feature, Features};
 use super::writer::Writer;
-use crate::cluster::{Cluster, HEAL_LIMIT};
+use crate::cluster::Cluster;
 use crate::log::Log;
 use crate::run::Setup;
 
@@ -79,12 +78,16 @@ impl<'a> Deployment<'a> {
             last_name: 0,
         };
         for name in names {
-            let mut reply = this.admin(&["volume", "create", name])?;
+            let mut reply = this.cluster.admin(&["volume", "create", name])?;
             if this.features.has(Feature::Quotas) {
-                reply = this.admin(&["volume", "set", name, "--size", AMPLE_QUOTA])?;
+                reply = this
+                    .cluster
+                    .admin(&["volume", "set", name, "--size", AMPLE_QUOTA])?;
             }
             if this.features.has(Feature::Deferred) {
-                reply = this.admin(&["volume", "set", name, "--metadata", "deferred"])?;
+                reply = this
+                    .cluster
+                    .admin(&["volume", "set", name, "--metadata", "deferred"])?;
             }
             this.add_volume(&reply, Ledger::default())?;
         }
@@ -94,39 +97,6 @@ impl<'a> Deployment<'a> {
             this.writer(mount).create(FIRST_FILE_BLOCKS, true)?;
         }
         Ok(this)
-    }
-
-    /// Runs an admin command with `--json`. Returns its output, whatever its exit code.
-    pub(super) fn query(&self, arguments: &[&str]) -> Result<Value> {
-        let mut command = self.cluster.driver.command(arguments);
-        let finished = processes::run(command.arg("--json"), HEAL_LIMIT, Echo::Hide)?;
-        // Log lines are mixed in.
-        let lines = finished.text.lines();
-        let json: String = lines
-            .filter(|line| line.starts_with([' ', '[', ']', '{', '}']))
-            .collect();
-        serde_json::from_str(&json).with_context(|| {
-            format!(
-                "polyfs {} printed\n{}",
-                arguments.join(" "),
-                finished.tail()
-            )
-        })
-    }
-
-    /// Runs a volume or snapshot command that must succeed. It waits for the sessions of killed mounts to expire.
-    pub(super) fn admin(&self, arguments: &[&str]) -> Result<Value> {
-        let started = Instant::now();
-        loop {
-            let reply = self.query(arguments)?;
-            if reply["done"] == true {
-                return Ok(reply);
-            }
-            if reply["code"] != "mounted" || started.elapsed() > HEAL_LIMIT {
-                bail!("polyfs {} failed: {}", arguments.join(" "), reply["why"]);
-            }
-            std::thread::sleep(Duration::from_secs(1));
-        }
     }
 
     /// Registers the volume in a command's reply, and returns its index.
@@ -226,7 +196,8 @@ impl<'a> Deployment<'a> {
         if self.features.has(Feature::Snapshots) {
             self.last_name += 1;
             let (name, from) = (format!("s{}", self.last_name), self.log.now());
-            self.admin(&["snapshot", "create", &self.volume_of(mount).name, &name])?;
+            self.cluster
+                .admin(&["snapshot", "create", &self.volume_of(mount).name, &name])?;
             self.volumes[self.placement[mount]]
                 .snapshots
                 .push(Snapshot {
@@ -260,7 +231,9 @@ impl<'a> Deployment<'a> {
         let (source, snapshot, ledger) = self.choose_source(random)?;
         self.last_name += 1;
         let source = format!("{}@{snapshot}", self.volumes[source].name);
-        let reply = self.admin(&["volume", "clone", &source, &format!("c{}", self.last_name)])?;
+        let reply =
+            self.cluster
+                .admin(&["volume", "clone", &source, &format!("c{}", self.last_name)])?;
         let (clone, mount) = (self.add_volume(&reply, ledger)?, self.placement.len() - 1);
         self.cluster.unmount(mount)?;
         self.mount(mount, clone)
@@ -275,7 +248,9 @@ impl<'a> Deployment<'a> {
         mounts
             .iter()
             .try_for_each(|mount| self.cluster.unmount(*mount))?;
-        let reply = self.admin(&["snapshot", "restore", &self.volumes[old].name, &snapshot])?;
+        let reply =
+            self.cluster
+                .admin(&["snapshot", "restore", &self.volumes[old].name, &snapshot])?;
         let previous = reply["previous"].as_str();
         self.volumes[old].name = previous.context("no previous volume is named")?.into();
         let new = self.add_volume(&reply, ledger)?;

@@ -13,7 +13,7 @@ use nix::libc::{EIO, O_DIRECT};
 use crate::client::Cache;
 
 /// One page, so that no write of a block is divided.
-pub(super) const BLOCK_BYTES: usize = 4096;
+pub(crate) const BLOCK_BYTES: usize = 4096;
 /// The blocks of one chunk, which are read together.
 const CHUNK_BLOCKS: usize = 256;
 /// The smallest shard, and so the smallest range that can survive between two lost ones.
@@ -21,11 +21,11 @@ const SHARD_BLOCKS_MIN: usize = 16;
 
 /// Unique in a run, across volumes. It is never 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct WriteId(pub(super) u64);
+pub(crate) struct WriteId(pub(crate) u64);
 
 /// What a read of one block returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Block {
+pub(crate) enum Block {
     /// A hole, or a block beyond the end of the file.
     Zeros,
     Written(WriteId),
@@ -37,16 +37,16 @@ pub(super) enum Block {
 
 /// What a read of one file returned.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Content {
-    pub(super) blocks: Vec<Block>,
+pub(crate) struct Content {
+    pub(crate) blocks: Vec<Block>,
     /// The bytes after the last whole block.
-    pub(super) tail_bytes: usize,
+    pub(crate) tail_bytes: usize,
     /// Opening the file failed with EIO, so its size is unknown.
-    pub(super) is_inaccessible: bool,
+    pub(crate) is_inaccessible: bool,
 }
 
 impl Content {
-    pub(super) fn block(&self, index: usize) -> Block {
+    pub(crate) fn block(&self, index: usize) -> Block {
         match self.blocks.get(index) {
             Some(block) => *block,
             None if self.is_inaccessible => Block::Unreadable,
@@ -54,29 +54,29 @@ impl Content {
         }
     }
 
-    pub(super) fn is_damaged(&self) -> bool {
+    pub(crate) fn is_damaged(&self) -> bool {
         self.is_inaccessible || self.blocks.contains(&Block::Unreadable)
     }
 }
 
 /// The files of a volume, by their paths.
-pub(super) type Image = BTreeMap<String, Content>;
+pub(crate) type Image = BTreeMap<String, Content>;
 
 /// How files are read.
 #[derive(Clone, Copy)]
-pub(super) struct Reading {
-    pub(super) cache: Cache,
+pub(crate) struct Reading {
+    pub(crate) cache: Cache,
     /// EIO is recorded in the content, instead of ending the read.
-    pub(super) expects_damage: bool,
+    pub(crate) expects_damage: bool,
 }
 
 /// The directory that one mount writes, in every volume.
-pub(super) fn directory_of(mount: usize) -> String {
+pub(crate) fn directory_of(mount: usize) -> String {
     format!("w{mount}")
 }
 
 /// The bytes that a write puts in these blocks.
-pub(super) fn encode(id: WriteId, blocks: Range<usize>) -> Vec<u8> {
+pub(crate) fn encode(id: WriteId, blocks: Range<usize>) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(blocks.len() * BLOCK_BYTES);
     for index in blocks {
         let mut word = id.0;
@@ -118,7 +118,7 @@ fn read_damaged(file: &File, blocks: Range<usize>) -> io::Result<Vec<Block>> {
     blocks.map(read).collect()
 }
 
-pub(super) fn read_file(path: &Path, reading: Reading) -> io::Result<Content> {
+pub(crate) fn read_file(path: &Path, reading: Reading) -> io::Result<Content> {
     let is_damage = |error: &io::Error| reading.expects_damage && error.raw_os_error() == Some(EIO);
     let flags = match reading.cache {
         Cache::Bypassed => O_DIRECT,
@@ -155,7 +155,7 @@ pub(super) fn read_file(path: &Path, reading: Reading) -> io::Result<Content> {
 }
 
 /// Reads the writers' directories below `root`. A missing directory counts as empty.
-pub(super) fn read_image(root: &Path, writers: usize, reading: Reading) -> Result<Image> {
+pub(crate) fn read_image(root: &Path, writers: usize, reading: Reading) -> Result<Image> {
     let mut image = Image::new();
     for directory in (0..writers).map(directory_of) {
         let listing = || format!("cannot list {directory}");

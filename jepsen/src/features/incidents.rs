@@ -11,7 +11,7 @@ use polyfs_schema::limits::{CALL_DEADLINE, SESSION_TERM};
 
 use super::deployment::{AMPLE_QUOTA, Deployment, LEASES_RETURNED};
 use super::image::BLOCK_BYTES;
-use crate::cluster::{Cluster, HEAL_LIMIT};
+use crate::cluster::{Cluster, HEAL_LIMIT, until};
 
 /// Far below the rate at which an uplink counts as slow.
 const SLOW_UPLINK: &str = "24mbit";
@@ -19,18 +19,6 @@ const SLOW_UPLINK: &str = "24mbit";
 const BULK_BLOCKS: usize = 1024;
 /// How far an outage outlasts the limit that it tests.
 const MARGIN: Duration = Duration::from_secs(3);
-
-fn until(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
-    let started = Instant::now();
-    while !holds()? {
-        ensure!(
-            started.elapsed() < HEAL_LIMIT,
-            "timed out waiting until {what}"
-        );
-        std::thread::sleep(Duration::from_millis(200));
-    }
-    Ok(())
-}
 
 /// Limits the uplink of every node, until the network heals.
 pub(super) fn throttle(cluster: &Cluster) -> Result<()> {
@@ -64,7 +52,9 @@ pub(super) fn start_forwarding(deployment: &Deployment<'_>) -> Result<()> {
 /// Has all volumes seal their cold chunks. Later clones inherit the option.
 pub(super) fn seal(deployment: &Deployment<'_>) -> Result<String> {
     for volume in &deployment.volumes {
-        deployment.admin(&["volume", "set", &volume.name, "--erasure-after", "2s"])?;
+        deployment
+            .cluster
+            .admin(&["volume", "set", &volume.name, "--erasure-after", "2s"])?;
     }
     let blocks = |status: &Status| status.erasure.map_or(0, |erasure| erasure.blocks);
     let driver = &deployment.cluster.driver;
@@ -90,11 +80,15 @@ pub(super) fn split(deployment: &Deployment<'_>) -> Result<String> {
 /// Lowers a volume's quota below its usage until its writers are refused. No other volume may be affected.
 pub(super) fn exhaust_quota(deployment: &Deployment<'_>) -> Result<String> {
     let volume = deployment.volume_of(0);
-    deployment.admin(&["volume", "set", &volume.name, "--size", "8KiB"])?;
+    deployment
+        .cluster
+        .admin(&["volume", "set", &volume.name, "--size", "8KiB"])?;
     until("the quota refuses a write", || {
         Ok(volume.ledger.lock().quota_errors > 2)
     })?;
-    deployment.admin(&["volume", "set", &volume.name, "--size", AMPLE_QUOTA])?;
+    deployment
+        .cluster
+        .admin(&["volume", "set", &volume.name, "--size", AMPLE_QUOTA])?;
     for other in deployment.volumes.iter().filter(|it| it.id != volume.id) {
         let errors = other.ledger.lock().quota_errors;
         ensure!(

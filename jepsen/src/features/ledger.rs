@@ -9,11 +9,11 @@ use std::ops::Range;
 use super::image::{Block, Content, Image, WriteId};
 
 /// Nanoseconds since the run began.
-pub(super) type Time = u64;
+pub(crate) type Time = u64;
 
 /// A change of one file. Lengths and ranges count blocks.
 #[derive(Clone, Debug)]
-pub(super) enum Change {
+pub(crate) enum Change {
     Create,
     Remove,
     Write(WriteId, Range<usize>),
@@ -52,11 +52,11 @@ struct Entry {
 }
 
 /// Identifies a change in its ledger.
-pub(super) struct Ticket(String, usize);
+pub(crate) struct Ticket(String, usize);
 
 /// What a failure may have taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Damage {
+pub(crate) enum Damage {
     Nothing,
     /// A quorum was lost: reads may fail with EIO.
     Content,
@@ -66,15 +66,15 @@ pub(super) enum Damage {
 
 /// The changes of one volume.
 #[derive(Debug, Default)]
-pub(super) struct Ledger {
+pub(crate) struct Ledger {
     files: BTreeMap<String, Vec<Entry>>,
     /// The calls that failed with EDQUOT.
-    pub(super) quota_errors: u64,
+    pub(crate) quota_errors: u64,
 }
 
 impl Ledger {
     /// The ledger of a clone of `image`.
-    pub(super) fn inheriting(image: &Image) -> Self {
+    pub(crate) fn inheriting(image: &Image) -> Self {
         let mut ledger = Self::default();
         for (path, content) in image {
             let ticket = ledger.invoke(path, Change::Inherit(content.blocks.clone()), 0);
@@ -84,7 +84,7 @@ impl Ledger {
     }
 
     /// Records a change before its first system call.
-    pub(super) fn invoke(&mut self, path: &str, change: Change, now: Time) -> Ticket {
+    pub(crate) fn invoke(&mut self, path: &str, change: Change, now: Time) -> Ticket {
         let entries = self.files.entry(path.into()).or_default();
         entries.push(Entry {
             change,
@@ -95,13 +95,13 @@ impl Ledger {
     }
 
     /// Records that a change is promised to be durable.
-    pub(super) fn acknowledge(&mut self, Ticket(path, index): &Ticket, now: Time) {
+    pub(crate) fn acknowledge(&mut self, Ticket(path, index): &Ticket, now: Time) {
         let entries = self.files.get_mut(path).expect("it issued the ticket");
         entries[*index].acknowledged.get_or_insert(now);
     }
 
     /// The files in a directory that no writer has tried to remove.
-    pub(super) fn paths_in(&self, directory: &str) -> Vec<String> {
+    pub(crate) fn paths_in(&self, directory: &str) -> Vec<String> {
         let is_removal = |entry: &Entry| matches!(entry.change, Change::Remove);
         let kept = self.files.iter().filter(|(path, entries)| {
             path.split('/').next() == Some(directory) && !entries.iter().any(is_removal)
@@ -144,7 +144,7 @@ impl Ledger {
     }
 
     /// The first violation in a file that was read at some time in `during`.
-    pub(super) fn check_file(
+    pub(crate) fn check_file(
         &self,
         path: &str,
         content: &Content,
@@ -179,7 +179,7 @@ impl Ledger {
     }
 
     /// The violations in a volume that was read at some time in `during`.
-    pub(super) fn check(&self, image: &Image, during: &Range<Time>, damage: Damage) -> Vec<String> {
+    pub(crate) fn check(&self, image: &Image, during: &Range<Time>, damage: Damage) -> Vec<String> {
         let is_lost = |path: &&String| {
             damage < Damage::Files
                 && !image.contains_key(*path)
@@ -195,7 +195,7 @@ impl Ledger {
     }
 
     /// The files in which `salvage` read a right block that gives EIO after the recovery.
-    pub(super) fn check_salvaged(
+    pub(crate) fn check_salvaged(
         &self,
         salvaged: &Image,
         recovered: &Image,
@@ -220,7 +220,7 @@ impl Ledger {
 }
 
 /// The changes between two reads of files that must not change. A block that was unreadable may become readable.
-pub(super) fn changes(before: &Image, after: &Image, damage: Damage) -> Vec<String> {
+pub(crate) fn changes(before: &Image, after: &Image, damage: Damage) -> Vec<String> {
     let changed = before.iter().filter_map(|(path, old)| {
         let Some(new) = after.get(path) else {
             return (damage < Damage::Files).then(|| format!("{path} has disappeared"));
@@ -246,7 +246,7 @@ pub(super) fn changes(before: &Image, after: &Image, damage: Damage) -> Vec<Stri
 }
 
 /// The damaged files that fsck did not name. It prints a path of this volume after `prefix`.
-pub(super) fn unnamed_damage(image: &Image, prefix: &str, named: &[String]) -> Vec<String> {
+pub(crate) fn unnamed_damage(image: &Image, prefix: &str, named: &[String]) -> Vec<String> {
     let unnamed = image.iter().filter(|(path, content)| {
         content.is_damaged() && !named.contains(&format!("{prefix}/{path}"))
     });

@@ -12,13 +12,13 @@
 //! | `ledger` | the checker |
 
 mod deployment;
-mod image;
+pub(crate) mod image;
 mod incidents;
-mod ledger;
+pub(crate) mod ledger;
 mod recovery;
 mod rounds;
 mod selection;
-mod writer;
+pub(crate) mod writer;
 
 pub(crate) use self::rounds::run;
 pub(crate) use self::selection::Feature;

@@ -223,7 +223,7 @@ fn append_to_all(root: &Path, image: &Image) -> Result<()> {
 }
 
 fn named_by_fsck(deployment: &Deployment<'_>) -> Result<Vec<String>> {
-    let report = deployment.query(&["fsck"])?;
+    let report = deployment.cluster.query(&["fsck"])?;
     let findings = report["findings"]
         .as_array()
         .with_context(|| format!("fsck printed {report}"))?;

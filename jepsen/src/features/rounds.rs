@@ -1,10 +1,8 @@
 //! The schedule of a run. In each round the writers work through one incident; then the cluster heals and is checked.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use nix::sched::{CloneFlags, unshare};
 use polyfs_processes::metadata::Metadata;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -13,14 +11,12 @@ use rand_chacha::ChaCha8Rng;
 use super::deployment::Deployment;
 use super::ledger::Damage;
 use super::selection::{Feature, Features};
+use super::writer::{self, PAUSE_MAX};
 use super::{incidents, recovery};
 use crate::cluster::Cluster;
 use crate::log::{Log, Reach};
 use crate::run::{CALM, FAULT, Outcome, Setup, between};
 use crate::verdict::alarms;
-
-/// The longest pause between two steps of a writer.
-const PAUSE_MAX: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Round {
@@ -195,46 +191,14 @@ fn suffer(
     Ok((harm.what, harm.reach))
 }
 
-/// Stops the writers when it is dropped, also by a panic.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 /// Runs `body` while the writers of all mounts but `idle` work.
 pub(super) fn while_writing(
     deployment: &mut Deployment<'_>,
     idle: Option<usize>,
     seed: u64,
-    body: impl FnOnce(&mut Deployment<'_>) -> Result<()>,
+    mut body: impl FnMut(&mut Deployment<'_>) -> Result<()>,
 ) -> Result<()> {
-    let stop = &AtomicBool::new(false);
-    let mounts: Vec<usize> = (0..deployment.setup.mounts)
-        .filter(|mount| Some(*mount) != idle)
-        .collect();
-    let unshared = &std::sync::Barrier::new(mounts.len() + 1);
-    std::thread::scope(|scope| {
-        let _stop = StopOnDrop(stop);
-        for mount in mounts {
-            let (mut writer, mut random) =
-                (deployment.writer(mount), ChaCha8Rng::seed_from_u64(seed));
-            random.set_stream(mount as u64);
-            scope.spawn(move || {
-                // Otherwise every command would inherit this writer's files, and close them.
-                let own_table = unshare(CloneFlags::CLONE_FILES);
-                unshared.wait();
-                own_table.expect("a thread may have descriptors of its own");
-                while !stop.load(Ordering::Relaxed) {
-                    writer.step(&mut random);
-                    std::thread::sleep(PAUSE_MAX.mul_f64(random.random()));
-                }
-            });
-        }
-        // A writer's copy of a command's pipe would hide the end of its output.
-        unshared.wait();
-        body(deployment)
-    })
+    let mounts = (0..deployment.setup.mounts).filter(|mount| Some(*mount) != idle);
+    let writers = mounts.map(|mount| deployment.writer(mount)).collect();
+    writer::while_running(writers, seed, &mut || body(deployment))
 }

@@ -6,14 +6,17 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Barrier};
+use std::time::Duration;
 
+use anyhow::Result;
 use nix::libc::EDQUOT;
+use nix::sched::{CloneFlags, unshare};
 use parking_lot::Mutex;
 use polyfs_model::history::ClientId;
-use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
 use super::image::{self, BLOCK_BYTES, Reading, WriteId};
@@ -21,6 +24,8 @@ use super::ledger::{Change, Damage, Ledger, Ticket};
 use crate::log::Log;
 use crate::seats::Seat;
 
+/// The longest pause between two steps of a writer.
+pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(300);
 /// A directory with more files loses one at every step.
 const FILES_MAX: usize = 24;
 /// Random writes start below this block, in a file's first two chunks.
@@ -31,20 +36,20 @@ fn unique() -> u64 {
     LAST.fetch_add(1, Ordering::Relaxed) + 1
 }
 
-pub(super) struct Writer {
-    pub(super) seat: Arc<Seat>,
-    pub(super) directory: String,
-    pub(super) ledger: Arc<Mutex<Ledger>>,
-    pub(super) log: Log,
-    pub(super) reading: Reading,
-    pub(super) is_deferred: bool,
+pub(crate) struct Writer {
+    pub(crate) seat: Arc<Seat>,
+    pub(crate) directory: String,
+    pub(crate) ledger: Arc<Mutex<Ledger>>,
+    pub(crate) log: Log,
+    pub(crate) reading: Reading,
+    pub(crate) is_deferred: bool,
     /// The changes of names that the next fsync covers, each with the mount that accepted it.
-    pub(super) unsynced: Vec<(Ticket, Option<ClientId>)>,
+    pub(crate) unsynced: Vec<(Ticket, Option<ClientId>)>,
 }
 
 impl Writer {
     /// Makes one random change or read. Calls fail during faults, which leaves their changes unacknowledged.
-    pub(super) fn step(&mut self, random: &mut ChaCha8Rng) {
+    pub(crate) fn step(&mut self, random: &mut ChaCha8Rng) {
         let paths = self.ledger.lock().paths_in(&self.directory);
         let result = match (paths.choose(random), random.random_range(0..20)) {
             (Some(path), _) if paths.len() > FILES_MAX => self.remove(path),
@@ -68,7 +73,7 @@ impl Writer {
     }
 
     /// Creates a file of so many blocks, and returns its path.
-    pub(super) fn create(&mut self, blocks: usize, syncs: bool) -> io::Result<String> {
+    pub(crate) fn create(&mut self, blocks: usize, syncs: bool) -> io::Result<String> {
         let path = format!("{}/f{}", self.directory, unique());
         let (ticket, mount) = (self.invoke(&path, Change::Create), self.seat.mount());
         let file = File::create_new(self.seat.path().join(&path))?;
@@ -78,11 +83,11 @@ impl Writer {
     }
 
     /// Creates small files in quick succession, which fills a deferred queue.
-    pub(super) fn create_unsynced(&mut self, count: usize) -> io::Result<()> {
+    pub(crate) fn create_unsynced(&mut self, count: usize) -> io::Result<()> {
         (0..count).try_for_each(|_| self.create(1, false).map(drop))
     }
 
-    pub(super) fn write(
+    pub(crate) fn write(
         &mut self,
         path: &str,
         blocks: Range<usize>,
@@ -116,14 +121,15 @@ impl Writer {
         self.sync(&file, &ticket)
     }
 
-    fn remove(&mut self, path: &str) -> io::Result<()> {
+    pub(crate) fn remove(&mut self, path: &str) -> io::Result<()> {
         let (ticket, mount) = (self.invoke(path, Change::Remove), self.seat.mount());
         std::fs::remove_file(self.seat.path().join(path))?;
         self.name_changed(ticket, mount);
         Ok(())
     }
 
-    fn verify(&self, path: &str) -> io::Result<()> {
+    /// Reads a file, and logs a violation if the ledger does not allow its content.
+    pub(crate) fn verify(&self, path: &str) -> io::Result<()> {
         let from = self.log.now();
         let content = image::read_file(&self.seat.path().join(path), self.reading)?;
         let during = from..self.log.now();
@@ -172,4 +178,43 @@ impl Writer {
         self.log.promise(self.directory.clone());
         Ok(())
     }
+}
+
+/// Stops the writers when it is dropped, also by a panic.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Runs `body` while each writer works in a thread of its own.
+pub(crate) fn while_running(
+    writers: Vec<Writer>,
+    seed: u64,
+    body: &mut dyn FnMut() -> Result<()>,
+) -> Result<()> {
+    let stop = &AtomicBool::new(false);
+    let unshared = &Barrier::new(writers.len() + 1);
+    std::thread::scope(|scope| {
+        let _stop = StopOnDrop(stop);
+        for (stream, mut writer) in (0..).zip(writers) {
+            let mut random = ChaCha8Rng::seed_from_u64(seed);
+            random.set_stream(stream);
+            scope.spawn(move || {
+                // Otherwise every command would inherit this writer's files, and close them.
+                let own_table = unshare(CloneFlags::CLONE_FILES);
+                unshared.wait();
+                own_table.expect("a thread may have descriptors of its own");
+                while !stop.load(Ordering::Relaxed) {
+                    writer.step(&mut random);
+                    std::thread::sleep(PAUSE_MAX.mul_f64(random.random()));
+                }
+            });
+        }
+        // A writer's copy of a command's pipe would hide the end of its output.
+        unshared.wait();
+        body()
+    })
 }

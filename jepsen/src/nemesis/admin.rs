@@ -25,21 +25,21 @@ fn keeps_only_master_voter(status: &Status, id: u64) -> bool {
 }
 
 /// The number of regions.
-pub(super) fn regions(driver: &Driver) -> Result<u64> {
+pub(crate) fn regions(driver: &Driver) -> Result<u64> {
     driver.find("there is a master", HEAL_LIMIT, |status| {
         status.master.map(|_| status.region_count())
     })
 }
 
 /// Waits until there are more regions than `before`.
-pub(super) fn await_split(driver: &Driver, before: u64) -> Result<()> {
+pub(crate) fn await_split(driver: &Driver, before: u64) -> Result<()> {
     until(driver, "a region is split", |status| {
         status.region_count() > before
     })
 }
 
 /// A node's ID and number of replicas, once the cluster is healthy and no replica is moving to it.
-pub(super) fn holdings(driver: &Driver, node: usize) -> Result<(u64, u64)> {
+pub(crate) fn holdings(driver: &Driver, node: usize) -> Result<(u64, u64)> {
     driver.find(&format!("node {node} is healthy"), HEAL_LIMIT, |status| {
         let line = status.alive_at(driver.address(node))?;
         let receives = status.moves.iter().any(|moved| moved.to == line.id);
@@ -48,7 +48,7 @@ pub(super) fn holdings(driver: &Driver, node: usize) -> Result<(u64, u64)> {
 }
 
 /// Drains a node until it has no replica.
-pub(super) fn drain(driver: &Driver, id: u64) -> Result<()> {
+pub(crate) fn drain(driver: &Driver, id: u64) -> Result<()> {
     driver.order("drain", id)?;
     until(driver, &format!("n{id} is drained"), |status| {
         is_empty(status, id, "draining")
@@ -56,14 +56,14 @@ pub(super) fn drain(driver: &Driver, id: u64) -> Result<()> {
 }
 
 /// Waits until a node is declared dead, and its replicas are replaced as far as possible.
-pub(super) fn await_repair(driver: &Driver, id: u64) -> Result<()> {
+pub(crate) fn await_repair(driver: &Driver, id: u64) -> Result<()> {
     until(driver, &format!("n{id} is dead and replaced"), |status| {
         is_empty(status, id, "dead") || keeps_only_master_voter(status, id)
     })
 }
 
 /// Removes a node, which then exits, and deletes its data. It starts again as a new node.
-pub(super) fn remove(driver: &mut Driver, node: usize, id: u64) -> Result<()> {
+pub(crate) fn remove(driver: &mut Driver, node: usize, id: u64) -> Result<()> {
     driver.order("remove", id)?;
     if driver.is_launched(node) {
         driver.await_end(node)?;

@@ -6,19 +6,27 @@ use anyhow::Result;
 
 /// The first such line of each log in a directory.
 pub(crate) fn in_logs(home: &Path) -> Result<Vec<String>> {
-    first_lines(home, is_alarm)
+    in_logs_of(home, "")
+}
+
+/// The same for the logs whose names start with `prefix`.
+pub(crate) fn in_logs_of(home: &Path, prefix: &str) -> Result<Vec<String>> {
+    first_lines(home, prefix, is_alarm)
 }
 
 /// The same for panics alone.
 pub(crate) fn panics_in_logs(home: &Path) -> Result<Vec<String>> {
-    first_lines(home, is_panic)
+    first_lines(home, "", is_panic)
 }
 
-fn first_lines(home: &Path, matches: fn(&str) -> bool) -> Result<Vec<String>> {
+fn first_lines(home: &Path, prefix: &str, matches: fn(&str) -> bool) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(home)? {
-        let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "log") {
+        let entry = entry?;
+        let path = entry.path();
+        if entry.file_name().to_string_lossy().starts_with(prefix)
+            && path.extension().is_some_and(|extension| extension == "log")
+        {
             let text = std::fs::read(&path)?;
             let text = String::from_utf8_lossy(&text);
             let line = text.lines().find(|line| matches(line));

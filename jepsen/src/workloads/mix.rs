@@ -10,7 +10,7 @@ use super::{Order, Work, Workload, read_back};
 use crate::client::{self, Client};
 
 /// See the module.
-pub(super) const MIX: Workload = Workload {
+pub(crate) const MIX: Workload = Workload {
     name: "mix",
     about: "random calls of every kind on a few names",
     prepare: |_| (),

@@ -9,7 +9,7 @@ mod exclusive;
 mod follow;
 mod ledger;
 mod locks;
-mod mix;
+pub(crate) mod mix;
 pub(crate) mod mmap;
 mod prefix;
 mod registers;

@@ -1,0 +1,161 @@
+//! What a soak measures at each quiet point, and how much each quantity may vary.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use polyfs_processes::cluster::Status;
+use polyfs_processes::inspect;
+
+use super::samples::{Gauge, MIB, Sample, Unit};
+use super::services::{MIRROR_STATE, Services};
+use super::site::{CRASHING_WRITER, LASTING_NODES, MOUNTS, NODES, Site};
+use super::tasks::REPOSITORY;
+use crate::cluster::HEAL_LIMIT;
+use crate::disk::allocated_bytes;
+
+/// A node's database cache follows the change log, which takes many hours to reach its limit.
+const NODE_MEMORY_TOLERANCE: u64 = 2 * MIB;
+const MEMORY_TOLERANCE: u64 = MIB;
+
+struct Process {
+    name: String,
+    id: u32,
+    memory_tolerance: u64,
+}
+
+/// The processes that last for the whole soak.
+pub(super) struct Probes(Vec<Process>);
+
+impl Probes {
+    pub(super) fn new(site: &Site, services: &Services) -> Result<Self> {
+        let (cluster, mut processes) = (&site.cluster, Vec::new());
+        let mut add = |name, id, memory_tolerance| {
+            processes.push(Process {
+                name,
+                id,
+                memory_tolerance,
+            });
+        };
+        for node in 0..LASTING_NODES {
+            let id = cluster.driver.process_id(node)?;
+            add(format!("node-{node}"), id, NODE_MEMORY_TOLERANCE);
+        }
+        for (mount, (name, _)) in MOUNTS.into_iter().enumerate() {
+            // The other keepers have nothing to do.
+            let (role, id) = match mount {
+                CRASHING_WRITER => ("keeper", cluster.keeper(mount)?),
+                _ => ("worker", cluster.worker(mount)?),
+            };
+            add(
+                format!("{name}-{role}"),
+                id.as_raw().try_into()?,
+                MEMORY_TOLERANCE,
+            );
+        }
+        for (name, id) in [
+            ("waypoint", cluster.driver.waypoint_process_id()?),
+            ("mirror", services.mirror.id()),
+            ("watch", services.watcher.id()),
+        ] {
+            add(name.into(), id, MEMORY_TOLERANCE);
+        }
+        Ok(Self(processes))
+    }
+
+    /// Waits until no replica moves, and measures. Fails if one of the processes has ended.
+    pub(super) fn sample(&self, site: &Site, services: &Services) -> Result<Sample> {
+        let status = site
+            .cluster
+            .driver
+            .reach("the cluster is at rest", HEAL_LIMIT, |status| {
+                status.health == "ok" && status.moves.is_empty()
+            })?;
+        let mut sample = Sample::new();
+        let mut add = |name: &str, unit, tolerance, value| {
+            let name = name.into();
+            sample.push((
+                Gauge {
+                    name,
+                    unit,
+                    tolerance,
+                },
+                value,
+            ));
+        };
+        for Process {
+            name,
+            id,
+            memory_tolerance,
+        } in &self.0
+        {
+            ensure!(!inspect::has_ended(*id), "{name} (process {id}) has ended");
+            let memory = inspect::anonymous_bytes(*id)?;
+            add(
+                &format!("{name}.memory"),
+                Unit::Bytes,
+                *memory_tolerance,
+                memory,
+            );
+            add(
+                &format!("{name}.descriptors"),
+                Unit::Count,
+                1,
+                inspect::descriptors(*id)?,
+            );
+            add(
+                &format!("{name}.threads"),
+                Unit::Count,
+                1,
+                inspect::threads(*id)?,
+            );
+        }
+        // Replicas move between the nodes, so only their sum levels off.
+        let local = |name: &str| allocated_bytes(Path::new(&site.file(name)), "");
+        for (name, tolerance_mib, bytes) in [
+            ("nodes.used", 8, used_bytes(&status)),
+            ("nodes.data-files", 16, node_file_bytes(site, "data-")?),
+            ("nodes.logs", 16, node_file_bytes(site, "log-")?),
+            ("nodes.databases", 8, node_file_bytes(site, "state")?),
+            ("disk-cache.size", 4, local("cache")?),
+            ("backups.size", 8, local(REPOSITORY)?),
+            ("mirror.state", 1, local(MIRROR_STATE)?),
+        ] {
+            add(name, Unit::Bytes, tolerance_mib * MIB, bytes);
+        }
+        let metrics = services.metrics(site, 0)?;
+        for (name, tolerance, count) in [
+            ("cluster.regions", 1, status.region_count()),
+            (
+                "cluster.volumes",
+                1,
+                listed(site, &["volume", "list", "--all"])?,
+            ),
+            ("cluster.snapshots", 1, listed(site, &["snapshot", "list"])?),
+            ("cluster.tokens", 1, listed(site, &["token", "list"])?),
+            // An operation's first use adds 17 lines.
+            ("cluster.metric-lines", 20, metrics.lines().count() as u64),
+        ] {
+            add(name, Unit::Count, tolerance, count);
+        }
+        Ok(sample)
+    }
+}
+
+/// The space in use on all nodes, as the master knows it.
+pub(super) fn used_bytes(status: &Status) -> u64 {
+    status.nodes.iter().map(|node| node.used_bytes).sum()
+}
+
+/// The space of one kind of file in all data directories.
+pub(super) fn node_file_bytes(site: &Site, prefix: &str) -> Result<u64> {
+    let bytes = |node| allocated_bytes(site.cluster.driver.data(node), prefix);
+    (0..NODES).map(bytes).sum()
+}
+
+/// The number of items that a command lists.
+pub(super) fn listed(site: &Site, command: &[&str]) -> Result<u64> {
+    let reply = site.cluster.query(command)?;
+    let items = reply.as_array();
+    let items = items.with_context(|| format!("polyfs {} printed {reply}", command.join(" ")))?;
+    Ok(items.len() as u64)
+}
