@@ -12,6 +12,7 @@ mod part;
 mod progress;
 mod seeds;
 mod setup;
+mod soak;
 mod state;
 mod suite;
 mod summary;

@@ -8,7 +8,7 @@ use polyfs_processes::metadata::Metadata::{Deferred, Durable};
 
 use super::setup::{Options, Setup};
 use super::suite::{Outcome, Suite};
-use super::{acceptance, fault_matrix, ignored_tests, seeds};
+use super::{acceptance, fault_matrix, ignored_tests, seeds, soak};
 use crate::accept::Group;
 use crate::fuzz::Fuzzer;
 use crate::sim::Floor;
@@ -43,6 +43,8 @@ pub(super) enum Part {
     Fuzz,
     /// Real clusters: every workload, the mix of all features included, under every nemesis
     Jepsen,
+    /// One hour of every feature and fault on long-lived processes, whose resources must level off
+    Soak,
     /// The mount tests on Debian's Linux 6.1 and 5.10, under QEMU
     Kernels,
     /// The arm64 build under QEMU: the format fixtures, a mixed cluster, and the mount tests with 16 KiB pages
@@ -101,6 +103,7 @@ impl Part {
             Self::Planted => minutes(50, planted_bugs),
             Self::Fuzz => minutes(10, fuzz_targets),
             Self::Jepsen => minutes(75, |it| fault_matrix::open(it, Durable)),
+            Self::Soak => minutes(60, soak::open),
             Self::Kernels => minutes(15, old_kernels),
             Self::Arm64 => minutes(15, emulated_arm64),
             Self::Upgrade => minutes(5, acceptance::upgrade),
