@@ -79,7 +79,7 @@ impl Samples {
     pub(super) fn leaks(&self) -> Vec<String> {
         let leak = |(gauge, values): &(Gauge, Vec<u64>)| {
             let levels = Levels::of(values).filter(|levels| levels.grows(gauge.tolerance))?;
-            let levels = levels.0.map(|level| gauge.unit.format(level));
+            let levels = levels.quartiles.map(|level| gauge.unit.format(level));
             Some(format!(
                 "{} keeps growing: {}",
                 gauge.name,
@@ -110,7 +110,11 @@ impl Samples {
             let ends = [values.first(), values.iter().max(), values.last()];
             let mut numbers: Vec<u64> = ends.into_iter().flatten().copied().collect();
             numbers.push(gauge.tolerance);
-            numbers.extend(Levels::of(values).iter().flat_map(|levels| levels.0));
+            numbers.extend(
+                Levels::of(values)
+                    .iter()
+                    .flat_map(|levels| levels.quartiles),
+            );
             let cells = numbers.into_iter().map(|value| gauge.unit.format(value));
             table += &row(&gauge.name, &cells.collect::<Vec<_>>());
         }

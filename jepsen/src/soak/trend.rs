@@ -12,7 +12,10 @@ const STEEP: u64 = 4;
 
 /// The level of a series in each window after the warm-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Levels(pub(super) [u64; WINDOWS]);
+pub(super) struct Levels {
+    pub(super) quartiles: [u64; WINDOWS],
+    first_median: u64,
+}
 
 impl Levels {
     /// `None` with fewer than [`SAMPLES_MIN`] samples.
@@ -22,18 +25,24 @@ impl Levels {
         }
         let judged = &samples[samples.len() / 3..];
         let bound = |window: usize| window * judged.len() / WINDOWS;
-        Some(Self(std::array::from_fn(|window| {
+        let windows: [Vec<u64>; WINDOWS] = std::array::from_fn(|window| {
             let mut values = judged[bound(window)..bound(window + 1)].to_vec();
             values.sort_unstable();
-            values[values.len() / 4]
-        })))
+            values
+        });
+        Some(Self {
+            quartiles: windows.each_ref().map(|values| values[values.len() / 4]),
+            first_median: windows[0][windows[0].len() / 2],
+        })
     }
 
     /// Whether the series still grows at its end. A rise below `tolerance` from one window to the next is noise.
     pub(super) fn grows(self, tolerance: u64) -> bool {
         let [first, second, last] =
-            std::array::from_fn(|at| self.0[at + 1].saturating_sub(self.0[at]));
-        let is_steady = first.min(second).min(last) >= tolerance;
+            std::array::from_fn(|at| self.quartiles[at + 1].saturating_sub(self.quartiles[at]));
+        // In a series that swings widely, the quartile can rise three times by chance.
+        let exceeds_swing = self.quartiles[WINDOWS - 1] > self.first_median;
+        let is_steady = first.min(second).min(last) >= tolerance && exceeds_swing;
         // It began late, or a release of other memory hid it for one window.
         let is_steep = first.max(second).min(last) >= STEEP * tolerance;
         // The smaller rise is compared, so that a cache which filled earlier does not excuse a leak.
@@ -141,6 +150,7 @@ mod tests {
     #[test]
     fn a_short_series_is_not_judged() {
         assert_eq!(Levels::of(&[7; SAMPLES_MIN - 1]), None);
-        assert_eq!(Levels::of(&[7; SAMPLES_MIN]), Some(Levels([7; WINDOWS])));
+        let levels = Levels::of(&[7; SAMPLES_MIN]).unwrap();
+        assert_eq!(levels.quartiles, [7; WINDOWS]);
     }
 }
