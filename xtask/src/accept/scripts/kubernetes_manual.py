@@ -43,7 +43,8 @@ def in_agent(node: Node, arguments: str) -> str:
 
 
 def storage_node(node: Node) -> Any:
-    [found] = [it for it in polyfs("status")["nodes"] if it["host"] == node.name]
+    address = f"{node.address}:7791"
+    [found] = [it for it in polyfs("status")["nodes"] if it["address"] == address]
     return found
 
 
