@@ -90,6 +90,7 @@ pub const MARKS: &Table = &[
             "write gone astray",
         ],
     ),
+    ("P17", &["size carried by a data entry"]),
 ];
 
 /// The mark that a log event counts towards.

@@ -1,6 +1,7 @@
 //! The era that a mount stamps on its changes, or the snapshot that it reads (P13).
 
 use alloc::string::String;
+use core::time::Duration;
 
 use polyfs_schema::handover::EraRecord;
 use polyfs_schema::limits::ERA_HOLD;
@@ -13,6 +14,9 @@ use super::port::CallId;
 
 /// The sync that precedes a snapshot. Its reply does not reach the driver.
 pub(super) const FLUSH_CALL: CallId = CallId(u64::MAX);
+
+/// The master gives up on a snapshot after this long, without a notice.
+const FLUSH_TO_HOLD_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Hold {
@@ -39,6 +43,8 @@ pub(super) struct MountEra {
     /// The hold at the start of the current era.
     hold: Hold,
     pub(super) flush: Option<Flush>,
+    /// A snapshot has asked for a flush, and its hold may follow until then.
+    hold_expected_until: Instant,
 }
 
 impl MountEra {
@@ -80,6 +86,22 @@ impl MountEra {
         }
     }
 
+    pub(super) fn expect_hold(&mut self, now: Instant) {
+        self.hold_expected_until = now + FLUSH_TO_HOLD_MAX;
+    }
+
+    /// Whether a snapshot is in progress, during which no tail stays open (P17).
+    pub(super) fn expects_hold(&self, now: Instant) -> bool {
+        now < self.hold_expected_until
+    }
+
+    /// Enters a later era without a hold, so that the master starts its attempt again.
+    pub(super) fn skip_hold(&mut self, era: VolumeEra) {
+        if self.current < Some(era) {
+            self.enter(era);
+        }
+    }
+
     /// Enters an era and holds back changes. Returns whether it has sent none in that era without the master's consent.
     pub(super) fn hold(&mut self, now: Instant, era: VolumeEra) -> bool {
         if self.current < Some(era) {
@@ -90,10 +112,9 @@ impl MountEra {
 
     /// Ends the hold. Returns whether it lasted until now.
     pub(super) fn resume(&mut self, era: VolumeEra) -> bool {
-        if self.current < Some(era) {
-            // An aborted attempt's notice overtook its hold, which must not start now.
-            self.enter(era);
-        }
+        // If an aborted attempt's notice overtook its hold, that must not start now.
+        self.skip_hold(era);
+        self.hold_expected_until = Instant::default();
         let is_intact = self.current == Some(era) && self.hold != Hold::Broken;
         if is_intact {
             self.hold = Hold::Resumed;

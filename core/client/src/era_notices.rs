@@ -4,6 +4,7 @@ use polyfs_schema::admin;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::limits::ERA_HOLD;
 use polyfs_schema::master_rpc::MasterRequest;
+use polyfs_schema::planted;
 use polyfs_schema::snapshot::{EraNotice, SnapshotRequest};
 
 use super::calls::dispatch;
@@ -19,6 +20,9 @@ pub(super) fn handle(parts: &mut Parts, session: SessionId, notice: EraNotice) {
         return;
     }
     let now = parts.env.now.mono;
+    if matches!(notice, EraNotice::Flush(_)) {
+        parts.env.era.expect_hold(now);
+    }
     let ok = match notice {
         EraNotice::Flush(attempt) => match parts.env.era.flush {
             Some(Flush::Done(done)) if done == attempt => true,
@@ -30,6 +34,10 @@ pub(super) fn handle(parts: &mut Parts, session: SessionId, notice: EraNotice) {
             }
         },
         EraNotice::Hold(era) => {
+            // The snapshot would lack the size of acknowledged appends (P17).
+            if parts.files.has_open_tails() && !planted!("hold_with_open_tail") {
+                parts.env.era.skip_hold(era);
+            }
             parts.env.timers.set(now + ERA_HOLD, Wake::Era);
             parts.env.era.hold(now, era)
         }

@@ -471,6 +471,11 @@ impl Session {
         }
     }
 
+    /// Ends the mount without notifying the master.
+    pub(super) fn leave_to_expire(&mut self, env: &mut Env) {
+        self.on_closed(env);
+    }
+
     fn on_closed(&mut self, env: &mut Env) {
         if !matches!(self.stage, Stage::Gone) {
             self.stage = Stage::Gone;

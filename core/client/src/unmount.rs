@@ -75,6 +75,10 @@ pub(super) fn drive(parts: &mut Parts) {
         && (parts.requests.is_idle() || parts.env.now.mono >= deadline)
     {
         parts.unmount = Unmount::Closing;
-        parts.session.close(&mut parts.env);
+        // Snapshots wait for the recovery of an expired session's tails, but not for a closed session (P17).
+        match parts.files.has_open_tails() {
+            true => parts.session.leave_to_expire(&mut parts.env),
+            false => parts.session.close(&mut parts.env),
+        }
     }
 }

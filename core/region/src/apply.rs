@@ -15,7 +15,9 @@ use polyfs_schema::level::Level;
 use polyfs_schema::locks::Delegation;
 use polyfs_schema::place::{Bucket, Ino, Place, Places};
 use polyfs_schema::planted;
-use polyfs_schema::request::{Answer, DataOp, LeaseKind, MetaOp, MetaReply, Refusal, Space};
+use polyfs_schema::request::{
+    Answer, ContentOp, DataOp, LeaseKind, MetaOp, MetaReply, Refusal, Space,
+};
 use polyfs_schema::txn::TxnReply;
 use polyfs_schema::volume::{VolumeAction, VolumeOp};
 
@@ -26,7 +28,7 @@ use super::session::Status;
 use super::volume::lifecycle;
 use super::{
     acl, attributes, batch, content, data, deferred, dir_lease, feed, garbage, inode, invalidation,
-    lock, old, orphan, reservation, session, slot, temporary, txn, xattr,
+    lock, old, open_tail, orphan, reservation, session, slot, temporary, txn, xattr,
 };
 
 /// Raises the region's feature level to the one that the entry carries, then applies the entry.
@@ -197,6 +199,7 @@ fn is_here(places: Places, body: &CommandBody) -> bool {
             | DataOp::Unshare { chunk, .. }
             | DataOp::Zero { chunk, .. }
             | DataOp::ClearTail { chunk, .. }
+            | DataOp::Append { chunk, .. }
             | DataOp::RaiseFence { chunk, .. } => places.contains(chunk.place()),
             DataOp::Erasure(op) => op.chunks().iter().all(|it| places.contains(it.place())),
             DataOp::Delete { chunks } | DataOp::DeleteInEras { chunks, .. } => {
@@ -300,15 +303,17 @@ fn operation(
         MetaOp::SetLock { .. } | MetaOp::Unlock { .. } | MetaOp::ReturnLocks { .. } => {
             locks(state, cx, command.session, op)
         }
-        MetaOp::Content { ino, fence, change } => on_inode(state, *ino, |state| {
-            content::change(state, cx, *ino, *fence, change)
-        }),
+        MetaOp::Content { ino, fence, change } => {
+            change_content(state, command.session, *ino, change, |state| {
+                content::change(state, cx, *ino, *fence, change)
+            })
+        }
         MetaOp::TrackedContent {
             ino,
             fence,
             change,
             effects,
-        } => on_inode(state, *ino, |state| {
+        } => change_content(state, command.session, *ino, change, |state| {
             content::change_with(state, cx, *ino, *fence, change, Some(effects))
         }),
         MetaOp::Batch(ops) => batch::apply(state, places, ops, &|state, op| {
@@ -320,16 +325,13 @@ fn operation(
             }
             done(MetaReply::Done)
         }
-        MetaOp::Reclaimed { chunks } => {
-            garbage::remove(state, chunks)?;
-            done(MetaReply::Done)
-        }
+        MetaOp::Reclaimed { chunks } => garbage::remove(state, chunks).and(done(MetaReply::Done)),
         MetaOp::Deferred(op) => deferred::apply(state, places, command.session, op),
         MetaOp::Volume(op) => lifecycle::apply(state, cx, &op.action).map(Applied::Answer),
         MetaOp::Feed(op) => feed::apply(state, command.time, op).and(done(MetaReply::Done)),
-        MetaOp::Takeover { ino, .. } => {
-            content::take_over(state, *ino)?;
-            done(MetaReply::Done)
+        MetaOp::Takeover { ino, .. } => content::take_over(state, *ino).and(done(MetaReply::Done)),
+        MetaOp::RecoverTail { ino, tail, end } => {
+            content::recover_tail(state, *ino, *tail, *end).and(done(MetaReply::Done))
         }
         MetaOp::AdmitSession { session } => admit(state, *session),
         MetaOp::EndSession { session, unheard } => {
@@ -337,6 +339,23 @@ fn operation(
             done(MetaReply::Done)
         }
     }
+}
+
+/// Runs `change` through `operate`, and records the session that has opened a tail.
+fn change_content(
+    state: &mut dyn Kv,
+    session: SessionId,
+    ino: Ino,
+    change: &ContentOp,
+    operate: impl FnOnce(&mut dyn Kv) -> Result<Answer, KvError>,
+) -> Result<Applied, KvError> {
+    let applied = on_inode(state, ino, operate)?;
+    if *change == ContentOp::OpenTail
+        && let Applied::Answer(Answer::Meta(Ok(MetaReply::Content { attr, .. }))) = &applied
+    {
+        open_tail::open(state, session, attr)?;
+    }
+    Ok(applied)
 }
 
 fn batch_member(

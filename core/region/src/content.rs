@@ -12,6 +12,7 @@ use polyfs_schema::ids::Fence;
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX, INLINE_BYTES_MAX};
+use polyfs_schema::open_tail::{TailEnd, TailId};
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::records::Blocks;
@@ -23,6 +24,7 @@ use super::clock::EntryContext;
 use super::fences;
 use super::garbage;
 use super::inode::{self, Inode};
+use super::open_tail;
 use super::reservation;
 use super::runs::{self, Piece};
 use super::tail_clears;
@@ -60,6 +62,10 @@ pub(super) fn change_with(
     if fence < inode.fence && !planted!("fence_unchecked") {
         return Ok(Answer::Refused(Refusal::Fenced));
     }
+    // Any other change could contradict acknowledged appends. After this error the client abandons its lease.
+    if open_tail::get(state, ino)?.is_some() && !matches!(change, ContentOp::CloseTail { .. }) {
+        return Ok(Answer::Meta(Err(FsError::Io)));
+    }
     if grows(&inode, change) && inode.cut.is_some() && !planted!("cut_forgotten") {
         // Data beyond the truncation point would reappear as content, so the holder must finish the truncation first.
         return Ok(Answer::Refused(Refusal::NoLease));
@@ -72,13 +78,15 @@ pub(super) fn change_with(
         // Written-back data keeps the time that its client reports.
         ContentOp::Times { mtime }
         | ContentOp::Commit { mtime, .. }
+        | ContentOp::CloseTail { mtime, .. }
         | ContentOp::WriteInline { mtime, .. } => inode.overwritten(*mtime),
         // Intermediate steps, with no visible effect.
         ContentOp::Allocate { size: None, .. }
         | ContentOp::ToChunks
         | ContentOp::Unshare { .. }
         | ContentOp::CutDone { .. }
-        | ContentOp::TailCleared { .. } => inode.change += 1,
+        | ContentOp::TailCleared { .. }
+        | ContentOp::OpenTail => inode.change += 1,
         ContentOp::Allocate { size: Some(_), .. }
         | ContentOp::Truncate { .. }
         | ContentOp::Free { .. } => inode.touch(cx.time),
@@ -114,12 +122,14 @@ fn grows(inode: &Inode, change: &ContentOp) -> bool {
     match change {
         ContentOp::Allocate { size, .. } => size.is_some_and(|size| size > inode.size),
         ContentOp::Commit { size, .. } | ContentOp::Truncate { size } => *size > inode.size,
+        ContentOp::OpenTail => true,
         ContentOp::WriteInline { .. }
         | ContentOp::ToChunks
         | ContentOp::Times { .. }
         | ContentOp::Unshare { .. }
         | ContentOp::CutDone { .. }
         | ContentOp::TailCleared { .. }
+        | ContentOp::CloseTail { .. }
         | ContentOp::Free { .. } => false,
     }
 }
@@ -217,6 +227,17 @@ fn execute(
             }
             Ok(Ok(Vec::new()))
         }
+        // Apply adds the record, which names the session.
+        ContentOp::OpenTail => {
+            let chunk = open_tail::last_chunk(state, ino, inode.size)?;
+            Ok(chunk.map(|_| Vec::new()).ok_or(FsError::Invalid))
+        }
+        ContentOp::CloseTail { size, .. } => {
+            if open_tail::get(state, ino)?.is_none_or(|tail| *size > tail.size_max()) {
+                return Ok(Err(FsError::Invalid));
+            }
+            close_tail(state, ino, inode, *size).map(|()| Ok(Vec::new()))
+        }
         ContentOp::Free { first, count } => {
             free(state, ino, inode, *first, first.saturating_add(*count))?;
             let [start, end] =
@@ -226,6 +247,13 @@ fn execute(
             Ok(Ok(Vec::new()))
         }
     }
+}
+
+/// Appends to an open tail leave no holes.
+fn close_tail(state: &mut dyn Kv, ino: Ino, inode: &mut Inode, size: u64) -> Result<(), KvError> {
+    blocks::fill(state, ino, inode, inode.size..size)?;
+    inode.size = inode.size.max(size);
+    open_tail::delete(state, ino)
 }
 
 fn wrote(inode: &mut Inode, mtime: Timestamp) {
@@ -289,14 +317,48 @@ fn free(
 }
 
 /// Takes a lease from a dead or unreachable holder (P8). The fence rises, and uncommitted writes beyond the end of the file
-/// never reappear as content: the chunks from the end on are freed, except that a written chunk that contains the end gets
-/// a pending truncation.
+/// never reappear as content. With an open tail the end is not known yet, so [`recover_tail`] does the latter.
 pub(super) fn take_over(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     let Some(mut inode) = inode::get(state, ino)? else {
         return Ok(());
     };
     inode.fence = fences::next(state)?;
     reservation::revoke(state, ino, &mut inode)?;
+    if open_tail::get(state, ino)?.is_none() {
+        discard_beyond_end(state, ino, &mut inode)?;
+    }
+    inode::put(state, ino, &inode)
+}
+
+/// Closes the tail `id` of a fenced writer, at the `end` that its chunk has recorded (P17).
+///
+/// The content number stays. Opening the tail has raised it, and no other mount has had a lease since. The writer can thus
+/// still tell that nobody else has changed the file, and save its buffered data.
+pub(super) fn recover_tail(
+    state: &mut dyn Kv,
+    ino: Ino,
+    id: TailId,
+    end: Option<TailEnd>,
+) -> Result<(), KvError> {
+    let (Some(tail), Some(mut inode)) = (open_tail::get(state, ino)?, inode::get(state, ino)?)
+    else {
+        return Ok(());
+    };
+    if tail.id != id {
+        return Ok(());
+    }
+    let appended = tail.appended(end);
+    if let Some((_, mtime)) = appended {
+        inode.overwritten(mtime);
+    }
+    let size = appended.filter(|_| !planted!("appended_size_not_recovered"));
+    close_tail(state, ino, &mut inode, size.map_or(0, |(size, _)| size))?;
+    discard_beyond_end(state, ino, &mut inode)?;
+    inode::put(state, ino, &inode)
+}
+
+/// Frees the chunks from the end on, except that a written chunk that contains the end gets a pending truncation.
+fn discard_beyond_end(state: &mut dyn Kv, ino: Ino, inode: &mut Inode) -> Result<(), KvError> {
     let at = inode.size / CHUNK_BYTES;
     let inside = !inode.size.is_multiple_of(CHUNK_BYTES);
     let last = runs::list(state, ino, at, at + 1, 1)?;
@@ -307,10 +369,8 @@ pub(super) fn take_over(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
         inode.cut = Some(inode.cut.map_or(inode.size, |cut| cut.min(inode.size)));
     }
     let from = if stays { at + 1 } else { at };
-    free(state, ino, &mut inode, from, u64::MAX)?;
-    let beyond = inode.size..u64::MAX;
-    blocks::punch(state, ino, &mut inode, beyond)?;
-    inode::put(state, ino, &inode)
+    free(state, ino, inode, from, u64::MAX)?;
+    blocks::punch(state, ino, inode, inode.size..u64::MAX)
 }
 
 fn truncate(state: &mut dyn Kv, ino: Ino, inode: &mut Inode, size: u64) -> Result<(), KvError> {

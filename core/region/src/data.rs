@@ -13,6 +13,7 @@ use polyfs_schema::ids::Fence;
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::limits::{EXTENT_PAYLOAD_BYTES_MIN, SESSION_RENEWAL, SESSION_TERM};
+use polyfs_schema::open_tail::{TailEnd, TailId};
 use polyfs_schema::place::Places;
 use polyfs_schema::planted;
 pub(super) use polyfs_schema::records::Chunk;
@@ -21,7 +22,7 @@ use polyfs_schema::stored::Stored;
 use polyfs_schema::time::Timestamp;
 
 use super::sealed::changes::{Admission, Fill};
-use super::{era, lost, old_pages, record, sealed, tail_clears};
+use super::{era, lost, old_pages, open_tail, record, sealed, tail_clears};
 
 /// Each deletion examines this many old tombstones per new one, plus a fixed number, so that removal keeps pace with any
 /// batch size.
@@ -49,17 +50,13 @@ pub(super) fn apply(
             chunk,
             fence,
             offset,
-        } => {
-            let len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
-            under_fence(
-                state,
-                chunk,
-                *fence,
-                &[(*offset, len)],
-                Fill::Payload,
-                |state| state.write_chunk(chunk, *offset, payload),
-            )
-        }
+        } => write(state, chunk, *fence, *offset, payload),
+        DataOp::Append {
+            chunk,
+            tail,
+            offset,
+            mtime,
+        } => append(state, chunk, (*tail, *mtime), *offset, payload),
         DataOp::Zero {
             chunk,
             fence,
@@ -99,16 +96,7 @@ pub(super) fn apply(
             if chunk(state, name)?.is_some_and(|it| it.written) && !planted!("unshare_overwrites") {
                 return under_fence(state, name, *fence, &[], Fill::Payload, |_| Ok(()));
             }
-            apply(
-                state,
-                time,
-                &DataOp::Write {
-                    chunk: *name,
-                    fence: *fence,
-                    offset: 0,
-                },
-                payload,
-            )
+            write(state, name, *fence, 0, payload)
         }
         DataOp::Copy { .. } => Ok(Answer::Data(Err(FsError::Stale))),
         DataOp::RaiseFence { chunk, fence } => raise_fence(state, chunk, *fence),
@@ -121,6 +109,39 @@ pub(super) fn apply(
             delete(state, time, chunks)
         }
     }
+}
+
+fn payload_len(payload: &Bytes) -> u32 {
+    u32::try_from(payload.len()).unwrap_or(u32::MAX)
+}
+
+fn write(
+    state: &mut dyn Kv,
+    name: &ChunkName,
+    fence: Fence,
+    offset: u32,
+    payload: &Bytes,
+) -> Result<Answer, KvError> {
+    let parts = [(offset, payload_len(payload))];
+    under_fence(state, name, fence, &parts, Fill::Payload, |state| {
+        state.write_chunk(name, offset, payload)
+    })
+}
+
+/// The bytes and their end are one entry, so no crash separates them (P17).
+fn append(
+    state: &mut dyn Kv,
+    name: &ChunkName,
+    (id, mtime): (TailId, Timestamp),
+    offset: u32,
+    payload: &Bytes,
+) -> Result<Answer, KvError> {
+    let answer = write(state, name, id.fence, offset, payload)?;
+    if matches!(answer, Answer::Data(Ok(_))) {
+        let offset = offset + payload_len(payload);
+        open_tail::advance_end(state, name, TailEnd { id, offset, mtime })?;
+    }
+    Ok(answer)
 }
 
 fn zero(
@@ -154,6 +175,7 @@ fn delete(state: &mut dyn Kv, time: Timestamp, chunks: &[ChunkName]) -> Result<A
         state.delete(&key::chunk(Kind::Chunk, name))?;
         lost::release(state, name)?;
         tail_clears::drop_applied(state, name)?;
+        open_tail::delete_end(state, name)?;
         record::write(state, &key::chunk(Kind::Tombstone, name), &time)?;
     }
     let limit = TOMBSTONES_PER_STEP + chunks.len() * TOMBSTONES_PER_NEW;

@@ -53,6 +53,7 @@ pub mod mem;
 pub mod offline;
 pub mod old;
 pub mod old_pages;
+mod open_tail;
 pub mod orphan;
 mod plan;
 pub mod query;

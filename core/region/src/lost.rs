@@ -117,6 +117,7 @@ pub(crate) fn is_written_by(op: &DataOp) -> bool {
         DataOp::Write { chunk, .. }
         | DataOp::Zero { chunk, .. }
         | DataOp::ClearTail { chunk, .. }
+        | DataOp::Append { chunk, .. }
         | DataOp::Scatter { chunk, .. }
         | DataOp::Copy { chunk, .. }
         | DataOp::Unshare { chunk, .. } => is_placeholder(chunk),

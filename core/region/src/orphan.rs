@@ -144,6 +144,7 @@ pub(super) fn free(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     super::clone::bases::drop_all(state, ino)?;
     if !freed.is_empty() {
         super::tail_clears::drop_range(state, ino, 0..u64::MAX)?;
+        super::open_tail::delete(state, ino)?;
     }
     if !planted!("freed_chunks_forgotten") {
         garbage::add(state, ino, &freed)?;

@@ -9,6 +9,7 @@ use polyfs_schema::attr::{Attr, DirPart, FileKind};
 use polyfs_schema::erasure::Stage;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Fence, SessionId};
+use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::limits::{FRAME_HEADER_BYTES_MAX, NAME_BYTES_MAX};
 use polyfs_schema::locks::Delegation;
@@ -262,10 +263,7 @@ impl Reader<'_> {
             if inode.kind != FileKind::Symlink {
                 return Ok(Err(FsError::Invalid));
             }
-            let target = state.get(&polyfs_schema::key::of_inode(
-                polyfs_schema::key::Kind::Inline,
-                ino,
-            ))?;
+            let target = state.get(&key::of_inode(Kind::Inline, ino))?;
             Ok(Ok(MetaReply::Bytes(target.unwrap_or_default().into())))
         })
     }
@@ -422,6 +420,7 @@ pub fn data(state: &dyn KvRead, query: &DataQuery) -> Result<DataFound, KvError>
             Ok(DataFound::Reply(DataReply::Chunks(names), Bytes::new()))
         }
         DataQuery::Erasure(query) => sealed::reads::query(state, query),
+        DataQuery::TailEnd { chunk, fence } => tail_end(state, chunk, *fence),
         DataQuery::VerifyOld { after } => {
             let states = super::old_pages::verify(state, after.as_ref())?;
             Ok(DataFound::Reply(
@@ -435,6 +434,21 @@ pub fn data(state: &dyn KvRead, query: &DataQuery) -> Result<DataFound, KvError>
             Ok(DataFound::Reply(DataReply::Verified(states), Bytes::new()))
         }
     }
+}
+
+/// The end is final only once the chunk refuses the writer's fence (P17).
+fn tail_end(state: &dyn KvRead, name: &ChunkName, fence: Fence) -> Result<DataFound, KvError> {
+    if !record::descriptor(state)?.places.contains(name.place()) {
+        return Ok(DataFound::Refused(Refusal::NoRegion));
+    }
+    let is_fenced = data::chunk(state, name)?.is_some_and(|it| it.fence >= fence)
+        || state.get(&key::chunk(Kind::Tombstone, name))?.is_some();
+    if !is_fenced && !planted!("tail_end_read_unfenced") {
+        let chunk = *name;
+        return Ok(DataFound::RaiseFence { chunk, fence });
+    }
+    let stored = state.get(&key::tail_end(name))?.unwrap_or_default();
+    Ok(DataFound::Reply(DataReply::Done, stored.into()))
 }
 
 /// Reads a whole chunk. If the store is entirely unreadable, the next entry reports that.

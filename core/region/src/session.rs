@@ -15,7 +15,7 @@ pub(super) use polyfs_schema::records::Life;
 use polyfs_schema::stored::Stored;
 
 use super::record;
-use super::{dir_lease, fences, lock, orphan};
+use super::{dir_lease, fences, lock, open_tail, orphan};
 
 /// What a region knows of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +32,22 @@ pub(super) enum Status {
 /// If the state cannot be read.
 pub fn is_over(state: &dyn KvRead, session: SessionId) -> Result<bool, KvError> {
     Ok(status(state, session)? == Status::Over)
+}
+
+/// Whether the master may forget a session as far as this region is concerned: its end is recorded, and the sizes of its
+/// appends are recovered. Snapshots wait for that (P17).
+///
+/// # Errors
+/// If the state cannot be read.
+pub fn may_forget(state: &dyn KvRead, session: SessionId) -> Result<bool, KvError> {
+    if !is_over(state, session)? {
+        return Ok(false);
+    }
+    let tails = open_tail::list(state)?;
+    Ok(
+        tails.iter().all(|it| it.session != session)
+            || planted!("session_forgotten_with_open_tail"),
+    )
 }
 
 /// A session's status in this region. For a live session that was seen, this takes one read.

@@ -9,8 +9,10 @@ use super::erasure::{ErasureOp, ErasureQuery, ErasureReply, SealedRead};
 use super::header::Leadership;
 use super::ids::{Epoch, Fence, GroupId};
 use super::old_pages::{OldChunk, PageMask};
+use super::open_tail::TailId;
 use super::place::{Ino, Place};
 use super::snapshot::{Era, VolumeEra};
+use super::time::Timestamp;
 use crate::limits::CHUNK_BYTES;
 
 /// Identifies a chunk. The name of a freed chunk is never reused (P9).
@@ -122,6 +124,9 @@ pub enum DataQuery {
     /// The pages of each chunk that may differ from those at an earlier snapshot. It is sent at a snapshot. Only the leading
     /// chunks that lie in the region are processed, and only a prefix of a long list. Level 8.
     Changed { chunks: Vec<(ChunkName, Era)> },
+    /// Commits `fence` if it is above the chunk's. The payload is then the chunk's stored
+    /// [`TailEnd`](super::open_tail::TailEnd), or empty if it has none. Level 8.
+    TailEnd { chunk: ChunkName, fence: Fence },
 }
 
 impl DataQuery {
@@ -148,7 +153,8 @@ impl DataQuery {
             | Self::Verify { .. }
             | Self::VerifyOld { .. }
             | Self::Erasure(_)
-            | Self::Changed { .. } => None,
+            | Self::Changed { .. }
+            | Self::TailEnd { .. } => None,
         }
     }
 }
@@ -213,6 +219,14 @@ pub enum DataOp {
         offset: u32,
         len: u32,
         serial: u64,
+    },
+    /// A [`Self::Write`] to a file's open tail, under the fence of that opening. The region also records where it ends, and
+    /// its time (P17). Level 8.
+    Append {
+        chunk: ChunkName,
+        tail: TailId,
+        offset: u32,
+        mtime: Timestamp,
     },
 }
 

@@ -313,6 +313,9 @@ impl MetaOp {
             Self::Volume(op) => Footprint { level: Level::VOLUMES, ..Footprint::new(Some(op.place), Access::Cluster) },
             Self::Feed(_) => Footprint { level: Level::SNAPSHOTS, ..Footprint::new(None, Access::Cluster) },
             Self::Takeover { ino, .. } => Footprint { access: Access::Cluster, ..Footprint::changing(*ino) },
+            Self::RecoverTail { ino, .. } => {
+                Footprint { access: Access::Cluster, level: Level::INTEGRITY, ..Footprint::changing(*ino) }
+            }
             Self::AdmitSession { .. } | Self::EndSession { .. } => Footprint::new(None, Access::Cluster),
         }
     }
@@ -321,7 +324,10 @@ impl MetaOp {
 const fn level_of(change: &ContentOp) -> Level {
     if matches!(change, ContentOp::Unshare { .. }) {
         Level::SNAPSHOTS
-    } else if matches!(change, ContentOp::TailCleared { .. }) {
+    } else if matches!(
+        change,
+        ContentOp::TailCleared { .. } | ContentOp::OpenTail | ContentOp::CloseTail { .. }
+    ) {
         Level::INTEGRITY
     } else {
         Level::FIRST
@@ -338,6 +344,8 @@ const fn needs_space(change: &ContentOp) -> bool {
         | ContentOp::Unshare { .. }
         | ContentOp::CutDone { .. }
         | ContentOp::TailCleared { .. }
+        | ContentOp::OpenTail
+        | ContentOp::CloseTail { .. }
         | ContentOp::Free { .. } => false,
     }
 }

@@ -32,6 +32,7 @@
 //! | 0x1b | base of a cloned file | place, ino, last chunk | meta |
 //! | 0x1c | writing mark | place, ino, session | meta |
 //! | 0x1d | tail clears | place, ino, chunk number | meta |
+//! | 0x1e | open tail | place, ino | meta |
 //! | 0x20 | intent | place, ino, rest of the guarded key | meta |
 //! | 0x21 | transaction record | place, session, slot, sequence | meta |
 //! | 0x30 | chunk | place, ino, chunk number, version | data |
@@ -40,6 +41,7 @@
 //! | 0x33 | sealed block | place, ino, chunk number, version | data |
 //! | 0x34 | lost ranges | place, ino, chunk number, version | data |
 //! | 0x35 | last tail clear | place, ino, chunk number, version | data |
+//! | 0x36 | tail end | place, ino, chunk number, version | data |
 //! | 0x50 to 0x5f | old version of kind 0x10 to 0x1f | the rest of that key, era | meta |
 //!
 //! Kinds below 0x10 belong to the region as a whole: a split copies them to both halves. All others belong to a place.
@@ -355,6 +357,27 @@ pub fn tail_clears(ino: Ino, number: u64) -> Vec<u8> {
 pub fn last_tail_clear(name: &ChunkName) -> Vec<u8> {
     let mut key = chunk(Kind::Chunk, name);
     key[0] = LAST_TAIL_CLEAR_KIND;
+    key
+}
+
+/// The first byte of [`open_tail`].
+pub const OPEN_TAIL_KIND: u8 = 0x1e;
+/// The first byte of [`tail_end`].
+pub const TAIL_END_KIND: u8 = 0x36;
+
+/// A metadata region's record that a file's tail is open.
+#[must_use]
+pub fn open_tail(ino: Ino) -> Vec<u8> {
+    let mut key = of_inode(Kind::Inode, ino);
+    key[0] = OPEN_TAIL_KIND;
+    key
+}
+
+/// A data region's record of where the appends to a chunk end.
+#[must_use]
+pub fn tail_end(name: &ChunkName) -> Vec<u8> {
+    let mut key = chunk(Kind::Chunk, name);
+    key[0] = TAIL_END_KIND;
     key
 }
 

@@ -52,6 +52,7 @@ pub mod mirror;
 pub mod node;
 pub mod old_pages;
 pub mod op_batch;
+pub mod open_tail;
 pub mod place;
 pub mod planted;
 pub mod raft;

@@ -12,6 +12,7 @@ use super::ids::{Fence, SessionId};
 use super::lease::{Claim, Grant, LeaseKind, Seen};
 use super::locks::HeldLock;
 use super::op_batch::{OpBatch, OpBatchReply};
+use super::open_tail::{TailEnd, TailId};
 use super::place::{Bucket, Cookie, Ino, Salt};
 use super::time::Timestamp;
 use super::vfs::{DirEntry, LockOwner, LockRange, RenameMode, XattrMode};
@@ -221,6 +222,13 @@ pub enum MetaOp {
     Deferred(super::deferred::DeferredOp),
     /// Maintains change logs and writing marks. Level 6.
     Feed(super::feed::FeedOp),
+    /// Completes the takeover of a file with an open tail: commits the size that its fenced chunk reported as `end`. It is
+    /// ignored unless `tail` is still open (P17). Level 8.
+    RecoverTail {
+        ino: Ino,
+        tail: TailId,
+        end: Option<TailEnd>,
+    },
 }
 
 /// Changes of a regular file's content map (P9). The sender holds the exclusive content lease and names its fence.
@@ -257,6 +265,11 @@ pub enum ContentOp {
     Unshare { chunks: Vec<(u64, u64)> },
     /// A [`Self::CutDone`] after a `DataOp::ClearTail` with this serial, which the region records for recovery. Level 8.
     TailCleared { size: u64, serial: u64 },
+    /// Lets `DataOp::Append` grow the file within its last chunk, which must be written and not full. Only
+    /// [`Self::CloseTail`] may follow. Near a quota it fails with `FsError::QuotaExceeded` (P17). Level 8.
+    OpenTail,
+    /// Commits the size and the time of those appends. They are acknowledged, so no quota refuses it. Level 8.
+    CloseTail { size: u64, mtime: Timestamp },
 }
 
 /// The effects of a [`ContentOp`] on the inode that only the client knows. Ranges are in bytes, as start and end.

@@ -65,6 +65,8 @@ pub struct Workload {
     unpacks: bool,
     /// The file that is being unpacked, its directory, and the number of steps taken.
     unpacking: Option<(Opened, Ino, u8)>,
+    /// The rest of the current run of appends, if it makes any.
+    appends: Option<VecDeque<Call>>,
     /// The rest of the current tree walk, if it makes any.
     walk: Option<VecDeque<Call>>,
 }
@@ -83,6 +85,7 @@ impl Workload {
             uses_extensions: false,
             unpacks: false,
             unpacking: None,
+            appends: None,
             walk: None,
         }
     }
@@ -115,6 +118,15 @@ impl Workload {
     #[must_use]
     pub fn unpacking(self, unpacks: bool) -> Self {
         Self { unpacks, ..self }
+    }
+
+    /// If `appends`, makes runs of synced appends, as a database does to its log.
+    #[must_use]
+    pub fn appending(self, appends: bool) -> Self {
+        Self {
+            appends: appends.then(VecDeque::new),
+            ..self
+        }
     }
 
     /// If `walks`, reads the files that it lists, like `grep -r`.
@@ -191,7 +203,7 @@ impl Workload {
 
     /// The next call.
     pub fn next(&mut self, random: &mut impl Rng) -> Call {
-        if let Some(call) = self.unpack(random) {
+        if let Some(call) = self.unpack(random).or_else(|| self.append(random)) {
             return call;
         }
         if self.open.len() > OPEN_MAX {
@@ -235,6 +247,29 @@ impl Workload {
             return self.look(random);
         }
         self.on_names(random)
+    }
+
+    fn append(&mut self, random: &mut impl Rng) -> Option<Call> {
+        let calls = self.appends.as_mut()?;
+        if calls.is_empty() && !self.open.is_empty() && random.random_ratio(1, 8) {
+            let (ino, handle, flags) = self.open[random.random_range(0..self.open.len())];
+            for _ in (0..random.random_range(2..6)).filter(|_| flags.write) {
+                let len = random.random_range(1..3000);
+                calls.push_back(Call::Write {
+                    ino,
+                    handle,
+                    offset: None,
+                    data: bytes(random, len),
+                    mapped: false,
+                });
+                calls.push_back(Call::Sync {
+                    ino,
+                    handle: Some(handle),
+                    data_only: random.random(),
+                });
+            }
+        }
+        calls.pop_front()
     }
 
     fn unpack(&mut self, random: &mut impl Rng) -> Option<Call> {

@@ -3,6 +3,7 @@
 //! `POLYFS_SEED=n` runs one seed verbosely; `POLYFS_SEEDS=a..b` runs a range (b excluded). With `POLYFS_EXPLAIN=file`,
 //! a failing seed is shrunk and drawn in that file.
 
+mod appends;
 mod deferred;
 mod disk_cache;
 mod explain;

@@ -49,6 +49,7 @@ pub fn is_accepted(body: &RequestBody) -> bool {
         RequestBody::MetaOp(op) => !op.footprint().needs_space,
         RequestBody::DataOp(op) => match op {
             DataOp::Write { .. }
+            | DataOp::Append { .. }
             | DataOp::Scatter { .. }
             | DataOp::Copy { .. }
             | DataOp::Unshare { .. } => false,

@@ -175,13 +175,12 @@ impl<R: Runtime> Groups<R> {
         };
         // Applied state is committed, whether or not this replica leads.
         let over = group.replica().state().read(|state| {
-            let is_over = |session: &&SessionId| polyfs_region::is_over(state, **session);
             let mut over = Vec::new();
             if polyfs_region::descriptor(state)?.epoch > epoch {
                 return Ok(over);
             }
             for session in sessions {
-                if is_over(&session)? {
+                if polyfs_region::session::may_forget(state, *session)? {
                     over.push(*session);
                 }
             }

@@ -118,7 +118,7 @@ impl<R: Runtime> Router<R> {
         Some(self.ask(Space::Meta, place, body).await?.0)
     }
 
-    /// Reads the source of a copy for the leader that asked under `token`.
+    /// Reads the source of a copy, or the end of an open tail, for the leader that asked under `token`.
     pub(crate) async fn read_source(self, token: Token, query: DataQuery) -> Input {
         let bytes = self.source_bytes(&query).await;
         Input::SourceRead { token, bytes }
@@ -128,6 +128,7 @@ impl<R: Runtime> Router<R> {
     async fn source_bytes(&self, query: &DataQuery) -> Option<Bytes> {
         let place = match query {
             DataQuery::Erasure(query) => query.place(),
+            DataQuery::TailEnd { chunk, .. } => chunk.place(),
             _ => query.chunk_read()?.chunk.place(),
         };
         let body = |_| RequestBody::from(query.clone());

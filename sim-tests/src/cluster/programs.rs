@@ -339,6 +339,7 @@ async fn work(
     }
     let workload = Workload::new(root, plan.size_max)
         .of(plan.calls)
+        .appending(plan.nodes >= 3)
         .walking(plan.nodes.is_multiple_of(2));
     user.work(workload, &mut random).await;
 }

@@ -16,7 +16,7 @@ use super::feature::Feature;
 use super::model::{CHUNK, Edit};
 use super::mount::{Mode, Mount};
 use super::workload::{SEALABLE, SMALL, WIDE_QUOTA, Workload};
-use super::{backup, default_metadata, dormancy, exclusive, import, locks, outage, walk};
+use super::{appends, backup, default_metadata, dormancy, exclusive, import, locks, outage, walk};
 
 /// These bound the cost of a run.
 pub(super) const VOLUMES_MAX: usize = 4;
@@ -82,6 +82,8 @@ pub(super) const ACTIONS: &[Action] = actions![
     locks::take_turns,     Some(Feature::Locks),       1, 0, true;
     walk::remove_tree,     Some(Feature::Walks),       1, 0, true;
     default_metadata::set, Some(Feature::DefaultMetadata), 1, 0, true;
+    appends::leave_open,   Some(Feature::Appends),     3, 1, true;
+    appends::interrupt,    Some(Feature::Appends),     2, 0, false;
 ];
 
 /// The actions of the run's features for one phase, in random order.

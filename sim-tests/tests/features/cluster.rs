@@ -177,6 +177,28 @@ impl Cluster {
         blocks
     }
 
+    pub(super) fn open_tails(&self) -> usize {
+        let (from, to) = key::prefix(&[key::OPEN_TAIL_KIND]);
+        self.collect(|state| state.scan(&from, &to, usize::MAX))
+            .len()
+    }
+
+    pub(super) fn has_open_tail(&self, ino: Ino) -> bool {
+        let tails = self.collect(|state| Ok(Vec::from_iter(state.get(&key::open_tail(ino))?)));
+        !tails.is_empty()
+    }
+
+    /// The sum of all regions' applied log indexes.
+    pub(super) fn entries(&self) -> u64 {
+        let groups = self.bed.nodes().into_values().flat_map(|it| it.groups());
+        let replicas = groups.map(|it| {
+            let replica = it.replica();
+            let counts = replica.is_leader() && replica.group() != GroupId::MASTER;
+            u64::from(counts) * replica.state().applied_entry().1
+        });
+        replicas.sum()
+    }
+
     /// The files with a sealed chunk.
     pub(super) fn sealed_inodes(&self) -> BTreeSet<Ino> {
         self.sealed_blocks().iter().map(|it| it.0.ino).collect()

@@ -32,6 +32,7 @@ pub(super) enum Feature {
     Locks,
     Walks,
     DefaultMetadata,
+    Appends,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
@@ -62,6 +63,7 @@ const MORE_ODDS: &[(Feature, u64)] = &[
     (Feature::Locks, 30),
     (Feature::Walks, 35),
     (Feature::DefaultMetadata, 20),
+    (Feature::Appends, 60),
 ];
 
 /// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.
@@ -209,6 +211,18 @@ pub(super) const MARKS: &Table = &[
         ],
     ),
     ("default metadata", &["volume deferred by default"]),
+    (
+        "appends",
+        &[
+            "tail left open",
+            "open tail read elsewhere",
+            "open tail truncated",
+            "snapshot with an open tail",
+            "writer crashed with an open tail",
+            "writer paused with an open tail",
+            "quorum lost with an open tail",
+        ],
+    ),
     (
         "recover",
         &[

@@ -8,6 +8,7 @@
 
 mod actions;
 mod admin;
+mod appends;
 mod backup;
 mod cluster;
 mod default_metadata;

@@ -22,7 +22,7 @@ use super::feature::Feature;
 use super::model::{Edit, Found, Listing, Tree};
 use super::offline::{self, Salvaged};
 use super::workload::{INLINE, SMALL, Workload};
-use super::{actions, exclusive};
+use super::{actions, appends, exclusive};
 
 /// Followers have every committed entry on disk this long after the last write.
 pub(super) const CATCH_UP_MS: usize = 1_500;
@@ -60,6 +60,13 @@ pub(super) async fn recover_from(workload: &mut Workload, mut survivors: Vec<usi
         cluster.admin.restart(&cluster.bed);
         return false;
     };
+    for (ino, size) in std::mem::take(&mut workload.must_salvage) {
+        let copied = salvaged.files.get(&ino).and_then(|it| it.last());
+        if copied.is_none_or(|it| it.end != size) {
+            let what = format!("salvage misses appends: {copied:?} of {size} bytes");
+            cluster.journal.violation(what);
+        }
+    }
     log_loss(&survivors, &loss);
     cluster.bed.begin_new_cluster();
     (survivors.iter()).for_each(|it| cluster.bed.machines()[*it].restart());
@@ -67,6 +74,9 @@ pub(super) async fn recover_from(workload: &mut Workload, mut survivors: Vec<usi
     cluster.admin.restart(&cluster.bed);
     cluster.sleep_ms(COLLECTION_MS).await;
     cluster.settle().await;
+    if cluster.open_tails() > 0 {
+        (cluster.journal).violation("recover left the tail open".into());
+    }
     adopt(workload, &loss).await;
 
     let listings = verify(workload, &salvaged).await;
@@ -91,6 +101,9 @@ async fn prepare(workload: &mut Workload) -> Vec<usize> {
     cluster.settle().await;
     cluster.sleep_ms(CATCH_UP_MS).await;
     workload.trees().for_each(|tree| tree.forget_history());
+    if cluster.has(Feature::Appends) {
+        appends::crash_before_quorum_loss(workload).await;
+    }
     let mut nodes = Vec::from_iter(0..count);
     cluster.shuffle(&mut nodes);
     let mut lost = BTreeSet::new();

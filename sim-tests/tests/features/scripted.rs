@@ -30,7 +30,7 @@ use crate::support;
 /// Inside a page, and below every size in [`SMALL`].
 const TRUNCATED_SIZE: usize = 5_000;
 
-fn check(features: &'static [Feature], nodes: usize, script: Script) {
+pub(super) fn check(features: &'static [Feature], nodes: usize, script: Script) {
     check_reaching(features, nodes, &[], script);
 }
 

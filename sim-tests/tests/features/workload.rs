@@ -7,6 +7,7 @@ use std::rc::Rc;
 use polyfs_master::volume::replaced_name;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
+use polyfs_schema::place::Ino;
 use polyfs_schema::security::{Principal, PublicKey};
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::volume::Quota;
@@ -53,6 +54,8 @@ pub(super) struct Workload {
     pub(super) removed_snapshots: BTreeMap<VolumeEra, Snapshot>,
     /// The node that is down until the quorum is lost.
     pub(super) lagging: Option<usize>,
+    /// The sizes of files whose last byte the next salvage must copy.
+    pub(super) must_salvage: Vec<(Ino, usize)>,
     last_number: u32,
 }
 
@@ -64,6 +67,7 @@ impl Workload {
             snapshots: BTreeMap::new(),
             removed_snapshots: BTreeMap::new(),
             lagging: None,
+            must_salvage: Vec::new(),
             last_number: 0,
         }
     }

@@ -1,4 +1,4 @@
-//! Acceptance test for the number of Raft entries that tar needs per file, counted in the nodes' logs.
+//! Acceptance tests for the number of Raft entries that tar and SQLite need, counted in the nodes' logs.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,6 +23,54 @@ pub(super) const UNTAR: Line = Line {
     limit: Duration::from_secs(600),
     run,
 };
+
+pub(super) const SQLITE_WAL: Line = Line {
+    id: "sqlite-entries",
+    title: "a SQLite transaction in WAL mode needs at most 1.2 log entries",
+    needs: Needs::Mount,
+    packages: &["fuse3", "sqlite3"],
+    limit: Duration::from_secs(600),
+    run: run_sqlite,
+};
+
+/// Each attempt's log grows past its first chunk, and is never reused. The count includes opening and closing the database.
+fn run_sqlite(context: &Context) -> Result<Figure> {
+    const TRANSACTIONS: u32 = 600;
+    const ENTRIES_MAX: f64 = 1.2;
+    const INSERT: &str = r#"{
+        echo 'pragma journal_mode=wal; pragma synchronous=full; create table t(a integer primary key, b);'
+        for _ in $(seq "$2"); do echo 'insert into t(b) values(randomblob(100));'; done
+    } | sqlite3 -bail "$1" >/dev/null"#;
+    const CHECK: &str = r#"[ "$(sqlite3 "$1" 'pragma integrity_check')" = ok ]
+        [ "$(sqlite3 "$1" 'select count(*) from t')" = "$2" ]"#;
+    let cluster = Cluster::whole(&context.binary, &context.scratch, NODES)?;
+    let (mount, reader) = (cluster.mount("writer")?, cluster.mount("reader")?);
+    let (count, mut each) = (TRANSACTIONS.to_string(), f64::MAX);
+    for attempt in 0..ATTEMPTS {
+        let [written, read] =
+            [&mount.point, &reader.point].map(|it| format!("{}/{attempt}.db", it.display()));
+        let before = logged_entries(&cluster)?;
+        context.bash("insert", INSERT, &[&written, &count], LIMIT)?;
+        let entries = u32::try_from(logged_entries(&cluster)?.saturating_sub(before))?;
+        ensure!(
+            entries >= TRANSACTIONS,
+            "found only {entries} new entries in the logs"
+        );
+        context.bash("check", CHECK, &[&read, &count], LIMIT)?;
+        each = f64::from(entries) / f64::from(TRANSACTIONS);
+        if each <= ENTRIES_MAX {
+            break;
+        }
+    }
+    ensure!(
+        each <= ENTRIES_MAX,
+        "{each:.2} entries per transaction; the limit is {ENTRIES_MAX}"
+    );
+    reader.stop()?;
+    mount.stop()?;
+    cluster.fsck()?;
+    Ok(Figure::new(each, "entries", "per transaction"))
+}
 
 fn run(context: &Context) -> Result<Figure> {
     // As in a source tree, half of the files fit inline.

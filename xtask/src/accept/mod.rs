@@ -146,6 +146,7 @@ const TABLE: &[&Line] = &[
     &snapshots::SCHEDULE,
     &erasure::BASIC,
     &entries::UNTAR,
+    &entries::SQLITE_WAL,
     &deferred::CRASH,
     &deferred::MODES,
     &copy::COPY,

@@ -43,9 +43,14 @@ fn start_saving(cx: &mut ContentContext<'_>, ino: Ino) -> Option<(Ino, u64)> {
         .files
         .by_ino
         .get_mut(&ino)
-        .filter(|file| file.has_bytes())?;
+        .filter(|file| file.has_bytes() || file.tail.is_open())?;
     file.back.closed = None;
-    let target = file.back.last_data_write;
+    let mut target = file.back.last_data_write;
+    // A snapshot takes the size from the inode (P17).
+    if file.tail.is_open() || file.job.as_ref().is_some_and(|job| job.append.is_some()) {
+        file.back.want_all();
+        target = file.back.writes;
+    }
     queue::sync(cx, ino, None, false);
     Some((ino, target))
 }
@@ -65,7 +70,9 @@ pub(crate) fn poll(
     }
     let is_saved = |(ino, target): &mut (Ino, u64)| {
         let file = cx.files.by_ino.get(ino);
-        file.is_none_or(|file| !file.has_bytes() || file.back.committed >= *target)
+        file.is_none_or(|file| {
+            !file.has_bytes() && !file.tail.is_open() || file.back.committed >= *target
+        })
     };
     while barrier.targets.pop_if(is_saved).is_some() {}
     if cx.env.deadlines.of(call) <= Some(cx.env.now.mono) {

@@ -367,9 +367,13 @@ impl ContentCache {
             if file.has_bytes() || file.content.number > attr.change {
                 attr.size = file.content.size;
             }
+            let appended = file.tail.end().map_or(0, |end| end.size);
+            attr.size = attr.size.max(appended);
+            let committed = file.content.latest().map_or(0, |it| it.size);
             // Sparse-aware copy tools treat a file without blocks as one hole.
             let unsaved = file.back.dirty.len() + file.back.in_flight.len();
             let unsaved = u64::try_from(unsaved).expect("a length fits u64");
+            let unsaved = unsaved + appended.saturating_sub(committed);
             let estimate = attr.allocated.saturating_add(unsaved).min(attr.size);
             attr.allocated = attr.allocated.max(estimate.next_multiple_of(BLOCK));
             // An explicitly set future mtime ends with the next write.
@@ -427,6 +431,11 @@ impl ContentCache {
 
     pub(crate) fn is_idle(&self) -> bool {
         self.prefetch.is_idle() && self.by_ino.values().all(FileState::is_idle)
+    }
+
+    /// Whether the inode of any file may lack the size of acknowledged appends.
+    pub(crate) fn has_open_tails(&self) -> bool {
+        self.by_ino.values().any(|file| file.tail.is_open())
     }
 
     /// A program on this mount coordinates access to the file with locks.

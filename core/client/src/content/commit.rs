@@ -10,6 +10,7 @@ use polyfs_schema::attr::SetAttr;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::Fence;
 use polyfs_schema::level::Level;
+use polyfs_schema::open_tail::TailId;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::request::{
@@ -29,7 +30,7 @@ use super::pipeline::{Pipeline, Watermark};
 use super::plan::{Piece, PieceWhat, Plan, Step, cut_up, drop_serials, join};
 use super::prefetch_state::Head;
 use super::queued::ContentCall;
-use super::{borrowed, copy, follow_up, lease, pages, queue, replies};
+use super::{borrowed, copy, follow_up, lease, pages, queue, replies, tail};
 use crate::notices::LossCause;
 use crate::ops::single::Single;
 use crate::port::CallId;
@@ -69,13 +70,27 @@ fn write_op(chunk: ChunkName, fence: Fence, mut parts: Vec<(u32, Bytes)>) -> (Da
     (op, Bytes::from(bytes))
 }
 
-fn data_op(content: &Content, fence: Fence, piece: Piece) -> Option<(DataOp, Bytes)> {
+fn data_op(
+    content: &Content,
+    fence: Fence,
+    tail: Option<TailId>,
+    piece: Piece,
+) -> Option<(DataOp, Bytes)> {
     let (chunk, _) = content.chunk(piece.chunk)?;
     Some(match piece.what {
         PieceWhat::Write(parts) => write_op(chunk, fence, parts),
         PieceWhat::Row(offset, parts) => {
             write_op(chunk, fence, Vec::from([(offset, join(&parts))]))
         }
+        PieceWhat::Append(offset, parts, _, mtime) => (
+            DataOp::Append {
+                chunk,
+                tail: tail?,
+                offset,
+                mtime,
+            },
+            join(&parts),
+        ),
         PieceWhat::Copy(offset, source) => (
             DataOp::Copy {
                 chunk,
@@ -131,6 +146,18 @@ pub(super) fn start_job(cx: &mut ContentContext<'_>, ino: Ino, mut plan: Plan, f
         file.content.head = Head::Absent;
     }
     borrowed::unshare_first(file, &mut plan);
+    let append = tail::appended_by(&plan);
+    let closes = matches!(
+        plan.front(),
+        Some(Step::Content(ContentOp::CloseTail { .. }))
+    );
+    if let Some(step) = file
+        .tail
+        .closing_step()
+        .filter(|_| append.is_none() && !closes)
+    {
+        plan.push_front(step);
+    }
     let pipeline = match finish {
         Finish::WriteBack(writes) => Pipeline::from_tail(&mut plan, writes),
         Finish::Call(_) => Pipeline::default(),
@@ -142,6 +169,7 @@ pub(super) fn start_job(cx: &mut ContentContext<'_>, ino: Ino, mut plan: Plan, f
         pieces: VecDeque::new(),
         op: None,
         sets_attr: false,
+        append,
         outstanding: 0,
         finish,
         begun: false,
@@ -194,7 +222,9 @@ fn drive_job(cx: &mut ContentContext<'_>, ino: Ino) {
         let Some(file) = cx.files.by_ino.get_mut(&ino) else {
             return;
         };
-        let FileState { job, content, .. } = file;
+        let FileState {
+            job, content, tail, ..
+        } = file;
         let Some(running) = job.as_mut() else {
             return;
         };
@@ -202,7 +232,7 @@ fn drive_job(cx: &mut ContentContext<'_>, ino: Ino) {
         if running.outstanding < pieces_max
             && let Some((owner, piece)) = running.next_piece(ino, content)
         {
-            match data_op(content, fence, piece) {
+            match data_op(content, fence, tail.id(), piece) {
                 None => running.fail(Failed::Error(FsError::Io)),
                 Some((op, payload)) => {
                     running.outstanding += 1;
@@ -295,6 +325,7 @@ pub(crate) fn on_response(
     let FileState {
         job,
         content,
+        tail,
         saved: last_saved,
         ..
     } = file;
@@ -314,6 +345,7 @@ pub(crate) fn on_response(
     match answer {
         Answer::Meta(Ok(MetaReply::Content { attr, runs })) => {
             if let Some(op) = running.op.take() {
+                tail.on_applied(&op, &attr, now);
                 content.applied(&op, attr, &runs);
                 cx.files.writes += 1;
                 // The last commit ends the job instead.
@@ -327,6 +359,13 @@ pub(crate) fn on_response(
             if let Some(batch) = batch {
                 running.pipeline.acknowledged(batch);
             }
+            if let Some(end) = running.append {
+                tail.on_appended(end);
+            }
+        }
+        Answer::Meta(Err(FsError::QuotaExceeded)) if running.op == Some(ContentOp::OpenTail) => {
+            tail.on_declined(now);
+            running.fail(Failed::Declined);
         }
         Answer::Meta(Ok(_)) | Answer::Txn(_) => running.fail(Failed::Error(FsError::Io)),
         Answer::Meta(Err(error)) | Answer::Data(Err(error)) => {
@@ -369,8 +408,20 @@ fn finish_job(cx: &mut ContentContext<'_>, ino: Ino) {
     }
     match job.failed {
         None => job_done(cx, ino, job.finish),
-        Some(Failed::Lost) => job_lost(cx.files, ino, job.finish, job.begun),
-        Some(Failed::Error(error)) => job_failed(cx, ino, job.finish, error),
+        Some(Failed::Lost) => {
+            // This may be only a failover, so keep the lease for reassertion.
+            let lease = &mut cx.files.file(ino).lease;
+            lease.lapsed = lease.held.take().or(lease.lapsed);
+            repeat_job(cx.files, ino, job.finish, job.begun);
+        }
+        Some(Failed::Declined) => repeat_job(cx.files, ino, job.finish, job.begun),
+        Some(Failed::Error(error)) => {
+            if matches!(job.op, Some(ContentOp::CloseTail { .. })) {
+                // Only a takeover can close it now.
+                cx.files.file(ino).lease.stranded.get_or_insert_default();
+            }
+            job_failed(cx, ino, job.finish, error);
+        }
     }
     queue::advance(cx, ino);
 }
@@ -407,10 +458,8 @@ fn job_done(cx: &mut ContentContext<'_>, ino: Ino, finish: Finish) {
     }
 }
 
-fn job_lost(files: &mut ContentCache, ino: Ino, finish: Finish, begun: bool) {
+fn repeat_job(files: &mut ContentCache, ino: Ino, finish: Finish, begun: bool) {
     let file = files.file(ino);
-    // This may be only a failover, so keep the lease for reassertion.
-    file.lease.lapsed = file.lease.held.take().or(file.lease.lapsed);
     match finish {
         Finish::WriteBack(upto) => {
             // It was due, and still is.
@@ -465,7 +514,8 @@ fn job_failed(cx: &mut ContentContext<'_>, ino: Ino, finish: Finish, error: FsEr
     let Some(held) = held else {
         return;
     };
-    if cx.files.file(ino).is_dirty() && !planted!("later_bytes_fenced") {
+    let file = cx.files.file(ino);
+    if file.is_dirty() && file.lease.stranded.is_none() && !planted!("later_bytes_fenced") {
         // Save later writes under the same lease first: a new fence would lose them too.
         let until = cx.env.now.mono;
         cx.files.file(ino).lease.held = Some(Held { until, ..held });
@@ -508,6 +558,7 @@ fn written_back(cx: &mut ContentContext<'_>, ino: Ino, upto: u64, error: Option<
     let bytes = file.has_bytes();
     // Writes discarded meanwhile are already counted.
     file.back.committed = file.back.committed.max(upto);
+    file.count_open_tail();
     if error.is_some() && bytes && !file.is_dirty() && file.is_behind() {
         // Earlier overwrites succeeded, and may have deferred their mtime to this write-back.
         file.back.writes += 1;
@@ -517,6 +568,11 @@ fn written_back(cx: &mut ContentContext<'_>, ino: Ino, upto: u64, error: Option<
     }
     if !file.is_dirty() {
         file.back.since = None;
+    } else if let Some(opened) = file.tail.opened_at() {
+        // The size reaches the inode in time, however busy the file is.
+        let since = file.back.since.map_or(opened, |since| since.min(opened));
+        file.back.since = Some(since);
+        cx.env.timers.set(write_back_due(since), Wake::File(ino));
     } else if file.back.since.is_none() {
         // A deferred mtime.
         file.back.since = Some(now);

@@ -209,7 +209,7 @@ pub(super) fn finish(cx: &mut ContentContext<'_>, copy: CopyCall, failed: Option
         .of(copy.id)
         .is_some_and(|deadline| now < deadline);
     let error = match failed {
-        Failed::Lost | Failed::Error(FsError::Stale) => FsError::Unsupported,
+        Failed::Lost | Failed::Declined | Failed::Error(FsError::Stale) => FsError::Unsupported,
         Failed::Error(FsError::Io) if has_time => FsError::Unsupported,
         Failed::Error(error) => error,
     };

@@ -19,6 +19,7 @@ use super::job::Job;
 use super::lease_state::{LeaseState, RecallStage, Recalling};
 use super::own_writes::OwnWrites;
 use super::queued::ContentCall;
+use super::tail::Tail;
 use crate::port::CallId;
 
 /// Write-back timers are rounded to this, so that many writes share one.
@@ -47,7 +48,7 @@ pub(super) struct SyncWaiter {
 pub(super) struct WriteBack {
     pub(super) dirty: Dirty,
     pub(super) in_flight: Dirty,
-    /// The number of writes so far. A deferred mtime counts as one.
+    /// The number of writes so far. A deferred mtime or an open tail counts as one.
     pub(super) writes: u64,
     pub(super) committed: u64,
     /// The last write with data.
@@ -99,6 +100,7 @@ pub(super) struct FileState {
     pub(super) own_writes: OwnWrites,
     pub(super) bases: super::bases::Bases,
     pub(super) back: WriteBack,
+    pub(super) tail: Tail,
     pub(super) queue: VecDeque<ContentCall>,
     pub(super) reads: u32,
     /// The copies among those reads.
@@ -184,6 +186,19 @@ impl FileState {
     /// Whether any data or timestamp is uncommitted.
     pub(super) fn is_dirty(&self) -> bool {
         self.back.writes > self.back.committed
+    }
+
+    /// Keeps the file dirty while its tail is open.
+    pub(super) fn count_open_tail(&mut self) {
+        if self.tail.is_open() && !self.is_dirty() {
+            self.back.writes += 1;
+        }
+    }
+
+    /// Whether the running job's append makes the latest mtime durable.
+    pub(super) fn is_appending_mtime(&self) -> bool {
+        let end = self.job.as_ref().and_then(|job| job.append);
+        end.is_some_and(|end| end.mtime == self.content.mtime)
     }
 
     /// Whether reads and jobs must wait for the origins of borrowed chunks.
@@ -278,7 +293,8 @@ impl FileState {
     }
 
     fn committed_mtime(&self) -> Option<Timestamp> {
-        self.content.latest().map(|attr| attr.mtime)
+        let appended = self.tail.end().map(|end| end.mtime);
+        self.content.latest().map(|attr| attr.mtime).max(appended)
     }
 
     /// Bytes written and not committed, between two offsets, newest last.

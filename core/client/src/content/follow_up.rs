@@ -69,6 +69,8 @@ fn is_last_step(file: &FileState) -> bool {
         matches!(job.finish, Finish::WriteBack(writes) if writes == file.back.writes)
             && job.outstanding == 1
             && job.failed.is_none()
+            // A follow-up could make a quota refuse it.
+            && !file.tail.is_open()
             && job.plan.is_empty()
             && job.pieces.is_empty()
             && job.pipeline.is_empty()

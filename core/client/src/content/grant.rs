@@ -122,6 +122,11 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, mut grant: Grant, route: &Rout
     let changed_elsewhere = file.changed_elsewhere(&grant);
     file.lease.stranded = None;
     file.lease.failed &= !is_fenced;
+    if let (Some(end), Some(attr)) = (file.tail.on_grant(grant.attr.fence), &mut file.content.attr)
+    {
+        // Other mounts may have read up to there.
+        attr.size = end.size;
+    }
     if changed_elsewhere || is_fenced {
         outage::resolve_takeover(cx, ino, changed_elsewhere);
         // A fence alone changes no content, so mapped pages can still be saved.
@@ -143,6 +148,7 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, mut grant: Grant, route: &Rout
     });
     file.own_writes.on_new_lease();
     let (mut size, mut mtime) = (grant.attr.size, grant.attr.mtime);
+    size = size.max(file.tail.end().map_or(0, |end| end.size));
     if file.has_bytes() {
         size = size.max(file.content.size);
     }
@@ -210,6 +216,9 @@ fn extend(cx: &mut ContentContext<'_>, ino: Ino, grant: &Grant, route: &Route) {
     {
         // The job uses the old chunk map, so it must keep the old fence.
         attr.fence = fence;
+    }
+    if file.job.is_none() {
+        file.tail.on_grant(grant.attr.fence);
     }
     let others = raised && file.job.is_none() && !file.lease.mapping;
     if others {

@@ -118,7 +118,7 @@ impl Content {
             }
             ContentOp::Truncate { size } => self.truncated(*size),
             ContentOp::CutDone { .. } | ContentOp::TailCleared { .. } => self.cut = None,
-            ContentOp::Times { .. } => {}
+            ContentOp::Times { .. } | ContentOp::OpenTail | ContentOp::CloseTail { .. } => {}
             ContentOp::Free { first, count } => self.map.remove(*first, first + count),
         }
         for run in runs {
@@ -193,14 +193,17 @@ impl Content {
             return false;
         };
         let (size, mtime) = match op {
-            ContentOp::Commit { size, mtime, .. } => (before.size.max(*size), *mtime),
+            ContentOp::Commit { size, mtime, .. } | ContentOp::CloseTail { size, mtime } => {
+                (before.size.max(*size), *mtime)
+            }
             ContentOp::WriteInline { content, mtime } => (content.len() as u64, *mtime),
             ContentOp::Times { mtime } => (before.size, *mtime),
             ContentOp::Allocate { .. }
             | ContentOp::ToChunks
             | ContentOp::Unshare { .. }
             | ContentOp::CutDone { .. }
-            | ContentOp::TailCleared { .. } => (before.size, before.mtime),
+            | ContentOp::TailCleared { .. }
+            | ContentOp::OpenTail => (before.size, before.mtime),
             ContentOp::Truncate { .. } | ContentOp::Free { .. } => return false,
         };
         let has_data = if let ContentOp::WriteInline { content, .. } = op {

@@ -10,6 +10,7 @@ use super::inode::Content;
 use super::pipeline::Pipeline;
 use super::plan::{Piece, Plan};
 use super::queued::ContentCall;
+use super::tail::End;
 use crate::requests::pending::Owner;
 
 /// What a job is for.
@@ -32,6 +33,8 @@ pub(super) struct Job {
     pub(super) op: Option<ContentOp>,
     /// A change of attributes was sent with that operation.
     pub(super) sets_attr: bool,
+    /// Its only data request is an append to the open tail, which makes this end durable.
+    pub(super) append: Option<End>,
     pub(super) outstanding: u32,
     pub(super) finish: Finish,
     /// At least one request has succeeded.
@@ -76,5 +79,7 @@ impl Job {
 pub(super) enum Failed {
     /// The lease is gone: acquire it again.
     Lost,
+    /// The tail was not opened: write back in the ordinary way.
+    Declined,
     Error(FsError),
 }

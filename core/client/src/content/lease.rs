@@ -152,6 +152,10 @@ pub(super) fn drive_recall(cx: &mut ContentContext<'_>, ino: Ino) {
             let Flush { round, target } = recall.flush;
             file.back.wanted = file.back.wanted.max(target);
             file.back.exact = file.back.exact.max(target);
+            if file.tail.is_open() {
+                // Even if a write-back has failed, the inode needs the size of the earlier appends.
+                return file.back.want_all();
+            }
             if file.back.committed < target {
                 return;
             }

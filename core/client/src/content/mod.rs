@@ -45,6 +45,7 @@ pub(super) mod recall;
 pub(super) mod renewal;
 pub(super) mod replies;
 pub(super) mod snapshot;
+mod tail;
 pub(super) mod timeouts;
 mod unsaved;
 pub(super) mod view_leases;

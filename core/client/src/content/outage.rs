@@ -9,9 +9,10 @@ use polyfs_schema::planted;
 
 use super::cache::ContentCache;
 use super::context::ContentContext;
-use super::file::FileState;
+use super::file::{FileState, write_back_due};
 use super::{pages, queue, replies};
 use crate::notices::LossCause;
+use crate::timers::Wake;
 
 /// The session has ended: write-back stops, and starts over under the next one.
 pub(crate) fn strand_dirty_files(files: &mut ContentCache) {
@@ -105,18 +106,25 @@ pub(crate) fn lose_dirty(cx: &mut ContentContext<'_>, ino: Ino, error: FsError) 
 
 /// As [`lose_dirty`], with the cause to report.
 fn discard_dirty(cx: &mut ContentContext<'_>, ino: Ino, error: FsError, cause: LossCause) {
+    let now = cx.env.now.mono;
     let file = cx.files.file(ino);
-    if !file.has_bytes() {
-        // Losing only a timestamp is not an error.
-        file.back.committed = file.back.writes;
-        file.back.since = None;
-        file.back.after_reads = false;
-        return replies::complete_syncs(cx, ino, None);
-    }
-    let lost = file.back.dirty.take().len() + file.back.in_flight.take().len();
+    let had_bytes = file.has_bytes();
     file.back.committed = file.back.writes;
     file.back.since = None;
     file.back.after_reads = false;
+    if file.lease.stranded.is_some() || error == FsError::Stale || cx.session.is_denied() {
+        file.tail.forget();
+    } else if file.tail.is_open() {
+        // Its appends are not lost, and the next attempt may close it.
+        file.count_open_tail();
+        file.back.since = Some(now);
+        cx.env.timers.set(write_back_due(now), Wake::File(ino));
+    }
+    if !had_bytes {
+        // Losing only a timestamp is not an error.
+        return replies::complete_syncs(cx, ino, None);
+    }
+    let lost = file.back.dirty.take().len() + file.back.in_flight.take().len();
     cx.files.dirty_bytes -= lost;
     pages::mark_stale(cx.files, ino);
     replies::report_loss(cx.metadata, cx.env, ino, cause);

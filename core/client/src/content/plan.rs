@@ -8,6 +8,7 @@ use bytes::Bytes;
 use polyfs_schema::limits::{CHUNK_BYTES, EXTENT_PAYLOAD_BYTES_MIN, INLINE_BYTES_MAX};
 use polyfs_schema::planted;
 use polyfs_schema::request::{ChunkRange, ContentOp};
+use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::AllocateMode;
 
 use super::dirty::Dirty;
@@ -17,7 +18,7 @@ use super::map::chunks_of;
 /// Chunks allocated ahead of a sequentially growing file.
 const AHEAD: u64 = 16;
 /// Mode bits that a write clears.
-const PRIVILEGES: u16 = 0o6000;
+pub(super) const PRIVILEGES: u16 = 0o6000;
 /// The largest piece of data in one request.
 const PIECE_BYTES_MAX: u64 = CHUNK_BYTES;
 /// Small writes to one chunk that go in one request.
@@ -54,6 +55,8 @@ pub(super) enum PieceWhat {
     /// Contiguous buffers from an offset on. They are joined only when sent: copying all dirty data first would idle the
     /// disks and double the memory.
     Row(u32, Vec<Bytes>),
+    /// A [`Self::Row`] in the open tail, and the file's size and mtime after it.
+    Append(u32, Vec<Bytes>, u64, Timestamp),
     /// An offset and a length.
     Zero(u32, u32),
     /// The offset and length of a truncated tail, and the serial of its clearing.

@@ -211,7 +211,8 @@ pub(super) fn sync(
         }
         return;
     };
-    let times = !data_only && !file.times_within(file.times_behind_synced());
+    let times =
+        !data_only && !file.times_within(file.times_behind_synced()) && !file.is_appending_mtime();
     let target = if times {
         file.back.writes
     } else {

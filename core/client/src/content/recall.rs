@@ -41,6 +41,7 @@ pub(crate) fn on_recall(cx: &mut ContentContext<'_>, node: NodeId, recall: Recal
     };
     timeouts::report_recall_progress(cx, ino, serial);
     let file = cx.files.file(ino);
+    file.tail.on_recall();
     // The recall may name a later grant, from a retried request, and then covers ours too. A flush does not revoke that
     // grant: its own recall may still arrive first.
     if recall.want == RecallKind::Flush {

@@ -12,9 +12,11 @@ use polyfs_schema::vfs::Reply;
 
 use super::cache::ContentCache;
 use super::context::ContentContext;
-use super::file::{SyncWaiter, write_back_due};
+use super::file::{FileState, SyncWaiter, write_back_due};
 use super::job::Finish;
+use super::plan::{Plan, Step};
 use super::queued::ContentCall;
+use super::tail::TailUse;
 use super::{commit, lease, pages, plan, replies};
 use crate::env::Env;
 use crate::notices::LossCause;
@@ -167,6 +169,7 @@ fn write_back_all(cx: &mut ContentContext<'_>, but: Ino) {
 /// Starts write-back when it is due; true when it needs the lease first.
 pub(super) fn start_write_back(cx: &mut ContentContext<'_>, ino: Ino) -> bool {
     let now = cx.env.now.mono;
+    let has_space = !cx.session.is_low_on_space();
     let file = cx.files.file(ino);
     let old = file
         .back
@@ -209,7 +212,8 @@ pub(super) fn start_write_back(cx: &mut ContentContext<'_>, ino: Ino) -> bool {
             .content
             .latest()
             .is_some_and(|attr| attr.allocated < attr.size);
-    let may_defer_times = !may_fill && file.times_within(file.times_behind());
+    let may_defer_times =
+        !may_fill && !file.tail.is_open() && file.times_within(file.times_behind());
     let first = file
         .back
         .in_flight
@@ -223,11 +227,32 @@ pub(super) fn start_write_back(cx: &mut ContentContext<'_>, ino: Ino) -> bool {
     {
         file.content.use_reservation();
     }
-    let plan = plan::write_back(&file.content, &file.back.in_flight, may_defer_times);
-    if plan::leaves_time(&plan) && file.is_behind() {
-        // Count the deferred mtime now, so that a concurrent sync or flush can wait for it.
+    let allowed = tail_use(file, cx.env, has_space);
+    let data = &file.back.in_flight;
+    let appends = file.tail.plan(&file.content, data, allowed, now);
+    let leaves_size = matches!(appends.as_ref().and_then(Plan::back), Some(Step::Data(_)));
+    let plan = appends.unwrap_or_else(|| plan::write_back(&file.content, data, may_defer_times));
+    if leaves_size || plan::leaves_time(&plan) && file.is_behind() {
+        // Count the deferred size or mtime now, so that a concurrent sync or flush can wait for it.
         file.back.writes += 1;
     }
     commit::start_job(cx, ino, plan, Finish::WriteBack(upto));
     false
+}
+
+/// How the next write-back may use the file's tail (P17).
+fn tail_use(file: &FileState, env: &Env, has_space: bool) -> TailUse {
+    let back = &file.back;
+    if env.level < Level::INTEGRITY || file.lease.failed {
+        TailUse::Avoid
+    } else if back.exact > back.committed
+        || file.lease.recall.is_some()
+        || env.era.expects_hold(env.now.mono)
+    {
+        TailUse::Close
+    } else if has_space && back.closed != Some(back.writes) {
+        TailUse::Open
+    } else {
+        TailUse::Keep
+    }
 }

@@ -41,7 +41,7 @@ fn meta_query_place(query: &MetaQuery) -> Place {
 
 fn data_query_place(query: &DataQuery) -> Place {
     match query {
-        DataQuery::Read { chunk, .. } => chunk.place(),
+        DataQuery::Read { chunk, .. } | DataQuery::TailEnd { chunk, .. } => chunk.place(),
         DataQuery::ReadAt { read, .. } | DataQuery::ReadBorrowed { read, .. } => read.chunk.place(),
         DataQuery::List { after, .. } => after.as_ref().map_or(Place(0), |(place, _)| *place),
         DataQuery::Erasure(query) => query.place(),
@@ -54,6 +54,7 @@ fn data_query_place(query: &DataQuery) -> Place {
 fn data_op_place(op: &DataOp) -> Place {
     match op {
         DataOp::Write { chunk, .. }
+        | DataOp::Append { chunk, .. }
         | DataOp::Scatter { chunk, .. }
         | DataOp::Copy { chunk, .. }
         | DataOp::Unshare { chunk, .. }

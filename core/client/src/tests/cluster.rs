@@ -662,6 +662,7 @@ impl Cluster {
                 inode.inline = Some(content.clone());
             }
             ContentOp::Unshare { .. } => panic!("the mock has no clones"),
+            ContentOp::OpenTail | ContentOp::CloseTail { .. } => panic!("the mock has no tails"),
             ContentOp::ToChunks => {
                 inode.inline = None;
                 inode.map.get_mut(&0).expect("allocated").1 = true;

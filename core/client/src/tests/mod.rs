@@ -36,5 +36,6 @@ mod replica_reads;
 mod replicated;
 mod slow_links;
 mod splits;
+mod tails;
 mod times;
 mod truncation;

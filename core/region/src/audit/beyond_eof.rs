@@ -18,7 +18,7 @@ use polyfs_schema::stored::Stored;
 
 use crate::fences;
 use crate::inode::Inode;
-use crate::runs;
+use crate::{open_tail, runs};
 
 /// Describes each file whose next growth would expose uncommitted bytes.
 ///
@@ -35,6 +35,10 @@ pub fn beyond_ends(meta: &[&dyn KvRead], data: &[&dyn KvRead]) -> Result<Vec<Str
                 continue;
             };
             if inode.kind != FileKind::Regular || inode.fence < trusted_from {
+                continue;
+            }
+            // The end of such a file is in its last chunk.
+            if open_tail::get(*state, ino)?.is_some() {
                 continue;
             }
             if let Some(chunk) = beyond_end(*state, data, ino, &inode)? {

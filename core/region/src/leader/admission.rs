@@ -102,7 +102,9 @@ fn route(parts: &mut Parts, cx: &mut LeaseContext<'_>, incoming: Incoming) -> Re
         RequestBody::MetaQuery(_) | RequestBody::DataQuery(_) => {
             cx.env.schedule_query(Query::new(asker, incoming.request));
         }
-        RequestBody::DataOp(DataOp::ClearTail { .. }) if cx.env.level < Level::INTEGRITY => {
+        RequestBody::DataOp(DataOp::ClearTail { .. } | DataOp::Append { .. })
+            if cx.env.level < Level::INTEGRITY =>
+        {
             cx.env.refuse(asker, Refusal::Busy);
         }
         // Apply could not record which bytes are still lost.

@@ -11,7 +11,7 @@ use polyfs_schema::txn::{TxnId, TxnReply};
 use super::coordinator::Obstacle;
 use super::env::NOT_LEADER;
 use super::leases::context::LeaseContext;
-use super::leases::{fencing, renewal, returns, session_end};
+use super::leases::{fencing, renewal, returns, session_end, tails};
 use super::parts::Parts;
 use super::pending::{Incoming, Job, Restricted};
 use super::port::{Input, Output, Token};
@@ -65,7 +65,7 @@ pub(super) fn handle(
                 assertion,
             });
         }
-        Input::SessionOver { session } => session_end::on_session_over(cx, session),
+        Input::SessionOver { session } => session_end::on_session_over(cx, session)?,
         Input::Tick => {
             fencing::expire_leases(cx);
             returns::expire_views(cx);
@@ -98,7 +98,8 @@ fn on_applied(
             cx.holders
                 .on_applied(cx.env, cx.sessions, session, &applied);
         }
-        Some(Job::Takeover { ino, dead }) => session_end::on_taken_over(cx, ino, dead),
+        Some(Job::Takeover { ino, dead }) => session_end::on_taken_over(cx, ino, dead)?,
+        Some(Job::RecoverTail(recovery)) => tails::on_applied(cx, recovery, &applied)?,
         Some(Job::Settle { ino }) => cx.inheritance.on_settled(cx.env, ino),
         Some(Job::RaiseEra(volume)) => {
             let waiting = parts.eras.on_applied(cx.env, volume, &applied);
@@ -176,6 +177,7 @@ fn on_unknown(parts: &mut Parts, cx: &mut LeaseContext<'_>, token: Token) {
         Some(Job::Admit { session }) => cx.holders.fail(cx.env, session, &NOT_LEADER),
         Some(Job::Takeover { ino, dead }) => cx.takeovers.fail(cx.env.now.mono, ino, dead),
         Some(Job::Settle { ino }) => cx.inheritance.on_settling_failed(cx.env, ino),
+        Some(Job::RecoverTail(recovery)) => tails::fail(cx.env, recovery),
         Some(Job::Unseal(chunk, _)) => parts.unseals.fail(cx.env, chunk),
         Some(Job::RaiseEra(volume)) => parts.eras.fail(cx.env, volume, &Refusal::Busy),
         Some(Job::Query(_) | Job::Unleased(_) | Job::Renew { .. } | Job::Resolve { .. })
@@ -233,6 +235,7 @@ fn on_source_read(
         Some(Job::Unseal(chunk, attempt)) => {
             parts.unseals.on_block_read(cx.env, chunk, attempt, bytes);
         }
+        Some(Job::RecoverTail(recovery)) => tails::on_end_read(cx, recovery, bytes.as_deref()),
         Some(Job::Copy(asker, request)) => {
             match copy::on_source_read(cx.env, asker, request, bytes) {
                 copy::Next::Admit(write) => admission::admit(parts, cx, write)?,

@@ -8,6 +8,7 @@ use polyfs_schema::attr::Attr;
 use polyfs_schema::command::CommandBody;
 use polyfs_schema::erasure::AttemptId;
 use polyfs_schema::ids::{Fence, SessionId, VolumeId};
+use polyfs_schema::open_tail::OpenTail;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Assertion, ChunkName, Header, MetaReply, Request};
 use polyfs_schema::security::Rights;
@@ -53,6 +54,8 @@ pub(super) enum Job {
     Takeover { ino: Ino, dead: SessionId },
     /// Any lease that an earlier leader granted on the inode is being fenced.
     Settle { ino: Ino },
+    /// A step in recovering the size of a file with an abandoned tail.
+    RecoverTail(TailRecovery),
     /// Garbage chunks are being deleted in the data regions.
     Reclaim { chunks: Vec<ChunkName> },
     /// The end of a session is being recorded.
@@ -61,6 +64,13 @@ pub(super) enum Job {
     RaiseEra(VolumeId),
     /// A proposal whose result is not needed.
     Unawaited,
+}
+
+/// The recovery of an open tail, and the queries that wait for it.
+#[derive(Debug)]
+pub(super) struct TailRecovery {
+    pub(super) tail: OpenTail,
+    pub(super) waiting: Vec<Query>,
 }
 
 /// A request that waits to be admitted again, with its payload.

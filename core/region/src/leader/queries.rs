@@ -58,7 +58,7 @@ fn run_meta(
     asked: &MetaQuery,
 ) -> Result<(), KvError> {
     let mut unchecked = Vec::new();
-    let reply = loop {
+    let mut reply = loop {
         match query::meta(cx.state, asked, &unchecked, query.session())? {
             Err(Miss::Blocked(txn)) => unchecked.push(txn),
             reply => break reply,
@@ -67,7 +67,14 @@ fn run_meta(
     let Some(first) = unchecked.first().copied() else {
         return replies::conclude(parts, cx, query, asked, reply, true);
     };
-    // Directory leases are checked now, because one may be returned while the reply is held.
+    // Tails and directory leases are checked now, because one may be recovered or returned while the reply is held.
+    let query = match &mut reply {
+        Ok(reply) => replies::require_recovered(cx, query, reply)?,
+        Err(_) => Some(query),
+    };
+    let Some(query) = query else {
+        return Ok(());
+    };
     let Some(mut query) =
         parts
             .directories

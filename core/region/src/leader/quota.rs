@@ -11,7 +11,7 @@ use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::limits::CALL_DEADLINE;
 use polyfs_schema::planted;
-use polyfs_schema::request::SlotUse;
+use polyfs_schema::request::{ContentOp, MetaOp, SlotUse};
 use polyfs_schema::time::Instant;
 use polyfs_schema::volume::{Allowance, QuotaSource, Usage};
 
@@ -23,6 +23,9 @@ use crate::{usage, volume_boundary};
 const GRACE: Duration = Duration::from_secs(2);
 /// For this long after a refusal, the next gets no grace, unless a name was removed in between.
 const STILL_FULL: Duration = Duration::from_secs(1);
+
+/// No tail is opened with less space left. Its appends, up to a chunk, are charged only when it is closed.
+const TAIL_HEADROOM_BYTES: u64 = 64 << 20;
 
 /// What the leader does with an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,9 +87,25 @@ impl QuotaGate {
         let Some(volume) = volume_boundary::volume_of_op(state, op)? else {
             return FREE;
         };
+        let change =
+            if let MetaOp::Content { change, .. } | MetaOp::TrackedContent { change, .. } = op {
+                Some(change)
+            } else if let MetaOp::Batch(batch) = op {
+                Some(&batch.change)
+            } else {
+                None
+            };
         match source.allowance(volume) {
+            _ if !footprint.creates && matches!(change, Some(ContentOp::CloseTail { .. })) => FREE,
             Allowance::Unlimited => FREE,
             Allowance::Unknown => Ok(Verdict::Retry),
+            Allowance::Left(left)
+                if change == Some(&ContentOp::OpenTail)
+                    && left.bytes < TAIL_HEADROOM_BYTES
+                    && !planted!("tail_opened_near_quota") =>
+            {
+                Ok(Verdict::Refuse)
+            }
             Allowance::Left(left) => {
                 let mut growth = usage::growth(state, command, volume)?;
                 let step = usage::hole_write(state, op)?;

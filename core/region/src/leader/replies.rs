@@ -10,6 +10,7 @@ use polyfs_schema::request::{Answer, LeaseKind, MetaQuery, MetaReply};
 
 use super::leases::context::LeaseContext;
 use super::leases::grants::{self, LeaseOutcome};
+use super::leases::tails;
 use super::parts::Parts;
 use super::pending::{Job, Query};
 use super::view_grants;
@@ -56,7 +57,7 @@ fn respond(
     cx: &mut LeaseContext<'_>,
     query: Query,
     asked: &MetaQuery,
-    reply: MetaReply,
+    mut reply: MetaReply,
     is_current: bool,
 ) -> Result<(), KvError> {
     let header = query.request.header.clone();
@@ -71,6 +72,9 @@ fn respond(
             (asker, MetaReply::Inode { attr, grant })
         }
         LeaseOutcome::Denied(query) => {
+            let Some(query) = require_recovered(cx, query, &mut reply)? else {
+                return Ok(());
+            };
             let inos: Vec<Ino> = files_in(&reply).map(|attr| attr.ino).collect();
             let ready = grants::require_settled(cx, &inos, query)
                 .and_then(|query| require_flushed(cx, query, &reply));
@@ -88,6 +92,32 @@ fn respond(
     cx.env
         .respond(asker, Answer::Meta(Ok(reply)).with_views(views));
     Ok(())
+}
+
+/// Returns the query unless it waits for the size of a file with an abandoned tail (P17). A listing omits such attributes
+/// instead, so that it does not depend on a data region.
+pub(super) fn require_recovered(
+    cx: &mut LeaseContext<'_>,
+    query: Query,
+    reply: &mut MetaReply,
+) -> Result<Option<Query>, KvError> {
+    let session = query.session();
+    if let MetaReply::Inode { attr, .. } = reply
+        && attr.kind == FileKind::Regular
+        && let Some(tail) = tails::abandoned(cx, attr.ino, session)?
+    {
+        tails::recover(cx, tail, Some(query))?;
+        return Ok(None);
+    }
+    if let MetaReply::Entries { entries, .. } = reply {
+        for entry in entries.iter_mut().filter(|it| it.attr.is_some()) {
+            if let Some(tail) = tails::abandoned(cx, entry.ino, session)? {
+                entry.attr = None;
+                tails::recover(cx, tail, None)?;
+            }
+        }
+    }
+    Ok(Some(query))
 }
 
 /// Returns the query if its attributes include the changes of every exclusive holder. Otherwise it waits while a holder

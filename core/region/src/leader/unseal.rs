@@ -40,6 +40,7 @@ impl UnsealGate {
     ) -> Result<Option<Incoming>, KvError> {
         let RequestBody::DataOp(
             op @ (DataOp::Write { chunk, .. }
+            | DataOp::Append { chunk, .. }
             | DataOp::Scatter { chunk, .. }
             | DataOp::Zero { chunk, .. }
             | DataOp::ClearTail { chunk, .. }),

@@ -19,6 +19,7 @@ use polyfs_schema::request::{Header, MetaOp, MetaQuery, MetaReply, NameView, See
 use polyfs_schema::vfs::DirEntry;
 
 use super::leases::context::LeaseContext;
+use super::leases::tails;
 use super::views::Requester;
 use crate::dir_lease;
 use crate::query::{self, Miss};
@@ -227,7 +228,8 @@ fn is_stable(cx: &LeaseContext<'_>, attr: &Attr, session: SessionId) -> bool {
         || planted!("view_beside_exclusive")
         || !(cx.inheritance.awaits_others(session)
             || cx.inheritance.is_unsettled(ino, session)
-            || cx.leases.written_elsewhere(ino, session))
+            || cx.leases.written_elsewhere(ino, session)
+            || tails::abandoned(cx, ino, session) != Ok(None))
 }
 
 /// The names and attributes in a query's reply.

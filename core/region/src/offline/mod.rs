@@ -39,6 +39,7 @@ pub use self::repair::{
 pub use self::resealed::{ResealedLayouts, is_resealed_shard, resealed_layout};
 pub use self::shards::SurvivingShards;
 pub use super::clone::bases::origin;
+pub use super::open_tail::{end as tail_end, get as open_tail};
 use super::{data, entry, inode, intent, record, runs, session, txn, xattr};
 
 /// Records read at a time.

@@ -24,8 +24,8 @@ use polyfs_schema::time::Timestamp;
 use super::missed_writes::{self, DataSurvivor};
 use super::{Edits, Extract, Patch, all, chunk_in, content, decode, missed_clears, namespace};
 use crate::{
-    bootstrap, data, entry, era, fences, garbage, inode, lost, old, record, runs, session,
-    tail_clears,
+    bootstrap, data, entry, era, fences, garbage, inode, lost, old, open_tail, record, runs,
+    session, tail_clears,
 };
 
 /// A client chooses the serials of tail clears. No inode reaches this change number, and it is far below those of placeholders.
@@ -223,6 +223,7 @@ pub fn repair_with(
         earlier.push(state.edits.clone());
     }
     retire_chunk_names(meta, data)?;
+    recover_tails(meta, data)?;
     content::adopt_newer_chunks(meta, data)?;
     let damaged = content::replace_missing_chunks(meta, data, context)?;
     let paths = namespace::repair(meta, volumes, &gaps, Salt(seed), &mut repairs)?;
@@ -247,6 +248,21 @@ fn split_fragments(state: &mut Patch<'_>, kept: Places) -> Result<(), KvError> {
         if start < at && at < end {
             entry::split_fragments(state, Places { start, end }, Place(at))?;
             old::split_fragments(state, Places { start, end }, Place(at))?;
+        }
+    }
+    Ok(())
+}
+
+/// Closes the open tails at the ends that their chunks have recorded. No session is left to append, and no snapshot would
+/// wait for them (P17).
+fn recover_tails(meta: &mut [Draft<'_>], data: &mut [Draft<'_>]) -> Result<(), KvError> {
+    for Draft { region, state } in meta {
+        for tail in open_tail::list(state)? {
+            let ino = tail.chunk.ino;
+            if region.places.contains(ino.place()) && !planted!("recovery_leaves_tails_open") {
+                let end = open_tail::end(&at(data, tail.chunk.place())?.state, &tail.chunk)?;
+                crate::content::recover_tail(state, ino, tail.id, end)?;
+            }
         }
     }
     Ok(())

@@ -89,6 +89,12 @@ pub fn must_unseal(
             fence,
             offset,
         } => (chunk, fence, vec![(*offset, written)], Fill::Payload),
+        DataOp::Append {
+            chunk,
+            tail,
+            offset,
+            ..
+        } => (chunk, &tail.fence, vec![(*offset, written)], Fill::Payload),
         DataOp::Copy {
             chunk,
             fence,

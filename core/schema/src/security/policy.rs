@@ -169,14 +169,16 @@ pub fn requirement(body: &RequestBody) -> (Access, Target) {
             | DataOp::Copy { chunk, .. }
             | DataOp::Unshare { chunk, .. }
             | DataOp::Zero { chunk, .. }
-            | DataOp::ClearTail { chunk, .. },
+            | DataOp::ClearTail { chunk, .. }
+            | DataOp::Append { chunk, .. },
         ) => (Access::Write, Target::Chunk(*chunk)),
         RequestBody::DataQuery(
             DataQuery::List { .. }
             | DataQuery::Verify { .. }
             | DataQuery::VerifyOld { .. }
             | DataQuery::Erasure(_)
-            | DataQuery::Changed { .. },
+            | DataQuery::Changed { .. }
+            | DataQuery::TailEnd { .. },
         )
         | RequestBody::DataOp(
             DataOp::RaiseFence { .. }

@@ -462,6 +462,7 @@ impl World {
         let workload = workload
             .setting_directories(self.config.split_every.is_some())
             .unpacking(self.unpacks)
+            .appending(self.appends)
             .walking(self.walks_trees)
             .using_extensions(self.uses_extensions);
         if let Some(again) = self.course.again() {

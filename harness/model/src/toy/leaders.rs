@@ -528,7 +528,8 @@ impl World {
             for id in self.groups.keys().copied().collect::<Vec<_>>() {
                 let group = &self.groups[&id];
                 let knows = |replica: &super::consensus::Replica| {
-                    region::session::is_over(&replica.state, session).expect("memory does not fail")
+                    region::session::may_forget(&replica.state, session)
+                        .expect("memory does not fail")
                 };
                 if self.space(id) == Space::Data || group.replicas.values().any(knows) {
                     continue;

@@ -154,6 +154,15 @@ pub const MARKS: &Table = &[
             "the kernel waited for a call to drop its pages",
         ],
     ),
+    (
+        "P17",
+        &[
+            "append to an open tail",
+            "tail closed",
+            "tail opened",
+            "tail recovered",
+        ],
+    ),
 ];
 
 /// The mark for an event, if any.
@@ -213,7 +222,11 @@ fn of_command(body: &CommandBody) -> Option<&'static str> {
             ContentOp::Commit { .. } => "chunks committed",
             ContentOp::WriteInline { .. } => "inline written",
             ContentOp::Times { .. } => "time told later",
+            ContentOp::OpenTail => "tail opened",
+            ContentOp::CloseTail { .. } => "tail closed",
         }),
+        CommandBody::Data(DataOp::Append { .. }) => Some("append to an open tail"),
+        CommandBody::Meta(MetaOp::RecoverTail { .. }) => Some("tail recovered"),
         CommandBody::Meta(MetaOp::Rename {
             mode: RenameMode::Exchange,
             ..

@@ -185,7 +185,13 @@ impl Watcher {
     /// A write that can change a file's visible bytes needs a mark.
     fn check_write(&mut self, world: &World, request: &Request) {
         let RequestBody::DataOp(
-            DataOp::Write { chunk, fence, .. } | DataOp::Scatter { chunk, fence, .. },
+            DataOp::Write { chunk, fence, .. }
+            | DataOp::Scatter { chunk, fence, .. }
+            | DataOp::Append {
+                chunk,
+                tail: polyfs_schema::open_tail::TailId { fence, .. },
+                ..
+            },
         ) = &request.body
         else {
             return;

@@ -140,6 +140,9 @@ pub struct World {
     pub uses_extensions: bool,
     /// Workloads write and close new files in a row.
     pub unpacks: bool,
+    /// Workloads include runs of synced appends.
+    pub appends: bool,
+    pub(super) cluster_requests: super::snapshots::ClusterRequests,
     /// Workloads include tree walks. Set it before the run.
     pub walks_trees: bool,
 }
@@ -224,6 +227,8 @@ impl World {
             dies_synced: false,
             uses_extensions: false,
             unpacks: false,
+            appends: false,
+            cluster_requests: super::snapshots::ClusterRequests::default(),
             walks_trees: false,
             repeats_paths: false,
             upgrade_every: 0,

@@ -106,7 +106,9 @@ pub(super) fn write_extents<R: Runtime, D: polyfs_store::disk::Dir>(
 /// A write's offset within its page. An extent with that lead is mapped at apply, while any other would be copied.
 fn lead(head: &[u8]) -> usize {
     match LoggedCommand::from_stored(head).map(|logged| logged.command.body) {
-        Ok(CommandBody::Data(DataOp::Write { offset, .. })) => offset as usize % PAGE_BYTES,
+        Ok(CommandBody::Data(DataOp::Write { offset, .. } | DataOp::Append { offset, .. })) => {
+            offset as usize % PAGE_BYTES
+        }
         _ => 0,
     }
 }

@@ -71,6 +71,7 @@ fn place_of(body: &RequestBody) -> Option<Place> {
         }) => Some(polyfs_schema::place::NameHash::of(*salt, name).place(*dir)),
         RequestBody::DataOp(
             DataOp::Write { chunk, .. }
+            | DataOp::Append { chunk, .. }
             | DataOp::Scatter { chunk, .. }
             | DataOp::Copy { chunk, .. }
             | DataOp::Unshare { chunk, .. },

@@ -13,9 +13,10 @@ use polyfs_schema::ids::Lineage;
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::limits::PAGE_BYTES;
-use polyfs_schema::place::{Place, Places};
+use polyfs_schema::place::{Ino, Place, Places};
 use polyfs_schema::request::{ChunkName, Space};
 use polyfs_schema::snapshot::Era;
+use polyfs_schema::time::Timestamp;
 use polyfs_store::disk::Disk;
 use polyfs_store::extents::{PAGES_PER_CHUNK, page_checksum};
 
@@ -248,6 +249,18 @@ impl<'a, K: Disk> Regions<'a, K> {
             lost::ranges(&source.state, name, snapshot, 0..len)
         });
         found.map(|(ranges, _)| ranges)
+    }
+
+    /// The size and the mtime of the appends to a file's open tail, if there are any.
+    pub(super) fn appended(&self, ino: Ino) -> Result<Option<(u64, Timestamp)>, String> {
+        let (Some(tail), _) = self.meta(ino.place(), |state| offline::open_tail(state, ino))?
+        else {
+            return Ok(None);
+        };
+        let (end, _) = self.first(Space::Data, tail.chunk.place(), |source| {
+            offline::tail_end(&source.state, &tail.chunk)
+        })?;
+        Ok(tail.appended(end))
     }
 
     /// The offset from which the freshest replica of a chunk holds bytes that were truncated.

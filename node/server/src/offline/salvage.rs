@@ -315,12 +315,25 @@ impl<K: Disk> Walk<'_, K> {
                 }
             }
         }
+        self.include_appends(&mut inode.attr);
         self.sink.create(name, &inode)?;
         self.visited.insert(ino);
         if inode.attr.kind == FileKind::Regular {
             self.content(&inode)?;
         }
         self.sink.finish(name, &inode).map(|()| None)
+    }
+
+    /// The inode of a file with an open tail lacks the size and the time of its last appends.
+    fn include_appends(&mut self, attr: &mut Attr) {
+        match self.regions.appended(attr.ino) {
+            Ok(Some((size, mtime))) if !polyfs_schema::planted!("salvage_ignores_open_tails") => {
+                attr.size = attr.size.max(size);
+                attr.mtime = attr.mtime.max(mtime);
+            }
+            Ok(_) => {}
+            Err(why) => self.report(&format!("any appends after byte {}: {why}", attr.size)),
+        }
     }
 
     fn content(&mut self, inode: &InodeRecord) -> io::Result<()> {

@@ -51,6 +51,11 @@ fn compare(shared: &Shared, group: GroupId) -> Option<String> {
         return Some(format!("{group}: replicas have applied {applied:?}"));
     }
     let first = replicas.first()?;
+    let (from, to) = key::prefix(&[key::TAIL_END_KIND]);
+    let ends = first.state().read(|state| state.scan(&from, &to, 1));
+    if group != GroupId::MASTER && ends.is_ok_and(|it| !it.is_empty()) {
+        shared.seen.mark("size carried by a data entry");
+    }
     // The first with itself too: an only replica must at least be readable.
     replicas.iter().find_map(|second| {
         let read = first.state().read(|one| {

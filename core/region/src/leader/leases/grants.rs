@@ -12,7 +12,7 @@ use polyfs_schema::planted;
 use polyfs_schema::request::{Claim, Grant, LeaseKind, MetaQuery, RequestBody};
 
 use super::context::LeaseContext;
-use super::{fencing, marks};
+use super::{fencing, marks, tails};
 use crate::leader::pending::Query;
 use crate::leader::port::Asker;
 use crate::{dir_lease, inode};
@@ -39,6 +39,7 @@ pub(crate) fn try_grant(
         || cx.inheritance.needs_fence(cx.state, ino, session)?
         || dir_lease::foreign(cx.state, session, [ino])?.is_some()
         || needs_mark(cx, ino, session, kind)?
+        || tails::abandoned(cx, ino, session)?.is_some()
         // A holder that is being fenced gets no new grant until that is done.
         || cx.takeovers.is_pending(ino, session)
     {
@@ -89,6 +90,10 @@ pub(crate) fn request(
     let session = query.session();
     if !cx.holders.is_admitted(session) {
         cx.holders.admit_for(cx.env, query);
+        return Ok(LeaseOutcome::Waiting);
+    }
+    if let Some(tail) = tails::abandoned(cx, ino, session)? {
+        tails::recover(cx, tail, Some(query))?;
         return Ok(LeaseOutcome::Waiting);
     }
     if cx.inheritance.needs_fence(cx.state, ino, session)? && !cx.inheritance.awaits_others(session)

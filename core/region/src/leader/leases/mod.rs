@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `session_end` | revoking everything that an ended session holds |
 //! | `grants`, `returns`, `renewal` | the messages of clients |
-//! | `fencing` | the entries that fence a former holder |
+//! | `fencing`, `tails` | the entries that fence a former holder; the recovery of its appends |
 //! | `context` | lends the components below, and the views |
 //! | `waiters`, `takeovers`, `marks` | queries that wait for a lease; holders being fenced; the change feed's writing marks |
 //! | `table`, `inheritance`, `holders` | current leases; leases of earlier leaders; sessions that may hold any |
@@ -19,5 +19,6 @@ pub(super) mod renewal;
 pub(super) mod returns;
 pub(super) mod session_end;
 mod table;
+pub(super) mod tails;
 mod takeovers;
 mod waiters;

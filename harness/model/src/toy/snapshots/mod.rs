@@ -13,7 +13,8 @@ use rand::Rng as _;
 
 use self::driver::Driver;
 pub(super) use self::state::{
-    SnapshotEvent, Snapshots, intercept_event, intercept_output, is_guest, start_source_reads,
+    ClusterRequests, SnapshotEvent, Snapshots, intercept_event, intercept_output, is_guest,
+    start_source_reads,
 };
 use super::world::{World, nanos};
 use crate::marks::Marks;

@@ -12,7 +12,7 @@ use polyfs_region::leader::{Leader, port};
 use polyfs_schema::ids::{BootNumber, ClusterId, GroupId, NodeId, Renewal, SessionId, StoreId};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::place::{Ino, Place, Places};
-use polyfs_schema::request::{Answer, Aside, Header, Request, RequestBody, Space};
+use polyfs_schema::request::{Answer, Aside, DataQuery, Header, Request, RequestBody, Space};
 use polyfs_schema::snapshot::{
     Era, EraNotice, Holder, SnapshotEntry, SnapshotError, SnapshotReply, SnapshotRequest, VolumeEra,
 };
@@ -57,6 +57,12 @@ pub(in crate::toy) struct Snapshots {
     pub(super) answers: BTreeMap<u64, Answer>,
     /// The workload may be able to continue.
     pub(super) has_news: bool,
+    last_id: u64,
+}
+
+/// The requests in the cluster's own session. Leaders also send them in worlds without snapshots.
+#[derive(Default)]
+pub(in crate::toy) struct ClusterRequests {
     source_reads: BTreeMap<u64, From>,
     last_id: u64,
 }
@@ -78,7 +84,6 @@ impl Snapshots {
             guests: BTreeMap::new(),
             answers: BTreeMap::new(),
             has_news: false,
-            source_reads: BTreeMap::new(),
             last_id: 0,
         }
     }
@@ -194,6 +199,23 @@ pub(in crate::toy) fn is_guest(world: &World, client: ClientId) -> bool {
 
 /// Handles an event, or returns it for the usual handling.
 pub(in crate::toy) fn intercept_event(world: &mut World, event: Event) -> Option<Event> {
+    match event {
+        Event::Snapshot(SnapshotEvent::ReadTimeout(id)) => end_source_read(world, id, None),
+        Event::Answer {
+            origin: Origin::Cluster(id),
+            answer,
+            payload,
+            ..
+        } if world.cluster_requests.source_reads.contains_key(&id) => {
+            let bytes = matches!(answer, Answer::Data(Ok(_))).then_some(payload);
+            end_source_read(world, id, bytes);
+        }
+        event => return intercept_for_snapshots(world, event),
+    }
+    None
+}
+
+fn intercept_for_snapshots(world: &mut World, event: Event) -> Option<Event> {
     let Some(state) = &mut world.snapshots else {
         return Some(event);
     };
@@ -205,23 +227,13 @@ pub(in crate::toy) fn intercept_event(world: &mut World, event: Event) -> Option
         Event::Snapshot(SnapshotEvent::Notice(client, session, notice)) => {
             world.give_client(client, Input::Era { session, notice })
         }
-        Event::Snapshot(SnapshotEvent::ReadTimeout(id)) => end_source_read(world, id, None),
         Event::Answer {
             origin: Origin::Cluster(id),
             answer,
-            payload,
             ..
         } => {
-            if state.source_reads.contains_key(&id) {
-                end_source_read(
-                    world,
-                    id,
-                    matches!(answer, Answer::Data(Ok(_))).then_some(payload),
-                );
-            } else {
-                state.answers.insert(id, answer);
-                state.has_news = true;
-            }
+            state.answers.insert(id, answer);
+            state.has_news = true;
         }
         Event::Master {
             client,
@@ -289,7 +301,8 @@ pub(super) fn send(
     place: Place,
     body: RequestBody,
 ) -> (u64, Places) {
-    let id = Snapshots::of(world).next_id();
+    world.cluster_requests.last_id += 1;
+    let id = world.cluster_requests.last_id;
     let line = world
         .lines
         .iter()
@@ -323,7 +336,7 @@ pub(super) fn send(
     (id, places)
 }
 
-/// Sends the reads with which a leader copies borrowed chunks.
+/// Sends the reads with which a leader copies borrowed chunks and recovers open tails.
 pub(in crate::toy) fn start_source_reads(world: &mut World, group: GroupId, node: NodeId) {
     while let Some(replica) = world
         .groups
@@ -337,13 +350,16 @@ pub(in crate::toy) fn start_source_reads(world: &mut World, group: GroupId, node
             reign: replica.reign(),
             token,
         };
-        let place = query
-            .chunk_read()
-            .expect("a source is a chunk")
-            .chunk
-            .place();
+        let place = match query {
+            DataQuery::TailEnd { chunk, .. } => chunk.place(),
+            _ => query
+                .chunk_read()
+                .expect("a source is a chunk")
+                .chunk
+                .place(),
+        };
         let (id, _) = send(world, Space::Data, place, query.into());
-        Snapshots::of(world).source_reads.insert(id, from);
+        world.cluster_requests.source_reads.insert(id, from);
         world.schedule.after(
             REQUEST_TIMEOUT,
             Event::Snapshot(SnapshotEvent::ReadTimeout(id)),
@@ -357,7 +373,7 @@ fn end_source_read(world: &mut World, id: u64, bytes: Option<Bytes>) {
         node,
         reign,
         token,
-    }) = Snapshots::of(world).source_reads.remove(&id)
+    }) = world.cluster_requests.source_reads.remove(&id)
         && world.groups[&group].replicas[&node].reign() == reign
     {
         world.give(group, node, port::Input::SourceRead { token, bytes });
