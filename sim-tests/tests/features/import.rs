@@ -28,6 +28,8 @@ pub(super) async fn interrupt(workload: &mut Workload) {
     let staged = fill(workload).await;
     workload.volumes.remove(&abandoned);
     cluster.admin.publish(&staged, NAME).await;
+    // As the command does. The mount knows its volume by the staging name, so it could not open another session.
+    workload.unmount(staged.id).await;
     workload.volume(staged.id).name = NAME.into();
     expect(workload, abandoned, None, Some(staged.id)).await;
     workload.verify(staged.id).await;
