@@ -196,9 +196,9 @@ impl<R: Runtime> SharedState<R> {
     /// to the node's capacity.
     #[must_use]
     pub fn room(&self) -> DiskSpace {
-        let usage = self.inner.db.data().usage();
-        let in_data = usage.free - usage.holes;
-        let free = self.reserve().usable(in_data).unwrap_or(in_data);
+        let (data, reserve) = (self.inner.db.data(), self.reserve());
+        let (free, usage) = (data.free_bytes(), data.usage());
+        let free = free.map_or(usage.free - usage.holes, |it| reserve.beyond_headroom(it));
         let capacity = self.inner.capacity.load(Ordering::Acquire);
         DiskSpace {
             total: (usage.used + free).min(capacity),
@@ -209,8 +209,9 @@ impl<R: Runtime> SharedState<R> {
     /// The most file data that the node could hold. Inside the headroom that is less than it holds now.
     #[must_use]
     pub fn data_limit_bytes(&self) -> u64 {
-        let (usage, reserve) = (self.inner.db.data().usage(), self.reserve());
-        let usable = reserve.usable(usage.used + usage.free - usage.holes);
+        let (data, reserve) = (self.inner.db.data(), self.reserve());
+        let all = data.free_bytes().map(|free| free + data.usage().used);
+        let usable = all.map(|bytes| reserve.beyond_headroom(bytes));
         let limit = usable.and_then(|bytes| Ok(bytes.saturating_sub(reserve.missing_bytes()?)));
         let capacity = self.inner.capacity.load(Ordering::Acquire);
         limit.unwrap_or(0).min(capacity)

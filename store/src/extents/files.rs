@@ -16,6 +16,7 @@ use polyfs_schema::planted;
 use super::allocator::{Allocator, Changes, Counts};
 use super::checksum::Crc;
 use super::data_file::{DataFile, IoMode, Writer};
+use super::free_space::FreeSpace;
 use super::page_crcs::{self, PageCrcs};
 use super::run::BlockRun;
 use crate::aligned::{AlignedBuffer, BLOCK_BYTES};
@@ -180,7 +181,7 @@ pub struct DataFiles<D: Dir> {
     config: DataConfig,
     files: RwLock<BTreeMap<u32, Arc<DataFile<D::Disk>>>>,
     space: Space,
-    growing: Mutex<()>,
+    free_space: FreeSpace,
     sequence: AtomicU64,
     pub(super) page_crcs: PageCrcs,
     poison: Poison,
@@ -231,7 +232,7 @@ impl<D: Dir> DataFiles<D> {
             config,
             files: RwLock::new(files),
             space: Arc::new(Mutex::new(space)),
-            growing: Mutex::new(()),
+            free_space: FreeSpace::default(),
             page_crcs: PageCrcs::default(),
             sequence: AtomicU64::new(0),
             poison,
@@ -458,6 +459,20 @@ impl<D: Dir> DataFiles<D> {
         }
     }
 
+    /// The bytes that are free on the disk or inside the files.
+    ///
+    /// # Errors
+    /// I/O errors.
+    pub fn free_bytes(&self) -> Result<u64, DiskError> {
+        self.free_space.get(|| self.measure_free())
+    }
+
+    fn measure_free(&self) -> Result<u64, DiskError> {
+        let usage = self.usage();
+        let on_disk = self.dir.space()?.free;
+        Ok(on_disk.saturating_add(usage.free - usage.holes))
+    }
+
     /// Punches up to `budget` bytes of free space, longest runs first, and returns how many. Meant for idle periods and
     /// for refilling the reserve: writing into a hole is slow, and on a full disk it draws on the reserve.
     ///
@@ -474,6 +489,7 @@ impl<D: Dir> DataFiles<D> {
         let mut left = blocks_of(budget);
         let mut punched = 0;
         while left >= least {
+            let _one = self.free_space.resizing(|| self.measure_free());
             let Some(run) = self.space().take_unpunched(left, least) else {
                 break;
             };
@@ -587,7 +603,7 @@ impl<D: Dir> DataFiles<D> {
     }
 
     fn grow(&self, count: u32) -> Result<(), StoreError> {
-        let _one = self.growing.lock().expect("nothing panics under this lock");
+        let _one = self.free_space.resizing(|| self.measure_free());
         let file_blocks = blocks_of(self.config.file_bytes);
         assert!(count <= file_blocks, "an extent fits a data file");
         let (last, old) = {

@@ -15,6 +15,7 @@ mod checksum;
 mod chunk;
 mod data_file;
 mod files;
+mod free_space;
 mod fresh;
 mod log_pins;
 mod page_crcs;

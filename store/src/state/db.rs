@@ -287,8 +287,8 @@ impl<D: Dir> StateDb<D> {
     /// # Errors
     /// I/O errors.
     pub fn space_level(&self) -> Result<SpaceLevel, StoreError> {
-        let usage = self.inner.data.usage();
-        Ok(self.inner.reserve.space_level(usage.free - usage.holes)?)
+        let Inner { reserve, data, .. } = &*self.inner;
+        Ok(reserve.level_at(reserve.beyond_headroom(data.free_bytes()?))?)
     }
 
     /// Refills the reserve, from free space in the data files if the disk has none. Returns whether it is complete.

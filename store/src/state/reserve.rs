@@ -128,8 +128,13 @@ impl<D: Dir> Reserve<D> {
     /// # Errors
     /// I/O errors.
     pub fn usable(&self, free_in_data: u64) -> Result<u64, DiskError> {
-        let free = self.dir.space()?.free.saturating_add(free_in_data);
-        Ok(free.saturating_sub(self.dir.headroom_bytes()))
+        Ok(self.beyond_headroom(self.dir.space()?.free.saturating_add(free_in_data)))
+    }
+
+    /// What is left of `bytes` after the headroom.
+    #[must_use]
+    pub fn beyond_headroom(&self, bytes: u64) -> u64 {
+        bytes.saturating_sub(self.dir.headroom_bytes())
     }
 
     /// Whether taking this much more of the disk would reach into the headroom.
@@ -238,7 +243,12 @@ impl<D: Dir> Reserve<D> {
     /// # Errors
     /// I/O errors.
     pub fn space_level(&self, free_in_data: u64) -> Result<SpaceLevel, DiskError> {
-        let (missing, spare) = (self.missing_bytes()?, self.usable(free_in_data)?);
+        self.level_at(self.usable(free_in_data)?)
+    }
+
+    /// As [`Self::space_level`], if new data may take `spare` bytes.
+    pub(crate) fn level_at(&self, spare: u64) -> Result<SpaceLevel, DiskError> {
+        let missing = self.missing_bytes()?;
         // Without hole punching, what data files took from the ballast never returns. Their free space then stands in for up
         // to half of it; otherwise a disk that was full once would refuse writes for ever.
         let tolerated = if self.can_reclaim() {

@@ -116,3 +116,24 @@ fn only_a_quarter_of_the_ballast_may_come_out_of_the_headroom() {
     open(&dir).refill_reserve().unwrap();
     assert_eq!(dir.image("ballast").len() as u64, RESERVE / 4);
 }
+
+#[test]
+fn space_that_a_growing_file_takes_is_never_missing_from_the_free_space() {
+    const STEP: u64 = CONFIG.data.step_bytes;
+    let dir = disk(0);
+    let db = open(&dir);
+    let data = db.data();
+    let total = || data.free_bytes().unwrap() + data.usage().used;
+    let before = total();
+    let extents = std::thread::scope(|scope| {
+        let write = |_| data.write_extent(&[1; 4096], 0).unwrap();
+        let writer = scope.spawn(move || (0..200 * STEP / 4096).map(write).collect::<Vec<_>>());
+        while !writer.is_finished() {
+            let now = total();
+            assert!(now + STEP / 2 >= before, "{now} of {before} bytes");
+        }
+        writer.join().unwrap()
+    });
+    assert_eq!(total(), before);
+    drop(extents);
+}
