@@ -92,8 +92,9 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, mut grant: Grant, route: &Rout
     }
     let is_fenced = file.content.attr.as_ref().map(|attr| attr.fence) != Some(grant.attr.fence);
     let is_stranded = file.lease.stranded.is_some();
-    if file.has_bytes() && grant.kind == LeaseKind::Shared && (is_fenced || is_stranded) {
-        // Under a shared lease the data could not be written back when it is recalled.
+    let must_write = file.has_bytes() || file.tail.is_open() && !is_fenced;
+    if must_write && grant.kind == LeaseKind::Shared {
+        // Under a shared lease the data or the size could not be written back when it is recalled.
         return;
     }
     if is_stranded && !is_fenced && file.is_dirty() && !planted!("stranded_unfenced") {

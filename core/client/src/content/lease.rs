@@ -29,7 +29,7 @@ pub(super) fn acquire(cx: &mut ContentContext<'_>, ino: Ino, kind: LeaseKind) {
     // Claiming a weaker lease than is held would let a new leader grant conflicting ones.
     let stronger = held.filter(|held| now < held.until || file.may_have_unsaved());
     let kind = stronger.map_or(kind, |held| kind.max(held.kind));
-    let kind = if file.has_bytes() {
+    let kind = if file.has_bytes() || file.tail.is_open() {
         LeaseKind::Exclusive
     } else {
         kind

@@ -67,9 +67,10 @@ fn run_meta(
     let Some(first) = unchecked.first().copied() else {
         return replies::conclude(parts, cx, query, asked, reply, true);
     };
-    // Tails and directory leases are checked now, because one may be recovered or returned while the reply is held.
+    // Tails, writers and directory leases are checked now, because each may be gone when the held reply is sent.
     let query = match &mut reply {
-        Ok(reply) => replies::require_recovered(cx, query, reply)?,
+        Ok(reply) => replies::require_recovered(cx, query, reply)?
+            .and_then(|query| replies::require_flushed(cx, query, reply)),
         Err(_) => Some(query),
     };
     let Some(query) = query else {

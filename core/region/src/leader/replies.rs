@@ -123,7 +123,7 @@ pub(super) fn require_recovered(
 /// Returns the query if its attributes include the changes of every exclusive holder. Otherwise it waits while a holder
 /// commits them (P8, flush recall). If a link or chmod came after that recall, the holder is recalled again, because it may have
 /// written before that change.
-fn require_flushed(
+pub(super) fn require_flushed(
     cx: &mut LeaseContext<'_>,
     mut query: Query,
     reply: &MetaReply,

@@ -2,6 +2,7 @@
 
 mod copy;
 mod feed;
+mod held_replies;
 mod rename;
 mod session_end;
 mod unseal;

@@ -25,7 +25,7 @@ use super::{Patch, all, decode, has_chunk, ino_in, last_entry_time};
 use crate::inode::Inode;
 use crate::lost::{self, MissedRanges};
 use crate::sealed::changes::{Fill, before_write};
-use crate::{blocks, data, runs};
+use crate::{blocks, data, open_tail, runs};
 
 /// A mount's clock may be this far ahead of a leader's.
 const CLOCK_SKEW: Duration = Duration::from_secs(1);
@@ -109,7 +109,9 @@ pub(super) fn mark(
             }
         }
         for (chunk, horizon) in doubtful {
-            if file.inode.nlink > 0 && file.may_be_newer_than(horizon) {
+            // The inode's times do not show the appends to an open tail.
+            let is_open = open_tail::get(home, chunk.ino)?.is_some_and(|it| it.chunk == *chunk);
+            if file.inode.nlink > 0 && (is_open || file.may_be_newer_than(horizon)) {
                 outdated.insert(chunk.ino);
             }
             if context.level >= Level::INTEGRITY && horizon.is_exact {

@@ -251,6 +251,12 @@ impl<'a, K: Disk> Regions<'a, K> {
         found.map(|(ranges, _)| ranges)
     }
 
+    /// Whether a file has an open tail whose data region has no quorum here.
+    pub(super) fn may_lack_appends(&self, ino: Ino) -> bool {
+        let tail = self.meta(ino.place(), |state| offline::open_tail(state, ino));
+        matches!(tail, Ok((Some(tail), _)) if !self.has_quorum_for(&tail.chunk))
+    }
+
     /// The size and the mtime of the appends to a file's open tail, if there are any.
     pub(super) fn appended(&self, ino: Ino) -> Result<Option<(u64, Timestamp)>, String> {
         let (Some(tail), _) = self.meta(ino.place(), |state| offline::open_tail(state, ino))?

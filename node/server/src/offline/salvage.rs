@@ -332,7 +332,15 @@ impl<K: Disk> Walk<'_, K> {
                 attr.mtime = attr.mtime.max(mtime);
             }
             Ok(_) => {}
-            Err(why) => self.report(&format!("any appends after byte {}: {why}", attr.size)),
+            Err(why) => {
+                return self.report(&format!("any appends after byte {}: {why}", attr.size));
+            }
+        }
+        if self.regions.may_lack_appends(attr.ino) {
+            let size = attr.size;
+            self.report(&format!(
+                "any appends after byte {size} that only other nodes had"
+            ));
         }
     }
 

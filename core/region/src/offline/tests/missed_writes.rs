@@ -4,6 +4,7 @@ use core::ops::Range;
 
 use polyfs_schema::erasure::{ErasureOp, Stage};
 use polyfs_schema::error::FsError;
+use polyfs_schema::ids::SessionId;
 use polyfs_schema::records::Inode;
 use polyfs_schema::request::{ChunkRead, ChunkState, DataQuery, DataReply};
 use polyfs_schema::snapshot::{Era, VolumeEra};
@@ -112,6 +113,20 @@ fn a_buffered_write_counts_only_if_the_survivor_is_known_to_lag() {
     assert_eq!(outcome(&regions, &without_quorum(true)), (lost, true));
     let old = with_file(20_000, 5000..20_000, LAST - 100);
     assert_eq!(outcome(&old, &without_quorum(true)), (vec![], false));
+}
+
+#[test]
+fn a_file_with_an_open_tail_is_named_unless_its_data_has_a_quorum() {
+    let mut regions = with_file(5000, 0..0, LAST - 100);
+    assert_eq!(outcome(&regions, &without_quorum(false)), (vec![], false));
+    let attr = crate::offline::inode(&regions[0], CHUNK.ino)
+        .unwrap()
+        .unwrap()
+        .attr;
+    crate::open_tail::open(&mut regions[0], SessionId(5), &attr).unwrap();
+    assert_eq!(outcome(&regions, &without_quorum(false)), (vec![], true));
+    let with_quorum = RepairContext::new(Level::INTEGRITY);
+    assert_eq!(outcome(&regions, &with_quorum), (vec![], false));
 }
 
 #[test]
