@@ -9,8 +9,9 @@ use polyfs_schema::ids::SessionId;
 use polyfs_schema::key;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::limits::CHUNK_BYTES;
-use polyfs_schema::open_tail::{OpenTail, TailEnd, TailId};
+use polyfs_schema::open_tail::{TailEnd, TailId};
 use polyfs_schema::place::Ino;
+use polyfs_schema::records::OpenTail;
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::stored::Stored as _;
 

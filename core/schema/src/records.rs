@@ -2,11 +2,13 @@
 
 mod inode;
 mod locks;
+mod open_tail;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::locks::Outcome as LockOutcome;
+pub use self::open_tail::OpenTail;
 use super::attr::{FileKind, Name};
 use super::ids::{Fence, SessionId, VolumeId};
 use super::locks::{Delegation, Locks};

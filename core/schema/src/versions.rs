@@ -48,7 +48,7 @@ stored! {
     super::feed::LogHead => "change log",
     super::feed::LoggedChange => "change record",
     super::feed::WritingMark => "writing mark",
-    super::open_tail::OpenTail => "open tail",
+    records::OpenTail => "open tail",
     super::open_tail::TailEnd => "tail end",
     txn::TxnRecord => "transaction",
     split::Split => "split",

@@ -11,6 +11,7 @@ use polyfs_schema::request::{
 };
 
 use super::context::ContentContext;
+use super::file::FileState;
 use super::inode::{Content, Reservation};
 use super::lease_state::{Held, RecallStage};
 use super::map::ChunkMap;
@@ -148,6 +149,18 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, mut grant: Grant, route: &Rout
         until: term_end(route.sent),
     });
     file.own_writes.on_new_lease();
+    let (serial, map_complete) = (grant.serial, grant.map_complete);
+    replace_content(file, grant, is_reserved, is_fenced);
+    file.lease.mapping = !map_complete;
+    supersede_recall(cx, ino, serial);
+    if !map_complete {
+        request_map(cx, ino);
+    }
+    leaders::renew_grant(cx, route);
+}
+
+/// Takes a file's content from a grant, apart from the size and the mtime of what this mount has not committed.
+fn replace_content(file: &mut FileState, grant: Grant, is_reserved: bool, is_fenced: bool) {
     let (mut size, mut mtime) = (grant.attr.size, grant.attr.mtime);
     size = size.max(file.tail.end().map_or(0, |end| end.size));
     if file.has_bytes() {
@@ -178,12 +191,6 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, mut grant: Grant, route: &Rout
     if had_first_chunk {
         file.content.use_reservation();
     }
-    file.lease.mapping = !grant.map_complete;
-    supersede_recall(cx, ino, grant.serial);
-    if !grant.map_complete {
-        request_map(cx, ino);
-    }
-    leaders::renew_grant(cx, route);
 }
 
 /// Applies a new grant of a lease that is still held.

@@ -13,9 +13,10 @@ use bytes::Bytes;
 use polyfs_schema::command::{Applied, CommandBody};
 use polyfs_schema::ids::{Fence, SessionId};
 use polyfs_schema::kv::KvError;
-use polyfs_schema::open_tail::{OpenTail, TailEnd};
+use polyfs_schema::open_tail::TailEnd;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
+use polyfs_schema::records::OpenTail;
 use polyfs_schema::request::{Answer, Aside, DataQuery, LeaseKind, MetaOp, Refusal};
 use polyfs_schema::stored::Stored as _;
 
