@@ -13,10 +13,10 @@ use tracing_subscriber::EnvFilter;
 
 use rate_limit::LogRateLimiter;
 
-/// The default filter. It disables two openraft targets that log expected events as errors: a membership change that the
-/// next leader has to finish, and a stopped replica that no longer applies entries. openraft's core also logs why a running
-/// replica stops applying.
-const DEFAULT: &str = "warn,polyfs_csi=info,polyfs_docker=info,polyfs_kubernetes=info,polyfs_supervisor=info,openraft=error,openraft::raft::api::management=off,openraft::core::sm::worker=off";
+/// The default filter. It disables three openraft targets that log expected events as errors: a membership change that the
+/// next leader has to finish, a stopped replica that no longer applies entries, and a call that reaches a replica as it
+/// stops. openraft's core also logs why a running replica stops.
+const DEFAULT: &str = "warn,polyfs_csi=info,polyfs_docker=info,polyfs_kubernetes=info,polyfs_supervisor=info,openraft=error,openraft::raft::api::management=off,openraft::core::sm::worker=off,openraft::raft::raft_inner=off";
 
 /// `filter` without fuser's warnings about unsupported requests, which contain file names.
 pub(crate) fn without_fuse_requests(filter: Option<&str>) -> String {
