@@ -1,6 +1,7 @@
 //! Runs the engine's rounds under the lock, with a snapshot where needed, and publishes their results.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use anyhow::anyhow;
 use polyfs_cli_support::output;
@@ -13,6 +14,16 @@ use crate::summary;
 
 /// How often `--once` retries the paths that failed. From the second retry on, it reads busy files from a snapshot.
 const RETRIES: usize = 3;
+
+/// A round was cancelled because the lock expired. The runner may hold it again by now.
+#[derive(Debug)]
+pub(crate) struct LockLost;
+
+impl fmt::Display for LockLost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the mirror's lock was lost, because the master was unreachable")
+    }
+}
 
 pub(crate) struct Rounds<'c> {
     pub(crate) connection: &'c Connection,
@@ -54,9 +65,7 @@ impl<'c> Rounds<'c> {
                 .filter_map(|path| self.engine.base().version(Side::Left, path)),
         );
         let mut report = self.synchronise(work).map_err(|error| match error {
-            Error::Cancelled if !self.connection.is_stopping() => {
-                anyhow!("the mirror's lock was lost, because the master was unreachable")
-            }
+            Error::Cancelled if !self.connection.is_stopping() => anyhow!(LockLost),
             error => explain(error),
         })?;
         let failed: BTreeSet<_> = report.failed.iter().map(|it| &it.path).collect();

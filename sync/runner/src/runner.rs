@@ -10,7 +10,7 @@ use polyfs_schema::time::Instant;
 use crate::backlog::{Backlog, Change, Work};
 use crate::config::MirrorConfig;
 use crate::follower::Follower;
-use crate::rounds::{self, Rounds};
+use crate::rounds::{self, LockLost, Rounds};
 use crate::schedule::{LISTING_SLICE, ListingSchedule};
 use crate::state::State;
 use crate::summary;
@@ -109,6 +109,7 @@ impl<'c> Runner<'c> {
                 return Ok(false);
             }
             if !self.is_established
+                && !error.is::<LockLost>()
                 && self.rounds.engine.base().is_empty()
                 && self.rounds.lock.is_held()?
             {
