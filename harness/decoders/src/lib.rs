@@ -110,7 +110,7 @@ const DECODERS: &[Decoder] = &[
     >("missed ranges"),
     Decoder::of::<Vec<(u32, u32)>>("held ranges"),
     Decoder::of::<(u64, Vec<(u32, u64, polyfs_schema::snapshot::Era)>)>("tail clears"),
-    Decoder::of::<polyfs_schema::records::OpenTail>("open tail"),
+    Decoder::of::<records::OpenTail>("open tail"),
     Decoder::of::<polyfs_schema::open_tail::TailEnd>("tail end"),
 ];
 
