@@ -119,10 +119,7 @@ fn a_buffered_write_counts_only_if_the_survivor_is_known_to_lag() {
 fn a_file_with_an_open_tail_is_named_unless_its_data_has_a_quorum() {
     let mut regions = with_file(5000, 0..0, LAST - 100);
     assert_eq!(outcome(&regions, &without_quorum(false)), (vec![], false));
-    let attr = inode(&regions[0], CHUNK.ino)
-        .unwrap()
-        .unwrap()
-        .attr;
+    let attr = inode(&regions[0], CHUNK.ino).unwrap().unwrap().attr;
     crate::open_tail::open(&mut regions[0], SessionId(5), &attr).unwrap();
     assert_eq!(outcome(&regions, &without_quorum(false)), (vec![], true));
     let with_quorum = RepairContext::new(Level::INTEGRITY);
