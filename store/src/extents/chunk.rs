@@ -157,7 +157,11 @@ impl<D: Dir, M: PageMaps> ChunkPages<'_, D, M> {
     fn corrupt(&self, key: &[u8], piece: &Piece, page: u16) -> StoreError {
         StoreError::Corrupt {
             lineage: self.maps.lineage(),
-            what: format!("page {page} of the chunk {key:02x?} in {:?}", piece.run()),
+            what: format!(
+                "page {page} of the chunk {key:02x?} in the run at block {} of data file {}",
+                piece.run().first,
+                piece.run().file
+            ),
         }
     }
 
