@@ -33,8 +33,17 @@ const WRITES: usize = 2;
 
 /// Returns false if the survivors turn out to need no recovery. The cluster then runs as before.
 pub(super) async fn lose_quorum(workload: &mut Workload) -> bool {
-    let survivors = prepare(workload).await;
-    recover_from(workload, survivors).await
+    let cluster = Rc::clone(&workload.cluster);
+    let has_one_replica = cluster.one_in(4);
+    let survivors = prepare(workload, has_one_replica).await;
+    let is_recovered = recover_from(workload, survivors).await;
+    if has_one_replica && !is_recovered {
+        // The last power cut may erase a disk.
+        cluster.admin.set("replicas", 3).await;
+        cluster.sleep_ms(4_000).await;
+        cluster.settle().await;
+    }
+    is_recovered
 }
 
 /// Loses all nodes but these, recovers, and checks the result. Returns as [`lose_quorum`] does.
@@ -56,6 +65,8 @@ pub(super) async fn recover_from(workload: &mut Workload, mut survivors: Vec<usi
         }
     };
     let Some((mut salvaged, loss)) = result else {
+        // The nodes first: `restart_stopped` would erase the disk of one that was rolled back, as if it had refused to run.
+        cluster.bed.machines().iter().for_each(|it| it.restart());
         cluster.bed.restart_stopped();
         cluster.admin.restart(&cluster.bed);
         return false;
@@ -91,9 +102,9 @@ pub(super) async fn recover_from(workload: &mut Workload, mut survivors: Vec<usi
 }
 
 /// Chooses the survivors. Usually the first of them is down while the others work on; or else regions have one replica.
-async fn prepare(workload: &mut Workload) -> Vec<usize> {
+async fn prepare(workload: &mut Workload, has_one_replica: bool) -> Vec<usize> {
     let cluster = Rc::clone(&workload.cluster);
-    let (count, has_one_replica) = (cluster.bed.machines().len(), cluster.one_in(4));
+    let count = cluster.bed.machines().len();
     if has_one_replica {
         cluster.admin.set("replicas", 1).await;
         cluster.sleep_ms(4_000).await;
