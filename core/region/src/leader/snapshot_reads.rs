@@ -158,6 +158,12 @@ fn reply(
         }
         return Ok(Ok(MetaReply::Grants(grants)));
     }
+    // Every directory of a snapshot has a fragment in each region that it overlaps, unless `recover` has replaced the region.
+    if let MetaQuery::ReadDir { dir, .. } | MetaQuery::Lookup { dir, .. } = query
+        && !query::is_directory_here(view, *dir)?
+    {
+        return Ok(Err(FsError::Io.into()));
+    }
     let mut reply = query::meta(view, query, &[], SessionId::CLUSTER)?;
     if let MetaQuery::Open { .. } | MetaQuery::Lookup { lease: Some(_), .. } = query
         && let Ok(MetaReply::Inode { attr, grant }) = &mut reply
@@ -165,4 +171,39 @@ fn reply(
         *grant = lease(attr.ino)?;
     }
     Ok(reply)
+}
+
+#[cfg(test)]
+mod tests {
+    use polyfs_schema::ids::VolumeId;
+    use polyfs_schema::place::{Bucket, Cookie, Ino, Place, Salt};
+    use polyfs_schema::snapshot::Era;
+
+    use super::*;
+
+    #[test]
+    fn the_entries_of_a_lost_region_fail_instead_of_being_absent() {
+        let emptied = crate::leader::tests::region();
+        let dir = Ino::new(Place::new(Bucket(0), 0), 9);
+        let id = VolumeEra {
+            volume: VolumeId(1),
+            era: Era(0),
+        };
+        let list = MetaQuery::ReadDir {
+            dir,
+            cookie: Cookie::DOT_DOT,
+            limit: 10,
+            plus: false,
+        };
+        let lookup = MetaQuery::Lookup {
+            dir,
+            salt: Salt(0),
+            name: "file".into(),
+            lease: None,
+        };
+        for query in [list, lookup] {
+            let found = reply(&emptied, id, &query, LeaseSerial::default()).expect("memory");
+            assert_eq!(found, Err(Miss::Error(FsError::Io)));
+        }
+    }
 }
