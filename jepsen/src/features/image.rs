@@ -16,8 +16,6 @@ use crate::client::Cache;
 pub(crate) const BLOCK_BYTES: usize = 4096;
 /// The blocks of one chunk, which are read together.
 const CHUNK_BLOCKS: usize = 256;
-/// The smallest shard, and so the smallest range that can survive between two lost ones.
-const SHARD_BLOCKS_MIN: usize = 16;
 
 /// Unique in a run, across volumes. It is never 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,15 +104,12 @@ fn read_blocks(file: &File, blocks: Range<usize>) -> io::Result<Vec<Block>> {
     Ok(read.map(|(bytes, index)| decode(bytes, index)).collect())
 }
 
-/// Reads at most [`SHARD_BLOCKS_MIN`] blocks one by one. Failing reads are slow, so it skips those between two lost ends.
+/// Reads blocks one by one, since a single one can survive between two that are lost.
 fn read_damaged(file: &File, blocks: Range<usize>) -> io::Result<Vec<Block>> {
     let read = |index: usize| match read_blocks(file, index..index + 1) {
         Err(error) if error.raw_os_error() == Some(EIO) => Ok(Block::Unreadable),
         read => read.map(|blocks| blocks[0]),
     };
-    if read(blocks.start)? == Block::Unreadable && read(blocks.end - 1)? == Block::Unreadable {
-        return Ok(vec![Block::Unreadable; blocks.len()]);
-    }
     blocks.map(read).collect()
 }
 
@@ -138,12 +133,7 @@ pub(crate) fn read_file(path: &Path, reading: Reading) -> io::Result<Content> {
     for start in (0..count).step_by(CHUNK_BLOCKS) {
         let chunk = start..count.min(start + CHUNK_BLOCKS);
         match read_blocks(&file, chunk.clone()) {
-            Err(error) if is_damage(&error) => {
-                for start in chunk.clone().step_by(SHARD_BLOCKS_MIN) {
-                    let end = chunk.end.min(start + SHARD_BLOCKS_MIN);
-                    blocks.extend(read_damaged(&file, start..end)?);
-                }
-            }
+            Err(error) if is_damage(&error) => blocks.extend(read_damaged(&file, chunk)?),
             read => blocks.extend(read?),
         }
     }
