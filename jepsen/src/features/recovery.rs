@@ -13,6 +13,7 @@ use polyfs_processes::{self as processes, Echo, Finished};
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use rand_chacha::ChaCha8Rng;
+use serde_json::Value;
 
 use super::deployment::Deployment;
 use super::image::{self, Image, Reading};
@@ -173,7 +174,8 @@ fn check(
     during: &Range<Time>,
     damage: Damage,
 ) -> Result<()> {
-    let (mut images, named) = (Vec::new(), named_by_fsck(deployment)?);
+    let (mut images, report) = (Vec::new(), deployment.cluster.query(&["fsck"])?);
+    let named = named_paths(&report, |_| true)?;
     for (index, volume) in deployment.volumes.iter().enumerate() {
         let (image, ledger) = (deployment.read(index, None, damage)?, volume.ledger.lock());
         let mut findings = ledger.check(&image, during, damage);
@@ -189,10 +191,15 @@ fn check(
     let files = images.iter().flat_map(Image::values);
     let damaged = files.clone().filter(|content| content.is_damaged()).count();
     println!("  {damaged} of {} files give EIO", files.count());
-    for (index, image) in images.iter().enumerate() {
-        deployment.with_mount(index, None, damage, |root| append_to_all(root, image))?;
+    let lost_blocks = named_paths(&report, |kind| kind == "block-lost")?;
+    for (index, (volume, image)) in deployment.volumes.iter().zip(&images).enumerate() {
+        let prefix = fsck_prefix(&volume.name);
+        let has_lost_block = |path: &str| lost_blocks.contains(&format!("{prefix}/{path}"));
+        deployment.with_mount(index, None, damage, |root| {
+            append_to_all(root, image, &has_lost_block)
+        })?;
     }
-    let named = named_by_fsck(deployment)?;
+    let named = named_paths(&deployment.cluster.query(&["fsck"])?, |_| true)?;
     for (index, (volume, before)) in deployment.volumes.iter().zip(&images).enumerate() {
         let mut after = deployment.read(index, None, damage)?;
         for content in after.values_mut().filter(|it| it.tail_bytes == 1) {
@@ -211,24 +218,29 @@ fn check(
 }
 
 /// Appends one byte to each file. Only a damaged file may refuse it.
-fn append_to_all(root: &Path, image: &Image) -> Result<()> {
+///
+/// A file with a lost block is damaged even if it was truncated to the bytes of a surviving shard (docs/recovery.md).
+fn append_to_all(root: &Path, image: &Image, has_lost_block: &dyn Fn(&str) -> bool) -> Result<()> {
     for (path, content) in image {
         let file = std::fs::File::options().append(true).open(root.join(path));
         match file.and_then(|mut file| file.write_all(b"x").and_then(|()| file.sync_all())) {
-            Err(error) if !content.is_damaged() => bail!("cannot append to {path}: {error}"),
+            Err(error) if !content.is_damaged() && !has_lost_block(path) => {
+                bail!("cannot append to {path}: {error}")
+            }
             Ok(()) | Err(_) => {}
         }
     }
     Ok(())
 }
 
-fn named_by_fsck(deployment: &Deployment<'_>) -> Result<Vec<String>> {
-    let report = deployment.cluster.query(&["fsck"])?;
+/// The paths in fsck's findings of the selected kinds.
+fn named_paths(report: &Value, is_selected: fn(&str) -> bool) -> Result<Vec<String>> {
     let findings = report["findings"]
         .as_array()
         .with_context(|| format!("fsck printed {report}"))?;
     let paths = findings
         .iter()
+        .filter(|it| it["kind"].as_str().is_some_and(is_selected))
         .filter_map(|it| it["paths"].as_array())
         .flatten();
     Ok(paths

@@ -87,7 +87,7 @@ impl File {
         self.mount.call(sync).await
     }
 
-    async fn truncate(&self, size: u32) {
+    pub(super) async fn truncate(&self, size: u32) {
         let call = Call::SetAttr {
             ino: self.ino,
             set: SetAttr::default(),

@@ -232,6 +232,35 @@ fn a_lost_block_names_its_borrower_and_fails_writes_at_once() {
 }
 
 #[test]
+fn a_file_that_was_truncated_to_a_surviving_shard_is_readable_and_named_but_cannot_grow() {
+    const SIZE: u32 = 8192;
+    once(async || {
+        let mut cluster = sealed("5").await;
+        let file = File::open_in(cluster.mount(1).await).await;
+        file.truncate(SIZE).await;
+        pause(20).await;
+        kill_all(&mut cluster).await;
+        let is_whole = |node: &u64| salvage(&dirs(&cluster, &[*node, 5])).missing.is_empty();
+        let holder = (1..=4).find(is_whole).expect("one has the first shard");
+        let survivors = dirs(&cluster, &[holder, 5]);
+        let (plan, loss) = plan(&survivors).expect("a quorum is lost");
+        assert_eq!(loss.repairs.incomplete, [b"/f"]);
+        super::rebuild::apply(&survivors, &plan, &super::store_config()).unwrap();
+        drop(survivors);
+        for node in [holder, 5] {
+            cluster.start(node).await;
+        }
+        cluster.until("it serves", |it| it.nodes.len() == 2).await;
+        pause(60).await;
+        let file = File::open_in(cluster.mount(5).await).await;
+        assert_eq!(file.write(SIZE, b"x").await, Err(FsError::Io));
+        let mount = cluster.mount(holder).await;
+        assert!(mount.read_only(mount.root, "f").await == content()[..SIZE as usize]);
+        assert!(findings(&cluster).await.contains(&"block-lost"));
+    });
+}
+
+#[test]
 fn a_block_that_was_resealed_narrower_survives_with_a_stale_replica() {
     once(async || {
         let mut cluster = grown(1, 5).await;
