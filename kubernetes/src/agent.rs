@@ -88,12 +88,15 @@ async fn serve(config: &Config, dir: &HostDir, registration: &Path) -> Result<()
     );
     let (api, node) = (&Api::in_cluster()?, &config.node_name);
     report::save(dir, config, &api.namespace)?;
+    let discovery = Discovery::new(api, dir, node)?;
+    // Installing the release can take longer than an empty node waits.
+    discovery.announce().await;
     let agent = Agent {
         config,
         api,
         dir,
         release: install::runtime(Path::new("/"), dir)?,
-        discovery: Discovery::new(api, dir, node)?,
+        discovery,
         role: None,
         stale_since: None,
     };

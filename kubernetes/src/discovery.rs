@@ -168,6 +168,15 @@ impl<'a> Discovery<'a> {
         Ok(())
     }
 
+    /// Makes empty nodes wait for this one if it is a member. [`Self::fill`] repeats it after a failure.
+    pub(crate) async fn announce(&self) {
+        if self.dir.has_joined()
+            && let Err(error) = self.create_marker().await
+        {
+            tracing::warn!("cannot create the ConfigMap {MARKER}: {error:#}");
+        }
+    }
+
     async fn has_marker(&self) -> Result<bool> {
         let marker = self
             .api
@@ -273,9 +282,12 @@ impl<'a> Discovery<'a> {
     }
 }
 
+/// A pod whose container keeps crashing is in the phase `Running`.
 fn is_pending_agent(pod: &Pod) -> bool {
     let component = pod.metadata.labels.get(COMPONENT_LABEL);
-    component.is_some_and(|it| it == "agent") && pod.status.phase == "Pending"
+    let mut containers = pod.status.container_statuses.iter();
+    component.is_some_and(|it| it == "agent")
+        && (pod.status.phase == "Pending" || containers.any(|it| it.state.running.is_none()))
 }
 
 /// Frees the entries of deleted nodes, and of failed ones if the list is full. Never returns.
@@ -389,6 +401,31 @@ mod tests {
         assert_eq!(member.agent(api).secret(false).await.unwrap(), "old");
         assert!(!member.may_bootstrap(api).await.unwrap());
         assert!(!empty.may_bootstrap(api).await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn in_a_rebuilt_cluster_an_empty_node_waits_for_a_member_that_is_installing() {
+        let (member, empty) = (Host::member("a"), Host::new("b"));
+        let server = FakeServer::start().await;
+        member.agent(&server.api).announce().await;
+        assert!(empty.may_bootstrap(&server.api).await.is_err());
+    }
+
+    #[test]
+    fn an_agent_is_pending_until_its_container_runs() {
+        for (phase, state, is_pending) in [
+            ("Pending", "waiting", true),
+            ("Running", "waiting", true),
+            ("Running", "terminated", true),
+            ("Running", "running", false),
+        ] {
+            let pod = json!({
+                "metadata": {"labels": {COMPONENT_LABEL: "agent"}},
+                "status": {"phase": phase, "containerStatuses": [{"state": {state: {}}}]},
+            });
+            let pod = serde_json::from_value(pod).unwrap();
+            assert_eq!(is_pending_agent(&pod), is_pending, "{phase}, {state}");
+        }
     }
 
     #[tokio::test]
