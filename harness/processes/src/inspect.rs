@@ -56,14 +56,14 @@ pub fn proportional_bytes(id: u32) -> Result<u64> {
     bytes.copied().context("the process has exited")
 }
 
-/// Resident memory that no file backs: heap, stacks and shared memory, but not code.
+/// Memory that no file backs, resident or swapped out: heap, stacks and shared memory, but not code.
 pub fn anonymous_bytes(id: u32) -> Result<u64> {
     let status = process(id)?.status()?;
     let (private, shared) = status
         .rssanon
         .zip(status.rssshmem)
         .context("the process has exited")?;
-    Ok((private + shared) * 1024)
+    Ok((private + shared + status.vmswap.unwrap_or(0)) * 1024)
 }
 
 /// The number of open file descriptors.

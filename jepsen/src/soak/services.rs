@@ -64,7 +64,6 @@ impl Services {
         until("the watcher has started", || {
             Ok(services.watcher.output().contains("watching volume"))
         })?;
-        // A new mirror exits if a fault interrupts its first round.
         check_mirror(site, &read(site.point(DURABLE_WRITER))?)?;
         Ok(services)
     }

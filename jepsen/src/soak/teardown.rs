@@ -7,7 +7,7 @@ use polyfs_processes::metadata::Metadata;
 
 use super::probes::{listed, node_file_bytes, used_bytes};
 use super::samples::MIB;
-use super::site::{DEFERRED_WRITER, DURABLE_WRITER, MOUNTS, NODES, Site, VOLUMES};
+use super::site::{DEFERRED_WRITER, DURABLE_WRITER, MOUNTS, NODES, QUIET_VOLUME, Site, VOLUMES};
 use super::tasks::REPOSITORY;
 use crate::cluster::{HEAL_LIMIT, until};
 
@@ -31,8 +31,12 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     await_space(site)?;
     site.cluster.driver.fsck()?;
     (0..MOUNTS.len()).try_for_each(|mount| site.cluster.unmount(mount))?;
-    for volume in VOLUMES {
-        site.admin(&["volume", "remove", volume.name(), "--now"])?;
+    for volume in VOLUMES
+        .map(Metadata::name)
+        .into_iter()
+        .chain([QUIET_VOLUME])
+    {
+        site.admin(&["volume", "remove", volume, "--now"])?;
     }
     until("only the default volume remains", || {
         Ok(listed(site, &["volume", "list", "--all"])? == 1)

@@ -5,6 +5,8 @@
 //! of the allocator leave some window without a rise. A leak does not.
 
 const WINDOWS: usize = 4;
+/// The last window is divided again, to find a leak that began in it.
+const END_WINDOWS: usize = 3;
 /// The fewest samples that can be judged, four in each window.
 pub(super) const SAMPLES_MIN: usize = 24;
 /// A rise of this many tolerances is a leak even if another window has none.
@@ -15,6 +17,8 @@ const STEEP: u64 = 4;
 pub(super) struct Levels {
     pub(super) quartiles: [u64; WINDOWS],
     first_median: u64,
+    /// The minimum of each part of the last window.
+    end: [u64; END_WINDOWS],
 }
 
 impl Levels {
@@ -30,7 +34,14 @@ impl Levels {
             values.sort_unstable();
             values
         });
+        let last = &judged[bound(WINDOWS - 1)..];
+        let end = std::array::from_fn(|part| {
+            let bound = |part: usize| part * last.len() / END_WINDOWS;
+            let values = last[bound(part)..bound(part + 1)].iter();
+            values.copied().min().unwrap_or_default()
+        });
         Some(Self {
+            end,
             quartiles: windows.each_ref().map(|values| values[values.len() / 4]),
             first_median: windows[0][windows[0].len() / 2],
         })
@@ -52,7 +63,10 @@ impl Levels {
             first.max(second)
         };
         let is_saturating = 2 * last < earlier;
-        (is_steady || is_steep) && !is_saturating
+        let [a, b, c] = self.end;
+        let ends_steeply = b.saturating_sub(a).min(c.saturating_sub(b)) >= STEEP * tolerance
+            && a >= self.quartiles[WINDOWS - 2];
+        (is_steady || is_steep) && !is_saturating || ends_steeply
     }
 }
 
@@ -114,7 +128,13 @@ mod tests {
 
     #[test]
     fn leaks_are_found_in_98_percent_of_noisy_series() {
-        let shapes: [(&str, Shape); 7] = [
+        let shapes: [(&str, Shape); 9] = [
+            ("starting in the third window", |at| {
+                at.saturating_sub(85) * 10_000
+            }),
+            ("slowing, but still fast", |at| {
+                at.min(85) * 6000 + at * 4000
+            }),
             ("slow: 4 MiB per window", |at| at * 200),
             ("fast", |at| at * 50_000),
             ("accelerating", |at| at * at * 3),
