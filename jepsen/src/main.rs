@@ -23,7 +23,7 @@ mod takeover;
 mod verdict;
 mod workloads;
 
-use std::fs::DirBuilder;
+use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -216,17 +216,26 @@ fn find_binary(named: Option<&Path>) -> Result<PathBuf> {
     })
 }
 
-/// Replaces a run's directory by one that holds only its cluster's.
-fn recreate(home: &Path, cluster: &Path) -> Result<()> {
-    if home.exists() {
-        disk::unmount_below(home)?;
-        std::fs::remove_dir_all(home)
-            .with_context(|| format!("what an earlier run left in {}", home.display()))?;
-    }
+/// Replaces a run's directory by one that holds only its cluster's. The returned lock keeps other runs out of it.
+fn recreate(home: &Path, cluster: &Path) -> Result<File> {
     std::fs::create_dir_all(home).with_context(|| format!("--out: {}", home.display()))?;
+    let lock = File::open(home)?;
+    lock.try_lock().with_context(|| {
+        let home = home.display();
+        format!("another run uses {home}; pass a different --seed or --out")
+    })?;
+    disk::unmount_below(home)?;
+    for entry in std::fs::read_dir(home)? {
+        let entry = entry?;
+        let removed = match entry.file_type()?.is_dir() {
+            true => std::fs::remove_dir_all(entry.path()),
+            false => std::fs::remove_file(entry.path()),
+        };
+        removed.with_context(|| format!("what an earlier run left in {}", home.display()))?;
+    }
     // Modes are what calls say; so all that is made meanwhile would be anybody's to change, could they reach it.
     DirBuilder::new().mode(0o700).create(cluster)?;
-    Ok(())
+    Ok(lock)
 }
 
 /// Returns whether the soak passed.
@@ -235,7 +244,7 @@ fn run_soak(options: &soak::Options) -> Result<bool> {
     let binary = find_binary(options.binary.as_deref())?;
     let home = options.out.join(format!("soak-{}", options.seed));
     let cluster = home.join("cluster");
-    recreate(&home, &cluster)?;
+    let _lock = recreate(&home, &cluster)?;
     let samples = home.join("samples.csv");
     let mask = umask(Mode::empty());
     let passed = soak::run(options, &binary, &cluster.canonicalize()?, &samples);
@@ -324,7 +333,7 @@ fn one(
 
 fn run_and_judge(setup: &Setup, workload: Subject, home: &Path, arguments: &Run) -> Result<bool> {
     let name = format!("{} under {}", workload.name(), setup.nemesis.name);
-    recreate(home, &setup.home)?;
+    let _lock = recreate(home, &setup.home)?;
     let mask = umask(Mode::empty());
     let outcome = match workload {
         Subject::Calls(workload) => run::run(setup, workload),
@@ -399,4 +408,22 @@ fn judge(path: &Path, workload: &str) -> Result<bool> {
         if outcome.is_good() { "good" } else { "FAILED" }
     );
     Ok(outcome.is_good())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_replaces_only_a_finished_one() {
+        let home = std::env::temp_dir().join(format!("polyfs-jepsen-{}", std::process::id()));
+        let (cluster, history) = (home.join("cluster"), home.join("history"));
+        let first = recreate(&home, &cluster).unwrap();
+        std::fs::write(&history, "").unwrap();
+        assert!(recreate(&home, &cluster).is_err() && history.exists());
+        drop(first);
+        recreate(&home, &cluster).unwrap();
+        assert!(!history.exists());
+        std::fs::remove_dir_all(home).unwrap();
+    }
 }

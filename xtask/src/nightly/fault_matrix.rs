@@ -41,17 +41,30 @@ pub(super) fn open(setup: Setup<'_>, metadata: Metadata) -> Result<Suite<'_>> {
             command.arg("--binary").arg(&binary).arg("--out").arg(&out);
             let finished = process::run(&mut command, CELL_LIMIT, Echo::Hide)?;
             let text = finished.text.trim_end();
+            let directory = out.join(format!("{}-{seed}", cell.replace('/', "-")));
             if !finished.success() {
                 let lines: Vec<&str> = text.lines().take(100).collect();
-                return Ok(Outcome::Failed(lines.join("\n")));
+                return Ok(Outcome::Failed(lines.join("\n") + &keep_output(&directory)));
             }
             println!("{text}");
-            remove_output(&out.join(format!("{}-{seed}", cell.replace('/', "-"))));
+            remove_output(&directory);
             Ok(Outcome::passed(1))
         })
     });
     let time = Duration::from_secs(SECONDS);
     Ok(suite.seeded().jobs(2).item_time(time))
+}
+
+/// Moves a failed cell's output to where a retry does not replace it. Returns a line that says where.
+fn keep_output(directory: &Path) -> String {
+    let mut names =
+        (1..u32::MAX).map(|number| directory.with_extension(format!("failed-{number}")));
+    match names.find(|name| !name.exists()) {
+        Some(kept) if std::fs::rename(directory, &kept).is_ok() => {
+            format!("\nthe output was moved to {}", kept.display())
+        }
+        _ => String::new(),
+    }
 }
 
 /// With fresh seeds no run overwrites an earlier one, so the histories of passed cells would fill the disk.
