@@ -15,6 +15,7 @@ pub(crate) const LATEST: &str = "893bb70";
 /// The commits of the other releases, oldest first.
 pub(crate) const EARLIER: &[&str] = &["b6a809c"];
 const BUILD_LIMIT: Duration = Duration::from_secs(60 * 60);
+const VERSION_LIMIT: Duration = Duration::from_secs(60);
 
 /// Replaces the directory `source` with a checkout of `commit`.
 pub(crate) fn check_out(workspace: &Workspace, commit: &str, source: &Path) -> Result<()> {
@@ -32,16 +33,19 @@ pub(crate) fn check_out(workspace: &Workspace, commit: &str, source: &Path) -> R
     Ok(())
 }
 
-/// The release that `binary` is a build of. A build need not know its commit, but only the latest has snapshots.
+/// The release that `binary` is a build of.
 pub(crate) fn identify(binary: &Path) -> Result<&'static str> {
     let mut command = process::command(binary);
-    command.args(["snapshot", "--help"]);
-    let finished = process::run(&mut command, Duration::from_secs(60), process::Echo::Hide)?;
-    Ok(if finished.success() {
-        LATEST
-    } else {
-        EARLIER[0]
+    let version = process::check("--version", command.arg("--version"), VERSION_LIMIT)?;
+    release_in(&version).with_context(|| {
+        let (binary, version) = (binary.display(), version.trim());
+        format!("{binary} is `{version}`, not a release; build it in a checkout of one")
     })
+}
+
+fn release_in(version: &str) -> Option<&'static str> {
+    let mut releases = EARLIER.iter().copied().chain([LATEST]);
+    releases.find(|commit| version.contains(&format!("({commit}")))
 }
 
 /// A release's binary, from the cache if it was built before.
@@ -71,4 +75,16 @@ pub(crate) fn binary(workspace: &Workspace, commit: &str) -> Result<PathBuf> {
     std::fs::remove_dir_all(source)?;
     std::fs::remove_dir_all(target)?;
     Ok(binary)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_commit_of_a_release_identifies_it() {
+        assert_eq!(release_in("polyfs 0.1.0 (893bb7092b2c)"), Some(LATEST));
+        assert_eq!(release_in("polyfs 0.1.0 (1e6ed893bb70)"), None);
+        assert_eq!(release_in("polyfs 0.1.0 (unknown)"), None);
+    }
 }

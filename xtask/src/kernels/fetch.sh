@@ -17,9 +17,15 @@ debian_mirror() {
 }
 [ -n "$(debian_mirror)" ] || apt-get -qq update || true
 echo "deb [arch=amd64 signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $(debian_mirror) $suite main" >sources.list
-apt-get "${apt[@]}" update || exit 3
-package=$(apt-cache "${apt[@]}" depends linux-image-amd64 | awk '/Depends: linux-image/ { print $2 }') || exit 3
-apt-get "${apt[@]}" download "$package" || exit 3
+fetch() {
+  LC_ALL=C apt-get "${apt[@]}" -o APT::Update::Error-Mode=any "$@" 2>errors && return
+  cat errors >&2
+  grep -q -E '\b404\b|does not have a Release file' errors && exit 3
+  exit 1
+}
+fetch update
+package=$(apt-cache "${apt[@]}" depends linux-image-amd64 | awk '/Depends: linux-image/ { print $2 }')
+fetch download "$package"
 
 mkdir root
 dpkg-deb --fsys-tarfile ./*.deb |

@@ -113,6 +113,7 @@ impl<'a> Driver<'a> {
                     .append(&task.name, Record::Start { first_seed })?;
             }
         }
+        let commit = (self.commit)();
         for task in tasks {
             let progress = self.state.part(&task.name);
             let total = progress.total();
@@ -122,7 +123,10 @@ impl<'a> Driver<'a> {
                     (true, task.budget.for_retries())
                 }
                 Mode::Continue | Mode::Restart => {
-                    (!total.is_passed(), task.budget.remaining(progress.spent()))
+                    // A later commit may have added items.
+                    let is_outdated = progress.results().any(|it| it.commit != commit);
+                    let has_work = !total.is_passed() || is_outdated;
+                    (has_work, task.budget.remaining(progress.spent()))
                 }
             };
             if has_work {

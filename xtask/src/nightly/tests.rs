@@ -356,3 +356,19 @@ fn the_seeds_of_a_part_are_a_range_in_any_order() {
         assert!(plan.checks_marks);
     }
 }
+
+#[test]
+fn a_passed_part_runs_the_items_that_a_later_commit_adds() {
+    let fixture = Fixture::new();
+    let with_items = |count: u64| Task {
+        open: Box::new(move |_| {
+            let runner = |item: &str, _| second_fails(item.parse()?);
+            Ok(Suite::new("bugs", 0..count, str::to_owned, move || {
+                Ok(runner)
+            }))
+        }),
+        ..fixture.task("a", AMPLE, passes)
+    };
+    fixture.expect("old", resume(), &[with_items(1)], ("", true));
+    fixture.expect("new", resume(), &[with_items(2)], ("", false));
+}
