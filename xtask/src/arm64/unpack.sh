@@ -15,13 +15,19 @@ mkdir -p {lists,archives}/partial root/usr/{bin,lib,sbin}
 apt=(-qq -o "Dir::Etc::SourceList=$PWD/sources.list" -o Dir::Etc::SourceParts=- -o "Dir::State::Lists=$PWD/lists"
   -o "Dir::Cache=$PWD" -o Dir::State::status=/dev/null -o Acquire::Languages=none -o Debug::NoLocking=1
   -o APT::Architecture=arm64 -o APT::Architectures=arm64 -o APT::Sandbox::User=root)
-debian_mirror() {
-  apt-get indextargets --format "\$(REPO_URI)" 'Label: Debian' | sed -n 1p
+mirror() { # mirror LABEL
+  apt-get indextargets --format "\$(REPO_URI)" "Label: $1" | sed -n 1p
 }
-[ -n "$(debian_mirror)" ] || apt-get -qq update
-for name in "$suite" "$suite-backports"; do
-  echo "deb [arch=arm64 signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $(debian_mirror) $name main"
-done >sources.list
+add_source() { # add_source LABEL SUITE
+  local uri
+  uri=$(mirror "$1")
+  [ -n "$uri" ] || { echo "this machine has no apt source for $2" >&2 && exit 1; }
+  echo "deb [arch=arm64 signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $uri $2 main" >>sources.list
+}
+[ -n "$(mirror Debian)" ] || apt-get -qq update
+add_source Debian "$suite"
+add_source Debian-Security "$suite-security"
+[[ "$*" != */backports* ]] || add_source Debian "$suite-backports"
 apt-get "${apt[@]}" update
 apt-get "${apt[@]}" install --yes --download-only --no-install-recommends "${@/%\/backports//$suite-backports}"
 
