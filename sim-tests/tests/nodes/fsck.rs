@@ -120,7 +120,7 @@ fn a_running_cluster_has_no_findings() {
     });
 }
 
-async fn lines(access: &Access<SimRuntime>) -> Vec<RegionLine> {
+pub(crate) async fn lines(access: &Access<SimRuntime>) -> Vec<RegionLine> {
     for _ in 0..20 {
         if let Some(MasterReply::Map { lines, .. }) = access.ask_master(MasterRequest::Map).await {
             return lines;

@@ -2,6 +2,7 @@
 
 mod lost_chunks;
 mod sealed;
+mod snapshots;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -375,5 +376,26 @@ fn salvage_takes_a_damaged_page_from_another_replica_or_names_it() {
             ["default/f: bytes 4096..8192: no replica has an intact copy"]
         );
         assert!(one.files["/f"] == [[1; 4096], [0; 4096], [3; 4096]].concat());
+    });
+}
+
+#[test]
+fn salvage_names_an_open_tail_unless_it_has_a_quorum() {
+    once(async || {
+        let mut cluster = grown(1, 3).await;
+        let mount = cluster.mount(1).await;
+        mount.write(mount.root, "f", &[7; 5000]).await;
+        let file = lost_chunks::File::open_in(mount).await;
+        for frame in 1..5 {
+            file.write(frame * 5000, &[7; 5000]).await.unwrap();
+        }
+        kill_all(&mut cluster).await;
+        let all = salvage(&dirs(&cluster, &[1, 2, 3]));
+        assert!(all.missing.is_empty() && all.files["/f"] == [7; 25_000]);
+        let missing = salvage(&dirs(&cluster, &[2])).missing.join("\n");
+        assert!(
+            missing.starts_with("default/f: any appends after byte"),
+            "{missing}"
+        );
     });
 }

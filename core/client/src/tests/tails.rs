@@ -10,6 +10,7 @@ use polyfs_schema::attr::{FileKind, NewInode};
 use polyfs_schema::command::CommandBody;
 use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::level::Level;
+use polyfs_schema::limits::LEASE_TERM;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::DataOp;
 use polyfs_schema::snapshot::{Era, EraNotice, VolumeEra};
@@ -94,6 +95,31 @@ fn an_append_is_one_entry_and_its_size_follows_within_a_second() {
     assert_eq!(committed_size(&mut real, ino), RECORD_BYTES);
     real.pass(Duration::from_secs(1));
     assert_eq!(committed_size(&mut real, ino), 5 * RECORD_BYTES);
+}
+
+#[test]
+fn a_mount_with_an_open_tail_regains_its_lease_as_a_writer() {
+    let (mut real, (ino, handle)) = appended(Level::INTEGRITY, |_| {});
+    // A pause outlasts the lease, and a read precedes the next tick.
+    real.now.mono = real.now.mono + 2 * LEASE_TERM;
+    real.asked.clear();
+    let flags = OpenFlags {
+        write: false,
+        ..OpenFlags::READ_WRITE
+    };
+    real.start(Call::Open { ino, flags });
+    let read = real.start(Call::Read {
+        ino,
+        handle,
+        offset: 3 * RECORD_BYTES,
+        size: 4096,
+    });
+    for _ in 0..50 {
+        real.pass(Duration::from_millis(100));
+    }
+    assert!(matches!(real.take_outcome(read), Some(Ok(_))));
+    let size = committed_size(&mut real, ino);
+    assert_eq!(size, 4 * RECORD_BYTES, "{:?}", real.asked);
 }
 
 #[derive(Debug)]

@@ -79,6 +79,12 @@ impl<R: Runtime> Reader<R> {
         self.lines.len()
     }
 
+    /// The ranges of a space's regions, as far as they are known.
+    pub(super) fn ranges(&self, space: Space) -> Vec<Places> {
+        let lines = self.lines.iter().filter(|line| line.space == space);
+        lines.map(|line| line.places).collect()
+    }
+
     pub(super) async fn pause(&self, span: Duration) {
         self.access.runtime().sleep(span).await;
     }

@@ -4,9 +4,15 @@ use std::collections::BTreeSet;
 
 use polyfs_net::runtime::Runtime;
 use polyfs_region::audit::{self, Census, Finding};
+use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
-use polyfs_schema::request::ChunkName;
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::place::{Ino, Places};
+use polyfs_schema::records::Inode;
+use polyfs_schema::request::{ChunkName, Space};
 use polyfs_schema::snapshot::{SnapshotError, SnapshotReply, SnapshotRequest, VolumeEra};
+use polyfs_schema::stored::Stored as _;
 use polyfs_schema::volume::Origin;
 
 use super::FsckError;
@@ -24,6 +30,48 @@ pub(super) struct Present {
     pub(super) origins: BTreeSet<(VolumeEra, ChunkName)>,
 }
 
+/// Finds the directories of a volume that lack their fragment in a region, because `recover` has replaced that region.
+struct Fragments {
+    volume: VolumeId,
+    /// The metadata regions before the scan. A split during the scan only adds fragments.
+    regions: Vec<Places>,
+    directories: Vec<Ino>,
+    keys: BTreeSet<Vec<u8>>,
+}
+
+impl Fragments {
+    const fn new(volume: VolumeId, regions: Vec<Places>) -> Self {
+        Self {
+            volume,
+            regions,
+            directories: Vec::new(),
+            keys: BTreeSet::new(),
+        }
+    }
+
+    fn take(&mut self, kind: Kind, (key, value): &Record) {
+        if kind == Kind::Fragment {
+            self.keys.insert(key.clone());
+        } else if kind == Kind::Inode
+            && let Ok(inode) = Inode::from_stored(value)
+            && (inode.kind, inode.volume) == (FileKind::Directory, self.volume)
+            && inode.nlink > 0
+        {
+            self.directories.extend(key::number(key, 0).map(Ino));
+        }
+    }
+
+    fn incomplete(&self) -> impl Iterator<Item = Ino> {
+        self.directories.iter().copied().filter(|dir| {
+            let mut regions = self.regions.iter();
+            regions.any(|places| {
+                places.overlap(dir.bucket().places()).is_some()
+                    && !self.keys.contains(&key::fragment(*dir, *places))
+            })
+        })
+    }
+}
+
 pub(super) async fn check<R: Runtime>(
     reader: &mut Reader<R>,
     mut present: Present,
@@ -38,8 +86,9 @@ pub(super) async fn check<R: Runtime>(
         _ => return Err(FsckError::NoMaster),
     };
     for snapshot in newest {
+        let mut fragments = Fragments::new(snapshot.id.volume, reader.ranges(Space::Meta));
         reader.snapshot = Some(snapshot.id);
-        let census = take_census(reader).await;
+        let census = take_census(reader, &mut fragments).await;
         reader.snapshot = None;
         if census.is_err() {
             let all = admin::list(&reader.access, snapshot.id.volume).await;
@@ -58,12 +107,14 @@ pub(super) async fn check<R: Runtime>(
                 .into_iter()
                 .any(|ino| census.volume_of(ino) == Some(snapshot.id.volume))
         };
-        findings.extend(census.judge().into_iter().filter(is_own).map(|found| {
-            Finding::SnapshotDamaged {
-                volume: snapshot.id.volume,
-                name: snapshot.name.clone(),
-                what: found.released_text(),
-            }
+        let violations = census.judge().into_iter().filter(is_own);
+        let damage = (violations.map(|found| found.released_text())).chain(
+            (fragments.incomplete()).map(|dir| format!("directory {dir:?} has lost entries")),
+        );
+        findings.extend(damage.map(|what| Finding::SnapshotDamaged {
+            volume: snapshot.id.volume,
+            name: snapshot.name.clone(),
+            what,
         }));
         findings.extend(missing_chunks(reader, snapshot.id, &census, &mut present).await?);
     }
@@ -111,12 +162,16 @@ async fn missing_chunks<R: Runtime>(
     Ok(findings)
 }
 
-async fn take_census<R: Runtime>(reader: &mut Reader<R>) -> Result<Census, FsckError> {
+async fn take_census<R: Runtime>(
+    reader: &mut Reader<R>,
+    fragments: &mut Fragments,
+) -> Result<Census, FsckError> {
     let mut census = Census::default();
     for kind in audit::KINDS {
         reader
             .scan(*kind, &mut |record: &Record| {
-                census.take(&record.0, &record.1)
+                census.take(&record.0, &record.1);
+                fragments.take(*kind, record);
             })
             .await?;
     }

@@ -20,6 +20,7 @@ use polyfs_raft::{identity, machines};
 use polyfs_runtime_sim::{SimDir, SimRuntime};
 use polyfs_schema::attr::{FileKind, NewInode};
 use polyfs_schema::codec;
+use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{ClusterId, GroupId, NodeId};
 use polyfs_schema::level::Levels;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
@@ -354,7 +355,7 @@ impl Mount {
         dir: Ino,
         name: &str,
         content: &[u8],
-    ) -> Result<(), polyfs_schema::error::FsError> {
+    ) -> Result<(), FsError> {
         let call = Call::Create {
             dir,
             name: name.into(),
@@ -508,8 +509,12 @@ impl Mount {
 
     /// How many names a directory has.
     pub(crate) async fn names(&self, ino: Ino) -> usize {
-        let opened = self.call(Call::OpenDir { ino }).await;
-        let Ok(Reply::Opened(handle)) = opened else {
+        self.try_names(ino).await.expect("it is listed")
+    }
+
+    pub(crate) async fn try_names(&self, ino: Ino) -> Result<usize, FsError> {
+        let opened = self.call(Call::OpenDir { ino }).await?;
+        let Reply::Opened(handle) = opened else {
             panic!("opendir: {opened:?}")
         };
         let (mut count, mut cookie) = (0, polyfs_schema::place::Cookie(0));
@@ -522,8 +527,8 @@ impl Mount {
                     limit: 100,
                     plus: false,
                 })
-                .await;
-            let Ok(Reply::Entries(entries)) = read else {
+                .await?;
+            let Reply::Entries(entries) = read else {
                 panic!("readdir: {read:?}")
             };
             let Some(last) = entries.last() else { break };
@@ -534,6 +539,6 @@ impl Mount {
         self.call(Call::ReleaseDir { handle })
             .await
             .expect("closes");
-        count
+        Ok(count)
     }
 }
