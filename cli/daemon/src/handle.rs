@@ -49,6 +49,8 @@ pub struct NodeSample {
     pub capacity_bytes: u64,
     /// The free space for file data.
     pub free_bytes: u64,
+    /// Deleted or overwritten file data that is not free yet, because the log refers to it.
+    pub pinned_bytes: u64,
     /// The number of replicas on the node.
     pub replicas: usize,
     /// The number of groups that the node leads.
@@ -100,6 +102,7 @@ impl NodeHandle for Handle {
         NodeSample {
             capacity_bytes: space.total,
             free_bytes: space.free,
+            pinned_bytes: self.0.pinned_bytes(),
             replicas: replicas.len(),
             leaders: replicas.filter(|it| it.leader == Some(it.replica)).count(),
             damaged_replicas: status.lost.len(),

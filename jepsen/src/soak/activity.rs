@@ -8,13 +8,15 @@ use super::site::Site;
 
 type Run = fn(&mut Site, &mut ChaCha8Rng) -> Result<()>;
 
-/// A fault or a task. It runs beside the writers, fails unless it took effect, and leaves nothing behind.
+/// A fault or a task. It fails unless it took effect, and leaves nothing behind.
 #[derive(Clone, Copy)]
 pub(super) struct Activity {
     pub(super) name: &'static str,
     run: Run,
     /// Its effect is permanent, so a repetition would look like a leak.
     runs_once: bool,
+    /// It runs beside the writers.
+    has_load: bool,
 }
 
 impl Activity {
@@ -23,6 +25,14 @@ impl Activity {
             name,
             run,
             runs_once: false,
+            has_load: true,
+        }
+    }
+
+    pub(super) const fn without_load(self) -> Self {
+        Self {
+            has_load: false,
+            ..self
         }
     }
 
@@ -53,6 +63,18 @@ impl Deck {
     }
 
     fn draw(&mut self, random: &mut ChaCha8Rng) -> Option<usize> {
+        self.refill(random);
+        self.cycle.pop()
+    }
+
+    /// Whether the next activity runs beside the writers.
+    pub(super) fn next_has_load(&mut self, random: &mut ChaCha8Rng) -> bool {
+        self.refill(random);
+        let next = self.cycle.last();
+        next.is_none_or(|index| self.activities[*index].0.has_load)
+    }
+
+    fn refill(&mut self, random: &mut ChaCha8Rng) {
         if self.cycle.is_empty() {
             let all = self.activities.iter().enumerate();
             let due = all.filter(|(_, (activity, runs))| !activity.runs_once || *runs == 0);
@@ -62,7 +84,6 @@ impl Deck {
             self.cycle
                 .sort_by_key(|index| self.activities[*index].0.runs_once);
         }
-        self.cycle.pop()
     }
 
     /// Runs the next activity, and returns its name.

@@ -141,25 +141,29 @@ impl Soak {
             );
         }
         services.stop()?;
-        teardown::run(&mut site).context("the end")
+        teardown::run(&mut site, &services).context("the end")
     }
 
-    /// Runs the next fault and task beside the writers, and returns their names.
+    /// Runs the next fault and task, and returns their names.
     fn work(&mut self, site: &mut Site, random: &mut ChaCha8Rng) -> Result<String> {
-        let (writers, mut name) = (WRITERS.map(|mount| site.writer(mount)), String::new());
+        let writers = WRITERS.map(|mount| site.writer(mount));
+        let (has_load, mut fault, mut task) = (self.tasks.next_has_load(random), "", "");
         writer::while_running(writers.into(), random.random(), &mut || {
             std::thread::sleep(between(CALM, random));
-            let fault = self.faults.play(site, random)?;
-            site.await_service()
-                .with_context(|| format!("after {fault}"))?;
-            let task = self
-                .tasks
-                .play(site, random)
-                .with_context(|| format!("after {fault}"))?;
-            name = format!("{fault}+{task}");
+            fault = self.faults.play(site, random)?;
+            let after = || format!("after {fault}");
+            site.await_service().with_context(after)?;
+            if has_load {
+                task = self.tasks.play(site, random).with_context(after)?;
+            }
             Ok(())
         })?;
-        Ok(name)
+        if !has_load {
+            // The regions reclaim the last deleted files first.
+            std::thread::sleep(SETTLING);
+            task = self.tasks.play(site, random)?;
+        }
+        Ok(format!("{fault}+{task}"))
     }
 
     /// Prints how often everything ran. Returns a finding if something never did.

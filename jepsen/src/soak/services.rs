@@ -138,7 +138,7 @@ impl Services {
     }
 
     /// Fails unless the mirror and the watcher shut down gracefully.
-    pub(super) fn stop(mut self) -> Result<()> {
+    pub(super) fn stop(&mut self) -> Result<()> {
         self.mirror.stop(STOP_LIMIT)?;
         self.watcher.stop(STOP_LIMIT)
     }

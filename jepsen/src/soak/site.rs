@@ -42,10 +42,8 @@ pub(super) const DEFERRED_WRITER: usize = 1;
 pub(super) const CRASHING_WRITER: usize = 2;
 /// Only one task uses it, so it is dormant most of the time.
 pub(super) const IDLE_MOUNT: usize = 3;
-/// The volume of the idle mount. In a writer's volume, it would be asked about every deleted file.
-pub(super) const QUIET_VOLUME: &str = "quiet";
 const DEFERRED_READER: usize = 4;
-/// The name and the metadata mode of each mount.
+/// The name and the volume of each mount.
 pub(super) const MOUNTS: [(&str, Metadata); 5] = [
     ("durable", Metadata::Durable),
     ("deferred", Metadata::Deferred),
@@ -54,7 +52,7 @@ pub(super) const MOUNTS: [(&str, Metadata); 5] = [
     ("reader", Metadata::Deferred),
 ];
 pub(super) const WRITERS: [usize; 3] = [DURABLE_WRITER, DEFERRED_WRITER, CRASHING_WRITER];
-/// The writers' two volumes are named for their metadata modes.
+/// The two volumes are named for their metadata modes.
 pub(super) const VOLUMES: [Metadata; 2] = [Metadata::Durable, Metadata::Deferred];
 
 /// Each writer has the directory of its index. This one holds the files that stay unchanged long enough to be sealed.
@@ -101,12 +99,8 @@ impl Site {
         site.cluster.driver.await_level_above(0)?;
         site.create_volumes()?;
         for (mount, (_, volume)) in MOUNTS.into_iter().enumerate() {
-            let volume = match mount {
-                IDLE_MOUNT => QUIET_VOLUME,
-                _ => volume.name(),
-            };
             let arguments = vec![
-                format!("--token-file={}", site.file(volume)),
+                format!("--token-file={}", site.file(volume.name())),
                 format!("--cache-dir={}", site.file("cache")),
                 WAIT.into(),
                 format!("--cache-size={CACHE_BYTES}"),
@@ -131,8 +125,6 @@ impl Site {
             self.admin(&["volume", "create", volume, "--metadata", volume])?;
             self.create_token(volume, volume)?;
         }
-        self.admin(&["volume", "create", QUIET_VOLUME])?;
-        self.create_token(QUIET_VOLUME, QUIET_VOLUME)?;
         let (durable, deferred) = (Metadata::Durable.name(), Metadata::Deferred.name());
         self.admin(&[
             "volume",

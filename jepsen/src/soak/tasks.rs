@@ -1,6 +1,5 @@
-//! The tasks of a soak. Each uses a feature beside the writers, checks its result, and removes what it has made.
+//! The tasks of a soak. Each uses a feature, checks its result, and removes what it has made.
 
-use std::cell::Cell;
 use std::fs::{DirBuilder, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
@@ -21,7 +20,7 @@ use rand_chacha::ChaCha8Rng;
 use super::activity::Activity;
 use super::site::{
     AMPLE_QUOTA, COLD_FILE_BLOCKS, COLD_FILES, CRASHING_WRITER, DURABLE_WRITER, IDLE_MOUNT,
-    QUIET_VOLUME, SharedLedger, Site, VOLUMES, check, none, read,
+    SharedLedger, Site, VOLUMES, check, none, read,
 };
 use crate::client::Cache;
 use crate::cluster::{HEAL_LIMIT, until};
@@ -56,7 +55,7 @@ pub(super) const TABLE: &[Activity] = &[
     Activity::new("backup", back_up),
     Activity::new("seal", seal),
     Activity::new("exclusive", take_over),
-    Activity::new("dormant", wake_dormant_mount),
+    Activity::new("dormant", wake_dormant_mount).without_load(),
 ];
 
 fn any_volume(random: &mut ChaCha8Rng) -> Metadata {
@@ -321,15 +320,13 @@ fn take_over(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
 }
 
 /// The idle mount reads a file, becomes dormant, and must then see a change of that file. Only its traffic shows dormancy.
-fn wake_dormant_mount(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
-    let writer = site.mount_temporarily(&["--volume", QUIET_VOLUME])?;
-    let [written, seen] = [&writer.point, site.point(IDLE_MOUNT)].map(|root| root.join("value"));
-    let mut write_and_read = || -> Result<()> {
-        let value = random.random::<[u8; 32]>().repeat(BLOCK_BYTES);
-        std::fs::write(&written, &value)?;
-        ensure!(std::fs::read(&seen)? == value, "a read returned stale data");
-        Ok(())
-    };
+/// Under load it would be asked about every deleted file, which hides the difference.
+fn wake_dormant_mount(site: &mut Site, _: &mut ChaCha8Rng) -> Result<()> {
+    let (reader, mut writer) = (
+        site.cold_writer(IDLE_MOUNT),
+        site.cold_writer(DURABLE_WRITER),
+    );
+    let path = writer.ledger.lock().paths_in(&writer.directory).remove(0);
     let (network, machine) = (
         site.cluster.network(),
         site.cluster.mount_machine(IDLE_MOUNT),
@@ -339,16 +336,11 @@ fn wake_dormant_mount(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
         std::thread::sleep(TRAFFIC_SPAN);
         Ok(network.sent_bytes(machine)? - before)
     };
-    write_and_read()?;
-    let open = File::open(&seen)?;
-    let (awake, last) = (traffic()?, Cell::new(0));
+    reader.verify(&path)?;
+    let open = File::open(site.point(IDLE_MOUNT).join(&path))?;
+    let awake = traffic()?;
     drop(open);
-    until("the idle mount is dormant", || {
-        last.set(traffic()?);
-        Ok(2 * last.get() < awake)
-    })
-    .with_context(|| format!("it sends {} bytes, and {awake} in use", last.get()))?;
-    write_and_read()?;
-    std::fs::remove_file(&written)?;
-    writer.stop().map(drop)
+    until("the idle mount is dormant", || Ok(2 * traffic()? < awake))?;
+    writer.write(&path, 0..1, true)?;
+    Ok(reader.verify(&path)?)
 }

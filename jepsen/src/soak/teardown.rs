@@ -5,18 +5,21 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use polyfs_processes::metadata::Metadata;
 
-use super::probes::{listed, node_file_bytes, used_bytes};
+use super::probes::{listed, node_file_bytes};
 use super::samples::MIB;
-use super::site::{DEFERRED_WRITER, DURABLE_WRITER, MOUNTS, NODES, QUIET_VOLUME, Site, VOLUMES};
+use super::services::Services;
+use super::site::{DEFERRED_WRITER, DURABLE_WRITER, MOUNTS, NODES, Site, VOLUMES};
 use super::tasks::REPOSITORY;
 use crate::cluster::{HEAL_LIMIT, until};
 
-/// What empty nodes may count as used.
+/// The deleted data that a node's log may keep in use.
+const PINNED_BYTES_MAX: u64 = 16 * MIB;
+/// What empty nodes may count as used beside that.
 const USED_BYTES_MAX: u64 = MIB;
 /// What their data files may keep: 2 MiB each for the next write, and runs that are too short to punch.
 const DATA_FILE_BYTES_MAX: u64 = NODES as u64 * 8 * MIB;
 
-pub(super) fn run(site: &mut Site) -> Result<()> {
+pub(super) fn run(site: &mut Site, services: &Services) -> Result<()> {
     site.cluster.driver.fsck()?;
     site.cluster.driver.ask(&["scrub"], HEAL_LIMIT)?;
     remove_snapshots(site)?;
@@ -28,15 +31,11 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
         }
     }
     // The mounts still run, and no purge has yet removed what they or the regions might have leaked.
-    await_space(site)?;
+    await_space(site, services)?;
     site.cluster.driver.fsck()?;
     (0..MOUNTS.len()).try_for_each(|mount| site.cluster.unmount(mount))?;
-    for volume in VOLUMES
-        .map(Metadata::name)
-        .into_iter()
-        .chain([QUIET_VOLUME])
-    {
-        site.admin(&["volume", "remove", volume, "--now"])?;
+    for volume in VOLUMES {
+        site.admin(&["volume", "remove", volume.name(), "--now"])?;
     }
     until("only the default volume remains", || {
         Ok(listed(site, &["volume", "list", "--all"])? == 1)
@@ -64,21 +63,57 @@ fn remove_snapshots(site: &Site) -> Result<()> {
     .with_context(|| format!("the snapshots are {remaining}"))
 }
 
-fn await_space(site: &Site) -> Result<()> {
+/// The space of all nodes.
+#[derive(Debug, Default)]
+struct Space {
+    used: u64,
+    pinned: u64,
+    /// The most that one node pins.
+    most_pinned: u64,
+    data_files: u64,
+}
+
+impl Space {
+    fn measure(site: &Site, services: &Services) -> Result<Self> {
+        let mut space = Self {
+            data_files: node_file_bytes(site, "data-")?,
+            ..Self::default()
+        };
+        for node in 0..NODES {
+            let metrics = services.metrics(site, node)?;
+            let pinned = gauge(&metrics, "polyfs_node_pinned_bytes")?;
+            space.used += gauge(&metrics, "polyfs_node_capacity_bytes")?
+                .saturating_sub(gauge(&metrics, "polyfs_node_free_bytes")?);
+            space.pinned += pinned;
+            space.most_pinned = space.most_pinned.max(pinned);
+        }
+        Ok(space)
+    }
+
+    const fn is_returned(&self) -> bool {
+        self.most_pinned <= PINNED_BYTES_MAX
+            && self.used <= self.pinned + USED_BYTES_MAX
+            && self.data_files <= self.pinned + DATA_FILE_BYTES_MAX
+    }
+}
+
+fn gauge(metrics: &str, name: &str) -> Result<u64> {
+    let line = metrics.lines().find(|line| line.starts_with(name));
+    let value = line.and_then(|line| line.rsplit(' ').next()?.trim_end_matches(".0").parse().ok());
+    value.with_context(|| format!("the metrics lack {name}"))
+}
+
+fn await_space(site: &Site, services: &Services) -> Result<()> {
     let driver = &site.cluster.driver;
-    let status = driver.reach("the deleted data is reclaimed", HEAL_LIMIT, |status| {
-        let has_shards = status.nodes.iter().any(|node| node.shards > 0);
-        status.health == "ok" && used_bytes(status) <= USED_BYTES_MAX && !has_shards
+    driver.reach("the shards are deleted", HEAL_LIMIT, |status| {
+        status.health == "ok" && status.nodes.iter().all(|node| node.shards == 0)
     })?;
-    let mut allocated = 0;
+    let mut space = Space::default();
     until("the space returns to the hosts", || {
-        allocated = node_file_bytes(site, "data-")?;
-        Ok(allocated <= DATA_FILE_BYTES_MAX)
+        space = Space::measure(site, services)?;
+        Ok(space.is_returned())
     })
-    .with_context(|| format!("the data files of the empty nodes take {allocated} bytes"))?;
-    println!(
-        "after deleting everything, {} bytes are in use, and the data files take {allocated}",
-        used_bytes(&status)
-    );
+    .with_context(|| format!("the empty nodes have {space:?}"))?;
+    println!("after deleting everything: {space:?}");
     Ok(())
 }

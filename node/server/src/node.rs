@@ -226,6 +226,12 @@ impl<R: Runtime> Node<R> {
         self.parts.context.room()
     }
 
+    /// Deleted or overwritten file data that is not free yet, because the log or a reader refers to it.
+    #[must_use]
+    pub fn pinned_bytes(&self) -> u64 {
+        self.parts.context.state().kept_by_log()
+    }
+
     /// Makes everything applied so far durable.
     ///
     /// # Errors

@@ -33,6 +33,11 @@ pub(super) fn node(out: &mut Exposition, node: &dyn NodeHandle) {
         sample.free_bytes as f64,
     );
     out.gauge(
+        "node_pinned_bytes",
+        "Deleted or overwritten file data that the log still refers to.",
+        sample.pinned_bytes as f64,
+    );
+    out.gauge(
         "node_replicas",
         "Replicas on the node.",
         sample.replicas as f64,
