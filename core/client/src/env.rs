@@ -4,6 +4,7 @@ use alloc::collections::VecDeque;
 use alloc::string::String;
 
 use polyfs_collections::SortedMap;
+use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::time::Now;
 use polyfs_schema::vfs::CallContext;
@@ -38,6 +39,8 @@ pub(super) struct Env {
     pub(super) level: Level,
     /// See [`Client::minimise_idle_traffic`](crate::Client::minimise_idle_traffic).
     pub(super) minimises_idle_traffic: bool,
+    /// The ID of the mounted volume, once its root's attributes have been read.
+    pub(super) volume: Option<VolumeId>,
     pub(super) volume_settings: VolumeSettings,
     pub(super) era: MountEra,
     pub(super) rng: Rng,
@@ -59,6 +62,7 @@ impl Env {
             now,
             level: Level::FIRST,
             minimises_idle_traffic: false,
+            volume: None,
             volume_settings: VolumeSettings::default(),
             era: MountEra::default(),
             rng: Rng::new(seed),

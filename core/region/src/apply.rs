@@ -319,7 +319,10 @@ fn operation(
         MetaOp::Batch(ops) => batch::apply(state, places, ops, &|state, op| {
             batch_member(state, places, command, op)
         }),
-        MetaOp::NotOpen { inos } => {
+        MetaOp::NotOpen { inos } | MetaOp::NotOpenIn { inos, .. } => {
+            if let MetaOp::NotOpenIn { volume, .. } = op {
+                session::note_volume(state, command.session, *volume)?;
+            }
             for ino in inos {
                 orphan::note_closed(state, *ino, command.session)?;
             }

@@ -18,12 +18,13 @@ use super::inode::{self, Inode};
 use super::record;
 use super::{blocks, garbage, intent, lock, reservation, runs, session, xattr};
 
-/// If the inode has no links, keeps it for the live sessions, or frees it if there are none.
+/// If the inode has no links, keeps it for the live sessions that may have it open, or frees it if there are none.
 pub(super) fn keep_if_unlinked(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
-    if inode::expect(state, ino)?.nlink > 0 {
+    let inode = inode::expect(state, ino)?;
+    if inode.nlink > 0 {
         return Ok(());
     }
-    let alive = session::alive(state)?;
+    let alive = session::alive_in(state, inode.volume)?;
     put(state, ino, &alive)
 }
 

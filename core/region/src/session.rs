@@ -7,7 +7,7 @@
 use alloc::string::ToString as _;
 use alloc::vec::Vec;
 
-use polyfs_schema::ids::SessionId;
+use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::planted;
@@ -53,7 +53,7 @@ pub fn may_forget(state: &dyn KvRead, session: SessionId) -> Result<bool, KvErro
 /// A session's status in this region. For a live session that was seen, this takes one read.
 pub(super) fn status(state: &dyn KvRead, session: SessionId) -> Result<Status, KvError> {
     Ok(match life(state, session)? {
-        Some(Life::Seen) => Status::Seen,
+        Some(Life::Seen | Life::SeenIn(_)) => Status::Seen,
         Some(Life::Over | Life::OverFrom(_)) => Status::Over,
         None => match next(state, session)? {
             Some((_, Life::OverFrom(first))) if first <= session => Status::Over,
@@ -82,6 +82,18 @@ pub(super) fn note_seen(state: &mut dyn Kv, session: SessionId) -> Result<(), Kv
     record::write(state, &key::session(session), &Life::Seen)
 }
 
+/// Records that a session which was seen opens only files of this volume.
+pub(super) fn note_volume(
+    state: &mut dyn Kv,
+    session: SessionId,
+    volume: VolumeId,
+) -> Result<(), KvError> {
+    match life(state, session)? {
+        Some(Life::Seen) => record::write(state, &key::session(session), &Life::SeenIn(volume)),
+        Some(Life::SeenIn(_) | Life::Over | Life::OverFrom(_)) | None => Ok(()),
+    }
+}
+
 /// Records that the leader may grant leases to a session.
 pub(super) fn admit(state: &mut dyn Kv, session: SessionId) -> Result<(), KvError> {
     if status(state, session)? == Status::New {
@@ -92,11 +104,30 @@ pub(super) fn admit(state: &mut dyn Kv, session: SessionId) -> Result<(), KvErro
 
 /// The sessions that were seen and have not ended.
 pub(super) fn alive(state: &dyn KvRead) -> Result<Vec<SessionId>, KvError> {
+    select_alive(state, &|_| true)
+}
+
+/// Those of [`alive`] that may open a file of this volume.
+pub(super) fn alive_in(state: &dyn KvRead, volume: VolumeId) -> Result<Vec<SessionId>, KvError> {
+    select_alive(state, &|own| {
+        own == volume && !planted!("orphan_skips_own_volume")
+    })
+}
+
+/// The live sessions whose volume is unknown or selected.
+fn select_alive(
+    state: &dyn KvRead,
+    is_selected: &dyn Fn(VolumeId) -> bool,
+) -> Result<Vec<SessionId>, KvError> {
     let (from, to) = key::all_of(Kind::Session);
     let mut alive = Vec::new();
     for (key, value) in state.scan(&from, &to, usize::MAX)? {
-        let life = Life::from_stored(&value)?;
-        if life == Life::Seen {
+        let is_listed = match Life::from_stored(&value)? {
+            Life::Seen => true,
+            Life::SeenIn(volume) => is_selected(volume),
+            Life::Over | Life::OverFrom(_) => false,
+        };
+        if is_listed {
             alive.push(id_in(&key)?);
         }
     }
@@ -138,7 +169,7 @@ fn note_over(state: &mut dyn Kv, session: SessionId) -> Result<(), KvError> {
             let first = match life(state, before)? {
                 Some(Life::Over) => before,
                 Some(Life::OverFrom(first)) => first,
-                Some(Life::Seen) | None => session,
+                Some(Life::Seen | Life::SeenIn(_)) | None => session,
             };
             if first != session {
                 state.delete(&key::session(before))?;

@@ -295,6 +295,9 @@ impl MetaOp {
             }
             // An inode without links is never cached, so freeing it recalls nothing.
             Self::NotOpen { inos } => Footprint::reading(inos.clone(), Access::Read),
+            Self::NotOpenIn { inos, .. } => {
+                Footprint { level: Level::INTEGRITY, ..Footprint::reading(inos.clone(), Access::Read) }
+            }
             Self::Reclaimed { chunks } => {
                 Footprint::reading(chunks.iter().map(|chunk| chunk.ino).collect(), Access::Cluster)
             }

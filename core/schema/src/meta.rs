@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::attr::{Attr, DirPart, Name, NewInode, SetAttr};
 use super::data::{ChunkName, Run};
-use super::ids::{Fence, SessionId};
+use super::ids::{Fence, SessionId, VolumeId};
 use super::lease::{Claim, Grant, LeaseKind, Seen};
 use super::locks::HeldLock;
 use super::op_batch::{OpBatch, OpBatchReply};
@@ -229,6 +229,8 @@ pub enum MetaOp {
         tail: TailId,
         end: Option<TailEnd>,
     },
+    /// As [`Self::NotOpen`]. The session also opens only files of `volume`, so the region keeps no others for it. Level 8.
+    NotOpenIn { inos: Vec<Ino>, volume: VolumeId },
 }
 
 /// Changes of a regular file's content map (P9). The sender holds the exclusive content lease and names its fence.

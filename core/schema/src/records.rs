@@ -147,6 +147,8 @@ pub enum Life {
     Over,
     /// All sessions from the given ID up to this record's ID have ended.
     OverFrom(SessionId),
+    /// As `Seen`, and the session opens only files of this volume. Level 8.
+    SeenIn(VolumeId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

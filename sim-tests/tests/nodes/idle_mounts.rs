@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use polyfs_access::Access;
+use polyfs_access::{Access, volume};
 use polyfs_client::port::{Input, MessageId, Output};
 use polyfs_client::{Client, ClientConfig};
 use polyfs_master::entry::Entry;
@@ -11,6 +11,7 @@ use polyfs_net::frame::PREFIX_BYTES;
 use polyfs_net::wire::Message;
 use polyfs_region::orphan;
 use polyfs_runtime_sim::SimRuntime;
+use polyfs_schema::attr::Attr;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, VolumeId};
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine, ReplicaPlace};
@@ -18,6 +19,7 @@ use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::request::Space;
 use polyfs_schema::time::Now;
 use polyfs_schema::vfs::{Call, OpenFlags, Reply};
+use polyfs_schema::volume::VolumeOptions;
 
 use crate::support::cluster::{Cluster, Mount};
 use crate::support::world::{address, name};
@@ -281,6 +283,78 @@ fn a_dormant_mount_keeps_no_deleted_file() {
                 "a dormant mount keeps no route to {place:?}"
             );
         }
+    });
+}
+
+#[test]
+fn deleted_files_are_kept_only_for_mounts_of_their_volume() {
+    once(async || {
+        let cluster = cluster_of(1, 6, Levels::BUILD).await;
+        let admin = Access::inside(cluster.nodes[&1].clone());
+        let group = root_leader(&cluster).0;
+        let mut bystanders = Vec::new();
+        for number in 0..6 {
+            let name = format!("v{number}");
+            let created = volume::create(&admin, &name, &VolumeOptions::default()).await;
+            created.expect("the cluster is up");
+            let mount = cluster.mount_volume(1, &name).await;
+            mount.write(mount.root, "f", b"small").await;
+            bystanders.push(mount);
+        }
+        bystanders.retain(|it| region_of(&cluster, it.root).group == group);
+        assert!(!bystanders.is_empty());
+        let (writer, reader) = (cluster.mount(1).await, cluster.mount(1).await);
+        let dir = writer.root;
+        let mut holders = Vec::new();
+        for name in ["first", "second"] {
+            writer.write(dir, name, b"small").await;
+            let found = reader
+                .call(Call::Lookup {
+                    dir,
+                    name: name.into(),
+                })
+                .await;
+            let Ok(Reply::Attr(Attr { ino, .. })) = found else {
+                panic!("{found:?}");
+            };
+            let flags = OpenFlags {
+                read: true,
+                ..OpenFlags::default()
+            };
+            let Ok(Reply::Opened(handle)) = reader.call(Call::Open { ino, flags }).await else {
+                panic!("the file does not open");
+            };
+            let deleted = writer
+                .call(Call::Unlink {
+                    dir,
+                    name: name.into(),
+                })
+                .await;
+            deleted.expect("the file exists");
+            let replica = cluster.nodes[&1]
+                .replica(group)
+                .expect("it has every replica");
+            let orphans = || {
+                replica
+                    .state()
+                    .read(|state| orphan::list(state, 9))
+                    .unwrap()
+            };
+            holders.push(orphans().iter().map(|(_, all)| all.len()).sum::<usize>());
+            time::sleep(SETTLING).await;
+            assert_eq!(orphans().len(), 1, "an open file was freed");
+            reader
+                .call(Call::Release {
+                    ino,
+                    handle,
+                    owner: None,
+                })
+                .await
+                .expect("it closes");
+            time::sleep(SETTLING).await;
+            assert_eq!(orphans(), []);
+        }
+        assert_eq!(holders, [2 + bystanders.len(), 2]);
     });
 }
 

@@ -85,6 +85,11 @@ pub(crate) fn finish(
     parts.metadata.views.changed(&retired.affected, last);
     if let Answer::Meta(Ok(reply)) = &answer {
         parts.metadata.hints.learn_reply(reply);
+        if let MetaReply::Inode { attr, .. } = reply
+            && parts.session.live().is_some_and(|it| it.root == attr.ino)
+        {
+            parts.env.volume = Some(attr.volume);
+        }
     }
     if let RequestBody::MetaQuery(
         MetaQuery::ReadDir { dir, .. }

@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
+use polyfs_schema::level::Level;
 use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::request::{Answer, MetaOp, MetaQuery, MetaReply, RequestBody};
 use polyfs_schema::time::Instant;
@@ -416,7 +417,13 @@ fn report_orphans(parts: &mut Parts) {
     if !inos.is_empty() {
         handles::forget_orphans(&mut parts.content_context(), &inos);
         let told = Continuation::OrphansReported(inos.clone());
-        start(parts, told, Single::op(MetaOp::NotOpen { inos }));
+        let report = match parts.env.volume {
+            Some(volume) if parts.env.level >= Level::INTEGRITY => {
+                MetaOp::NotOpenIn { inos, volume }
+            }
+            _ => MetaOp::NotOpen { inos },
+        };
+        start(parts, told, Single::op(report));
     }
 }
 

@@ -590,7 +590,7 @@ impl Cluster {
                 inode.xattrs.insert(name.clone(), value.clone());
                 MetaReply::Done
             }
-            MetaOp::NotOpen { .. } => MetaReply::Done,
+            MetaOp::NotOpen { .. } | MetaOp::NotOpenIn { .. } => MetaReply::Done,
             other => panic!("not in this cluster: {other:?}"),
         })
     }

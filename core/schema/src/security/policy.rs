@@ -141,9 +141,10 @@ pub fn requirement(body: &RequestBody) -> (Access, Target) {
         RequestBody::MetaOp(MetaOp::Deferred(
             DeferredOp::Apply { .. } | DeferredOp::Release { .. },
         )) => (Access::Write, Target::None),
-        // Leaders ask every session about every orphan, whatever its volume, and a locked file may be gone.
+        // Leaders ask a session about the orphans of any volume until they know its own, and a locked file may be gone.
         RequestBody::MetaOp(
             op @ (MetaOp::NotOpen { .. }
+            | MetaOp::NotOpenIn { .. }
             | MetaOp::Unlock { .. }
             | MetaOp::ReturnLocks { .. }
             | MetaOp::Reserve { .. }),

@@ -249,7 +249,9 @@ fn of_command(body: &CommandBody) -> Option<&'static str> {
             Some(FollowUp::SetAttr(_)) => Some("batch with attributes"),
             None => batch.claims_chunk.then_some("reserved chunk claimed"),
         },
-        CommandBody::Meta(MetaOp::NotOpen { .. }) => Some("orphan disowned"),
+        CommandBody::Meta(MetaOp::NotOpen { .. } | MetaOp::NotOpenIn { .. }) => {
+            Some("orphan disowned")
+        }
         CommandBody::Meta(MetaOp::ReturnLocks {
             locks, recalled, ..
         }) => Some(match (locks, recalled) {
