@@ -5,7 +5,7 @@
 mod build;
 mod hunt;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -98,7 +98,9 @@ struct Row<'a> {
 /// The names of all bugs.
 pub(crate) fn names(workspace: &Workspace) -> Result<Vec<String>> {
     let bugs = Table::load(workspace)?.planted.into_iter();
-    Ok(bugs.map(|bug| bug.name).collect())
+    let (mut names, mut seen) = (Vec::from_iter(bugs.map(|bug| bug.name)), BTreeSet::new());
+    names.retain(|name| seen.insert(name.clone()));
+    Ok(names)
 }
 
 /// All bugs, and the build that has them.
@@ -119,15 +121,20 @@ impl<'a> Bugs<'a> {
         })
     }
 
-    /// Fails unless the bug's test fails with it, and passes without it.
+    /// Fails unless each of the bug's tests fails with it, and passes without it.
     pub(crate) fn find(&self, name: &str) -> Result<()> {
-        let planted = self.table.planted.iter().find(|bug| bug.name == name);
-        let hunt = Hunt {
-            workspace: self.workspace,
-            planted: planted.with_context(|| format!("{FILE} has no bug `{name}`"))?,
-            broken: &self.broken,
-        };
-        println!("{}", look_for(&hunt, 1).context("not found")?.line());
+        let entries = Vec::from_iter(self.table.planted.iter().filter(|bug| bug.name == name));
+        ensure!(!entries.is_empty(), "{FILE} has no bug `{name}`");
+        for planted in entries {
+            let hunt = Hunt {
+                workspace: self.workspace,
+                planted,
+                broken: &self.broken,
+            };
+            let row = look_for(&hunt, 1);
+            let row = row.with_context(|| format!("not found by {}", planted.test))?;
+            println!("{}", row.line());
+        }
         Ok(())
     }
 }

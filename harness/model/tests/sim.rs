@@ -478,7 +478,7 @@ fn names_that_the_kernel_caches_are_linearizable() {
             world.repeats_paths = true;
             if let Err(failure) = judge(&mut world, weather) {
                 tell(&world);
-                panic!("{} seed {seed}: {}", weather.name(), failure.text);
+                panic!("{} seed {seed} failed: {}", weather.name(), failure.text);
             }
             marks.add(world.marks());
         }
@@ -507,7 +507,7 @@ fn batches_and_reserved_chunks_are_linearizable() {
             world.unpacks = true;
             if let Err(failure) = judge(&mut world, weather) {
                 tell(&world);
-                panic!("{} seed {seed}: {}", weather.name(), failure.text);
+                panic!("{} seed {seed} failed: {}", weather.name(), failure.text);
             }
             unreached.retain(|mark| world.marks().times(mark) == 0);
         }
@@ -534,7 +534,7 @@ fn prefetches_and_follower_reads_are_linearizable() {
             world.walks_trees = true;
             if let Err(failure) = judge(&mut world, weather) {
                 tell(&world);
-                panic!("{} seed {seed}: {}", weather.name(), failure.text);
+                panic!("{} seed {seed} failed: {}", weather.name(), failure.text);
             }
             marks.add(world.marks());
         }
@@ -572,7 +572,7 @@ fn mounts_that_are_upgraded_under_load_stay_linearizable() {
             world.upgrade_mounts_every(5 + seed % 20);
             if let Err(failure) = judge(&mut world, weather) {
                 tell(&world);
-                panic!("{} seed {seed}: {}", weather.name(), failure.text);
+                panic!("{} seed {seed} failed: {}", weather.name(), failure.text);
             }
             upgrades += world.marks().times("mount upgraded");
         }

@@ -14,7 +14,6 @@ use polyfs_region::erasure::{LayoutCache, LayoutKey, Outages, ReadError};
 use polyfs_schema::erasure::SealedRead;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, DataQuery, DataReply, Request, RequestBody};
 use polyfs_schema::shard::Reader;
 
@@ -135,10 +134,7 @@ impl<R: Runtime> SealedReads<R> {
         let outage = self.outages.lock().failed(runtime.now().mono, began, chunk);
         let is_final = match &error {
             // The layout may have come from a lagging replica or the cache, and its shards may have been collected since.
-            ReadError::Lost(ids) => {
-                planted!("stale_layout_fails_read")
-                    || self.shards.are_owned(reader, &sealed.layout, ids).await
-            }
+            ReadError::Lost(ids) => self.shards.are_owned(reader, &sealed.layout, ids).await,
             ReadError::Unavailable => {
                 self.shards
                     .is_lost(node, reader, chunk, &sealed.layout)

@@ -183,6 +183,16 @@ fn a_synced_append_costs_little_more_than_one_entry() {
 }
 
 #[test]
+fn another_mount_has_the_appends_of_a_crashed_writer() {
+    check(&[], 3, |workload| {
+        Box::pin(async move {
+            let (volume, ..) = crash(workload).await;
+            workload.verify(volume).await;
+        })
+    });
+}
+
+#[test]
 fn a_snapshot_has_the_appends_of_a_crashed_writer() {
     check(&[], 3, |workload| {
         Box::pin(async move {

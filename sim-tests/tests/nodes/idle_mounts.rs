@@ -266,6 +266,12 @@ fn a_dormant_mount_keeps_no_deleted_file() {
             }
         };
         time::sleep(Duration::from_secs(150)).await;
+        for place in region_of(&cluster, dir).replicas {
+            assert!(
+                access.links().reaches(place.node),
+                "a dormant mount keeps no route to {place:?}"
+            );
+        }
         let (other, _) = used_mount(&cluster, "other").await;
         other.write(dir, "deleted", b"small").await;
         let name = "deleted".into();
@@ -278,10 +284,6 @@ fn a_dormant_mount_keeps_no_deleted_file() {
             let replica = replica.expect("the cluster is at rest");
             let kept = replica.state().read(|state| orphan::list(state, 1));
             assert_eq!(kept, Ok(vec![]), "a dormant mount keeps a file");
-            assert!(
-                access.links().reaches(place.node),
-                "a dormant mount keeps no route to {place:?}"
-            );
         }
     });
 }

@@ -21,7 +21,7 @@ fn appends_to_open_tails_are_linearizable() {
             world.appends = true;
             if let Err(failure) = judge(&mut world, weather) {
                 tell(&world);
-                panic!("{} seed {seed}: {}", weather.name(), failure.text);
+                panic!("{} seed {seed} failed: {}", weather.name(), failure.text);
             }
             marks.add(world.marks());
         }

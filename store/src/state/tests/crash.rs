@@ -429,6 +429,7 @@ impl Life {
             Ok(done) => {
                 let applied = done.applied.get(&GROUP).copied().unwrap_or(0);
                 assert_eq!(applied, self.applied);
+                assert!(applied <= synced, "entry {applied} is ahead of the log");
                 world.checkpointed = applied;
                 Ok(())
             }

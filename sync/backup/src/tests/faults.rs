@@ -245,6 +245,27 @@ fn a_prune_at_any_point_of_a_backup_breaks_none() {
 }
 
 #[test]
+fn a_backup_fails_while_a_suspended_prune_may_still_delete_its_packs() {
+    let (target, mut source) = retired_orphans();
+    let repository = open(&target).unwrap();
+    let baseline = Baseline::load(&repository, NAME, &source.snapshots).unwrap();
+    let packs = repository.pack_sizes().unwrap().into_keys().collect();
+    repository
+        .write_list(crate::repository::dir::EXCLUDED, time(0), packs)
+        .unwrap();
+    let snapshot = SnapshotId {
+        era: source.volume.snapshot(),
+        ..source.snapshots[0]
+    };
+    let summary = Summary::new(NAME, snapshot, time(1), VolumeOptions::default());
+    let result = crate::create(&repository, baseline, summary, &source.volume, &|_| {});
+    assert!(
+        matches!(result, Err(Error::PackWithdrawn(_))) && ids(&target).is_empty(),
+        "an excluded pack was committed"
+    );
+}
+
+#[test]
 fn a_backup_committed_at_any_point_of_a_prune_keeps_its_packs() {
     let ((original, source), outcomes) = (retired_orphans(), Arc::new(Mutex::new(Vec::new())));
     for point in 0.. {

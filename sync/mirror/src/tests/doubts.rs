@@ -89,8 +89,9 @@ fn a_mount_point_hides_nothing_and_brings_nothing() {
             "the volume was changed"
         );
         assert_eq!(
-            (&report.skipped[0].path, contents(&disk)),
-            (&path("d"), vec!["foreign".into()])
+            (report.skipped.first().map(|it| &it.path), contents(&disk)),
+            (Some(&path("d")), vec!["foreign".into()]),
+            "the mount point was entered"
         );
         pair.quirks.lock().mount = None;
         polled_round(&mut engine);

@@ -181,8 +181,40 @@ fn an_unmounted_target_deletes_nothing() {
     pair.right.delete(CONTROL_DIR);
     let result = pair.start().round(Scope::Full, &());
     assert_eq!(pair.left.files().len(), 3, "files were deleted");
-    assert!(matches!(result, Err(Error::Identity(Side::Right))));
+    assert!(
+        matches!(result, Err(Error::Identity(Side::Right))),
+        "the missing identity was not reported"
+    );
     assert_eq!(pair.right.list(&path("")).unwrap(), []);
+}
+
+#[test]
+fn a_finished_round_survives_a_power_failure() {
+    // The generation counter's sync covers all earlier changes, but most one-way rounds do not advance it.
+    for two_way in [false, true] {
+        let pair = synced(two_way, 1);
+        let mut engine = pair.start();
+        for name in ["d/1", "d/2", "d/3"] {
+            pair.left.put(name, b"new");
+            engine.round(Scope::Hinted(&hint(name)), &()).unwrap();
+            pair.right.lose_power(usize::MAX);
+            assert_eq!(pair.left.files(), pair.right.files(), "a change was lost");
+        }
+    }
+}
+
+#[test]
+fn an_unlistable_directory_is_reported_even_if_it_was_empty() {
+    let pair = synced(true, 1);
+    pair.left.delete("d/0");
+    pair.sync();
+    pair.right.put("d/new", b"new");
+    pair.right
+        .set_hook(|call, dir| match (call, dir) == ("list", &path("d")) {
+            true => Err(ErrorKind::PermissionDenied.into()),
+            false => Ok(()),
+        });
+    assert!(!pair.sync().is_complete(), "a new file was missed silently");
 }
 
 #[test]

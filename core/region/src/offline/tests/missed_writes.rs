@@ -11,7 +11,7 @@ use polyfs_schema::snapshot::{Era, VolumeEra};
 
 use super::*;
 use crate::query::{self, DataFound};
-use crate::{blocks, clock, era, lost, old_pages, sealed};
+use crate::{blocks, clock, era, lost, old_pages, open_tail, sealed, session};
 
 const CHUNK: ChunkName = ChunkName {
     ino: ino(1, 2),
@@ -115,12 +115,39 @@ fn a_buffered_write_counts_only_if_the_survivor_is_known_to_lag() {
     assert_eq!(outcome(&old, &without_quorum(true)), (vec![], false));
 }
 
+const WRITER: SessionId = SessionId(5);
+
+fn open_a_tail(home: &mut MemKv) {
+    let attr = inode(home, CHUNK.ino).unwrap().unwrap().attr;
+    open_tail::open(home, WRITER, &attr).unwrap();
+}
+
+#[test]
+fn recover_closes_an_open_tail() {
+    let mut regions = with_file(5000, 0..0, LAST - 100);
+    open_a_tail(&mut regions[0]);
+    let (after, _) = repaired_with(&regions, &without_quorum(false));
+    let tails = open_tail::list(&after[0]).unwrap();
+    assert!(tails.is_empty(), "recover left the tail open");
+}
+
+#[test]
+fn a_session_is_remembered_until_its_tails_are_recovered() {
+    let home = &mut with_file(5000, 0..0, LAST - 100)[0];
+    open_a_tail(home);
+    session::end(home, WRITER, false).unwrap();
+    let may_forget = session::may_forget(home, WRITER).unwrap();
+    assert!(!may_forget, "a snapshot would lack appends");
+    let tail = open_tail::get(home, CHUNK.ino).unwrap().unwrap();
+    crate::content::recover_tail(home, CHUNK.ino, tail.id, None).unwrap();
+    assert_eq!(session::may_forget(home, WRITER), Ok(true));
+}
+
 #[test]
 fn a_file_with_an_open_tail_is_named_unless_its_data_has_a_quorum() {
     let mut regions = with_file(5000, 0..0, LAST - 100);
     assert_eq!(outcome(&regions, &without_quorum(false)), (vec![], false));
-    let attr = inode(&regions[0], CHUNK.ino).unwrap().unwrap().attr;
-    crate::open_tail::open(&mut regions[0], SessionId(5), &attr).unwrap();
+    open_a_tail(&mut regions[0]);
     assert_eq!(outcome(&regions, &without_quorum(false)), (vec![], true));
     let with_quorum = RepairContext::new(Level::INTEGRITY);
     assert_eq!(outcome(&regions, &with_quorum), (vec![], false));
