@@ -67,6 +67,7 @@ impl Filesystem for Adapter {
             return;
         }
         self.known.forgotten(ino);
+        self.pages.forgotten(ino);
         self.whereabouts.forgotten(ino);
     }
 
@@ -335,6 +336,7 @@ impl Filesystem for Adapter {
         caller.context.temporary = name.is_empty();
         self.call(caller, call, move |outcome| match outcome {
             Ok(Reply::Created(attr, Handle(fh))) => {
+                pages.report_size(numbers.number(attr.ino), &attr);
                 let (attr, fh) = (numbers.attr(&attr), FileHandle(fh));
                 pages.opened(attr.ino, fh, mode);
                 reply.created(&KEEP, &attr, Generation(0), fh, way);

@@ -36,7 +36,6 @@ use crate::listings::{Batch, Listings};
 use crate::locks::Locks;
 use crate::old_names::OldNames;
 use crate::page_cache::{OpenMode, PageCache};
-use crate::racing_reads::ANY_THREAD;
 use crate::readers::Readers;
 use crate::requests::{Caller, Requests};
 use crate::session::Stale;
@@ -369,7 +368,7 @@ impl Adapter {
                         enter(Ok(Reply::Attr(attr)), numbers, reply)
                     });
                 }
-                pages.size(number, |size| size.report(tid, attr.size));
+                pages.report_size(number, &attr);
                 if caches_name {
                     // The GETATTR that follows shows when the kernel has started the entry's timeout.
                     return reply.entry_with_ttls(
@@ -449,14 +448,14 @@ impl Adapter {
             }
             Ok(Reply::Attr(mut attr)) => {
                 let purpose = reader.map_or(AttrRequest::Stat, |_| AttrRequest::Read);
-                let may_lag = pages.size(number, |size| size.report(tid, attr.size));
+                let may_lag = pages.report_size(number, &attr);
                 let is_hidden = hide_own_writes(&client, purpose, &mut attr);
                 if let Some(fh) = fh.filter(|_| may_lag) {
                     writes.publish_size((caller, number, fh), attr.size, is_hidden, move || {
                         pages
                             .when_repaired(number, move || reply.attr(&KEEP, &numbers.attr(&attr)));
                     });
-                } else if is_hidden {
+                } else if is_hidden || (may_lag && pages.is_open(number)) {
                     pages.when_repaired(number, move || reply.attr(&KEEP, &numbers.attr(&attr)));
                 } else {
                     reply.attr(&client.keep_attr(&attr), &numbers.attr(&attr));
@@ -673,13 +672,11 @@ impl Adapter {
                     entry
                         .attr
                         .take_if(|attr| pages.is_mixed(numbers.number(attr.ino)));
-                    if let Some(attr) = &mut entry.attr
-                        && pages.is_open(numbers.number(attr.ino))
-                    {
-                        pages.size(numbers.number(attr.ino), |size| {
-                            size.report(ANY_THREAD, attr.size)
-                        });
-                        hide_own_writes(&client, AttrRequest::Entry, attr);
+                    if let Some(attr) = &mut entry.attr {
+                        pages.report_size(numbers.number(attr.ino), attr);
+                        if pages.is_open(numbers.number(attr.ino)) {
+                            hide_own_writes(&client, AttrRequest::Entry, attr);
+                        }
                     }
                 }
                 let ends = u32::try_from(entries.len()).is_ok_and(|len| len < ENTRIES_PER_READ);

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use fuser::{FileHandle, INodeNo};
 use parking_lot::{Condvar, Mutex};
 use polyfs_collections::SortedMap;
+use polyfs_schema::attr::{Attr, FileKind};
 
 use crate::kernel_size::KernelSize;
 use crate::racing_reads::RacingReads;
@@ -22,6 +23,8 @@ const PAGE_BYTES_MAX: u64 = 64 << 10;
 const READER_LIFETIME: u8 = 3;
 /// Readers tracked per file.
 const READERS_MAX: usize = 64;
+/// The sizes of closed files are forgotten beyond this many. Such a file counts as new to the kernel until its next reply.
+const CLOSED_MAX: usize = 1 << 16;
 
 type HeldReply = Box<dyn FnOnce() + Send>;
 
@@ -80,10 +83,37 @@ impl File {
     }
 }
 
-/// The state of all open files.
+/// The open files, and the sizes of the closed files that the kernel knows.
+#[derive(Default)]
+struct Files {
+    open: HashMap<INodeNo, File>,
+    closed: HashMap<INodeNo, KernelSize>,
+}
+
+impl Files {
+    fn size(&mut self, ino: INodeNo) -> &mut KernelSize {
+        if let Some(file) = self.open.get_mut(&ino) {
+            return &mut file.size;
+        }
+        if self.closed.len() >= CLOSED_MAX {
+            self.closed.clear();
+        }
+        self.closed.entry(ino).or_default()
+    }
+
+    fn close_if_unused(&mut self, ino: INodeNo) {
+        if self.open.get(&ino).is_some_and(File::is_unused)
+            && let Some(file) = self.open.remove(&ino)
+        {
+            *self.size(ino) = file.size;
+        }
+    }
+}
+
+/// What the kernel may cache of files.
 #[derive(Default)]
 pub(crate) struct PageCache {
-    files: Mutex<HashMap<INodeNo, File>>,
+    files: Mutex<Files>,
     read_finished: Condvar,
     last_repair: AtomicU64,
 }
@@ -101,15 +131,17 @@ pub(crate) struct OpenMode {
 impl PageCache {
     fn with<T: Default>(&self, ino: INodeNo, action: impl FnOnce(&mut File) -> T) -> T {
         let mut files = self.files.lock();
-        files.get_mut(&ino).map(action).unwrap_or_default()
+        files.open.get_mut(&ino).map(action).unwrap_or_default()
     }
 
     /// Call before the kernel receives the handle.
     pub(crate) fn opened(&self, ino: INodeNo, fh: FileHandle, mode: OpenMode) {
         let mut files = self.files.lock();
         // Pages outlive handles, so any of them may be cached.
-        let file = files.entry(ino).or_insert_with(|| File {
+        let Files { open, closed } = &mut *files;
+        let file = open.entry(ino).or_insert_with(|| File {
             cached_end: u64::MAX,
+            size: closed.remove(&ino).unwrap_or_default(),
             ..File::default()
         });
         file.handles.insert(fh, mode.synchronous);
@@ -123,7 +155,7 @@ impl PageCache {
     #[expect(clippy::iter_over_hash_type, reason = "the import ignores the order")]
     pub(crate) fn export(&self) -> Vec<CachedHandle> {
         let mut all = Vec::new();
-        for (ino, file) in &*self.files.lock() {
+        for (ino, file) in &self.files.lock().open {
             for (fh, &synchronous) in &file.handles {
                 all.push(CachedHandle {
                     ino: ino.0,
@@ -146,20 +178,25 @@ impl PageCache {
             };
             self.opened(INodeNo(open.ino), FileHandle(open.handle), mode);
             self.with(INodeNo(open.ino), |file| {
-                file.has_direct_writer = open.has_direct_writer
+                file.has_direct_writer = open.has_direct_writer;
+                // The kernel has some size, which may be smaller than the next one.
+                file.size.set(0);
             });
         }
     }
 
     pub(crate) fn released(&self, ino: INodeNo, fh: FileHandle) {
         let mut files = self.files.lock();
-        if let Some(file) = files.get_mut(&ino) {
+        if let Some(file) = files.open.get_mut(&ino) {
             file.handles.remove(&fh);
             file.cache_users.remove(&fh.0);
-            if file.is_unused() {
-                files.remove(&ino);
-            }
+            files.close_if_unused(ino);
         }
+    }
+
+    /// The kernel has evicted the inode.
+    pub(crate) fn forgotten(&self, ino: INodeNo) {
+        self.files.lock().closed.remove(&ino);
     }
 
     pub(crate) fn is_open(&self, ino: INodeNo) -> bool {
@@ -181,13 +218,14 @@ impl PageCache {
         self.with(ino, |file| offset < file.cached_end)
     }
 
-    /// Updates what is known about the kernel's size of an open file.
-    pub(crate) fn size<T: Default>(
-        &self,
-        ino: INodeNo,
-        update: impl FnOnce(&mut KernelSize) -> T,
-    ) -> T {
-        self.with(ino, |file| update(&mut file.size))
+    /// Updates what is known about the kernel's size of a file.
+    pub(crate) fn size<T>(&self, ino: INodeNo, update: impl FnOnce(&mut KernelSize) -> T) -> T {
+        update(self.files.lock().size(ino))
+    }
+
+    /// A reply carries these attributes. Returns whether the kernel may be left with a smaller size.
+    pub(crate) fn report_size(&self, ino: INodeNo, attr: &Attr) -> bool {
+        attr.kind == FileKind::Regular && self.size(ino, |size| size.report(attr.size))
     }
 
     /// A buffered write has filled pages up to `end`.
@@ -202,21 +240,23 @@ impl PageCache {
 
     /// Call before the reply to such a write. Returns the ID for [`Self::finish_repair`].
     pub(crate) fn start_repair(&self, ino: INodeNo) -> u64 {
+        // Under the lock, so that a repair finds all earlier ones.
+        let mut files = self.files.lock();
         let id = self.last_repair.fetch_add(1, Ordering::Relaxed) + 1;
-        self.with(ino, |file| file.repairs.insert(id, Vec::new()));
+        if let Some(file) = files.open.get_mut(&ino) {
+            file.repairs.insert(id, Vec::new());
+        }
         id
     }
 
     /// The write's pages have been dropped.
     pub(crate) fn finish_repair(&self, ino: INodeNo, id: u64) {
         let mut files = self.files.lock();
-        let Some(file) = files.get_mut(&ino) else {
+        let Some(file) = files.open.get_mut(&ino) else {
             return;
         };
         let held = file.repairs.remove(&id);
-        if file.is_unused() {
-            files.remove(&ino);
-        }
+        files.close_if_unused(ino);
         drop(files);
         held.into_iter().flatten().for_each(|reply| reply());
     }
@@ -231,9 +271,19 @@ impl PageCache {
         self.when_repaired_to(ino, last, Box::new(reply));
     }
 
+    /// Starts a repair, and calls `repair` with its ID once all earlier ones are finished.
+    pub(crate) fn queue_repair(
+        self: Arc<Self>,
+        ino: INodeNo,
+        repair: impl FnOnce(u64) + Send + 'static,
+    ) {
+        let id = self.start_repair(ino);
+        self.when_repaired_to(ino, id - 1, Box::new(move || repair(id)));
+    }
+
     fn when_repaired_to(self: Arc<Self>, ino: INodeNo, last: u64, reply: HeldReply) {
         let mut files = self.files.lock();
-        let file = files.get_mut(&ino);
+        let file = files.open.get_mut(&ino);
         if let Some((_, held)) = file.and_then(|file| file.repairs.range_mut(..=last).next()) {
             let this = Arc::clone(&self);
             return held.push(Box::new(move || this.when_repaired_to(ino, last, reply)));
@@ -302,7 +352,7 @@ impl PageCache {
         reply: impl FnOnce() + Send + 'static,
     ) {
         let mut files = self.files.lock();
-        if let Some(file) = files.get_mut(&ino).filter(|file| file.is_mixed())
+        if let Some(file) = files.open.get_mut(&ino).filter(|file| file.is_mixed())
             && let Some((_, held)) = file
                 .writes
                 .values_mut()
@@ -328,6 +378,7 @@ impl PageCache {
         self.read_finished
             .wait_while(&mut self.files.lock(), |files| {
                 files
+                    .open
                     .get(&ino)
                     .is_some_and(|file| file.reads.range(..=fills).any(|(_, end)| *end > from))
             });
@@ -419,6 +470,34 @@ mod tests {
         assert!(replies.try_recv().is_err());
         cache.finish_repair(INO, second);
         assert_eq!(replies.try_recv(), Ok(()));
+    }
+
+    #[test]
+    fn queued_repairs_run_one_at_a_time() {
+        let cache = Arc::new(followed_log());
+        let (sender, started) = std::sync::mpsc::channel();
+        for sender in [sender.clone(), sender] {
+            Arc::clone(&cache).queue_repair(INO, move |id| sender.send(id).unwrap());
+        }
+        let first = started.try_recv().unwrap();
+        assert!(started.try_recv().is_err());
+        cache.finish_repair(INO, first);
+        assert!(started.try_recv().is_ok());
+    }
+
+    #[test]
+    fn a_size_is_tracked_until_the_kernel_forgets_the_file() {
+        let cache = PageCache::default();
+        let report = |bytes| cache.size(INO, |size| size.report(bytes));
+        assert!(!report(10));
+        cache.opened(INO, READER, OpenMode::default());
+        cache.released(INO, READER);
+        assert!(report(20));
+        cache.opened(INO, READER, OpenMode::default());
+        assert!(report(20));
+        cache.released(INO, READER);
+        cache.forgotten(INO);
+        assert!(!report(30));
     }
 
     #[test]

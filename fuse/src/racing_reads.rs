@@ -8,7 +8,7 @@ use std::ops::Range;
 /// Beyond this many, all reads are merged into one range.
 const READS_MAX: usize = 32;
 /// Stands for several threads, and is the ID of a thread in another PID namespace.
-pub(crate) const ANY_THREAD: u32 = 0;
+const ANY_THREAD: u32 = 0;
 
 /// The page reads of a file since its last buffered write, with their threads. The kernel serialises those writes.
 #[derive(Default)]

@@ -122,8 +122,6 @@ impl Writes {
     fn write_buffered(self: Arc<Self>, write: Write, reply: ReplyWrite) {
         if !write.is_mapped() {
             self.pages.filled(write.ino, write.range().end);
-            self.pages
-                .size(write.ino, |size| size.start_write(write.tid));
         }
         // An append may be cached at an outdated end of file. The next GETATTR corrects the size and drops those pages; an
         // invalidation from here could make the kernel ignore that reply.
@@ -150,8 +148,8 @@ impl Writes {
         }
     }
 
-    /// Raises the kernel's size of a file to `size`, which a racing write cannot undo, then calls `reply`. This makes the kernel
-    /// ignore that reply, so all pages are dropped in its place unless they `are_current`.
+    /// Raises the kernel's size of a file to `size`, which no race can undo, then calls `reply`. This makes the kernel ignore
+    /// that reply, so all pages are dropped in its place unless they `are_current`.
     pub(crate) fn publish_size(
         self: Arc<Self>,
         (caller, ino, fh): (Caller, INodeNo, FileHandle),
@@ -159,7 +157,31 @@ impl Writes {
         are_current: bool,
         reply: impl FnOnce() + Send + 'static,
     ) {
+        // One at a time: a larger size would expose the zero padding of the page that an earlier STORE has filled.
+        let pages = Arc::clone(&self.pages);
+        Arc::clone(&pages).queue_repair(ino, move |repair| {
+            let is_needed = pages.size(ino, |known| known.may_lag());
+            let finish = move || {
+                pages.finish_repair(ino, repair);
+                reply();
+            };
+            if is_needed {
+                self.store_last_byte((caller, ino, fh), size, are_current, finish);
+            } else {
+                self.invalidator.run(|_| finish());
+            }
+        });
+    }
+
+    fn store_last_byte(
+        self: Arc<Self>,
+        (caller, ino, fh): (Caller, INodeNo, FileHandle),
+        size: u64,
+        are_current: bool,
+        then: impl FnOnce() + Send + 'static,
+    ) {
         let offset = size - 1;
+        let from = if are_current { offset } else { 0 };
         let read = Call::Read {
             ino: self.numbers.ino(ino),
             handle: handle(fh),
@@ -167,7 +189,6 @@ impl Writes {
             size: 1,
         };
         let (invalidator, requests) = (self.invalidator.clone(), Arc::clone(&self.requests));
-        let repair = self.pages.start_repair(ino);
         let store = move |outcome: Outcome| {
             self.invalidator.clone().run(move |kernel| {
                 // Only STORE raises the size unconditionally, and it needs the last byte.
@@ -177,16 +198,14 @@ impl Writes {
                     log_failure(ino, kernel.store(ino, offset, &last));
                     self.pages.size(ino, |known| known.confirm(size));
                 }
-                let from = if are_current { offset } else { 0 };
                 self.pages
                     .invalidate(ino, from, |from| drop_pages(kernel, ino, from, 0));
-                self.pages.finish_repair(ino, repair);
-                reply();
+                then();
             });
         };
         invalidator.run(move |kernel| {
-            // A shared mapping may have changed that byte.
-            drop_pages(kernel, ino, offset, 1);
+            // A shared mapping may have changed that byte, and the old last page is padded with zeros.
+            drop_pages(kernel, ino, from, 0);
             requests.call(caller, read, store);
         });
     }

@@ -134,10 +134,38 @@ def growth_beside_a_writer(a: Path, b: Path) -> None:
     os.close(there)
 
 
+def growth_without_pause(a: Path, b: Path) -> None:
+    """Each append invalidates the readers' attributes, which makes the kernel ignore the size of the one before."""
+    size = 20_000
+    (a / "file").write_bytes(bytes(size - 1) + b"y")
+    until = time.monotonic() + 4
+
+    def follow(reopens: bool) -> None:
+        fd = os.open(a / "file", os.O_RDONLY)
+        while time.monotonic() < until:
+            written = size
+            if reopens:
+                os.close(fd)
+                fd = os.open(a / "file", os.O_RDONLY)
+            assert os.pread(fd, 1, written - 1) == b"y", written
+        os.close(fd)
+
+    there = os.open(b / "file", os.O_RDWR)
+    with ThreadPoolExecutor(3) as pool:
+        readers = [pool.submit(follow, reopens) for reopens in (False, False, True)]
+        while time.monotonic() < until:
+            os.pwrite(there, b"y", size)
+            size += 1
+        for reader in readers:
+            reader.result()
+    os.close(there)
+
+
 def main() -> None:
     tests = [submount_stays] if os.geteuid() == 0 else []
     tests += [replaced_directory, renamed_here_then_there]
-    tests += [listings, xattrs, crossed_renames, growth_beside_a_writer]
+    tests += [listings, xattrs, crossed_renames]
+    tests += [growth_beside_a_writer, growth_without_pause]
     for test in tests:
         a, b = (Path(mount) / test.__name__ for mount in sys.argv[1:3])
         a.mkdir()
