@@ -82,6 +82,13 @@ impl World {
             return;
         }
         let (id, leader, _) = keys[self.random.random_range(0..keys.len())];
+        // The real master leaves a lease term between a region's splits, so that waits for a silent mount do not add up.
+        let leading = self.groups[&id].replicas[&leader].leader.as_ref();
+        if let Some((snapshots, leading)) = self.snapshots.as_ref().zip(leading)
+            && snapshots.awaits_only_unmounted(leading)
+        {
+            return;
+        }
         let keys: Vec<Place> = keys
             .iter()
             .filter(|key| key.0 == id)

@@ -79,6 +79,12 @@ fn with_splits() {
     passes(Weather::Growing, SEEDS);
 }
 
+/// A mount closes just before three quick splits.
+#[test]
+fn waits_for_a_closed_mount_do_not_add_up() {
+    run(95, Weather::Growing).unwrap();
+}
+
 #[test]
 fn with_faults() {
     passes(Weather::Stormy, SEEDS);
