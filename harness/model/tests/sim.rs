@@ -44,7 +44,7 @@ const CALL_MAX: Duration = Duration::from_secs(3);
 /// of a directory with many parts contend too: seeds 804 and 1256 of the growing profile take 4 s.
 const CALL_MAX_MOVING: Duration = Duration::from_secs(10);
 
-/// The longest duration of a call under any faults: its deadline plus a mount's pause.
+/// The longest that a call waits without progress, under any faults: its deadline plus a mount's pause.
 const CALL_MAX_ROUGH: Duration = Duration::from_secs(37);
 
 fn seeds(weather: Weather) -> Range<u64> {
@@ -201,9 +201,10 @@ fn changes_names(call: &Call) -> bool {
 /// Checks that every call ends, and returns EIO only at its deadline or after its mount has reported a loss.
 fn nothing_hangs(world: &World) -> Result<(), Failure> {
     let events = world.history().events();
-    let (took, event) = world.slowest();
+    let (took, event) = world.longest_stall();
     if took > CALL_MAX_ROUGH {
-        return Err(Failure::call(format!("took {took:?}"), &events[event]));
+        let why = format!("took {took:?} without progress");
+        return Err(Failure::call(why, &events[event]));
     }
     if let Some((took, event)) = world.early_errors().first() {
         return Err(Failure::call(
@@ -445,6 +446,12 @@ fn part_passes(part: u64, weather: Weather) {
         weather.name()
     );
     all_marked(&marks, weather);
+}
+
+/// A call takes 42 s: its file's data is saved between two outages, of 22 s and 17 s.
+#[test]
+fn a_call_outlasts_its_timeout_while_it_makes_progress() {
+    run(1437, Weather::Rough, &mut Marks::of(MARKS)).unwrap();
 }
 
 #[test]

@@ -270,6 +270,8 @@ impl World {
     pub(super) fn answered(&mut self, origin: Origin, answer: Answer, payload: Bytes) {
         match origin {
             Origin::Client(client, message) => {
+                let now = self.schedule.now();
+                self.stalls.answered((client, message), &answer, now);
                 self.give_client(
                     client,
                     Input::Answer {
@@ -382,6 +384,7 @@ impl World {
                     self.may_hear_of_loss(client, message, delay);
                     return;
                 }
+                self.stalls.sent(client, message, &request.body);
                 let origin = Origin::Client(client, message);
                 let delay = self.request_delay(from, to, &request.body);
                 self.schedule.after(
@@ -628,6 +631,12 @@ impl World {
         }
     }
 
+    /// The longest time that a call waited without progress, and its history event.
+    #[must_use]
+    pub const fn longest_stall(&self) -> (Duration, usize) {
+        self.stalls.longest()
+    }
+
     fn ended(&mut self, client: ClientId, id: CallId, outcome: Outcome) {
         let now = self.now();
         let mount = self.clients.get_mut(&client).expect("a known client");
@@ -669,6 +678,8 @@ impl World {
         if took > self.slowest.0 {
             self.slowest = (took, event);
         }
+        let ran = since..self.schedule.now();
+        self.stalls.ended(client, &call, event, ran);
         if took <= AT_ONCE && matches!(&call, Call::Lookup { .. } | Call::GetAttr { .. }) {
             self.mark("answered from a view");
         }

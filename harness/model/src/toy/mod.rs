@@ -20,6 +20,7 @@ mod router;
 mod shrink;
 mod snapshots;
 mod splits;
+mod stalls;
 mod trace;
 mod watcher;
 mod world;

@@ -110,6 +110,7 @@ pub struct World {
     pub(super) history: History,
     /// The duration and history event of the slowest call.
     pub(super) slowest: (Duration, usize),
+    pub(super) stalls: super::stalls::Stalls,
     /// The duration and history event of each call that returned EIO too early, on a mount that had lost nothing.
     pub(super) early_errors: Vec<(Duration, usize)>,
     marks: Marks,
@@ -214,6 +215,7 @@ impl World {
             clients: BTreeMap::new(),
             history: History::default(),
             slowest: (Duration::ZERO, 0),
+            stalls: super::stalls::Stalls::default(),
             early_errors: Vec::new(),
             marks: Marks::of(super::MARKS),
             course,
