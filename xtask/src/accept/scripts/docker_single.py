@@ -133,6 +133,25 @@ def crashes(host: Host) -> None:
     )
 
 
+def failed_restart(host: Host) -> None:
+    """Without the source of its bind mount, a container's start fails."""
+
+    def state(field: str) -> str:
+        return host.sh(f"docker inspect -f '{{{{.State.{field}}}}}' frail")
+
+    bind = "--mount type=bind,source=/var/lib/needed,target=/needed"
+    host.sh(f"on_host mkdir /var/lib/needed; {CREATE} frail")
+    host.sh(f"{SERVE} --name frail -v frail:/data {bind} app sleep 1d")
+    host.sh("on_host rmdir /var/lib/needed")
+    host.kill("polyfs", "--volume=frail")
+    until("a container's restart fails", lambda: state("Error"))
+    host.sh("on_host mkdir /var/lib/needed")
+    until("the agent starts it later", lambda: state("Running") == "true", 60)
+    host.sh("docker stop frail; sleep 6")
+    assert state("Running") == "false"
+    host.sh("docker rm frail; docker volume rm frail")
+
+
 def outage(host: Host) -> None:
     host.sh(f"{CREATE} late; {SERVE} --name late -v late:/data app sleep 1d")
     host.sh("polyfs volume create elsewhere")
@@ -188,7 +207,8 @@ def boots(host: Host) -> None:
 
 
 if __name__ == "__main__":
-    CASES = {"basics": [basics], "faults": [stale_use_counts, crashes, outage, boots]}
+    FAULTS = [stale_use_counts, crashes, failed_restart, outage, boots]
+    CASES = {"basics": [basics], "faults": FAULTS}
     with network(1, "--bridge none --iptables=false") as (only,):
         for step in [install, *CASES[sys.argv[1]]]:
             step(only)
