@@ -104,6 +104,8 @@ pub(crate) struct Cluster {
     /// The extra arguments of each mount.
     mount_arguments: Vec<Vec<String>>,
     seats: Vec<Arc<Seat>>,
+    /// A mount whose machine reaches no node, and whether its start was requested meanwhile.
+    postponed: Option<(usize, bool)>,
     pub(crate) driver: Driver,
     /// Dropped after the nodes that use them.
     disks: Disks,
@@ -159,6 +161,7 @@ impl Cluster {
             layout,
             launched: Vec::new(),
             was_wiped: false,
+            postponed: None,
             regions_unsplit: None,
         };
         cluster.heal()?;
@@ -230,6 +233,10 @@ impl Cluster {
 
     /// Starts a mount, in place of a dead one if there is one.
     pub(crate) fn mount(&mut self, mount: usize) -> Result<()> {
+        if let Some((_, is_due)) = self.postponed.as_mut().filter(|it| it.0 == mount) {
+            *is_due = true;
+            return Ok(());
+        }
         let host = Host::Client(mount);
         let arguments: Vec<&str> = self.mount_arguments[mount]
             .iter()
@@ -238,6 +245,18 @@ impl Cluster {
         self.mounts[mount] = Some(self.driver.mount_on(host, &mount_name(mount), &arguments)?);
         self.seats[mount].occupy();
         Ok(())
+    }
+
+    /// Postpones a mount's starts until [`Self::start_postponed`], since they fail while its machine is partitioned.
+    pub(crate) const fn postpone_starts(&mut self, mount: usize) {
+        self.postponed = Some((mount, false));
+    }
+
+    pub(crate) fn start_postponed(&mut self) -> Result<()> {
+        match self.postponed.take() {
+            Some((mount, true)) => self.mount(mount),
+            _ => Ok(()),
+        }
     }
 
     /// Sets a mount's extra arguments for its later starts.

@@ -168,12 +168,15 @@ fn suffer(
 impl Fault {
     fn inject(
         self,
-        cluster: &Cluster,
+        cluster: &mut Cluster,
         host: usize,
         Processes { keeper, worker }: Processes,
     ) -> Result<()> {
         match self {
-            Self::Partition => self.renew(cluster, host)?,
+            Self::Partition => {
+                cluster.postpone_starts(host);
+                self.renew(cluster, host)?;
+            }
             Self::Freeze => kill(worker, Signal::SIGSTOP)?,
             Self::Kill => {
                 // A running keeper would replace its worker, and a running worker could react to its keeper's death.
@@ -196,11 +199,12 @@ impl Fault {
             .part(&[cluster.mount_machine(host)], &nodes)
     }
 
-    fn end(self, cluster: &Cluster, processes: Processes) -> Result<()> {
+    fn end(self, cluster: &mut Cluster, processes: Processes) -> Result<()> {
         if self == Self::Freeze {
             kill(processes.worker, Signal::SIGCONT)?;
         }
-        cluster.network().heal()
+        cluster.network().heal()?;
+        cluster.start_postponed()
     }
 }
 
