@@ -15,6 +15,7 @@ use polyfs_args::CommonOptions;
 use polyfs_cli_support::{output, progress};
 use polyfs_connect::checks;
 use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::level::Level;
 use serde_json::{Value, json};
 
 use self::shards::ShardFindings;
@@ -49,6 +50,11 @@ pub(crate) fn run(options: &CommonOptions) -> anyhow::Result<ExitCode> {
         let scrubs = scrub::run(&access, &nodes, &|scrubs| show(&bar, scrubs)).await;
         if sealed.is_some() {
             shards.collect(&access).await;
+        }
+        if sealed.is_some() && cluster.level.current >= Level::INTEGRITY {
+            let finished = scrubs.iter().filter(|(_, status)| status.is_some());
+            let finished = Vec::from_iter(finished.map(|(node, _)| *node));
+            shards.count(&access, &finished).await;
         }
         bar.finish_and_clear();
         let bar = progress::start(
@@ -127,9 +133,10 @@ fn to_json(scrubs: &Scrubs) -> Value {
 fn report_json(scrubs: &Scrubs, comparison: &Comparison) -> Value {
     let ids = |nodes: &Vec<NodeId>| nodes.iter().map(|node| node.0).collect::<Value>();
     let diverged = comparison.diverged.iter().map(|(group, it)| {
-let sides: Value = it.sides.iter().map(ids).collect();
-        json!({ "group": group.0, "index": it.index, "sides": sides, "set_aside": ids(&it.set_aside) })
-});
+        let sides: Value = it.sides.iter().map(ids).collect();
+        let set_aside = ids(&it.set_aside);
+        json!({ "group": group.0, "index": it.index, "sides": sides, "set_aside": set_aside })
+    });
     let mut report = to_json(scrubs);
     report["clean"] = json!(passes(scrubs, comparison));
     report["equal_groups"] = json!(comparison.equal.len());

@@ -69,6 +69,8 @@ pub enum ShardRequest {
         chunk: ChunkName,
         layout: Layout,
     },
+    /// Counts the damaged shards that the node's latest scrub has read, even if they have been rebuilt since. Level 8.
+    ScrubDamage,
 }
 
 impl ShardRequest {
@@ -93,7 +95,11 @@ impl ShardRequest {
                 }
                 None => None,
             },
-            Self::Put { .. } | Self::Probe { .. } | Self::Counts | Self::Releases { .. } => None,
+            Self::Put { .. }
+            | Self::Probe { .. }
+            | Self::Counts
+            | Self::Releases { .. }
+            | Self::ScrubDamage => None,
         }
     }
 }
@@ -113,6 +119,8 @@ pub enum ShardReply {
     Owned(bool),
     /// Whether the block can never be read whole again. Level 8.
     Lost(bool),
+    /// The number of damaged shards. Level 8.
+    ScrubDamage(u64),
 }
 
 /// The shards on one node.

@@ -155,6 +155,20 @@ impl<R: Runtime> ShardClient<R> {
         }
     }
 
+    /// Counts the damaged shards that a node's latest scrub has read, even if they have been rebuilt. Needs feature level 8.
+    ///
+    /// # Errors
+    /// If the node is unavailable.
+    pub async fn scrub_damage(&self, node: NodeId) -> Result<u64, ShardError> {
+        match self
+            .call(node, ShardRequest::ScrubDamage, Bytes::new())
+            .await?
+        {
+            ShardReply::ScrubDamage(shards) => Ok(shards),
+            _ => Err(ShardError::Invalid),
+        }
+    }
+
     /// The release counters that a node reports in time.
     pub async fn releases(
         &self,

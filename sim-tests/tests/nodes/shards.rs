@@ -156,6 +156,12 @@ fn scrub_marks_a_damaged_shard() {
                 damaged: 1
             })
         );
+        put(&client, 0, &SHARD).await.unwrap();
+        assert_eq!(client.counts(NODE).await.unwrap().damaged, 0);
+        assert_eq!(client.scrub_damage(NODE).await, Ok(1), "a repair hid it");
+        assert!(cluster.nodes[&1].scrub(true).is_running);
+        sleep(SECOND / 2).await;
+        assert_eq!(client.scrub_damage(NODE).await, Ok(0));
     });
 }
 

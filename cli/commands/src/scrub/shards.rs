@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::future::join_all;
+use polyfs_access::shard::ShardClient;
 use polyfs_connect::checks;
 use polyfs_region::audit::Finding;
 use polyfs_schema::ids::NodeId;
@@ -13,6 +15,8 @@ use crate::cluster::ClusterAccess;
 #[derive(Default)]
 pub(super) struct ShardFindings {
     damaged: BTreeMap<NodeId, BTreeSet<ChunkName>>,
+    /// What each node's own pass has found. Those shards may be rebuilt before they can be listed.
+    counted: BTreeMap<NodeId, u64>,
     lost: BTreeSet<ChunkName>,
     /// Why the check is incomplete.
     error: Option<String>,
@@ -38,15 +42,41 @@ impl ShardFindings {
         }
     }
 
+    /// Adds the counts of these nodes, which have finished their passes.
+    pub(super) async fn count(&mut self, access: &ClusterAccess, nodes: &[NodeId]) {
+        let client = ShardClient::new(access.clone());
+        let counts = join_all(nodes.iter().map(|node| client.scrub_damage(*node))).await;
+        for (node, count) in nodes.iter().zip(counts) {
+            match count {
+                Ok(0) => {}
+                Ok(shards) => drop(self.counted.insert(*node, shards)),
+                Err(_) => drop(
+                    self.error
+                        .get_or_insert_with(|| format!("{node} is unreachable")),
+                ),
+            }
+        }
+    }
+
+    /// The least number of bad shards on each node that has any.
+    fn bad_shards(&self) -> BTreeMap<NodeId, u64> {
+        let mut all = self.counted.clone();
+        for (node, chunks) in &self.damaged {
+            let shards = all.entry(*node).or_default();
+            *shards = (*shards).max(chunks.len() as u64);
+        }
+        all
+    }
+
     pub(super) fn is_clean(&self) -> bool {
-        self.damaged.is_empty() && self.lost.is_empty() && self.error.is_none()
+        self.bad_shards().is_empty() && self.lost.is_empty() && self.error.is_none()
     }
 
     pub(super) fn annotate_json(&self, mut report: Value) -> Value {
         let damaged = self
-            .damaged
-            .iter()
-            .map(|(node, it)| json!({ "node": node.0, "shards": it.len() }));
+            .bad_shards()
+            .into_iter()
+            .map(|(node, shards)| json!({ "node": node.0, "shards": shards }));
         report["damaged_shards"] = damaged.collect();
         report["lost_blocks"] = json!(self.lost.len());
         report["shards_not_checked"] = json!(self.error);
@@ -61,10 +91,9 @@ impl ShardFindings {
             return report;
         }
         let mut text = report.replace(super::CLEAN, "all replicas are intact");
-        for (node, chunks) in &self.damaged {
+        for (node, shards) in self.bad_shards() {
             text += &format!(
-                "\n{} shards on node {node} are missing or damaged; they are rebuilt if their blocks can be read",
-                chunks.len()
+                "\n{shards} shards on node {node} are missing or damaged; they are rebuilt if their blocks can be read"
             );
         }
         if !self.lost.is_empty() {

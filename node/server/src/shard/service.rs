@@ -145,6 +145,7 @@ impl<R: Runtime> ShardService<R> {
                 store.probe(&shards, verify).await.map(ShardReply::States)
             }
             ShardRequest::Counts => store.counts().await.map(ShardReply::Counts),
+            ShardRequest::ScrubDamage => Ok(ShardReply::ScrubDamage(store.scrub_damage())),
             ShardRequest::Releases { groups } => {
                 let count = |group| Some((group, self.release_count(group)?));
                 Ok(ShardReply::Releases(

@@ -61,6 +61,8 @@ pub struct ShardStore<R: Runtime> {
     durable: futures::lock::Mutex<u64>,
     /// The shards stored since the collector's round began.
     recent: Mutex<BTreeSet<ShardId>>,
+    /// The damaged shards that the latest scrub has read.
+    scrub_damage: AtomicU64,
 }
 
 impl<R: Runtime> ShardStore<R> {
@@ -74,6 +76,7 @@ impl<R: Runtime> ShardStore<R> {
             committed: AtomicU64::new(0),
             durable: futures::lock::Mutex::new(0),
             recent: Mutex::default(),
+            scrub_damage: AtomicU64::new(0),
         })
     }
 
@@ -268,17 +271,27 @@ impl<R: Runtime> ShardStore<R> {
             .map_err(table::read_error)
     }
 
+    pub(super) fn scrub_damage(&self) -> u64 {
+        self.scrub_damage.load(Ordering::Relaxed)
+    }
+
     /// Verifies a few shards from the key `from` on. Returns the next key and the bytes read, or `None` at the end.
     pub(crate) async fn scrub_step(
         &self,
         from: &[u8],
     ) -> Result<Option<(Vec<u8>, u64)>, StoreError> {
+        if from.is_empty() {
+            self.scrub_damage.store(0, Ordering::Relaxed);
+        }
         let ids = self.list_from(from, SCRUB_BATCH)?;
         let Some(&last) = ids.last() else {
             return Ok(None);
         };
         let probed = self.probe(&ids, !planted!("scrub_skips_shards")).await;
-        probed.map_err(|_| StoreError::Database("cannot read the shards".into()))?;
+        let states = probed.map_err(|_| StoreError::Database("cannot read the shards".into()))?;
+        let damaged = states.iter().filter(|it| **it == ChunkState::Damaged);
+        self.scrub_damage
+            .fetch_add(damaged.count() as u64, Ordering::Relaxed);
         let view = self.state.db().view()?;
         let records = ids.iter().filter_map(|id| table::record(&view, *id).ok());
         Ok(Some((
