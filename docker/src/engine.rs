@@ -1,5 +1,7 @@
 //! Access to the local Docker engine, shared by the agent and the commands.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Context as _, Result};
 use bollard::Docker;
 use bollard::errors::Error;
@@ -9,6 +11,9 @@ use bollard::query_parameters::{DisablePluginOptions, EnablePluginOptions};
 /// The plugin's name, and so the volume driver's.
 pub(crate) const PLUGIN: &str = "polyfs";
 const TIMEOUT_SECONDS: u64 = 180;
+/// How long a restart of the plugin tries to enable it, and the pause between its attempts.
+const ENABLE_TIME: Duration = Duration::from_secs(60);
+const ENABLE_PAUSE: Duration = Duration::from_secs(2);
 
 pub(crate) async fn connect(socket: &str) -> Result<Docker> {
     let connect = async {
@@ -58,12 +63,18 @@ pub(crate) async fn restart_plugin(docker: &Docker) -> Result<()> {
         let disabled = docker.disable_plugin(PLUGIN, Some(options)).await;
         disabled.context("cannot disable the plugin")?;
     }
-    let enabled = enable_plugin(docker).await;
-    // The agent may have been faster.
-    match docker.inspect_plugin(PLUGIN).await?.enabled {
-        true => Ok(()),
-        false => enabled,
+    // The agent enables it too, and Docker can fail both of two concurrent attempts.
+    let deadline = Instant::now() + ENABLE_TIME;
+    while let Err(error) = enable_plugin(docker).await {
+        tokio::time::sleep(ENABLE_PAUSE).await;
+        if docker.inspect_plugin(PLUGIN).await?.enabled {
+            break;
+        }
+        if Instant::now() >= deadline {
+            return Err(error);
+        }
     }
+    Ok(())
 }
 
 pub(crate) fn is_agent(container: &ContainerSummary) -> bool {
