@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use polyfs_master::status::ClusterStatus;
 use polyfs_net::log_event::LogEvent;
 use polyfs_raft::store::StoreConfig;
-use polyfs_runtime_sim::{Machine, SimRuntime, World};
+use polyfs_runtime_sim::{Image, Machine, SimRuntime, World};
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::security::Principal;
 use polyfs_server::node::Node;
@@ -138,6 +138,14 @@ impl Testbed {
     /// Empties the disk of a node without power.
     pub fn erase_disk(&self, node: usize) {
         self.machines()[node].disk().insert(&self.course.empty);
+    }
+
+    /// Restarts a node from an earlier image of its disk.
+    pub fn roll_back(&self, node: usize, image: &Image) {
+        self.course.power_off(node);
+        self.machines()[node].disk().insert(image);
+        self.course.shared.rotten.lock().insert(node);
+        self.machines()[node].restart();
     }
 
     /// Tells the checkers that `recover` has replaced the cluster. All nodes must be stopped.

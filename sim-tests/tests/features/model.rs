@@ -115,6 +115,8 @@ pub(super) struct File {
     possible: Vec<Option<State>>,
     /// Every state that a lagging replica may hold.
     history: Vec<Option<State>>,
+    /// The states before those, which only a replica that was rolled back may hold.
+    forgotten: Vec<Option<State>>,
     /// The chunks that returned EIO at the first read after `recover`. No others may later.
     damaged: BTreeSet<usize>,
     /// fsck has found that it lost a block. Writes may then fail, even if one surviving shard holds all of its bytes.
@@ -132,6 +134,7 @@ impl File {
         Self {
             possible: vec![None],
             history: vec![None],
+            forgotten: Vec::new(),
             damaged: BTreeSet::new(),
             has_lost_block: false,
             ino: None,
@@ -305,10 +308,27 @@ impl Tree {
         clone
     }
 
-    /// Records that every replica has the current state.
+    /// Records that every serving replica has the current state.
     pub(super) fn forget_history(&mut self) {
         for file in self.files.values_mut() {
+            file.forgotten.append(&mut file.history);
             file.history.clone_from(&file.possible);
+        }
+    }
+
+    /// Records that a replica survives which was retired before [`Self::forget_history`].
+    /// Unless it holds metadata, only the content of files can be that old.
+    pub(super) fn recall_history(&mut self, has_old_metadata: bool) {
+        self.is_young |= has_old_metadata;
+        for file in self.files.values_mut() {
+            let mut states = std::mem::take(&mut file.forgotten);
+            if !has_old_metadata {
+                let path = file.history.iter().flatten().next().map(|it| &it.path);
+                let renamed = |it: State| path.cloned().map(|path| State { path, ..it });
+                states = states.into_iter().map(|it| it.and_then(renamed)).collect();
+                states.retain(Option::is_some);
+            }
+            file.history.splice(..0, states);
         }
     }
 
@@ -418,6 +438,19 @@ fn only_recover_excuses_old_bytes_and_eio() {
     );
     assert_eq!(verdict(&mut recovered, 4, Some("aYcd")), [""; 0]);
     assert_eq!(verdict(&mut recovered, 4, Some("XYcd")), ["wrong bytes"]);
+}
+
+#[test]
+fn only_a_retired_replica_excuses_forgotten_bytes() {
+    let mut tree = tree_with(&[Edit::Write(0, "XY".into())]);
+    tree.forget_history();
+    let mut retired = tree.clone();
+    tree.recover(false);
+    assert_eq!(verdict(&mut tree, 4, Some("abcd")), ["wrong bytes"]);
+    retired.recall_history(false);
+    retired.recover(false);
+    assert_eq!(retired.clone().check(&Listing::default()).len(), 1);
+    assert_eq!(verdict(&mut retired, 4, Some("abcd")), [""; 0]);
 }
 
 #[test]

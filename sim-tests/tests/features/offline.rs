@@ -21,6 +21,8 @@ pub(super) struct Salvaged {
     pub(super) files: BTreeMap<Ino, Vec<Range<usize>>>,
     /// The paths that `recover` tells the operator to salvage first. It refuses to run without consent to their loss.
     pub(super) given_up: Vec<Vec<u8>>,
+    /// The paths that it lists under "may hold older bytes".
+    pub(super) outdated: Vec<Vec<u8>>,
     current: Option<Ino>,
 }
 
@@ -97,6 +99,7 @@ fn recover_dirs(bed: &Testbed, dirs: &[Arc<SimDir>]) -> Result<(Salvaged, Loss),
     let (plan, loss) = (proposal.plan, proposal.loss);
     let mut salvaged = Salvaged {
         given_up: proposal.salvageable,
+        outdated: proposal.outdated,
         ..Salvaged::default()
     };
     let salvage = Salvage::new(&images, false).expect("the survivors are of one cluster");

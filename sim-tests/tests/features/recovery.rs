@@ -1,6 +1,6 @@
 //! The loss of a quorum, `recover`, and the rule for what it leaves.
 //!
-//! * Every byte is the right one or returns EIO. Only changes that a lagging survivor missed may be undone.
+//! * Every byte is the right one or returns EIO. Only changes that a lagging or retired survivor missed may be undone.
 //! * `recover` lists each file with EIO, and fsck names it.
 //! * That stays so after appends, first writes to clones, further clones and restarts, and snapshots do not change.
 //! * Whatever salvage could read before is readable afterwards, unless `recover` has asked for consent to its loss.
@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use polyfs_recovery::{Loss, PlanError};
+use polyfs_recovery::{Loss, LostGroup, PlanError};
 use polyfs_region::audit::Finding;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
@@ -78,7 +78,12 @@ pub(super) async fn recover_from(workload: &mut Workload, mut survivors: Vec<usi
             cluster.journal.violation(what);
         }
     }
-    log_loss(&survivors, &loss);
+    for path in std::mem::take(&mut workload.must_be_outdated) {
+        if !(salvaged.outdated.iter()).any(|it| it.ends_with(path.as_bytes())) {
+            (cluster.journal).violation(format!("recover did not list an outdated file: {path}"));
+        }
+    }
+    log_loss(&survivors, &loss, &salvaged.outdated);
     cluster.bed.begin_new_cluster();
     (survivors.iter()).for_each(|it| cluster.bed.machines()[*it].restart());
     cluster.status().await;
@@ -139,7 +144,7 @@ async fn prepare(workload: &mut Workload, has_one_replica: bool) -> Vec<usize> {
     nodes
 }
 
-fn log_loss(survivors: &[usize], loss: &Loss) {
+fn log_loss(survivors: &[usize], loss: &Loss, outdated: &[Vec<u8>]) {
     tracing::info!("recovered the nodes {survivors:?}");
     for lost in &loss.groups {
         let source = lost.source.as_ref().map(|(node, it)| (node, it.last));
@@ -148,10 +153,11 @@ fn log_loss(survivors: &[usize], loss: &Loss) {
     let repairs = &loss.repairs;
     let text = |paths: &[Vec<u8>]| paths.join(&b' ').escape_ascii().to_string();
     tracing::info!(
-        "removed: {}; adopted: {}; incomplete: {}; {} chunks freed",
+        "removed: {}; adopted: {}; incomplete: {}; outdated: {}; {} chunks freed",
         text(&repairs.removed),
         text(&repairs.adopted),
         text(&repairs.incomplete),
+        text(outdated),
         repairs.freed_chunks
     );
 }
@@ -172,6 +178,13 @@ async fn adopt(workload: &mut Workload, loss: &Loss) {
     cluster.may_lack_shards.set(has_blocks && is_incomplete);
     journal.mark_if(has_blocks, "recovered with sealed blocks");
     admin.set("region_size", actions::REGION_SIZE_NEVER).await;
+    // No disk fails in these runs, so a source with a defect is a replica that was rolled back.
+    let is_retired = |it: &&LostGroup| it.source.as_ref().is_some_and(|it| it.1.defect.is_some());
+    let retired = Vec::from_iter(loss.groups.iter().filter(is_retired));
+    if !retired.is_empty() {
+        let has_old_metadata = retired.iter().any(|it| it.space != Some(Space::Data));
+        (workload.trees()).for_each(|it| it.recall_history(has_old_metadata));
+    }
     workload.trees().for_each(|it| it.recover(lacks_metadata));
 
     let (mut volumes, mut snapshots) = (BTreeMap::new(), BTreeMap::new());

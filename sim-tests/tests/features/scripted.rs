@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use futures::future::{Either, join, select};
 use polyfs_access::shard::ShardClient;
 use polyfs_region::offline;
+use polyfs_runtime_sim::Survivors;
 use polyfs_schema::erasure::{AttemptId, Layout};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
@@ -213,6 +215,46 @@ fn a_snapshot_of_a_regrown_and_deleted_file_does_not_show_truncated_bytes() {
     check(&[], 5, |workload| {
         let edits = vec![Edit::Truncate(SMALL.end), Edit::Delete];
         Box::pin(grow_after_truncation(workload, edits))
+    });
+}
+
+/// Overwrites a file, whose data then survives only in a replica that was rolled back and retired.
+async fn overwrite_beside_retired_replica(workload: &mut Workload) {
+    let cluster = Rc::clone(&workload.cluster);
+    let volume = workload.create_volume("data", false, false).await;
+    cluster.settle().await;
+    let (file, retired, current) = loop {
+        let (file, ino) = add_file(workload, volume, SMALL).await;
+        let [(meta, _), (data, leader)] = replicas_of(&cluster, ino);
+        let follower = data.iter().find(|it| Some(**it) != leader);
+        if let (Some(follower), Some(current)) = (follower, meta.difference(&data).next()) {
+            break (file, *follower, *current);
+        }
+    };
+    let original = workload.verify(volume).await.files[&file].parts.clone();
+    let disk = cluster.bed.machines()[retired].disk();
+    let image = disk.moment().cut(Survivors::Everything);
+    let overwrite = || (file, vec![Edit::Write(0, cluster.bytes(100..101))]);
+    workload.save(volume, overwrite()).await;
+    cluster.sleep_ms(CATCH_UP_MS).await;
+    cluster.bed.roll_back(retired, &image);
+    cluster.sleep_ms(5_000).await;
+    workload.save(volume, overwrite()).await;
+    cluster.sleep_ms(CATCH_UP_MS).await;
+    workload.trees().for_each(Tree::forget_history);
+
+    let path = workload.volume(volume).tree.file(file).path().to_owned();
+    workload.must_be_outdated.push(path);
+    assert!(recovery::recover_from(workload, vec![retired, current]).await);
+    let recovered = workload.verify(volume).await;
+    let start = |parts: &[(usize, Bytes)]| parts[0].1.slice(..100);
+    assert_eq!(start(&recovered.files[&file].parts), start(&original));
+}
+
+#[test]
+fn recover_lists_a_file_whose_overwrite_a_retired_replica_missed() {
+    check(&[], 5, |workload| {
+        Box::pin(overwrite_beside_retired_replica(workload))
     });
 }
 

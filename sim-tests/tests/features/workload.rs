@@ -56,6 +56,8 @@ pub(super) struct Workload {
     pub(super) lagging: Option<usize>,
     /// The sizes of files whose last byte the next salvage must copy.
     pub(super) must_salvage: Vec<(Ino, usize)>,
+    /// The paths that the next `recover` must list under "may hold older bytes".
+    pub(super) must_be_outdated: Vec<String>,
     last_number: u32,
 }
 
@@ -68,6 +70,7 @@ impl Workload {
             removed_snapshots: BTreeMap::new(),
             lagging: None,
             must_salvage: Vec::new(),
+            must_be_outdated: Vec::new(),
             last_number: 0,
         }
     }
