@@ -13,7 +13,7 @@ use polyfs_args::{NODES_MAX, Up};
 use polyfs_cli_support::output::usage;
 use polyfs_cli_support::signals;
 use polyfs_connect::cluster::LOCAL_WAYPOINT;
-use polyfs_daemon::node::{self, JoinConfig, RunningNode};
+use polyfs_daemon::node::{self, JoinConfig, OpenedNode, RunningNode};
 use polyfs_daemon::waypoint::{self, WaypointError};
 use polyfs_mount::in_process::{Ended, VOLUME};
 use polyfs_runtime_tokio::TokioRuntime;
@@ -120,7 +120,7 @@ fn check_node_count(data: &Path, nodes: u16) -> anyhow::Result<()> {
     match left.next_back() {
         None => Ok(()),
         Some((count, _)) => Err(usage(format!(
-            "{} holds {count} nodes; pass --nodes {count}, or move the unused ones away",
+            "{} holds {count} nodes; pass --nodes {count}. To run fewer, first drain and remove the last ones, then delete their subdirectories",
             data.display()
         ))),
     }
@@ -146,6 +146,9 @@ async fn start_nodes(
     if is_new && options.listen.is_none() {
         opened[0].bootstrap_alone()?;
     }
+    if let Some(listen) = options.listen.filter(|_| opened.len() > 1) {
+        share_zone(&opened, listen)?;
+    }
     let waypoint = serve_waypoint(runtime, options.listen).await?;
     // Start the members first: they admit the nodes that have lost their data.
     let (members, fresh): (Vec<_>, Vec<_>) = opened.into_iter().partition(|node| node.is_member());
@@ -163,6 +166,19 @@ async fn start_nodes(
         nodes.push(node.serve(joining).await?);
     }
     Ok(nodes)
+}
+
+/// Gives the nodes without a zone that of another one, or else the machine's address as their zone. The master would
+/// otherwise take them for separate machines, and keep all replicas of a region here after others have joined.
+fn share_zone(nodes: &[Box<dyn OpenedNode>], listen: SocketAddr) -> anyhow::Result<()> {
+    let zones: anyhow::Result<Vec<_>> = nodes.iter().map(|it| it.zone(None)).collect();
+    let zones = zones?;
+    let named = zones.iter().find(|it| !it.is_empty());
+    let shared = named.cloned().unwrap_or_else(|| listen.ip().to_string());
+    for (node, _) in nodes.iter().zip(&zones).filter(|(_, it)| it.is_empty()) {
+        node.zone(Some(&shared))?;
+    }
+    Ok(())
 }
 
 /// Serves at `--listen`, or else at the default local address. If that is taken, as by another `polyfs up`, picks a free

@@ -115,6 +115,7 @@ const TABLE: &[&Line] = &[
     &up::START,
     &up::STOP,
     &up::REPLACED,
+    &up::GROW,
     &up::SIGNALS,
     &up::NO_FUSE_CLONE,
     &up::POSIX,

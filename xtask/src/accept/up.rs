@@ -50,6 +50,15 @@ pub(super) const REPLACED: Line = Line {
     run: replaced,
 };
 
+pub(super) const GROW: Line = Line {
+    id: "up-grow",
+    title: "machines that join polyfs up --nodes 3 get a replica of every region",
+    needs: Needs::Mount,
+    packages: PACKAGES,
+    limit: Duration::from_secs(300),
+    run: grow,
+};
+
 /// Ctrl-C, a closed terminal, service managers.
 pub(super) const SIGNALS: Line = Line {
     id: "up-signals",
@@ -260,6 +269,12 @@ fn other_user(context: &Context) -> Result<Figure> {
     context.bash("the other user", script, &[&mount.point], limit)?;
     mount.stop()?;
     Ok(Figure::count(11, "steps", "as user 65534"))
+}
+
+fn grow(context: &Context) -> Result<Figure> {
+    let script = include_str!("scripts/up_grow.sh");
+    context.bash("growth", script, &[&context.binary], GROW.limit)?;
+    Ok(Figure::count(2, "machines", "each with all of the data"))
 }
 
 fn no_fuse_clone(context: &Context) -> Result<Figure> {
