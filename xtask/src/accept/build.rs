@@ -39,7 +39,7 @@ pub(super) const WRONG_ARGUMENT: Line = Line {
 };
 
 /// What README.md tells a newcomer to run; here at another mount point.
-const FIRST_COMMAND: &str = "cargo run --release -- up /mnt";
+const FIRST_COMMAND: &str = "cargo run --release -- up /mnt/polyfs";
 
 /// Builds HEAD from a fresh clone and runs it; in a work tree that *is* a clean checkout, right there, sharing its build.
 fn clean(context: &Context) -> Result<Figure> {
