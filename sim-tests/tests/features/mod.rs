@@ -11,6 +11,7 @@ mod admin;
 mod appends;
 mod backup;
 mod cluster;
+mod cut_off_master;
 mod default_metadata;
 mod disk_cache;
 mod dormancy;

@@ -1,5 +1,6 @@
 //! Reads and proposals on behalf of the leader of group 0, and the volatile state of its term.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,8 +17,8 @@ use polyfs_raft::machines;
 use polyfs_raft::read_index::read_index;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::types::{GroupApplied, GroupCommand};
-use polyfs_schema::ids::{GroupId, NodeId, SessionId};
-use polyfs_schema::time::{Instant, Now};
+use polyfs_schema::ids::{GroupId, NodeId, SessionId, VolumeId};
+use polyfs_schema::time::Now;
 use polyfs_schema::vfs::FsStats;
 use polyfs_schema::{codec, planted};
 
@@ -37,7 +38,8 @@ const PAUSE_THRESHOLD: core::time::Duration = core::time::Duration::from_secs(3)
 /// The volatile state of one leadership of group 0.
 struct Term {
     term: u64,
-    seen: Instant,
+    /// When it last had a quorum and was used.
+    seen: Now,
     sessions: Sessions,
     next_token: u64,
     term_state: TermState,
@@ -50,6 +52,8 @@ pub(crate) struct MasterLeader<R: Runtime> {
     pub(super) master_client: Arc<MasterClient<R>>,
     pub(super) router: Router<R>,
     pub(super) mounts: Arc<polyfs_net::sessions::Sessions>,
+    /// The clones that have a copier here. This is outside the term's state, because a copier may end without a quorum.
+    pub(super) copiers: Mutex<BTreeSet<VolumeId>>,
     term: Mutex<Option<Term>>,
     /// The state as of an applied entry for which the state machine has none, such as the first of a term.
     decoded: Mutex<Option<(LogId, Arc<MasterState>)>>,
@@ -69,6 +73,7 @@ impl<R: Runtime> MasterLeader<R> {
             master_client: Arc::clone(master_client),
             router: router.clone(),
             mounts: Arc::clone(mounts),
+            copiers: Mutex::default(),
             term: Mutex::default(),
             decoded: Mutex::default(),
         })
@@ -103,7 +108,9 @@ impl<R: Runtime> MasterLeader<R> {
         Some(state)
     }
 
-    /// Runs a closure on this term's volatile state; `None` if this node does not lead.
+    /// Runs a closure on this term's volatile state; `None` if this node does not lead, or has not heard from a quorum.
+    ///
+    /// The state outlives a short loss of the quorum, so nothing may depend on a later call to undo or complete a change.
     pub(crate) fn with_term<T>(&self, use_it: impl FnOnce(&mut TermState, Now) -> T) -> Option<T> {
         self.under_term(|term, now| use_it(&mut term.term_state, now))
     }
@@ -186,25 +193,38 @@ impl<R: Runtime> MasterLeader<R> {
             let sessions = Sessions::new(term, open.map(|(id, _)| *id), now);
             *held = Some(Term {
                 term,
-                seen: now.mono,
+                seen: now,
                 sessions,
                 next_token: 0,
                 term_state: TermState::new(now),
             });
         }
         let term = held.as_mut()?;
-        if now.mono.since(term.seen) >= PAUSE_THRESHOLD {
+        if now.mono.since(term.seen.mono) >= PAUSE_THRESHOLD {
             term.sessions.handle_input(now, Input::WasAway);
             // The nodes' timers restart too, or all nodes would count as dead until their next heartbeat.
             term.term_state = TermState::new(now);
         }
-        term.seen = now.mono;
+        term.seen = now;
         Some(use_it(term, now))
     }
 
+    /// A session was created.
+    pub(super) fn start_expiry(&self, session: SessionId) {
+        self.record(Input::Created(session));
+    }
+
     /// The end of a session was applied.
-    pub(super) fn stop_renewing(&self, session: SessionId) -> Option<()> {
-        self.with_sessions(|sessions, now, _| sessions.handle_input(now, Input::Ended(session)))
+    pub(super) fn stop_renewing(&self, session: SessionId) {
+        self.record(Input::Ended(session));
+    }
+
+    /// Tells the session timers of an applied entry, even without a quorum. A later term finds it in the replicated state.
+    fn record(&self, input: Input) {
+        if let Some(term) = self.term.lock().as_mut() {
+            // As of the last contact with a quorum, since no session may expire during a partition.
+            term.sessions.handle_input(term.seen, input);
+        }
     }
 
     /// Passes an input to the controller; `None` when this node does not lead.

@@ -226,9 +226,7 @@ impl<R: Runtime> Master<R> {
         }
         match self.leader.propose(entry).await? {
             Applied::Session(session, root) => {
-                self.leader.with_sessions(|sessions, now, _| {
-                    sessions.handle_input(now, Input::Created(session));
-                })?;
+                self.leader.start_expiry(session);
                 let renewal = self.admit(session, mount).await?;
                 let state = self.leader.state()?;
                 Some(snapshots::opened(&state, session, renewal, root))

@@ -51,7 +51,8 @@ pub(super) async fn respond<R: Runtime>(
             let state = master.state()?;
             let mut sessions_left = 0;
             for session in tokens::sessions(&state, token) {
-                master.stop_renewing(session)?;
+                master.stop_renewing(session);
+                master.with_term(|_, _| ())?;
                 sessions_left += 1;
             }
             TokenResponse::Revoked { sessions_left }

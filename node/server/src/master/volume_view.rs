@@ -1,4 +1,4 @@
-//! The volatile state of one master's volumes: their usage, their mounts and their running copies.
+//! The volatile state of one master's volumes: their usage and their mounts.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +18,6 @@ pub(crate) struct VolumeView {
     /// The version of the region map that the ledger has.
     map_version: u64,
     pub(super) hosts: SortedMap<SessionId, String>,
-    /// The clones that have a copier.
-    pub(super) copying: BTreeSet<VolumeId>,
 }
 
 impl VolumeView {

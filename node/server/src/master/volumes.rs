@@ -236,20 +236,17 @@ async fn run<R: Runtime>(master: &MasterLeader<R>, sweep: &mut Sweep) -> Option<
 
 /// Starts a task for each unfinished clone that has none.
 fn start_copiers<R: Runtime>(master: &Arc<MasterLeader<R>>) {
-    let new = with_view(master, |view, state, _| {
-        Vec::from_iter(
-            state
-                .catalog
-                .copying()
-                .filter(|(id, _)| view.copying.insert(*id)),
-        )
-    });
-    for (id, clone) in new.into_iter().flatten() {
-        let owned = Arc::clone(master);
-        master.context.runtime().spawn(async move {
-            super::clone_copier::run(&owned, id, clone.origin).await;
-            with_view(&owned, |view, _, _| view.copying.remove(&id));
-        });
+    let Some(state) = master.with_term(|_, _| ()).and(master.state()) else {
+        return;
+    };
+    for (id, clone) in state.catalog.copying() {
+        if master.copiers.lock().insert(id) {
+            let (owned, origin) = (Arc::clone(master), clone.origin);
+            master.context.runtime().spawn(async move {
+                super::clone_copier::run(&owned, id, origin).await;
+                owned.copiers.lock().remove(&id);
+            });
+        }
     }
 }
 
