@@ -121,7 +121,7 @@ impl<R: Runtime> Master<R> {
         });
     }
 
-    /// Whether a mount has missed its renewals; `None` if this node does not lead.
+    /// The reply to a request; `None` if this node cannot answer as the leader.
     async fn reply(
         self: &Arc<Self>,
         token: Option<PublicKey>,
