@@ -304,8 +304,11 @@ impl Adapter {
         let truncates = matches!(call, Call::SetAttr { size: Some(_), .. });
         self.call(request, call, move |outcome| match outcome {
             Ok(Reply::Attr(attr)) => {
+                let ino = numbers.number(attr.ino);
                 if truncates {
-                    pages.size(numbers.number(attr.ino), |size| size.set(attr.size));
+                    pages.size(ino, |size| size.set(attr.size));
+                } else {
+                    pages.report_size(ino, &attr);
                 }
                 reply.attr(&KEEP, &numbers.attr(&attr));
             }
@@ -418,11 +421,7 @@ impl Adapter {
         let client = self.client.clone();
         let (pages, number, reader) = (Arc::clone(&self.pages), ino, fh.map(|_| request.pid()));
         let ino = numbers.ino(ino);
-        let (tid, caller, writes) = (
-            request.pid(),
-            Caller::from(request),
-            Arc::clone(&self.writes),
-        );
+        let (tid, writes) = (request.pid(), Arc::clone(&self.writes));
         let dirs = Arc::clone(&self.dirs);
         dirs.names.confirm(tid);
         let call = match fh {
@@ -450,8 +449,8 @@ impl Adapter {
                 let purpose = reader.map_or(AttrRequest::Stat, |_| AttrRequest::Read);
                 let may_lag = pages.report_size(number, &attr);
                 let is_hidden = hide_own_writes(&client, purpose, &mut attr);
-                if let Some(fh) = fh.filter(|_| may_lag) {
-                    writes.publish_size((caller, number, fh), attr.size, is_hidden, move || {
+                if may_lag && fh.is_some() {
+                    writes.publish_size(number, attr.size, is_hidden, move || {
                         pages
                             .when_repaired(number, move || reply.attr(&KEEP, &numbers.attr(&attr)));
                     });

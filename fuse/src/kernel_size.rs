@@ -30,6 +30,12 @@ impl KernelSize {
         self.may_lag
     }
 
+    /// The size to give the kernel for a reply that reported `size`. It is less if the file has shrunk since.
+    pub(crate) fn lagging_up_to(&self, size: u64) -> Option<u64> {
+        let last = self.size.filter(|_| self.may_lag)?;
+        Some(last.min(size))
+    }
+
     /// The kernel has `size` for certain.
     pub(crate) fn confirm(&mut self, size: u64) {
         self.may_lag &= self.size.is_some_and(|last| last > size);
@@ -62,6 +68,17 @@ mod tests {
         assert!(file.report(30));
         file.confirm(30);
         assert!(!file.report(30));
+    }
+
+    #[test]
+    fn a_late_notification_does_not_undo_a_truncation() {
+        let mut file = known_file();
+        file.report(30);
+        assert_eq!(file.lagging_up_to(20), Some(20));
+        file.report(15);
+        assert_eq!(file.lagging_up_to(20), Some(15));
+        file.set(5);
+        assert_eq!(file.lagging_up_to(20), None);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 
 use fuser::INodeNo;
+use nix::errno::Errno;
 use parking_lot::Mutex;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -28,6 +29,8 @@ pub(crate) struct Redirect {
 #[derive(Clone)]
 pub(crate) struct Notifier {
     kernel: fuser::Notifier,
+    /// The descriptor that `kernel` writes to. It stays open for the life of the process.
+    session: RawFd,
     /// `None` without a keeper: the calling thread then sends.
     redirect: Option<Redirect>,
     idle_threads: Arc<Mutex<Vec<mpsc::Sender<Job>>>>,
@@ -35,9 +38,10 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
-    pub(crate) fn new(kernel: fuser::Notifier, redirect: Option<Redirect>) -> Self {
+    pub(crate) fn new(kernel: fuser::Notifier, session: RawFd, redirect: Option<Redirect>) -> Self {
         Self {
             kernel,
+            session,
             redirect,
             idle_threads: Arc::default(),
             running: Arc::default(),
@@ -53,9 +57,10 @@ impl Notifier {
         self.send(move |kernel| kernel.inval_entry(dir, &name))
     }
 
-    pub(crate) fn store(&self, ino: INodeNo, offset: u64, data: &[u8]) -> io::Result<()> {
-        let data = data.to_vec();
-        self.send(move |kernel| kernel.store(ino, offset, &data))
+    /// Raises the kernel's size of a file to `size`, which must not be 0. Changes no cached byte.
+    pub(crate) fn raise_size(&self, ino: INodeNo, size: u64) -> io::Result<()> {
+        let session = self.session;
+        self.send(move |_| store_unreadable_byte(session, ino, size - 1))
     }
 
     /// Whether an isolated thread is inside a notification.
@@ -88,6 +93,37 @@ impl Notifier {
             spawn_isolated(Some(redirect), move || jobs.iter().for_each(|job| job())).ok()?;
             Some(sender)
         })
+    }
+}
+
+/// Only STORE raises a size unconditionally, and only with a payload. The kernel would copy that even over a dirty page, and
+/// so undo a local write. But it raises the size first, so the payload is a null pointer, which it then fails to read.
+#[expect(unsafe_code, reason = "a slice cannot be unreadable")]
+fn store_unreadable_byte(session: RawFd, ino: INodeNo, offset: u64) -> io::Result<()> {
+    const FUSE_NOTIFY_STORE: i32 = 4;
+    const MESSAGE_BYTES: u32 = 41;
+    let header = [
+        // `fuse_out_header`: length, code and request ID.
+        &MESSAGE_BYTES.to_ne_bytes()[..],
+        &FUSE_NOTIFY_STORE.to_ne_bytes(),
+        &0_u64.to_ne_bytes(),
+        // `fuse_notify_store_out`: inode, offset, size and padding.
+        &ino.0.to_ne_bytes(),
+        &offset.to_ne_bytes(),
+        &1_u32.to_ne_bytes(),
+        &0_u32.to_ne_bytes(),
+    ]
+    .concat();
+    let parts = [(header.as_ptr(), header.len()), (std::ptr::null(), 1)];
+    let parts = parts.map(|(base, iov_len)| libc::iovec {
+        iov_base: base.cast_mut().cast(),
+        iov_len,
+    });
+    // SAFETY: `parts` has two elements. Only the kernel follows their pointers, for reading, and it checks them.
+    match Errno::result(unsafe { libc::writev(session, parts.as_ptr(), 2) }) {
+        // ENOENT: the kernel has evicted the inode.
+        Ok(_) | Err(Errno::EFAULT | Errno::ENOENT) => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }
 

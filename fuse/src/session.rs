@@ -5,6 +5,7 @@
 
 use std::io;
 use std::mem::ManuallyDrop;
+use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
@@ -71,6 +72,7 @@ impl Mounted {
             ..MountFlags::default()
         };
         let (session, readers) = mount(|| parts.adapter(), &path, &flags)?;
+        let descriptor = session.as_fd().as_raw_fd();
         // Never dropped: fuser would unmount by path, and wait for it. Its threads end with the mount, its descriptors with
         // the process.
         let session = ManuallyDrop::new(session.spawn().map_err(failed)?);
@@ -78,9 +80,8 @@ impl Mounted {
             Self::attached(&client, readers, &path, mountpoint::mounted_device(&path));
         mounted.take_charge();
         mounted._abort_on_exit = mounted.device().and_then(AbortOnExit::start);
-        parts
-            .connect(&path, &session, &Notifier::new(session.notifier(), None))
-            .map_err(failed)?;
+        let notifier = Notifier::new(session.notifier(), descriptor, None);
+        parts.connect(&path, &session, &notifier).map_err(failed)?;
         raise_read_ahead(&path);
         Ok(mounted)
     }

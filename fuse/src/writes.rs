@@ -152,62 +152,33 @@ impl Writes {
     /// that reply, so all pages are dropped in its place unless they `are_current`.
     pub(crate) fn publish_size(
         self: Arc<Self>,
-        (caller, ino, fh): (Caller, INodeNo, FileHandle),
+        ino: INodeNo,
         size: u64,
         are_current: bool,
         reply: impl FnOnce() + Send + 'static,
     ) {
-        // One at a time: a larger size would expose the zero padding of the page that an earlier STORE has filled.
-        let pages = Arc::clone(&self.pages);
-        Arc::clone(&pages).queue_repair(ino, move |repair| {
-            let is_needed = pages.size(ino, |known| known.may_lag());
-            let finish = move || {
-                pages.finish_repair(ino, repair);
+        // One at a time, so that the readers of one growth share a notification.
+        Arc::clone(&self.pages).queue_repair(ino, move |repair| {
+            self.invalidator.clone().run(move |kernel| {
+                if self.pages.size(ino, |known| known.may_lag()) {
+                    self.raise_size(kernel, ino, size, are_current);
+                }
+                self.pages.finish_repair(ino, repair);
                 reply();
-            };
-            if is_needed {
-                self.store_last_byte((caller, ino, fh), size, are_current, finish);
-            } else {
-                self.invalidator.run(|_| finish());
-            }
+            });
         });
     }
 
-    fn store_last_byte(
-        self: Arc<Self>,
-        (caller, ino, fh): (Caller, INodeNo, FileHandle),
-        size: u64,
-        are_current: bool,
-        then: impl FnOnce() + Send + 'static,
-    ) {
-        let offset = size - 1;
-        let from = if are_current { offset } else { 0 };
-        let read = Call::Read {
-            ino: self.numbers.ino(ino),
-            handle: handle(fh),
-            offset,
-            size: 1,
-        };
-        let (invalidator, requests) = (self.invalidator.clone(), Arc::clone(&self.requests));
-        let store = move |outcome: Outcome| {
-            self.invalidator.clone().run(move |kernel| {
-                // Only STORE raises the size unconditionally, and it needs the last byte.
-                if let Ok(Reply::Data(last)) = outcome
-                    && !last.is_empty()
-                {
-                    log_failure(ino, kernel.store(ino, offset, &last));
-                    self.pages.size(ino, |known| known.confirm(size));
-                }
-                self.pages
-                    .invalidate(ino, from, |from| drop_pages(kernel, ino, from, 0));
-                then();
-            });
-        };
-        invalidator.run(move |kernel| {
-            // A shared mapping may have changed that byte, and the old last page is padded with zeros.
-            drop_pages(kernel, ino, from, 0);
-            requests.call(caller, read, store);
-        });
+    fn raise_size(&self, kernel: &Notifier, ino: INodeNo, size: u64, are_current: bool) {
+        let from = if are_current { size - 1 } else { 0 };
+        // The old last page is padded with zeros.
+        drop_pages(kernel, ino, from, 0);
+        if let Some(size) = self.pages.size(ino, |known| known.lagging_up_to(size)) {
+            log_failure(ino, kernel.raise_size(ino, size));
+            self.pages.size(ino, |known| known.confirm(size));
+        }
+        self.pages
+            .invalidate(ino, from, |from| drop_pages(kernel, ino, from, 0));
     }
 
     fn write_direct(self: Arc<Self>, write: Write, reply: ReplyWrite) {
@@ -246,13 +217,10 @@ impl Writes {
                 preempted::wait_for(&readers);
             }
         }
-        if ends_file
-            && self.pages.is_mixed(ino)
-            && let Some(&last) = write.data.last()
-        {
+        if ends_file && self.pages.is_mixed(ino) && !write.data.is_empty() {
             // A thread that learns a new size from attributes zeroes the rest of the last page, without a lock and possibly
-            // after the next write (`truncate_pagecache`). STORE raises the size first. No lease covers its page, so drop it.
-            log_failure(ino, kernel.store(ino, range.end - 1, &[last]));
+            // after the next write (`truncate_pagecache`). So raise the size first. That may add a page.
+            log_failure(ino, kernel.raise_size(ino, range.end));
             drop_pages(kernel, ino, range.end - 1, 1);
         }
     }

@@ -229,7 +229,7 @@ impl Worker {
             device: connection.device.try_clone()?.into_raw_fd(),
             session: number,
         };
-        let notifier = Notifier::new(session.notifier(), Some(redirect));
+        let notifier = Notifier::new(session.notifier(), number, Some(redirect));
         parts.connect(info.path(), &session, &notifier)?;
         let mounted = Mounted::attached(
             &parts.client,

@@ -3,6 +3,7 @@
 Usage: kernel_caches.py MOUNT_A MOUNT_B
 """
 
+import mmap
 import os
 import subprocess
 import sys
@@ -161,11 +162,32 @@ def growth_without_pause(a: Path, b: Path) -> None:
     os.close(there)
 
 
+def growth_beside_a_mapping(a: Path, b: Path) -> None:
+    """Telling the kernel of a growth must not undo a write to the new last byte."""
+    (a / "file").write_bytes(bytes(mmap.PAGESIZE))
+    here, there = (os.open(root / "file", os.O_RDWR) for root in (a, b))
+    with ThreadPoolExecutor(1) as pool:
+        for pages in range(2, 202):
+            size = pages * mmap.PAGESIZE
+            os.pwrite(there, b"\0", size - 1)
+            with mmap.mmap(here, size) as mapping:
+                reader, count = pool.submit(os.pread, here, 1, 0), 0
+                while not reader.done() and count < 255:
+                    count += 1
+                    mapping[-1] += 1
+                    time.sleep(0)
+                reader.result()
+                mapping.flush()
+            assert os.pread(there, 1, size - 1)[0] == count, pages
+    os.close(here)
+    os.close(there)
+
+
 def main() -> None:
     tests = [submount_stays] if os.geteuid() == 0 else []
     tests += [replaced_directory, renamed_here_then_there]
     tests += [listings, xattrs, crossed_renames]
-    tests += [growth_beside_a_writer, growth_without_pause]
+    tests += [growth_beside_a_writer, growth_without_pause, growth_beside_a_mapping]
     for test in tests:
         a, b = (Path(mount) / test.__name__ for mount in sys.argv[1:3])
         a.mkdir()
