@@ -8,6 +8,7 @@ mod missing_agents;
 mod registration;
 mod report;
 mod restarts;
+mod retry;
 
 use std::convert::Infallible;
 use std::fs::{self, DirBuilder};

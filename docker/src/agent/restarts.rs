@@ -3,12 +3,14 @@
 //! A container whose mount was fenced is stopped instead: its successor runs elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Result;
 use bollard::Docker;
 use futures::future::join_all;
+use tokio::task::JoinHandle;
 
+use super::retry::Restart;
 use crate::control::{self, Container, Request, Response};
 use crate::engine::{self, found};
 use crate::host_dir::HostDir;
@@ -16,24 +18,21 @@ use crate::host_dir::HostDir;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// How many rounds follow a mount's death. A container that was starting at that moment is listed only later.
 const ROUNDS: u32 = 5;
-/// How long a restart is retried. Its start fails while the plugin is restarting or the cluster is unavailable.
-const RETRY_TIME: Duration = Duration::from_secs(30 * 60);
 const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
 pub(super) async fn watch(docker: Docker, dir: HostDir) {
     let (mut epoch, mut rounds_left) = (String::new(), 0);
-    let mut unfinished = UnfinishedRestarts::default();
+    let mut retries = BTreeMap::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
         let Ok(response) = control::call(&dir, &Request::default()).await else {
             continue;
         };
-        unfinished.retry(&docker).await;
         if response.mount_epoch != epoch {
             (epoch, rounds_left) = (response.mount_epoch, ROUNDS);
         }
         if rounds_left > 0 {
-            match restart_disconnected(&docker, &dir, &mut unfinished).await {
+            match restart_disconnected(&docker, &dir, &mut retries).await {
                 Ok(()) => rounds_left -= 1,
                 Err(error) => {
                     tracing::warn!("cannot restart containers with dead mounts: {error:#}")
@@ -43,69 +42,13 @@ pub(super) async fn watch(docker: Docker, dir: HostDir) {
     }
 }
 
-/// Containers that a restart may have stopped without starting them. Docker applies no restart policy to those.
-#[derive(Default)]
-struct UnfinishedRestarts(BTreeMap<String, Restart>);
-
-struct Restart {
-    /// The start time of the run that it ends.
-    started_at: Option<String>,
-    deadline: Instant,
-}
-
-impl UnfinishedRestarts {
-    fn begin(&mut self, id: &str, started_at: Option<String>) {
-        let deadline = Instant::now() + RETRY_TIME;
-        let restart = Restart {
-            started_at,
-            deadline,
-        };
-        self.0.insert(id.to_owned(), restart);
-    }
-
-    async fn retry(&mut self, docker: &Docker) {
-        let attempts = std::mem::take(&mut self.0)
-            .into_iter()
-            .map(async |(id, restart)| {
-                let is_finished = restart.finish(docker, &id).await.unwrap_or_else(|error| {
-                    tracing::debug!(container = id, "cannot start the container yet: {error:#}");
-                    false
-                });
-                let is_overdue = !is_finished && Instant::now() >= restart.deadline;
-                if is_overdue {
-                    tracing::warn!(
-                        container = id,
-                        "the container has not restarted; start it by hand"
-                    );
-                }
-                (!is_finished && !is_overdue).then_some((id, restart))
-            });
-        self.0 = join_all(attempts).await.into_iter().flatten().collect();
-    }
-}
-
-impl Restart {
-    /// Starts the container, unless it has been started or removed since. Returns whether nothing is left to do.
-    async fn finish(&self, docker: &Docker, id: &str) -> Result<bool> {
-        let details = found(docker.inspect_container(id, None).await)?;
-        let state = details.and_then(|details| details.state);
-        let Some(state) = state.filter(|state| state.started_at == self.started_at) else {
-            return Ok(true);
-        };
-        if state.running == Some(true) {
-            return Ok(false);
-        }
-        found(docker.start_container(id, None).await)?;
-        Ok(true)
-    }
-}
-
+/// `retries` holds the tasks that continue failed restarts, by container.
 async fn restart_disconnected(
     docker: &Docker,
     dir: &HostDir,
-    unfinished: &mut UnfinishedRestarts,
+    retries: &mut BTreeMap<String, JoinHandle<()>>,
 ) -> Result<()> {
-    let mut start_times = BTreeMap::new();
+    let mut restarts = BTreeMap::new();
     let (mut request, mut tasks) = (Request::default(), BTreeSet::new());
     for container in docker.list_containers(None).await? {
         let volumes = engine::volumes_of(&container);
@@ -122,16 +65,34 @@ async fn restart_disconnected(
         if let Some(state) = details.and_then(|details| details.state)
             && let Some(pid) = state.pid.and_then(|pid| pid.try_into().ok())
         {
-            start_times.insert(id.clone(), state.started_at);
+            let restart = Restart {
+                id: id.clone(),
+                started_at: state.started_at,
+                volumes: volumes.clone(),
+            };
+            restarts.insert(id.clone(), restart);
             request.containers.push(Container { id, pid, volumes });
         }
     }
     let response = control::call(dir, &request).await?;
-    for (id, _) in remedies(&response, &tasks).filter(|(_, remedy)| *remedy == Remedy::Restart) {
-        unfinished.begin(id, start_times.remove(id).flatten());
+    let remedies = Vec::from_iter(remedies(&response, &tasks));
+    retries.retain(|id, retry| {
+        if remedies.iter().any(|(other, _)| other == id) {
+            retry.abort();
+        }
+        !retry.is_finished()
+    });
+    let results = join_all(remedies.iter().map(|&(id, it)| apply(docker, id, it))).await;
+    for (&(id, remedy), result) in remedies.iter().zip(&results) {
+        if remedy == Remedy::Restart
+            && result.is_err()
+            && let Some(restart) = restarts.remove(id)
+        {
+            let retry = tokio::spawn(restart.retry(docker.clone(), dir.clone()));
+            retries.insert(id.to_owned(), retry);
+        }
     }
-    let remedies = remedies(&response, &tasks).map(|(id, remedy)| apply(docker, id, remedy));
-    join_all(remedies).await.into_iter().collect()
+    results.into_iter().collect()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

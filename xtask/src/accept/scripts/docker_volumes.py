@@ -94,6 +94,22 @@ def existing_volumes(host: Host) -> None:
     host.sh(f"docker unpause {AGENT}")
 
 
+def superseded(host: Host) -> None:
+    """Without the source of its bind mount, a container's restart fails."""
+    bind = "--mount type=bind,source=/var/lib/needed,target=/needed"
+    host.sh(f"on_host mkdir /var/lib/needed /run/next; {CREATE} -o exclusive frail")
+    host.sh(f"{SERVE} --name frail -v frail:/data {bind} app sleep 1d")
+    host.sh("on_host rmdir /var/lib/needed")
+    host.kill("polyfs", "--volume=frail")
+    until("the restart stops the container", lambda: not is_running(host, "frail"))
+    host.sh("polyfs mount /run/next --volume frail --wait 60s --daemon")
+    until("the agent gives up", lambda: "has another writer" in agent_log(host))
+    host.sh("on_host mkdir /var/lib/needed; polyfs umount /run/next; sleep 8")
+    assert not is_running(host, "frail")
+    host.sh("docker rm frail")
+    passed("a failed restart is not retried once the volume has a successor")
+
+
 def compose(host: Host) -> None:
     """Compose passes on no option of an existing volume."""
     Path("shop.yml").write_text(PROJECT)
@@ -245,7 +261,7 @@ def masks(host: Host) -> None:
 if __name__ == "__main__":
     CASES = {
         "options": [root_options, turns, existing_volumes, destinations, binds],
-        "exclusive": [holders, compose, new_master, blind_plugin, masks],
+        "exclusive": [holders, compose, superseded, new_master, blind_plugin, masks],
     }
     with network(1, "--bridge none --iptables=false") as (only,):
         for step in [install, *CASES[sys.argv[1]]]:
