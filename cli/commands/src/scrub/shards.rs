@@ -26,7 +26,7 @@ impl ShardFindings {
     /// Adds the shards that are missing, or that their holders know to be damaged.
     pub(super) async fn collect(&mut self, access: &ClusterAccess) {
         let report = checks::probe_shards(access.clone()).await;
-        self.error = report.as_ref().err().map(ToString::to_string);
+        let mut error = report.as_ref().err().map(ToString::to_string);
         let mut unchecked = Vec::new();
         for finding in report.unwrap_or_default().findings {
             if let Finding::ShardDamaged { chunk, node } = finding {
@@ -38,8 +38,10 @@ impl ShardFindings {
             }
         }
         if !unchecked.is_empty() {
-            self.error = Some(unchecked.join("; "));
+            error = Some(unchecked.join("; "));
         }
+        // A shard that an earlier listing missed may have been rebuilt since.
+        self.error = error.or(self.error.take());
     }
 
     /// Adds the counts of these nodes, which have finished their passes.
