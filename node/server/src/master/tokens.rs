@@ -52,9 +52,9 @@ pub(super) async fn respond<R: Runtime>(
             let mut sessions_left = 0;
             for session in tokens::sessions(&state, token) {
                 master.stop_renewing(session);
-                master.with_term(|_, _| ())?;
                 sessions_left += 1;
             }
+            master.with_term(|_, _| ())?;
             TokenResponse::Revoked { sessions_left }
         }
     };
