@@ -99,6 +99,7 @@ impl Notifier {
 /// Only STORE raises a size unconditionally, and only with a payload. The kernel would copy that even over a dirty page, and
 /// so undo a local write. But it raises the size first, so the payload is a null pointer, which it then fails to read.
 #[expect(unsafe_code, reason = "a slice cannot be unreadable")]
+#[expect(clippy::host_endian_bytes, reason = "FUSE uses the host's byte order")]
 fn store_unreadable_byte(session: RawFd, ino: INodeNo, offset: u64) -> io::Result<()> {
     const FUSE_NOTIFY_STORE: i32 = 4;
     const MESSAGE_BYTES: u32 = 41;
