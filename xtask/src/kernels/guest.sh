@@ -31,7 +31,7 @@ for point in /tmp/a /tmp/b; do
   /polyfs mount "$point" --waypoint "$waypoint" --wait 120 --daemon --log-file /tmp/mounts.log
 done
 
-[ $# -gt 0 ] || set -- page-cache mount-crash keeper-crash keeper-upgrade locks timestamps posix-tour two-mounts automount
+[ $# -gt 0 ] || set -- page-cache kernel_caches mount-crash keeper-crash keeper-upgrade locks timestamps posix-tour two-mounts automount
 failed=0
 for test; do
   SECONDS=0
