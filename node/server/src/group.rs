@@ -111,12 +111,17 @@ pub(crate) struct GroupServices<R: Runtime> {
 
 /// A group on this node. Cheap to clone.
 pub struct Group<R: Runtime> {
+    /// One reference count, because periodic tasks clone every group of the node.
+    shared: Arc<Shared<R>>,
+}
+
+struct Shared<R: Runtime> {
     runtime: R,
-    replica: Arc<Replica<R>>,
+    replica: Replica<R>,
     inbox: mpsc::UnboundedSender<Event>,
     /// The number of requests that wait for the disk.
-    fetching: Arc<AtomicUsize>,
-    load: Arc<Mutex<Load>>,
+    fetching: AtomicUsize,
+    load: Mutex<Load>,
     metrics: Arc<NodeMetrics>,
     /// When the last request arrived, or the leader's state machine was created.
     last_request: Arc<Mutex<Option<Instant>>>,
@@ -125,13 +130,7 @@ pub struct Group<R: Runtime> {
 impl<R: Runtime> Clone for Group<R> {
     fn clone(&self) -> Self {
         Self {
-            runtime: self.runtime.clone(),
-            replica: Arc::clone(&self.replica),
-            inbox: self.inbox.clone(),
-            fetching: Arc::clone(&self.fetching),
-            load: Arc::clone(&self.load),
-            metrics: Arc::clone(&self.metrics),
-            last_request: Arc::clone(&self.last_request),
+            shared: Arc::clone(&self.shared),
         }
     }
 }
@@ -178,21 +177,22 @@ impl<R: Runtime> Group<R> {
             reads: Reads::default(),
         };
         runtime.spawn(driver.run(events));
-        Self {
+        let shared = Arc::new(Shared {
             runtime: runtime.clone(),
-            replica: Arc::new(replica),
+            replica,
             inbox,
-            fetching: Arc::default(),
-            load: Arc::default(),
+            fetching: AtomicUsize::new(0),
+            load: Mutex::default(),
             metrics,
             last_request,
-        }
+        });
+        Self { shared }
     }
 
     /// The group's replica on this node.
     #[must_use]
     pub fn replica(&self) -> &Replica<R> {
-        &self.replica
+        &self.shared.replica
     }
 
     /// Passes a request to the group. `answer` is called once.
@@ -209,8 +209,8 @@ impl<R: Runtime> Group<R> {
         answer: Answerer,
     ) {
         self.load().note(&request.body);
-        let answer = self.metrics.timed(&request.body, &payload, answer);
-        *self.last_request.lock() = Some(self.runtime.now().mono);
+        let answer = self.shared.metrics.timed(&request.body, &payload, answer);
+        *self.shared.last_request.lock() = Some(self.shared.runtime.now().mono);
         let pending = PendingRequest {
             rights,
             request,
@@ -241,7 +241,7 @@ impl<R: Runtime> Group<R> {
     /// A busy leader may wait for an unresponsive holder, and counts that time only while its leadership is confirmed
     /// (P8).
     pub(crate) fn needs_all_lease_frames(&self, now: Instant) -> bool {
-        let last_request = *self.last_request.lock();
+        let last_request = *self.shared.last_request.lock();
         last_request.is_some_and(|at| now.since(at) <= LEASE_TERM)
     }
 
@@ -252,7 +252,7 @@ impl<R: Runtime> Group<R> {
 
     /// The region's load.
     pub(crate) fn load(&self) -> MutexGuard<'_, Load> {
-        self.load.lock()
+        self.shared.load.lock()
     }
 
     /// Restarts the leader after the region has split.
@@ -267,7 +267,7 @@ impl<R: Runtime> Group<R> {
     }
 
     fn send(&self, event: Event) {
-        if let Err(unsent) = self.inbox.unbounded_send(event) {
+        if let Err(unsent) = self.shared.inbox.unbounded_send(event) {
             refuse(unsent.into_inner(), Refused::Stopping);
         }
     }

@@ -25,19 +25,19 @@ pub(super) fn dispatch<R: Runtime>(group: &Group<R>, pending: PendingRequest) {
         let part = ChunkPart::new(read.chunk, read.offset, read.len)?;
         // `read_waits` does not look at old pages.
         let is_slow = read.len >= LANE_BYTES_MIN || pending.request.body.snapshot().is_some();
-        (is_slow || group.replica.state().read_waits(&part)).then_some(part)
+        (is_slow || group.replica().state().read_waits(&part)).then_some(part)
     });
     if slow_part.is_none() {
         return respond(group, pending, None);
     }
-    if group.fetching.fetch_add(1, Ordering::AcqRel) >= FETCHING_MAX {
-        group.fetching.fetch_sub(1, Ordering::AcqRel);
+    if group.shared.fetching.fetch_add(1, Ordering::AcqRel) >= FETCHING_MAX {
+        group.shared.fetching.fetch_sub(1, Ordering::AcqRel);
         return refuse(Event::Request(pending), Refused::Overloaded);
     }
     let on_lane = group.clone();
-    drop(group.runtime.blocking(Lane::Read, move || {
+    drop(group.shared.runtime.blocking(Lane::Read, move || {
         respond(&on_lane, pending, slow_part);
-        on_lane.fetching.fetch_sub(1, Ordering::AcqRel);
+        on_lane.shared.fetching.fetch_sub(1, Ordering::AcqRel);
     }));
 }
 
