@@ -367,7 +367,7 @@ impl<'a> Applier<'a> {
             .filter(|item| !item.blocked && state.base().intent(&item.path).is_some())
         {
             self.mark_unsynced(&item.path);
-            changes.push(Change::Record(item.path.clone(), item.base));
+            changes.push(Change::Record(item.path.clone(), item.base()));
         }
         if !changes.is_empty() {
             verify_trees(self.pass, state)?;
@@ -432,7 +432,7 @@ impl<'a> Applier<'a> {
             });
             for ((Step { item, action }, _), record) in group.iter().zip(records) {
                 let Some(record) =
-                    record.filter(|new| *action != Action::Agree || *new != item.base)
+                    record.filter(|new| *action != Action::Agree || *new != item.base())
                 else {
                     continue;
                 };

@@ -115,7 +115,8 @@ pub(crate) enum Change {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Base {
     identities: [Option<Identity>; 2],
-    records: BTreeMap<TreePath, Record>,
+    /// Boxed, because sorted insertion leaves the nodes of a B-tree half empty.
+    records: BTreeMap<TreePath, Box<Record>>,
     intents: BTreeMap<TreePath, Intent>,
     files: usize,
     withheld_peak: Option<u32>,
@@ -152,7 +153,7 @@ impl Base {
         let records = self
             .records
             .iter()
-            .map(|(path, record)| Change::Record(path.clone(), Some(*record)));
+            .map(|(path, record)| Change::Record(path.clone(), Some(**record)));
         let intents = self
             .intents
             .iter()
@@ -218,13 +219,13 @@ impl Base {
             Change::Record(path, new) => {
                 self.intents.remove(&path);
                 let old = match new {
-                    Some(record) => self.records.insert(path, record),
+                    Some(record) => self.records.insert(path, Box::new(record)),
                     None => self.records.remove(&path),
                 };
                 let files = |r: Option<Record>| {
                     usize::from(r.is_some_and(|r| r.content.kind != Kind::Directory))
                 };
-                self.files = self.files + files(new) - files(old);
+                self.files = self.files + files(new) - files(old.map(|it| *it));
             }
         }
     }
@@ -233,8 +234,8 @@ impl Base {
         self.identities[side]
     }
 
-    pub(crate) fn records(&self) -> &BTreeMap<TreePath, Record> {
-        &self.records
+    pub(crate) fn records(&self) -> impl Iterator<Item = (&TreePath, &Record)> {
+        self.records.iter().map(|(path, record)| (path, &**record))
     }
 
     /// Unlike [`Self::records`], this includes the root.
@@ -242,7 +243,7 @@ impl Base {
         if path.is_root() {
             self.root.as_ref()
         } else {
-            self.records.get(path)
+            self.records.get(path).map(Box::as_ref)
         }
     }
 
@@ -260,7 +261,8 @@ impl Base {
         let below = self.records.range(top.clone()..top.subtree_end());
         below
             .filter(|(_, record)| !record.sides[side].was_covered)
-            .map(|(path, &(mut record))| {
+            .map(|(path, record)| {
+                let mut record = **record;
                 record.sides[side].was_covered = true;
                 Change::Amend(path.clone(), record)
             })

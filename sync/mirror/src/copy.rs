@@ -146,7 +146,7 @@ impl Copy<'_> {
         if let Some((item, entry)) = predecessor {
             let mut now = [source.clone(), source.clone()];
             now[to] = Access::read(&*pass.trees[to].remote, &item.path, entry)?;
-            let old = item.base.map(|base| base.sides).unwrap_or_default();
+            let old = item.base().map(|base| base.sides).unwrap_or_default();
             let merge = Merge::new(now, old, kind, pass.options.two_way);
             (wanted, outstanding) = self.take_over(&merge)?;
         }

@@ -97,7 +97,7 @@ fn is_mass_delete(
     };
     let doomed = planned(Action::Remove(side)).filter(|item| !item.is_dir(side));
     let doomed: BTreeMap<_, _> = doomed
-        .filter_map(|item| Some((&item.path, item.base?.content)))
+        .filter_map(|item| Some((&item.path, item.base()?.content)))
         .collect();
     if is_mass(0) {
         return true;
@@ -110,7 +110,6 @@ fn is_mass_delete(
     let mut arriving = count(new.filter_map(|item| Some(item.entries[side.other()]?.size)));
     let staying = base
         .records()
-        .iter()
         .filter(|(path, _)| !doomed.contains_key(path));
     let mut arrived = count(staying.map(|(path, record)| (path.name(), record.content.hash)));
     let lost = doomed.iter().filter(|&(&path, content)| {

@@ -47,7 +47,7 @@ impl History {
 
 /// Whether a file's mtime is from before its agreed content. Only its hash can then tell an edit from a restore.
 pub(crate) fn is_older(item: &Item, side: Side) -> bool {
-    let history = item.base.and_then(|it| it.sides[side].history);
+    let history = item.base().and_then(|it| it.sides[side].history);
     history
         .zip(item.entries[side])
         .is_some_and(|(history, entry)| {
@@ -58,7 +58,7 @@ pub(crate) fn is_older(item: &Item, side: Side) -> bool {
 
 fn has_returned(item: &Item, side: Side) -> bool {
     let earlier = item
-        .base
+        .base()
         .and_then(|it| it.sides[side].history)
         .map_or(0, |it| it.earlier);
     is_older(item, side)
@@ -81,7 +81,7 @@ pub(crate) fn distrust_returned(items: &mut [Item], side: Side) -> Vec<Change> {
     };
     let distrust = |item: &mut Item| {
         item.entries[side.other()]?;
-        let mut record = item.base.take()?;
+        let mut record = *item.base.take()?;
         record.sides[side].was_covered = true;
         Some(Change::Amend(item.path.clone(), record))
     };

@@ -39,7 +39,7 @@ impl Installer<'_> {
                 self.pass.revisit(path);
                 trash::keep_as_conflict(self.pass, side, path, entry, path).map(|()| None)
             }
-            _ => Ok(self.item.base),
+            _ => Ok(self.item.base()),
         }
     }
 
@@ -202,7 +202,7 @@ impl Installer<'_> {
             content,
             entries,
             xattrs,
-            self.item.base,
+            self.item.base(),
             self.pass.options.two_way,
         );
         let unsettled = |side: Side| {
@@ -229,7 +229,7 @@ impl Installer<'_> {
         } else {
             read(Side::Left)?
         };
-        let old = self.item.base.map(|base| base.sides).unwrap_or_default();
+        let old = self.item.base().map(|base| base.sides).unwrap_or_default();
         Ok(Merge::new(
             [left, right],
             old,

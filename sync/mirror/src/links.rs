@@ -21,11 +21,7 @@ pub(crate) fn restore(pass: &Pass<'_>, base: &Base, replaced: &[Unlinked]) {
             // Both names got the same edit.
             pass.attempt(&file.path, || link(pass, &first.path, &file.path, file.new));
         } else if earlier.count() == 0 {
-            for (path, _) in base
-                .records()
-                .iter()
-                .filter(|(_, it)| it.content == file.old)
-            {
+            for (path, _) in base.records().filter(|(_, it)| it.content == file.old) {
                 if remote
                     .inode(path)
                     .ok()

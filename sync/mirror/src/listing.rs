@@ -142,7 +142,7 @@ pub(crate) fn learn_from_moves(
         .filter(|it| !it.blocked && it.entries[side].is_none())
     {
         let dirs = item
-            .base
+            .base()
             .and_then(|base| dirs_by_size.get(&base.content.size));
         if dirs.is_some_and(|dirs| dirs.iter().any(|dir| *dir != item.path.parent()))
             && !names.contains(item.path.name())

@@ -13,7 +13,8 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(crate) struct Item {
     pub path: TreePath,
-    pub base: Option<Record>,
+    /// Boxed, because a first copy holds an item without a record for every file.
+    pub base: Option<Box<Record>>,
     pub entries: [Option<Entry>; 2],
     /// The path could not be examined or cannot be carried, so it is left alone.
     pub blocked: bool,
@@ -39,6 +40,10 @@ pub(crate) enum Action {
 }
 
 impl Item {
+    pub(crate) fn base(&self) -> Option<Record> {
+        self.base.as_deref().copied()
+    }
+
     pub(crate) fn is_dir(&self, side: Side) -> bool {
         self.entries[side].is_some_and(|entry| entry.is_dir())
     }
@@ -48,7 +53,7 @@ impl Item {
     }
 
     pub(crate) fn is_unchanged(&self, side: Side) -> bool {
-        self.base
+        self.base()
             .is_some_and(|base| Some(base.content) == self.content(side))
     }
 
@@ -58,7 +63,7 @@ impl Item {
             return false;
         };
         let sizes = [
-            self.base.map(|base| base.content.size),
+            self.base().map(|base| base.content.size),
             intent
                 .and_then(|intent| intent.content)
                 .map(|content| content.size),
@@ -73,7 +78,7 @@ impl Item {
             self.base = None;
             return;
         };
-        let mut sides = self.base.map(|base| base.sides).unwrap_or_default();
+        let mut sides = self.base().map(|base| base.sides).unwrap_or_default();
         sides[intent.side] = Observed {
             version: None,
             attributes: entry.attributes,
@@ -88,23 +93,24 @@ impl Item {
             known.owner = source.attributes.owner;
         }
         for side in Side::BOTH {
-            sides[side].history = intent
-                .content
-                .and_then(|content| History::after(self.base, side, content, &self.entries[side]?));
+            sides[side].history = intent.content.and_then(|content| {
+                History::after(self.base(), side, content, &self.entries[side]?)
+            });
         }
-        self.base = match intent.content {
+        let base = match intent.content {
             Some(content) if Some(content) == Content::of(&entry) => {
                 Some(Record { content, sides })
             }
-            _ if self.is_unchanged(intent.side) => self.base,
+            _ if self.is_unchanged(intent.side) => self.base(),
             // The common ancestor is unknown, so both sides count as changed.
             _ if two_way => None,
             Some(Content::UNKNOWN) => Some(Record {
                 content: Content::UNKNOWN,
                 sides,
             }),
-            _ => self.base,
+            _ => self.base(),
         };
+        self.base = base.map(Box::new);
     }
 }
 

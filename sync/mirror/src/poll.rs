@@ -121,7 +121,7 @@ fn compare(
         let Some(path) = dir.join(name).ok().filter(|path| !path.is_control()) else {
             continue;
         };
-        let Some(record) = base.records().get(&path) else {
+        let Some(record) = base.record(&path) else {
             changed.insert(path);
             continue;
         };

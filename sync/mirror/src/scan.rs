@@ -234,7 +234,10 @@ impl Scanner<'_> {
         if let Some(entry) = item.entries[side].as_mut().filter(|_| is_doomed)
             && self.pass.trees[side].remote.has_weak_versions()
             && entry.size <= RECHECKED_BYTES_MAX
-            && item.base.is_some_and(|base| base.matches(side, entry))
+            && item
+                .base
+                .as_ref()
+                .is_some_and(|base| base.matches(side, entry))
         {
             entry.hash = Some(transfer::hash(self.pass, side, &item.path, entry)?);
         }
@@ -243,17 +246,14 @@ impl Scanner<'_> {
 
     fn examine(&self, candidate: &Candidate<'_>) -> io::Result<Item> {
         let (pass, path) = (self.pass, &candidate.path);
-        let (base, intent) = (
-            self.base.records().get(path).copied(),
-            self.base.intent(path),
-        );
+        let (base, intent) = (self.base.record(path).copied(), self.base.intent(path));
         let entries = [
             self.look_up(candidate, Side::Left)?,
             self.look_up(candidate, Side::Right)?,
         ];
         let mut item = Item {
             path: path.clone(),
-            base,
+            base: base.map(Box::new),
             entries,
             blocked: false,
             collides: candidate.collides,
@@ -310,8 +310,7 @@ impl Scanner<'_> {
         let (tree, path) = (&self.pass.trees[side], &candidate.path);
         let known = |entry: &Entry| {
             self.base
-                .records()
-                .get(path)
+                .record(path)
                 .filter(|record| record.matches(side, entry))
         };
         let mut found = candidate.listed[side];
@@ -350,7 +349,7 @@ impl Scanner<'_> {
         let established = Side::BOTH.into_iter().all(|side| {
             present[side]
                 && item.is_unchanged(side)
-                && item.base.is_some_and(|it| !it.sides[side].was_covered)
+                && item.base().is_some_and(|it| !it.sides[side].was_covered)
         });
         let recursive = parent.recursive || !established || self.selection.is_recursive(&item.path);
         let selected = || recursive || self.selection.children(&item.path).next().is_some();
@@ -365,7 +364,7 @@ impl Scanner<'_> {
         if self.base.intent(&item.path).is_some() {
             return Ok(false);
         }
-        let (base, entries) = match (item.base, item.entries) {
+        let (base, entries) = match (item.base(), item.entries) {
             (Some(base), [Some(left), Some(right)]) => (base, [left, right]),
             (base, entries) => return Ok(base.is_none() && entries == [None, None]),
         };
@@ -380,7 +379,7 @@ impl Scanner<'_> {
                 base.content,
                 entries,
                 xattrs,
-                item.base,
+                item.base(),
                 self.pass.options.two_way,
             ) != base
         {

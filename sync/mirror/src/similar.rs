@@ -40,7 +40,7 @@ pub(crate) fn pairs<'a>(
         |item: &Item, side: Side| item.entries[side].is_some_and(|it| it.kind == Kind::File);
     let fits = |new: &Item, old: &Item| {
         new.entries[Side::Right].map(|it| it.attributes)
-            == old.base.map(|it| it.sides[Side::Right].attributes)
+            == old.base().map(|it| it.sides[Side::Right].attributes)
     };
     old.retain(|it| is_file(it, Side::Left));
     if old.len() > FILES_MAX {

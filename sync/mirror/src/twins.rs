@@ -22,7 +22,6 @@ fn find(base: &Base, side: Side, wanted: impl Fn(Version) -> bool) -> Vec<(&Tree
     let version = |record: &Record| record.sides[side].version;
     let mut records = Vec::from_iter(
         base.records()
-            .iter()
             .filter(|(_, it)| version(it).is_some_and(&wanted)),
     );
     records.sort_by_key(|(_, record)| version(record).map(|it| it.0));
