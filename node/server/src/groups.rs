@@ -115,6 +115,13 @@ impl<R: Runtime> Groups<R> {
         self.lock().values().cloned().collect()
     }
 
+    /// As [`Self::all`], without touching the memory of the `skipped` groups.
+    pub(crate) fn all_except(&self, skipped: &BTreeSet<GroupId>) -> Vec<Group<R>> {
+        let table = self.lock();
+        let wanted = table.iter().filter(|(id, _)| !skipped.contains(id));
+        wanted.map(|(_, group)| group.clone()).collect()
+    }
+
     /// Passes a request to the region that it names. `answer` is called once.
     pub(crate) fn request(&self, request: Request, payload: Bytes, answer: Answerer) {
         match self.group(request.header.group) {

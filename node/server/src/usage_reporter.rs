@@ -1,6 +1,6 @@
 //! Reports the usage of a node's metadata regions to the master, and receives the quotas in return.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use openraft_rt::{AsyncRuntime as _, Select2};
@@ -51,6 +51,8 @@ impl<R: Runtime> UsageReporter<R> {
         let runtime = self.context.runtime();
         // The applied index of each region that the master is known to have.
         let mut delivered = BTreeMap::new();
+        // A region never changes its space, so each data region is examined only once.
+        let mut data_regions = BTreeSet::new();
         let (mut due, mut master) = (Instant::default(), None);
         while !self.context.is_stopped() {
             let woken = R::Async::select2(
@@ -68,9 +70,9 @@ impl<R: Runtime> UsageReporter<R> {
             }
             let led = self
                 .groups
-                .all()
+                .all_except(&data_regions)
                 .iter()
-                .filter_map(|group| measure(group.replica()))
+                .filter_map(|group| measure(group.replica(), &mut data_regions))
                 .collect();
             let report = report(&led, &delivered);
             if report.changed.is_empty() && now < due && matches!(woken, Select2::Second(())) {
@@ -100,19 +102,23 @@ impl<R: Runtime> UsageReporter<R> {
     }
 }
 
-/// `None` unless the replica leads a metadata region whose inodes are counted.
-fn measure<R: Runtime>(replica: &Replica<R>) -> Option<(GroupId, LedRegion)> {
+/// `None` unless the replica leads a metadata region whose inodes are counted. Adds a data region to `data_regions`.
+fn measure<R: Runtime>(
+    replica: &Replica<R>,
+    data_regions: &mut BTreeSet<GroupId>,
+) -> Option<(GroupId, LedRegion)> {
     let state = replica.is_leader().then(|| replica.state())?;
     // Read first: if an entry is applied meanwhile, the next report has a higher index and replaces this one.
     let index = state.record().applied?.index();
-    let epoch = state
-        .descriptor()
-        .filter(|it| it.space == Space::Meta)?
-        .epoch;
+    let region = state.descriptor()?;
+    if region.space != Space::Meta {
+        data_regions.insert(replica.group());
+        return None;
+    }
     let counter = Arc::clone(state.inode_counter());
     let volumes = counter.read(|tally| tally.volumes().collect())?;
     let reported = RegionUsage {
-        epoch,
+        epoch: region.epoch,
         index,
         volumes,
     };
