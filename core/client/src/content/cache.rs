@@ -1,5 +1,6 @@
 //! The content cache's state: files in use, open handles and unreported write errors.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -84,7 +85,8 @@ impl DeferredCommits {
 /// All files in use.
 #[derive(Debug, Default)]
 pub(crate) struct ContentCache {
-    pub(super) by_ino: SortedMap<Ino, FileState>,
+    /// Boxed, because a walk leaves thousands of idle files in leaves that are partly empty.
+    pub(super) by_ino: SortedMap<Ino, Box<FileState>>,
     pub(super) handles: SortedMap<Handle, OpenHandle>,
     pub(super) reads: SortedMap<u64, PendingRead>,
     pub(super) leaders: Leaders,
@@ -128,6 +130,7 @@ impl ContentCache {
     pub(super) fn at(&self, places: Places) -> impl Iterator<Item = (&Ino, &FileState)> {
         let from = self.by_ino.range(Ino::new(Place(places.start), 0)..);
         from.take_while(move |(ino, _)| places.contains(ino.place()))
+            .map(|(ino, file)| (ino, &**file))
     }
 
     pub(super) fn at_mut(
@@ -136,6 +139,7 @@ impl ContentCache {
     ) -> impl Iterator<Item = (&Ino, &mut FileState)> {
         let from = self.by_ino.range_mut(Ino::new(Place(places.start), 0)..);
         from.take_while(move |(ino, _)| places.contains(ino.place()))
+            .map(|(ino, file)| (ino, &mut **file))
     }
 
     /// A request for the file made progress at that time.
@@ -430,7 +434,7 @@ impl ContentCache {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.prefetch.is_idle() && self.by_ino.values().all(FileState::is_idle)
+        self.prefetch.is_idle() && self.by_ino.values().all(|file| file.is_idle())
     }
 
     /// Whether the inode of any file may lack the size of acknowledged appends.
@@ -523,7 +527,7 @@ impl ContentCache {
 
     pub(crate) fn poll_unsaved(&mut self) -> Option<(Ino, bool)> {
         self.unsaved.poll(|ino| {
-            self.by_ino.get(&ino).is_some_and(FileState::has_bytes)
+            self.by_ino.get(&ino).is_some_and(|file| file.has_bytes())
                 || self.deferred.contains(&ino)
                 || (ino == DEFERRED_QUEUE && !self.deferred.is_empty())
                 || self.unreported.contains_key(&ino)

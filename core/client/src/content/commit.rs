@@ -224,7 +224,7 @@ fn drive_job(cx: &mut ContentContext<'_>, ino: Ino) {
         };
         let FileState {
             job, content, tail, ..
-        } = file;
+        } = &mut **file;
         let Some(running) = job.as_mut() else {
             return;
         };
@@ -328,7 +328,7 @@ pub(crate) fn on_response(
         tail,
         saved: last_saved,
         ..
-    } = file;
+    } = &mut **file;
     let Some(running) = job.as_mut() else {
         return;
     };

@@ -9,7 +9,7 @@ use polyfs_schema::planted;
 
 use super::cache::ContentCache;
 use super::context::ContentContext;
-use super::file::{FileState, write_back_due};
+use super::file::write_back_due;
 use super::{pages, queue, replies};
 use crate::notices::LossCause;
 use crate::timers::Wake;
@@ -54,7 +54,7 @@ pub(crate) fn withhold_acknowledgements(cx: &mut ContentContext<'_>) {
             .files
             .by_ino
             .get(&opened.ino)
-            .is_some_and(FileState::has_bytes)
+            .is_some_and(|file| file.has_bytes())
         {
             opened.error.get_or_insert(FsError::Io);
         }

@@ -255,6 +255,7 @@ fn forget_idle(cx: &mut ContentContext<'_>, ino: Ino) {
         file.idle_since = now;
         return;
     }
+    file.queue.shrink_to_fit();
     let until = file.idle_since + IDLE_MAX;
     let held = file.lease.held;
     if held.is_some() && now < until {

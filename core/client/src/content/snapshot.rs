@@ -35,7 +35,9 @@ pub(crate) fn write_back(cx: &mut ContentContext<'_>) {
 pub(crate) fn is_drained(files: &ContentCache) -> bool {
     let is_clean =
         |file: &FileState| !file.is_dirty() && file.queue.is_empty() && file.back.syncs.is_empty();
-    files.prefetch.is_idle() && files.disk.is_idle() && files.by_ino.values().all(is_clean)
+    files.prefetch.is_idle()
+        && files.disk.is_idle()
+        && files.by_ino.values().all(|file| is_clean(file))
 }
 
 /// Returns the leases of closed files.
@@ -149,7 +151,7 @@ pub(crate) fn import(cx: &mut ContentContext<'_>, root: Ino, record: ContentReco
     for (ino, file) in record.files {
         cx.metadata.hints.paths.record(ino, root, &file.path);
         let invalidating = file.pages.invalidating;
-        cx.files.by_ino.insert(ino, import_file(file, now));
+        cx.files.by_ino.insert(ino, import_file(file, now).into());
         if invalidating {
             pages::schedule_invalidation(cx.files.file(ino), now);
         }
