@@ -16,6 +16,8 @@ use serde_yaml_ng::Value as Yaml;
 use crate::options::{EXCLUSIVE, asks_for_exclusive};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
+/// The most files that are read through `include` for each file of the project. This also ends cycles.
+const INCLUDES_MAX: usize = 64;
 
 /// A Compose container's use of one volume.
 pub(super) struct VolumeUse {
@@ -25,7 +27,15 @@ pub(super) struct VolumeUse {
     /// Where the container mounts the volume.
     targets: Vec<String>,
     /// The project's files on the host. Later ones override earlier ones.
-    files: Vec<PathBuf>,
+    files: Vec<ComposeFile>,
+}
+
+/// A Compose file on the host.
+#[derive(Clone)]
+struct ComposeFile {
+    path: PathBuf,
+    /// The project directory, against which its `include` paths are resolved.
+    directory: PathBuf,
 }
 
 /// An entry of the top-level `volumes`, merged from all files.
@@ -49,12 +59,16 @@ impl VolumeUse {
             .collect();
         let directory = Path::new(label("project.working_dir")?);
         let files = label("project.config_files")?.split(',');
+        let file = |path| ComposeFile {
+            path: directory.join(path),
+            directory: directory.into(),
+        };
         let found = Self {
             volume: volume.into(),
             project: label("project")?.into(),
             service: label("service")?.into(),
             targets,
-            files: files.map(|file| directory.join(file)).collect(),
+            files: files.map(file).collect(),
         };
         (!found.targets.is_empty()).then_some(found)
     }
@@ -62,11 +76,8 @@ impl VolumeUse {
     /// Reads the files below `host_root`, and warns of each that may hide the option.
     pub(super) fn asks_for_exclusive(&self, host_root: &Path) -> bool {
         let mut declarations = BTreeMap::new();
-        for path in &self.files {
-            match load(host_root, path) {
-                Ok(file) => self.merge(&file, &mut declarations),
-                Err(error) => self.warn(&format!("cannot read {}: {error}", path.display())),
-            }
+        for file in &self.files {
+            self.read(host_root, file, &mut 0, &mut declarations);
         }
         let mut values = declarations
             .iter()
@@ -79,6 +90,33 @@ impl VolumeUse {
             }
             !has_variable && asks_for_exclusive(Some(value))
         })
+    }
+
+    /// Merges the files that `file` includes, and then its own declarations. `count` counts the included files.
+    fn read(
+        &self,
+        host_root: &Path,
+        file: &ComposeFile,
+        count: &mut usize,
+        declarations: &mut BTreeMap<String, Declaration>,
+    ) {
+        let path = file.path.display();
+        let yaml = match load(host_root, &file.path) {
+            Ok(yaml) => yaml,
+            Err(error) => return self.warn(&format!("cannot read {path}: {error}")),
+        };
+        let entries = yaml["include"].as_sequence().into_iter().flatten();
+        for next in entries.flat_map(|entry| included(entry, &file.directory)) {
+            *count += 1;
+            if *count == INCLUDES_MAX + 1 {
+                self.warn(&format!("more than {INCLUDES_MAX} files are included"));
+            }
+            if *count > INCLUDES_MAX {
+                break;
+            }
+            self.read(host_root, &next, count, declarations);
+        }
+        self.merge(&yaml, declarations);
     }
 
     fn merge(&self, file: &Yaml, declarations: &mut BTreeMap<String, Declaration>) {
@@ -120,6 +158,28 @@ impl VolumeUse {
             "cannot tell whether the Compose file has the option `exclusive`; if it does, run `polyfs volume set {volume} --exclusive`"
         );
     }
+}
+
+/// The files of one `include` entry, in the short or the long syntax. `directory` is that of the including project.
+fn included(entry: &Yaml, directory: &Path) -> Vec<ComposeFile> {
+    let paths = entry.get("path").unwrap_or(entry);
+    let paths = paths
+        .as_sequence()
+        .map_or(std::slice::from_ref(paths), Vec::as_slice);
+    let paths = Vec::from_iter(paths.iter().filter_map(text).map(|it| directory.join(it)));
+    let directory = match text(&entry["project_directory"]) {
+        Some(own) => directory.join(own),
+        None => paths
+            .first()
+            .and_then(|main| main.parent())
+            .unwrap_or(directory)
+            .into(),
+    };
+    let file = |path| ComposeFile {
+        path,
+        directory: directory.clone(),
+    };
+    paths.into_iter().map(file).collect()
 }
 
 fn load(host_root: &Path, path: &Path) -> Result<Yaml> {
@@ -258,6 +318,39 @@ mod tests {
         ] {
             let later = format!("volumes:\n  db: {volume}");
             assert_eq!(asks("shop_db", &[ASKS, &later]), expected, "{volume}");
+        }
+    }
+
+    #[test]
+    fn included_files_are_read_relative_to_their_project() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir(root.path().join("db")).unwrap();
+        for (path, text) in [
+            ("db/asks.yml", ASKS),
+            ("db/nested.yml", "include: [asks.yml]"),
+            ("db/off.yml", &ASKS.replace("true", "false")),
+            ("outer.yml", "include: [asks.yml]"),
+            ("cycle.yml", "include: [db/asks.yml, cycle.yml, cycle.yml]"),
+        ] {
+            fs::write(root.path().join(path), text).unwrap();
+        }
+        for (entries, expected) in [
+            ("db/asks.yml", true),
+            ("{path: ./db/nested.yml}", true),
+            ("{path: [db/off.yml, db/asks.yml]}", true),
+            ("{path: [db/asks.yml, db/off.yml]}", false),
+            ("outer.yml", false),
+            ("{path: outer.yml, project_directory: db}", true),
+            ("absent.yml, {}, 7, /db/asks.yml", true),
+            ("cycle.yml", true),
+        ] {
+            fs::write(
+                root.path().join("main.yml"),
+                format!("include: [{entries}]"),
+            )
+            .unwrap();
+            let found = VolumeUse::of(&container("shop_db", "/main.yml"), "shop_db").unwrap();
+            assert_eq!(found.asks_for_exclusive(root.path()), expected, "{entries}");
         }
     }
 
