@@ -26,9 +26,13 @@ impl ShardFindings {
     /// Adds the shards that are missing, or that their holders know to be damaged.
     pub(super) async fn collect(&mut self, access: &ClusterAccess) {
         let report = checks::probe_shards(access.clone()).await;
-        let mut error = report.as_ref().err().map(ToString::to_string);
+        self.add(report.map(|it| it.findings).map_err(|it| it.to_string()));
+    }
+
+    fn add(&mut self, listing: Result<Vec<Finding>, String>) {
+        let mut error = listing.as_ref().err().cloned();
         let mut unchecked = Vec::new();
-        for finding in report.unwrap_or_default().findings {
+        for finding in listing.unwrap_or_default() {
             if let Finding::ShardDamaged { chunk, node } = finding {
                 self.damaged.entry(node).or_default().insert(chunk);
             } else if let Finding::BlockLost { chunk, .. } = finding {
@@ -108,5 +112,26 @@ impl ShardFindings {
             text += &format!("\nshards were not checked: {error}");
         }
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clean_listing_does_not_make_up_for_an_incomplete_one() {
+        let unreachable = Finding::HolderUnreachable {
+            node: NodeId(2),
+            shards: 3,
+        };
+        for first in [Err("no master".to_owned()), Ok(vec![unreachable])] {
+            let mut findings = ShardFindings::default();
+            findings.add(Ok(Vec::new()));
+            assert!(findings.is_clean());
+            findings.add(first);
+            findings.add(Ok(Vec::new()));
+            assert!(!findings.is_clean());
+        }
     }
 }
