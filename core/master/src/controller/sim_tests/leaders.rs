@@ -1,5 +1,6 @@
 //! Leaders that are deposed without knowing it, and transfer targets that never take over.
 
+use super::super::survey::Survey;
 use super::super::*;
 use super::world::World;
 use super::{join, stable};
@@ -47,6 +48,9 @@ fn a_new_master_does_not_believe_a_deposed_leader() {
     }
     let claim = world.controller.leader(world.now().mono, group);
     assert!(claim.is_some(), "the deposed leader does report");
+    let survey = Survey::new(&world.controller, world.now().mono, &world.state, None);
+    let surveyed = survey.groups.iter().find(|it| it.id == group);
+    assert!(surveyed.expect("the master group exists").leader.is_none());
 }
 
 #[test]
