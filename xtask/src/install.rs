@@ -213,8 +213,11 @@ fn fetch_built(tool: &Tool, name: &str) -> bool {
         .arg(&prefix)
         .arg(format!("{}={}", tool.name, tool.version));
     let program = prefix.join("bin").join(name);
-    process::check(tool.name, &mut create, APT_LIMIT).is_ok()
-        && std::fs::create_dir_all(&bin).is_ok()
+    if let Err(error) = process::check(tool.name, &mut create, APT_LIMIT) {
+        println!("micromamba did not install {}: {error:#}", tool.name);
+        return false;
+    }
+    std::fs::create_dir_all(&bin).is_ok()
         && std::os::unix::fs::symlink(program, bin.join(name)).is_ok()
         && find(name).is_some()
 }
