@@ -31,7 +31,6 @@ pub(super) struct VolumeUse {
 }
 
 /// A Compose file on the host.
-#[derive(Clone)]
 struct ComposeFile {
     path: PathBuf,
     /// The project directory, against which its `include` paths are resolved.
