@@ -1,0 +1,772 @@
+//! The state machine of one file that is open, or has requests in progress.
+
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use polyfs_collections::SortedMap;
+use polyfs_schema::time::Instant;
+use polyfs_schema::vfs::Handle;
+
+use crate::accesses::{Accesses, Entry};
+use crate::pages::{Job, Pages};
+use crate::port::{
+    Access, Action, Caller, Config, Content, Event, JobId, Mask, OpenMode, Outcome, Permit, Report,
+    RequestId, Rollback,
+};
+use crate::purge::{Progress, Purge, SLOT_TIME, Step};
+use crate::ranges::{ALL, Ranges};
+use crate::rollback::FailedWrite;
+use crate::size::{Bounds, Effect, KernelSize};
+
+/// A busy writer makes the kernel ignore each refresh, so a reply waits for this many at most.
+const REFRESHES_MAX: u8 = 16;
+
+/// What is remembered of a file that is not in use.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Closed {
+    pub(crate) size: Bounds,
+    pub(crate) has_pages: bool,
+}
+
+/// The circumstances of one event.
+pub(crate) struct Context<'a, T> {
+    pub(crate) now: Instant,
+    pub(crate) config: &'a Config,
+    /// See [`Config::waiting_writes_max`].
+    pub(crate) may_delay_write: bool,
+    pub(crate) out: Vec<Action<T>>,
+}
+
+/// What must happen before a request proceeds.
+#[derive(Debug, Default)]
+struct Needs {
+    jobs: Vec<JobId>,
+    /// The kernel's size must be raised to this.
+    size: Option<u64>,
+    /// The remaining attempts to lower it.
+    refreshes: u8,
+    /// It needs a refresh that has not started yet.
+    lacks_refresh: bool,
+}
+
+impl Needs {
+    const fn are_met(&self) -> bool {
+        self.jobs.is_empty() && self.size.is_none() && self.refreshes == 0
+    }
+}
+
+/// What happens when a request proceeds.
+#[derive(Clone, Copy, Debug)]
+enum Then {
+    Nothing,
+    /// The kernel receives attributes with this size, and may ignore them.
+    Report(u64),
+    /// It takes the file's size, or else this one.
+    Set(Effect, u64),
+    /// It takes exactly this size.
+    Apply(Effect, u64),
+    /// It receives pages, with this many bytes unless the read has failed.
+    Fill(RequestId, Option<u64>),
+    /// It learns that the direct write at this offset has failed.
+    Fail(u64),
+}
+
+#[derive(Debug)]
+struct Waiter<T> {
+    caller: Caller,
+    needs: Needs,
+    then: Then,
+    token: T,
+}
+
+/// What the kernel may hold of one file.
+#[derive(Debug)]
+pub(crate) struct Inode<T> {
+    content: Option<Content>,
+    /// The size has changed without a local request, and no notification has started since.
+    is_unannounced: bool,
+    /// The permissions in the latest reply that the kernel had no reason to ignore.
+    permissions: Option<(u16, u32, u32)>,
+    handles: SortedMap<Handle, OpenMode>,
+    size: KernelSize,
+    pages: Pages,
+    /// The kernel's size when it requested a page that reached beyond it. A write that had read that size zeroes the page
+    /// from there to its own offset (`fuse_perform_write`).
+    outdated_end: Option<u64>,
+    accesses: Accesses<T>,
+    waiters: Vec<Waiter<T>>,
+    purge: Purge,
+    failed_write: Option<FailedWrite>,
+}
+
+impl<T> Inode<T> {
+    pub(crate) fn new(config: &Config, closed: Closed) -> Self {
+        let mut pages = Pages::new(config.page_bytes);
+        if closed.has_pages {
+            pages.add(ALL);
+        }
+        Self {
+            content: None,
+            is_unannounced: false,
+            permissions: None,
+            handles: SortedMap::new(),
+            size: KernelSize::new(closed.size),
+            pages,
+            outdated_end: None,
+            accesses: Accesses::new(),
+            waiters: Vec::new(),
+            purge: Purge::default(),
+            failed_write: None,
+        }
+    }
+
+    /// What remains of the file, if it is no longer in use.
+    pub(crate) fn closed(&self) -> Option<Closed> {
+        let is_idle = !self.is_open()
+            && self.accesses.is_idle()
+            && self.waiters.is_empty()
+            && self.pages.is_idle()
+            && !self.purge.is_active()
+            && !self.size.is_raising()
+            && !self.size.is_refreshing();
+        is_idle.then(|| Closed {
+            size: self.size.settled(),
+            has_pages: !self.pages.is_empty(),
+        })
+    }
+
+    pub(crate) const fn handles(&self) -> &SortedMap<Handle, OpenMode> {
+        &self.handles
+    }
+
+    pub(crate) const fn is_open(&self) -> bool {
+        !self.handles.is_empty()
+    }
+
+    pub(crate) fn is_leased(&self) -> bool {
+        self.content.is_some_and(|content| content.is_leased)
+    }
+
+    /// Whether a mapping may have dirtied a page in this range.
+    pub(crate) fn may_be_dirty(&self, bytes: &Range<u64>) -> bool {
+        self.pages.may_cache(bytes) && self.handles.values().any(|mode| mode.can_dirty)
+    }
+
+    /// Whether attributes with this size change nothing in the kernel.
+    pub(crate) fn has_size(&self, size: u64) -> bool {
+        self.size.settled() == Bounds::exactly(size) && self.size.low_for_attributes() == size
+    }
+
+    pub(crate) fn waiting_writes(&self) -> usize {
+        let is_direct = |then| matches!(then, Then::Apply(Effect::Extend, _) | Then::Fail(_));
+        self.waiters.iter().filter(|it| is_direct(it.then)).count()
+    }
+
+    pub(crate) fn rollback(&self, now: Instant, caller: Caller, size: u64) -> Rollback {
+        let failed = self.failed_write.as_ref();
+        match caller.handle.and_then(|handle| self.handles.get(&handle)) {
+            Some(_) if failed.is_some_and(|it| it.explains(now, caller, size)) => {
+                match size <= self.size.settled().high {
+                    true => Rollback::Likely,
+                    false => Rollback::Possible,
+                }
+            }
+            Some(mode) if mode.writes_directly => Rollback::Possible,
+            Some(_) if (self.size.visible()..=self.size.settled().high).contains(&size) => {
+                Rollback::Possible
+            }
+            Some(_) | None => Rollback::No,
+        }
+    }
+
+    pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
+        let accesses = self.accesses.deadline(now, self.size.settled(), SLOT_TIME);
+        accesses.into_iter().chain(self.purge.deadline(now)).min()
+    }
+
+    /// The size that the kernel should have.
+    fn file_size(&self) -> u64 {
+        self.content
+            .map_or(self.size.settled().low, |content| content.size)
+    }
+
+    pub(crate) fn handle(
+        &mut self,
+        cx: &mut Context<'_, T>,
+        content: Option<Content>,
+        event: Event<T>,
+    ) {
+        if let Some(content) = content {
+            self.observe(cx, content);
+        }
+        match event {
+            Event::Opened {
+                handle,
+                mode,
+                keeps_pages,
+            } => {
+                if !keeps_pages && !self.is_open() {
+                    self.pages.remove(&ALL);
+                } else if !self.is_open() && content.is_none_or(|it| !it.is_leased) {
+                    self.drop_cached(cx, &ALL);
+                }
+                self.handles.insert(handle, mode);
+            }
+            Event::Inherited(handle, mode) => {
+                self.size.include(0);
+                self.size.include(u64::MAX);
+                self.pages.on_filled(0, ALL);
+                self.handles.insert(handle, mode);
+            }
+            Event::Released(handle) => {
+                self.handles.remove(&handle);
+                let (thread, handle) = (0, Some(handle));
+                self.size
+                    .confirm_by_caller(cx.now, Caller { thread, handle });
+            }
+            Event::Begin(id, caller, access, token) => self.begin(cx, id, caller, access, token),
+            Event::Finish(id, outcome, token) => self.finish(cx, id, outcome, token),
+            Event::Report(caller, report, token) => self.report(cx, caller, report, token),
+            Event::Purge => self.purge.request(),
+            Event::PurgeAcknowledged => self.purge.acknowledge(),
+            Event::Stalled(job) => self.on_repaired(job, false),
+            Event::Dropped(job) => {
+                self.pages.finish(job);
+                self.purge.on_dropped(job);
+                self.on_repaired(job, true);
+            }
+            Event::Raised => self.on_raised(),
+            Event::Refreshed(found) => self.on_refreshed(found),
+            Event::Forgotten | Event::Polled | Event::Tick => {}
+        }
+        self.resume_waiters(cx);
+        self.start_accesses(cx);
+        self.resume_waiters(cx);
+        self.update_size(cx);
+        self.advance_purge(cx);
+    }
+
+    /// Drops the pages if the content has changed elsewhere.
+    fn observe(&mut self, cx: &mut Context<'_, T>, content: Content) {
+        self.permissions.get_or_insert(content.permissions);
+        if let Some(before) = self.content {
+            let is_stale = before.generation != content.generation
+                || (before.change != content.change && !content.is_leased);
+            let is_foreign = is_stale || !self.accesses.running().any(Access::is_change);
+            self.is_unannounced |= is_foreign && before.size != content.size;
+            if is_stale {
+                self.drop_cached(cx, &ALL);
+            }
+        }
+        self.content = Some(content);
+    }
+
+    fn drop_cached(&mut self, cx: &mut Context<'_, T>, pages: &Range<u64>) -> Option<JobId> {
+        let job = Job {
+            ranges: self.pages.cached(pages),
+            ..Job::default()
+        };
+        self.start_repair(cx, job)
+    }
+
+    fn start_repair(&mut self, cx: &mut Context<'_, T>, mut job: Job) -> Option<JobId> {
+        for locked in self.accesses.locked_pages() {
+            job.ranges.remove(locked);
+            job.tail.take_if(|tail| locked.contains(&tail.start));
+        }
+        let size = self.file_size();
+        (!job.ranges.is_empty() || job.tail.is_some())
+            .then(|| self.pages.start(job, size, &mut cx.out))
+    }
+
+    /// Drops the pages whose `stale` bytes a change has made wrong.
+    fn repair(
+        &mut self,
+        cx: &mut Context<'_, T>,
+        access: &Access,
+        stale: Vec<Mask>,
+    ) -> Option<JobId> {
+        let mut job = Job::default();
+        for mask in &stale {
+            let cached = self.pages.cached(&self.pages.covering(&mask.range));
+            cached.iter().for_each(|it| job.ranges.insert(it.clone()));
+        }
+        match access {
+            _ if job.ranges.is_empty() => return None,
+            Access::Write {
+                range,
+                is_direct: false,
+                ..
+            } => {
+                let tail = self.pages.around(range.end);
+                job.tail = job.ranges.overlaps(&tail).then(|| tail.clone());
+                job.ranges.remove(&tail);
+            }
+            // This spares the following random writes an invalidation each.
+            Access::Write {
+                range,
+                is_append: false,
+                ..
+            } if range.end <= self.file_size() => job.ranges = self.pages.cached(&ALL),
+            _ => {}
+        }
+        job.masks = stale;
+        self.start_repair(cx, job)
+    }
+
+    fn on_repaired(&mut self, job: JobId, is_complete: bool) {
+        self.accesses.on_repaired(job);
+        for waiter in &mut self.waiters {
+            let may_lock_tail = matches!(waiter.then, Then::Apply(Effect::GuardedExtend, _));
+            if is_complete || may_lock_tail {
+                waiter.needs.jobs.retain(|own| *own != job);
+            }
+        }
+    }
+
+    fn begin(
+        &mut self,
+        cx: &Context<'_, T>,
+        id: RequestId,
+        caller: Caller,
+        access: Access,
+        token: T,
+    ) {
+        if let Access::Fill(range) = &access {
+            self.pages.on_fill_requested(range);
+            self.pages.note_reader(caller.thread);
+        } else if let Access::Write { range, .. } = &access {
+            self.failed_write
+                .take_if(|it| it.caller == caller && !it.is_continued_by(caller, range));
+        } else if access.is_change() {
+            self.failed_write.take_if(|it| it.caller == caller);
+        }
+        if access.is_change() {
+            self.size.confirm_by_change(caller);
+        }
+        let entry = Entry {
+            id,
+            caller,
+            access,
+            arrived: cx.now,
+            size: self.file_size(),
+            repair: None,
+        };
+        self.accesses.enqueue(entry, token);
+    }
+
+    fn start_accesses(&mut self, cx: &mut Context<'_, T>) {
+        loop {
+            let (now, is_filling) = (cx.now, self.accesses.is_filling());
+            let (size, kernel) = (self.file_size(), self.size.settled());
+            let is_held = |entry: &Entry| match &entry.access {
+                Access::Fill(range) => self.purge.holds(now, range, is_filling),
+                Access::Write {
+                    range,
+                    is_direct: false,
+                    ..
+                } => self
+                    .purge
+                    .holds(now, &self.pages.around(range.end), is_filling),
+                // Their completion would make the kernel ignore the refresh.
+                Access::DirectRead(_) | Access::Write { .. } => {
+                    self.size.is_refreshing() && now < entry.arrived + SLOT_TIME
+                }
+                Access::WriteBack(_) | Access::Allocate { .. } | Access::Truncate(_) => false,
+            };
+            let Some((entry, token)) = self.accesses.next(now, size, kernel, is_held) else {
+                return;
+            };
+            self.start(cx, entry, token);
+        }
+    }
+
+    fn start(&mut self, cx: &mut Context<'_, T>, mut entry: Entry, token: T) {
+        let mut permit = Permit::default();
+        match &entry.access {
+            Access::DirectRead(range)
+                if !cx.config.flushes_before_direct_io && self.may_be_dirty(range) =>
+            {
+                let needs = Needs {
+                    jobs: Vec::from_iter(self.drop_cached(cx, &self.pages.covering(range))),
+                    ..Needs::default()
+                };
+                self.wait(entry.caller, needs, Then::Nothing, token);
+                return self.accesses.start(entry);
+            }
+            Access::Fill(_) | Access::DirectRead(_) => {}
+            Access::WriteBack(_) => {
+                permit.masks = self.pages.masks();
+                // The kernel's size may be too large, and a mapping never extends a file.
+                let end = self.is_leased().then(|| exactly(self.file_size()..u64::MAX));
+                permit.masks.extend(end);
+            }
+            change @ (Access::Write { .. } | Access::Allocate { .. } | Access::Truncate(_)) => {
+                let stale = self.stale_bytes(entry.caller, change);
+                entry.repair = self.repair(cx, change, stale);
+            }
+        }
+        self.accesses.start(entry);
+        cx.out.push(Action::Resume(token, permit));
+    }
+
+    /// The bytes that may be wrong in cached pages once a change is applied.
+    fn stale_bytes(&mut self, caller: Caller, change: &Access) -> Vec<Mask> {
+        let size = self.file_size();
+        let mut stale = Vec::new();
+        let hole_end = match change {
+            Access::Write {
+                range,
+                is_append,
+                is_direct,
+            } => {
+                if *is_append && (*is_direct || range.start != size) {
+                    stale.push(exactly(size..u64::MAX));
+                }
+                let differs = match is_direct {
+                    true => !is_append,
+                    false => {
+                        self.pages.on_buffered_write(caller, range)
+                            || (*is_append && range.start != size)
+                    }
+                };
+                stale.extend(differs.then(|| exactly(range.clone())));
+                stale.extend(self.outdated_end.take().map(|end| Mask {
+                    range: end..range.start.min(self.pages.round_up(end)),
+                    only_zeros: true,
+                }));
+                range.start
+            }
+            Access::Allocate {
+                range,
+                overwrites,
+                extends,
+            } => {
+                stale.extend(overwrites.then(|| exactly(range.clone())));
+                if *extends { range.end } else { 0 }
+            }
+            Access::Truncate(new) => *new,
+            Access::Fill(_) | Access::DirectRead(_) | Access::WriteBack(_) => 0,
+        };
+        // A mapping may have stored bytes beyond the end, which must not appear in the new hole.
+        let hole = size..hole_end.min(self.pages.round_up(size));
+        stale.extend(self.may_be_dirty(&hole).then(|| exactly(hole)));
+        stale
+    }
+
+    fn finish(&mut self, cx: &mut Context<'_, T>, id: RequestId, outcome: Outcome, token: T) {
+        let entry = self.accesses.finish(id);
+        let (caller, size) = (entry.caller, self.file_size());
+        let bytes = match outcome {
+            Outcome::Done(bytes) => Some(bytes),
+            Outcome::Failed | Outcome::Opened(_) => None,
+        };
+        let mut needs = Needs {
+            jobs: Vec::from_iter(entry.repair),
+            ..Needs::default()
+        };
+        let then = match &entry.access {
+            Access::Fill(range) => {
+                // The kernel would zero the bytes beyond its size, or omit them from a write-back.
+                let low = self.size.settled().low;
+                if bytes.is_some_and(|bytes| bytes > 0 && range.start + bytes > low) {
+                    (needs.size, self.outdated_end) = (Some(size), Some(low));
+                }
+                self.accesses.start(entry);
+                Then::Fill(id, bytes)
+            }
+            Access::DirectRead(_) | Access::WriteBack(_) => Then::Nothing,
+            Access::Write {
+                range,
+                is_append,
+                is_direct: false,
+            } => {
+                if bytes.is_none() || (*is_append && range.end != size) {
+                    let stale = alloc::vec![exactly(range.clone())];
+                    needs.jobs.extend(self.repair(cx, &entry.access, stale));
+                }
+                let end = bytes.map_or(0, |bytes| range.start + bytes);
+                Then::Apply(Effect::GuardedExtend, end)
+            }
+            Access::Write { range, .. } => {
+                needs.jobs = self.pages.repairs().collect();
+                // After this, the kernel's rollback differs from a program's.
+                needs.size = self.lagging().filter(|_| bytes.is_none());
+                if !cx.may_delay_write {
+                    needs = Needs::default();
+                }
+                if let Some(failed) = &mut self.failed_write {
+                    failed.answered = cx.now;
+                }
+                bytes.map_or(Then::Fail(range.start), |bytes| {
+                    Then::Apply(Effect::Extend, range.start + bytes)
+                })
+            }
+            Access::Allocate { range, extends, .. } => {
+                needs.size = self.lagging_behind_reads();
+                let end = bytes.filter(|bytes| *extends && *bytes > 0);
+                end.map_or(Then::Nothing, |bytes| {
+                    Then::Apply(Effect::GuardedExtend, range.start + bytes)
+                })
+            }
+            Access::Truncate(new) => {
+                // The kernel sends no write-back until it has the reply, so an invalidation may not end before.
+                needs.jobs.clear();
+                needs.size = bytes.and(self.lagging_behind_reads());
+                match outcome {
+                    Outcome::Done(_) => Then::Set(Effect::Set, *new),
+                    Outcome::Opened(handle) => Then::Apply(Effect::SetOnOpen(handle), 0),
+                    Outcome::Failed => Then::Nothing,
+                }
+            }
+        };
+        self.wait(caller, needs, then, token);
+    }
+
+    /// The file's size, if the kernel's may stay below it.
+    fn lagging(&self) -> Option<u64> {
+        Some(self.file_size()).filter(|size| self.is_open() && self.size.settled().low < *size)
+    }
+
+    /// The same if pages are being read: when it extends a file, the kernel zeroes them from its old size on.
+    fn lagging_behind_reads(&self) -> Option<u64> {
+        self.lagging()
+            .filter(|_| self.accesses.locked_pages().next().is_some())
+    }
+
+    fn report(&mut self, cx: &mut Context<'_, T>, caller: Caller, report: Report, token: T) {
+        self.size.confirm_by_caller(cx.now, caller);
+        self.failed_write.take_if(|it| {
+            caller.is_thread(it.caller.thread)
+                || (it.caller == caller && matches!(report, Report::Set(_)))
+        });
+        let (needs, then) = match report {
+            Report::Set(size) => {
+                let needs = Needs {
+                    size: self.lagging_behind_reads(),
+                    ..Needs::default()
+                };
+                (needs, Then::Set(Effect::Set, size))
+            }
+            Report::Created(size) => {
+                let effect = caller.handle.map_or(Effect::Set, Effect::SetOnOpen);
+                (Needs::default(), Then::Set(effect, size))
+            }
+            Report::Refresh(size) => {
+                let size = self.content.map_or(size, |content| content.size);
+                // Growth is left to a raise, which waits for stale pages.
+                let size = size.min(self.size.settled().high);
+                self.size.may_fall_to(size);
+                self.permissions = self.content.map(|content| content.permissions);
+                let permit = Permit {
+                    size: Some(size),
+                    ..Permit::default()
+                };
+                return cx.out.push(Action::Resume(token, permit));
+            }
+            Report::Stat(size) => (self.needs(self.size.visible()), Then::Report(size)),
+            Report::Read(size) | Report::Entry(size) => {
+                if caller.handle.is_some() {
+                    self.pages.note_reader(caller.thread);
+                }
+                let low = self.size.low_for_attributes();
+                (self.needs(low), Then::Report(size))
+            }
+            Report::Opened | Report::Locked => {
+                self.outdated_end.take_if(|_| report == Report::Locked);
+                (self.needs(self.size.settled().low), Then::Nothing)
+            }
+        };
+        self.wait(caller, needs, then, token);
+    }
+
+    /// What brings the kernel up to date, if its size is at least `low`.
+    fn needs(&self, low: u64) -> Needs {
+        let Some(content) = self.content.filter(|_| self.is_open()) else {
+            return Needs::default();
+        };
+        let mut needs = Needs {
+            jobs: self.pages.repairs().collect(),
+            size: Some(content.size).filter(|size| low < *size),
+            ..Needs::default()
+        };
+        // A notification makes the kernel ignore the waiting reply, with its permissions.
+        let hides_permissions = !needs.are_met() && self.permissions != Some(content.permissions);
+        if self.is_too_large() || self.size.is_refreshing() || hides_permissions {
+            (needs.refreshes, needs.lacks_refresh) = (REFRESHES_MAX, true);
+        }
+        needs
+    }
+
+    /// Whether only a refresh can lower the kernel's size to the file's.
+    fn is_too_large(&self) -> bool {
+        let mut running = self.accesses.running();
+        self.size.settled().high > self.file_size()
+            && !running.any(|it| matches!(it, Access::Truncate(_)))
+    }
+
+    fn wait(&mut self, caller: Caller, needs: Needs, then: Then, token: T) {
+        self.waiters.push(Waiter {
+            caller,
+            needs,
+            then,
+            token,
+        });
+    }
+
+    fn on_raised(&mut self) {
+        let size = self.file_size();
+        let raised = self.size.finish_raise(size);
+        for waiter in &mut self.waiters {
+            waiter.needs.size.take_if(|own| size.min(*own) <= raised);
+        }
+    }
+
+    fn on_refreshed(&mut self, found: Option<u64>) {
+        self.size.finish_refresh(found);
+        let has_succeeded = found.is_none_or(|found| found <= self.file_size());
+        let is_current = !self.is_too_large();
+        for Waiter { needs, .. } in &mut self.waiters {
+            needs.refreshes = match is_current || (has_succeeded && !needs.lacks_refresh) {
+                true => 0,
+                false => needs.refreshes.saturating_sub(1),
+            };
+        }
+    }
+
+    fn may_raise(&self) -> bool {
+        self.pages.repairs().next().is_none()
+    }
+
+    fn resume_waiters(&mut self, cx: &mut Context<'_, T>) {
+        let mut index = 0;
+        while index < self.waiters.len() {
+            let is_blocked = !self.may_raise() && !self.size.is_raising();
+            let is_empty = self.file_size() == 0;
+            let Waiter { needs, then, .. } = &mut self.waiters[index];
+            let sets = matches!(then, Then::Set(..) | Then::Apply(Effect::SetOnOpen(_), _));
+            // The invalidation that delays the raise may be waiting for these replies.
+            if is_empty || (is_blocked && (sets || matches!(then, Then::Fill(..)))) {
+                self.is_unannounced |= needs.size.take().is_some();
+            }
+            // A late raise would undo a truncation.
+            if needs.are_met() && !(sets && self.size.is_raising()) {
+                let waiter = self.waiters.remove(index);
+                let permit = self.proceed(cx.now, waiter.caller, waiter.then);
+                cx.out.push(Action::Resume(waiter.token, permit));
+            } else {
+                index += 1;
+            }
+        }
+    }
+
+    /// Records what a reply does to the kernel.
+    fn proceed(&mut self, now: Instant, caller: Caller, then: Then) -> Permit {
+        let mut permit = Permit::default();
+        let content = self.content.filter(|_| self.is_open());
+        match (then, content) {
+            (Then::Nothing, _) => {}
+            (Then::Report(size) | Then::Set(_, size), None) => self.size.include(size),
+            (Then::Report(size), Some(content)) => {
+                permit.is_outdated = size != content.size;
+                if !permit.is_outdated {
+                    self.size.include(size);
+                    self.permissions = Some(content.permissions);
+                    // Beside a direct writer, every read(2) must announce its thread.
+                    permit.is_cacheable = self.has_size(size)
+                        && (self.pages.is_empty() && caller.handle.is_none()
+                            || !self.handles.values().any(|mode| mode.writes_directly));
+                }
+            }
+            (Then::Set(effect, _), Some(content)) => {
+                self.size.apply(now, caller.thread, effect, content.size);
+                permit.size = Some(content.size);
+            }
+            (Then::Apply(effect, size), _) => self.size.apply(now, caller.thread, effect, size),
+            (Then::Fill(id, bytes), _) => {
+                if let (Access::Fill(range), Some(bytes)) = (self.accesses.finish(id).access, bytes)
+                {
+                    if range.start + bytes < range.end {
+                        // `fuse_short_read`
+                        self.size.may_fall_to(range.start + bytes);
+                    }
+                    self.pages.on_filled(caller.thread, range);
+                }
+                self.purge.on_filled(now);
+            }
+            (Then::Fail(offset), _) => {
+                let earlier = self.failed_write.take().filter(|it| it.caller == caller);
+                self.failed_write = earlier.or(Some(FailedWrite {
+                    caller,
+                    size: self.size.visible(),
+                    offset,
+                    answered: now,
+                }));
+            }
+        }
+        permit
+    }
+
+    /// Starts the notifications that waiters need, or that announce another mount's change.
+    fn update_size(&mut self, cx: &mut Context<'_, T>) {
+        let announces = self.is_unannounced && self.is_open();
+        let mut needs = self.waiters.iter().map(|waiter| &waiter.needs);
+        let wants_refresh = needs.clone().any(|it| it.refreshes > 0);
+        let wants_raise = needs.any(|it| it.size.is_some());
+        let is_free = !self.size.is_raising() && self.may_raise();
+        self.is_unannounced &= !is_free || self.size.is_refreshing();
+        if is_free && (wants_raise || (announces && self.lagging().is_some())) {
+            self.size.start_raise(self.file_size());
+            cx.out.push(Action::RaiseSize(self.file_size()));
+        } else if is_free
+            && !self.size.is_refreshing()
+            && (wants_refresh || (announces && self.is_too_large()))
+        {
+            for waiter in &mut self.waiters {
+                waiter.needs.lacks_refresh = false;
+            }
+            self.size.start_refresh();
+            cx.out.push(Action::Refresh);
+        }
+    }
+
+    fn advance_purge(&mut self, cx: &mut Context<'_, T>) {
+        if !self.purge.is_active() {
+            return;
+        }
+        let mut ranges = self.pages.cached(&ALL);
+        let mut unlocked = Ranges::of(ALL);
+        for locked in self.accesses.locked_pages() {
+            ranges.remove(locked);
+            unlocked.remove(locked);
+        }
+        let progress = Progress {
+            is_leased: self.is_leased(),
+            is_filling: self.accesses.is_filling(),
+            is_empty: ranges.is_empty(),
+        };
+        match self.purge.step(cx.now, progress) {
+            Step::Wait => return,
+            Step::Finish(requests) => {
+                let is_empty = progress.is_empty && !progress.is_filling;
+                return cx.out.push(Action::Purged { requests, is_empty });
+            }
+            Step::DropAll => ranges = unlocked,
+            Step::DropAdded => {}
+        }
+        let job = Job {
+            ranges: ranges.clone(),
+            is_purge: true,
+            ..Job::default()
+        };
+        let job = self.pages.start(job, self.file_size(), &mut cx.out);
+        self.purge.on_started(cx.now, job, ranges);
+    }
+}
+
+const fn exactly(range: Range<u64>) -> Mask {
+    Mask {
+        range,
+        only_zeros: false,
+    }
+}

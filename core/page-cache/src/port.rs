@@ -1,0 +1,272 @@
+//! The inputs and outputs of the state machine. `T` is the adapter's continuation of a request.
+
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use polyfs_schema::vfs::Handle;
+
+use crate::ranges::Ranges;
+
+/// The properties of the kernel.
+#[derive(Clone, Copy, Debug)]
+pub struct Config {
+    /// The page size.
+    pub page_bytes: u64,
+    /// The kernel writes dirty pages back before a direct read (Linux 6.6).
+    pub flushes_before_direct_io: bool,
+    /// How many writes may wait for invalidations. Asynchronous writes use the kernel's background slots, which the
+    /// write-back and read-ahead that an invalidation waits for also need.
+    pub waiting_writes_max: usize,
+}
+
+/// What the client knows of a file at the moment of an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Content {
+    /// The size, including buffered writes.
+    pub size: u64,
+    /// Changes when the client finds that another mount has changed the content, or loses a write.
+    pub generation: u64,
+    /// The inode's change number.
+    pub change: u64,
+    /// No other mount can change the content now.
+    pub is_leased: bool,
+    /// Mode, owner and group.
+    pub permissions: (u16, u32, u32),
+}
+
+/// The ID of a kernel request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestId(pub u64);
+
+/// The ID of an [`Action::DropPages`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct JobId(pub(crate) u64);
+
+/// The origin of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Caller {
+    /// The thread's ID, or 0 if it is outside the mount's PID namespace.
+    pub thread: u32,
+    /// The open file that the request names.
+    pub handle: Option<Handle>,
+}
+
+impl Caller {
+    /// Whether this is known to be `thread`.
+    pub(crate) const fn is_thread(self, thread: u32) -> bool {
+        thread != 0 && self.thread == thread
+    }
+}
+
+/// How a file was opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OpenMode {
+    /// Its writes bypass the page cache.
+    pub writes_directly: bool,
+    /// It can be mapped for writing.
+    pub can_dirty: bool,
+    /// The client makes each write durable.
+    pub is_synchronous: bool,
+}
+
+/// A request that reads or changes content. Ranges are in bytes, as the kernel computed them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Access {
+    /// A READ into the page cache. Its pages are locked until the reply.
+    Fill(Range<u64>),
+    /// A READ that bypasses the page cache.
+    DirectRead(Range<u64>),
+    /// A WRITE of pages that a mapping has dirtied.
+    WriteBack(Range<u64>),
+    /// Any other WRITE.
+    Write {
+        /// Where the kernel believes that the bytes go.
+        range: Range<u64>,
+        /// They go to the real end of the file instead.
+        is_append: bool,
+        /// They bypass the page cache. Otherwise they are in it already.
+        is_direct: bool,
+    },
+    /// FALLOCATE, or the destination of COPY_FILE_RANGE.
+    Allocate {
+        /// The affected range.
+        range: Range<u64>,
+        /// Its existing bytes are replaced.
+        overwrites: bool,
+        /// The file grows to its end.
+        extends: bool,
+    },
+    /// A SETATTR with this size, or an OPEN with O_TRUNC.
+    Truncate(u64),
+}
+
+/// How the client's call for an [`Access`] ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Outcome {
+    /// It failed, but may have taken effect.
+    Failed,
+    /// It succeeded for this many bytes. A truncation has none.
+    Done(u64),
+    /// An OPEN with O_TRUNC succeeded.
+    Opened(Handle),
+}
+
+/// A reply that lets the kernel or a program rely on a file's size. The number is the size in the reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Report {
+    /// GETATTR for stat(2) or a permission check.
+    Stat(u64),
+    /// GETATTR before a read, or for SEEK_END.
+    Read(u64),
+    /// LOOKUP.
+    Entry(u64),
+    /// SETATTR without a size, or LINK. The kernel never ignores these.
+    Set(u64),
+    /// CREATE, with the new handle as its caller. The kernel never ignores it, and may not have the inode yet.
+    Created(u64),
+    /// A request that [`Action::Refresh`] has caused.
+    Refresh(u64),
+    /// OPEN, which has no size.
+    Opened,
+    /// A granted lock, which has no size.
+    Locked,
+}
+
+impl Report {
+    pub(crate) const fn size(self) -> Option<u64> {
+        match self {
+            Self::Stat(size)
+            | Self::Read(size)
+            | Self::Entry(size)
+            | Self::Set(size)
+            | Self::Created(size)
+            | Self::Refresh(size) => Some(size),
+            Self::Opened | Self::Locked => None,
+        }
+    }
+}
+
+/// An input for one file.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Event<T> {
+    /// The kernel is about to receive a handle.
+    Opened {
+        /// The new handle.
+        handle: Handle,
+        /// How it was opened.
+        mode: OpenMode,
+        /// The reply has `FOPEN_KEEP_CACHE`.
+        keeps_pages: bool,
+    },
+    /// An earlier process has opened this handle, so nothing is known about the kernel's state.
+    Inherited(Handle, OpenMode),
+    /// RELEASE.
+    Released(Handle),
+    /// FORGET.
+    Forgotten,
+    /// An access has arrived. When it is resumed, the adapter calls the client.
+    Begin(RequestId, Caller, Access, T),
+    /// That call has ended. When it is resumed, the adapter replies.
+    Finish(RequestId, Outcome, T),
+    /// A reply is ready. When it is resumed, the adapter sends it.
+    Report(Caller, Report, T),
+    /// The client needs all pages written back and dropped.
+    Purge,
+    /// The client has received [`Action::Purged`].
+    PurgeAcknowledged,
+    /// An [`Action::DropPages`] has dropped its ranges, and waits for the lock of its tail.
+    Stalled(JobId),
+    /// An [`Action::DropPages`] has ended.
+    Dropped(JobId),
+    /// An [`Action::RaiseSize`] has taken effect.
+    Raised,
+    /// An [`Action::Refresh`] has ended, with the kernel's size afterwards if the file could be reached.
+    Refreshed(Option<u64>),
+    /// An [`Action::Poll`] has ended.
+    Polled,
+    /// A timer has expired.
+    Tick,
+}
+
+/// An output for the file of the event.
+#[derive(Debug)]
+pub enum Action<T> {
+    /// A request may proceed.
+    Resume(T, Permit),
+    /// Invalidate pages, which writes dirty ones back.
+    DropPages {
+        /// Names it in [`Event::Stalled`] and [`Event::Dropped`].
+        job: JobId,
+        /// Whole pages. An end of `u64::MAX` stands for the end of the file.
+        ranges: Vec<Range<u64>>,
+        /// One more page, which a write may keep locked until its reply.
+        tail: Option<Range<u64>>,
+        /// Threads that may hold a dropped page inside read(2). The job ends once each has run.
+        readers: Vec<u32>,
+    },
+    /// Raise the kernel's size to at least this many bytes.
+    RaiseSize(u64),
+    /// Stat the file through the mount, which is the only way to lower the kernel's size and know it.
+    Refresh,
+    /// Make the client fetch the file's attributes.
+    Poll,
+    /// Acknowledge [`Event::Purge`] to the client.
+    Purged {
+        /// The number of requests that this answers.
+        requests: u32,
+        /// No page is cached. Otherwise only the pages from before the requests are gone.
+        is_empty: bool,
+    },
+}
+
+/// Bytes that a write-back must omit.
+#[derive(Clone, Debug)]
+pub(crate) struct Mask {
+    pub(crate) range: Range<u64>,
+    /// It applies only if the kernel has zeroed the range.
+    pub(crate) only_zeros: bool,
+}
+
+/// The conditions under which a request proceeds.
+#[derive(Clone, Debug, Default)]
+pub struct Permit {
+    /// The size that the reply must have, in place of its own.
+    pub size: Option<u64>,
+    /// The kernel must not store the reply, so its attributes are to be invalidated first.
+    pub is_outdated: bool,
+    /// The reply may have a timeout.
+    pub is_cacheable: bool,
+    pub(crate) masks: Vec<Mask>,
+}
+
+impl Permit {
+    /// The parts of a write-back at `offset` that are to be written, as ranges of `data`.
+    #[must_use]
+    pub fn parts(&self, offset: u64, data: &[u8]) -> Vec<Range<usize>> {
+        let end = offset + data.len() as u64;
+        let index = |at: u64| usize::try_from(at.clamp(offset, end) - offset).expect("in `data`");
+        let indices = |range: &Range<u64>| index(range.start)..index(range.end);
+        let mut parts = Ranges::of(offset..end);
+        for mask in &self.masks {
+            if !mask.only_zeros || data[indices(&mask.range)].iter().all(|byte| *byte == 0) {
+                parts.remove(&mask.range);
+            }
+        }
+        parts.iter().map(indices).collect()
+    }
+}
+
+/// Whether a truncation is the kernel's own, after a failed asynchronous write (`fuse_do_truncate`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rollback {
+    /// It is a program's.
+    No,
+    /// It is the kernel's only if the write failed before it reached the mount.
+    Possible,
+    /// It follows a failed direct write, and names the kernel's size.
+    Likely,
+}

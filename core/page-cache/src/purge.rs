@@ -1,0 +1,130 @@
+//! Empties a file's page cache while programs use it.
+//!
+//! Requests that would add pages are held. A held request may have locked a page that an invalidation needs: it is then
+//! served, and another *pass* drops just the pages that it added.
+
+use core::ops::Range;
+use core::time::Duration;
+
+use polyfs_schema::time::Instant;
+
+use crate::port::JobId;
+use crate::ranges::Ranges;
+
+/// A pass waits this long after a read, so that the reader can use its page.
+const COPY_TIME: Duration = Duration::from_millis(1);
+/// After this time, a pass is assumed to wait for the held requests in its ranges.
+const LOCK_TIME: Duration = Duration::from_millis(2);
+/// After this time, it may wait for the background slots that the others use.
+pub(crate) const SLOT_TIME: Duration = Duration::from_millis(200);
+const PASSES_MAX: u32 = 100;
+
+#[derive(Debug)]
+struct Pass {
+    job: JobId,
+    ranges: Ranges,
+    started: Instant,
+}
+
+/// What a purge does next.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    Wait,
+    /// Start a pass over the whole file.
+    DropAll,
+    /// Start a pass over the pages that were added since.
+    DropAdded,
+    /// Answer this many requests.
+    Finish(u32),
+}
+
+/// The state of the file that a purge depends on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Progress {
+    pub(crate) is_leased: bool,
+    pub(crate) is_filling: bool,
+    pub(crate) is_empty: bool,
+}
+
+/// One file's purges.
+#[derive(Debug, Default)]
+pub(crate) struct Purge {
+    requests: u32,
+    /// Passes that started after the latest request.
+    passes: u32,
+    pass: Option<Pass>,
+    /// The client has yet to receive the result.
+    is_finishing: bool,
+    last_fill: Instant,
+}
+
+impl Purge {
+    pub(crate) const fn is_active(&self) -> bool {
+        self.requests > 0 || self.is_finishing
+    }
+
+    pub(crate) const fn request(&mut self) {
+        (self.requests, self.passes) = (self.requests + 1, 0);
+    }
+
+    pub(crate) const fn acknowledge(&mut self) {
+        self.is_finishing = false;
+    }
+
+    pub(crate) const fn on_filled(&mut self, now: Instant) {
+        self.last_fill = now;
+    }
+
+    pub(crate) fn on_started(&mut self, started: Instant, job: JobId, ranges: Ranges) {
+        self.passes += 1;
+        self.pass = Some(Pass {
+            job,
+            ranges,
+            started,
+        });
+    }
+
+    pub(crate) fn on_dropped(&mut self, job: JobId) {
+        self.pass.take_if(|pass| pass.job == job);
+    }
+
+    /// Whether a request that adds pages, and may have locked `locked`, must wait.
+    pub(crate) fn holds(&self, now: Instant, locked: &Range<u64>, is_filling: bool) -> bool {
+        let is_needed = self.pass.as_ref().is_some_and(|pass| {
+            (now >= pass.started + LOCK_TIME && pass.ranges.overlaps(locked))
+                || (now >= pass.started.max(self.last_fill) + SLOT_TIME && !is_filling)
+        });
+        self.is_active() && !is_needed
+    }
+
+    pub(crate) fn step(&mut self, now: Instant, file: Progress) -> Step {
+        if self.requests == 0 || self.is_finishing || self.pass.is_some() {
+            return Step::Wait;
+        }
+        // Without a lease, reads can take any time, and no recall waits for the result.
+        let gives_up = !file.is_leased || self.passes >= PASSES_MAX;
+        if self.passes > 0 && (gives_up || (file.is_empty && !file.is_filling)) {
+            self.is_finishing = true;
+            Step::Finish(core::mem::take(&mut self.requests))
+        } else if file.is_leased && (file.is_filling || now < self.last_fill + COPY_TIME) {
+            Step::Wait
+        } else if self.passes == 0 {
+            Step::DropAll
+        } else {
+            Step::DropAdded
+        }
+    }
+
+    /// The next time at which [`Self::holds`] or [`Self::step`] may change its result.
+    pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
+        let times = match &self.pass {
+            _ if self.requests == 0 => return None,
+            Some(pass) => [
+                pass.started + LOCK_TIME,
+                pass.started.max(self.last_fill) + SLOT_TIME,
+            ],
+            None => [self.last_fill + COPY_TIME, now + SLOT_TIME],
+        };
+        times.into_iter().find(|at| *at > now)
+    }
+}
