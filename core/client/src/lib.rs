@@ -75,7 +75,7 @@ pub use self::env::ClientConfig;
 use self::env::Env;
 use self::handover::Handover;
 pub use self::handover::{ImportError, SuspendError};
-use self::kernel_cache::{AttrReply, AttrRequest};
+use self::kernel_cache::{AttrReply, AttrRequest, FileVersion};
 pub use self::links::LinkSample;
 use self::metadata::kernel_attrs::LATE;
 pub use self::notices::{LossCause, Notice};
@@ -322,6 +322,19 @@ impl Client {
     #[must_use]
     pub fn holds_mtime(&self, ino: Ino) -> bool {
         pages::holds_mtime(&self.parts.files, ino)
+    }
+
+    /// What this mount knows of a file in use.
+    #[must_use]
+    pub fn file_version(&self, now: Now, ino: Ino) -> Option<FileVersion> {
+        let deferred = self.parts.deferral.attr(ino);
+        pages::version(&self.parts.files, &self.parts.env, now.mono, ino, deferred)
+    }
+
+    /// Reports that the kernel holds no page of a file, even if calls ran during the invalidation. The driver follows it
+    /// with [`Input::Invalidated`].
+    pub fn confirm_no_pages(&mut self, ino: Ino) {
+        pages::confirm_empty(&mut self.parts.files, ino);
     }
 
     /// The size of a file in use as this mount last knew it, buffered writes included.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use polyfs_client::SuspendError;
-use polyfs_client::kernel_cache::{AttrReply, AttrRequest};
+use polyfs_client::kernel_cache::{AttrReply, AttrRequest, FileVersion};
 use polyfs_client::port::{CallId, Input, Signal};
 use polyfs_schema::attr::Attr;
 use polyfs_schema::level::Level;
@@ -47,6 +47,7 @@ pub(crate) trait Calls: Send + Sync {
     fn keeps_pages(&self, handle: Handle) -> bool;
     fn attr_reply(&self, request: AttrRequest, attr: &Attr) -> AttrReply;
     fn holds_mtime(&self, ino: Ino) -> bool;
+    fn file_version(&self, ino: Ino) -> Option<FileVersion>;
     fn cached_size(&self, ino: Ino) -> Option<u64>;
     fn write_losses(&self) -> u64;
     fn set_sync_on_close(&self, enabled: bool);
@@ -160,10 +161,22 @@ impl ClientHandle {
         self.0.holds_mtime(ino)
     }
 
+    /// What this mount knows of a file in use.
+    #[must_use]
+    pub fn file_version(&self, ino: Ino) -> Option<FileVersion> {
+        self.0.file_version(ino)
+    }
+
     /// The size of a file in use as this mount last knew it, buffered writes included.
     #[must_use]
     pub fn cached_size(&self, ino: Ino) -> Option<u64> {
         self.0.cached_size(ino)
+    }
+
+    /// The path by which this mount last reached an inode, relative to the mount point.
+    #[must_use]
+    pub fn last_path(&self, ino: Ino) -> Vec<u8> {
+        self.0.inner().lock().client.last_path(ino)
     }
 
     /// Counts of the metadata changes that this mount has deferred.
@@ -204,6 +217,14 @@ impl ClientHandle {
     /// Reports that the kernel has invalidated an inode.
     pub fn invalidated(&self, ino: Ino) {
         self.0.feed(Input::Invalidated { ino });
+    }
+
+    /// As [`Self::invalidated`], if the kernel now holds no page of the inode at all.
+    pub fn purged(&self, ino: Ino) {
+        self.0.update(&mut |inner, now| {
+            inner.client.confirm_no_pages(ino);
+            inner.client.handle_input(now, Input::Invalidated { ino });
+        });
     }
 
     /// Sets the callback that invalidates an inode in the kernel. It must not block, and [`Self::invalidated`] must

@@ -29,7 +29,7 @@ use openraft_rt::AsyncRuntime;
 use openraft_rt::Select2;
 use parking_lot::Mutex;
 use polyfs_access::{Access, LocalNode};
-use polyfs_client::kernel_cache::{AttrReply, AttrRequest};
+use polyfs_client::kernel_cache::{AttrReply, AttrRequest, FileVersion};
 use polyfs_client::port::{CallId, Input, MessageId, Output, Signal};
 use polyfs_client::{Client, ClientConfig, Notice};
 pub use polyfs_client::{ImportError, SuspendError};
@@ -645,6 +645,11 @@ impl<R: Runtime> Calls for Arc<Driver<R>> {
 
     fn holds_mtime(&self, ino: Ino) -> bool {
         self.inner.lock().client.holds_mtime(ino)
+    }
+
+    fn file_version(&self, ino: Ino) -> Option<FileVersion> {
+        let now = self.access.runtime().now();
+        self.inner.lock().client.file_version(now, ino)
     }
 
     fn cached_size(&self, ino: Ino) -> Option<u64> {

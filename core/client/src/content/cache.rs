@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::attr::{Attr, without_set_id};
 use polyfs_schema::error::FsError;
+use polyfs_schema::ids::Fence;
 use polyfs_schema::place::{Ino, Place, Places};
 use polyfs_schema::planted;
 use polyfs_schema::request::LeaseKind;
@@ -87,6 +88,8 @@ impl DeferredCommits {
 pub(crate) struct ContentCache {
     /// Boxed, because a walk leaves thousands of idle files in leaves that are partly empty.
     pub(super) by_ino: SortedMap<Ino, Box<FileState>>,
+    /// The content number and fence of files whose state was dropped, and whose pages the kernel may still have.
+    pub(super) idle_pages: SortedMap<Ino, (u64, Fence)>,
     pub(super) handles: SortedMap<Handle, OpenHandle>,
     pub(super) reads: SortedMap<u64, PendingRead>,
     pub(super) leaders: Leaders,

@@ -140,7 +140,9 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, mut grant: Grant, route: &Rout
             commit::fail_partial_call(cx, ino);
         }
     }
+    let keeps_pages = pages::revive(cx.files, ino, &grant);
     let file = cx.files.file(ino);
+    file.pages.proven |= keeps_pages;
     file.lease.held = Some(Held {
         kind: grant.kind,
         serial: grant.serial,

@@ -61,7 +61,8 @@ pub(super) fn allocate(
         let now = cx.env.now.mono;
         let file = cx.files.file(ino);
         file.opened(flags);
-        if file.allows(LeaseKind::Shared, now) {
+        // Otherwise the kernel drops the pages while it opens the file, so none can be dirty.
+        if file.shows(now) {
             file.has_pages();
         }
         pages::on_open(cx, ino);
@@ -124,6 +125,13 @@ pub(crate) fn finish_open(
         grant::install_if_better(cx, ino, grant, &route);
     }
     let handle = allocate(cx, ino, flags, false);
+    if !cx
+        .files
+        .file(ino)
+        .allows(LeaseKind::Shared, cx.env.now.mono)
+    {
+        cx.files.note_shown(&attr);
+    }
     let cuts = flags.truncate && created != Some(true) && !cx.interrupts.is_abandoned(call);
     let size = if cuts { 0 } else { attr.size };
     let reply = match created {

@@ -10,7 +10,7 @@ use core::time::Duration;
 use polyfs_schema::attr::{Attr, FileKind};
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
-use polyfs_schema::request::LeaseKind;
+use polyfs_schema::request::{Grant, LeaseKind};
 use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::vfs::{Handle, Reply};
 
@@ -20,7 +20,7 @@ use super::file::{DelayedInvalidation, FileState};
 use super::lease_state::RecallStage;
 use super::replies;
 use crate::env::Env;
-use crate::kernel_cache::{AttrReply, AttrRequest};
+use crate::kernel_cache::{AttrReply, AttrRequest, FileVersion};
 use crate::metadata::kernel_attrs::LATE;
 use crate::port::{CallId, Output};
 use crate::tasks::Tasks;
@@ -36,6 +36,53 @@ const REFILLS_OF_WRITERS_MAX: u32 = 30;
 const TOLD: Duration = Duration::from_secs(1);
 /// Added to mtime's nanoseconds to give a value that the kernel has not seen.
 const OTHER_NANOS: u32 = 500_000_007;
+/// The pages of this many idle files stay valid without a lease.
+const IDLE_FILES_MAX: usize = 1 << 16;
+
+/// A file's current version. `deferred` has its attributes while the deferred layer owns them.
+pub(crate) fn version(
+    files: &ContentCache,
+    env: &Env,
+    now: Instant,
+    ino: Ino,
+    deferred: Option<&Attr>,
+) -> Option<FileVersion> {
+    let file = files.by_ino.get(&ino)?;
+    let latest = || Some(files.with_dirty(env, file.content.latest()?.clone()));
+    Some(FileVersion {
+        attr: deferred.cloned().or_else(latest)?,
+        generation: file.pages.generation,
+        is_leased: deferred.is_some() || file.allows(LeaseKind::Shared, now),
+    })
+}
+
+/// Drops an idle file's state, but remembers which content the kernel's pages have.
+pub(super) fn retire(files: &mut ContentCache, ino: Ino) {
+    if let Some(file) = files.by_ino.remove(&ino)
+        && let Some(attr) = &file.content.attr
+        && file.pages.proven
+        && !file.lease.failed
+    {
+        if files.idle_pages.len() >= IDLE_FILES_MAX {
+            files.idle_pages.pop_first();
+        }
+        let content = (file.content.number, attr.fence);
+        files.idle_pages.insert(ino, content);
+    }
+}
+
+/// Whether a file's first grant shows that the pages from before [`retire`] are still valid.
+pub(super) fn revive(files: &mut ContentCache, ino: Ino, grant: &Grant) -> bool {
+    let is_unchanged = files.idle_pages.remove(&ino) == Some((grant.content, grant.attr.fence));
+    is_unchanged && files.file(ino).opens == 0
+}
+
+/// The running invalidation has left no page.
+pub(crate) fn confirm_empty(files: &mut ContentCache, ino: Ino) {
+    if let Some(file) = files.by_ino.get_mut(&ino) {
+        file.pages.refilled = false;
+    }
+}
 
 /// Whether the kernel may keep what it caches of a file that is being opened.
 pub(crate) fn keeps_pages(files: &ContentCache, now: Now, handle: Handle) -> bool {

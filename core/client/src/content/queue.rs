@@ -270,7 +270,7 @@ fn forget_idle(cx: &mut ContentContext<'_>, ino: Ino) {
         cx.env.timers.set(until, Wake::File(ino));
         return;
     }
-    cx.files.by_ino.remove(&ino);
+    pages::retire(cx.files, ino);
 }
 
 /// Handles the response to one part of a read.

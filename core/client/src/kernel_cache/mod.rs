@@ -33,6 +33,18 @@ pub enum AttrReply {
     Unstored,
 }
 
+/// What a mount knows of a file in use. Successive values never go back in time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FileVersion {
+    /// The latest attributes, including buffered writes.
+    pub attr: Attr,
+    /// Changes when the mount finds that another has changed the content, or loses a write.
+    pub generation: u64,
+    /// No other mount can change the content now.
+    pub is_leased: bool,
+}
+
 /// Changes with every change of a directory or its entries, provided that it lies in one region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DirVersion {
