@@ -1,7 +1,6 @@
-//! The kernel's requests, one by one.
+//! Decodes the kernel's requests, and passes each to its handler.
 //!
-//! Owns the translation of each request into a call and of its outcome into the reply. Nothing here waits: the reply
-//! travels with the call and is sent by whoever completes it.
+//! Nothing here waits: the reply travels with the call, and the thread that completes the call sends it.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -11,32 +10,50 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, IoctlFlags,
-    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
-    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
+    BsdFileFlags, Errno, FileHandle, Filesystem, INodeNo, IoctlFlags, KernelConfig, LockOwner,
+    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
+    ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
+use polyfs_page_cache::Event;
 use polyfs_schema::attr::{FileKind, NewInode, SetAttr};
 use polyfs_schema::error::FsError;
-use polyfs_schema::vfs::{AllocateMode, Call, CopySource, Handle, Reply, SeekWhat};
+use polyfs_schema::limits::NAME_BYTES_MAX;
+use polyfs_schema::vfs::{Call, CopySource, Reply, SeekWhat};
 
-use crate::calls::{Adapter, KEEP, failure, handle, new_inode, owner, too_long};
-use crate::convert;
+use crate::allocate::Allocation;
+use crate::caller::Caller;
+use crate::context::Context;
+use crate::convert::{self, handle, new_inode, owner};
 use crate::copy::RangeCopy;
-use crate::errno::errno;
+use crate::errno::{errno, failure};
 use crate::export::HandleLookup;
-use crate::requests::Caller;
+use crate::readers::Readers;
 use crate::syncfs::{IOCTL_SYNC, IOCTL_WRITE_BACK};
 use crate::writes::Write;
-use crate::{capabilities, directories, privileges, xattrs};
+use crate::{
+    attributes, capabilities, directories, lookup, names, opens, privileges, reads, xattrs,
+};
+
+/// One FUSE session of a mount.
+pub(crate) struct Adapter {
+    pub(crate) cx: Arc<Context>,
+    pub(crate) readers: Arc<Readers>,
+}
+
+impl Adapter {
+    pub(crate) fn new(cx: &Arc<Context>) -> Self {
+        Self {
+            cx: Arc::clone(cx),
+            readers: Arc::default(),
+        }
+    }
+}
 
 impl Filesystem for Adapter {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
         self.readers.negotiate(config);
-        self.maps_past_cache = capabilities::negotiate(config);
-        self.marks_unprivileged = config
-            .capabilities()
-            .contains(fuser::InitFlags::FUSE_HANDLE_KILLPRIV_V2);
+        self.cx.set_features(capabilities::negotiate(config));
         Ok(())
     }
 
@@ -47,34 +64,34 @@ impl Filesystem for Adapter {
     /// EAGAIN makes fuser repeat this until the request is answered. That covers an INTERRUPT that overtakes its request,
     /// and later signals, for which the kernel sends no second one.
     fn interrupt(&self, _request: &Request, interrupted: RequestId) -> Result<(), Errno> {
-        self.requests.interrupt(interrupted);
+        self.cx.requests.interrupt(interrupted);
         Err(Errno::EAGAIN)
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        if too_long(name) {
+        if name.len() > NAME_BYTES_MAX {
             return reply.error(Errno::ENAMETOOLONG);
         }
         match name.as_bytes() {
-            b"." => HandleLookup::new(self, request, reply).inode(parent),
-            b".." => HandleLookup::new(self, request, reply).parent(parent),
-            _ => self.find(request, parent, name, reply),
+            b"." => HandleLookup::new(&self.cx, request, reply).inode(parent),
+            b".." => HandleLookup::new(&self.cx, request, reply).parent(parent),
+            _ => lookup::lookup(&self.cx, request.into(), parent, name, reply),
         }
     }
 
     fn forget(&self, _request: &Request, ino: INodeNo, _nlookup: u64) {
-        if self.unshown.explains_forget(ino) {
+        if self.cx.unshown.explains_forget(ino) {
             return;
         }
-        self.known.forgotten(ino);
-        self.pages.forgotten(ino);
-        self.whereabouts.forgotten(ino);
+        self.cx.known.forgotten(ino);
+        self.cx
+            .pages
+            .handle(self.cx.numbers.ino(ino), Event::Forgotten);
+        self.cx.whereabouts.forgotten(ino);
     }
 
-    /// The kernel names an open file only before it reads what it caches, and to find the end (lseek); stat(2) and
-    /// fstat(2) come without.
     fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        self.look(request, ino, fh, reply);
+        attributes::get(&self.cx, request.into(), ino, fh.map(handle), reply);
     }
 
     /// The kernel then uses GETATTR. fuser's default does the same, but logs a warning.
@@ -141,30 +158,18 @@ impl Filesystem for Adapter {
             mtime: mtime.map(convert::set_time),
             clear_sgid: false,
         };
-        let ino = self.numbers.ino(ino);
-        if set == SetAttr::default() && size.is_none() {
-            return privileges::set_nothing(self, request.into(), ino, reply);
-        }
-        self.attr(
-            self.writer(request, kill_suid_gid),
-            Call::SetAttr {
-                ino,
-                set,
-                size,
-                handle: fh.map(handle),
-            },
-            reply,
-        );
+        let file = (self.cx.numbers.ino(ino), fh.map(handle));
+        let caller = self.cx.writer(request, kill_suid_gid);
+        attributes::set(&self.cx, caller, file, set, size, reply);
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
-        self.data(
-            request,
-            Call::ReadLink {
-                ino: self.numbers.ino(ino),
-            },
-            reply,
-        );
+        let ino = self.cx.numbers.ino(ino);
+        self.cx
+            .call(request, Call::ReadLink { ino }, |outcome| match outcome {
+                Ok(Reply::Data(bytes)) => reply.data(&bytes),
+                other => reply.error(failure(other)),
+            });
     }
 
     fn mknod(
@@ -186,7 +191,7 @@ impl Filesystem for Adapter {
             ..new_inode(creator, kind, convert::permissions(mode))
         };
         let caller = Caller::from(request).with_umask(umask);
-        self.make(caller, parent, name, new, reply);
+        names::make(&self.cx, caller, parent, name, new, reply);
     }
 
     fn mkdir(
@@ -201,7 +206,8 @@ impl Filesystem for Adapter {
     ) {
         let mode = convert::permissions(mode);
         let caller = Caller::from(request).with_umask(umask);
-        self.make(
+        names::make(
+            &self.cx,
             caller,
             parent,
             name,
@@ -211,12 +217,12 @@ impl Filesystem for Adapter {
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let (dir, name) = (self.numbers.ino(parent), name.as_bytes().to_vec());
-        self.empty(request, Call::Unlink { dir, name }, reply);
+        let (dir, name) = (self.cx.numbers.ino(parent), name.as_bytes().to_vec());
+        self.cx.empty(request, Call::Unlink { dir, name }, reply);
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.remove_dir(request, (parent, name.to_owned()), reply);
+        names::remove_dir(&self.cx, request, (parent, name.to_owned()), reply);
     }
 
     fn symlink(
@@ -233,7 +239,7 @@ impl Filesystem for Adapter {
             target,
             ..new_inode(creator, FileKind::Symlink, 0o777)
         };
-        self.make(request, parent, link_name, new, reply);
+        names::make(&self.cx, request.into(), parent, link_name, new, reply);
     }
 
     fn rename(
@@ -251,7 +257,7 @@ impl Filesystem for Adapter {
             return reply.error(Errno::EINVAL);
         };
         let (from, to) = ((parent, name.to_owned()), (newparent, newname.to_owned()));
-        self.rename(request, from, to, mode, reply);
+        names::rename(&self.cx, request, from, to, mode, reply);
     }
 
     fn link(
@@ -262,9 +268,10 @@ impl Filesystem for Adapter {
         newname: &OsStr,
         reply: ReplyEntry,
     ) {
-        let (ino, to_dir) = (self.numbers.ino(ino), self.numbers.ino(newparent));
-        self.entry(
-            request,
+        let (ino, to_dir) = (self.cx.numbers.ino(ino), self.cx.numbers.ino(newparent));
+        names::link(
+            &self.cx,
+            request.into(),
             Call::Link {
                 ino,
                 to_dir,
@@ -282,31 +289,8 @@ impl Filesystem for Adapter {
         kill_suid_gid: bool,
         reply: ReplyOpen,
     ) {
-        let (raw_flags, flags) = (flags, convert::open_flags(flags.0));
-        let call = Call::Open {
-            ino: self.numbers.ino(ino),
-            flags,
-        };
-        let (client, way) = (self.client.clone(), self.way_of(flags));
-        let (pages, mode) = (Arc::clone(&self.pages), self.open_mode(flags));
-        self.open_call(
-            request,
-            raw_flags,
-            kill_suid_gid,
-            call,
-            move |outcome| match outcome {
-                Ok(Reply::Opened(opened)) => {
-                    pages.opened(ino, FileHandle(opened.0), mode);
-                    let keep = if client.keeps_pages(opened) {
-                        FopenFlags::FOPEN_KEEP_CACHE
-                    } else {
-                        FopenFlags::empty()
-                    };
-                    reply.opened(FileHandle(opened.0), keep | way);
-                }
-                other => reply.error(failure(other)),
-            },
-        );
+        let ino = self.cx.numbers.ino(ino);
+        opens::open(&self.cx, request, ino, flags.0, kill_suid_gid, reply);
     }
 
     fn create(
@@ -321,28 +305,13 @@ impl Filesystem for Adapter {
         creator: Owner,
         reply: ReplyCreate,
     ) {
-        let numbers = self.numbers;
-        let flags = convert::open_flags(flags);
-        let call = Call::Create {
-            dir: numbers.ino(parent),
-            name: name.as_bytes().to_vec(),
-            new: new_inode(creator, FileKind::Regular, convert::permissions(mode)),
-            flags,
-        };
-        let way = self.way_of(flags);
-        let (pages, mode) = (Arc::clone(&self.pages), self.open_mode(flags));
-        let mut caller = self.writer(request, kill_suid_gid).with_umask(umask);
-        // Only `tmpfile` passes an empty name.
-        caller.context.temporary = name.is_empty();
-        self.call(caller, call, move |outcome| match outcome {
-            Ok(Reply::Created(attr, Handle(fh))) => {
-                pages.report_size(numbers.number(attr.ino), &attr);
-                let (attr, fh) = (numbers.attr(&attr), FileHandle(fh));
-                pages.opened(attr.ino, fh, mode);
-                reply.created(&KEEP, &attr, Generation(0), fh, way);
-            }
-            other => reply.error(failure(other)),
-        });
+        let caller = self.cx.writer(request, kill_suid_gid).with_umask(umask);
+        let new = new_inode(creator, FileKind::Regular, convert::permissions(mode));
+        let (entry, flags) = (
+            (self.cx.numbers.ino(parent), name),
+            convert::open_flags(flags),
+        );
+        opens::create(&self.cx, caller, entry, new, flags, reply);
     }
 
     fn read(
@@ -356,26 +325,10 @@ impl Filesystem for Adapter {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let call = Call::Read {
-            ino: self.numbers.ino(ino),
-            handle: handle(fh),
-            offset,
-            size,
-        };
+        let (caller, file) = (request.into(), (self.cx.numbers.ino(ino), handle(fh)));
         // Only a direct read names a lock owner.
-        if lock_owner.is_some() {
-            return self.data(request, call, reply);
-        }
-        let pages = Arc::clone(&self.pages);
-        pages.note_reader(ino, request.pid());
-        let read = pages.start_read(ino, fh, request.pid(), offset..offset + u64::from(size));
-        self.call(request, call, move |outcome| {
-            pages.finish_read(ino, read);
-            match outcome {
-                Ok(Reply::Data(bytes)) => reply.data(&bytes),
-                other => reply.error(failure(other)),
-            }
-        });
+        let is_direct = lock_owner.is_some();
+        reads::read(&self.cx, caller, file, (offset, size), is_direct, reply);
     }
 
     fn write(
@@ -394,20 +347,21 @@ impl Filesystem for Adapter {
             caller: match write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
                 // A store through a mapping clears no bits.
                 true => Caller::from(request).keeping_set_id(true),
-                false => self.writer(
+                false => self.cx.writer(
                     request,
                     write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
                 ),
             },
-            tid: request.pid(),
-            ino,
-            fh,
+            cx: Arc::clone(&self.cx),
+            ino: self.cx.numbers.ino(ino),
+            handle: handle(fh),
             offset,
             data: Bytes::copy_from_slice(data),
             origin: write_flags,
             flags: convert::open_flags(flags.0),
+            reply,
         };
-        Arc::clone(&self.writes).write(write, self.maps_past_cache, reply);
+        write.start();
     }
 
     fn ioctl(
@@ -422,9 +376,9 @@ impl Filesystem for Adapter {
         reply: ReplyIoctl,
     ) {
         if cmd == u32::from(IOCTL_SYNC) {
-            self.mount_sync.ioctl(request, reply);
+            self.cx.mount_sync.ioctl(request, reply);
         } else if cmd == u32::from(IOCTL_WRITE_BACK) {
-            self.mount_sync.write_back(request, reply);
+            self.cx.mount_sync.write_back(request, reply);
         } else {
             reply.error(Errno::ENOTTY);
         }
@@ -438,10 +392,10 @@ impl Filesystem for Adapter {
         lock_owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        self.known.named(ino);
-        self.locks.flushed((ino, fh), lock_owner);
-        let ino = self.numbers.ino(ino);
-        self.empty(
+        self.cx.known.named(ino);
+        self.cx.locks.flushed((ino, fh), lock_owner);
+        let ino = self.cx.numbers.ino(ino);
+        self.cx.empty(
             request,
             Call::Flush {
                 ino,
@@ -462,8 +416,11 @@ impl Filesystem for Adapter {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        self.pages.released(ino, fh);
-        self.locks
+        self.cx
+            .pages
+            .handle(self.cx.numbers.ino(ino), Event::Released(handle(fh)));
+        self.cx
+            .locks
             .release(request.into(), (ino, fh), lock_owner, reply);
     }
 
@@ -475,10 +432,10 @@ impl Filesystem for Adapter {
         datasync: bool,
         reply: ReplyEmpty,
     ) {
-        self.empty(
+        self.cx.empty(
             request,
             Call::Sync {
-                ino: self.numbers.ino(ino),
+                ino: self.cx.numbers.ino(ino),
                 handle: Some(handle(fh)),
                 data_only: datasync,
             },
@@ -498,18 +455,7 @@ impl Filesystem for Adapter {
     }
 
     fn opendir(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        let (ino, listings) = (self.numbers.ino(ino), Arc::clone(&self.dirs.listings));
-        let tid = request.pid();
-        self.open_call(
-            request,
-            flags,
-            false,
-            Call::OpenDir { ino },
-            move |outcome| match outcome {
-                Ok(Reply::Opened(opened)) => listings.open(ino, opened, tid, reply),
-                other => reply.error(failure(other)),
-            },
-        );
+        opens::open_dir(&self.cx, request, self.cx.numbers.ino(ino), flags.0, reply);
     }
 
     fn readdir(
@@ -520,7 +466,7 @@ impl Filesystem for Adapter {
         offset: u64,
         reply: ReplyDirectory,
     ) {
-        directories::read(self, request, ino, fh, offset, reply);
+        directories::read(&self.cx, request, ino, fh, offset, reply);
     }
 
     fn readdirplus(
@@ -531,7 +477,7 @@ impl Filesystem for Adapter {
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
-        directories::read_plus(self, request, ino, fh, offset, reply);
+        directories::read_plus(&self.cx, request, ino, fh, offset, reply);
     }
 
     fn releasedir(
@@ -542,21 +488,25 @@ impl Filesystem for Adapter {
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        self.listings.closed(fh);
-        let dir = self.numbers.ino(ino);
-        self.dirs.listings.table.lock().close(dir, handle(fh));
-        self.empty(request, Call::ReleaseDir { handle: handle(fh) }, reply);
+        self.cx.listings.closed(fh);
+        let dir = self.cx.numbers.ino(ino);
+        self.cx.dirs.listings.table.lock().close(dir, handle(fh));
+        self.cx
+            .empty(request, Call::ReleaseDir { handle: handle(fh) }, reply);
     }
 
     fn statfs(&self, request: &Request, _ino: INodeNo, reply: ReplyStatfs) {
         let Some(reply) = self.readers.park_if_requested(request.pid(), reply) else {
             return;
         };
-        let client = self.client.clone();
-        self.call(request, Call::StatFs, move |outcome| match outcome {
-            Ok(Reply::Stats(stats)) => crate::space::statfs(reply, stats, client.volume_stats()),
-            other => reply.error(failure(other)),
-        });
+        let client = self.cx.client.clone();
+        self.cx
+            .call(request, Call::StatFs, move |outcome| match outcome {
+                Ok(Reply::Stats(stats)) => {
+                    crate::space::statfs(reply, stats, client.volume_stats())
+                }
+                other => reply.error(failure(other)),
+            });
     }
 
     fn setxattr(
@@ -569,7 +519,7 @@ impl Filesystem for Adapter {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        xattrs::set(self, request, ino, name, value, flags, reply);
+        xattrs::set(&self.cx, request, ino, name, value, flags, reply);
     }
 
     fn getxattr(
@@ -580,16 +530,16 @@ impl Filesystem for Adapter {
         size: u32,
         reply: ReplyXattr,
     ) {
-        xattrs::get(self, request, ino, name, size, reply);
+        xattrs::get(&self.cx, request, ino, name, size, reply);
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let ino = self.numbers.ino(ino);
-        self.xattr(request, Call::ListXattr { ino }, size, reply);
+        let ino = self.cx.numbers.ino(ino);
+        xattrs::read(&self.cx, request, Call::ListXattr { ino }, size, reply);
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        xattrs::remove(self, request, ino, name, reply);
+        xattrs::remove(&self.cx, request, ino, name, reply);
     }
 
     fn getlk(
@@ -605,7 +555,8 @@ impl Filesystem for Adapter {
         reply: ReplyLock,
     ) {
         let lock = (start, end, typ, pid);
-        self.locks
+        self.cx
+            .locks
             .test(request.into(), (ino, fh), lock_owner, lock, reply);
     }
 
@@ -623,7 +574,8 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let lock = (start, end, typ, pid);
-        self.locks
+        self.cx
+            .locks
             .set(request.into(), (ino, fh), lock_owner, lock, sleep, reply);
     }
 
@@ -638,7 +590,8 @@ impl Filesystem for Adapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        self.locks
+        self.cx
+            .locks
             .flock(request.into(), (ino, fh), owner, (typ, pid), sleep, reply);
     }
 
@@ -655,23 +608,18 @@ impl Filesystem for Adapter {
         let Some(mode) = convert::allocate_mode(mode) else {
             return reply.error(errno(FsError::Unsupported));
         };
-        let ino = self.numbers.ino(ino);
-        let call = Call::Allocate {
-            ino,
+        let caller = Caller::from(request);
+        let allocation = Allocation {
+            cx: Arc::clone(&self.cx),
+            caller: caller.keeping_set_id(privileges::is_privileged(caller)),
+            ino: self.cx.numbers.ino(ino),
             handle: handle(fh),
             offset,
             len: length,
             mode,
+            reply,
         };
-        let caller =
-            Caller::from(request).keeping_set_id(privileges::is_privileged(request.into()));
-        match mode {
-            AllocateMode::Punch => self.empty(caller, call, reply),
-            AllocateMode::Extend
-            | AllocateMode::KeepSize
-            | AllocateMode::Zero
-            | AllocateMode::ZeroKeepSize => self.allocate(caller, ino, length, call, reply),
-        }
+        allocation.start();
     }
 
     fn copy_file_range(
@@ -688,19 +636,19 @@ impl Filesystem for Adapter {
         reply: ReplyWrite,
     ) {
         let source = CopySource {
-            ino: self.numbers.ino(ino_in),
+            ino: self.cx.numbers.ino(ino_in),
             handle: handle(fh_in),
             offset: offset_in,
         };
         let copy = RangeCopy {
             caller: request.into(),
             source,
-            ino: self.numbers.ino(ino_out),
+            ino: self.cx.numbers.ino(ino_out),
             handle: handle(fh_out),
             offset,
             len,
         };
-        copy.start(self, reply);
+        copy.start(&self.cx, reply);
     }
 
     fn lseek(
@@ -720,14 +668,14 @@ impl Filesystem for Adapter {
         let Ok(offset) = u64::try_from(offset) else {
             return reply.error(Errno::ENXIO);
         };
-        let ino = self.numbers.ino(ino);
+        let ino = self.cx.numbers.ino(ino);
         let call = Call::Seek {
             ino,
             handle: handle(fh),
             offset,
             what,
         };
-        self.call(request, call, move |outcome| match outcome {
+        self.cx.call(request, call, move |outcome| match outcome {
             Ok(Reply::Offset(found)) => match i64::try_from(found) {
                 Ok(found) => reply.offset(found),
                 Err(_) => reply.error(Errno::EOVERFLOW),

@@ -13,9 +13,9 @@ use polyfs_driver::ClientHandle;
 use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::vfs::{Call, Handle, Outcome, Reply};
 
-use crate::calls::ENTRIES_PER_READ;
 use crate::convert::Numbers;
 use crate::invalidator::Invalidator;
+use crate::listings::ENTRIES_PER_READ;
 use crate::notifier::Notifier;
 use crate::requests::Requests;
 use crate::signals;

@@ -7,8 +7,16 @@ const WRITE_BYTES_MAX: u32 = 1 << 20;
 /// Requests the kernel may have in the background (read-ahead, asynchronous I/O).
 pub(crate) const BACKGROUND_MAX: u16 = 64;
 
-/// Returns whether a file that bypasses the page cache can still be mapped.
-pub(crate) fn negotiate(config: &mut KernelConfig) -> bool {
+/// What differs between kernels.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Features {
+    /// A file that bypasses the page cache can still be mapped (Linux 6.6).
+    pub(crate) maps_direct_files: bool,
+    /// The kernel marks the requests of callers without CAP_FSETID (Linux 5.11).
+    pub(crate) marks_unprivileged: bool,
+}
+
+pub(crate) fn negotiate(config: &mut KernelConfig) -> Features {
     let wanted = [
         InitFlags::FUSE_ASYNC_READ,
         InitFlags::FUSE_BIG_WRITES,
@@ -35,6 +43,8 @@ pub(crate) fn negotiate(config: &mut KernelConfig) -> bool {
         }
     }
     let maps = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
+    // Needs Linux 6.12, and a mount that all users may use.
+    let _ = config.add_capabilities(InitFlags::FUSE_ALLOW_IDMAP);
     // What the kernel refuses it replaces by the nearest it accepts.
     if let Err(nearest) = config.set_max_write(WRITE_BYTES_MAX) {
         let _ = config.set_max_write(nearest);
@@ -42,5 +52,10 @@ pub(crate) fn negotiate(config: &mut KernelConfig) -> bool {
     if let Err(nearest) = config.set_max_background(BACKGROUND_MAX) {
         let _ = config.set_max_background(nearest);
     }
-    maps.is_ok()
+    Features {
+        maps_direct_files: maps.is_ok(),
+        marks_unprivileged: config
+            .capabilities()
+            .contains(InitFlags::FUSE_HANDLE_KILLPRIV_V2),
+    }
 }

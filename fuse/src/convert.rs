@@ -5,11 +5,17 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use fuser::{FileAttr, FileType, FopenFlags, INodeNo, TimeOrNow};
-use polyfs_schema::attr::{Attr, FileKind, MODE_ALL, SetTime};
+use bytes::Bytes;
+use fuser::{FileAttr, FileHandle, FileType, INodeNo, LockOwner, Owner, TimeOrNow};
+use polyfs_schema::attr::{Attr, FileKind, MODE_ALL, NewInode, SetTime};
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Timestamp;
-use polyfs_schema::vfs::{AllocateMode, LockKind, LockRange, OpenFlags, RenameMode, XattrMode};
+use polyfs_schema::vfs::{
+    self, AllocateMode, Handle, LockKind, LockRange, OpenFlags, RenameMode, XattrMode,
+};
+
+/// The timeout of entries and attributes that the kernel may not cache (P11).
+pub(crate) const UNCACHED: Duration = Duration::ZERO;
 
 /// Swaps the volume's root and number 1.
 #[derive(Clone, Copy)]
@@ -141,29 +147,29 @@ pub(crate) fn open_flags(flags: i32) -> OpenFlags {
     }
 }
 
-/// How the kernel is to treat an open file that is written past its page cache.
-///
-/// One that is appended to: through the cache the kernel may send one write(2) in two parts, between which another machine
-/// has its turn; and it keeps what it appended where it took the end to be, so that whoever reads the file through the same
-/// descriptor would find zeros in the place of another machine's records, or of his own. Where such files can't be mapped
-/// (`maps`) this is left to those that nobody can read or map.
-///
-/// With O_DIRECT: by default it sends all parts of
-/// a large write at once, which mixes up an append; and when a write fails that would have made the file longer it cuts the
-/// file to the length it knows, whatever others have appended (`fuse_direct_IO` of Linux). With this write(2) does neither; io_submit(2) does as before.
-pub(crate) fn past_the_cache(flags: OpenFlags, maps: bool) -> FopenFlags {
-    let appends = flags.append && (maps || !flags.read);
-    if flags.write && (flags.direct || appends) {
-        FopenFlags::FOPEN_DIRECT_IO
-    } else {
-        FopenFlags::empty()
+pub(crate) fn handle(fh: FileHandle) -> Handle {
+    Handle(fh.0)
+}
+
+pub(crate) fn owner(owner: LockOwner) -> vfs::LockOwner {
+    vfs::LockOwner(owner.0)
+}
+
+pub(crate) fn new_inode(Owner { uid, gid }: Owner, kind: FileKind, mode: u16) -> NewInode {
+    NewInode {
+        kind,
+        mode,
+        uid,
+        gid,
+        rdev: 0,
+        target: Bytes::new(),
     }
 }
 
 /// What renameat2(2) is to do; none for flags nobody supports.
 pub(crate) fn rename_mode(
     flags: fuser::RenameFlags,
-    creator: Option<fuser::Owner>,
+    creator: Option<Owner>,
 ) -> Option<RenameMode> {
     if flags.is_empty() {
         Some(RenameMode::Replace)

@@ -6,11 +6,15 @@ use std::sync::Arc;
 
 use fuser::{Errno, ReplyWrite};
 use polyfs_client::port::Signal;
+use polyfs_page_cache::{Access, Outcome};
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{AllocateMode, Call, CopySource, Handle, Reply};
 
-use crate::calls::{Adapter, failure};
-use crate::requests::{Caller, Requests};
+use crate::caller::Caller;
+use crate::context::Context;
+use crate::errno::failure;
+use crate::page_cache::Running;
+use crate::requests::Requests;
 use crate::{privileges, signals};
 
 /// Smaller ranges and files are faster through write-back, which awaits no commit.
@@ -31,26 +35,35 @@ pub(crate) struct RangeCopy {
 }
 
 impl RangeCopy {
-    pub(crate) fn start(mut self, adapter: &Adapter, reply: ReplyWrite) {
+    pub(crate) fn start(mut self, cx: &Context, reply: ReplyWrite) {
         let size = || {
-            adapter
-                .client
+            cx.client
                 .cached_size(self.source.ino)
                 .unwrap_or(0)
                 .max(self.len)
         };
-        if self.len < RANGE_BYTES_MIN || size() < FILE_BYTES_MIN {
+        let is_small = self.len < RANGE_BYTES_MIN || size() < FILE_BYTES_MIN;
+        self.len = self.len.min(BYTES_MAX);
+        let range = self.offset..self.offset + self.len;
+        if is_small || !cx.pages.may_copy_to(self.ino, &range) {
             return reply.error(Errno::EOPNOTSUPP);
         }
-        self.len = self.len.min(BYTES_MAX);
         self.caller = self
             .caller
             .keeping_set_id(privileges::is_privileged(self.caller));
-        self.resume(Arc::clone(&adapter.requests), 0, reply);
+        let access = Access::Allocate {
+            range,
+            overwrites: true,
+            extends: true,
+        };
+        let (requests, file) = (Arc::clone(&cx.requests), (self.ino, Some(self.handle)));
+        cx.pages.begin(self.caller, file, access, |running, _| {
+            self.resume(requests, running, 0, reply);
+        });
     }
 
     /// The client copies in steps. The result is short only after an error, a signal or the start of an upgrade.
-    fn resume(mut self, requests: Arc<Requests>, copied: u32, reply: ReplyWrite) {
+    fn resume(mut self, requests: Arc<Requests>, running: Running, copied: u32, reply: ReplyWrite) {
         let done = u64::from(copied);
         self.caller.context.copy_from = Some(CopySource {
             offset: self.source.offset + done,
@@ -71,13 +84,17 @@ impl RangeCopy {
                     || requests.is_upgrading()
                     || signals::pending(self.caller.tid) != Signal::Routine
                 {
-                    reply.written(copied);
+                    finish(running, copied, reply);
                 } else {
-                    self.resume(requests, copied, reply);
+                    self.resume(requests, running, copied, reply);
                 }
             }
-            _ if copied > 0 => reply.written(copied),
-            other => reply.error(failure(other)),
+            _ if copied > 0 => finish(running, copied, reply),
+            other => running.finish(Outcome::Failed, |_| reply.error(failure(other))),
         });
     }
+}
+
+fn finish(running: Running, copied: u32, reply: ReplyWrite) {
+    running.finish(Outcome::Done(copied.into()), move |_| reply.written(copied));
 }

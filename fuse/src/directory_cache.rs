@@ -12,8 +12,7 @@ use polyfs_schema::attr::Attr;
 use crate::activity::Activity;
 use crate::cached_listings::CachedListings;
 use crate::cached_names::CachedNames;
-use crate::calls::KEEP;
-use crate::convert::Numbers;
+use crate::convert::{Numbers, UNCACHED};
 
 pub(crate) struct DirectoryCache {
     pub(crate) names: Arc<CachedNames>,
@@ -44,7 +43,7 @@ impl DirectoryCache {
                 None => reply.attr(&self.client.keep_attr(&attr), &converted),
                 Some(invalidation) => {
                     Arc::clone(&self.listings)
-                        .after(invalidation, tid, move || reply.attr(&KEEP, &converted))
+                        .after(invalidation, tid, move || reply.attr(&UNCACHED, &converted))
                 }
             }
             drop(step);

@@ -2,6 +2,7 @@
 
 use fuser::Errno;
 use polyfs_schema::error::FsError;
+use polyfs_schema::vfs::Outcome;
 
 /// The number the kernel wants for an error. EIO tells a program nothing, so the log says more.
 pub(crate) fn errno(error: FsError) -> Errno {
@@ -37,6 +38,17 @@ pub(crate) fn errno(error: FsError) -> Errno {
             tracing::warn!(
                 "call failed with EIO: the request timed out, or data is damaged or lost; see polyfs status"
             );
+            Errno::EIO
+        }
+    }
+}
+
+/// The number for a call that failed, or for an outcome that does not belong to it.
+pub(crate) fn failure(outcome: Outcome) -> Errno {
+    match outcome {
+        Err(error) => errno(error),
+        Ok(reply) => {
+            tracing::error!(?reply, "reply type does not match the call");
             Errno::EIO
         }
     }

@@ -6,15 +6,18 @@
 use std::sync::Arc;
 
 use fuser::{Errno, Generation, INodeNo, ReplyEntry, Request};
+use polyfs_page_cache::Report;
 use polyfs_schema::attr::{Attr, FileKind};
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::vfs::{Call, Outcome, Reply};
 
-use crate::calls::{Adapter, KEEP, failure};
-use crate::convert::Numbers;
+use crate::caller::Caller;
+use crate::context::Context;
+use crate::convert::{Numbers, UNCACHED};
+use crate::errno::failure;
 use crate::page_cache::PageCache;
-use crate::requests::{Caller, Requests};
+use crate::requests::Requests;
 use crate::signals;
 
 /// A LOOKUP of "." or ".." in progress.
@@ -27,11 +30,11 @@ pub(crate) struct HandleLookup {
 }
 
 impl HandleLookup {
-    pub(crate) fn new(adapter: &Adapter, request: &Request, reply: ReplyEntry) -> Self {
+    pub(crate) fn new(cx: &Context, request: &Request, reply: ReplyEntry) -> Self {
         Self {
-            requests: Arc::clone(&adapter.requests),
-            pages: Arc::clone(&adapter.pages),
-            numbers: adapter.numbers,
+            requests: Arc::clone(&cx.requests),
+            pages: Arc::clone(&cx.pages),
+            numbers: cx.numbers,
             caller: request.into(),
             reply,
         }
@@ -85,10 +88,10 @@ impl HandleLookup {
     }
 
     fn found(self, attr: Attr) {
-        let (attr, reply) = (self.numbers.attr(&attr), self.reply);
-        self.pages.when_size_is_safe(attr.ino, attr.size, move || {
-            reply.entry(&KEEP, &attr, Generation(0))
-        });
+        let (numbers, reply) = (self.numbers, self.reply);
+        let reply = move |attr, _| reply.entry(&UNCACHED, &numbers.attr(&attr), Generation(0));
+        self.pages
+            .report_attr(self.caller.through(None), Report::Entry, attr, reply);
     }
 
     fn stale(self) {
@@ -98,15 +101,10 @@ impl HandleLookup {
 
 /// Whether a GETATTR is the permission check for a handle whose file was deleted through another mount. While the kernel
 /// caches the inode it sends no LOOKUP. As on ext4, a deleted file that is open here can still be opened.
-pub(crate) fn opens_deleted(
-    outcome: &Outcome,
-    pages: &PageCache,
-    number: INodeNo,
-    tid: u32,
-) -> bool {
+pub(crate) fn opens_deleted(outcome: &Outcome, pages: &PageCache, ino: Ino, tid: u32) -> bool {
     matches!(
         outcome,
         Ok(Reply::Attr(Attr { nlink: 0, .. })) | Err(FsError::NotFound)
-    ) && !pages.is_open(number)
+    ) && !pages.is_open(ino)
         && signals::waits_in(tid, &[libc::SYS_open_by_handle_at])
 }

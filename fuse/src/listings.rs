@@ -11,6 +11,9 @@ use fuser::FileHandle;
 use polyfs_schema::place::Cookie;
 use polyfs_schema::vfs::DirEntry;
 
+/// Entries fetched for one READDIR: about what the kernel's buffer holds.
+pub(crate) const ENTRIES_PER_READ: u32 = 256;
+
 /// What was fetched and is not shown yet.
 #[derive(Debug)]
 pub(crate) struct Batch {

@@ -11,7 +11,8 @@ use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Call, Handle, LockOwner, LockRange, Outcome, Reply};
 
 use crate::activity::Step;
-use crate::requests::{Caller, Requests};
+use crate::caller::Caller;
+use crate::requests::Requests;
 
 /// A lock that a request wants to take or test.
 #[derive(Clone, Copy, Debug)]

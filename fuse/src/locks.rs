@@ -7,14 +7,17 @@ use parking_lot::Mutex;
 use polyfs_client::lock_layout::{LAST_BYTE, LockLayout};
 use polyfs_collections::SortedMap;
 use polyfs_driver::ClientHandle;
+use polyfs_page_cache::Report;
 use polyfs_schema::error::FsError;
 use polyfs_schema::vfs::{self, Call, Handle, LockRange, Outcome, Reply};
 
-use crate::calls::{failure, handle, owner};
-use crate::convert::{self, Numbers};
+use crate::caller::Caller;
+use crate::convert::{self, Numbers, handle, owner};
+use crate::errno::failure;
 use crate::lock_conflicts::{Conflicts, Wanted};
 use crate::lockers::Lockers;
-use crate::requests::{Caller, Requests};
+use crate::page_cache::PageCache;
+use crate::requests::Requests;
 use crate::worker::record::{FlockState, LockState, LockWait};
 
 /// An inode and one of its open file descriptions.
@@ -36,6 +39,7 @@ struct Flock {
 pub(crate) struct Locks {
     client: ClientHandle,
     requests: Arc<Requests>,
+    pages: Arc<PageCache>,
     conflicts: Arc<Conflicts>,
     numbers: Numbers,
     lockers: Lockers,
@@ -54,12 +58,14 @@ impl Locks {
     pub(crate) fn start(
         client: ClientHandle,
         requests: Arc<Requests>,
+        pages: Arc<PageCache>,
         numbers: Numbers,
     ) -> std::io::Result<Arc<Self>> {
         let conflicts = Conflicts::start(client.clone(), Arc::clone(&requests))?;
         Ok(Arc::new(Self {
             client,
             requests,
+            pages,
             conflicts,
             numbers,
             lockers: Lockers::default(),
@@ -118,7 +124,37 @@ impl Locks {
             return self.requests.call(caller, unlock, done);
         };
         let wanted = self.wanted(caller, file, by, layout.fcntl(lock));
-        self.conflicts.acquire(wanted, wait, done);
+        self.conflicts
+            .acquire(wanted, wait, self.revalidating(wanted, done));
+    }
+
+    /// Delays a granted lock until the kernel has the file's size, and no stale page. Mappings and sendfile(2) check neither.
+    fn revalidating<F: FnOnce(Outcome) + Send + 'static>(
+        &self,
+        wanted: Wanted,
+        done: F,
+    ) -> impl FnOnce(Outcome) + Send + use<F> {
+        let Wanted {
+            caller,
+            ino,
+            handle,
+            ..
+        } = wanted;
+        let (client, requests) = (self.client.clone(), Arc::clone(&self.requests));
+        let pages = Arc::clone(&self.pages);
+        move |outcome: Outcome| {
+            if outcome.is_err() {
+                return done(outcome);
+            }
+            let origin = caller.through(Some(handle));
+            let report = move || pages.report(ino, origin, Report::Locked, |_| done(outcome));
+            if client.file_version(ino).is_some_and(|it| it.is_leased) {
+                report();
+            } else {
+                // The lock is held even if this fails.
+                requests.call(caller, Call::Revalidate { ino, handle }, |_| report());
+            }
+        }
     }
 
     /// flock(2).
@@ -148,7 +184,7 @@ impl Locks {
             return self.requests.call(caller, unlock, finish);
         };
         let wanted = self.wanted(caller, file, by, before.layout.flock(lock.kind, pid));
-        let this = Arc::clone(self);
+        let (this, finish) = (Arc::clone(self), self.revalidating(wanted, finish));
         let done = move |outcome: Outcome| {
             if outcome != Err(FsError::WouldBlock) {
                 this.note_flock(file, true);

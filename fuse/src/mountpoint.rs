@@ -14,7 +14,7 @@ use thiserror::Error;
 
 use crate::mount_table::{mount_at, mount_inside};
 use crate::probe::{self, Answer};
-use crate::{session, users};
+use crate::users;
 
 /// What is mounted somewhere must answer within this.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -337,7 +337,7 @@ pub(crate) fn release(path: &Path, lazy: bool) -> Result<(), MountError> {
         }
         Err(error) if error.raw_os_error() == Some(libc::EPERM) => {
             match mount_at(&path).and_then(|mount| mount.owner) {
-                Some(owner) if owner != session::user() => {
+                Some(owner) if owner != nix::unistd::geteuid().as_raw() => {
                     Err(MountError::NotYours { path, owner })
                 }
                 _ => fusermount(&path, lazy),

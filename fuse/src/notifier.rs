@@ -4,15 +4,27 @@
 //! only when its descriptor is closed, and a blocked thread would keep that open. So a worker notifies from threads whose
 //! private descriptor table holds nothing but the keeper's descriptor, on which it reads no requests.
 
-use std::ffi::OsStr;
+use std::ffi::OsString;
 use std::io;
+use std::ops::Range;
 use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
+use std::time::Duration;
 
 use fuser::INodeNo;
 use nix::errno::Errno;
 use parking_lot::Mutex;
+
+use crate::proc_files;
+
+const THREAD_NAME: &str = "polyfs-kernel";
+const IDLE_THREADS_MAX: usize = 8;
+const STALL_CHECK_INTERVAL: Duration = Duration::from_micros(150);
+/// A thread is stalled if it sleeps in this many checks in a row.
+const STALL_CHECKS: u32 = 2;
+/// Where procfs does not show that, it is stalled after this time.
+const STALL_LIMIT: Duration = Duration::from_millis(20);
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -31,68 +43,176 @@ pub(crate) struct Notifier {
     kernel: fuser::Notifier,
     /// The descriptor that `kernel` writes to. It stays open for the life of the process.
     session: RawFd,
-    /// `None` without a keeper: the calling thread then sends.
+    /// `None` without a keeper.
     redirect: Option<Redirect>,
     idle_threads: Arc<Mutex<Vec<mpsc::Sender<Job>>>>,
     running: Arc<AtomicUsize>,
 }
 
 impl Notifier {
-    pub(crate) fn new(kernel: fuser::Notifier, session: RawFd, redirect: Option<Redirect>) -> Self {
-        Self {
+    pub(crate) fn new(
+        kernel: fuser::Notifier,
+        session: RawFd,
+        redirect: Option<Redirect>,
+    ) -> io::Result<Self> {
+        let this = Self {
             kernel,
             session,
             redirect,
             idle_threads: Arc::default(),
             running: Arc::default(),
-        }
+        };
+        // One thread exists even if the process later reaches its limit.
+        this.idle_threads.lock().push(this.spawn()?);
+        Ok(this)
     }
 
     pub(crate) fn inval_inode(&self, ino: INodeNo, offset: i64, len: i64) -> io::Result<()> {
-        self.send(move |kernel| kernel.inval_inode(ino, offset, len))
+        self.submit(move |kernel| kernel.inval_inode(ino, offset, len))
+            .wait()
     }
 
-    pub(crate) fn inval_entry(&self, dir: INodeNo, name: &OsStr) -> io::Result<()> {
-        let name = name.to_owned();
-        self.send(move |kernel| kernel.inval_entry(dir, &name))
+    /// Unlike the other notifications, this waits for no request, and may be sent from anywhere.
+    pub(crate) fn drop_attributes(&self, ino: INodeNo) {
+        log_failure(ino, self.kernel.inval_inode(ino, -1, 0));
     }
 
-    /// Raises the kernel's size of a file to `size`, which must not be 0. Changes no cached byte.
-    pub(crate) fn raise_size(&self, ino: INodeNo, size: u64) -> io::Result<()> {
+    pub(crate) fn drop_name(&self, dir: INodeNo, name: OsString) {
+        let sent = self.submit(move |kernel| kernel.inval_entry(dir, &name));
+        log_failure(dir, sent.wait());
+    }
+
+    /// Writes dirty pages back and drops them.
+    pub(crate) fn drop_pages(&self, ino: INodeNo, range: Range<u64>) {
+        log_failure(ino, self.invalidate(ino, range).wait());
+    }
+
+    /// As [`Self::drop_pages`]. Calls `on_stall` if it has to wait for the page.
+    pub(crate) fn drop_locked_page(&self, ino: INodeNo, page: Range<u64>, on_stall: impl FnOnce()) {
+        let sent = self.invalidate(ino, page);
+        let result = sent.wait_until_stalled().unwrap_or_else(|| {
+            on_stall();
+            sent.wait()
+        });
+        log_failure(ino, result);
+    }
+
+    fn invalidate(&self, ino: INodeNo, range: Range<u64>) -> Pending<()> {
+        let offset = i64::try_from(range.start).unwrap_or(i64::MAX);
+        // A length of 0 extends to the end of the file.
+        let len = i64::try_from(range.end).map_or(0, |end| end - offset);
+        self.submit(move |kernel| kernel.inval_inode(ino, offset, len))
+    }
+
+    /// Raises the kernel's size of a file to `size`, which must not be 0, and changes no cached byte. The kernel then locks
+    /// the last page, for which `on_raised` does not wait.
+    pub(crate) fn raise_size(&self, ino: INodeNo, size: u64, on_raised: impl FnOnce()) {
         let session = self.session;
-        self.send(move |_| store_unreadable_byte(session, ino, size - 1))
+        let sent = self.submit(move |_| store_unreadable_byte(session, ino, size - 1));
+        let result = sent.wait_until_stalled();
+        on_raised();
+        log_failure(ino, result.unwrap_or_else(|| sent.wait()));
     }
 
-    /// Whether an isolated thread is inside a notification.
+    /// Makes system calls on the mount itself. They must use no descriptor of the process.
+    pub(crate) fn call_mount<T: Send + 'static>(
+        &self,
+        limit: Duration,
+        calls: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let result = self.submit(|_| calls()).result.recv_timeout(limit);
+        result.map_err(io::Error::other)?
+    }
+
+    /// Whether a thread is inside a notification.
     pub(crate) fn is_busy(&self) -> bool {
         self.running.load(Ordering::Relaxed) > 0
     }
 
-    fn send(
+    fn submit<T: Send + 'static>(
         &self,
-        notify: impl FnOnce(&fuser::Notifier) -> io::Result<()> + Send + 'static,
-    ) -> io::Result<()> {
-        // If no thread can be started, coherence matters more than a clean crash.
-        let Some(thread) = self.isolated_thread() else {
-            return notify(&self.kernel);
-        };
-        let (kernel, (sender, result)) = (self.kernel.clone(), mpsc::sync_channel(1));
+        notify: impl FnOnce(&fuser::Notifier) -> io::Result<T> + Send + 'static,
+    ) -> Pending<T> {
+        let (this, thread) = (self.clone(), self.thread());
+        let (tid, (sender, result)) = (Arc::new(OnceLock::new()), mpsc::sync_channel(1));
+        let (own_tid, own_thread) = (Arc::clone(&tid), thread.clone());
         self.running.fetch_add(1, Ordering::Relaxed);
-        let _ = thread.send(Box::new(move || drop(sender.send(notify(&kernel)))));
-        let result = result.recv();
-        self.running.fetch_sub(1, Ordering::Relaxed);
-        self.idle_threads.lock().push(thread);
-        result.map_err(io::Error::other)?
+        let job = Box::new(move || {
+            own_tid.get_or_init(|| nix::unistd::gettid().as_raw().cast_unsigned());
+            let result = notify(&this.kernel);
+            this.running.fetch_sub(1, Ordering::Relaxed);
+            let mut idle = this.idle_threads.lock();
+            if idle.len() < IDLE_THREADS_MAX {
+                idle.push(own_thread);
+            }
+            drop(idle);
+            let _ = sender.send(result);
+        });
+        let _ = thread.send(job);
+        Pending { tid, result }
     }
 
-    fn isolated_thread(&self) -> Option<mpsc::Sender<Job>> {
-        let redirect = self.redirect?;
-        let idle = self.idle_threads.lock().pop();
-        idle.or_else(|| {
-            let (sender, jobs) = mpsc::channel::<Job>();
-            spawn_isolated(Some(redirect), move || jobs.iter().for_each(|job| job())).ok()?;
-            Some(sender)
-        })
+    /// An idle thread. The caller cannot send in its place, because it may have to release the page that blocks it.
+    fn thread(&self) -> mpsc::Sender<Job> {
+        loop {
+            if let Some(idle) = self.idle_threads.lock().pop() {
+                return idle;
+            }
+            match self.spawn() {
+                Ok(thread) => return thread,
+                Err(_) => std::thread::sleep(STALL_LIMIT),
+            }
+        }
+    }
+
+    fn spawn(&self) -> io::Result<mpsc::Sender<Job>> {
+        let (sender, jobs) = mpsc::channel::<Job>();
+        let work = move || jobs.iter().for_each(|job| job());
+        match self.redirect {
+            Some(_) => spawn_isolated(self.redirect, work),
+            None => std::thread::Builder::new()
+                .name(THREAD_NAME.into())
+                .spawn(work),
+        }?;
+        Ok(sender)
+    }
+}
+
+/// A notification in progress.
+struct Pending<T> {
+    /// The thread that sends it, once it has begun.
+    tid: Arc<OnceLock<u32>>,
+    result: mpsc::Receiver<io::Result<T>>,
+}
+
+impl<T> Pending<T> {
+    fn wait(&self) -> io::Result<T> {
+        self.result.recv().map_err(io::Error::other)?
+    }
+
+    /// Returns `None` once the thread waits for a page, which is an uninterruptible sleep.
+    fn wait_until_stalled(&self) -> Option<io::Result<T>> {
+        let (mut sleeps, mut unseen) = (0, Duration::ZERO);
+        while sleeps < STALL_CHECKS && unseen < STALL_LIMIT {
+            if let Ok(result) = self.result.recv_timeout(STALL_CHECK_INTERVAL) {
+                return Some(result);
+            }
+            match self.tid.get().map(|tid| proc_files::state(*tid)) {
+                Some(Some('D')) => sleeps += 1,
+                Some(Some('R')) | None => sleeps = 0,
+                Some(_) => unseen += STALL_CHECK_INTERVAL,
+            }
+        }
+        None
+    }
+}
+
+fn log_failure(ino: INodeNo, result: io::Result<()>) {
+    // ENOENT: the kernel has nothing to invalidate.
+    if let Err(error) = result
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::info!(?ino, %error, "cannot update the kernel's cache");
     }
 }
 
@@ -134,7 +254,7 @@ pub(crate) fn spawn_isolated<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<std::thread::JoinHandle<T>> {
     std::thread::Builder::new()
-        .name("polyfs-kernel".into())
+        .name(THREAD_NAME.into())
         .spawn(move || {
             isolate(redirect);
             work()

@@ -1,521 +1,324 @@
-//! Tracks what the kernel may cache of each open file, and the direct writes that bypass that cache.
-//!
-//! Decides which pages a direct write makes stale and which attribute replies must wait for it. Sends nothing to the
-//! kernel: [`crate::writes`] does.
+//! Drives the state machine of the kernel's sizes and pages: gives it events and time, and performs its actions.
 
-use std::collections::{BTreeSet, HashMap};
+use std::cell::Cell;
 use std::ops::Range;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::thread::Thread;
+use std::time::Duration;
 
-use fuser::{FileHandle, INodeNo};
-use parking_lot::{Condvar, Mutex};
-use polyfs_collections::SortedMap;
+use parking_lot::Mutex;
+use polyfs_driver::ClientHandle;
+use polyfs_page_cache::{
+    Access, Action, Caller, Config, Content, Event, JobId, OpenMode, Outcome, Permit, Report,
+    RequestId, Rollback,
+};
 use polyfs_schema::attr::{Attr, FileKind};
+use polyfs_schema::place::Ino;
+use polyfs_schema::time::Instant;
+use polyfs_schema::vfs::{Call, Handle};
 
-use crate::kernel_size::KernelSize;
-use crate::racing_reads::RacingReads;
-use crate::worker::record::CachedHandle;
+use crate::capabilities::BACKGROUND_MAX;
+use crate::convert::Numbers;
+use crate::invalidator::Invalidator;
+use crate::notifier::Notifier;
+use crate::preempted;
+use crate::refresh::OwnMount;
+use crate::requests::Requests;
 
-/// The largest page size of supported machines. Rounding to it is safe on all of them.
-const PAGE_BYTES_MAX: u64 = 64 << 10;
-/// A thread counts as a reader for this many invalidations after its last request: it may get its page during the first.
-const READER_LIFETIME: u8 = 3;
-/// Readers tracked per file.
-const READERS_MAX: usize = 64;
-/// The sizes of closed files are forgotten beyond this many. Such a file counts as new to the kernel until its next reply.
-const CLOSED_MAX: usize = 1 << 16;
+/// A refresh that goes by path can wait for a lock that a request holds while it waits for the refresh.
+const REFRESH_LIMIT: Duration = Duration::from_secs(5);
+/// A request that completes at once resumes the next. Beyond this depth, another thread continues.
+const NESTING_MAX: u32 = 6;
 
-type HeldReply = Box<dyn FnOnce() + Send>;
-
-/// A WRITE request's byte range, as the kernel computed it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct WriteRange {
-    pub(crate) offset: u64,
-    pub(crate) end: u64,
-    /// The bytes go to the real end of the file, which another machine may have moved away from `offset`.
-    pub(crate) append: bool,
+thread_local! {
+    static NESTING: Cell<u32> = const { Cell::new(0) };
 }
 
-impl WriteRange {
-    /// Whether a file of this size may already include the write.
-    const fn is_included_in(self, size: u64) -> bool {
-        size == self.end || (self.append && size != self.offset)
-    }
+type Continuation = Box<dyn FnOnce(Permit) + Send>;
+
+struct State {
+    machine: polyfs_page_cache::PageCache<Continuation>,
+    /// When the timer thread wakes.
+    armed: Option<Instant>,
 }
 
-#[derive(Default)]
-struct File {
-    /// Open handles, and whether each was opened for synchronous writes.
-    handles: HashMap<FileHandle, bool>,
-    /// Handles that read through the page cache.
-    cache_users: BTreeSet<u64>,
-    has_direct_writer: bool,
-    /// No page at or beyond this offset is cached.
-    cached_end: u64,
-    /// Counts the requests that filled pages.
-    fills: u64,
-    /// Page reads in flight, by their `fills` number, with their end offsets.
-    reads: SortedMap<u64, u64>,
-    /// Threads that may be inside read(2), with their remaining lifetimes.
-    readers: SortedMap<u32, u8>,
-    last_write: u64,
-    /// Direct writes in flight, and the attribute replies held for each.
-    writes: SortedMap<u64, (WriteRange, Vec<HeldReply>)>,
-    racing_reads: RacingReads,
-    size: KernelSize,
-    /// Invalidations of pages that raced with a buffered write, and the attribute replies held for each.
-    repairs: SortedMap<u64, Vec<HeldReply>>,
-}
-
-impl File {
-    fn fill(&mut self, end: u64) {
-        self.fills += 1;
-        self.cached_end = self.cached_end.max(end.next_multiple_of(PAGE_BYTES_MAX));
-    }
-
-    fn is_unused(&self) -> bool {
-        self.handles.is_empty() && self.repairs.is_empty()
-    }
-
-    fn is_mixed(&self) -> bool {
-        self.has_direct_writer && !self.cache_users.is_empty()
-    }
-}
-
-/// The open files, and the sizes of the closed files that the kernel knows.
-#[derive(Default)]
-struct Files {
-    open: HashMap<INodeNo, File>,
-    closed: HashMap<INodeNo, KernelSize>,
-}
-
-impl Files {
-    fn size(&mut self, ino: INodeNo) -> &mut KernelSize {
-        if let Some(file) = self.open.get_mut(&ino) {
-            return &mut file.size;
-        }
-        if self.closed.len() >= CLOSED_MAX {
-            self.closed.clear();
-        }
-        self.closed.entry(ino).or_default()
-    }
-
-    fn close_if_unused(&mut self, ino: INodeNo) {
-        if self.open.get(&ino).is_some_and(File::is_unused)
-            && let Some(file) = self.open.remove(&ino)
-        {
-            *self.size(ino) = file.size;
-        }
-    }
-}
-
-/// What the kernel may cache of files.
-#[derive(Default)]
+/// What the kernel may hold of a mount's regular files.
 pub(crate) struct PageCache {
-    files: Mutex<Files>,
-    read_finished: Condvar,
-    last_repair: AtomicU64,
+    /// Taken before the client's lock.
+    state: Mutex<State>,
+    client: ClientHandle,
+    requests: Arc<Requests>,
+    numbers: Numbers,
+    invalidator: Invalidator,
+    timer: OnceLock<Thread>,
+    mount: OnceLock<Arc<OwnMount>>,
+    /// The threads that are refreshing a file.
+    refreshers: Arc<Mutex<Vec<u32>>>,
 }
 
-/// How a file was opened.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct OpenMode {
-    /// With `FOPEN_DIRECT_IO`.
-    pub(crate) direct: bool,
-    pub(crate) readable: bool,
-    /// The client already makes each write durable.
-    pub(crate) synchronous: bool,
+/// An access that has begun. It blocks others until it is finished.
+#[must_use]
+pub(crate) struct Running {
+    cache: Arc<PageCache>,
+    ino: Ino,
+    id: RequestId,
+}
+
+impl Running {
+    /// The client's call has ended. Calls `reply` once the kernel may learn that.
+    pub(crate) fn finish(self, outcome: Outcome, reply: impl FnOnce(Permit) + Send + 'static) {
+        let event = Event::Finish(self.id, outcome, self.cache.continuation(reply));
+        self.cache.handle(self.ino, event);
+    }
 }
 
 impl PageCache {
-    fn with<T: Default>(&self, ino: INodeNo, action: impl FnOnce(&mut File) -> T) -> T {
-        let mut files = self.files.lock();
-        files.open.get_mut(&ino).map(action).unwrap_or_default()
-    }
-
-    /// Call before the kernel receives the handle.
-    pub(crate) fn opened(&self, ino: INodeNo, fh: FileHandle, mode: OpenMode) {
-        let mut files = self.files.lock();
-        // Pages outlive handles, so any of them may be cached.
-        let Files { open, closed } = &mut *files;
-        let file = open.entry(ino).or_insert_with(|| File {
-            cached_end: u64::MAX,
-            size: closed.remove(&ino).unwrap_or_default(),
-            ..File::default()
+    pub(crate) fn new(
+        client: ClientHandle,
+        requests: Arc<Requests>,
+        numbers: Numbers,
+        invalidator: Invalidator,
+    ) -> Arc<Self> {
+        let machine = polyfs_page_cache::PageCache::new(Config {
+            page_bytes: procfs::page_size(),
+            flushes_before_direct_io: false,
+            waiting_writes_max: usize::from(BACKGROUND_MAX) * 3 / 4,
         });
-        file.handles.insert(fh, mode.synchronous);
-        file.has_direct_writer |= mode.direct;
-        if mode.readable && !mode.direct {
-            file.cache_users.insert(fh.0);
+        Arc::new(Self {
+            state: Mutex::new(State {
+                machine,
+                armed: None,
+            }),
+            client,
+            requests,
+            numbers,
+            invalidator,
+            timer: OnceLock::new(),
+            mount: OnceLock::new(),
+            refreshers: Arc::default(),
+        })
+    }
+
+    /// Starts the timers, and takes over the client's invalidations.
+    pub(crate) fn start(self: &Arc<Self>, mount: OwnMount) -> std::io::Result<()> {
+        self.mount.get_or_init(|| Arc::new(mount));
+        let cache = Arc::clone(self);
+        let timer = std::thread::Builder::new()
+            .name("polyfs-pages".into())
+            .spawn(move || run_timers(&cache))?;
+        self.timer.get_or_init(|| timer.thread().clone()).unpark();
+        let cache = Arc::clone(self);
+        self.client
+            .on_invalidate(Box::new(move |ino| cache.handle(ino, Event::Purge)));
+        Ok(())
+    }
+
+    pub(crate) fn set_flushes_before_direct_io(&self, flushes: bool) {
+        let machine = &mut self.state.lock().machine;
+        machine.set_flushes_before_direct_io(flushes);
+    }
+
+    pub(crate) fn is_open(&self, ino: Ino) -> bool {
+        self.state.lock().machine.is_open(ino)
+    }
+
+    pub(crate) fn mode(&self, ino: Ino, handle: Handle) -> OpenMode {
+        let mode = self.state.lock().machine.mode(ino, handle);
+        mode.unwrap_or_default()
+    }
+
+    pub(crate) fn handles(&self) -> Vec<(Ino, Handle, OpenMode)> {
+        self.state.lock().machine.handles().collect()
+    }
+
+    /// Whether a listing may carry these attributes.
+    pub(crate) fn may_list(&self, attr: &Attr) -> bool {
+        attr.kind != FileKind::Regular || self.state.lock().machine.may_list(attr.ino, attr.size)
+    }
+
+    pub(crate) fn may_copy_to(&self, ino: Ino, range: &Range<u64>) -> bool {
+        self.state.lock().machine.may_copy_to(ino, range)
+    }
+
+    pub(crate) fn rollback(&self, ino: Ino, caller: Caller, size: u64) -> Rollback {
+        let now = self.client.now();
+        self.state.lock().machine.rollback(now, ino, caller, size)
+    }
+
+    pub(crate) fn is_refresher(&self, tid: u32) -> bool {
+        self.refreshers.lock().contains(&tid)
+    }
+
+    /// Calls `start` once the access may run.
+    pub(crate) fn begin(
+        self: &Arc<Self>,
+        caller: crate::caller::Caller,
+        (ino, handle): (Ino, Option<Handle>),
+        access: Access,
+        start: impl FnOnce(Running, Permit) + Send + 'static,
+    ) {
+        let (cache, id) = (Arc::clone(self), RequestId(caller.request.0));
+        let start = self.continuation(move |permit| start(Running { cache, ino, id }, permit));
+        self.handle(ino, Event::Begin(id, caller.through(handle), access, start));
+    }
+
+    /// Calls `reply` once the kernel's size and pages are current.
+    pub(crate) fn report(
+        self: &Arc<Self>,
+        ino: Ino,
+        caller: Caller,
+        report: Report,
+        reply: impl FnOnce(Permit) + Send + 'static,
+    ) {
+        self.handle(ino, Event::Report(caller, report, self.continuation(reply)));
+    }
+
+    /// [`Self::report`] for attributes of any inode. `reply` gets those to send, and whether they may have a timeout.
+    pub(crate) fn report_attr(
+        self: &Arc<Self>,
+        caller: Caller,
+        report: fn(u64) -> Report,
+        mut attr: Attr,
+        reply: impl FnOnce(Attr, bool) + Send + 'static,
+    ) {
+        if attr.kind != FileKind::Regular {
+            return reply(attr, true);
         }
-    }
-
-    /// The open handles, for the next worker. No request may be in progress.
-    #[expect(clippy::iter_over_hash_type, reason = "the import ignores the order")]
-    pub(crate) fn export(&self) -> Vec<CachedHandle> {
-        let mut all = Vec::new();
-        for (ino, file) in &self.files.lock().open {
-            for (fh, &synchronous) in &file.handles {
-                all.push(CachedHandle {
-                    ino: ino.0,
-                    handle: fh.0,
-                    synchronous,
-                    uses_cache: file.cache_users.contains(&fh.0),
-                    has_direct_writer: file.has_direct_writer,
-                });
-            }
-        }
-        all
-    }
-
-    pub(crate) fn import(&self, handles: &[CachedHandle]) {
-        for open in handles {
-            let mode = OpenMode {
-                readable: open.uses_cache,
-                synchronous: open.synchronous,
-                direct: false,
-            };
-            self.opened(INodeNo(open.ino), FileHandle(open.handle), mode);
-            self.with(INodeNo(open.ino), |file| {
-                file.has_direct_writer = open.has_direct_writer;
-                // The kernel has some size, which may be smaller than the next one.
-                file.size.set(0);
-            });
-        }
-    }
-
-    pub(crate) fn released(&self, ino: INodeNo, fh: FileHandle) {
-        let mut files = self.files.lock();
-        if let Some(file) = files.open.get_mut(&ino) {
-            file.handles.remove(&fh);
-            file.cache_users.remove(&fh.0);
-            files.close_if_unused(ino);
-        }
-    }
-
-    /// The kernel has evicted the inode.
-    pub(crate) fn forgotten(&self, ino: INodeNo) {
-        self.files.lock().closed.remove(&ino);
-    }
-
-    pub(crate) fn is_open(&self, ino: INodeNo) -> bool {
-        self.with(ino, |file| !file.handles.is_empty())
-    }
-
-    /// Whether the handle was opened for synchronous writes.
-    pub(crate) fn is_synchronous(&self, ino: INodeNo, fh: FileHandle) -> bool {
-        self.with(ino, |file| file.handles.get(&fh) == Some(&true))
-    }
-
-    /// Whether the file is both written directly and read through the cache.
-    pub(crate) fn is_mixed(&self, ino: INodeNo) -> bool {
-        self.with(ino, |file| file.is_mixed())
-    }
-
-    /// Whether the page of `offset`, or a later one, may be cached.
-    pub(crate) fn may_cache(&self, ino: INodeNo, offset: u64) -> bool {
-        self.with(ino, |file| offset < file.cached_end)
-    }
-
-    /// Updates what is known about the kernel's size of a file.
-    pub(crate) fn size<T>(&self, ino: INodeNo, update: impl FnOnce(&mut KernelSize) -> T) -> T {
-        update(self.files.lock().size(ino))
-    }
-
-    /// A reply carries these attributes. Returns whether the kernel may be left with a smaller size.
-    pub(crate) fn report_size(&self, ino: INodeNo, attr: &Attr) -> bool {
-        attr.kind == FileKind::Regular && self.size(ino, |size| size.report(attr.size))
-    }
-
-    /// A buffered write has filled pages up to `end`.
-    pub(crate) fn filled(&self, ino: INodeNo, end: u64) {
-        self.with(ino, |file| file.fill(end));
-    }
-
-    /// A thread's buffered write has been applied. Returns whether the cache may hold the bytes that it replaced.
-    pub(crate) fn has_raced(&self, ino: INodeNo, tid: u32, written: &Range<u64>) -> bool {
-        self.with(ino, |file| file.racing_reads.finish_write(tid, written))
-    }
-
-    /// Call before the reply to such a write. Returns the ID for [`Self::finish_repair`].
-    pub(crate) fn start_repair(&self, ino: INodeNo) -> u64 {
-        // Under the lock, so that a repair finds all earlier ones.
-        let mut files = self.files.lock();
-        let id = self.last_repair.fetch_add(1, Ordering::Relaxed) + 1;
-        if let Some(file) = files.open.get_mut(&ino) {
-            file.repairs.insert(id, Vec::new());
-        }
-        id
-    }
-
-    /// The write's pages have been dropped.
-    pub(crate) fn finish_repair(&self, ino: INodeNo, id: u64) {
-        let mut files = self.files.lock();
-        let Some(file) = files.open.get_mut(&ino) else {
-            return;
+        let report = match self.is_refresher(caller.thread) {
+            true => Report::Refresh(attr.size),
+            false => report(attr.size),
         };
-        let held = file.repairs.remove(&id);
-        files.close_if_unused(ino);
-        drop(files);
-        held.into_iter().flatten().for_each(|reply| reply());
-    }
-
-    /// Calls `reply` once the repairs that have started so far are finished.
-    pub(crate) fn when_repaired(
-        self: Arc<Self>,
-        ino: INodeNo,
-        reply: impl FnOnce() + Send + 'static,
-    ) {
-        let last = self.last_repair.load(Ordering::Relaxed);
-        self.when_repaired_to(ino, last, Box::new(reply));
-    }
-
-    /// Starts a repair, and calls `repair` with its ID once all earlier ones are finished.
-    pub(crate) fn queue_repair(
-        self: Arc<Self>,
-        ino: INodeNo,
-        repair: impl FnOnce(u64) + Send + 'static,
-    ) {
-        let id = self.start_repair(ino);
-        self.when_repaired_to(ino, id - 1, Box::new(move || repair(id)));
-    }
-
-    fn when_repaired_to(self: Arc<Self>, ino: INodeNo, last: u64, reply: HeldReply) {
-        let mut files = self.files.lock();
-        let file = files.open.get_mut(&ino);
-        if let Some((_, held)) = file.and_then(|file| file.repairs.range_mut(..=last).next()) {
-            let this = Arc::clone(&self);
-            return held.push(Box::new(move || this.when_repaired_to(ino, last, reply)));
-        }
-        drop(files);
-        reply();
-    }
-
-    /// A thread reads pages. Returns the ID for [`Self::finish_read`].
-    pub(crate) fn start_read(
-        &self,
-        ino: INodeNo,
-        fh: FileHandle,
-        tid: u32,
-        range: Range<u64>,
-    ) -> u64 {
-        let end = range.end;
-        self.with(ino, |file| {
-            file.racing_reads.record(tid, range);
-            // A direct handle uses the cache too once it is mapped.
-            file.cache_users.insert(fh.0);
-            file.fill(end);
-            file.reads.insert(file.fills, end);
-            file.fills
-        })
-    }
-
-    /// Call before the reply, after which the handle may be released.
-    pub(crate) fn finish_read(&self, ino: INodeNo, id: u64) {
-        self.with(ino, |file| file.reads.remove(&id));
-        self.read_finished.notify_all();
-    }
-
-    /// A thread is about to copy from cached pages.
-    pub(crate) fn note_reader(&self, ino: INodeNo, tid: u32) {
-        self.with(ino, |file| {
-            if file.readers.len() >= READERS_MAX {
-                file.readers.pop_first();
-            }
-            file.readers.insert(tid, READER_LIFETIME);
+        self.report(attr.ino, caller, report, move |permit| {
+            attr.size = permit.size.unwrap_or(attr.size);
+            reply(attr, permit.is_cacheable);
         });
     }
 
-    /// Returns the ID for [`Self::finish_write`].
-    pub(crate) fn start_write(&self, ino: INodeNo, range: WriteRange) -> u64 {
-        self.with(ino, |file| {
-            file.has_direct_writer = true;
-            file.last_write += 1;
-            file.writes.insert(file.last_write, (range, Vec::new()));
-            file.last_write
+    fn continuation(&self, then: impl FnOnce(Permit) + Send + 'static) -> Continuation {
+        let step = self.requests.activity.begin();
+        Box::new(move |permit| {
+            then(permit);
+            drop(step);
         })
     }
 
-    /// Sends the attribute replies that waited for a direct write.
-    pub(crate) fn finish_write(&self, ino: INodeNo, id: u64) {
-        if let Some((_, held)) = self.with(ino, |file| file.writes.remove(&id)) {
-            held.into_iter().for_each(|reply| reply());
-        }
-    }
-
-    /// Calls `reply` once the kernel may learn `size`. Any earlier, it would expose the zero padding of a stale page.
-    pub(crate) fn when_size_is_safe(
-        &self,
-        ino: INodeNo,
-        size: u64,
-        reply: impl FnOnce() + Send + 'static,
-    ) {
-        let mut files = self.files.lock();
-        if let Some(file) = files.open.get_mut(&ino).filter(|file| file.is_mixed())
-            && let Some((_, held)) = file
-                .writes
-                .values_mut()
-                .find(|(range, _)| range.is_included_in(size))
+    pub(crate) fn handle(self: &Arc<Self>, ino: Ino, event: Event<Continuation>) {
+        let content = || {
+            self.client.file_version(ino).map(|version| Content {
+                size: version.attr.size,
+                generation: version.generation,
+                change: version.attr.change,
+                is_leased: version.is_leased,
+                permissions: (version.attr.mode, version.attr.uid, version.attr.gid),
+            })
+        };
+        let mut state = self.state.lock();
+        let actions = state.machine.handle(self.client.now(), ino, content, event);
+        if let Some((due, _)) = state.machine.poll_timeout()
+            && state.armed.is_none_or(|armed| due < armed)
+            && let Some(timer) = self.timer.get()
         {
-            return held.push(Box::new(reply));
+            state.armed = Some(due);
+            timer.unpark();
         }
-        drop(files);
-        reply();
+        drop(state);
+        for action in actions {
+            self.perform(ino, action);
+        }
     }
 
-    /// Has `drop_pages` invalidate everything from `offset`, rounded down, to the end. Blocks for page reads in flight.
-    /// Returns the threads that may still hold a dropped page.
-    pub(crate) fn invalidate(
-        &self,
-        ino: INodeNo,
-        offset: u64,
-        drop_pages: impl FnOnce(u64),
-    ) -> Vec<u32> {
-        let from = offset - offset % PAGE_BYTES_MAX;
-        let fills = self.with(ino, |file| file.fills);
-        // The kernel would wait for these reads too, but uninterruptibly.
-        self.read_finished
-            .wait_while(&mut self.files.lock(), |files| {
-                files
-                    .open
-                    .get(&ino)
-                    .is_some_and(|file| file.reads.range(..=fills).any(|(_, end)| *end > from))
-            });
-        drop_pages(from);
-        self.with(ino, |file| {
-            if file.fills == fills {
-                file.cached_end = file.cached_end.min(from);
+    fn perform(self: &Arc<Self>, ino: Ino, action: Action<Continuation>) {
+        let (this, number) = (Arc::clone(self), self.numbers.number(ino));
+        match action {
+            Action::Resume(then, permit) => {
+                if permit.is_outdated {
+                    self.invalidator.notifier().drop_attributes(number);
+                }
+                if NESTING.get() >= NESTING_MAX {
+                    return self.invalidator.run(move |_| then(permit));
+                }
+                NESTING.set(NESTING.get() + 1);
+                then(permit);
+                NESTING.set(NESTING.get() - 1);
             }
-            let readers = file.readers.keys().copied().collect();
-            file.readers.retain(|_, lifetime| {
-                *lifetime -= 1;
-                *lifetime > 0
-            });
-            readers
-        })
+            Action::DropPages {
+                job,
+                ranges,
+                tail,
+                readers,
+            } => self.invalidator.run(move |kernel| {
+                this.drop_pages(kernel, (ino, job), ranges, tail);
+                preempted::wait_for(&readers);
+                this.handle(ino, Event::Dropped(job));
+            }),
+            Action::RaiseSize(size) => self.invalidator.run(move |kernel| {
+                kernel.raise_size(number, size, || this.handle(ino, Event::Raised));
+            }),
+            Action::Refresh => self.invalidator.run(move |kernel| {
+                this.handle(ino, Event::Refreshed(this.refresh(kernel, ino)));
+            }),
+            Action::Poll if self.requests.is_upgrading() => self.handle(ino, Event::Polled),
+            Action::Poll => {
+                let done = move |_| this.handle(ino, Event::Polled);
+                self.client.call(Call::GetAttr { ino }, Box::new(done));
+            }
+            Action::Purged { requests, is_empty } => {
+                for _ in 0..requests {
+                    match is_empty {
+                        true => self.client.purged(ino),
+                        false => self.client.invalidated(ino),
+                    }
+                }
+                self.handle(ino, Event::PurgeAcknowledged);
+            }
+        }
+    }
+
+    fn drop_pages(
+        self: &Arc<Self>,
+        kernel: &Notifier,
+        (ino, job): (Ino, JobId),
+        ranges: Vec<Range<u64>>,
+        tail: Option<Range<u64>>,
+    ) {
+        let number = self.numbers.number(ino);
+        for range in ranges {
+            kernel.drop_pages(number, range);
+        }
+        if let Some(tail) = tail {
+            kernel.drop_locked_page(number, tail, || self.handle(ino, Event::Stalled(job)));
+        }
+    }
+
+    fn refresh(&self, kernel: &Notifier, ino: Ino) -> Option<u64> {
+        let (mount, refreshers) = (Arc::clone(self.mount.wait()), Arc::clone(&self.refreshers));
+        let (number, path) = (self.numbers.number(ino), self.client.last_path(ino));
+        let refresh = move || {
+            let tid = nix::unistd::gettid().as_raw().cast_unsigned();
+            refreshers.lock().push(tid);
+            let size = mount.refresh(number, &path);
+            refreshers.lock().retain(|other| *other != tid);
+            size
+        };
+        let size = kernel.call_mount(REFRESH_LIMIT, refresh);
+        size.inspect_err(|error| tracing::debug!(?ino, %error, "cannot refresh a file's size"))
+            .ok()
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const INO: INodeNo = INodeNo(7);
-    const READER: FileHandle = FileHandle(1);
-    const APPEND: WriteRange = WriteRange {
-        offset: 100,
-        end: 180,
-        append: true,
-    };
-
-    fn followed_log() -> PageCache {
-        let (cache, mode) = (PageCache::default(), OpenMode::default());
-        cache.opened(
-            INO,
-            READER,
-            OpenMode {
-                readable: true,
-                ..mode
-            },
-        );
-        cache.opened(
-            INO,
-            FileHandle(2),
-            OpenMode {
-                direct: true,
-                ..mode
-            },
-        );
-        cache
-    }
-
-    #[test]
-    fn only_refilled_pages_need_another_invalidation() {
-        let cache = followed_log();
-        assert!(cache.may_cache(INO, 100), "pages of an earlier open");
-        cache.invalidate(INO, 100, |from| assert_eq!(from, 0));
-        assert!(!cache.may_cache(INO, 100));
-        cache.invalidate(INO, 100, |_| cache.filled(INO, 50));
-        assert!(cache.may_cache(INO, 100), "filled during the invalidation");
-        assert!(!cache.may_cache(INO, PAGE_BYTES_MAX));
-    }
-
-    #[test]
-    fn a_new_size_waits_for_its_write_only_while_the_cache_is_in_use() {
-        let cache = followed_log();
-        let (sender, sizes) = std::sync::mpsc::channel();
-        let stat = |size| {
-            let sender = sender.clone();
-            cache.when_size_is_safe(INO, size, move || sender.send(size).unwrap());
-            sizes.try_recv().ok()
-        };
-        let write = cache.start_write(INO, APPEND);
-        assert_eq!((stat(100), stat(180)), (Some(100), None));
-        cache.finish_write(INO, write);
-        assert_eq!(sizes.try_recv(), Ok(180));
-        cache.released(INO, READER);
-        cache.start_write(INO, APPEND);
-        assert_eq!(stat(180), Some(180));
-    }
-
-    #[test]
-    fn a_read_waits_for_the_repairs_that_preceded_it() {
-        let cache = Arc::new(followed_log());
-        let [first, second] = [(); 2].map(|()| cache.start_repair(INO));
-        let (sender, replies) = std::sync::mpsc::channel();
-        Arc::clone(&cache).when_repaired(INO, move || sender.send(()).unwrap());
-        cache.start_repair(INO);
-        cache.finish_repair(INO, first);
-        assert!(replies.try_recv().is_err());
-        cache.finish_repair(INO, second);
-        assert_eq!(replies.try_recv(), Ok(()));
-    }
-
-    #[test]
-    fn queued_repairs_run_one_at_a_time() {
-        let cache = Arc::new(followed_log());
-        let (sender, started) = std::sync::mpsc::channel();
-        for sender in [sender.clone(), sender] {
-            Arc::clone(&cache).queue_repair(INO, move |id| sender.send(id).unwrap());
+fn run_timers(cache: &Arc<PageCache>) {
+    loop {
+        let mut state = cache.state.lock();
+        let (now, next) = (cache.client.now(), state.machine.poll_timeout());
+        // An earlier time stays armed, or a program that opens and closes files would wake this thread for each.
+        let earlier = state.armed.filter(|armed| *armed > now);
+        let armed = next.map(|(due, _)| due).into_iter().chain(earlier).min();
+        state.armed = armed;
+        drop(state);
+        match (next, armed) {
+            (Some((due, ino)), _) if due <= now => cache.handle(ino, Event::Tick),
+            (_, Some(armed)) => std::thread::park_timeout(armed.since(now)),
+            (_, None) => std::thread::park(),
         }
-        let first = started.try_recv().unwrap();
-        assert!(started.try_recv().is_err());
-        cache.finish_repair(INO, first);
-        assert!(started.try_recv().is_ok());
-    }
-
-    #[test]
-    fn a_size_is_tracked_until_the_kernel_forgets_the_file() {
-        let cache = PageCache::default();
-        let report = |bytes| cache.size(INO, |size| size.report(bytes));
-        assert!(!report(10));
-        cache.opened(INO, READER, OpenMode::default());
-        cache.released(INO, READER);
-        assert!(report(20));
-        cache.opened(INO, READER, OpenMode::default());
-        assert!(report(20));
-        cache.released(INO, READER);
-        cache.forgotten(INO);
-        assert!(!report(30));
-    }
-
-    #[test]
-    fn the_next_worker_knows_how_files_are_cached() {
-        let next = PageCache::default();
-        next.import(&followed_log().export());
-        assert!(next.is_mixed(INO) && next.may_cache(INO, 100));
-        next.released(INO, READER);
-        assert!(!next.is_mixed(INO));
-    }
-
-    #[test]
-    fn idle_readers_expire() {
-        let cache = followed_log();
-        cache.note_reader(INO, 42);
-        for _ in 0..READER_LIFETIME {
-            assert_eq!(cache.invalidate(INO, 0, |_| {}), [42]);
-        }
-        assert!(cache.invalidate(INO, 0, |_| {}).is_empty());
     }
 }

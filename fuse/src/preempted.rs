@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use procfs::process::{Schedstat, Status};
+use procfs::process::Schedstat;
 
-use crate::proc_files::read;
+use crate::proc_files::{read, state};
 
 const POLL_INTERVAL: Duration = Duration::from_micros(100);
 /// A starved reader delays a writer by this many intervals at most.
@@ -29,9 +29,9 @@ pub(crate) fn wait_for(tids: &[u32]) {
     }
 }
 
-/// CPU time in nanoseconds. Reads `status` because `stat` takes a lock that execve(2) holds during file I/O.
+/// CPU time in nanoseconds.
 fn runtime_if_runnable(tid: u32) -> Option<u64> {
-    read::<Status>(tid, "status").filter(|status| status.state.starts_with('R'))?;
+    state(tid).filter(|state| *state == 'R')?;
     let times: Schedstat = read(tid, "schedstat")?;
     Some(times.sum_exec_runtime).filter(|nanos| *nanos > 0)
 }

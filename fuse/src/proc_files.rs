@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use procfs::FromRead;
-use procfs::process::Process;
+use procfs::process::{Process, Status};
 
 /// Whether /proc belongs to this process's PID namespace, in which the kernel numbers callers.
 static PROC_IS_OURS: LazyLock<bool> = LazyLock::new(|| {
@@ -19,10 +19,13 @@ pub(crate) fn read<T: FromRead>(tid: u32, file: &str) -> Option<T> {
     T::from_read(String::from_utf8_lossy(&bytes).as_bytes()).ok()
 }
 
+/// A thread's state, as one letter. Reads `status`, because `stat` takes a lock that execve(2) holds during file I/O.
+pub(crate) fn state(tid: u32) -> Option<char> {
+    read::<Status>(tid, "status")?.state.chars().next()
+}
+
 #[cfg(test)]
 mod tests {
-    use procfs::process::Status;
-
     use super::*;
 
     #[test]

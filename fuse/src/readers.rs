@@ -37,9 +37,17 @@ pub(crate) struct Readers {
 impl Readers {
     /// INIT. Capabilities that an earlier worker negotiated stay in force, and some change the layout of requests.
     pub(crate) fn negotiate(&self, config: &mut KernelConfig) {
+        let mut usable = config.capabilities();
+        // fuser refuses this on a private mount, which a replayed INIT would not know.
+        if config
+            .add_capabilities(InitFlags::FUSE_ALLOW_IDMAP)
+            .is_err()
+        {
+            usable.remove(InitFlags::FUSE_ALLOW_IDMAP);
+        }
         let offer = Protocol {
             minor: config.kernel_abi().1,
-            capabilities: config.capabilities().bits(),
+            capabilities: usable.bits(),
         };
         if self.protocol.set(offer).is_err() {
             for flag in InitFlags::from_bits_truncate(offer.capabilities) {

@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, OnceLock, Weak, mpsc};
 
-use fuser::{Request, RequestId};
+use fuser::RequestId;
 use parking_lot::Mutex;
 use polyfs_client::port::{CallId, Signal};
 use polyfs_collections::SortedMap;
@@ -14,47 +14,13 @@ use polyfs_driver::{ClientHandle, Done};
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::INTERRUPT_AFTER;
 use polyfs_schema::place::Ino;
-use polyfs_schema::vfs::{Call, CallContext, Handle, OpenFlags, Outcome, Reply};
+use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
 
 use crate::activity::Activity;
+use crate::caller::Caller;
 use crate::privileges;
 use crate::signals;
 use crate::worker::open_files::{OpenFiles, Verdict};
-
-/// The kernel request that a call is made for.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Caller {
-    pub(crate) request: RequestId,
-    /// The calling thread; 0 if it is outside the mount's PID namespace.
-    pub(crate) tid: u32,
-    pub(crate) uid: Option<u32>,
-    pub(crate) gid: Option<u32>,
-    pub(crate) context: CallContext,
-}
-
-impl Caller {
-    pub(crate) fn with_umask(mut self, umask: u32) -> Self {
-        self.context.umask = crate::convert::permissions(umask);
-        self
-    }
-
-    pub(crate) const fn keeping_set_id(mut self, keeps: bool) -> Self {
-        self.context.keeps_set_id = keeps;
-        self
-    }
-}
-
-impl From<&Request> for Caller {
-    fn from(request: &Request) -> Self {
-        Self {
-            request: request.request_id(),
-            tid: request.pid(),
-            uid: request.uid(),
-            gid: request.gid(),
-            context: CallContext::default(),
-        }
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {

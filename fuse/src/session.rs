@@ -1,7 +1,4 @@
-//! A mounted filesystem: from an open client to the kernel and back down.
-//!
-//! Owns the mount options, the kernel's settings and the threads that tell the kernel to drop what it caches. Nothing
-//! is told from a handler or under a lock: an invalidation waits for requests in flight (P11).
+//! Mounts an open client, and unmounts it.
 
 use std::io;
 use std::mem::ManuallyDrop;
@@ -9,30 +6,21 @@ use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
-use fuser::{BackgroundSession, Config, INodeNo, Session, SessionACL};
-use parking_lot::Mutex;
+use fuser::{Config, Session, SessionACL};
 use polyfs_driver::ClientHandle;
 use polyfs_schema::place::Ino;
 
 use crate::abort_on_exit::AbortOnExit;
-use crate::cached_names::CachedNames;
-use crate::calls::Adapter;
-use crate::convert::Numbers;
-use crate::invalidator::Invalidator;
-use crate::known::Known;
-use crate::locks::Locks;
+use crate::adapter::Adapter;
+use crate::context::Context;
 use crate::mount_flags::MountFlags;
 use crate::mountpoint::{self, MountError};
 use crate::notifier::Notifier;
-use crate::old_names::InTheWay;
 use crate::readers::{Readers, THREADS};
-use crate::requests::Requests;
-use crate::whereabouts::Place;
+use crate::refresh::OwnMount;
 
 /// The kernel reads this far ahead of a sequential reader; more than its own offer of 128 KiB.
 const READ_AHEAD_KIB: u32 = 4096;
-/// So many inodes can wait for the kernel to drop their pages, each for a read that goes on, before others wait for them.
-const DROPPERS: usize = 16;
 
 /// How to mount.
 #[derive(Clone, Debug, Default)]
@@ -66,12 +54,12 @@ impl Mounted {
     ) -> Result<Self, MountError> {
         let path = mountpoint::prepare(path)?;
         let failed = |error: io::Error| MountError::failed(&path, error);
-        let parts = Parts::start(&client, root).map_err(failed)?;
+        let cx = Context::start(&client, root).map_err(failed)?;
         let flags = MountFlags {
             read_only: options.read_only,
             ..MountFlags::default()
         };
-        let (session, readers) = mount(|| parts.adapter(), &path, &flags)?;
+        let (session, readers) = mount(&cx, &path, &flags)?;
         let descriptor = session.as_fd().as_raw_fd();
         // Never dropped: fuser would unmount by path, and wait for it. Its threads end with the mount, its descriptors with
         // the process.
@@ -80,8 +68,8 @@ impl Mounted {
             Self::attached(&client, readers, &path, mountpoint::mounted_device(&path));
         mounted.take_charge();
         mounted._abort_on_exit = mounted.device().and_then(AbortOnExit::start);
-        let notifier = Notifier::new(session.notifier(), descriptor, None);
-        parts.connect(&path, &session, &notifier).map_err(failed)?;
+        let notifier = Notifier::new(session.notifier(), descriptor, None).map_err(failed)?;
+        connect(&cx, &mounted, &notifier).map_err(failed)?;
         raise_read_ahead(&path);
         Ok(mounted)
     }
@@ -181,71 +169,27 @@ impl Drop for Mounted {
     }
 }
 
-/// What an adapter is made of, apart from the kernel's connection.
-pub(crate) struct Parts {
-    pub(crate) client: ClientHandle,
-    pub(crate) requests: Arc<Requests>,
-    pub(crate) drops: mpsc::Sender<Stale>,
-    queued_drops: Arc<Mutex<mpsc::Receiver<Stale>>>,
-    numbers: Numbers,
-    locks: Arc<Locks>,
-    names: Arc<CachedNames>,
-    invalidator: Invalidator,
-}
-
-impl Parts {
-    pub(crate) fn start(client: &ClientHandle, root: Ino) -> io::Result<Self> {
-        let (numbers, requests) = (Numbers { root }, Requests::start(client.clone())?);
-        let (drops, queued) = mpsc::channel();
-        Ok(Self {
-            client: client.clone(),
-            locks: Locks::start(client.clone(), Arc::clone(&requests), numbers)?,
-            names: CachedNames::start(client.clone())?,
-            invalidator: Invalidator::new(requests.activity.clone()),
-            queued_drops: Arc::new(Mutex::new(queued)),
-            requests,
-            drops,
-            numbers,
-        })
-    }
-
-    pub(crate) fn adapter(&self) -> Adapter {
-        Adapter::new(
-            self.client.clone(),
-            self.numbers,
-            Arc::new(Known::default()),
-            (Arc::clone(&self.requests), Arc::clone(&self.locks)),
-            self.drops.clone(),
-            self.invalidator.clone(),
-            Arc::clone(&self.names),
-        )
-    }
-
-    /// Passes the client's invalidations on to the kernel.
-    pub(crate) fn connect(
-        &self,
-        path: &Path,
-        session: &BackgroundSession,
-        notifier: &Notifier,
-    ) -> io::Result<()> {
-        let (client, drops) = (&self.client, self.drops.clone());
-        client.set_mount_point(path.as_os_str().as_encoded_bytes());
-        self.invalidator.start(notifier)?;
-        start_droppers(&self.queued_drops, notifier, self.numbers, client)?;
-        client.on_invalidate(Box::new(move |ino| drop(drops.send(Stale::Pages(ino)))));
-        client.on_drop_attr(Box::new(drop_attr(session.notifier(), self.numbers)));
-        Ok(())
-    }
+/// Passes the client's invalidations on to the kernel.
+pub(crate) fn connect(cx: &Context, mounted: &Mounted, notifier: &Notifier) -> io::Result<()> {
+    let (path, device) = (mounted.path.clone(), mounted.device.clone());
+    cx.client
+        .set_mount_point(path.as_os_str().as_encoded_bytes());
+    cx.invalidator.start(notifier)?;
+    cx.pages.start(OwnMount { path, device })?;
+    let (notifier, numbers) = (notifier.clone(), cx.numbers);
+    let drop_attr = move |ino| notifier.drop_attributes(numbers.number(ino));
+    cx.client.on_drop_attr(Box::new(drop_attr));
+    Ok(())
 }
 
 /// Mounts for all users of this machine, or for this one alone where only root may do the first.
 pub(crate) fn mount(
-    adapter: impl Fn() -> Adapter,
+    cx: &Arc<Context>,
     path: &Path,
     options: &MountFlags,
 ) -> Result<(Session<Adapter>, Arc<Readers>), MountError> {
     let attempt = |acl| {
-        let adapter = adapter();
+        let adapter = Adapter::new(cx);
         let readers = Arc::clone(&adapter.readers);
         Session::new(adapter, path, &config(options, acl)).map(|session| (session, readers))
     };
@@ -276,14 +220,7 @@ fn is_about_others(error: &io::Error) -> bool {
 }
 
 fn is_root() -> bool {
-    user() == 0
-}
-
-/// The id of the user this process works for.
-#[expect(unsafe_code, reason = "geteuid(2) has no safe wrapper in std")]
-pub(crate) fn user() -> u32 {
-    // SAFETY: it takes nothing and always succeeds.
-    unsafe { libc::geteuid() }
+    nix::unistd::geteuid().is_root()
 }
 
 pub(crate) fn config(options: &MountFlags, acl: SessionACL) -> Config {
@@ -294,77 +231,6 @@ pub(crate) fn config(options: &MountFlags, acl: SessionACL) -> Config {
     // The threads share one descriptor: a worker hands over only one, and some emulators cannot clone it.
     config.clone_fd = false;
     config
-}
-
-/// What the kernel is to drop. It waits for locks that requests in flight hold, so no handler tells it.
-#[derive(Debug)]
-pub(crate) enum Stale {
-    /// Pages and attributes of an inode; the client hears when they are.
-    Pages(Ino),
-    /// Pages that a crashed worker has filled.
-    Inherited(Ino),
-    /// A name; lookups of the directory that had it may wait for that.
-    Name(Place, Option<InTheWay>),
-}
-
-/// Starts the threads that make the kernel drop things, one each at a time. The kernel waits for a page that is being read:
-/// one that no node answers for holds up no other inode.
-fn start_droppers(
-    drops: &Arc<Mutex<mpsc::Receiver<Stale>>>,
-    notifier: &Notifier,
-    numbers: Numbers,
-    client: &ClientHandle,
-) -> io::Result<()> {
-    for _ in 0..DROPPERS {
-        let (drops, notifier, client) = (Arc::clone(drops), notifier.clone(), client.clone());
-        let next = move || drops.lock().recv();
-        std::thread::Builder::new()
-            .name("polyfs-notify".into())
-            .spawn(move || {
-                while let Ok(what) = next() {
-                    match what {
-                        Stale::Pages(ino) => {
-                            drop_pages(&notifier, numbers.number(ino));
-                            client.invalidated(ino);
-                        }
-                        Stale::Inherited(ino) => drop_pages(&notifier, numbers.number(ino)),
-                        Stale::Name(place, _until_then) => drop_name(&notifier, &place),
-                    }
-                }
-            })?;
-    }
-    Ok(())
-}
-
-fn drop_name(notifier: &Notifier, (dir, name): &Place) {
-    // ENOENT: it is not there any more.
-    if let Err(error) = notifier.inval_entry(*dir, name)
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        tracing::info!(?dir, ?name, %error, "cannot invalidate the kernel's directory entry");
-    }
-}
-
-fn drop_pages(notifier: &Notifier, number: INodeNo) {
-    // ENOENT: the kernel does not know the inode, so it caches nothing of it.
-    if let Err(error) = notifier.inval_inode(number, 0, 0)
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        tracing::info!(?number, %error, "cannot invalidate the kernel's inode");
-    }
-}
-
-/// Makes the kernel drop the attributes of an inode. With a negative offset no page is looked at, so it takes no lock but the
-/// inode's own (fuse_reverse_inval_inode) and can be done under a lock.
-fn drop_attr(notifier: fuser::Notifier, numbers: Numbers) -> impl Fn(Ino) + Send + Sync {
-    move |ino| {
-        // ENOENT: the kernel does not know the inode, so it keeps nothing of it.
-        if let Err(error) = notifier.inval_inode(numbers.number(ino), -1, 0)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            tracing::info!(?ino, %error, "cannot invalidate the kernel's attributes");
-        }
-    }
 }
 
 /// Raises the read-ahead of the mount's backing device; a mount without it works, only slower.

@@ -2,21 +2,24 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyXattr, Request};
 use polyfs_schema::acl::AclKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::level::Level;
-use polyfs_schema::vfs::Call;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, Outcome, Reply};
 
-use crate::calls::Adapter;
+use crate::caller::Caller;
+use crate::context::Context;
 use crate::convert;
-use crate::errno::errno;
-use crate::privileges;
+use crate::errno::{errno, failure};
+use crate::privileges::{clear, has_foreign_sgid};
 
 pub(crate) fn set(
-    adapter: &Adapter,
+    cx: &Context,
     request: &Request,
     ino: INodeNo,
     name: &OsStr,
@@ -30,7 +33,7 @@ pub(crate) fn set(
     if let Err(error) = check_xattr(name) {
         return reply.error(error);
     }
-    let (ino, name) = (adapter.numbers.ino(ino), name.as_bytes().to_vec());
+    let (ino, name) = (cx.numbers.ino(ino), name.as_bytes().to_vec());
     let (acl, value) = (AclKind::of_xattr(&name), Bytes::copy_from_slice(value));
     let call = Call::SetXattr {
         ino,
@@ -38,15 +41,15 @@ pub(crate) fn set(
         value,
         mode,
     };
-    if acl == Some(AclKind::Access) && adapter.client.level() >= Level::VOLUMES {
-        privileges::set_access_acl(adapter, request.into(), ino, call, reply);
+    if acl == Some(AclKind::Access) && cx.client.level() >= Level::VOLUMES {
+        set_access_acl(cx, request.into(), ino, call, reply);
     } else {
-        adapter.empty(request, call, reply);
+        cx.empty(request, call, reply);
     }
 }
 
 pub(crate) fn get(
-    adapter: &Adapter,
+    cx: &Arc<Context>,
     request: &Request,
     ino: INodeNo,
     name: &OsStr,
@@ -56,12 +59,12 @@ pub(crate) fn get(
     if let Err(error) = check_xattr(name) {
         return reply.error(error);
     }
-    let (ino, name) = (adapter.numbers.ino(ino), name.as_bytes().to_vec());
-    adapter.xattr(request, Call::GetXattr { ino, name }, size, reply);
+    let (ino, name) = (cx.numbers.ino(ino), name.as_bytes().to_vec());
+    read(cx, request, Call::GetXattr { ino, name }, size, reply);
 }
 
 pub(crate) fn remove(
-    adapter: &Adapter,
+    cx: &Context,
     request: &Request,
     ino: INodeNo,
     name: &OsStr,
@@ -70,8 +73,65 @@ pub(crate) fn remove(
     if let Err(error) = check_xattr(name) {
         return reply.error(error);
     }
-    let (ino, name) = (adapter.numbers.ino(ino), name.as_bytes().to_vec());
-    adapter.empty(request, Call::RemoveXattr { ino, name }, reply);
+    let (ino, name) = (cx.numbers.ino(ino), name.as_bytes().to_vec());
+    cx.empty(request, Call::RemoveXattr { ino, name }, reply);
+}
+
+/// Sets an access ACL. Like chmod, this clears set-group-ID unless the caller is in the group.
+fn set_access_acl(cx: &Context, caller: Caller, ino: Ino, call: Call, reply: ReplyEmpty) {
+    let requests = Arc::clone(&cx.requests);
+    let done = move |outcome: Outcome| match outcome {
+        Ok(_) => reply.ok(),
+        Err(error) => reply.error(errno(error)),
+    };
+    cx.call(
+        caller,
+        Call::GetAttr { ino },
+        move |outcome| match outcome {
+            Ok(Reply::Attr(attr)) if has_foreign_sgid(caller, attr.mode, attr.gid) => {
+                requests.call_after(caller, clear(ino, false, true), call, done);
+            }
+            Ok(_) => requests.call(caller, call, done),
+            Err(_) => done(outcome),
+        },
+    );
+}
+
+/// GETXATTR and LISTXATTR, which return only the length if `size` is 0. Names in `trusted.` are hidden from callers that
+/// are known not to be root (xattr(7)); the kernel itself guards their values.
+pub(crate) fn read(cx: &Arc<Context>, request: &Request, call: Call, size: u32, reply: ReplyXattr) {
+    let acl = match &call {
+        Call::GetXattr { ino, name } if name == AclKind::Access.xattr() => {
+            Some((Arc::clone(cx), cx.numbers.number(*ino)))
+        }
+        _ => None,
+    };
+    let caller = Caller::from(request);
+    let shows = move |name: &Vec<u8>| {
+        !name.starts_with(b"trusted.") || caller.uid().is_none_or(|uid| uid == 0)
+    };
+    cx.call(request, call, move |outcome| {
+        let bytes = match outcome {
+            Ok(Reply::Data(bytes)) => {
+                if let Some((cx, number)) = acl {
+                    cx.acls.named(number);
+                }
+                bytes
+            }
+            Ok(Reply::Names(names)) => names
+                .into_iter()
+                .filter(shows)
+                .flat_map(|name| [name, vec![0]])
+                .flatten()
+                .collect(),
+            other => return reply.error(failure(other)),
+        };
+        match u32::try_from(bytes.len()) {
+            Ok(len) if size == 0 => reply.size(len),
+            Ok(len) if len <= size => reply.data(&bytes),
+            _ => reply.error(Errno::ERANGE),
+        }
+    });
 }
 
 /// Whether an extended attribute can have this name (xattr(7)). Of `system.`, the kernel guards only the ACLs.

@@ -398,7 +398,9 @@ impl<T> Inode<T> {
             Access::WriteBack(_) => {
                 permit.masks = self.pages.masks();
                 // The kernel's size may be too large, and a mapping never extends a file.
-                let end = self.is_leased().then(|| exactly(self.file_size()..u64::MAX));
+                let end = self
+                    .is_leased()
+                    .then(|| exactly(self.file_size()..u64::MAX));
                 permit.masks.extend(end);
             }
             change @ (Access::Write { .. } | Access::Allocate { .. } | Access::Truncate(_)) => {

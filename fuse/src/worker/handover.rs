@@ -4,27 +4,22 @@
 
 use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use fuser::INodeNo;
 use polyfs_client::port::WRITE_BACK;
-use polyfs_driver::ClientHandle;
+use polyfs_page_cache::{Event, OpenMode};
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::Handle;
 
-use super::record::{MountInfo, Record};
-use crate::calls::Adapter;
-use crate::directory_cache::DirectoryCache;
-use crate::known::Known;
-use crate::locks::Locks;
+use super::record::{CachedHandle, MountInfo, Record};
+use crate::adapter::Adapter;
+use crate::context::Context;
 use crate::mountpoint;
 use crate::notifier::{Notifier, spawn_isolated};
-use crate::page_cache::PageCache;
 use crate::readers::{Readers, THREADS};
-use crate::requests::Requests;
-use crate::whereabouts::Whereabouts;
 
 /// For the reader threads to work through the kernel's queue.
 pub(super) const PARK_LIMIT: Duration = Duration::from_secs(5);
@@ -37,53 +32,58 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The parts of an adapter that an upgrade needs.
 pub(super) struct AdapterState {
     pub(super) readers: Arc<Readers>,
-    pub(super) requests: Arc<Requests>,
-    client: ClientHandle,
-    pages: Arc<PageCache>,
-    locks: Arc<Locks>,
-    files: Arc<Known>,
-    dirs: Arc<DirectoryCache>,
-    whereabouts: Arc<Whereabouts>,
-    reported_losses: Arc<AtomicU64>,
+    pub(super) cx: Arc<Context>,
 }
 
 impl AdapterState {
     pub(super) fn of(adapter: &Adapter) -> Self {
         Self {
             readers: Arc::clone(&adapter.readers),
-            requests: Arc::clone(&adapter.requests),
-            client: adapter.client.clone(),
-            pages: Arc::clone(&adapter.pages),
-            locks: Arc::clone(&adapter.locks),
-            dirs: Arc::clone(&adapter.dirs),
-            files: Arc::clone(&adapter.files),
-            whereabouts: Arc::clone(&adapter.whereabouts),
-            reported_losses: Arc::clone(&adapter.mount_sync.reported),
+            cx: Arc::clone(&adapter.cx),
         }
     }
 
     fn export(&self, client: Vec<u8>) -> Record {
+        let handle = |(ino, handle, mode): (Ino, Handle, OpenMode)| CachedHandle {
+            ino: self.cx.numbers.number(ino).0,
+            handle: handle.0,
+            synchronous: mode.is_synchronous,
+            uses_cache: true,
+            has_direct_writer: mode.writes_directly,
+        };
         Record {
             client,
             token: None,
-            handles: self.pages.export(),
-            locks: self.locks.export(),
-            files: self.files.export(),
-            listings: self.dirs.listings.table.lock().export(),
-            directories: self.whereabouts.export(),
-            reported_losses: self.reported_losses.load(Ordering::Relaxed),
+            handles: self.cx.pages.handles().into_iter().map(handle).collect(),
+            locks: self.cx.locks.export(),
+            files: self.cx.files.export(),
+            listings: self.cx.dirs.listings.table.lock().export(),
+            directories: self.cx.whereabouts.export(),
+            reported_losses: self.cx.mount_sync.reported.load(Ordering::Relaxed),
         }
     }
 
     pub(super) fn import(&self, record: &Record) {
-        self.pages.import(&record.handles);
-        self.locks.import(&record.locks);
-        for &file in &record.files {
-            self.files.named(INodeNo(file));
+        for open in &record.handles {
+            let mode = OpenMode {
+                writes_directly: open.has_direct_writer,
+                can_dirty: true,
+                is_synchronous: open.synchronous,
+            };
+            let event = Event::Inherited(Handle(open.handle), mode);
+            self.cx
+                .pages
+                .handle(self.cx.numbers.ino(INodeNo(open.ino)), event);
         }
-        self.dirs.listings.table.lock().import(&record.listings);
-        self.whereabouts.import(&record.directories);
-        self.reported_losses
+        self.cx.locks.import(&record.locks);
+        for &file in &record.files {
+            self.cx.files.named(INodeNo(file));
+        }
+        self.cx.dirs.listings.table.lock().import(&record.listings);
+        self.cx.whereabouts.import(&record.directories);
+        self.cx
+            .mount_sync
+            .reported
             .store(record.reported_losses, Ordering::Relaxed);
     }
 }
@@ -100,7 +100,7 @@ pub struct Handover {
 impl Handover {
     /// Takes over a crashed worker's handles of cached listings.
     pub(super) fn inherit_listings(&self, handles: &[(Ino, Handle)]) {
-        self.state.dirs.listings.table.lock().import(handles);
+        self.state.cx.dirs.listings.table.lock().import(handles);
     }
 
     pub(super) fn new(
@@ -134,9 +134,9 @@ impl Handover {
     /// # Errors
     /// If the cluster does not respond in time, if the mount is no longer at its path, and after [`Self::cancel`].
     pub fn suspend(&self) -> io::Result<Record> {
-        let client = &self.state.client;
+        let client = &self.state.cx.client;
         // The successor would not know which names the kernel caches.
-        let names = &self.state.dirs.names;
+        let names = &self.state.cx.dirs.names;
         names.set_paused(true);
         self.poll("cached names to expire", || {
             Ok(names.is_empty().then_some(()))
@@ -169,20 +169,16 @@ impl Handover {
     /// Serves requests. Must not be called during [`Self::suspend`], or after a successor has begun to serve.
     pub fn resume(&self) {
         self.cancelled.store(false, Ordering::Relaxed);
-        self.state.client.resume();
-        self.state.dirs.names.set_paused(false);
-        self.state.requests.release_lock_waits();
+        self.state.cx.client.resume();
+        self.state.cx.dirs.names.set_paused(false);
+        self.state.cx.requests.release_lock_waits();
         self.state.readers.unpark();
     }
 
     /// Stops reading requests, and waits for those in progress.
     fn drain(&self) -> io::Result<()> {
-        let AdapterState {
-            client,
-            requests,
-            readers,
-            ..
-        } = &self.state;
+        let AdapterState { readers, cx } = &self.state;
+        let (client, requests) = (&cx.client, &cx.requests);
         self.park_readers()?;
         let mut unblocked = client.now();
         self.poll("calls in progress", || {
@@ -234,7 +230,7 @@ impl Handover {
         what: &str,
         mut check: impl FnMut() -> io::Result<Option<T>>,
     ) -> io::Result<T> {
-        let started = self.state.client.now();
+        let started = self.state.cx.client.now();
         loop {
             if let Some(value) = check()? {
                 return Ok(value);
@@ -242,7 +238,7 @@ impl Handover {
             if self.cancelled.load(Ordering::Relaxed) {
                 return Err(io::ErrorKind::Interrupted.into());
             }
-            if self.state.client.now().since(started) > PHASE_LIMIT {
+            if self.state.cx.client.now().since(started) > PHASE_LIMIT {
                 return Err(io::Error::other(format!(
                     "timed out waiting for {what}; run `polyfs status` for the cause, then try again"
                 )));

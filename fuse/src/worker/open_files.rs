@@ -39,8 +39,8 @@ pub(super) struct Damage {
     pub(super) lost: Vec<Ino>,
     /// Inodes that may have lost locks.
     pub(super) locked: BTreeSet<Ino>,
-    /// Inodes whose cached pages no lease covers any more.
-    pub(super) open: BTreeSet<Ino>,
+    /// All open files, and whether each is writable. No lease covers their cached pages any more.
+    pub(super) open: Vec<(Ino, Handle, bool)>,
     /// Handles that can be reopened.
     pub(super) readers: Vec<(Ino, Handle)>,
     /// Open directories that use the kernel's cached listing.
@@ -87,7 +87,10 @@ impl OpenFiles {
             }
             journal.put_file(handle, file);
         }
-        let open = files.iter().map(|(_, file)| file.ino).collect();
+        let open = files
+            .iter()
+            .map(|(handle, file)| (file.ino, *handle, file.writable))
+            .collect();
         Damage {
             lost,
             locked,

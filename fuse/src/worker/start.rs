@@ -3,6 +3,7 @@
 //! fuser cannot join a connection after INIT. Each worker therefore starts its session on a socket, sends it INIT and the
 //! inherited lock waits, parks the reader threads, and then puts the real descriptor in the socket's place.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::mem::ManuallyDrop;
 use std::os::fd::{AsFd as _, AsRawFd as _, FromRawFd as _, IntoRawFd as _, OwnedFd, RawFd};
@@ -15,6 +16,7 @@ use nix::fcntl::OFlag;
 use polyfs_client::DEFERRED_QUEUE;
 use polyfs_client::kernel_cache::names;
 use polyfs_driver::ClientHandle;
+use polyfs_page_cache::{Event, OpenMode};
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
 
@@ -23,11 +25,13 @@ use super::handover::{AdapterState, Handover, PARK_LIMIT};
 use super::open_files::OpenFiles;
 use super::record::{MountInfo, Record};
 use super::{journal, wire};
+use crate::adapter::Adapter;
+use crate::context::Context;
 use crate::mount_flags::MountFlags;
 use crate::mountpoint::{self, MountError};
 use crate::notifier::{Notifier, Redirect, spawn_isolated};
 use crate::readers::THREADS;
-use crate::session::{self, Mounted, Parts, Stale};
+use crate::session::{self, Mounted};
 
 /// The caller of requests that the kernel has not sent.
 const NO_THREAD: u32 = u32::MAX;
@@ -37,7 +41,7 @@ pub struct Worker {
     mounted: Mounted,
     handover: Handover,
     connection: Connection,
-    parts: Parts,
+    cx: Arc<Context>,
     generation: u32,
     follows_crash: bool,
 }
@@ -55,8 +59,8 @@ impl Worker {
     ) -> Result<(Mounted, Handover, Connection), MountError> {
         let path = mountpoint::prepare(path)?;
         let failed = |error: io::Error| MountError::failed(&path, error);
-        let parts = Parts::start(client, root).map_err(failed)?;
-        let (first, readers) = session::mount(|| parts.adapter(), &path, options)?;
+        let cx = Context::start(client, root).map_err(failed)?;
+        let (first, readers) = session::mount(&cx, &path, options)?;
         let connection = Connection {
             info: MountInfo {
                 path: path.as_os_str().as_encoded_bytes().to_vec(),
@@ -68,7 +72,7 @@ impl Worker {
             journal: journal::create().map_err(failed)?,
         };
         let queue = connection.open_queue(0).map_err(failed)?;
-        let worker = Self::attach(parts, connection, queue.into(), 0, None).map_err(failed)?;
+        let worker = Self::attach(cx, connection, queue.into(), 0, None).map_err(failed)?;
         let serving = worker.serve().map_err(failed)?;
         // Dropping it would unmount.
         std::mem::forget(first);
@@ -88,12 +92,12 @@ impl Worker {
         connection: Connection,
         generation: u32,
     ) -> io::Result<Self> {
-        let (parts, queue) = (
-            Parts::start(client, connection.info.root)?,
+        let (cx, queue) = (
+            Context::start(client, connection.info.root)?,
             connection.open_queue(0)?,
         );
         let mut worker = Self::attach(
-            parts,
+            cx,
             connection,
             queue.into(),
             generation,
@@ -114,8 +118,8 @@ impl Worker {
         record: &Record,
         queue: OwnedFd,
     ) -> io::Result<Self> {
-        let parts = Parts::start(client, connection.info.root)?;
-        Self::attach(parts, connection, queue, generation, Some(record))
+        let cx = Context::start(client, connection.info.root)?;
+        Self::attach(cx, connection, queue, generation, Some(record))
     }
 
     /// Starts reading requests. The previous worker must be dead.
@@ -124,9 +128,9 @@ impl Worker {
     /// If the journal cannot be read.
     pub fn serve(mut self) -> io::Result<(Mounted, Handover, Connection)> {
         let files = Arc::new(OpenFiles::load(&self.connection.journal, self.generation)?);
-        self.parts.requests.track(Arc::clone(&files));
+        self.cx.requests.track(Arc::clone(&files));
         let journal = Arc::clone(&files);
-        self.parts
+        self.cx
             .client
             .on_session(Box::new(move |session| journal.set_session(session)));
         if self.follows_crash {
@@ -151,8 +155,17 @@ impl Worker {
         if !damage.locked.is_empty() {
             tracing::warn!(%mount, files = damage.locked.len(), "locks were lost in a worker crash; programs get EIO until they reopen the files");
         }
-        for ino in damage.open {
-            let _ = self.parts.drops.send(Stale::Inherited(ino));
+        for &(ino, handle, is_writable) in &damage.open {
+            let mode = OpenMode {
+                can_dirty: is_writable,
+                ..OpenMode::default()
+            };
+            self.cx.pages.handle(ino, Event::Inherited(handle, mode));
+        }
+        let open: BTreeSet<Ino> = damage.open.iter().map(|(ino, ..)| *ino).collect();
+        for number in open.into_iter().map(|ino| self.cx.numbers.number(ino)) {
+            let drop = move |kernel: &Notifier| kernel.drop_pages(number, 0..u64::MAX);
+            self.cx.invalidator.run_detached(drop);
         }
         for (ino, old) in damage.readers {
             self.reopen(Arc::clone(files), ino, old);
@@ -161,10 +174,7 @@ impl Worker {
 
     /// Does not wait for the first use, because the file must survive an unlink. If this fails, that use tries again.
     fn reopen(&self, files: Arc<OpenFiles>, ino: Ino, old: Handle) {
-        let (client, step) = (
-            self.parts.client.clone(),
-            self.parts.requests.activity.begin(),
-        );
+        let (client, step) = (self.cx.client.clone(), self.cx.requests.activity.begin());
         let opened = move |outcome: Outcome| {
             if let Ok(Reply::Opened(handle)) = outcome
                 && !files.reopened(old, handle)
@@ -184,21 +194,21 @@ impl Worker {
             read: true,
             ..OpenFlags::default()
         };
-        self.parts
+        self.cx
             .client
             .call(Call::Open { ino, flags }, Box::new(opened));
     }
 
     /// `record` is `None` in the first worker, which narrows the kernel's offer to what it has accepted.
     fn attach(
-        parts: Parts,
+        cx: Arc<Context>,
         mut connection: Connection,
         queue: OwnedFd,
         generation: u32,
         record: Option<&Record>,
     ) -> io::Result<Self> {
         let info = &mut connection.info;
-        let adapter = parts.adapter();
+        let adapter = Adapter::new(&cx);
         let state = AdapterState::of(&adapter);
         if let Some(record) = record {
             state.readers.protocol.get_or_init(|| info.protocol);
@@ -229,20 +239,20 @@ impl Worker {
             device: connection.device.try_clone()?.into_raw_fd(),
             session: number,
         };
-        let notifier = Notifier::new(session.notifier(), number, Some(redirect));
-        parts.connect(info.path(), &session, &notifier)?;
+        let notifier = Notifier::new(session.notifier(), number, Some(redirect))?;
         let mounted = Mounted::attached(
-            &parts.client,
+            &cx.client,
             Arc::clone(&state.readers),
             info.path(),
             info.device.clone(),
         );
+        session::connect(&cx, &mounted, &notifier)?;
         let handover = Handover::new(state, notifier, info.clone(), queue);
         Ok(Self {
             mounted,
             handover,
             connection,
-            parts,
+            cx,
             generation,
             follows_crash: false,
         })
@@ -251,7 +261,7 @@ impl Worker {
 
 /// Brings a new session into the state of a suspended one: lock waits held, readers parked.
 fn replay(kernel: &UnixDatagram, state: &AdapterState, record: Option<&Record>) -> io::Result<()> {
-    state.requests.hold_lock_waits();
+    state.cx.requests.hold_lock_waits();
     state.readers.park_for(NO_THREAD);
     for wait in record.iter().flat_map(|record| &record.locks.waits) {
         kernel.send(&wire::lock_wait(wait))?;

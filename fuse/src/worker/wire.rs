@@ -40,9 +40,9 @@ fn request(opcode: u32, id: u64, ino: u64, tid: u32, body: &[u8]) -> Vec<u8> {
 
 pub(super) fn init(protocol: Protocol) -> Vec<u8> {
     const READ_AHEAD: u32 = 128 << 10;
-    let half = |shift: u32| {
-        u32::try_from(protocol.capabilities >> shift & 0xffff_ffff).expect("it is masked")
-    };
+    // Without this flag, which fuser omits from the offer, the upper half is ignored.
+    let offer = protocol.capabilities | fuser::InitFlags::FUSE_INIT_EXT.bits();
+    let half = |shift: u32| u32::try_from(offer >> shift & 0xffff_ffff).expect("it is masked");
     let mut body = words(&[MAJOR, protocol.minor, READ_AHEAD, half(0), half(32)]);
     body.resize(64, 0);
     request(INIT, OWN_REQUEST, 0, 0, &body)
@@ -81,6 +81,16 @@ pub(super) fn failure(request: &[u8]) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn init_marks_its_upper_flags_as_present() {
+        let init = init(Protocol {
+            minor: 41,
+            capabilities: 1 << 36,
+        });
+        let flags = [12, 16].map(|at| word_at(&init, REQUEST_HEADER_BYTES + at));
+        assert_eq!(flags, [Some(1 << 30), Some(1 << 4)]);
+    }
 
     #[test]
     fn only_requests_that_take_a_reply_are_failed() {

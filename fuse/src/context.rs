@@ -1,0 +1,143 @@
+//! The state that a mount's request handlers share, and the calls that need no handler of their own.
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use fuser::{ReplyEmpty, Request};
+use polyfs_driver::ClientHandle;
+use polyfs_schema::error::FsError;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, Outcome};
+
+use crate::cached_listings::CachedListings;
+use crate::cached_names::CachedNames;
+use crate::caller::Caller;
+use crate::capabilities::Features;
+use crate::convert::Numbers;
+use crate::directory_cache::DirectoryCache;
+use crate::errno::errno;
+use crate::invalidator::Invalidator;
+use crate::known::Known;
+use crate::listings::Listings;
+use crate::locks::Locks;
+use crate::old_names::OldNames;
+use crate::page_cache::PageCache;
+use crate::requests::Requests;
+use crate::syncfs::MountSync;
+use crate::unshown::Unshown;
+use crate::whereabouts::Whereabouts;
+
+/// One mount, apart from its connection to the kernel.
+pub(crate) struct Context {
+    pub(crate) client: ClientHandle,
+    pub(crate) numbers: Numbers,
+    pub(crate) requests: Arc<Requests>,
+    pub(crate) invalidator: Invalidator,
+    pub(crate) pages: Arc<PageCache>,
+    pub(crate) dirs: Arc<DirectoryCache>,
+    pub(crate) locks: Arc<Locks>,
+    pub(crate) mount_sync: MountSync,
+    /// Inodes that the kernel has named in a request, and not forgotten since.
+    pub(crate) known: Known,
+    /// Non-directories that LOOKUP has found. FORGET removes none, because it may arrive after a later LOOKUP.
+    pub(crate) files: Arc<Known>,
+    /// Inodes whose access ACL the kernel has read and may still cache.
+    pub(crate) acls: Known,
+    pub(crate) listings: Arc<Listings>,
+    pub(crate) whereabouts: Arc<Whereabouts>,
+    pub(crate) old_names: Arc<OldNames>,
+    pub(crate) unshown: Arc<Unshown>,
+    features: OnceLock<Features>,
+}
+
+impl Context {
+    pub(crate) fn start(client: &ClientHandle, root: Ino) -> io::Result<Arc<Self>> {
+        let (numbers, requests) = (Numbers { root }, Requests::start(client.clone())?);
+        let invalidator = Invalidator::new(requests.activity.clone());
+        let calls = || Arc::clone(&requests);
+        let pages = PageCache::new(client.clone(), calls(), numbers, invalidator.clone());
+        let listings = CachedListings::new(client.clone(), calls(), numbers, invalidator.clone());
+        Ok(Arc::new(Self {
+            client: client.clone(),
+            dirs: Arc::new(DirectoryCache {
+                names: CachedNames::start(client.clone())?,
+                listings: Arc::new(listings),
+                client: client.clone(),
+                numbers,
+                activity: requests.activity.clone(),
+            }),
+            locks: Locks::start(client.clone(), calls(), Arc::clone(&pages), numbers)?,
+            mount_sync: MountSync::new(client.clone(), calls()),
+            numbers,
+            requests,
+            invalidator,
+            pages,
+            known: Known::default(),
+            files: Arc::default(),
+            acls: Known::default(),
+            listings: Arc::default(),
+            whereabouts: Arc::default(),
+            old_names: Arc::default(),
+            unshown: Arc::default(),
+            features: OnceLock::new(),
+        }))
+    }
+
+    /// INIT. The first one counts: a later one only replays it.
+    pub(crate) fn set_features(&self, features: Features) {
+        let features = self.features.get_or_init(|| features);
+        self.pages
+            .set_flushes_before_direct_io(features.maps_direct_files);
+    }
+
+    pub(crate) fn features(&self) -> Features {
+        *self.features.get().expect("INIT is the first request")
+    }
+
+    /// The caller of a request that changes content. `unprivileged` is the kernel's mark.
+    pub(crate) fn writer(&self, request: &Request, unprivileged: bool) -> Caller {
+        let is_privileged = self.features().marks_unprivileged || request.uid() == Some(0);
+        Caller::from(request).keeping_set_id(!unprivileged && is_privileged)
+    }
+
+    /// A file may be replaced between the LOOKUP of a path and the request that uses it. ENOENT would tell the program that
+    /// the name was missing; after ESTALE the kernel walks the path again.
+    pub(crate) fn call(
+        &self,
+        request: impl Into<Caller>,
+        call: Call,
+        done: impl FnOnce(Outcome) + Send + 'static,
+    ) {
+        let subject = subject(&call).map(|ino| (self.numbers.number(ino), Arc::clone(&self.files)));
+        let done = move |outcome: Outcome| match (outcome, subject) {
+            (Err(FsError::NotFound), Some((file, files))) if files.contains(file) => {
+                done(Err(FsError::Stale));
+            }
+            (outcome, _) => done(outcome),
+        };
+        self.requests.call(request.into(), call, done);
+    }
+
+    /// A call whose reply has no content.
+    pub(crate) fn empty(&self, request: impl Into<Caller>, call: Call, reply: ReplyEmpty) {
+        self.call(request, call, move |outcome| match outcome {
+            Ok(_) => reply.ok(),
+            Err(error) => reply.error(errno(error)),
+        });
+    }
+}
+
+/// The inode of a call that a path leads to, if nothing else can be missing for it.
+const fn subject(call: &Call) -> Option<Ino> {
+    match call {
+        Call::GetAttr { ino }
+        | Call::SetAttr { ino, .. }
+        | Call::ReadLink { ino }
+        | Call::Open { ino, .. }
+        | Call::GetXattr { ino, .. }
+        | Call::SetXattr { ino, .. }
+        | Call::ListXattr { ino }
+        | Call::RemoveXattr { ino, .. } => Some(*ino),
+        _ => None,
+    }
+}
