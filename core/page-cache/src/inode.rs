@@ -298,7 +298,7 @@ impl<T> Inode<T> {
                 is_direct: false,
                 ..
             } => {
-                let tail = self.pages.around(range.end);
+                let tail = self.pages.tail(range);
                 job.tail = job.ranges.overlaps(&tail).then(|| tail.clone());
                 job.ranges.remove(&tail);
             }
@@ -365,9 +365,7 @@ impl<T> Inode<T> {
                     range,
                     is_direct: false,
                     ..
-                } => self
-                    .purge
-                    .holds(now, &self.pages.around(range.end), is_filling),
+                } => self.purge.holds(now, &self.pages.tail(range), is_filling),
                 // Their completion would make the kernel ignore the refresh.
                 Access::DirectRead(_) | Access::Write { .. } => {
                     self.size.is_refreshing() && now < entry.arrived + SLOT_TIME
@@ -398,7 +396,9 @@ impl<T> Inode<T> {
             Access::WriteBack(_) => {
                 permit.masks = self.pages.masks();
                 // The kernel's size may be too large, and a mapping never extends a file.
-                let end = self.is_leased().then(|| exactly(self.file_size()..u64::MAX));
+                let end = self
+                    .is_leased()
+                    .then(|| exactly(self.file_size()..u64::MAX));
                 permit.masks.extend(end);
             }
             change @ (Access::Write { .. } | Access::Allocate { .. } | Access::Truncate(_)) => {

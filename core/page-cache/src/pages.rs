@@ -75,6 +75,14 @@ impl Pages {
         self.round_down(offset)..self.round_up(offset)
     }
 
+    /// The page that a buffered write may keep locked until its reply: its last, unless it fills that page.
+    pub(crate) fn tail(&self, bytes: &Range<u64>) -> Range<u64> {
+        match bytes.end - bytes.start < self.page_bytes {
+            true => self.covering(&(bytes.end.saturating_sub(1)..bytes.end)),
+            false => self.around(bytes.end),
+        }
+    }
+
     pub(crate) fn add(&mut self, pages: Range<u64>) {
         self.cached.insert(pages);
         self.cached.coarsen(RANGES_MAX);
