@@ -465,6 +465,15 @@ impl<T> Inode<T> {
             jobs: Vec::from_iter(entry.repair),
             ..Needs::default()
         };
+        if let Access::Write {
+            range,
+            is_append: true,
+            ..
+        } = &entry.access
+        {
+            // The kernel's size lags for as long as its appends land elsewhere.
+            self.is_unannounced |= range.end != size;
+        }
         let then = match &entry.access {
             Access::Fill(range) => {
                 // The kernel would zero the bytes beyond its size, or omit them from a write-back.
