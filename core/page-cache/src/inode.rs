@@ -500,7 +500,7 @@ impl<T> Inode<T> {
             Access::Write { range, .. } => {
                 needs.jobs = self.pages.repairs().collect();
                 // After this, the kernel's rollback differs from a program's.
-                needs.size = self.lagging().filter(|_| bytes.is_none());
+                needs.size = Some(size).filter(|_| bytes.is_none() && self.size.visible() < size);
                 if !cx.may_delay_write {
                     needs = Needs::default();
                 }
