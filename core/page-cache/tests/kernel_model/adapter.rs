@@ -1,0 +1,237 @@
+//! Connects the kernel's requests, the state machine and the client. Each hop takes a random time.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use polyfs_page_cache::{
+    Access, Action, Caller, Config, Event, JobId, OpenMode, Outcome, PageCache, Permit, Report,
+    RequestId, Rollback,
+};
+use polyfs_schema::place::Ino;
+use polyfs_schema::time::Instant;
+use polyfs_schema::vfs::Handle;
+
+use crate::client::{Change, within};
+use crate::inode::{Attributes, Linux};
+use crate::marks::Mark;
+use crate::pages::PAGE_BYTES;
+use crate::world::World;
+
+const INO: Ino = Ino(2);
+/// The kernel's flusher, or the mount itself.
+pub(crate) const NO_CALLER: Caller = Caller { thread: 0, handle: None };
+
+pub(crate) struct Adapter {
+    machine: RefCell<PageCache<u64>>,
+    permits: RefCell<BTreeMap<u64, Permit>>,
+}
+
+impl Adapter {
+    pub(crate) fn new(linux: Linux) -> Self {
+        let config = Config {
+            page_bytes: PAGE_BYTES,
+            flushes_before_direct_io: linux > Linux::V6_1,
+            waiting_writes_max: usize::MAX,
+        };
+        Self {
+            machine: RefCell::new(PageCache::new(config)),
+            permits: RefCell::default(),
+        }
+    }
+}
+
+impl World {
+    pub(crate) fn dispatch(&self, event: Event<u64>) {
+        let (now, content) = (self.tasks.now(), || Some(self.client.borrow().known));
+        self.trace(format_args!("  {event:?}"));
+        let actions = self.adapter.machine.borrow_mut().handle(now, INO, content, event);
+        for action in actions {
+            self.trace(format_args!("    -> {action:?}"));
+            self.spawn("action", async |world| world.perform(action).await);
+        }
+    }
+
+    /// Fires the machine's timer if it is due, and returns the next.
+    pub(crate) fn tick(&self) -> Option<Instant> {
+        let next = || Some(self.adapter.machine.borrow().poll_timeout()?.0);
+        if next()? <= self.tasks.now() {
+            self.dispatch(Event::Tick);
+        }
+        next()
+    }
+
+    async fn perform(&self, action: Action<u64>) {
+        let event = match action {
+            Action::Resume(token, permit) => {
+                self.adapter.permits.borrow_mut().insert(token, permit);
+                return;
+            }
+            Action::Purged { is_empty, .. } => return self.on_purged(is_empty),
+            Action::DropPages { job, ranges, tail, readers } => {
+                self.drop_pages(job, ranges, tail).await;
+                for thread in readers {
+                    self.mark_if(self.mapping.is_copying(thread), Mark::ReaderAwaited);
+                    self.tasks.until(|| !self.mapping.is_copying(thread)).await;
+                }
+                Event::Dropped(job)
+            }
+            Action::RaiseSize(size) => {
+                self.notify_store(size);
+                Event::Raised
+            }
+            Action::Refresh => {
+                let size = self.getattr(NO_CALLER, Report::Refresh).await;
+                self.tasks.pause().await;
+                self.mark_if(self.inode.size.get() > size, Mark::RefreshIgnored);
+                Event::Refreshed(Some(self.inode.size.get()))
+            }
+            Action::Poll => {
+                self.client.borrow_mut().stat();
+                Event::Polled
+            }
+        };
+        self.tasks.pause().await;
+        self.dispatch(event);
+    }
+
+    async fn drop_pages(&self, job: JobId, ranges: Vec<Range<u64>>, tail: Option<Range<u64>>) {
+        for range in ranges {
+            self.notify_invalidate(range).await;
+        }
+        if let Some(tail) = tail {
+            let is_locked = self.mapping.is_locked_for_write(tail.start);
+            self.mark_if(is_locked, Mark::TailLocked);
+            if is_locked {
+                self.dispatch(Event::Stalled(job));
+            }
+            self.notify_invalidate(tail).await;
+        }
+    }
+
+    async fn permit(&self, event: impl FnOnce(u64) -> Event<u64>) -> Permit {
+        let (token, permits) = (self.next_id(), &self.adapter.permits);
+        self.tasks.pause().await;
+        self.dispatch(event(token));
+        self.tasks.until(|| permits.borrow().contains_key(&token)).await;
+        permits.borrow_mut().remove(&token).expect("it has arrived")
+    }
+
+    /// Serves an access up to its reply. `call` runs under the lease.
+    async fn access(&self, caller: Caller, access: Access, call: impl FnOnce(Permit) -> Outcome) -> Permit {
+        let id = RequestId(self.next_id());
+        let permit = self.permit(|token| Event::Begin(id, caller, access, token)).await;
+        self.take_lease().await;
+        let outcome = call(permit);
+        self.permit(|token| Event::Finish(id, outcome, token)).await
+    }
+
+    pub(crate) async fn serve_read(&self, caller: Caller, kind: fn(Range<u64>) -> Access, range: Range<u64>) -> Vec<u8> {
+        let mut data = Vec::new();
+        let access = kind(range.clone());
+        let is_fill = matches!(access, Access::Fill(_));
+        let read = |_| {
+            let client = self.client.borrow();
+            self.mark_if(is_fill && client.is_contended, Mark::FillDuringRecall);
+            data = client.file[within(&client.file, &range)].to_vec();
+            Outcome::Done(data.len() as u64)
+        };
+        self.access(caller, access, read).await;
+        data
+    }
+
+    pub(crate) async fn serve_write_back(&self, offset: u64, data: &[u8]) {
+        let bytes = data.len() as u64;
+        let write = |permit: Permit| {
+            for part in permit.parts(offset, data) {
+                self.mark_if(part.len() < data.len(), Mark::WriteBackMasked);
+                self.change(&Change::Write(offset + part.start as u64, data[part].to_vec()));
+            }
+            Outcome::Done(bytes)
+        };
+        self.access(NO_CALLER, Access::WriteBack(offset..offset + bytes), write).await;
+    }
+
+    fn change(&self, change: &Change) {
+        self.trace(format_args!("  client {change:?}"));
+        self.client.borrow_mut().apply(change);
+    }
+
+    /// WRITE or FALLOCATE. Without a change, the client refuses it.
+    pub(crate) async fn serve_change(&self, caller: Caller, access: Access, change: Option<Change>) {
+        let (Access::Write { range, .. } | Access::Allocate { range, .. }) = access.clone() else {
+            unreachable!("{access:?} has its own function");
+        };
+        let call = |_| {
+            change.map_or(Outcome::Failed, |change| {
+                let is_elsewhere = range.start != self.client.borrow().size();
+                self.mark_if(is_elsewhere && matches!(change, Change::Append(_)), Mark::AppendMisplaced);
+                self.change(&change);
+                Outcome::Done(range.end - range.start)
+            })
+        };
+        self.access(caller, access, call).await;
+    }
+
+    pub(crate) async fn serve_attributes(&self, caller: Caller, kind: fn(u64) -> Report) -> Attributes {
+        self.tasks.pause().await;
+        let size = self.client.borrow_mut().stat();
+        let mtime = self.client.borrow().mtime();
+        let permit = self.permit(|token| Event::Report(caller, kind(size), token)).await;
+        self.mark_if(permit.is_outdated, Mark::ReplyOutdated);
+        if permit.is_outdated {
+            self.inode.invalidate_attributes();
+        }
+        Attributes { size: permit.size.unwrap_or(size), mtime, is_cacheable: permit.is_cacheable }
+    }
+
+    /// Returns the size in the reply.
+    pub(crate) async fn serve_setattr(&self, caller: Caller, size: Option<u64>) -> u64 {
+        let (machine, now) = (&self.adapter.machine, self.tasks.now());
+        match size {
+            Some(size) if machine.borrow().rollback(now, INO, caller, size) != Rollback::Likely => {
+                let truncate = |_| {
+                    self.change(&Change::Truncate(size));
+                    Outcome::Done(0)
+                };
+                let permit = self.access(caller, Access::Truncate(size), truncate).await;
+                permit.size.unwrap_or(size)
+            }
+            _ => {
+                self.mark_if(size.is_some(), Mark::RollbackIgnored);
+                self.serve_attributes(caller, Report::Set).await.size
+            }
+        }
+    }
+
+    /// Returns the handle, and whether the reply has `FOPEN_KEEP_CACHE`.
+    pub(crate) async fn serve_open(&self, thread: u32, mode: OpenMode, truncates: bool) -> (Handle, bool) {
+        let handle = Handle(self.next_id());
+        let caller = Caller { thread, handle: None };
+        self.tasks.pause().await;
+        let keeps_pages = self.is_leased() && !truncates;
+        let opened = Event::Opened { handle, mode, keeps_pages };
+        if truncates {
+            let truncate = |_| {
+                self.change(&Change::Truncate(0));
+                self.dispatch(opened);
+                Outcome::Opened(handle)
+            };
+            self.access(caller, Access::Truncate(0), truncate).await;
+        } else {
+            if self.tasks.one_in(2) {
+                self.take_lease().await;
+            }
+            self.client.borrow_mut().stat();
+            self.dispatch(opened);
+            
+            self.permit(|token| Event::Report(caller, Report::Opened, token)).await;
+        }
+        (handle, keeps_pages)
+    }
+
+    pub(crate) async fn serve_granted_lock(&self, caller: Caller) {
+        self.take_lease().await;
+        self.permit(|token| Event::Report(caller, Report::Locked, token)).await;
+    }
+}

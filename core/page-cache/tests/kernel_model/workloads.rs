@@ -1,0 +1,323 @@
+//! The programs that use the file, and the rules that they check.
+
+use std::cell::{Cell, RefCell};
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use polyfs_page_cache::{OpenMode, Report};
+
+use crate::adapter::NO_CALLER;
+use crate::client::{Change, within};
+use crate::file::{File, REQUEST_BYTES, ReadCall, Write};
+use crate::index;
+use crate::inode::Linux;
+use crate::pages::{ALL, PAGE_BYTES};
+use crate::world::World;
+
+/// Threads 0 to 2 write, and thread 0 is on the other mount. Higher ones are bystanders.
+const WRITERS: u32 = 3;
+/// Stripes share pages, and some contain a whole one.
+const STRIPE_BYTES: u64 = PAGE_BYTES + 1;
+/// A file that is merely open learns of growth within this time.
+const PUSH_TIME: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Workload {
+    /// Writers make any change under a lock, and see exactly a local file.
+    Locked,
+    /// Writers change their own stripes without a lock.
+    Stripes,
+    /// Writers append without a lock, and bystanders follow.
+    Log,
+}
+
+pub(crate) struct Programs {
+    world: World,
+    workload: Workload,
+    /// The result of all acknowledged changes. For a log, the order of the records is unknown.
+    expected: RefCell<Vec<u8>>,
+    records: RefCell<Vec<Vec<u8>>>,
+    flock: Cell<bool>,
+    last_byte: Cell<u8>,
+}
+
+impl Programs {
+    pub(crate) async fn run(world: World, workload: Workload) {
+        let this = Rc::new(Self {
+            world: world.clone(),
+            workload,
+            expected: RefCell::default(),
+            records: RefCell::default(),
+            flock: Cell::new(false),
+            last_byte: Cell::new(0),
+        });
+        let tasks = &world.tasks;
+        this.change_remotely(Change::Append(this.data(tasks.draw(0..10)))).await;
+        world.getattr(NO_CALLER, Report::Entry).await;
+        let open_idle = || File::open(&world, 9, OpenMode::default(), false);
+        let idle = if tasks.one_in(2) { Some(open_idle().await) } else { None };
+        for thread in (0..WRITERS + 2).filter(|it| *it == 1 || !tasks.one_in(4)) {
+            let this = this.clone();
+            match thread {
+                0 => tasks.spawn("other mount", async move { this.run_remote().await }),
+                _ => tasks.spawn("program", async move { this.run_local(thread).await }),
+            }
+        }
+        tasks.until(|| Rc::strong_count(&this) == 1).await;
+        this.check_stored();
+        let idle = match idle {
+            Some(file) => {
+                tasks.sleep(PUSH_TIME).await;
+                file
+            }
+            None => open_idle().await,
+        };
+        let (kernel, size) = (world.inode.size.get(), this.size());
+        world.check(kernel >= size, format_args!("growth was not pushed: {kernel} of {size}"));
+        this.check_read(&idle, 0..size).await;
+        idle.close().await;
+    }
+
+    fn size(&self) -> u64 {
+        self.expected.borrow().len() as u64
+    }
+
+    /// Bytes that are not zero, and repeat only after 255 others.
+    fn data(&self, bytes: u64) -> Vec<u8> {
+        let next = |_| {
+            self.last_byte.update(|it| it % 255 + 1);
+            self.last_byte.get()
+        };
+        (0..bytes).map(next).collect()
+    }
+
+    /// A range near the end of the file.
+    fn range(&self) -> Range<u64> {
+        let (tasks, size) = (&self.world.tasks, self.size());
+        let start = tasks.draw(size.saturating_sub(3 * PAGE_BYTES)..size + PAGE_BYTES);
+        start..start + self.length()
+    }
+
+    fn length(&self) -> u64 {
+        let tasks = &self.world.tasks;
+        tasks.draw(1..tasks.pick(&[PAGE_BYTES, PAGE_BYTES, 2 * REQUEST_BYTES]))
+    }
+
+    /// A part of a stripe that belongs to the thread.
+    fn stripe(&self, thread: u32) -> Range<u64> {
+        let tasks = &self.world.tasks;
+        let row = tasks.draw(0..2) * u64::from(WRITERS);
+        let first = (row + u64::from((thread + 1) % WRITERS)) * STRIPE_BYTES;
+        let start = first + tasks.draw(0..STRIPE_BYTES);
+        start..tasks.draw(start..first + STRIPE_BYTES) + 1
+    }
+
+    fn acknowledge(&self, change: Change) {
+        change.apply(&mut self.expected.borrow_mut());
+        if let Change::Append(record) = change {
+            self.records.borrow_mut().push(record);
+        }
+    }
+
+    async fn change_remotely(&self, change: Change) {
+        self.world.change_remotely(&change).await;
+        self.acknowledge(change);
+    }
+
+    async fn run_remote(&self) {
+        let tasks = &self.world.tasks;
+        for _ in 0..tasks.draw(1..7) {
+            tasks.sleep(Duration::from_micros(tasks.draw(1..5000))).await;
+            tasks.lock(&self.flock).await;
+            let write = |range: Range<u64>| Change::Write(range.start, self.data(range.end - range.start));
+            let change = match (self.workload, tasks.draw(0..3)) {
+                (Workload::Stripes, _) => write(self.stripe(0)),
+                (Workload::Locked, 0) => write(self.range()),
+                (Workload::Locked, 1) => Change::Truncate(self.range().start),
+                _ => Change::Append(self.data(self.length())),
+            };
+            self.change_remotely(change).await;
+            self.flock.set(false);
+        }
+    }
+
+    async fn open(&self, thread: u32, truncates: bool) -> File {
+        let (world, writes) = (&self.world, thread < WRITERS);
+        let maps_direct = world.linux > Linux::V6_1;
+        let appends = self.workload == Workload::Log;
+        let writes_directly = writes && (world.tasks.one_in(2) || (appends && maps_direct));
+        let mode = OpenMode {
+            writes_directly,
+            can_dirty: writes && (!writes_directly || (maps_direct && world.tasks.one_in(2))),
+            ..OpenMode::default()
+        };
+        File::open(world, thread, mode, truncates).await
+    }
+
+    async fn run_local(&self, thread: u32) {
+        let tasks = &self.world.tasks;
+        for _ in 0..tasks.draw(1..4) {
+            let file = self.open(thread, false).await;
+            for _ in 0..tasks.draw(1..if thread < WRITERS { 6 } else { 16 }) {
+                tasks.pause().await;
+                match self.workload {
+                    _ if thread >= WRITERS => self.stand_by(&file).await,
+                    Workload::Locked => self.use_locked(&file, thread).await,
+                    Workload::Stripes => self.use_stripe(&file, self.stripe(thread)).await,
+                    Workload::Log => self.write(&file, None, self.length()).await,
+                }
+            }
+            file.close().await;
+        }
+    }
+
+    fn read_call(&self) -> ReadCall {
+        self.world.tasks.pick(&[ReadCall::Read, ReadCall::Splice, ReadCall::Load])
+    }
+
+    async fn stand_by(&self, file: &File) {
+        let (world, call, mut range) = (&self.world, self.read_call(), self.range());
+        let mut size = 0;
+        match world.tasks.draw(0..16) {
+            0 => return file.touch().await,
+            1 => return world.flush_pages(&ALL).await,
+            2 => _ = file.seek_end().await,
+            3..9 => size = self.stat(file).await,
+            _ => {}
+        }
+        if call == ReadCall::Load && self.workload == Workload::Log {
+            range = range.start.min(size)..range.end.min(size);
+        }
+        let found = file.read(call, range.clone()).await;
+        let read = range.start..range.start + found.len() as u64;
+        world.check(
+            self.workload == Workload::Locked || read.end >= range.end.min(size),
+            format_args!("a reported size is not readable: {call:?} ended at {} of {size}", read.end),
+        );
+        let log = &world.client.borrow().file;
+        world.check(
+            self.workload != Workload::Log || found == log[within(log, &read)],
+            format_args!("a follower read wrong bytes: {call:?} {read:?} is {found:?} in {log:?}"),
+        );
+    }
+
+    async fn stat(&self, file: &File) -> u64 {
+        let (before, size) = (self.size(), file.stat().await);
+        self.world.check(
+            self.workload == Workload::Locked || size >= before,
+            format_args!("fstat missed growth: {size} of {before}"),
+        );
+        size
+    }
+
+    async fn use_locked(&self, file: &File, thread: u32) {
+        let tasks = &self.world.tasks;
+        tasks.lock(&self.flock).await;
+        file.finish_lock().await;
+        for _ in 0..tasks.draw(1..5) {
+            let range = self.range();
+            match tasks.draw(0..20) {
+                0 => {
+                    self.open(thread, true).await.close().await;
+                    self.acknowledge(Change::Truncate(0));
+                }
+                1 | 2 => {
+                    file.truncate(range.start).await;
+                    self.acknowledge(Change::Truncate(range.start));
+                }
+                3 => self.check_size(file.stat().await),
+                4 | 5 => self.check_size(file.seek_end().await),
+                6..9 => self.write(file, None, self.length()).await,
+                _ => self.use_range(file, range).await,
+            }
+        }
+        if tasks.one_in(2) {
+            file.sync().await;
+        }
+        self.flock.set(false);
+    }
+
+    async fn use_stripe(&self, file: &File, range: Range<u64>) {
+        if self.world.tasks.one_in(3) || range.end > self.stat(file).await.min(self.size()) {
+            self.write(file, Some(range.start), range.end - range.start).await;
+        } else {
+            self.use_range(file, range).await;
+        }
+    }
+
+    /// Reads or changes bytes that no other thread is changing.
+    async fn use_range(&self, file: &File, range: Range<u64>) {
+        match self.world.tasks.draw(0..12) {
+            0 => {
+                file.allocate(range.clone(), true).await;
+                self.acknowledge(Change::Punch(range));
+            }
+            1 => {
+                file.allocate(range.clone(), false).await;
+                self.acknowledge(Change::Extend(range.end));
+            }
+            2..5 => self.write(file, Some(range.start), range.end - range.start).await,
+            5..9 if file.mode.can_dirty && range.start < self.size() => {
+                let data = self.data(1);
+                let is_stored = file.store(range.start, data[0]).await;
+                self.world.check(is_stored, format_args!("SIGBUS: store at {}", range.start));
+                self.acknowledge(Change::Write(range.start, data));
+            }
+            _ => self.check_read(file, range).await,
+        }
+    }
+
+    async fn write(&self, file: &File, offset: Option<u64>, bytes: u64) {
+        let tasks = &self.world.tasks;
+        let mut write = Write {
+            offset,
+            data: self.data(bytes),
+            is_async: tasks.one_in(2),
+            quota: if tasks.one_in(8) { tasks.draw(0..bytes) } else { bytes },
+        };
+        let mut accepted = file.write(&write).await;
+        // A failed write leaves its own range undefined.
+        if accepted < bytes && offset.is_some_and(|at| at < self.size() || self.workload == Workload::Stripes) {
+            write.quota = bytes;
+            accepted = file.write(&write).await;
+        }
+        write.data.truncate(index(accepted));
+        self.acknowledge(match offset {
+            Some(offset) => Change::Write(offset, write.data),
+            None => Change::Append(write.data),
+        });
+    }
+
+    fn check_size(&self, found: u64) {
+        let size = self.size();
+        self.world.check(found == size, format_args!("wrong size under a lock: {found}, not {size}"));
+    }
+
+    async fn check_read(&self, file: &File, mut range: Range<u64>) {
+        let call = self.read_call();
+        if call == ReadCall::Load {
+            range = range.start.min(self.size())..range.end.min(self.size());
+        }
+        let found = file.read(call, range.clone()).await;
+        let expected = self.expected.borrow();
+        let expected = &expected[within(&expected, &range)];
+        self.world.check(found == expected, format_args!("wrong bytes: {call:?} {range:?} is {found:?}, not {expected:?}"));
+    }
+
+    /// Checks the stored file once every writer has closed it.
+    fn check_stored(&self) {
+        let found = self.world.client.borrow().file.clone();
+        let expected = self.expected.replace(found.clone());
+        // Another mount may append between the requests of one record.
+        let is_in_order = |record: &Vec<u8>| {
+            let mut rest = found.iter();
+            record.iter().all(|byte| rest.any(|it| it == byte))
+        };
+        let is_intact = match self.workload {
+            Workload::Log => found.len() == expected.len() && self.records.borrow().iter().all(is_in_order),
+            Workload::Locked | Workload::Stripes => found == expected,
+        };
+        self.world.check(is_intact, format_args!("acknowledged bytes changed: {found:?}, not {expected:?}"));
+    }
+}

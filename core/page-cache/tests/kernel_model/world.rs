@@ -1,0 +1,96 @@
+//! The state of one run, which all of its tasks share.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::ops::Deref;
+use std::rc::Rc;
+
+use crate::adapter::Adapter;
+use crate::client::Client;
+use crate::inode::{Inode, Linux};
+use crate::marks::{Mark, Race};
+use crate::pages::Mapping;
+use crate::scheduler::Scheduler;
+
+pub(crate) struct State {
+    pub(crate) tasks: Scheduler,
+    pub(crate) linux: Linux,
+    pub(crate) inode: Inode,
+    pub(crate) mapping: Mapping,
+    pub(crate) adapter: Adapter,
+    pub(crate) client: RefCell<Client>,
+    pub(crate) marks: RefCell<BTreeSet<Mark>>,
+    /// The first excluded race. From then on, the run checks only that it ends.
+    pub(crate) race: Cell<Option<Race>>,
+    /// The first broken rule.
+    pub(crate) violation: RefCell<Option<String>>,
+    last_id: Cell<u64>,
+    is_traced: bool,
+}
+
+#[derive(Clone)]
+pub(crate) struct World(Rc<State>);
+
+impl Deref for World {
+    type Target = State;
+
+    fn deref(&self) -> &State {
+        &self.0
+    }
+}
+
+impl World {
+    pub(crate) fn new(seed: u64, is_traced: bool) -> Self {
+        let tasks = Scheduler::new(seed);
+        let linux = tasks.pick(&[Linux::V6_1, Linux::V6_12, Linux::V7_3]);
+        Self(Rc::new(State {
+            linux,
+            inode: Inode::default(),
+            mapping: Mapping::default(),
+            adapter: Adapter::new(linux),
+            client: RefCell::new(Client::new(tasks.one_in(2))),
+            marks: RefCell::default(),
+            race: Cell::new(None),
+            violation: RefCell::default(),
+            last_id: Cell::new(0),
+            is_traced,
+            tasks,
+        }))
+    }
+
+    pub(crate) fn spawn(&self, name: &'static str, task: impl AsyncFnOnce(Self) + 'static) {
+        let world = self.clone();
+        self.tasks.spawn(name, async move { task(world).await });
+    }
+
+    pub(crate) fn next_id(&self) -> u64 {
+        self.last_id.replace(self.last_id.get() + 1)
+    }
+
+    pub(crate) fn trace(&self, line: fmt::Arguments<'_>) {
+        if self.is_traced && self.violation.borrow().is_none() {
+            let micros = self.tasks.now().0 / 1000;
+            let (kernel, file) = (self.inode.size.get(), self.client.borrow().size());
+            eprintln!("{micros} i_size={kernel}/{file} {line}");
+        }
+    }
+
+    pub(crate) fn mark_if(&self, has_happened: bool, mark: Mark) {
+        self.marks.borrow_mut().extend(has_happened.then_some(mark));
+    }
+
+    pub(crate) fn exclude_if(&self, has_happened: bool, race: Race) {
+        if has_happened && self.race.get().is_none() {
+            self.trace(format_args!("excluded: {race:?}"));
+            self.race.set(Some(race));
+        }
+    }
+
+    pub(crate) fn check(&self, holds: bool, violation: fmt::Arguments<'_>) {
+        if !holds && self.race.get().is_none() {
+            let mut first = self.violation.borrow_mut();
+            first.get_or_insert_with(|| violation.to_string());
+        }
+    }
+}
