@@ -551,8 +551,9 @@ impl<T> Inode<T> {
         });
         let (needs, then) = match report {
             Report::Set(size) => {
+                // If this reply extended the file, the kernel would zero pages that are read right after it.
                 let needs = Needs {
-                    size: self.lagging_behind_reads(),
+                    size: self.lagging(),
                     ..Needs::default()
                 };
                 (needs, Then::Set(Effect::Set, size))
