@@ -108,6 +108,13 @@ impl<T> Accesses<T> {
         self.running().any(|it| matches!(it, Access::Fill(_)))
     }
 
+    pub(crate) fn is_writing_back(&self) -> bool {
+        let queued = self.queued.iter().map(|(entry, _)| &entry.access);
+        queued
+            .chain(self.running())
+            .any(|it| matches!(it, Access::WriteBack(_)))
+    }
+
     /// The pages that wait for their content.
     pub(crate) fn locked_pages(&self) -> impl Iterator<Item = &Range<u64>> {
         let queued = self.queued.iter().map(|(entry, _)| &entry.access);

@@ -753,6 +753,7 @@ impl<T> Inode<T> {
         let progress = Progress {
             is_leased: self.is_leased(),
             is_filling: self.accesses.is_filling(),
+            is_writing_back: self.accesses.is_writing_back(),
             is_empty: ranges.is_empty(),
         };
         match self.purge.step(cx.now, progress) {

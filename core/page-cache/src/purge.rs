@@ -43,6 +43,7 @@ pub(crate) enum Step {
 pub(crate) struct Progress {
     pub(crate) is_leased: bool,
     pub(crate) is_filling: bool,
+    pub(crate) is_writing_back: bool,
     pub(crate) is_empty: bool,
 }
 
@@ -103,7 +104,10 @@ impl Purge {
         }
         // Without a lease, reads can take any time, and no recall waits for the result.
         let gives_up = !file.is_leased || self.passes >= PASSES_MAX;
-        if self.passes > 0 && (gives_up || (file.is_empty && !file.is_filling)) {
+        if self.passes > 0 && file.is_leased && file.is_writing_back {
+            // Kernels that write a copy of a page drop the page without waiting for that write.
+            Step::Wait
+        } else if self.passes > 0 && (gives_up || (file.is_empty && !file.is_filling)) {
             self.is_finishing = true;
             Step::Finish(core::mem::take(&mut self.requests))
         } else if file.is_leased && (file.is_filling || now < self.last_fill + COPY_TIME) {
