@@ -231,6 +231,7 @@ impl<T> Inode<T> {
             Event::PurgeAcknowledged => self.purge.acknowledge(),
             Event::Stalled(job) => self.on_repaired(job, false),
             Event::Dropped(job) => {
+                self.accesses.keep_masks(|| self.pages.masks());
                 self.pages.finish(job);
                 self.purge.on_dropped(job);
                 self.on_repaired(job, true);
@@ -351,6 +352,7 @@ impl<T> Inode<T> {
             arrived: cx.now,
             size: self.file_size(),
             repair: None,
+            masks: Vec::new(),
         };
         self.accesses.enqueue(entry, token);
     }
@@ -395,6 +397,7 @@ impl<T> Inode<T> {
             Access::Fill(_) | Access::DirectRead(_) => {}
             Access::WriteBack(_) => {
                 permit.masks = self.pages.masks();
+                permit.masks.append(&mut entry.masks);
                 // The kernel's size may be too large, and a mapping never extends a file.
                 let end = self
                     .is_leased()
