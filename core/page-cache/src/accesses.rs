@@ -87,6 +87,8 @@ pub(crate) struct Accesses<T> {
     running: Vec<Entry>,
     /// Where the kernel believes that the latest direct append ends.
     append_end: u64,
+    /// The next write(2) may begin below `append_end`, so that a request there need not be its first.
+    may_restart: bool,
 }
 
 impl<T> Accesses<T> {
@@ -95,6 +97,7 @@ impl<T> Accesses<T> {
             queued: Vec::new(),
             running: Vec::new(),
             append_end: 0,
+            may_restart: false,
         }
     }
 
@@ -139,9 +142,10 @@ impl<T> Accesses<T> {
     /// Until when an append waits for an earlier request of its system call.
     fn awaits_predecessor(&self, entry: &Entry, kernel: Bounds) -> Option<Instant> {
         let offset = entry.access.direct_append()?.start;
-        if [self.append_end, kernel.low, kernel.high].contains(&offset) {
+        let continues = offset == self.append_end;
+        if offset == kernel.low || (!self.may_restart && (continues || offset == kernel.high)) {
             None
-        } else if offset > kernel.high {
+        } else if offset > kernel.high && !continues {
             Some(entry.arrived + PREDECESSOR_TIME)
         } else {
             Some(entry.arrived + REORDER_TIME)
@@ -178,9 +182,14 @@ impl<T> Accesses<T> {
 
     pub(crate) fn start(&mut self, entry: Entry) {
         if let Some(range) = entry.access.direct_append() {
-            self.append_end = range.end;
+            (self.append_end, self.may_restart) = (range.end, false);
         }
         self.running.push(entry);
+    }
+
+    /// A write has failed, or the file has shrunk.
+    pub(crate) const fn restart_appends(&mut self) {
+        self.may_restart = true;
     }
 
     pub(crate) fn finish(&mut self, id: RequestId) -> Entry {

@@ -255,6 +255,9 @@ impl<T> Inode<T> {
                 || (before.change != content.change && !content.is_leased);
             let is_foreign = is_stale || !self.accesses.running().any(Access::is_change);
             self.is_unannounced |= is_foreign && before.size != content.size;
+            if content.size < before.size {
+                self.accesses.restart_appends();
+            }
             if is_stale {
                 self.drop_cached(cx, &ALL);
             }
@@ -501,6 +504,9 @@ impl<T> Inode<T> {
                 Then::Apply(Effect::GuardedExtend, end)
             }
             Access::Write { range, .. } => {
+                if bytes.is_none() {
+                    self.accesses.restart_appends();
+                }
                 needs.jobs = self.pages.repairs().collect();
                 // After this, the kernel's rollback differs from a program's.
                 needs.size = Some(size).filter(|_| bytes.is_none() && self.size.visible() < size);
