@@ -715,12 +715,12 @@ impl<T> Inode<T> {
             }
             (Then::Fail(offset), _) => {
                 let earlier = self.failed_write.take().filter(|it| it.caller == caller);
-                self.failed_write = earlier.or(Some(FailedWrite {
+                self.failed_write = Some(FailedWrite {
                     caller,
-                    size: self.size.visible(),
+                    size: earlier.map_or(self.size.visible(), |it| it.size),
                     offset,
                     answered: now,
-                }));
+                });
             }
         }
         permit
