@@ -254,7 +254,10 @@ impl<T> Inode<T> {
             let is_stale = before.generation != content.generation
                 || (before.change != content.change && !content.is_leased);
             let is_foreign = is_stale || !self.accesses.running().any(Access::is_change);
-            self.is_unannounced |= is_foreign && before.size != content.size;
+            if is_foreign && before.size != content.size {
+                self.is_unannounced = true;
+                self.await_setters(cx);
+            }
             if content.size < before.size {
                 self.accesses.restart_appends();
             }
@@ -263,6 +266,17 @@ impl<T> Inode<T> {
             }
         }
         self.content = Some(content);
+    }
+
+    /// A thread that wakes up late from a SETATTR would undo a raise or a refresh.
+    fn await_setters(&mut self, cx: &mut Context<'_, T>) {
+        let job = Job {
+            threads: self.size.setters(),
+            ..Job::default()
+        };
+        if !job.threads.is_empty() {
+            self.pages.start(job, self.file_size(), &mut cx.out);
+        }
     }
 
     fn drop_cached(&mut self, cx: &mut Context<'_, T>, pages: &Range<u64>) -> Option<JobId> {

@@ -22,6 +22,8 @@ pub(crate) struct Job {
     pub(crate) masks: Vec<Mask>,
     /// The pages are current, so that no reply waits for it.
     pub(crate) is_purge: bool,
+    /// Threads that must run before it ends, in addition to the readers.
+    pub(crate) threads: Vec<u32>,
 }
 
 /// One file's pages.
@@ -154,7 +156,7 @@ impl Pages {
             has_padding |= overlap(range, &self.around(size));
             self.cached.remove(range);
         }
-        let mut readers = Vec::new();
+        let mut readers = job.threads.clone();
         if has_padding {
             self.readers.retain_mut(|(thread, lifetime)| {
                 readers.push(*thread);

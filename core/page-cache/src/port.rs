@@ -205,7 +205,7 @@ pub enum Action<T> {
         ranges: Vec<Range<u64>>,
         /// One more page, which a write may keep locked until its reply.
         tail: Option<Range<u64>>,
-        /// Threads that may hold a dropped page inside read(2). The job ends once each has run.
+        /// Threads that may hold a dropped page inside read(2), or a reply with an outdated size. The job ends once each has run.
         readers: Vec<u32>,
     },
     /// Raise the kernel's size to at least this many bytes.

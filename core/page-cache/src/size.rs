@@ -107,6 +107,15 @@ impl KernelSize {
         }
     }
 
+    /// The threads that may have yet to set the size from their replies.
+    pub(crate) fn setters(&self) -> Vec<u32> {
+        let sets = self
+            .pending
+            .iter()
+            .filter(|it| it.effect.sets() && it.thread != 0);
+        sets.map(|it| it.thread).collect()
+    }
+
     pub(crate) const fn is_raising(&self) -> bool {
         self.raising.is_some()
     }
