@@ -69,13 +69,14 @@ impl World {
             }
             Action::Purged { is_empty, .. } => return self.on_purged(is_empty),
             Action::DropPages { job, ranges, tail, readers } => {
-                self.drop_pages(job, ranges, tail).await;
+                self.drop_pages(job, ranges.clone(), tail.clone()).await;
                 for thread in readers {
                     self.mark_if(self.mapping.is_copying(thread), Mark::ReaderAwaited);
-                    self.tasks.until(|| !self.mapping.is_copying(thread)).await;
+                    self.tasks.until(|| !self.mapping.is_copying(thread) && self.inode.woken.get() != thread).await;
                 }
-                Event::Dropped(job)
-            }
+                self.tasks.pause().await;
+if self.linux < Linux::V7_3 { ranges.into_iter().chain(tail).for_each(|it| self.mapping.note_invalidated(it)); }
+return self.dispatch(Event::Dropped(job)); }
             Action::RaiseSize(size) => {
                 self.notify_store(size);
                 Event::Raised
@@ -111,8 +112,9 @@ impl World {
 
     async fn permit(&self, event: impl FnOnce(u64) -> Event<u64>) -> Permit {
         let (token, permits) = (self.next_id(), &self.adapter.permits);
-        self.tasks.pause().await;
-        self.dispatch(event(token));
+        let event = event(token);
+// The kernel's side has delayed a write-back.
+if !matches!(event, Event::Begin(_, _, Access::WriteBack(_), _)) { self.tasks.pause().await; } self.dispatch(event);
         self.tasks.until(|| permits.borrow().contains_key(&token)).await;
         permits.borrow_mut().remove(&token).expect("it has arrived")
     }
@@ -186,10 +188,13 @@ impl World {
     }
 
     /// Returns the size in the reply.
-    pub(crate) async fn serve_setattr(&self, caller: Caller, size: Option<u64>) -> u64 {
+    pub(crate) async fn serve_setattr(&self, caller: Caller, size: Option<u64>, is_rollback: bool) -> u64 {
         let (machine, now) = (&self.adapter.machine, self.tasks.now());
-        match size {
-            Some(size) if machine.borrow().rollback(now, INO, caller, size) != Rollback::Likely => {
+        // Only an ftruncate that does not shrink the file may need procfs to tell it from a rollback.
+let is_ignored = |size| match machine.borrow().rollback(now, INO, caller, size) {
+Rollback::Likely => is_rollback || size < self.inode.size.get(),
+Rollback::Possible | Rollback::No => false, };
+match size { Some(size) if !is_ignored(size) => {
                 let truncate = |_| {
                     self.change(&Change::Truncate(size));
                     Outcome::Done(0)

@@ -108,7 +108,7 @@ impl File {
 
     pub(crate) async fn stat(&self) -> u64 {
         self.trace(format_args!("fstat"));
-        self.world.update_attributes(self.without_handle(), Report::Stat).await
+        let reply = self.world.update_attributes(self.without_handle(), Report::Stat).await; reply.unwrap_or(self.world.inode.size.get())
     }
 
     pub(crate) async fn seek_end(&self) -> u64 {
@@ -122,12 +122,12 @@ impl File {
 
     /// futimens(2), a SETATTR without a size.
     pub(crate) async fn touch(&self) {
-        self.with_inode_lock(self.world.setattr(self.without_handle(), None)).await;
+        self.with_inode_lock(self.world.setattr(self.without_handle(), None, false)).await;
     }
 
     pub(crate) async fn truncate(&self, size: u64) {
         self.trace(format_args!("ftruncate {size}"));
-        self.with_inode_lock(self.world.setattr(self.caller, Some(size))).await;
+        self.with_inode_lock(self.world.setattr(self.caller, Some(size), false)).await;
     }
 
     /// `fuse_file_fallocate`, which either punches a hole or extends the file.
@@ -175,10 +175,9 @@ impl File {
                 world.serve_read(caller, Access::DirectRead, range).await
             }
             ReadCall::Read => {
-                world.update_attributes(caller, Report::Read).await;
-                world.copy_pages(caller, range, false).await
+                let reply = world.update_attributes(caller, Report::Read).await; world.copy_pages(caller, range, reply.is_some()).await
             }
-            ReadCall::Splice | ReadCall::Load => world.copy_pages(caller, range, true).await,
+            ReadCall::Splice | ReadCall::Load => world.copy_pages(caller, range, false).await,
         }
     }
 
@@ -228,7 +227,7 @@ impl File {
             while end < range.end && (pages.len() as u64) < REQUEST_BYTES / PAGE_BYTES {
                 let page = world.grab_page(end).await;
                 let part = end..range.end.min(page.range().end);
-                end = part.end; page.appended_at.set(write.offset.is_none().then_some(part.start));
+                end = part.end; world.mapping.note_buffered_write(&page); page.appended_at.set(write.offset.is_none().then_some(part.start));
                 page.is_uptodate.update(|it| it || part == page.range());
                 world.trace(format_args!("copied {part:?}"));
                 part.for_each(|at| page.byte(at).set(write.data[index(at - range.start)]));
@@ -294,7 +293,7 @@ impl File {
         let has_failed = done == range.start || (write.is_async && done < range.end);
         inode.extend(if has_failed { 0 } else { done });
         if has_failed && write.is_async && extends {
-            world.setattr(self.caller, Some(inode.size.get())).await;
+            world.setattr(self.caller, Some(inode.size.get()), true).await;
         } else if !has_failed && world.linux == Linux::V7_3 {
             world.invalidate_pages(range.start..done).await;
         }

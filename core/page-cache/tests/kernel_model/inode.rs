@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use polyfs_page_cache::{Caller, Report};
 
-use crate::marks::Mark;
+use crate::marks::{Mark, Race};
 use crate::pages::ALL;
 use crate::world::World;
 
@@ -36,7 +36,8 @@ pub(crate) struct Inode {
     pub(crate) is_unstable: Cell<bool>,
     /// `i_rwsem`
     pub(crate) lock: Cell<bool>,
-    has_attributes: Cell<bool>,
+    /// The thread that has a SETATTR reply and waits for a CPU, or 0.
+pub(crate) woken: Cell<u32>, has_attributes: Cell<bool>,
     mtime: Cell<u64>,
 }
 
@@ -86,23 +87,22 @@ impl World {
         reply.size
     }
 
-    /// `fuse_update_get_attr`
-    pub(crate) async fn update_attributes(&self, caller: Caller, kind: fn(u64) -> Report) -> u64 {
-        let has_expired = self.tasks.one_in(8);
+    /// `fuse_update_get_attr`. Returns the size in the reply, if it needs a request.
+    pub(crate) async fn update_attributes(&self, caller: Caller, kind: fn(u64) -> Report) -> Option<u64> { let has_expired = self.tasks.one_in(8);
         match self.inode.has_attributes.get() && !has_expired {
-            true => self.inode.size.get(),
-            false => self.getattr(caller, kind).await,
+            true => None, false => Some(self.getattr(caller, kind).await),
         }
     }
 
     /// `fuse_do_setattr`, under the inode's lock.
-    pub(crate) async fn setattr(&self, caller: Caller, size: Option<u64>) {
+    pub(crate) async fn setattr(&self, caller: Caller, size: Option<u64>, is_rollback: bool) {
         if size.is_some() {
             self.block_write_back().await;
             self.inode.is_unstable.set(true);
         }
-        let new = self.serve_setattr(caller, size).await;
-        self.tasks.pause().await;
+        let new = self.serve_setattr(caller, size, is_rollback).await;
+self.exclude_if(new != self.client.borrow().known.size, Race::OvertakenSetattr);
+self.inode.woken.set(caller.thread); self.tasks.pause().await; self.inode.woken.set(0);
         self.inode.invalidate_attributes();
         let old = self.inode.size.replace(new);
         self.trace(format_args!("t{} sets the size", caller.thread));

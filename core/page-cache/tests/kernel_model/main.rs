@@ -58,10 +58,12 @@ fn locked_writers_see_a_local_file() {
 
 #[test]
 fn unlocked_writers_keep_their_stripes() {
-    run(Workload::Stripes, &[]);
+    run(Workload::Stripes, &[Mark::ShortReadLoweredSize, Mark::RefreshIgnored, Mark::AppendMisplaced]);
 }
 
 #[test]
 fn followers_read_what_was_appended() {
-    run(Workload::Log, &[]);
-}
+    run(Workload::Log, &[Mark::ShortReadLoweredSize, Mark::RefreshIgnored, Mark::PageLaundered, Mark::WriteBackMasked, Mark::WriteBackHeldByTruncation]); }
+
+#[test]
+fn the_kernel_converges_after_conflicts() { run(Workload::Conflicts, &[]); }

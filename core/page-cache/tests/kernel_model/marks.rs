@@ -29,8 +29,14 @@ marks! {
 /// A race inside the kernel that no reply or notification can prevent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Race {
-    /// splice(2) takes a cached page without a request, and reads the size after the page is dropped and the file has grown.
-    SpliceOfDroppedPage,
+    /// A thread takes a cached page without any request, and reads the size after the page is dropped and the file has grown.
+UnannouncedReader,
+/// A buffered write extends the file within a page that was dropped, and that a reader still holds.
+ExtensionOfHeldPage,
+/// An invalidation ends while the write-back of a copy of its page has yet to reach the mount.
+UnseenWriteBack,
+/// The size changes before the mount has sent a SETATTR reply that it has already decided on.
+OvertakenSetattr,
 /// A buffered append copies its bytes to an outdated end before it sends a request, and another thread reads them there.
 ReadOfMisplacedAppend,
 }

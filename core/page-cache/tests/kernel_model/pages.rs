@@ -31,6 +31,8 @@ pub(crate) struct Page {
 pub(crate) appended_at: Cell<Option<u64>>,
 is_dirty: Cell<bool>,
     is_mapped: Cell<bool>,
+/// A buffered write has changed its successor.
+has_missed_write: Cell<bool>,
     pub(crate) is_dropped: Cell<bool>,
 }
 
@@ -58,7 +60,9 @@ pub(crate) struct Mapping {
     /// `FUSE_NOWRITE`
     is_write_back_blocked: Cell<bool>,
     /// The threads that have taken a page, and have yet to read the size.
-    copying: RefCell<BTreeSet<u32>>,
+    copying: RefCell<BTreeMap<u32, Rc<Page>>>,
+/// The write-backs that have yet to reach the mount, and whether an invalidation has ended since their start.
+unseen: RefCell<BTreeMap<u64, bool>>,
     /// The origins of the running read-aheads, which keep their handles open.
     pub(crate) reading_ahead: RefCell<BTreeMap<u64, Caller>>,
 }
@@ -90,14 +94,24 @@ impl Mapping {
     }
 
     pub(crate) fn is_copying(&self, thread: u32) -> bool {
-        self.copying.borrow().contains(&thread)
-    }
+        self.copying.borrow().contains_key(&thread) }
+
+pub(crate) fn note_buffered_write(&self, page: &Page) {
+for held in self.copying.borrow().values() {
+held.has_missed_write.update(|it| it || (held.start == page.start && held.is_dropped.get()));
+}}
 
     pub(crate) fn is_locked_for_write(&self, offset: u64) -> bool {
         self.find(offset).is_some_and(|page| page.is_locked_for_write.get())
     }
 
-    pub(crate) fn unblock_write_back(&self) {
+    /// The mount believes that no copy of these pages remains.
+pub(crate) fn note_invalidated(&self, range: Range<u64>) {
+for (start, was_missed) in self.unseen.borrow_mut().range_mut(range) {
+*was_missed |= self.find(*start).is_none_or(|page| !page.is_mapped.get());
+}}
+
+pub(crate) fn unblock_write_back(&self) {
         self.is_write_back_blocked.set(false);
     }
 }
@@ -171,16 +185,18 @@ impl World {
     }
 
     /// `filemap_read` and `filemap_splice_read`, which take a page without its lock, and then read the size.
-    pub(crate) async fn copy_pages(&self, caller: Caller, mut range: Range<u64>, is_splice: bool) -> Vec<u8> {
+    pub(crate) async fn copy_pages(&self, caller: Caller, mut range: Range<u64>, is_announced: bool) -> Vec<u8> {
         let mut data = Vec::new();
         while range.start < range.end.min(self.inode.size.get()) {
             let page = self.valid_page(caller, range.start).await;
             let size = self.inode.size.get();
-            self.mapping.copying.borrow_mut().insert(caller.thread);
+            self.mapping.copying.borrow_mut().insert(caller.thread, page.clone());
             self.tasks.pause().await;
             self.mapping.copying.borrow_mut().remove(&caller.thread);
             let end = range.end.min(page.range().end).min(self.inode.size.get());
-            self.exclude_if(is_splice && page.is_dropped.get() && end > size, Race::SpliceOfDroppedPage);
+            let exposes_padding = page.is_dropped.get() && end > size;
+self.exclude_if(exposes_padding && !is_announced, Race::UnannouncedReader);
+self.exclude_if(exposes_padding && page.has_missed_write.get(), Race::ExtensionOfHeldPage);
             data.extend((range.start..end).map(|at| self.load(&page, at)));
             range.start = range.start.max(end);
         }
@@ -225,7 +241,7 @@ byte
         }
         let (start, mut data) = (page.start, Vec::from_iter(page.bytes.iter().map(Cell::get)));
         self.trace(format_args!("writing back {data:?} at {start}"));
-        self.mapping.writing.borrow_mut().insert(start);
+        self.mapping.writing.borrow_mut().insert(start); self.mapping.unseen.borrow_mut().insert(start, false);
         let send = |world: &Self| {
             world.mapping.sent_writes.update(|it| it + 1);
             world.inode.size.get()
@@ -236,8 +252,10 @@ byte
             let mapping = &world.mapping;
             world.tasks.until(|| sent.is_some() || !mapping.is_write_back_blocked.get()).await;
             data.truncate(index(sent.unwrap_or_else(|| send(&world)).saturating_sub(start)));
-            if !data.is_empty() {
-                world.serve_write_back(start, &data).await;
+            world.tasks.pause().await;
+let was_missed = mapping.unseen.borrow_mut().remove(&start) == Some(true);
+world.exclude_if(was_missed, Race::UnseenWriteBack);
+if !data.is_empty() { world.serve_write_back(start, &data).await;
             }
             mapping.sent_writes.update(|it| it - 1);
             mapping.writing.borrow_mut().remove(&start);

@@ -30,7 +30,8 @@ pub(crate) enum Workload {
     Stripes,
     /// Writers append without a lock, and bystanders follow.
     Log,
-}
+/// Writers make any change without a lock. Only the end is checked: the kernel agrees with the stored file.
+Conflicts, }
 
 pub(crate) struct Programs {
     world: World,
@@ -38,8 +39,10 @@ pub(crate) struct Programs {
     /// The result of all acknowledged changes. For a log, the order of the records is unknown.
     expected: RefCell<Vec<u8>>,
     records: RefCell<Vec<Vec<u8>>>,
-    flock: Cell<bool>,
+    flock: Cell<bool>, has_conflicts: Cell<bool>,
     last_byte: Cell<u8>,
+/// A run repeats a few choices, so that their races are frequent.
+favourites: [u64; 5],
 }
 
 impl Programs {
@@ -49,8 +52,8 @@ impl Programs {
             workload,
             expected: RefCell::default(),
             records: RefCell::default(),
-            flock: Cell::new(false),
-            last_byte: Cell::new(0),
+            flock: Cell::new(false), has_conflicts: Cell::new(workload == Workload::Conflicts),
+            last_byte: Cell::new(0), favourites: [(); 5].map(|()| world.tasks.draw(0..u64::MAX)),
         });
         let tasks = &world.tasks;
         this.change_remotely(Change::Append(this.data(tasks.draw(0..10)))).await;
@@ -65,7 +68,7 @@ impl Programs {
             }
         }
         tasks.until(|| Rc::strong_count(&this) == 1).await;
-        this.check_stored();
+        this.check_stored(); this.has_conflicts.set(false);
         let idle = match idle {
             Some(file) => {
                 tasks.sleep(PUSH_TIME).await;
@@ -79,7 +82,19 @@ impl Programs {
         idle.close().await;
     }
 
-    fn size(&self) -> u64 {
+    fn choose(&self, count: u64) -> u64 {
+let tasks = &self.world.tasks;
+match tasks.one_in(4) { true => tasks.draw(0..count), false => (tasks.pick(&self.favourites) >> count) % count }
+}
+
+fn may_shrink(&self) -> bool { matches!(self.workload, Workload::Locked | Workload::Conflicts) }
+
+/// Checks a result that is defined only while no other thread changes the same bytes.
+fn check(&self, holds: bool, violation: std::fmt::Arguments<'_>) {
+self.world.check(holds || self.has_conflicts.get(), violation);
+}
+
+fn size(&self) -> u64 {
         self.expected.borrow().len() as u64
     }
 
@@ -101,13 +116,13 @@ impl Programs {
 
     fn length(&self) -> u64 {
         let tasks = &self.world.tasks;
-        tasks.draw(1..tasks.pick(&[PAGE_BYTES, PAGE_BYTES, 2 * REQUEST_BYTES]))
+        match self.choose(6) { 0 => REQUEST_BYTES, 1 | 2 => tasks.draw(1..2 * REQUEST_BYTES + 2), _ => tasks.draw(1..PAGE_BYTES) }
     }
 
     /// A part of a stripe that belongs to the thread.
     fn stripe(&self, thread: u32) -> Range<u64> {
         let tasks = &self.world.tasks;
-        let row = tasks.draw(0..2) * u64::from(WRITERS);
+        let row = u64::from(tasks.one_in(4)) * u64::from(WRITERS);
         let first = (row + u64::from((thread + 1) % WRITERS)) * STRIPE_BYTES;
         let start = first + tasks.draw(0..STRIPE_BYTES);
         start..tasks.draw(start..first + STRIPE_BYTES) + 1
@@ -133,8 +148,8 @@ impl Programs {
             let write = |range: Range<u64>| Change::Write(range.start, self.data(range.end - range.start));
             let change = match (self.workload, tasks.draw(0..3)) {
                 (Workload::Stripes, _) => write(self.stripe(0)),
-                (Workload::Locked, 0) => write(self.range()),
-                (Workload::Locked, 1) => Change::Truncate(self.range().start),
+                (Workload::Locked | Workload::Conflicts, 0) => write(self.range()),
+                (Workload::Locked | Workload::Conflicts, 1) => Change::Truncate(self.range().start),
                 _ => Change::Append(self.data(self.length())),
             };
             self.change_remotely(change).await;
@@ -163,7 +178,7 @@ impl Programs {
                 tasks.pause().await;
                 match self.workload {
                     _ if thread >= WRITERS => self.stand_by(&file).await,
-                    Workload::Locked => self.use_locked(&file, thread).await,
+                    Workload::Locked | Workload::Conflicts => self.use_whole_file(&file, thread).await,
                     Workload::Stripes => self.use_stripe(&file, self.stripe(thread)).await,
                     Workload::Log => self.write(&file, None, self.length()).await,
                 }
@@ -179,9 +194,8 @@ impl Programs {
     async fn stand_by(&self, file: &File) {
         let (world, call, mut range) = (&self.world, self.read_call(), self.range());
         let mut size = 0;
-        match world.tasks.draw(0..16) {
-            0 => return file.touch().await,
-            1 => return world.flush_pages(&ALL).await,
+        match self.choose(16) {
+            0 => return file.touch().await, 1 | 9 => return world.flush_pages(&ALL).await,
             2 => _ = file.seek_end().await,
             3..9 => size = self.stat(file).await,
             _ => {}
@@ -192,7 +206,7 @@ impl Programs {
         let found = file.read(call, range.clone()).await;
         let read = range.start..range.start + found.len() as u64;
         world.check(
-            self.workload == Workload::Locked || read.end >= range.end.min(size),
+            self.may_shrink() || read.end >= range.end.min(size),
             format_args!("a reported size is not readable: {call:?} ended at {} of {size}", read.end),
         );
         let log = &world.client.borrow().file;
@@ -205,19 +219,18 @@ impl Programs {
     async fn stat(&self, file: &File) -> u64 {
         let (before, size) = (self.size(), file.stat().await);
         self.world.check(
-            self.workload == Workload::Locked || size >= before,
+            self.may_shrink() || size >= before,
             format_args!("fstat missed growth: {size} of {before}"),
         );
         size
     }
 
-    async fn use_locked(&self, file: &File, thread: u32) {
+    async fn use_whole_file(&self, file: &File, thread: u32) {
         let tasks = &self.world.tasks;
-        tasks.lock(&self.flock).await;
-        file.finish_lock().await;
+        if self.workload == Workload::Locked { tasks.lock(&self.flock).await; file.finish_lock().await; }
         for _ in 0..tasks.draw(1..5) {
             let range = self.range();
-            match tasks.draw(0..20) {
+            match self.choose(20) {
                 0 => {
                     self.open(thread, true).await.close().await;
                     self.acknowledge(Change::Truncate(0));
@@ -229,7 +242,9 @@ impl Programs {
                 3 => self.check_size(file.stat().await),
                 4 | 5 => self.check_size(file.seek_end().await),
                 6..9 => self.write(file, None, self.length()).await,
-                _ => self.use_range(file, range).await,
+                // A store beyond the end never becomes part of the file.
+9 if file.mode.can_dirty => _ = file.store(self.size(), u8::MAX).await,
+_ => self.use_range(file, range).await,
             }
         }
         if tasks.one_in(2) {
@@ -248,7 +263,7 @@ impl Programs {
 
     /// Reads or changes bytes that no other thread is changing.
     async fn use_range(&self, file: &File, range: Range<u64>) {
-        match self.world.tasks.draw(0..12) {
+        match self.choose(12) {
             0 => {
                 file.allocate(range.clone(), true).await;
                 self.acknowledge(Change::Punch(range));
@@ -261,7 +276,7 @@ impl Programs {
             5..9 if file.mode.can_dirty && range.start < self.size() => {
                 let data = self.data(1);
                 let is_stored = file.store(range.start, data[0]).await;
-                self.world.check(is_stored, format_args!("SIGBUS: store at {}", range.start));
+                self.check(is_stored, format_args!("SIGBUS: store at {}", range.start));
                 self.acknowledge(Change::Write(range.start, data));
             }
             _ => self.check_read(file, range).await,
@@ -291,7 +306,7 @@ impl Programs {
 
     fn check_size(&self, found: u64) {
         let size = self.size();
-        self.world.check(found == size, format_args!("wrong size under a lock: {found}, not {size}"));
+        self.check(found == size, format_args!("wrong size under a lock: {found}, not {size}"));
     }
 
     async fn check_read(&self, file: &File, mut range: Range<u64>) {
@@ -302,7 +317,7 @@ impl Programs {
         let found = file.read(call, range.clone()).await;
         let expected = self.expected.borrow();
         let expected = &expected[within(&expected, &range)];
-        self.world.check(found == expected, format_args!("wrong bytes: {call:?} {range:?} is {found:?}, not {expected:?}"));
+        self.check(found == expected, format_args!("wrong bytes: {call:?} {range:?} is {found:?}, not {expected:?}"));
     }
 
     /// Checks the stored file once every writer has closed it.
@@ -316,7 +331,7 @@ impl Programs {
         };
         let is_intact = match self.workload {
             Workload::Log => found.len() == expected.len() && self.records.borrow().iter().all(is_in_order),
-            Workload::Locked | Workload::Stripes => found == expected,
+            Workload::Locked | Workload::Stripes => found == expected, Workload::Conflicts => true,
         };
         self.world.check(is_intact, format_args!("acknowledged bytes changed: {found:?}, not {expected:?}"));
     }
