@@ -523,7 +523,12 @@ impl<T> Inode<T> {
                 }
                 needs.jobs = self.pages.repairs().collect();
                 // After this, the kernel's rollback differs from a program's.
-                needs.size = Some(size).filter(|_| bytes.is_none() && self.size.visible() < size);
+                let may_roll_back = bytes.is_none()
+                    || self
+                        .failed_write
+                        .as_ref()
+                        .is_some_and(|it| it.caller == caller);
+                needs.size = Some(size).filter(|_| may_roll_back && self.size.visible() < size);
                 if !cx.may_delay_write {
                     needs = Needs::default();
                 }
@@ -715,7 +720,12 @@ impl<T> Inode<T> {
                 self.size.apply(now, caller.thread, effect, content.size);
                 permit.size = Some(content.size);
             }
-            (Then::Apply(effect, size), _) => self.size.apply(now, caller.thread, effect, size),
+            (Then::Apply(effect, size), _) => {
+                if let Some(failed) = self.failed_write.as_mut().filter(|it| it.caller == caller) {
+                    failed.size = self.size.visible();
+                }
+                self.size.apply(now, caller.thread, effect, size);
+            }
             (Then::Fill(id, bytes), _) => {
                 if let (Access::Fill(range), Some(bytes)) = (self.accesses.finish(id).access, bytes)
                 {
@@ -728,10 +738,9 @@ impl<T> Inode<T> {
                 self.purge.on_filled(now);
             }
             (Then::Fail(offset), _) => {
-                let earlier = self.failed_write.take().filter(|it| it.caller == caller);
                 self.failed_write = Some(FailedWrite {
                     caller,
-                    size: earlier.map_or(self.size.visible(), |it| it.size),
+                    size: self.size.visible(),
                     offset,
                     answered: now,
                 });

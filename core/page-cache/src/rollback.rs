@@ -17,7 +17,7 @@ const DELAY_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct FailedWrite {
     pub(crate) caller: Caller,
-    /// The kernel's size was at least this when the request failed.
+    /// The kernel's size was at least this when a request of the write was last answered.
     pub(crate) size: u64,
     /// The start of the failed request.
     pub(crate) offset: u64,
