@@ -238,7 +238,12 @@ impl<T> Inode<T> {
             }
             Event::Raised => self.on_raised(),
             Event::Refreshed(found) => self.on_refreshed(found),
-            Event::Forgotten | Event::Polled | Event::Tick => {}
+            Event::Tick => {
+                // O_TRUNC empties the kernel's file late, even if another thread has written since.
+                self.size.expire(cx.now);
+                self.is_unannounced |= self.accesses.is_idle() && self.lagging().is_some();
+            }
+            Event::Forgotten | Event::Polled => {}
         }
         self.resume_waiters(cx);
         self.start_accesses(cx);

@@ -193,6 +193,10 @@ impl KernelSize {
         });
     }
 
+    pub(crate) fn expire(&mut self, now: Instant) {
+        self.retire(|it| it.until <= now);
+    }
+
     fn retire(&mut self, has_happened: impl Fn(&Pending) -> bool) {
         self.pending.retain(|it| !has_happened(it));
         if self.pending.is_empty() {
