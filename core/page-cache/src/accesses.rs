@@ -89,15 +89,21 @@ pub(crate) struct Accesses<T> {
     append_end: u64,
     /// The next write(2) may begin below `append_end`, so that a request there need not be its first.
     may_restart: bool,
+    /// An append from here on may be a later request of a write(2) that read the kernel's size before a raise.
+    ambiguous_from: u64,
+    /// See [`crate::Config::request_bytes`].
+    request_bytes: u64,
 }
 
 impl<T> Accesses<T> {
-    pub(crate) const fn new() -> Self {
+    pub(crate) const fn new(request_bytes: u64) -> Self {
         Self {
             queued: Vec::new(),
             running: Vec::new(),
             append_end: 0,
             may_restart: false,
+            ambiguous_from: u64::MAX,
+            request_bytes,
         }
     }
 
@@ -143,7 +149,9 @@ impl<T> Accesses<T> {
     fn awaits_predecessor(&self, entry: &Entry, kernel: Bounds) -> Option<Instant> {
         let offset = entry.access.direct_append()?.start;
         let continues = offset == self.append_end;
-        if offset == kernel.low || (!self.may_restart && (continues || offset == kernel.high)) {
+        let is_first = offset < self.ambiguous_from
+            && (offset == kernel.low || (offset == kernel.high && !self.may_restart));
+        if is_first || (continues && !self.may_restart) {
             None
         } else if offset > kernel.high && !continues {
             Some(entry.arrived + PREDECESSOR_TIME)
@@ -183,6 +191,7 @@ impl<T> Accesses<T> {
     pub(crate) fn start(&mut self, entry: Entry) {
         if let Some(range) = entry.access.direct_append() {
             (self.append_end, self.may_restart) = (range.end, false);
+            self.ambiguous_from = range.end.saturating_add(self.request_bytes);
         }
         self.running.push(entry);
     }
@@ -190,6 +199,11 @@ impl<T> Accesses<T> {
     /// A write has failed, or the file has shrunk.
     pub(crate) const fn restart_appends(&mut self) {
         self.may_restart = true;
+    }
+
+    /// The kernel's size is about to be raised from at least `size`.
+    pub(crate) fn on_raise(&mut self, size: u64) {
+        self.ambiguous_from = self.ambiguous_from.min(size + self.request_bytes);
     }
 
     pub(crate) fn finish(&mut self, id: RequestId) -> Entry {

@@ -113,7 +113,7 @@ impl<T> Inode<T> {
             size: KernelSize::new(closed.size),
             pages,
             outdated_end: None,
-            accesses: Accesses::new(),
+            accesses: Accesses::new(config.request_bytes),
             waiters: Vec::new(),
             purge: Purge::default(),
             failed_write: None,
@@ -763,6 +763,7 @@ impl<T> Inode<T> {
         let is_free = !self.size.is_raising() && self.may_raise();
         self.is_unannounced &= !is_free || self.size.is_refreshing();
         if is_free && (wants_raise || (announces && self.lagging().is_some())) {
+            self.accesses.on_raise(self.size.settled().low);
             self.size.start_raise(self.file_size());
             cx.out.push(Action::RaiseSize(self.file_size()));
         } else if is_free

@@ -12,6 +12,8 @@ use crate::ranges::Ranges;
 pub struct Config {
     /// The page size.
     pub page_bytes: u64,
+    /// The kernel divides a large write into requests of at least this size, and a remainder.
+    pub request_bytes: u64,
     /// The kernel writes dirty pages back before a direct read (Linux 6.6).
     pub flushes_before_direct_io: bool,
     /// How many writes may wait for invalidations. Asynchronous writes use the kernel's background slots, which the
