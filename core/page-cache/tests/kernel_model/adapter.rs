@@ -13,6 +13,7 @@ use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::Handle;
 
 use crate::client::{Change, within};
+use crate::file::REQUEST_BYTES;
 use crate::inode::{Attributes, Linux};
 use crate::marks::Mark;
 use crate::pages::PAGE_BYTES;
@@ -30,7 +31,7 @@ pub(crate) struct Adapter {
 impl Adapter {
     pub(crate) fn new(linux: Linux) -> Self {
         let config = Config {
-            page_bytes: PAGE_BYTES,
+            page_bytes: PAGE_BYTES, request_bytes: REQUEST_BYTES,
             flushes_before_direct_io: linux > Linux::V6_1,
             waiting_writes_max: usize::MAX,
         };

@@ -20,7 +20,9 @@ const WRITERS: u32 = 3;
 /// Stripes share pages, and some contain a whole one.
 const STRIPE_BYTES: u64 = PAGE_BYTES + 1;
 /// A file that is merely open learns of growth within this time.
-const PUSH_TIME: Duration = Duration::from_secs(2);
+const PUSH_TIME: Duration = Duration::from_millis(600);
+/// The same after a race with O_TRUNC.
+const LATE_PUSH_TIME: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Workload {
@@ -71,7 +73,7 @@ impl Programs {
         this.check_stored(); this.has_conflicts.set(false);
         let idle = match idle {
             Some(file) => {
-                tasks.sleep(PUSH_TIME).await;
+                tasks.sleep(if workload == Workload::Conflicts { LATE_PUSH_TIME } else { PUSH_TIME }).await;
                 file
             }
             None => open_idle().await,
