@@ -475,7 +475,7 @@ impl<T> Inode<T> {
         };
         // A mapping may have stored bytes beyond the end, which must not appear in the new hole.
         let hole = size..hole_end.min(self.pages.round_up(size));
-        stale.extend(self.may_be_dirty(&hole).then(|| exactly(hole)));
+        stale.extend(self.pages.may_cache(&hole).then(|| exactly(hole)));
         stale
     }
 
