@@ -134,6 +134,15 @@ impl Pages {
             && recent
                 .iter()
                 .any(|read| self.may_cache(&intersection(read, bytes)));
+        // These bytes are current again, so an earlier invalidation must not hide later stores to them.
+        for (_, job) in &mut self.jobs {
+            for Mask { range, only_zeros } in core::mem::take(&mut job.masks) {
+                let mut rest = Ranges::of(range);
+                rest.remove(bytes);
+                job.masks
+                    .extend(rest.iter().cloned().map(|range| Mask { range, only_zeros }));
+            }
+        }
         // A page that is partly written does not become valid.
         self.add(self.round_up(bytes.start)..self.round_down(bytes.end));
         has_raced
