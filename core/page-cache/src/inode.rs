@@ -47,6 +47,8 @@ struct Needs {
     refreshes: u8,
     /// It needs a refresh that has not started yet.
     lacks_refresh: bool,
+    /// No invalidation waits for it, so it can wait until the kernel's size has caught up.
+    follows_growth: bool,
 }
 
 impl Needs {
@@ -262,6 +264,9 @@ impl<T> Inode<T> {
             if is_foreign && before.size != content.size {
                 self.is_unannounced = true;
                 self.await_setters(cx);
+                for waiter in self.waiters.iter_mut().filter(|it| it.needs.follows_growth) {
+                    waiter.needs.size = Some(content.size);
+                }
             }
             if content.size < before.size {
                 self.accesses.restart_appends();
@@ -587,6 +592,8 @@ impl<T> Inode<T> {
                 // If this reply extended the file, the kernel would zero pages that are read right after it.
                 let needs = Needs {
                     size: self.lagging(),
+                    // A rollback has a handle, and blocks write-back.
+                    follows_growth: caller.handle.is_none(),
                     ..Needs::default()
                 };
                 (needs, Then::Set(Effect::Set, size))
@@ -689,7 +696,9 @@ impl<T> Inode<T> {
             let Waiter { needs, then, .. } = &mut self.waiters[index];
             let sets = matches!(then, Then::Set(..) | Then::Apply(Effect::SetOnOpen(_), _));
             // The invalidation that delays the raise may be waiting for these replies.
-            if is_empty || (is_blocked && (sets || matches!(then, Then::Fill(..)))) {
+            if is_empty
+                || (is_blocked && !needs.follows_growth && (sets || matches!(then, Then::Fill(..))))
+            {
                 self.is_unannounced |= needs.size.take().is_some();
             }
             // A late raise would undo a truncation.
