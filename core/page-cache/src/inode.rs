@@ -14,7 +14,7 @@ use crate::port::{
     RequestId, Rollback,
 };
 use crate::purge::{Progress, Purge, SLOT_TIME, Step};
-use crate::ranges::{ALL, Ranges};
+use crate::ranges::{ALL, Ranges, overlap};
 use crate::rollback::FailedWrite;
 use crate::size::{Bounds, Effect, KernelSize};
 
@@ -303,7 +303,7 @@ impl<T> Inode<T> {
             job.tail.take_if(|tail| locked.contains(&tail.start));
         }
         let size = self.file_size();
-        (!job.ranges.is_empty() || job.tail.is_some())
+        (!job.ranges.is_empty() || job.tail.is_some() || job.awaits_readers)
             .then(|| self.pages.start(job, size, &mut cx.out))
     }
 
@@ -314,13 +314,17 @@ impl<T> Inode<T> {
         access: &Access,
         stale: Vec<Mask>,
     ) -> Option<JobId> {
-        let mut job = Job::default();
+        let mut job = Job {
+            awaits_readers: self.is_last_page_locked()
+                && stale.iter().any(|it| it.range.end > self.file_size()),
+            ..Job::default()
+        };
         for mask in &stale {
             let cached = self.pages.cached(&self.pages.covering(&mask.range));
             cached.iter().for_each(|it| job.ranges.insert(it.clone()));
         }
         match access {
-            _ if job.ranges.is_empty() => return None,
+            _ if job.ranges.is_empty() && !job.awaits_readers => return None,
             Access::Write {
                 range,
                 is_direct: false,
@@ -340,6 +344,11 @@ impl<T> Inode<T> {
         }
         job.masks = stale;
         self.start_repair(cx, job)
+    }
+
+    fn is_last_page_locked(&self) -> bool {
+        let last = self.pages.around(self.file_size());
+        self.accesses.locked_pages().any(|it| overlap(it, &last))
     }
 
     fn on_repaired(&mut self, job: JobId, is_complete: bool) {
@@ -815,6 +824,7 @@ impl<T> Inode<T> {
         let job = Job {
             ranges: ranges.clone(),
             is_purge: true,
+            awaits_readers: self.is_last_page_locked(),
             ..Job::default()
         };
         let job = self.pages.start(job, self.file_size(), &mut cx.out);

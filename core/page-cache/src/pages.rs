@@ -24,6 +24,8 @@ pub(crate) struct Job {
     pub(crate) is_purge: bool,
     /// Threads that must run before it ends, in addition to the readers.
     pub(crate) threads: Vec<u32>,
+    /// The last page is being read again, and a reader may still hold its predecessor.
+    pub(crate) awaits_readers: bool,
 }
 
 /// One file's pages.
@@ -160,7 +162,7 @@ impl Pages {
 
     /// Starts an invalidation in a file of `size` bytes.
     pub(crate) fn start<T>(&mut self, job: Job, size: u64, out: &mut Vec<Action<T>>) -> JobId {
-        let mut has_padding = false;
+        let mut has_padding = job.awaits_readers;
         for range in job.ranges.iter().chain(&job.tail) {
             has_padding |= overlap(range, &self.around(size));
             self.cached.remove(range);
