@@ -21,7 +21,10 @@ use crate::world::World;
 
 const INO: Ino = Ino(2);
 /// The kernel's flusher, or the mount itself.
-pub(crate) const NO_CALLER: Caller = Caller { thread: 0, handle: None };
+pub(crate) const NO_CALLER: Caller = Caller {
+    thread: 0,
+    handle: None,
+};
 
 pub(crate) struct Adapter {
     machine: RefCell<PageCache<u64>>,
@@ -31,7 +34,8 @@ pub(crate) struct Adapter {
 impl Adapter {
     pub(crate) fn new(linux: Linux) -> Self {
         let config = Config {
-            page_bytes: PAGE_BYTES, request_bytes: REQUEST_BYTES,
+            page_bytes: PAGE_BYTES,
+            request_bytes: REQUEST_BYTES,
             flushes_before_direct_io: linux > Linux::V6_1,
             waiting_writes_max: usize::MAX,
         };
@@ -46,7 +50,11 @@ impl World {
     pub(crate) fn dispatch(&self, event: Event<u64>) {
         let (now, content) = (self.tasks.now(), || Some(self.client.borrow().known));
         self.trace(format_args!("  {event:?}"));
-        let actions = self.adapter.machine.borrow_mut().handle(now, INO, content, event);
+        let actions = self
+            .adapter
+            .machine
+            .borrow_mut()
+            .handle(now, INO, content, event);
         for action in actions {
             self.trace(format_args!("    -> {action:?}"));
             self.spawn("action", async |world| world.perform(action).await);
@@ -69,15 +77,30 @@ impl World {
                 return;
             }
             Action::Purged { is_empty, .. } => return self.on_purged(is_empty),
-            Action::DropPages { job, ranges, tail, readers } => {
+            Action::DropPages {
+                job,
+                ranges,
+                tail,
+                readers,
+            } => {
                 self.drop_pages(job, ranges.clone(), tail.clone()).await;
                 for thread in readers {
                     self.mark_if(self.mapping.is_copying(thread), Mark::ReaderAwaited);
-                    self.tasks.until(|| !self.mapping.is_copying(thread) && self.inode.woken.get() != thread).await;
+                    self.tasks
+                        .until(|| {
+                            !self.mapping.is_copying(thread) && self.inode.woken.get() != thread
+                        })
+                        .await;
                 }
                 self.tasks.pause().await;
-if self.linux < Linux::V7_3 { ranges.into_iter().chain(tail).for_each(|it| self.mapping.note_invalidated(it)); }
-return self.dispatch(Event::Dropped(job)); }
+                if self.linux < Linux::V7_3 {
+                    ranges
+                        .into_iter()
+                        .chain(tail)
+                        .for_each(|it| self.mapping.note_invalidated(it));
+                }
+                return self.dispatch(Event::Dropped(job));
+            }
             Action::RaiseSize(size) => {
                 self.notify_store(size);
                 Event::Raised
@@ -114,22 +137,39 @@ return self.dispatch(Event::Dropped(job)); }
     async fn permit(&self, event: impl FnOnce(u64) -> Event<u64>) -> Permit {
         let (token, permits) = (self.next_id(), &self.adapter.permits);
         let event = event(token);
-// The kernel's side has delayed a write-back.
-if !matches!(event, Event::Begin(_, _, Access::WriteBack(_), _)) { self.tasks.pause().await; } self.dispatch(event);
-        self.tasks.until(|| permits.borrow().contains_key(&token)).await;
+        // The kernel's side has delayed a write-back.
+        if !matches!(event, Event::Begin(_, _, Access::WriteBack(_), _)) {
+            self.tasks.pause().await;
+        }
+        self.dispatch(event);
+        self.tasks
+            .until(|| permits.borrow().contains_key(&token))
+            .await;
         permits.borrow_mut().remove(&token).expect("it has arrived")
     }
 
     /// Serves an access up to its reply. `call` runs under the lease.
-    async fn access(&self, caller: Caller, access: Access, call: impl FnOnce(Permit) -> Outcome) -> Permit {
+    async fn access(
+        &self,
+        caller: Caller,
+        access: Access,
+        call: impl FnOnce(Permit) -> Outcome,
+    ) -> Permit {
         let id = RequestId(self.next_id());
-        let permit = self.permit(|token| Event::Begin(id, caller, access, token)).await;
+        let permit = self
+            .permit(|token| Event::Begin(id, caller, access, token))
+            .await;
         self.take_lease().await;
         let outcome = call(permit);
         self.permit(|token| Event::Finish(id, outcome, token)).await
     }
 
-    pub(crate) async fn serve_read(&self, caller: Caller, kind: fn(Range<u64>) -> Access, range: Range<u64>) -> Vec<u8> {
+    pub(crate) async fn serve_read(
+        &self,
+        caller: Caller,
+        kind: fn(Range<u64>) -> Access,
+        range: Range<u64>,
+    ) -> Vec<u8> {
         let mut data = Vec::new();
         let access = kind(range.clone());
         let is_fill = matches!(access, Access::Fill(_));
@@ -148,11 +188,15 @@ if !matches!(event, Event::Begin(_, _, Access::WriteBack(_), _)) { self.tasks.pa
         let write = |permit: Permit| {
             for part in permit.parts(offset, data) {
                 self.mark_if(part.len() < data.len(), Mark::WriteBackMasked);
-                self.change(&Change::Write(offset + part.start as u64, data[part].to_vec()));
+                self.change(&Change::Write(
+                    offset + part.start as u64,
+                    data[part].to_vec(),
+                ));
             }
             Outcome::Done(bytes)
         };
-        self.access(NO_CALLER, Access::WriteBack(offset..offset + bytes), write).await;
+        self.access(NO_CALLER, Access::WriteBack(offset..offset + bytes), write)
+            .await;
     }
 
     fn change(&self, change: &Change) {
@@ -161,14 +205,22 @@ if !matches!(event, Event::Begin(_, _, Access::WriteBack(_), _)) { self.tasks.pa
     }
 
     /// WRITE or FALLOCATE. Without a change, the client refuses it.
-    pub(crate) async fn serve_change(&self, caller: Caller, access: Access, change: Option<Change>) {
+    pub(crate) async fn serve_change(
+        &self,
+        caller: Caller,
+        access: Access,
+        change: Option<Change>,
+    ) {
         let (Access::Write { range, .. } | Access::Allocate { range, .. }) = access.clone() else {
             unreachable!("{access:?} has its own function");
         };
         let call = |_| {
             change.map_or(Outcome::Failed, |change| {
                 let is_elsewhere = range.start != self.client.borrow().size();
-                self.mark_if(is_elsewhere && matches!(change, Change::Append(_)), Mark::AppendMisplaced);
+                self.mark_if(
+                    is_elsewhere && matches!(change, Change::Append(_)),
+                    Mark::AppendMisplaced,
+                );
                 self.change(&change);
                 Outcome::Done(range.end - range.start)
             })
@@ -176,26 +228,43 @@ if !matches!(event, Event::Begin(_, _, Access::WriteBack(_), _)) { self.tasks.pa
         self.access(caller, access, call).await;
     }
 
-    pub(crate) async fn serve_attributes(&self, caller: Caller, kind: fn(u64) -> Report) -> Attributes {
+    pub(crate) async fn serve_attributes(
+        &self,
+        caller: Caller,
+        kind: fn(u64) -> Report,
+    ) -> Attributes {
         self.tasks.pause().await;
         let size = self.client.borrow_mut().stat();
         let mtime = self.client.borrow().mtime();
-        let permit = self.permit(|token| Event::Report(caller, kind(size), token)).await;
+        let permit = self
+            .permit(|token| Event::Report(caller, kind(size), token))
+            .await;
         self.mark_if(permit.is_outdated, Mark::ReplyOutdated);
         if permit.is_outdated {
             self.inode.invalidate_attributes();
         }
-        Attributes { size: permit.size.unwrap_or(size), mtime, is_cacheable: permit.is_cacheable }
+        Attributes {
+            size: permit.size.unwrap_or(size),
+            mtime,
+            is_cacheable: permit.is_cacheable,
+        }
     }
 
     /// Returns the size in the reply.
-    pub(crate) async fn serve_setattr(&self, caller: Caller, size: Option<u64>, is_rollback: bool) -> u64 {
+    pub(crate) async fn serve_setattr(
+        &self,
+        caller: Caller,
+        size: Option<u64>,
+        is_rollback: bool,
+    ) -> u64 {
         let (machine, now) = (&self.adapter.machine, self.tasks.now());
         // Only an ftruncate that does not shrink the file may need procfs to tell it from a rollback.
-let is_ignored = |size| match machine.borrow().rollback(now, INO, caller, size) {
-Rollback::Likely => is_rollback || size < self.inode.size.get(),
-Rollback::Possible | Rollback::No => false, };
-match size { Some(size) if !is_ignored(size) => {
+        let is_ignored = |size| match machine.borrow().rollback(now, INO, caller, size) {
+            Rollback::Likely => is_rollback || size < self.inode.size.get(),
+            Rollback::Possible | Rollback::No => false,
+        };
+        match size {
+            Some(size) if !is_ignored(size) => {
                 let truncate = |_| {
                     self.change(&Change::Truncate(size));
                     Outcome::Done(0)
@@ -211,12 +280,24 @@ match size { Some(size) if !is_ignored(size) => {
     }
 
     /// Returns the handle, and whether the reply has `FOPEN_KEEP_CACHE`.
-    pub(crate) async fn serve_open(&self, thread: u32, mode: OpenMode, truncates: bool) -> (Handle, bool) {
+    pub(crate) async fn serve_open(
+        &self,
+        thread: u32,
+        mode: OpenMode,
+        truncates: bool,
+    ) -> (Handle, bool) {
         let handle = Handle(self.next_id());
-        let caller = Caller { thread, handle: None };
+        let caller = Caller {
+            thread,
+            handle: None,
+        };
         self.tasks.pause().await;
         let keeps_pages = self.is_leased() && !truncates;
-        let opened = Event::Opened { handle, mode, keeps_pages };
+        let opened = Event::Opened {
+            handle,
+            mode,
+            keeps_pages,
+        };
         if truncates {
             let truncate = |_| {
                 self.change(&Change::Truncate(0));
@@ -230,14 +311,16 @@ match size { Some(size) if !is_ignored(size) => {
             }
             self.client.borrow_mut().stat();
             self.dispatch(opened);
-            
-            self.permit(|token| Event::Report(caller, Report::Opened, token)).await;
+
+            self.permit(|token| Event::Report(caller, Report::Opened, token))
+                .await;
         }
         (handle, keeps_pages)
     }
 
     pub(crate) async fn serve_granted_lock(&self, caller: Caller) {
         self.take_lease().await;
-        self.permit(|token| Event::Report(caller, Report::Locked, token)).await;
+        self.permit(|token| Event::Report(caller, Report::Locked, token))
+            .await;
     }
 }

@@ -46,7 +46,7 @@ pub(crate) struct Client {
     /// What the mount knows.
     pub(crate) known: Content,
     change: u64,
-    remote_changes: u64,
+    pub(crate) remote_changes: u64,
     /// The other mount is waiting for the lease, or has it.
     pub(crate) is_contended: bool,
     /// The reported mtime never changes, so the kernel drops no pages because of it.
@@ -76,7 +76,11 @@ impl Client {
     }
 
     pub(crate) const fn mtime(&self) -> u64 {
-        if self.holds_mtime { 0 } else { self.known.change }
+        if self.holds_mtime {
+            0
+        } else {
+            self.known.change
+        }
     }
 
     /// Learns the size, which needs no lease.

@@ -6,9 +6,10 @@ use std::rc::Rc;
 
 use polyfs_page_cache::{Access, Caller, Event, OpenMode, Report};
 
-use crate::client::Change;
+use crate::client::{Change, within};
 use crate::index;
 use crate::inode::Linux;
+use crate::marks::Race;
 use crate::pages::{ALL, PAGE_BYTES};
 use crate::world::World;
 
@@ -45,7 +46,10 @@ impl File {
     /// `fuse_open`, after a path walk.
     pub(crate) async fn open(world: &World, thread: u32, mode: OpenMode, truncates: bool) -> Self {
         world.trace(format_args!("t{thread} open truncates={truncates}"));
-        let mut caller = Caller { thread, handle: None };
+        let mut caller = Caller {
+            thread,
+            handle: None,
+        };
         if world.tasks.one_in(2) {
             world.getattr(caller, Report::Entry).await;
         }
@@ -64,7 +68,11 @@ impl File {
         } else if !keeps_pages {
             world.invalidate_pages(ALL).await;
         }
-        Self { world: world.clone(), caller, mode }
+        Self {
+            world: world.clone(),
+            caller,
+            mode,
+        }
     }
 
     pub(crate) async fn close(self) {
@@ -72,13 +80,17 @@ impl File {
         let (caller, handle) = (self.caller, self.caller.handle.expect("it is open"));
         self.world.spawn("RELEASE", async move |world| {
             let reads = &world.mapping.reading_ahead;
-            world.tasks.until(|| !reads.borrow().values().any(|it| *it == caller)).await;
+            world
+                .tasks
+                .until(|| !reads.borrow().values().any(|it| *it == caller))
+                .await;
             world.dispatch(Event::Released(handle));
         });
     }
 
     fn trace(&self, call: std::fmt::Arguments<'_>) {
-        self.world.trace(format_args!("t{} {call}", self.caller.thread));
+        self.world
+            .trace(format_args!("t{} {call}", self.caller.thread));
     }
 
     async fn with_inode_lock<T>(&self, body: impl Future<Output = T>) -> T {
@@ -89,7 +101,10 @@ impl File {
     }
 
     const fn without_handle(&self) -> Caller {
-        Caller { handle: None, ..self.caller }
+        Caller {
+            handle: None,
+            ..self.caller
+        }
     }
 
     /// msync(2) and fsync(2).
@@ -108,13 +123,19 @@ impl File {
 
     pub(crate) async fn stat(&self) -> u64 {
         self.trace(format_args!("fstat"));
-        let reply = self.world.update_attributes(self.without_handle(), Report::Stat).await; reply.unwrap_or(self.world.inode.size.get())
+        let reply = self
+            .world
+            .update_attributes(self.without_handle(), Report::Stat)
+            .await;
+        reply.unwrap_or(self.world.inode.size.get())
     }
 
     pub(crate) async fn seek_end(&self) -> u64 {
         self.trace(format_args!("lseek"));
         self.with_inode_lock(async {
-            self.world.update_attributes(self.caller, Report::Read).await;
+            self.world
+                .update_attributes(self.caller, Report::Read)
+                .await;
             self.world.inode.size.get()
         })
         .await
@@ -122,27 +143,45 @@ impl File {
 
     /// futimens(2), a SETATTR without a size.
     pub(crate) async fn touch(&self) {
-        self.with_inode_lock(self.world.setattr(self.without_handle(), None, false)).await;
+        self.with_inode_lock(self.world.setattr(self.without_handle(), None, false))
+            .await;
     }
 
     pub(crate) async fn truncate(&self, size: u64) {
         self.trace(format_args!("ftruncate {size}"));
-        self.with_inode_lock(self.world.setattr(self.caller, Some(size), false)).await;
+        self.with_inode_lock(self.world.setattr(self.caller, Some(size), false))
+            .await;
     }
 
     /// `fuse_file_fallocate`, which either punches a hole or extends the file.
     pub(crate) async fn allocate(&self, range: Range<u64>, punches: bool) {
         let (world, inode) = (&self.world, &self.world.inode);
-        let access = Access::Allocate { range: range.clone(), overwrites: punches, extends: !punches };
+        let access = Access::Allocate {
+            range: range.clone(),
+            overwrites: punches,
+            extends: !punches,
+        };
         self.with_inode_lock(async {
             if punches {
+                let remote_changes = world.client.borrow().remote_changes;
                 world.flush_pages(&(range.start..u64::MAX)).await;
                 world.sync_writes().await;
-                world.serve_change(self.caller, access, Some(Change::Punch(range.clone()))).await;
-                world.truncate_pages(range).await;
+                world
+                    .serve_change(self.caller, access, Some(Change::Punch(range.clone())))
+                    .await;
+                world.truncate_pages(range.clone()).await;
+                let file = &world.client.borrow().file;
+                let is_rewritten = file[within(file, &range)].iter().any(|it| *it != 0)
+                    && !world.mapping.within(&range).is_empty();
+                world.exclude_if(
+                    is_rewritten && world.client.borrow().remote_changes > remote_changes,
+                    Race::OvertakenPunch,
+                );
             } else {
                 inode.is_unstable.set(true);
-                world.serve_change(self.caller, access, Some(Change::Extend(range.end))).await;
+                world
+                    .serve_change(self.caller, access, Some(Change::Extend(range.end)))
+                    .await;
                 world.zero_extension(inode.size.get()..range.end).await;
                 inode.extend(range.end);
                 inode.is_unstable.set(false);
@@ -160,7 +199,9 @@ impl File {
             ReadCall::Load if self.mode.can_dirty || !self.mode.writes_directly => {
                 let mut data = Vec::new();
                 for at in range {
-                    let Some(page) = world.fault(caller, at, false).await else { break };
+                    let Some(page) = world.fault(caller, at, false).await else {
+                        break;
+                    };
                     data.push(world.load(&page, at));
                 }
                 data
@@ -175,7 +216,8 @@ impl File {
                 world.serve_read(caller, Access::DirectRead, range).await
             }
             ReadCall::Read => {
-                let reply = world.update_attributes(caller, Report::Read).await; world.copy_pages(caller, range, reply.is_some()).await
+                let reply = world.update_attributes(caller, Report::Read).await;
+                world.copy_pages(caller, range, reply.is_some()).await
             }
             ReadCall::Splice | ReadCall::Load => world.copy_pages(caller, range, false).await,
         }
@@ -210,8 +252,14 @@ impl File {
             None => Change::Append(data),
         };
         let succeeds = part.end - start <= write.quota;
-        let access = Access::Write { range: part, is_append: write.offset.is_none(), is_direct: self.mode.writes_directly };
-        self.world.serve_change(self.caller, access, succeeds.then_some(change)).await;
+        let access = Access::Write {
+            range: part,
+            is_append: write.offset.is_none(),
+            is_direct: self.mode.writes_directly,
+        };
+        self.world
+            .serve_change(self.caller, access, succeeds.then_some(change))
+            .await;
         self.world.tasks.pause().await;
         succeeds
     }
@@ -227,7 +275,10 @@ impl File {
             while end < range.end && (pages.len() as u64) < REQUEST_BYTES / PAGE_BYTES {
                 let page = world.grab_page(end).await;
                 let part = end..range.end.min(page.range().end);
-                end = part.end; world.mapping.note_buffered_write(&page); page.appended_at.set(write.offset.is_none().then_some(part.start));
+                end = part.end;
+                world.mapping.note_buffered_write(&page);
+                page.appended_at
+                    .set(write.offset.is_none().then_some(part.start));
                 page.is_uptodate.update(|it| it || part == page.range());
                 world.trace(format_args!("copied {part:?}"));
                 part.for_each(|at| page.byte(at).set(write.data[index(at - range.start)]));
@@ -241,7 +292,9 @@ impl File {
             world.await_write_back(&(done..end)).await;
             let succeeds = self.send(write, range.start, done..end).await;
             for page in pages {
-                page.is_uptodate.update(|it| it && succeeds); page.appended_at.update(|at| at.filter(|_| page.is_dropped.get()));
+                page.is_uptodate.update(|it| it && succeeds);
+                page.appended_at
+                    .update(|at| at.filter(|_| page.is_dropped.get()));
                 if page.is_locked_for_write.take() {
                     page.unlock();
                 }
@@ -279,7 +332,10 @@ impl File {
             }
             let (file, write, accepted) = (self.clone(), write.clone(), accepted.clone());
             world.tasks.spawn("WRITE", async move {
-                if !file.send(&write, range.start, at..range.end.min(at + REQUEST_BYTES)).await {
+                if !file
+                    .send(&write, range.start, at..range.end.min(at + REQUEST_BYTES))
+                    .await
+                {
                     accepted.update(|it| it.min(at));
                 }
             });
@@ -293,7 +349,9 @@ impl File {
         let has_failed = done == range.start || (write.is_async && done < range.end);
         inode.extend(if has_failed { 0 } else { done });
         if has_failed && write.is_async && extends {
-            world.setattr(self.caller, Some(inode.size.get()), true).await;
+            world
+                .setattr(self.caller, Some(inode.size.get()), true)
+                .await;
         } else if !has_failed && world.linux == Linux::V7_3 {
             world.invalidate_pages(range.start..done).await;
         }

@@ -37,7 +37,8 @@ pub(crate) struct Inode {
     /// `i_rwsem`
     pub(crate) lock: Cell<bool>,
     /// The thread that has a SETATTR reply and waits for a CPU, or 0.
-pub(crate) woken: Cell<u32>, has_attributes: Cell<bool>,
+    pub(crate) woken: Cell<u32>,
+    has_attributes: Cell<bool>,
     mtime: Cell<u64>,
 }
 
@@ -88,9 +89,15 @@ impl World {
     }
 
     /// `fuse_update_get_attr`. Returns the size in the reply, if it needs a request.
-    pub(crate) async fn update_attributes(&self, caller: Caller, kind: fn(u64) -> Report) -> Option<u64> { let has_expired = self.tasks.one_in(8);
+    pub(crate) async fn update_attributes(
+        &self,
+        caller: Caller,
+        kind: fn(u64) -> Report,
+    ) -> Option<u64> {
+        let has_expired = self.tasks.one_in(8);
         match self.inode.has_attributes.get() && !has_expired {
-            true => None, false => Some(self.getattr(caller, kind).await),
+            true => None,
+            false => Some(self.getattr(caller, kind).await),
         }
     }
 
@@ -101,8 +108,13 @@ impl World {
             self.inode.is_unstable.set(true);
         }
         let new = self.serve_setattr(caller, size, is_rollback).await;
-self.exclude_if(new != self.client.borrow().known.size, Race::OvertakenSetattr);
-self.inode.woken.set(caller.thread); self.tasks.pause().await; self.inode.woken.set(0);
+        self.exclude_if(
+            new != self.client.borrow().known.size,
+            Race::OvertakenSetattr,
+        );
+        self.inode.woken.set(caller.thread);
+        self.tasks.pause().await;
+        self.inode.woken.set(0);
         self.inode.invalidate_attributes();
         let old = self.inode.size.replace(new);
         self.trace(format_args!("t{} sets the size", caller.thread));
@@ -133,6 +145,8 @@ self.inode.woken.set(caller.thread); self.tasks.pause().await; self.inode.woken.
         if size > self.inode.size.get() {
             self.inode.extend(size);
         }
-        self.spawn("STORE", async move |world| world.grab_page(size - 1).await.unlock());
+        self.spawn("STORE", async move |world| {
+            world.grab_page(size - 1).await.unlock()
+        });
     }
 }

@@ -32,10 +32,15 @@ fn run(workload: Workload, rare: &[Mark]) {
     let (mut races, mut failures) = (BTreeMap::<_, u64>::new(), Vec::new());
     for seed in seeds {
         let world = World::new(seed, count == 1);
-        world.spawn("main", async move |world| Programs::run(world, workload).await);
+        world.spawn("main", async move |world| {
+            Programs::run(world, workload).await
+        });
         let end = world.tasks.run(|| world.tick());
         if let Some(failure) = world.violation.take().or(end.err()) {
-            failures.push(format!("POLYFS_SEED={seed} {workload:?} {:?} {failure}", world.linux));
+            failures.push(format!(
+                "POLYFS_SEED={seed} {workload:?} {:?} {failure}",
+                world.linux
+            ));
         }
         match world.race.get() {
             Some(race) => *races.entry(race).or_default() += 1,
@@ -47,23 +52,45 @@ fn run(workload: Workload, rare: &[Mark]) {
     if count >= SEEDS {
         let missed = Vec::from_iter(MARKS.iter().filter(|it| !marks.contains(it)));
         assert!(missed.is_empty(), "no seed reached {missed:?}");
-        assert!(races.values().sum::<u64>() < count / 5, "too many seeds are excluded");
+        assert!(
+            races.values().sum::<u64>() < count / 10,
+            "too many seeds are excluded"
+        );
     }
 }
 
 #[test]
 fn locked_writers_see_a_local_file() {
-    run(Workload::Locked, &[]);
+    run(Workload::Locked, &[Mark::AppendMisplaced]);
 }
 
 #[test]
 fn unlocked_writers_keep_their_stripes() {
-    run(Workload::Stripes, &[Mark::ShortReadLoweredSize, Mark::RefreshIgnored, Mark::AppendMisplaced]);
+    run(
+        Workload::Stripes,
+        &[
+            Mark::ShortReadLoweredSize,
+            Mark::RefreshIgnored,
+            Mark::AppendMisplaced,
+        ],
+    );
 }
 
 #[test]
 fn followers_read_what_was_appended() {
-    run(Workload::Log, &[Mark::ShortReadLoweredSize, Mark::RefreshIgnored, Mark::PageLaundered, Mark::WriteBackMasked, Mark::WriteBackHeldByTruncation]); }
+    run(
+        Workload::Log,
+        &[
+            Mark::ShortReadLoweredSize,
+            Mark::RefreshIgnored,
+            Mark::PageLaundered,
+            Mark::WriteBackMasked,
+            Mark::WriteBackHeldByTruncation,
+        ],
+    );
+}
 
 #[test]
-fn the_kernel_converges_after_conflicts() { run(Workload::Conflicts, &[]); }
+fn the_kernel_converges_after_conflicts() {
+    run(Workload::Conflicts, &[]);
+}

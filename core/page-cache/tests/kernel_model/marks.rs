@@ -26,17 +26,19 @@ marks! {
     FillDuringRecall,
 }
 
-/// A race inside the kernel that no reply or notification can prevent.
+/// A race that no request reveals to the mount in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Race {
     /// A thread takes a cached page without any request, and reads the size after the page is dropped and the file has grown.
-UnannouncedReader,
-/// A buffered write extends the file within a page that was dropped, and that a reader still holds.
-ExtensionOfHeldPage,
-/// An invalidation ends while the write-back of a copy of its page has yet to reach the mount.
-UnseenWriteBack,
-/// The size changes before the mount has sent a SETATTR reply that it has already decided on.
-OvertakenSetattr,
-/// A buffered append copies its bytes to an outdated end before it sends a request, and another thread reads them there.
-ReadOfMisplacedAppend,
+    UnannouncedReader,
+    /// A buffered write extends the file within a page that was dropped, and that a reader still holds.
+    ExtensionOfHeldPage,
+    /// An invalidation ends while the write-back of a copy of its page has yet to reach the mount.
+    UnseenWriteBack,
+    /// The size changes before the mount has sent a SETATTR reply that it has already decided on.
+    OvertakenSetattr,
+    /// Another mount writes into a punched hole, which is read before the kernel zeroes its cache of that hole.
+    OvertakenPunch,
+    /// A buffered append copies its bytes to an outdated end before it sends a request, and another thread reads them there.
+    ReadOfMisplacedAppend,
 }

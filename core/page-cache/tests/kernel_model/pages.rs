@@ -28,11 +28,11 @@ pub(crate) struct Page {
     /// A buffered write keeps it locked until the reply.
     pub(crate) is_locked_for_write: Cell<bool>,
     /// Where a buffered append that has yet to return has copied its first byte.
-pub(crate) appended_at: Cell<Option<u64>>,
-is_dirty: Cell<bool>,
+    pub(crate) appended_at: Cell<Option<u64>>,
+    is_dirty: Cell<bool>,
     is_mapped: Cell<bool>,
-/// A buffered write has changed its successor.
-has_missed_write: Cell<bool>,
+    /// A buffered write has changed its successor.
+    has_missed_write: Cell<bool>,
     pub(crate) is_dropped: Cell<bool>,
 }
 
@@ -61,8 +61,8 @@ pub(crate) struct Mapping {
     is_write_back_blocked: Cell<bool>,
     /// The threads that have taken a page, and have yet to read the size.
     copying: RefCell<BTreeMap<u32, Rc<Page>>>,
-/// The write-backs that have yet to reach the mount, and whether an invalidation has ended since their start.
-unseen: RefCell<BTreeMap<u64, bool>>,
+    /// The write-backs that have yet to reach the mount, and whether an invalidation has ended since their start.
+    unseen: RefCell<BTreeMap<u64, bool>>,
     /// The origins of the running read-aheads, which keep their handles open.
     pub(crate) reading_ahead: RefCell<BTreeMap<u64, Caller>>,
 }
@@ -72,13 +72,20 @@ impl Mapping {
         self.pages.borrow().get(&page_start(offset)).cloned()
     }
 
-    fn within(&self, range: &Range<u64>) -> Vec<Rc<Page>> {
+    pub(crate) fn within(&self, range: &Range<u64>) -> Vec<Rc<Page>> {
         let pages = self.pages.borrow();
-        pages.range(page_start(range.start)..range.end).map(|(_, page)| page.clone()).collect()
+        pages
+            .range(page_start(range.start)..range.end)
+            .map(|(_, page)| page.clone())
+            .collect()
     }
 
     fn add_locked(&self, offset: u64) -> Rc<Page> {
-        let page = Rc::new(Page { start: page_start(offset), lock: Cell::new(true), ..Page::default() });
+        let page = Rc::new(Page {
+            start: page_start(offset),
+            lock: Cell::new(true),
+            ..Page::default()
+        });
         self.pages.borrow_mut().insert(page.start, page.clone());
         page
     }
@@ -90,28 +97,36 @@ impl Mapping {
 
     pub(crate) fn is_writing(&self, range: &Range<u64>) -> bool {
         let writing = self.writing.borrow();
-        writing.range(page_start(range.start)..range.end).next().is_some()
+        writing
+            .range(page_start(range.start)..range.end)
+            .next()
+            .is_some()
     }
 
     pub(crate) fn is_copying(&self, thread: u32) -> bool {
-        self.copying.borrow().contains_key(&thread) }
+        self.copying.borrow().contains_key(&thread)
+    }
 
-pub(crate) fn note_buffered_write(&self, page: &Page) {
-for held in self.copying.borrow().values() {
-held.has_missed_write.update(|it| it || (held.start == page.start && held.is_dropped.get()));
-}}
+    pub(crate) fn note_buffered_write(&self, page: &Page) {
+        for held in self.copying.borrow().values() {
+            held.has_missed_write
+                .update(|it| it || (held.start == page.start && held.is_dropped.get()));
+        }
+    }
 
     pub(crate) fn is_locked_for_write(&self, offset: u64) -> bool {
-        self.find(offset).is_some_and(|page| page.is_locked_for_write.get())
+        self.find(offset)
+            .is_some_and(|page| page.is_locked_for_write.get())
     }
 
     /// The mount believes that no copy of these pages remains.
-pub(crate) fn note_invalidated(&self, range: Range<u64>) {
-for (start, was_missed) in self.unseen.borrow_mut().range_mut(range) {
-*was_missed |= self.find(*start).is_none_or(|page| !page.is_mapped.get());
-}}
+    pub(crate) fn note_invalidated(&self, range: Range<u64>) {
+        for (start, was_missed) in self.unseen.borrow_mut().range_mut(range) {
+            *was_missed |= self.find(*start).is_none_or(|page| !page.is_mapped.get());
+        }
+    }
 
-pub(crate) fn unblock_write_back(&self) {
+    pub(crate) fn unblock_write_back(&self) {
         self.is_write_back_blocked.set(false);
     }
 }
@@ -151,7 +166,9 @@ impl World {
         self.trace(format_args!("filled {range:?} with {data:?}"));
         let mut data = data.into_iter();
         for page in pages {
-            page.bytes.iter().for_each(|byte| byte.set(data.next().unwrap_or(0)));
+            page.bytes
+                .iter()
+                .for_each(|byte| byte.set(data.next().unwrap_or(0)));
             page.is_uptodate.set(true);
             page.unlock();
         }
@@ -159,7 +176,8 @@ impl World {
 
     fn read_ahead(&self, caller: Caller, offset: u64) {
         let starts = (0..self.tasks.draw(1..4)).map(|it| page_start(offset) + it * PAGE_BYTES);
-        let missing = starts.take_while(|at| *at < self.inode.size.get() && self.mapping.find(*at).is_none());
+        let missing =
+            starts.take_while(|at| *at < self.inode.size.get() && self.mapping.find(*at).is_none());
         let pages = Vec::from_iter(missing.map(|at| self.mapping.add_locked(at)));
         if !pages.is_empty() {
             let id = self.next_id();
@@ -185,18 +203,29 @@ impl World {
     }
 
     /// `filemap_read` and `filemap_splice_read`, which take a page without its lock, and then read the size.
-    pub(crate) async fn copy_pages(&self, caller: Caller, mut range: Range<u64>, is_announced: bool) -> Vec<u8> {
+    pub(crate) async fn copy_pages(
+        &self,
+        caller: Caller,
+        mut range: Range<u64>,
+        is_announced: bool,
+    ) -> Vec<u8> {
         let mut data = Vec::new();
         while range.start < range.end.min(self.inode.size.get()) {
             let page = self.valid_page(caller, range.start).await;
             let size = self.inode.size.get();
-            self.mapping.copying.borrow_mut().insert(caller.thread, page.clone());
+            self.mapping
+                .copying
+                .borrow_mut()
+                .insert(caller.thread, page.clone());
             self.tasks.pause().await;
             self.mapping.copying.borrow_mut().remove(&caller.thread);
             let end = range.end.min(page.range().end).min(self.inode.size.get());
             let exposes_padding = page.is_dropped.get() && end > size;
-self.exclude_if(exposes_padding && !is_announced, Race::UnannouncedReader);
-self.exclude_if(exposes_padding && page.has_missed_write.get(), Race::ExtensionOfHeldPage);
+            self.exclude_if(exposes_padding && !is_announced, Race::UnannouncedReader);
+            self.exclude_if(
+                exposes_padding && page.has_missed_write.get(),
+                Race::ExtensionOfHeldPage,
+            );
             data.extend((range.start..end).map(|at| self.load(&page, at)));
             range.start = range.start.max(end);
         }
@@ -204,16 +233,27 @@ self.exclude_if(exposes_padding && page.has_missed_write.get(), Race::ExtensionO
     }
 
     pub(crate) fn load(&self, page: &Page, offset: u64) -> u8 {
-let byte = page.byte(offset).get();
-let is_appended = page.appended_at.get().is_some_and(|at| at <= offset);
-let differs = self.client.borrow().file.get(index(offset)).is_some_and(|it| *it != byte);
-self.exclude_if(is_appended && differs, Race::ReadOfMisplacedAppend);
-byte
-}
+        let byte = page.byte(offset).get();
+        let is_appended = page.appended_at.get().is_some_and(|at| at <= offset);
+        let differs = self
+            .client
+            .borrow()
+            .file
+            .get(index(offset))
+            .is_some_and(|it| *it != byte);
+        self.exclude_if(is_appended && differs, Race::ReadOfMisplacedAppend);
+        byte
+    }
 
-/// Makes a page accessible through a shared mapping. `None` is SIGBUS.
-    pub(crate) async fn fault(&self, caller: Caller, offset: u64, writes: bool) -> Option<Rc<Page>> {
-        let is_accessible = |page: &Rc<Page>| page.is_mapped.get() && (!writes || page.is_dirty.get());
+    /// Makes a page accessible through a shared mapping. `None` is SIGBUS.
+    pub(crate) async fn fault(
+        &self,
+        caller: Caller,
+        offset: u64,
+        writes: bool,
+    ) -> Option<Rc<Page>> {
+        let is_accessible =
+            |page: &Rc<Page>| page.is_mapped.get() && (!writes || page.is_dirty.get());
         let exists = || page_start(offset) < self.inode.size.get();
         loop {
             let found = self.mapping.find(offset).filter(is_accessible);
@@ -241,7 +281,8 @@ byte
         }
         let (start, mut data) = (page.start, Vec::from_iter(page.bytes.iter().map(Cell::get)));
         self.trace(format_args!("writing back {data:?} at {start}"));
-        self.mapping.writing.borrow_mut().insert(start); self.mapping.unseen.borrow_mut().insert(start, false);
+        self.mapping.writing.borrow_mut().insert(start);
+        self.mapping.unseen.borrow_mut().insert(start, false);
         let send = |world: &Self| {
             world.mapping.sent_writes.update(|it| it + 1);
             world.inode.size.get()
@@ -250,12 +291,18 @@ byte
         self.mark_if(sent.is_none(), Mark::WriteBackHeldByTruncation);
         self.spawn("write-back", async move |world| {
             let mapping = &world.mapping;
-            world.tasks.until(|| sent.is_some() || !mapping.is_write_back_blocked.get()).await;
-            data.truncate(index(sent.unwrap_or_else(|| send(&world)).saturating_sub(start)));
+            world
+                .tasks
+                .until(|| sent.is_some() || !mapping.is_write_back_blocked.get())
+                .await;
+            data.truncate(index(
+                sent.unwrap_or_else(|| send(&world)).saturating_sub(start),
+            ));
             world.tasks.pause().await;
-let was_missed = mapping.unseen.borrow_mut().remove(&start) == Some(true);
-world.exclude_if(was_missed, Race::UnseenWriteBack);
-if !data.is_empty() { world.serve_write_back(start, &data).await;
+            let was_missed = mapping.unseen.borrow_mut().remove(&start) == Some(true);
+            world.exclude_if(was_missed, Race::UnseenWriteBack);
+            if !data.is_empty() {
+                world.serve_write_back(start, &data).await;
             }
             mapping.sent_writes.update(|it| it - 1);
             mapping.writing.borrow_mut().remove(&start);
@@ -267,7 +314,9 @@ if !data.is_empty() { world.serve_write_back(start, &data).await;
     pub(crate) async fn block_write_back(&self) {
         // Releasing the previous block has sent everything that was queued.
         let mapping = &self.mapping;
-        self.tasks.until(|| mapping.writing.borrow().len() == mapping.sent_writes.get() as usize).await;
+        self.tasks
+            .until(|| mapping.writing.borrow().len() == mapping.sent_writes.get() as usize)
+            .await;
         mapping.is_write_back_blocked.set(true);
         self.tasks.until(|| mapping.sent_writes.get() == 0).await;
     }
@@ -301,7 +350,9 @@ if !data.is_empty() { world.serve_write_back(start, &data).await;
     /// `invalidate_inode_pages2_range`
     pub(crate) async fn invalidate_pages(&self, mut range: Range<u64>) {
         self.tasks.pause().await;
-        while !range.is_empty() && let batch @ [.., last] = &self.mapping.within(&range)[..] {
+        while !range.is_empty()
+            && let batch @ [.., last] = &self.mapping.within(&range)[..]
+        {
             range.start = last.range().end;
             for page in batch {
                 if !self.lock_page(page).await {

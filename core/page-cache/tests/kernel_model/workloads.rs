@@ -32,8 +32,9 @@ pub(crate) enum Workload {
     Stripes,
     /// Writers append without a lock, and bystanders follow.
     Log,
-/// Writers make any change without a lock. Only the end is checked: the kernel agrees with the stored file.
-Conflicts, }
+    /// Writers make any change without a lock. Only the end is checked: the kernel agrees with the stored file.
+    Conflicts,
+}
 
 pub(crate) struct Programs {
     world: World,
@@ -41,10 +42,11 @@ pub(crate) struct Programs {
     /// The result of all acknowledged changes. For a log, the order of the records is unknown.
     expected: RefCell<Vec<u8>>,
     records: RefCell<Vec<Vec<u8>>>,
-    flock: Cell<bool>, has_conflicts: Cell<bool>,
+    flock: Cell<bool>,
+    has_conflicts: Cell<bool>,
     last_byte: Cell<u8>,
-/// A run repeats a few choices, so that their races are frequent.
-favourites: [u64; 5],
+    /// A run repeats a few choices, so that their races are frequent.
+    favourites: [u64; 5],
 }
 
 impl Programs {
@@ -54,14 +56,21 @@ impl Programs {
             workload,
             expected: RefCell::default(),
             records: RefCell::default(),
-            flock: Cell::new(false), has_conflicts: Cell::new(workload == Workload::Conflicts),
-            last_byte: Cell::new(0), favourites: [(); 5].map(|()| world.tasks.draw(0..u64::MAX)),
+            flock: Cell::new(false),
+            has_conflicts: Cell::new(workload == Workload::Conflicts),
+            last_byte: Cell::new(0),
+            favourites: [(); 5].map(|()| world.tasks.draw(0..u64::MAX)),
         });
         let tasks = &world.tasks;
-        this.change_remotely(Change::Append(this.data(tasks.draw(0..10)))).await;
+        this.change_remotely(Change::Append(this.data(tasks.draw(0..10))))
+            .await;
         world.getattr(NO_CALLER, Report::Entry).await;
         let open_idle = || File::open(&world, 9, OpenMode::default(), false);
-        let idle = if tasks.one_in(2) { Some(open_idle().await) } else { None };
+        let idle = if tasks.one_in(2) {
+            Some(open_idle().await)
+        } else {
+            None
+        };
         for thread in (0..WRITERS + 2).filter(|it| *it == 1 || !tasks.one_in(4)) {
             let this = this.clone();
             match thread {
@@ -70,33 +79,49 @@ impl Programs {
             }
         }
         tasks.until(|| Rc::strong_count(&this) == 1).await;
-        this.check_stored(); this.has_conflicts.set(false);
+        this.check_stored();
+        this.has_conflicts.set(false);
         let idle = match idle {
             Some(file) => {
-                tasks.sleep(if workload == Workload::Conflicts { LATE_PUSH_TIME } else { PUSH_TIME }).await;
+                tasks
+                    .sleep(if workload == Workload::Conflicts {
+                        LATE_PUSH_TIME
+                    } else {
+                        PUSH_TIME
+                    })
+                    .await;
                 file
             }
             None => open_idle().await,
         };
         let (kernel, size) = (world.inode.size.get(), this.size());
-        world.check(kernel >= size, format_args!("growth was not pushed: {kernel} of {size}"));
+        world.check(
+            kernel >= size,
+            format_args!("growth was not pushed: {kernel} of {size}"),
+        );
         this.check_read(&idle, 0..size).await;
         idle.close().await;
     }
 
     fn choose(&self, count: u64) -> u64 {
-let tasks = &self.world.tasks;
-match tasks.one_in(4) { true => tasks.draw(0..count), false => (tasks.pick(&self.favourites) >> count) % count }
-}
+        let tasks = &self.world.tasks;
+        match tasks.one_in(4) {
+            true => tasks.draw(0..count),
+            false => (tasks.pick(&self.favourites) >> count) % count,
+        }
+    }
 
-fn may_shrink(&self) -> bool { matches!(self.workload, Workload::Locked | Workload::Conflicts) }
+    fn may_shrink(&self) -> bool {
+        matches!(self.workload, Workload::Locked | Workload::Conflicts)
+    }
 
-/// Checks a result that is defined only while no other thread changes the same bytes.
-fn check(&self, holds: bool, violation: std::fmt::Arguments<'_>) {
-self.world.check(holds || self.has_conflicts.get(), violation);
-}
+    /// Checks a result that is defined only while no other thread changes the same bytes.
+    fn check(&self, holds: bool, violation: std::fmt::Arguments<'_>) {
+        self.world
+            .check(holds || self.has_conflicts.get(), violation);
+    }
 
-fn size(&self) -> u64 {
+    fn size(&self) -> u64 {
         self.expected.borrow().len() as u64
     }
 
@@ -118,7 +143,11 @@ fn size(&self) -> u64 {
 
     fn length(&self) -> u64 {
         let tasks = &self.world.tasks;
-        match self.choose(6) { 0 => REQUEST_BYTES, 1 | 2 => tasks.draw(1..2 * REQUEST_BYTES + 2), _ => tasks.draw(1..PAGE_BYTES) }
+        match self.choose(6) {
+            0 => REQUEST_BYTES,
+            1 | 2 => tasks.draw(1..2 * REQUEST_BYTES + 2),
+            _ => tasks.draw(1..PAGE_BYTES),
+        }
     }
 
     /// A part of a stripe that belongs to the thread.
@@ -145,9 +174,12 @@ fn size(&self) -> u64 {
     async fn run_remote(&self) {
         let tasks = &self.world.tasks;
         for _ in 0..tasks.draw(1..7) {
-            tasks.sleep(Duration::from_micros(tasks.draw(1..5000))).await;
+            tasks
+                .sleep(Duration::from_micros(tasks.draw(1..5000)))
+                .await;
             tasks.lock(&self.flock).await;
-            let write = |range: Range<u64>| Change::Write(range.start, self.data(range.end - range.start));
+            let write =
+                |range: Range<u64>| Change::Write(range.start, self.data(range.end - range.start));
             let change = match (self.workload, tasks.draw(0..3)) {
                 (Workload::Stripes, _) => write(self.stripe(0)),
                 (Workload::Locked | Workload::Conflicts, 0) => write(self.range()),
@@ -180,7 +212,9 @@ fn size(&self) -> u64 {
                 tasks.pause().await;
                 match self.workload {
                     _ if thread >= WRITERS => self.stand_by(&file).await,
-                    Workload::Locked | Workload::Conflicts => self.use_whole_file(&file, thread).await,
+                    Workload::Locked | Workload::Conflicts => {
+                        self.use_whole_file(&file, thread).await
+                    }
                     Workload::Stripes => self.use_stripe(&file, self.stripe(thread)).await,
                     Workload::Log => self.write(&file, None, self.length()).await,
                 }
@@ -190,14 +224,17 @@ fn size(&self) -> u64 {
     }
 
     fn read_call(&self) -> ReadCall {
-        self.world.tasks.pick(&[ReadCall::Read, ReadCall::Splice, ReadCall::Load])
+        self.world
+            .tasks
+            .pick(&[ReadCall::Read, ReadCall::Splice, ReadCall::Load])
     }
 
     async fn stand_by(&self, file: &File) {
         let (world, call, mut range) = (&self.world, self.read_call(), self.range());
         let mut size = 0;
         match self.choose(16) {
-            0 => return file.touch().await, 1 | 9 => return world.flush_pages(&ALL).await,
+            0 => return file.touch().await,
+            1 | 9 => return world.flush_pages(&ALL).await,
             2 => _ = file.seek_end().await,
             3..9 => size = self.stat(file).await,
             _ => {}
@@ -209,7 +246,10 @@ fn size(&self) -> u64 {
         let read = range.start..range.start + found.len() as u64;
         world.check(
             self.may_shrink() || read.end >= range.end.min(size),
-            format_args!("a reported size is not readable: {call:?} ended at {} of {size}", read.end),
+            format_args!(
+                "a reported size is not readable: {call:?} ended at {} of {size}",
+                read.end
+            ),
         );
         let log = &world.client.borrow().file;
         world.check(
@@ -229,7 +269,10 @@ fn size(&self) -> u64 {
 
     async fn use_whole_file(&self, file: &File, thread: u32) {
         let tasks = &self.world.tasks;
-        if self.workload == Workload::Locked { tasks.lock(&self.flock).await; file.finish_lock().await; }
+        if self.workload == Workload::Locked {
+            tasks.lock(&self.flock).await;
+            file.finish_lock().await;
+        }
         for _ in 0..tasks.draw(1..5) {
             let range = self.range();
             match self.choose(20) {
@@ -245,8 +288,8 @@ fn size(&self) -> u64 {
                 4 | 5 => self.check_size(file.seek_end().await),
                 6..9 => self.write(file, None, self.length()).await,
                 // A store beyond the end never becomes part of the file.
-9 if file.mode.can_dirty => _ = file.store(self.size(), u8::MAX).await,
-_ => self.use_range(file, range).await,
+                9 if file.mode.can_dirty => _ = file.store(self.size(), u8::MAX).await,
+                _ => self.use_range(file, range).await,
             }
         }
         if tasks.one_in(2) {
@@ -257,7 +300,8 @@ _ => self.use_range(file, range).await,
 
     async fn use_stripe(&self, file: &File, range: Range<u64>) {
         if self.world.tasks.one_in(3) || range.end > self.stat(file).await.min(self.size()) {
-            self.write(file, Some(range.start), range.end - range.start).await;
+            self.write(file, Some(range.start), range.end - range.start)
+                .await;
         } else {
             self.use_range(file, range).await;
         }
@@ -274,7 +318,10 @@ _ => self.use_range(file, range).await,
                 file.allocate(range.clone(), false).await;
                 self.acknowledge(Change::Extend(range.end));
             }
-            2..5 => self.write(file, Some(range.start), range.end - range.start).await,
+            2..5 => {
+                self.write(file, Some(range.start), range.end - range.start)
+                    .await
+            }
             5..9 if file.mode.can_dirty && range.start < self.size() => {
                 let data = self.data(1);
                 let is_stored = file.store(range.start, data[0]).await;
@@ -291,11 +338,17 @@ _ => self.use_range(file, range).await,
             offset,
             data: self.data(bytes),
             is_async: tasks.one_in(2),
-            quota: if tasks.one_in(8) { tasks.draw(0..bytes) } else { bytes },
+            quota: if tasks.one_in(8) {
+                tasks.draw(0..bytes)
+            } else {
+                bytes
+            },
         };
         let mut accepted = file.write(&write).await;
         // A failed write leaves its own range undefined.
-        if accepted < bytes && offset.is_some_and(|at| at < self.size() || self.workload == Workload::Stripes) {
+        if accepted < bytes
+            && offset.is_some_and(|at| at < self.size() || self.workload == Workload::Stripes)
+        {
             write.quota = bytes;
             accepted = file.write(&write).await;
         }
@@ -308,7 +361,10 @@ _ => self.use_range(file, range).await,
 
     fn check_size(&self, found: u64) {
         let size = self.size();
-        self.check(found == size, format_args!("wrong size under a lock: {found}, not {size}"));
+        self.check(
+            found == size,
+            format_args!("wrong size under a lock: {found}, not {size}"),
+        );
     }
 
     async fn check_read(&self, file: &File, mut range: Range<u64>) {
@@ -319,7 +375,10 @@ _ => self.use_range(file, range).await,
         let found = file.read(call, range.clone()).await;
         let expected = self.expected.borrow();
         let expected = &expected[within(&expected, &range)];
-        self.check(found == expected, format_args!("wrong bytes: {call:?} {range:?} is {found:?}, not {expected:?}"));
+        self.check(
+            found == expected,
+            format_args!("wrong bytes: {call:?} {range:?} is {found:?}, not {expected:?}"),
+        );
     }
 
     /// Checks the stored file once every writer has closed it.
@@ -332,9 +391,15 @@ _ => self.use_range(file, range).await,
             record.iter().all(|byte| rest.any(|it| it == byte))
         };
         let is_intact = match self.workload {
-            Workload::Log => found.len() == expected.len() && self.records.borrow().iter().all(is_in_order),
-            Workload::Locked | Workload::Stripes => found == expected, Workload::Conflicts => true,
+            Workload::Log => {
+                found.len() == expected.len() && self.records.borrow().iter().all(is_in_order)
+            }
+            Workload::Locked | Workload::Stripes => found == expected,
+            Workload::Conflicts => true,
         };
-        self.world.check(is_intact, format_args!("acknowledged bytes changed: {found:?}, not {expected:?}"));
+        self.world.check(
+            is_intact,
+            format_args!("acknowledged bytes changed: {found:?}, not {expected:?}"),
+        );
     }
 }
