@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use core::time::Duration;
 
+use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use crate::port::{Access, Caller, JobId, Mask, RequestId};
@@ -151,7 +152,7 @@ impl<T> Accesses<T> {
         let continues = offset == self.append_end;
         let is_first = offset < self.ambiguous_from
             && (offset == kernel.low || (offset == kernel.high && !self.may_restart));
-        if is_first || (continues && !self.may_restart) {
+        if is_first || planted!("append_parts_unordered") || (continues && !self.may_restart) {
             None
         } else if offset > kernel.high && !continues {
             Some(entry.arrived + PREDECESSOR_TIME)

@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use polyfs_collections::SortedMap;
+use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::Handle;
 
@@ -646,7 +647,7 @@ impl<T> Inode<T> {
         };
         let mut needs = Needs {
             jobs: self.pages.repairs().collect(),
-            size: Some(content.size).filter(|size| low < *size),
+            size: Some(content.size).filter(|size| low < *size && !planted!("report_before_raise")),
             ..Needs::default()
         };
         // A notification makes the kernel ignore the waiting reply, with its permissions.
@@ -694,7 +695,7 @@ impl<T> Inode<T> {
     }
 
     fn may_raise(&self) -> bool {
-        self.pages.repairs().next().is_none()
+        self.pages.repairs().next().is_none() || planted!("raise_over_stale_pages")
     }
 
     fn resume_waiters(&mut self, cx: &mut Context<'_, T>) {
@@ -774,7 +775,7 @@ impl<T> Inode<T> {
 
     /// Starts the notifications that waiters need, or that announce another mount's change.
     fn update_size(&mut self, cx: &mut Context<'_, T>) {
-        let announces = self.is_unannounced && self.is_open();
+        let announces = self.is_unannounced && self.is_open() && !planted!("growth_not_pushed");
         let mut needs = self.waiters.iter().map(|waiter| &waiter.needs);
         let wants_refresh = needs.clone().any(|it| it.refreshes > 0);
         let wants_raise = needs.any(|it| it.size.is_some());

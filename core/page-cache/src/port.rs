@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use polyfs_schema::planted;
 use polyfs_schema::vfs::Handle;
 
 use crate::ranges::Ranges;
@@ -253,7 +254,11 @@ impl Permit {
         let index = |at: u64| usize::try_from(at.clamp(offset, end) - offset).expect("in `data`");
         let indices = |range: &Range<u64>| index(range.start)..index(range.end);
         let mut parts = Ranges::of(offset..end);
-        for mask in &self.masks {
+        for mask in self
+            .masks
+            .iter()
+            .filter(|_| !planted!("write_back_unmasked"))
+        {
             if !mask.only_zeros || data[indices(&mask.range)].iter().all(|byte| *byte == 0) {
                 parts.remove(&mask.range);
             }

@@ -6,6 +6,7 @@
 use core::ops::Range;
 use core::time::Duration;
 
+use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use crate::port::JobId;
@@ -104,7 +105,11 @@ impl Purge {
         }
         // Without a lease, reads can take any time, and no recall waits for the result.
         let gives_up = !file.is_leased || self.passes >= PASSES_MAX;
-        if self.passes > 0 && file.is_leased && file.is_writing_back {
+        if self.passes > 0
+            && file.is_leased
+            && file.is_writing_back
+            && !planted!("purge_before_write_back")
+        {
             // Kernels that write a copy of a page drop the page without waiting for that write.
             Step::Wait
         } else if self.passes > 0 && (gives_up || (file.is_empty && !file.is_filling)) {

@@ -6,6 +6,7 @@
 use core::ops::Range;
 use core::time::Duration;
 
+use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use crate::port::Caller;
@@ -32,6 +33,9 @@ impl FailedWrite {
     }
 
     pub(crate) fn explains(&self, now: Instant, caller: Caller, size: u64) -> bool {
-        caller == self.caller && self.size <= size && now <= self.answered + DELAY_MAX
+        caller == self.caller
+            && self.size <= size
+            && now <= self.answered + DELAY_MAX
+            && !planted!("rollback_truncates")
     }
 }
