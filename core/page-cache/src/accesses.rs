@@ -120,11 +120,11 @@ impl<T> Accesses<T> {
         self.running().any(|it| matches!(it, Access::Fill(_)))
     }
 
-    pub(crate) fn is_writing_back(&self) -> bool {
+    pub(crate) fn is_writing_back(&self, bytes: &Range<u64>) -> bool {
         let queued = self.queued.iter().map(|(entry, _)| &entry.access);
         queued
             .chain(self.running())
-            .any(|it| matches!(it, Access::WriteBack(_)))
+            .any(|it| matches!(it, Access::WriteBack(range) if overlap(range, bytes)))
     }
 
     /// The pages that wait for their content.

@@ -50,6 +50,8 @@ struct Needs {
     lacks_refresh: bool,
     /// No invalidation waits for it, so it can wait until the kernel's size has caught up.
     follows_growth: bool,
+    /// No write-back of these bytes may be running.
+    written: Range<u64>,
 }
 
 impl Needs {
@@ -426,6 +428,7 @@ impl<T> Inode<T> {
             {
                 let needs = Needs {
                     jobs: Vec::from_iter(self.drop_cached(cx, &self.pages.covering(range))),
+                    written: range.clone(),
                     ..Needs::default()
                 };
                 self.wait(entry.caller, needs, Then::Nothing, token);
@@ -711,8 +714,10 @@ impl<T> Inode<T> {
             {
                 self.is_unannounced |= needs.size.take().is_some();
             }
+            let is_written =
+                needs.written.is_empty() || !self.accesses.is_writing_back(&needs.written);
             // A late raise would undo a truncation.
-            if needs.are_met() && !(sets && self.size.is_raising()) {
+            if needs.are_met() && is_written && !(sets && self.size.is_raising()) {
                 let waiter = self.waiters.remove(index);
                 let permit = self.proceed(cx.now, waiter.caller, waiter.then);
                 cx.out.push(Action::Resume(waiter.token, permit));
@@ -810,7 +815,7 @@ impl<T> Inode<T> {
         let progress = Progress {
             is_leased: self.is_leased(),
             is_filling: self.accesses.is_filling(),
-            is_writing_back: self.accesses.is_writing_back(),
+            is_writing_back: self.accesses.is_writing_back(&ALL),
             is_empty: ranges.is_empty(),
         };
         match self.purge.step(cx.now, progress) {
