@@ -64,7 +64,7 @@ pub(crate) struct Entry {
     pub(crate) caller: Caller,
     pub(crate) access: Access,
     pub(crate) arrived: Instant,
-    /// The file's size when it started.
+    /// A lower bound on the file's size since it started.
     pub(crate) size: u64,
     /// The running invalidation of the pages that it makes stale.
     pub(crate) repair: Option<JobId>,
@@ -171,6 +171,9 @@ impl<T> Accesses<T> {
     ) -> Option<(Entry, T)> {
         for (entry, _) in &mut self.queued {
             entry.size = size;
+        }
+        for entry in &mut self.running {
+            entry.size = entry.size.min(size);
         }
         let index = (0..self.queued.len()).find(|index| {
             let entry = &self.queued[*index].0;

@@ -399,7 +399,13 @@ impl<T> Inode<T> {
     fn start_accesses(&mut self, cx: &mut Context<'_, T>) {
         loop {
             let (now, is_filling) = (cx.now, self.accesses.is_filling());
-            let (size, kernel) = (self.file_size(), self.size.settled());
+            // Without a lease, another mount may have truncated the file.
+            let size = if self.is_leased() {
+                self.file_size()
+            } else {
+                0
+            };
+            let kernel = self.size.settled();
             let is_held = |entry: &Entry| match &entry.access {
                 Access::Fill(range) => self.purge.holds(now, range, is_filling),
                 Access::Write {
