@@ -710,7 +710,7 @@ impl<T> Inode<T> {
     fn resume_waiters(&mut self, cx: &mut Context<'_, T>) {
         let mut index = 0;
         while index < self.waiters.len() {
-            let is_blocked = !self.may_raise() && !self.size.is_raising();
+            let is_blocked = self.pages.is_dropping_stale() && !self.size.is_raising();
             let is_empty = self.file_size() == 0;
             let Waiter { needs, then, .. } = &mut self.waiters[index];
             let sets = matches!(then, Then::Set(..) | Then::Apply(Effect::SetOnOpen(_), _));

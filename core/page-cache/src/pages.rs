@@ -204,6 +204,13 @@ impl Pages {
         repairs.map(|(id, _)| *id)
     }
 
+    /// Whether one of those may wait for a page, and not just for threads.
+    pub(crate) fn is_dropping_stale(&self) -> bool {
+        self.jobs
+            .iter()
+            .any(|(_, job)| !job.is_purge && job.threads.is_empty())
+    }
+
     /// The bytes that a write-back must omit now.
     pub(crate) fn masks(&self) -> Vec<Mask> {
         let mut all = Vec::new();
