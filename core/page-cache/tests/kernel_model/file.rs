@@ -162,27 +162,35 @@ impl File {
             extends: !punches,
         };
         self.with_inode_lock(async {
+            let remote_changes = world.client.borrow().remote_changes;
+            let on_zeroed = |hole: Range<u64>| {
+                let client = world.client.borrow();
+                let is_rewritten = client.remote_changes > remote_changes
+                    && !hole.is_empty()
+                    && client.file[within(&client.file, &hole)]
+                        .iter()
+                        .any(|it| *it != 0);
+                world.exclude_if(
+                    is_rewritten && !world.mapping.within(&hole).is_empty(),
+                    Race::OvertakenFallocate,
+                );
+            };
             if punches {
-                let remote_changes = world.client.borrow().remote_changes;
                 world.flush_pages(&(range.start..u64::MAX)).await;
                 world.sync_writes().await;
                 world
                     .serve_change(self.caller, access, Some(Change::Punch(range.clone())))
                     .await;
                 world.truncate_pages(range.clone()).await;
-                let file = &world.client.borrow().file;
-                let is_rewritten = file[within(file, &range)].iter().any(|it| *it != 0)
-                    && !world.mapping.within(&range).is_empty();
-                world.exclude_if(
-                    is_rewritten && world.client.borrow().remote_changes > remote_changes,
-                    Race::OvertakenPunch,
-                );
+                on_zeroed(range);
             } else {
                 inode.is_unstable.set(true);
                 world
                     .serve_change(self.caller, access, Some(Change::Extend(range.end)))
                     .await;
-                world.zero_extension(inode.size.get()..range.end).await;
+                let hole = inode.size.get()..range.end;
+                world.zero_extension(hole.clone()).await;
+                on_zeroed(hole);
                 inode.extend(range.end);
                 inode.is_unstable.set(false);
             }
@@ -267,7 +275,12 @@ impl File {
     /// `fuse_perform_write`. Returns the end of the accepted bytes.
     async fn write_buffered(&self, write: &Write, range: Range<u64>) -> u64 {
         let (world, inode) = (&self.world, &self.world.inode);
-        world.zero_extension(inode.size.get()..range.start).await;
+        let hole = inode.size.get()..range.start;
+        let was_dirty = world.zero_extension(hole.clone()).await;
+        world.exclude_if(
+            was_dirty && inode.size.get() > hole.start,
+            Race::StoreInOutdatedHole,
+        );
         inode.is_unstable.set(inode.size.get() < range.end);
         let mut done = range.start;
         while done < range.end {

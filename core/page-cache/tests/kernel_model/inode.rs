@@ -127,10 +127,9 @@ impl World {
         self.inode.is_unstable.set(false);
     }
 
-    pub(crate) async fn zero_extension(&self, hole: Range<u64>) {
-        if self.linux > Linux::V6_1 && !hole.is_empty() {
-            self.truncate_pages(hole).await;
-        }
+    /// Returns whether it has met a dirty page.
+    pub(crate) async fn zero_extension(&self, hole: Range<u64>) -> bool {
+        self.linux > Linux::V6_1 && !hole.is_empty() && self.truncate_pages(hole).await
     }
 
     /// `fuse_reverse_inval_inode`

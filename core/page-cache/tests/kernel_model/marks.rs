@@ -37,8 +37,10 @@ pub(crate) enum Race {
     UnseenWriteBack,
     /// The size changes before the mount has sent a SETATTR reply that it has already decided on.
     OvertakenSetattr,
-    /// Another mount writes into a punched hole, which is read before the kernel zeroes its cache of that hole.
-    OvertakenPunch,
+    /// Another mount writes into the range of a fallocate(2), which is read before the kernel zeroes its cache of that range.
+    OvertakenFallocate,
+    /// A buffered write reads an outdated size. Before it discards the cache from there on, a mapping dirties a page in it.
+    StoreInOutdatedHole,
     /// A buffered append copies its bytes to an outdated end before it sends a request, and another thread reads them there.
     ReadOfMisplacedAppend,
 }

@@ -373,7 +373,9 @@ impl World {
     }
 
     /// `truncate_pagecache_range`: discards whole pages even if they are dirty, and zeroes parts of the others.
-    pub(crate) async fn truncate_pages(&self, range: Range<u64>) {
+    /// Returns whether one was dirty.
+    pub(crate) async fn truncate_pages(&self, range: Range<u64>) -> bool {
+        let mut was_dirty = false;
         self.tasks.pause().await;
         for page in self.mapping.within(&range) {
             if !self.lock_page(&page).await {
@@ -386,7 +388,9 @@ impl World {
                 true => self.mapping.remove(&page),
                 false => part.for_each(|at| page.byte(at).set(0)),
             }
+            was_dirty |= page.is_dirty.get();
             page.unlock();
         }
+        was_dirty
     }
 }
