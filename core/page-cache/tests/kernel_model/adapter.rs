@@ -15,7 +15,7 @@ use polyfs_schema::vfs::Handle;
 use crate::client::{Change, within};
 use crate::file::REQUEST_BYTES;
 use crate::inode::{Attributes, Linux};
-use crate::marks::Mark;
+use crate::marks::{Mark, Race};
 use crate::pages::PAGE_BYTES;
 use crate::world::World;
 
@@ -94,10 +94,9 @@ impl World {
                 }
                 self.tasks.pause().await;
                 if self.linux < Linux::V7_3 {
-                    ranges
-                        .into_iter()
-                        .chain(tail)
-                        .for_each(|it| self.mapping.note_invalidated(it));
+                    let mut dropped = ranges.into_iter().chain(tail);
+                    let is_missed = dropped.any(|it| self.mapping.has_unseen_write_back(it));
+                    self.exclude_if(is_missed, Race::UnseenWriteBack);
                 }
                 return self.dispatch(Event::Dropped(job));
             }

@@ -41,6 +41,8 @@ pub(crate) enum Race {
     OvertakenFallocate,
     /// A buffered write reads an outdated size. Before it discards the cache from there on, a mapping dirties a page in it.
     StoreInOutdatedHole,
+    /// A mapping stores beyond the end while another thread's write extends the file there.
+    StoreDuringExtension,
     /// A buffered append copies its bytes to an outdated end before it sends a request, and another thread reads them there.
     ReadOfMisplacedAppend,
 }

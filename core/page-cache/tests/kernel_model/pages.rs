@@ -61,8 +61,8 @@ pub(crate) struct Mapping {
     is_write_back_blocked: Cell<bool>,
     /// The threads that have taken a page, and have yet to read the size.
     copying: RefCell<BTreeMap<u32, Rc<Page>>>,
-    /// The write-backs that have yet to reach the mount, and whether an invalidation has ended since their start.
-    unseen: RefCell<BTreeMap<u64, bool>>,
+    /// The write-backs that have yet to reach the mount.
+    unseen: RefCell<BTreeSet<u64>>,
     /// The origins of the running read-aheads, which keep their handles open.
     pub(crate) reading_ahead: RefCell<BTreeMap<u64, Caller>>,
 }
@@ -119,11 +119,12 @@ impl Mapping {
             .is_some_and(|page| page.is_locked_for_write.get())
     }
 
-    /// The mount believes that no copy of these pages remains.
-    pub(crate) fn note_invalidated(&self, range: Range<u64>) {
-        for (start, was_missed) in self.unseen.borrow_mut().range_mut(range) {
-            *was_missed |= self.find(*start).is_none_or(|page| !page.is_mapped.get());
-        }
+    /// Whether a write-back of a dropped page has yet to reach the mount.
+    pub(crate) fn has_unseen_write_back(&self, range: Range<u64>) -> bool {
+        self.unseen
+            .borrow()
+            .range(range)
+            .any(|start| self.find(*start).is_none_or(|page| !page.is_mapped.get()))
     }
 
     pub(crate) fn unblock_write_back(&self) {
@@ -282,7 +283,7 @@ impl World {
         let (start, mut data) = (page.start, Vec::from_iter(page.bytes.iter().map(Cell::get)));
         self.trace(format_args!("writing back {data:?} at {start}"));
         self.mapping.writing.borrow_mut().insert(start);
-        self.mapping.unseen.borrow_mut().insert(start, false);
+        self.mapping.unseen.borrow_mut().insert(start);
         let send = |world: &Self| {
             world.mapping.sent_writes.update(|it| it + 1);
             world.inode.size.get()
@@ -299,8 +300,7 @@ impl World {
                 sent.unwrap_or_else(|| send(&world)).saturating_sub(start),
             ));
             world.tasks.pause().await;
-            let was_missed = mapping.unseen.borrow_mut().remove(&start) == Some(true);
-            world.exclude_if(was_missed, Race::UnseenWriteBack);
+            mapping.unseen.borrow_mut().remove(&start);
             if !data.is_empty() {
                 world.serve_write_back(start, &data).await;
             }

@@ -12,6 +12,7 @@ use crate::client::{Change, within};
 use crate::file::{File, REQUEST_BYTES, ReadCall, Write};
 use crate::index;
 use crate::inode::Linux;
+use crate::marks::Race;
 use crate::pages::{ALL, PAGE_BYTES};
 use crate::world::World;
 
@@ -288,7 +289,7 @@ impl Programs {
                 4 | 5 => self.check_size(file.seek_end().await),
                 6..9 => self.write(file, None, self.length()).await,
                 // A store beyond the end never becomes part of the file.
-                9 if file.mode.can_dirty => _ = file.store(self.size(), u8::MAX).await,
+                9 if file.mode.can_dirty => self.store_beyond_end(file).await,
                 _ => self.use_range(file, range).await,
             }
         }
@@ -296,6 +297,15 @@ impl Programs {
             file.sync().await;
         }
         self.flock.set(false);
+    }
+
+    async fn store_beyond_end(&self, file: &File) {
+        let (inode, end) = (&self.world.inode, self.size());
+        let races = file.store(end, u8::MAX).await && self.has_conflicts.get() && inode.lock.get();
+        self.world.exclude_if(
+            races && (inode.size.get()..self.world.client.borrow().size()).contains(&end),
+            Race::StoreDuringExtension,
+        );
     }
 
     async fn use_stripe(&self, file: &File, range: Range<u64>) {
