@@ -90,6 +90,8 @@ pub(crate) struct Accesses<T> {
     append_end: u64,
     /// The next write(2) may begin below `append_end`, so that a request there need not be its first.
     may_restart: bool,
+    /// The size before the latest truncation, which an append may have read.
+    shrunk_from: u64,
     /// An append from here on may be a later request of a write(2) that read the kernel's size before a raise.
     ambiguous_from: u64,
     /// See [`crate::Config::request_bytes`].
@@ -103,6 +105,7 @@ impl<T> Accesses<T> {
             running: Vec::new(),
             append_end: 0,
             may_restart: false,
+            shrunk_from: 0,
             ambiguous_from: u64::MAX,
             request_bytes,
         }
@@ -154,7 +157,7 @@ impl<T> Accesses<T> {
             && (offset == kernel.low || (offset == kernel.high && !self.may_restart));
         if is_first || planted!("append_parts_unordered") || (continues && !self.may_restart) {
             None
-        } else if offset > kernel.high && !continues {
+        } else if offset > kernel.high && !continues && offset != self.shrunk_from {
             Some(entry.arrived + PREDECESSOR_TIME)
         } else {
             Some(entry.arrived + REORDER_TIME)
@@ -200,7 +203,11 @@ impl<T> Accesses<T> {
         self.running.push(entry);
     }
 
-    /// A write has failed, or the file has shrunk.
+    pub(crate) const fn on_shrunk(&mut self, from: u64) {
+        (self.may_restart, self.shrunk_from) = (true, from);
+    }
+
+    /// A write has failed.
     pub(crate) const fn restart_appends(&mut self) {
         self.may_restart = true;
     }

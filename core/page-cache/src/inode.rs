@@ -272,7 +272,7 @@ impl<T> Inode<T> {
                 }
             }
             if content.size < before.size {
-                self.accesses.restart_appends();
+                self.accesses.on_shrunk(before.size);
             }
             if is_stale {
                 self.drop_cached(cx, &ALL);
