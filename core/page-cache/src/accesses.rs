@@ -7,9 +7,10 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use core::time::Duration;
 
+use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
-use crate::port::{Access, Caller, JobId, RequestId};
+use crate::port::{Access, Caller, JobId, Mask, RequestId};
 use crate::ranges::overlap;
 use crate::size::Bounds;
 
@@ -63,10 +64,12 @@ pub(crate) struct Entry {
     pub(crate) caller: Caller,
     pub(crate) access: Access,
     pub(crate) arrived: Instant,
-    /// The file's size when it started.
+    /// A lower bound on the file's size since it started.
     pub(crate) size: u64,
     /// The running invalidation of the pages that it makes stale.
     pub(crate) repair: Option<JobId>,
+    /// For a write-back: the masks of invalidations that ended while it was queued.
+    pub(crate) masks: Vec<Mask>,
 }
 
 impl Entry {
@@ -85,14 +88,26 @@ pub(crate) struct Accesses<T> {
     running: Vec<Entry>,
     /// Where the kernel believes that the latest direct append ends.
     append_end: u64,
+    /// The next write(2) may begin below `append_end`, so that a request there need not be its first.
+    may_restart: bool,
+    /// The size before the latest truncation, which an append may have read.
+    shrunk_from: u64,
+    /// An append from here on may be a later request of a write(2) that read the kernel's size before a raise.
+    ambiguous_from: u64,
+    /// See [`crate::Config::request_bytes`].
+    request_bytes: u64,
 }
 
 impl<T> Accesses<T> {
-    pub(crate) const fn new() -> Self {
+    pub(crate) const fn new(request_bytes: u64) -> Self {
         Self {
             queued: Vec::new(),
             running: Vec::new(),
             append_end: 0,
+            may_restart: false,
+            shrunk_from: 0,
+            ambiguous_from: u64::MAX,
+            request_bytes,
         }
     }
 
@@ -106,6 +121,13 @@ impl<T> Accesses<T> {
 
     pub(crate) fn is_filling(&self) -> bool {
         self.running().any(|it| matches!(it, Access::Fill(_)))
+    }
+
+    pub(crate) fn is_writing_back(&self, bytes: &Range<u64>) -> bool {
+        let queued = self.queued.iter().map(|(entry, _)| &entry.access);
+        queued
+            .chain(self.running())
+            .any(|it| matches!(it, Access::WriteBack(range) if overlap(range, bytes)))
     }
 
     /// The pages that wait for their content.
@@ -130,9 +152,12 @@ impl<T> Accesses<T> {
     /// Until when an append waits for an earlier request of its system call.
     fn awaits_predecessor(&self, entry: &Entry, kernel: Bounds) -> Option<Instant> {
         let offset = entry.access.direct_append()?.start;
-        if [self.append_end, kernel.low, kernel.high].contains(&offset) {
+        let continues = offset == self.append_end;
+        let is_first = offset < self.ambiguous_from
+            && (offset == kernel.low || (offset == kernel.high && !self.may_restart));
+        if is_first || planted!("append_parts_unordered") || (continues && !self.may_restart) {
             None
-        } else if offset > kernel.high {
+        } else if offset > kernel.high && !continues && offset != self.shrunk_from {
             Some(entry.arrived + PREDECESSOR_TIME)
         } else {
             Some(entry.arrived + REORDER_TIME)
@@ -149,6 +174,9 @@ impl<T> Accesses<T> {
     ) -> Option<(Entry, T)> {
         for (entry, _) in &mut self.queued {
             entry.size = size;
+        }
+        for entry in &mut self.running {
+            entry.size = entry.size.min(size);
         }
         let index = (0..self.queued.len()).find(|index| {
             let entry = &self.queued[*index].0;
@@ -169,14 +197,38 @@ impl<T> Accesses<T> {
 
     pub(crate) fn start(&mut self, entry: Entry) {
         if let Some(range) = entry.access.direct_append() {
-            self.append_end = range.end;
+            (self.append_end, self.may_restart) = (range.end, false);
+            self.ambiguous_from = range.end.saturating_add(self.request_bytes);
         }
         self.running.push(entry);
+    }
+
+    pub(crate) const fn on_shrunk(&mut self, from: u64) {
+        (self.may_restart, self.shrunk_from) = (true, from);
+    }
+
+    /// A write has failed.
+    pub(crate) const fn restart_appends(&mut self) {
+        self.may_restart = true;
+    }
+
+    /// The kernel's size is about to be raised from at least `size`.
+    pub(crate) fn on_raise(&mut self, size: u64) {
+        self.ambiguous_from = self.ambiguous_from.min(size + self.request_bytes);
     }
 
     pub(crate) fn finish(&mut self, id: RequestId) -> Entry {
         let index = self.running.iter().position(|entry| entry.id == id);
         self.running.remove(index.expect("the access is running"))
+    }
+
+    /// A queued write-back has a copy of its pages, which outlives their invalidation.
+    pub(crate) fn keep_masks(&mut self, masks: impl Fn() -> Vec<Mask>) {
+        for (entry, _) in &mut self.queued {
+            if matches!(entry.access, Access::WriteBack(_)) {
+                entry.masks.extend(masks());
+            }
+        }
     }
 
     pub(crate) fn on_repaired(&mut self, job: JobId) {

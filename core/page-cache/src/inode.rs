@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use polyfs_collections::SortedMap;
+use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::Handle;
 
@@ -14,7 +15,7 @@ use crate::port::{
     RequestId, Rollback,
 };
 use crate::purge::{Progress, Purge, SLOT_TIME, Step};
-use crate::ranges::{ALL, Ranges};
+use crate::ranges::{ALL, Ranges, overlap};
 use crate::rollback::FailedWrite;
 use crate::size::{Bounds, Effect, KernelSize};
 
@@ -47,6 +48,10 @@ struct Needs {
     refreshes: u8,
     /// It needs a refresh that has not started yet.
     lacks_refresh: bool,
+    /// No invalidation waits for it, so it can wait until the kernel's size has caught up.
+    follows_growth: bool,
+    /// No write-back of these bytes may be running.
+    written: Range<u64>,
 }
 
 impl Needs {
@@ -113,7 +118,7 @@ impl<T> Inode<T> {
             size: KernelSize::new(closed.size),
             pages,
             outdated_end: None,
-            accesses: Accesses::new(),
+            accesses: Accesses::new(config.request_bytes),
             waiters: Vec::new(),
             purge: Purge::default(),
             failed_write: None,
@@ -231,13 +236,19 @@ impl<T> Inode<T> {
             Event::PurgeAcknowledged => self.purge.acknowledge(),
             Event::Stalled(job) => self.on_repaired(job, false),
             Event::Dropped(job) => {
+                self.accesses.keep_masks(|| self.pages.masks());
                 self.pages.finish(job);
                 self.purge.on_dropped(job);
                 self.on_repaired(job, true);
             }
             Event::Raised => self.on_raised(),
             Event::Refreshed(found) => self.on_refreshed(found),
-            Event::Forgotten | Event::Polled | Event::Tick => {}
+            Event::Tick => {
+                // O_TRUNC empties the kernel's file late, even if another thread has written since.
+                self.size.expire(cx.now);
+                self.is_unannounced |= self.accesses.is_idle() && self.lagging().is_some();
+            }
+            Event::Forgotten | Event::Polled => {}
         }
         self.resume_waiters(cx);
         self.start_accesses(cx);
@@ -253,12 +264,32 @@ impl<T> Inode<T> {
             let is_stale = before.generation != content.generation
                 || (before.change != content.change && !content.is_leased);
             let is_foreign = is_stale || !self.accesses.running().any(Access::is_change);
-            self.is_unannounced |= is_foreign && before.size != content.size;
+            if is_foreign && before.size != content.size {
+                self.is_unannounced = true;
+                self.await_setters(cx);
+                for waiter in self.waiters.iter_mut().filter(|it| it.needs.follows_growth) {
+                    waiter.needs.size = Some(content.size);
+                }
+            }
+            if content.size < before.size {
+                self.accesses.on_shrunk(before.size);
+            }
             if is_stale {
                 self.drop_cached(cx, &ALL);
             }
         }
         self.content = Some(content);
+    }
+
+    /// A thread that wakes up late from a SETATTR would undo a raise or a refresh.
+    fn await_setters(&mut self, cx: &mut Context<'_, T>) {
+        let job = Job {
+            threads: self.size.setters(),
+            ..Job::default()
+        };
+        if !job.threads.is_empty() {
+            self.pages.start(job, self.file_size(), &mut cx.out);
+        }
     }
 
     fn drop_cached(&mut self, cx: &mut Context<'_, T>, pages: &Range<u64>) -> Option<JobId> {
@@ -275,7 +306,7 @@ impl<T> Inode<T> {
             job.tail.take_if(|tail| locked.contains(&tail.start));
         }
         let size = self.file_size();
-        (!job.ranges.is_empty() || job.tail.is_some())
+        (!job.ranges.is_empty() || job.tail.is_some() || job.awaits_readers)
             .then(|| self.pages.start(job, size, &mut cx.out))
     }
 
@@ -286,19 +317,23 @@ impl<T> Inode<T> {
         access: &Access,
         stale: Vec<Mask>,
     ) -> Option<JobId> {
-        let mut job = Job::default();
+        let mut job = Job {
+            awaits_readers: self.is_last_page_locked()
+                && stale.iter().any(|it| it.range.end > self.file_size()),
+            ..Job::default()
+        };
         for mask in &stale {
             let cached = self.pages.cached(&self.pages.covering(&mask.range));
             cached.iter().for_each(|it| job.ranges.insert(it.clone()));
         }
         match access {
-            _ if job.ranges.is_empty() => return None,
+            _ if job.ranges.is_empty() && !job.awaits_readers => return None,
             Access::Write {
                 range,
                 is_direct: false,
                 ..
             } => {
-                let tail = self.pages.around(range.end);
+                let tail = self.pages.tail(range);
                 job.tail = job.ranges.overlaps(&tail).then(|| tail.clone());
                 job.ranges.remove(&tail);
             }
@@ -312,6 +347,11 @@ impl<T> Inode<T> {
         }
         job.masks = stale;
         self.start_repair(cx, job)
+    }
+
+    fn is_last_page_locked(&self) -> bool {
+        let last = self.pages.around(self.file_size());
+        self.accesses.locked_pages().any(|it| overlap(it, &last))
     }
 
     fn on_repaired(&mut self, job: JobId, is_complete: bool) {
@@ -351,6 +391,7 @@ impl<T> Inode<T> {
             arrived: cx.now,
             size: self.file_size(),
             repair: None,
+            masks: Vec::new(),
         };
         self.accesses.enqueue(entry, token);
     }
@@ -358,16 +399,20 @@ impl<T> Inode<T> {
     fn start_accesses(&mut self, cx: &mut Context<'_, T>) {
         loop {
             let (now, is_filling) = (cx.now, self.accesses.is_filling());
-            let (size, kernel) = (self.file_size(), self.size.settled());
+            // Without a lease, another mount may have truncated the file.
+            let size = if self.is_leased() {
+                self.file_size()
+            } else {
+                0
+            };
+            let kernel = self.size.settled();
             let is_held = |entry: &Entry| match &entry.access {
                 Access::Fill(range) => self.purge.holds(now, range, is_filling),
                 Access::Write {
                     range,
                     is_direct: false,
                     ..
-                } => self
-                    .purge
-                    .holds(now, &self.pages.around(range.end), is_filling),
+                } => self.purge.holds(now, &self.pages.tail(range), is_filling),
                 // Their completion would make the kernel ignore the refresh.
                 Access::DirectRead(_) | Access::Write { .. } => {
                     self.size.is_refreshing() && now < entry.arrived + SLOT_TIME
@@ -389,6 +434,7 @@ impl<T> Inode<T> {
             {
                 let needs = Needs {
                     jobs: Vec::from_iter(self.drop_cached(cx, &self.pages.covering(range))),
+                    written: range.clone(),
                     ..Needs::default()
                 };
                 self.wait(entry.caller, needs, Then::Nothing, token);
@@ -397,6 +443,7 @@ impl<T> Inode<T> {
             Access::Fill(_) | Access::DirectRead(_) => {}
             Access::WriteBack(_) => {
                 permit.masks = self.pages.masks();
+                permit.masks.append(&mut entry.masks);
                 // The kernel's size may be too large, and a mapping never extends a file.
                 let end = self
                     .is_leased()
@@ -452,7 +499,7 @@ impl<T> Inode<T> {
         };
         // A mapping may have stored bytes beyond the end, which must not appear in the new hole.
         let hole = size..hole_end.min(self.pages.round_up(size));
-        stale.extend(self.may_be_dirty(&hole).then(|| exactly(hole)));
+        stale.extend(self.pages.may_cache(&hole).then(|| exactly(hole)));
         stale
     }
 
@@ -467,6 +514,15 @@ impl<T> Inode<T> {
             jobs: Vec::from_iter(entry.repair),
             ..Needs::default()
         };
+        if let Access::Write {
+            range,
+            is_append: true,
+            ..
+        } = &entry.access
+        {
+            // The kernel's size lags for as long as its appends land elsewhere.
+            self.is_unannounced |= range.end != size;
+        }
         let then = match &entry.access {
             Access::Fill(range) => {
                 // The kernel would zero the bytes beyond its size, or omit them from a write-back.
@@ -491,9 +547,17 @@ impl<T> Inode<T> {
                 Then::Apply(Effect::GuardedExtend, end)
             }
             Access::Write { range, .. } => {
+                if bytes.is_none() {
+                    self.accesses.restart_appends();
+                }
                 needs.jobs = self.pages.repairs().collect();
                 // After this, the kernel's rollback differs from a program's.
-                needs.size = self.lagging().filter(|_| bytes.is_none());
+                let may_roll_back = bytes.is_none()
+                    || self
+                        .failed_write
+                        .as_ref()
+                        .is_some_and(|it| it.caller == caller);
+                needs.size = Some(size).filter(|_| may_roll_back && self.size.visible() < size);
                 if !cx.may_delay_write {
                     needs = Needs::default();
                 }
@@ -544,8 +608,11 @@ impl<T> Inode<T> {
         });
         let (needs, then) = match report {
             Report::Set(size) => {
+                // If this reply extended the file, the kernel would zero pages that are read right after it.
                 let needs = Needs {
-                    size: self.lagging_behind_reads(),
+                    size: self.lagging(),
+                    // A rollback has a handle, and blocks write-back.
+                    follows_growth: caller.handle.is_none(),
                     ..Needs::default()
                 };
                 (needs, Then::Set(Effect::Set, size))
@@ -589,7 +656,7 @@ impl<T> Inode<T> {
         };
         let mut needs = Needs {
             jobs: self.pages.repairs().collect(),
-            size: Some(content.size).filter(|size| low < *size),
+            size: Some(content.size).filter(|size| low < *size && !planted!("report_before_raise")),
             ..Needs::default()
         };
         // A notification makes the kernel ignore the waiting reply, with its permissions.
@@ -637,22 +704,26 @@ impl<T> Inode<T> {
     }
 
     fn may_raise(&self) -> bool {
-        self.pages.repairs().next().is_none()
+        self.pages.repairs().next().is_none() || planted!("raise_over_stale_pages")
     }
 
     fn resume_waiters(&mut self, cx: &mut Context<'_, T>) {
         let mut index = 0;
         while index < self.waiters.len() {
-            let is_blocked = !self.may_raise() && !self.size.is_raising();
+            let is_blocked = self.pages.is_dropping_stale() && !self.size.is_raising();
             let is_empty = self.file_size() == 0;
             let Waiter { needs, then, .. } = &mut self.waiters[index];
             let sets = matches!(then, Then::Set(..) | Then::Apply(Effect::SetOnOpen(_), _));
             // The invalidation that delays the raise may be waiting for these replies.
-            if is_empty || (is_blocked && (sets || matches!(then, Then::Fill(..)))) {
+            if is_empty
+                || (is_blocked && !needs.follows_growth && (sets || matches!(then, Then::Fill(..))))
+            {
                 self.is_unannounced |= needs.size.take().is_some();
             }
+            let is_written =
+                needs.written.is_empty() || !self.accesses.is_writing_back(&needs.written);
             // A late raise would undo a truncation.
-            if needs.are_met() && !(sets && self.size.is_raising()) {
+            if needs.are_met() && is_written && !(sets && self.size.is_raising()) {
                 let waiter = self.waiters.remove(index);
                 let permit = self.proceed(cx.now, waiter.caller, waiter.then);
                 cx.out.push(Action::Resume(waiter.token, permit));
@@ -684,7 +755,12 @@ impl<T> Inode<T> {
                 self.size.apply(now, caller.thread, effect, content.size);
                 permit.size = Some(content.size);
             }
-            (Then::Apply(effect, size), _) => self.size.apply(now, caller.thread, effect, size),
+            (Then::Apply(effect, size), _) => {
+                if let Some(failed) = self.failed_write.as_mut().filter(|it| it.caller == caller) {
+                    failed.size = self.size.visible();
+                }
+                self.size.apply(now, caller.thread, effect, size);
+            }
             (Then::Fill(id, bytes), _) => {
                 if let (Access::Fill(range), Some(bytes)) = (self.accesses.finish(id).access, bytes)
                 {
@@ -697,13 +773,12 @@ impl<T> Inode<T> {
                 self.purge.on_filled(now);
             }
             (Then::Fail(offset), _) => {
-                let earlier = self.failed_write.take().filter(|it| it.caller == caller);
-                self.failed_write = earlier.or(Some(FailedWrite {
+                self.failed_write = Some(FailedWrite {
                     caller,
                     size: self.size.visible(),
                     offset,
                     answered: now,
-                }));
+                });
             }
         }
         permit
@@ -711,13 +786,14 @@ impl<T> Inode<T> {
 
     /// Starts the notifications that waiters need, or that announce another mount's change.
     fn update_size(&mut self, cx: &mut Context<'_, T>) {
-        let announces = self.is_unannounced && self.is_open();
+        let announces = self.is_unannounced && self.is_open() && !planted!("growth_not_pushed");
         let mut needs = self.waiters.iter().map(|waiter| &waiter.needs);
         let wants_refresh = needs.clone().any(|it| it.refreshes > 0);
         let wants_raise = needs.any(|it| it.size.is_some());
         let is_free = !self.size.is_raising() && self.may_raise();
         self.is_unannounced &= !is_free || self.size.is_refreshing();
         if is_free && (wants_raise || (announces && self.lagging().is_some())) {
+            self.accesses.on_raise(self.size.settled().low);
             self.size.start_raise(self.file_size());
             cx.out.push(Action::RaiseSize(self.file_size()));
         } else if is_free
@@ -745,6 +821,7 @@ impl<T> Inode<T> {
         let progress = Progress {
             is_leased: self.is_leased(),
             is_filling: self.accesses.is_filling(),
+            is_writing_back: self.accesses.is_writing_back(&ALL),
             is_empty: ranges.is_empty(),
         };
         match self.purge.step(cx.now, progress) {
@@ -759,6 +836,7 @@ impl<T> Inode<T> {
         let job = Job {
             ranges: ranges.clone(),
             is_purge: true,
+            awaits_readers: self.is_last_page_locked(),
             ..Job::default()
         };
         let job = self.pages.start(job, self.file_size(), &mut cx.out);

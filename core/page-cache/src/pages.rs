@@ -22,6 +22,10 @@ pub(crate) struct Job {
     pub(crate) masks: Vec<Mask>,
     /// The pages are current, so that no reply waits for it.
     pub(crate) is_purge: bool,
+    /// Threads that must run before it ends, in addition to the readers.
+    pub(crate) threads: Vec<u32>,
+    /// The last page is being read again, and a reader may still hold its predecessor.
+    pub(crate) awaits_readers: bool,
 }
 
 /// One file's pages.
@@ -75,6 +79,14 @@ impl Pages {
         self.round_down(offset)..self.round_up(offset)
     }
 
+    /// The page that a buffered write may keep locked until its reply: its last, unless it fills that page.
+    pub(crate) fn tail(&self, bytes: &Range<u64>) -> Range<u64> {
+        match bytes.end - bytes.start < self.page_bytes {
+            true => self.covering(&(bytes.end.saturating_sub(1)..bytes.end)),
+            false => self.around(bytes.end),
+        }
+    }
+
     pub(crate) fn add(&mut self, pages: Range<u64>) {
         self.cached.insert(pages);
         self.cached.coarsen(RANGES_MAX);
@@ -124,6 +136,15 @@ impl Pages {
             && recent
                 .iter()
                 .any(|read| self.may_cache(&intersection(read, bytes)));
+        // These bytes are current again, so an earlier invalidation must not hide later stores to them.
+        for (_, job) in &mut self.jobs {
+            for Mask { range, only_zeros } in core::mem::take(&mut job.masks) {
+                let mut rest = Ranges::of(range);
+                rest.remove(bytes);
+                job.masks
+                    .extend(rest.iter().cloned().map(|range| Mask { range, only_zeros }));
+            }
+        }
         // A page that is partly written does not become valid.
         self.add(self.round_up(bytes.start)..self.round_down(bytes.end));
         has_raced
@@ -141,12 +162,12 @@ impl Pages {
 
     /// Starts an invalidation in a file of `size` bytes.
     pub(crate) fn start<T>(&mut self, job: Job, size: u64, out: &mut Vec<Action<T>>) -> JobId {
-        let mut has_padding = false;
+        let mut has_padding = job.awaits_readers;
         for range in job.ranges.iter().chain(&job.tail) {
             has_padding |= overlap(range, &self.around(size));
             self.cached.remove(range);
         }
-        let mut readers = Vec::new();
+        let mut readers = job.threads.clone();
         if has_padding {
             self.readers.retain_mut(|(thread, lifetime)| {
                 readers.push(*thread);
@@ -181,6 +202,13 @@ impl Pages {
     pub(crate) fn repairs(&self) -> impl Iterator<Item = JobId> {
         let repairs = self.jobs.iter().filter(|(_, job)| !job.is_purge);
         repairs.map(|(id, _)| *id)
+    }
+
+    /// Whether one of those may wait for a page, and not just for threads.
+    pub(crate) fn is_dropping_stale(&self) -> bool {
+        self.jobs
+            .iter()
+            .any(|(_, job)| !job.is_purge && job.threads.is_empty())
     }
 
     /// The bytes that a write-back must omit now.

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use polyfs_schema::planted;
 use polyfs_schema::vfs::Handle;
 
 use crate::ranges::Ranges;
@@ -12,6 +13,8 @@ use crate::ranges::Ranges;
 pub struct Config {
     /// The page size.
     pub page_bytes: u64,
+    /// The kernel divides a large write into requests of at least this size, and a remainder.
+    pub request_bytes: u64,
     /// The kernel writes dirty pages back before a direct read (Linux 6.6).
     pub flushes_before_direct_io: bool,
     /// How many writes may wait for invalidations. Asynchronous writes use the kernel's background slots, which the
@@ -205,7 +208,7 @@ pub enum Action<T> {
         ranges: Vec<Range<u64>>,
         /// One more page, which a write may keep locked until its reply.
         tail: Option<Range<u64>>,
-        /// Threads that may hold a dropped page inside read(2). The job ends once each has run.
+        /// Threads that may hold a dropped page inside read(2), or a reply with an outdated size. The job ends once each has run.
         readers: Vec<u32>,
     },
     /// Raise the kernel's size to at least this many bytes.
@@ -251,7 +254,11 @@ impl Permit {
         let index = |at: u64| usize::try_from(at.clamp(offset, end) - offset).expect("in `data`");
         let indices = |range: &Range<u64>| index(range.start)..index(range.end);
         let mut parts = Ranges::of(offset..end);
-        for mask in &self.masks {
+        for mask in self
+            .masks
+            .iter()
+            .filter(|_| !planted!("write_back_unmasked"))
+        {
             if !mask.only_zeros || data[indices(&mask.range)].iter().all(|byte| *byte == 0) {
                 parts.remove(&mask.range);
             }

@@ -6,6 +6,7 @@
 use core::ops::Range;
 use core::time::Duration;
 
+use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use crate::port::Caller;
@@ -17,7 +18,7 @@ const DELAY_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct FailedWrite {
     pub(crate) caller: Caller,
-    /// The kernel's size was at least this when the request failed.
+    /// The kernel's size was at least this when a request of the write was last answered.
     pub(crate) size: u64,
     /// The start of the failed request.
     pub(crate) offset: u64,
@@ -32,6 +33,9 @@ impl FailedWrite {
     }
 
     pub(crate) fn explains(&self, now: Instant, caller: Caller, size: u64) -> bool {
-        caller == self.caller && self.size <= size && now <= self.answered + DELAY_MAX
+        caller == self.caller
+            && self.size <= size
+            && now <= self.answered + DELAY_MAX
+            && !planted!("rollback_truncates")
     }
 }

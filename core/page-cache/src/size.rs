@@ -107,6 +107,15 @@ impl KernelSize {
         }
     }
 
+    /// The threads that may have yet to set the size from their replies.
+    pub(crate) fn setters(&self) -> Vec<u32> {
+        let sets = self
+            .pending
+            .iter()
+            .filter(|it| it.effect.sets() && it.thread != 0);
+        sets.map(|it| it.thread).collect()
+    }
+
     pub(crate) const fn is_raising(&self) -> bool {
         self.raising.is_some()
     }
@@ -182,6 +191,10 @@ impl KernelSize {
         self.retire(|it| {
             caller.is_thread(it.thread) || opened == Some(it.effect) || it.until <= now
         });
+    }
+
+    pub(crate) fn expire(&mut self, now: Instant) {
+        self.retire(|it| it.until <= now);
     }
 
     fn retire(&mut self, has_happened: impl Fn(&Pending) -> bool) {
