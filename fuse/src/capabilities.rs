@@ -3,7 +3,7 @@
 use fuser::{InitFlags, KernelConfig};
 
 /// The kernel writes at most this much in one request.
-const WRITE_BYTES_MAX: u32 = 1 << 20;
+pub(crate) const WRITE_BYTES_MAX: u32 = 1 << 20;
 /// Requests the kernel may have in the background (read-ahead, asynchronous I/O).
 pub(crate) const BACKGROUND_MAX: u16 = 64;
 

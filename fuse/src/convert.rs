@@ -167,10 +167,7 @@ pub(crate) fn new_inode(Owner { uid, gid }: Owner, kind: FileKind, mode: u16) ->
 }
 
 /// What renameat2(2) is to do; none for flags nobody supports.
-pub(crate) fn rename_mode(
-    flags: fuser::RenameFlags,
-    creator: Option<Owner>,
-) -> Option<RenameMode> {
+pub(crate) fn rename_mode(flags: fuser::RenameFlags, creator: Option<Owner>) -> Option<RenameMode> {
     if flags.is_empty() {
         Some(RenameMode::Replace)
     } else if flags == fuser::RenameFlags::RENAME_NOREPLACE {

@@ -9,15 +9,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use polyfs_driver::ClientHandle;
 use polyfs_page_cache::{
-    Access, Action, Caller, Config, Content, Event, JobId, OpenMode, Outcome, Permit, Report,
-    RequestId, Rollback,
+    Access, Action, Caller, Config, Content, Event, OpenMode, Outcome, Permit, Report, RequestId,
+    Rollback,
 };
 use polyfs_schema::attr::{Attr, FileKind};
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Call, Handle};
 
-use crate::capabilities::BACKGROUND_MAX;
+use crate::capabilities::{BACKGROUND_MAX, WRITE_BYTES_MAX};
 use crate::convert::Numbers;
 use crate::invalidator::Invalidator;
 use crate::notifier::Notifier;
@@ -81,6 +81,7 @@ impl PageCache {
     ) -> Arc<Self> {
         let machine = polyfs_page_cache::PageCache::new(Config {
             page_bytes: procfs::page_size(),
+            request_bytes: u64::from(WRITE_BYTES_MAX) / 2,
             flushes_before_direct_io: false,
             waiting_writes_max: usize::from(BACKGROUND_MAX) * 3 / 4,
         });
@@ -247,7 +248,15 @@ impl PageCache {
                 tail,
                 readers,
             } => self.invalidator.run(move |kernel| {
-                this.drop_pages(kernel, (ino, job), ranges, tail);
+                for range in ranges {
+                    kernel.drop_pages(number, range);
+                }
+                if let Some(tail) = tail {
+                    kernel.drop_locked_page(number, tail, || {
+                        preempted::wait_for(&readers);
+                        this.handle(ino, Event::Stalled(job));
+                    });
+                }
                 preempted::wait_for(&readers);
                 this.handle(ino, Event::Dropped(job));
             }),
@@ -271,22 +280,6 @@ impl PageCache {
                 }
                 self.handle(ino, Event::PurgeAcknowledged);
             }
-        }
-    }
-
-    fn drop_pages(
-        self: &Arc<Self>,
-        kernel: &Notifier,
-        (ino, job): (Ino, JobId),
-        ranges: Vec<Range<u64>>,
-        tail: Option<Range<u64>>,
-    ) {
-        let number = self.numbers.number(ino);
-        for range in ranges {
-            kernel.drop_pages(number, range);
-        }
-        if let Some(tail) = tail {
-            kernel.drop_locked_page(number, tail, || self.handle(ino, Event::Stalled(job)));
         }
     }
 
