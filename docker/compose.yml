@@ -1,4 +1,4 @@
-# PolyFS volumes on one host without Swarm. See docs/docker.md.
+# PolyFS volumes on one host without Swarm. See docs/guides/docker.md.
 #
 #   docker compose -p polyfs -f compose.yml up -d --wait
 services:

@@ -1,4 +1,4 @@
-# Shared volumes for every host of a swarm. See docs/docker.md.
+# Shared volumes for every host of a swarm. See docs/guides/docker.md.
 #
 #   docker run --rm polyfs secret new | docker secret create polyfs -
 #   docker stack deploy -c polyfs.yml polyfs

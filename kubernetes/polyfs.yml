@@ -1,4 +1,4 @@
-# Replicated volumes on the disks of a Kubernetes cluster's nodes. See docs/kubernetes.md.
+# Replicated volumes on the disks of a Kubernetes cluster's nodes. See docs/guides/kubernetes.md.
 #
 #   kubectl apply -f polyfs.yml
 #

@@ -1,4 +1,4 @@
-# Backs up every volume to an SFTP server each hour. See docs/backups.md.
+# Backs up every volume to an SFTP server each hour. See docs/guides/backups.md.
 #
 #   openssl rand -hex 16 | tee passphrase | docker secret create backup-passphrase -
 #   ssh-keygen -t ed25519 -N '' -f key && ssh-copy-id -i key me@nas

@@ -1,4 +1,4 @@
-# Keeps a copy of a volume in an S3 bucket. See docs/mirrors.md.
+# Keeps a copy of a volume in an S3 bucket. See docs/guides/mirrors.md.
 #
 #   docker secret create mirror-s3 keys.env     # lines that set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
 #   VOLUME=web_uploads TARGET=s3://backups/uploads docker stack deploy -c mirror-s3.yml mirror

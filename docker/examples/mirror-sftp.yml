@@ -1,4 +1,4 @@
-# Keeps a copy of a volume on an SFTP server. See docs/mirrors.md.
+# Keeps a copy of a volume on an SFTP server. See docs/guides/mirrors.md.
 #
 #   ssh-keygen -t ed25519 -N '' -f key && ssh-copy-id -i key me@nas
 #   docker secret create mirror-key key

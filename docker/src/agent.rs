@@ -62,7 +62,7 @@ pub struct Config {
 pub fn run(config: &Config) -> Result<()> {
     ensure!(
         Path::new(install::MANIFEST).exists() && Path::new(HOST_MOUNT).is_dir(),
-        "the agent must run in the PolyFS image, with {} mounted at {HOST_MOUNT}; see docs/docker.md",
+        "the agent must run in the PolyFS image, with {} mounted at {HOST_MOUNT}; see docs/guides/docker.md",
         config.host_path.display()
     );
     // A restarted container keeps its files.

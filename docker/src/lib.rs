@@ -2,7 +2,7 @@
 //!
 //! The [`agent`] is an ordinary container. It writes the binary, the secret and the settings to a directory on the host,
 //! and creates the managed [`plugin`]. The plugin runs the host's waypoint, node and mounts as child processes of that
-//! binary, through `polyfs-supervisor`. See docs/docker.md.
+//! binary, through `polyfs-supervisor`. See docs/guides/docker.md.
 
 pub mod agent;
 mod control;

@@ -50,7 +50,7 @@ pub fn run() -> Result<()> {
     let dir = HostDir(HOST_DIR.into());
     ensure!(
         dir.path(Entry::Binary).exists(),
-        "only Docker starts the plugin; install it with the agent, as docs/docker.md describes"
+        "only Docker starts the plugin; install it with the agent, as docs/guides/docker.md describes"
     );
     reopen_log(&dir);
     crate::block_on(serve(dir))

@@ -45,7 +45,7 @@ pub(crate) async fn run(
     let volume = find(&docker, dir, name).await?;
     ensure!(
         volume.options.is_empty(),
-        "the local volume {name} has driver options, so its files are elsewhere; copy them as docs/docker.md describes under \"Moving an existing stack\""
+        "the local volume {name} has driver options, so its files are elsewhere; copy them as docs/guides/docker.md describes under \"Moving an existing stack\""
     );
     ensure!(
         Path::new(&volume.mountpoint).is_dir(),

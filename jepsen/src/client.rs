@@ -31,7 +31,7 @@ pub(crate) enum Cache {
     /// Open files with O_DIRECT: every read and write is the filesystem's answer.
     Bypassed,
     /// Use it, as most programs do. Without locks a kernel shows a write to others on its machine before it is made, and
-    /// may go by an old size (docs/semantics.md): that is found as well.
+    /// may go by an old size (docs/reference/semantics.md): that is found as well.
     Used,
 }
 

@@ -1,6 +1,6 @@
 //! What a run leaves behind: its history, for us and for other people's checkers.
 //!
-//! Owns the formats, which docs/jepsen.md describes: one JSON object a line, and Jepsen's own EDN operations.
+//! Owns the formats, which docs/development/jepsen.md describes: one JSON object a line, and Jepsen's own EDN operations.
 
 use std::fmt::Write as _;
 use std::fs::File;

@@ -101,7 +101,7 @@ struct Run {
     /// Where histories, reports and logs go
     #[arg(long, default_value = "/var/tmp/polyfs-jepsen")]
     out: PathBuf,
-    /// Use the kernel's page cache; without locks it is not quite one copy (docs/semantics.md)
+    /// Use the kernel's page cache; without locks it is not quite one copy (docs/reference/semantics.md)
     #[arg(long)]
     cached: bool,
     /// Give the cluster a secret, so that every connection uses TLS

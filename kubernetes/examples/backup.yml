@@ -1,4 +1,4 @@
-# Backs up every volume each hour. See docs/kubernetes.md.
+# Backs up every volume each hour. See docs/guides/kubernetes.md.
 #
 #   openssl rand -hex 16 >passphrase
 #   kubectl -n polyfs create secret generic polyfs-backup-passphrase --from-file=passphrase

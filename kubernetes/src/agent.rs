@@ -59,7 +59,7 @@ pub struct Config {
 pub fn run(config: &Config) -> Result<()> {
     ensure!(
         Path::new(install::MANIFEST).exists() && Path::new(HOST_DIR).is_dir(),
-        "only the DaemonSet polyfs-agent runs this command; see docs/kubernetes.md"
+        "only the DaemonSet polyfs-agent runs this command; see docs/guides/kubernetes.md"
     );
     let registry = config.kubelet_dir.join("plugins_registry");
     ensure!(

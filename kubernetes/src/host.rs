@@ -26,7 +26,7 @@ pub fn run() -> Result<()> {
     let dir = HostDir::new(HOST_DIR);
     ensure!(
         Path::new(install::MANIFEST).exists() && Path::new(HOST_DIR).is_dir(),
-        "only the DaemonSet polyfs-host runs this command; see docs/kubernetes.md"
+        "only the DaemonSet polyfs-host runs this command; see docs/guides/kubernetes.md"
     );
     let binary = dir.path(Entry::Binary);
     if std::env::args_os()

@@ -2,7 +2,7 @@
 //!
 //! The [`agent`] installs the release in a directory of its node and serves CSI. One agent holds a Lease, and provisions
 //! volumes. The [`host`] process runs the node's waypoint, storage node and mounts from that directory, and outlives the
-//! agents. See docs/kubernetes.md.
+//! agents. See docs/guides/kubernetes.md.
 
 pub mod agent;
 mod api;

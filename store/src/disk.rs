@@ -1,6 +1,6 @@
 //! The interface to disks: the store does all its I/O through these two traits.
 //!
-//! The store assumes this of a disk (see the end of docs/format.md). A write that was followed by a successful
+//! The store assumes this of a disk (see the end of docs/reference/format.md). A write that was followed by a successful
 //! `sync_data` survives a power failure. Other writes may survive wholly, in part or not at all, in any order. After a
 //! failed sync the stored bytes are unknown. runtime-tokio implements the traits for real disks, and runtime-sim for
 //! faulty ones.

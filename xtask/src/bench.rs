@@ -44,7 +44,7 @@ pub(crate) struct Arguments {
     /// Where the results go (JSON); the table is printed [default: /var/tmp/polyfs-bench.json, or polyfs-TOOL.json]
     #[arg(long)]
     out: Option<PathBuf>,
-    /// Put the table, and the comparison's chart, into docs/performance.md
+    /// Put the table, and the comparison's chart, into docs/reference/performance.md
     #[arg(long)]
     write: bool,
     /// Measure nothing: report on the results of an earlier run
@@ -129,7 +129,7 @@ const UNDISTURBED: [&str; 6] = [
     "--deadline",
     "1500",
 ];
-/// Between these lines of docs/performance.md lies what a run wrote.
+/// Between these lines of docs/reference/performance.md lies what a run wrote.
 const MARKS: (&str, &str) = (
     "<!-- begin: cargo xtask bench --write -->\n",
     "<!-- end -->\n",
@@ -251,7 +251,7 @@ fn report(arguments: &Arguments, workspace: &Workspace) -> Result<()> {
     println!("{text}");
     if arguments.write {
         let docs = workspace.root.join("docs");
-        write_down(&docs.join("performance.md"), &text)?;
+        write_down(&docs.join("reference/performance.md"), &text)?;
         std::fs::write(
             docs.join("pictures/performance.svg"),
             chart::draw(&results)?,

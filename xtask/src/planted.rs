@@ -19,7 +19,7 @@ use crate::workspace::Workspace;
 
 const FILE: &str = "xtask/planted.toml";
 /// What `--write` writes.
-const PAGE: &str = "docs/planted.md";
+const PAGE: &str = "docs/development/planted.md";
 
 /// `cargo xtask planted`.
 #[derive(clap::Args)]
@@ -36,7 +36,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "N", default_value_t = 1, hide_default_value = true, conflicts_with = "explain",
         value_parser = clap::value_parser!(u64).range(1..))]
     ranges: u64,
-    /// Put the table into docs/planted.md
+    /// Put the table into docs/development/planted.md
     #[arg(long, conflicts_with_all = ["name", "explain", "list"])]
     write: bool,
 }

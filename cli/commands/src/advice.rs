@@ -272,7 +272,7 @@ fn add_host(lead: &str, service: Option<&str>) -> Fix {
             "docker swarm join-token worker",
         ),
         None => (
-            "Further hosts need a swarm; docs/docker.md describes the steps under \"One host\".",
+            "Further hosts need a swarm; docs/guides/docker.md describes the steps under \"One host\".",
             "docker swarm init",
         ),
     };

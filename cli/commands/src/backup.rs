@@ -1,4 +1,4 @@
-//! `polyfs backup` (docs/backups.md): what its commands share.
+//! `polyfs backup` (docs/guides/backups.md): what its commands share.
 
 mod create;
 mod maintain;

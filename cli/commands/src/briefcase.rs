@@ -1,4 +1,4 @@
-//! `polyfs briefcase`: an encrypted copy of a tree on removable media (docs/briefcase.md).
+//! `polyfs briefcase`: an encrypted copy of a tree on removable media (docs/guides/briefcase.md).
 
 mod mount;
 

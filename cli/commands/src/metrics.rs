@@ -1,4 +1,4 @@
-//! Collects the measurements of nodes and mounts for Prometheus, the console and `polyfs top` (docs/monitoring.md).
+//! Collects the measurements of nodes and mounts for Prometheus, the console and `polyfs top` (docs/guides/monitoring.md).
 //!
 //! Each mount reports to one node. A reader asks all nodes, so it needs no quorum.
 

@@ -1,4 +1,4 @@
-//! The keys and the entry format of a mount's disk cache (docs/format.md).
+//! The keys and the entry format of a mount's disk cache (docs/reference/format.md).
 //!
 //! An entry holds pages of one chunk of one version of a file. A version never changes, so entries need no invalidation,
 //! and concurrent writers of an entry write equal bytes. Each page's checksum covers its key and position.

@@ -1,7 +1,7 @@
 //! Every type that PolyFS stores or sends, and the rules about them on which clients and servers must agree.
 //!
 //! The encoding is positional, so the order of fields and variants is the format: never reorder, insert or remove one.
-//! `docs/format.md` explains how to change a format. This crate contains no state machine.
+//! `docs/reference/format.md` explains how to change a format. This crate contains no state machine.
 #![no_std]
 #![warn(missing_docs)]
 #![warn(clippy::wildcard_enum_match_arm)]

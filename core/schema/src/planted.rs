@@ -1,4 +1,4 @@
-//! The switch for planted bugs, which verify that the tests detect broken rules (docs/testing.md).
+//! The switch for planted bugs, which verify that the tests detect broken rules (docs/development/testing.md).
 //!
 //! Without `--cfg planted=...` it is the constant `false`, and the faulty branches are compiled out.
 

@@ -52,7 +52,7 @@ fn configuration(source: &Path) -> Value {
     let bind = |name: &str, source: &str, destination: &str| json!({"name": name, "source": source, "destination": destination, "type": "bind", "options": ["rbind", "rslave"], "settable": []});
     json!({
         "description": "PolyFS shared volumes",
-        "documentation": "See docs/docker.md in the PolyFS sources",
+        "documentation": "See docs/guides/docker.md in the PolyFS sources",
         "entrypoint": ["/bin/polyfs", "docker", "plugin"],
         "interface": {"socket": SOCKET_NAME, "types": ["docker.volumedriver/1.0"]},
         "network": {"type": "host"},

@@ -95,7 +95,7 @@ fn write_frames() -> std::io::Result<()> {
     let command = GroupCommand::new(&5_u64, Bytes::from_static(b"what is written"));
     let membership = Membership::new_with_defaults(vec![[1, 2].into()], [1, 2, 3]);
     let membership = [&[0x81][..], &codec::encode_versioned(1, &membership)].concat();
-    // Raft's own entries and a command; see docs/format.md.
+    // Raft's own entries and a command; see docs/reference/format.md.
     let heads: [(Bytes, usize); 3] = [
         (Bytes::from_static(&[0x80]), 0),
         (command.head, command.payload.len()),

@@ -2,7 +2,7 @@
 //! must be readable and writable.
 //!
 //! An input begins with flags that select the checksums to fix, which a fuzzer would never guess. The segment's batches
-//! (docs/format.md) follow, without the zeros between them.
+//! (docs/reference/format.md) follow, without the zeros between them.
 
 use crc_fast::crc32_iscsi;
 use polyfs_store::aligned::BLOCK_BYTES;

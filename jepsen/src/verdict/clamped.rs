@@ -1,7 +1,7 @@
 //! Sizes that the kernel may have put in place of the filesystem's answer.
 //!
 //! While a truncate or fallocate is under way that it takes for growth, Linux 7.3 shows no greater size than the one it knew
-//! before, whatever GETATTR says. Other machines may have changed that one long ago (docs/semantics.md). Owns which calls
+//! before, whatever GETATTR says. Other machines may have changed that one long ago (docs/reference/semantics.md). Owns which calls
 //! that can be. `jepsen/kernel-clamp.py` shows it without PolyFS.
 
 use std::collections::BTreeSet;

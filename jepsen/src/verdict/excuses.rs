@@ -1,4 +1,4 @@
-//! What a kernel may say between the filesystem and a program that no local filesystem would (docs/semantics.md).
+//! What a kernel may say between the filesystem and a program that no local filesystem would (docs/reference/semantics.md).
 //!
 //! Owns all that is left out of the search for an order. Each workload is excused only what its own calls can cause.
 

@@ -1,7 +1,7 @@
 //! Calls that the kernel has refused because it has two directories nested the wrong way round.
 //!
 //! When another machine has moved a directory into one that used to be below it, a kernel that still has the inner one at its old
-//! place says ELOOP of the new name (`d_splice_alias`; docs/semantics.md), and does nothing. Owns which calls that can be.
+//! place says ELOOP of the new name (`d_splice_alias`; docs/reference/semantics.md), and does nothing. Owns which calls that can be.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! Renames that the kernel may have called done without asking the filesystem.
 //!
 //! It looks up the two names one after the other. When another machine moves the file from the first to the second in between,
-//! both stand for one inode, and there is nothing to do (`vfs_rename`; docs/semantics.md). Owns which calls that can be: every
+//! both stand for one inode, and there is nothing to do (`vfs_rename`; docs/reference/semantics.md). Owns which calls that can be: every
 //! other rename that succeeds must have done its work.
 
 use polyfs_model::history::{Event, History, Kind};

@@ -80,7 +80,7 @@ impl Work for Locks {
             return;
         };
         if !client.lock(lock, by) {
-            // Lost locks shut a descriptor out for good (docs/semantics.md): a new one can lock again.
+            // Lost locks shut a descriptor out for good (docs/reference/semantics.md): a new one can lock again.
             if random.random_ratio(1, 50) {
                 client.leave(LOCK);
             }

@@ -71,7 +71,7 @@ pub(super) enum Operation {
 pub(super) struct Step {
     /// What is done.
     pub(super) operation: Operation,
-    /// Whether fsync follows. Changes of names and permissions are durable without (docs/semantics.md).
+    /// Whether fsync follows. Changes of names and permissions are durable without (docs/reference/semantics.md).
     pub(super) synced: bool,
 }
 

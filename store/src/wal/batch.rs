@@ -1,6 +1,6 @@
 //! The header of a batch: what goes to disk in one write and one sync.
 //!
-//! docs/format.md describes the format.
+//! docs/reference/format.md describes the format.
 
 use crc_fast::crc32_iscsi;
 

@@ -1,6 +1,6 @@
 //! What the log holds: records of all groups, and their encoding.
 //!
-//! docs/format.md describes the format. A record's header has its own CRC, so that a damaged payload can be attributed
+//! docs/reference/format.md describes the format. A record's header has its own CRC, so that a damaged payload can be attributed
 //! to its group. Votes, log IDs and entry heads are opaque bytes.
 
 use bytes::Bytes;

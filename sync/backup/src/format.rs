@@ -1,4 +1,4 @@
-//! The stored types of a repository, version 1 (docs/format.md). The encoding is positional: never reorder a field.
+//! The stored types of a repository, version 1 (docs/reference/format.md). The encoding is positional: never reorder a field.
 
 use std::ops::Range;
 use std::time::Duration;

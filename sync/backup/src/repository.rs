@@ -1,4 +1,4 @@
-//! A repository's keys, owner and authenticated files (docs/format.md).
+//! A repository's keys, owner and authenticated files (docs/reference/format.md).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

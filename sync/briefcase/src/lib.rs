@@ -1,4 +1,4 @@
-//! An encrypted file tree for removable media (docs/briefcase.md).
+//! An encrypted file tree for removable media (docs/guides/briefcase.md).
 //!
 //! A [`Briefcase`] keeps content in immutable packs, and the tree in numbered manifests. [`sync()`] makes it one side of
 //! a two-way mirror, and [`Filesystem`] serves it to a mount. Damage is always an error of kind `InvalidData`.

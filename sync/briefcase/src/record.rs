@@ -1,4 +1,4 @@
-//! The plaintext of a manifest (docs/format.md).
+//! The plaintext of a manifest (docs/reference/format.md).
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};

@@ -144,7 +144,7 @@ impl Base {
         self.records.get(path)?.sides[side].version
     }
 
-    /// The stored form (docs/format.md).
+    /// The stored form (docs/reference/format.md).
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let identities = Side::BOTH

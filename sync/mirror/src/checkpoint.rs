@@ -1,4 +1,4 @@
-//! The progress of a large transfer, kept in the name of its temporary file (docs/format.md).
+//! The progress of a large transfer, kept in the name of its temporary file (docs/reference/format.md).
 
 use crate::{Entry, TreePath, Version};
 

@@ -1,4 +1,4 @@
-//! The switch for planted bugs (docs/testing.md) in crates that do not depend on core.
+//! The switch for planted bugs (docs/development/testing.md) in crates that do not depend on core.
 
 use std::{env, sync::LazyLock};
 

@@ -29,7 +29,7 @@ fn encode(access: &Access) -> Vec<u8> {
     out
 }
 
-/// Parses the note about a removed directory (docs/format.md).
+/// Parses the note about a removed directory (docs/reference/format.md).
 #[must_use]
 pub fn parse_directory_note(bytes: &[u8]) -> Option<(Attributes, Xattrs)> {
     let mut input = bytes.strip_prefix(MAGIC)?;

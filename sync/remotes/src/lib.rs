@@ -1,4 +1,4 @@
-//! Mirror targets on SFTP, S3 and FTP servers (docs/mirror-targets.md).
+//! Mirror targets on SFTP, S3 and FTP servers (docs/reference/mirror-targets.md).
 
 mod ftp;
 mod s3;

@@ -1,4 +1,4 @@
-//! The mirror runner: connects a volume and a target to the engine, and follows the volume's changes (docs/mirrors.md).
+//! The mirror runner: connects a volume and a target to the engine, and follows the volume's changes (docs/guides/mirrors.md).
 
 mod backlog;
 mod config;

@@ -1,4 +1,4 @@
-"""Follows the nodes' logs, and counts their writes and entries. docs/format.md has the layout."""
+"""Follows the nodes' logs, and counts their writes and entries. docs/reference/format.md has the layout."""
 
 import collections
 import mmap

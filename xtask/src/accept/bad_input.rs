@@ -344,7 +344,7 @@ fn data(context: &Context) -> Result<Figure> {
     Figure::within(slowest, SAID_MAX, &more)
 }
 
-/// Where docs/format.md puts a version, and how many bytes the CRC32C covers that comes right after them.
+/// Where docs/reference/format.md puts a version, and how many bytes the CRC32C covers that comes right after them.
 struct Seal {
     version: usize,
     bytes: usize,

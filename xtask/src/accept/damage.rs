@@ -142,7 +142,7 @@ impl Kind {
                 let copies = blocks.filter(|(_, block)| *block == wanted);
                 copies.map(|(number, _)| number * BLOCK + 1000).collect()
             }
-            // The index in the first record of the batch in the middle: docs/format.md.
+            // The index in the first record of the batch in the middle: docs/reference/format.md.
             "log-0001" => {
                 let full = blocks
                     .filter(|(_, block)| block.starts_with(b"PolyFSwb") && block[72..76] != [0; 4]);

@@ -57,7 +57,7 @@ fn sqlite(context: &Context) -> Result<Figure> {
             .max()
             .unwrap_or(0);
         let mount = up::up(context)?;
-        // What was locked when the mount died is free 10 s after (docs/semantics.md).
+        // What was locked when the mount died is free 10 s after (docs/reference/semantics.md).
         let script = r#"[ "$(sqlite3 -cmd '.timeout 15000' "$1" 'pragma integrity_check')" = ok ]
             sqlite3 -cmd '.timeout 15000' "$1" 'select count(*) from t where a <= '"$2""#;
         let number = committed.to_string();

@@ -159,7 +159,7 @@ fn logged_entries(cluster: &Cluster) -> Result<usize> {
     Ok(last.range(1..).map(|(_, index)| index).sum())
 }
 
-/// Reads the record headers of one batch (`docs/format.md`), as far as they are complete.
+/// Reads the record headers of one batch (`docs/reference/format.md`), as far as they are complete.
 fn note_indexes(batch: &[u8], last: &mut BTreeMap<usize, usize>) -> Option<()> {
     const ENTRY: u8 = 1;
     let number = |bytes: &[u8]| {

@@ -47,7 +47,7 @@ const APPS_SUITE: Suite = Suite {
     id: "suite-apps",
     name: "apps",
     cases_min: 7,
-    // CPython's tests of symbolic link loops exceed the suite's time limit (docs/semantics.md).
+    // CPython's tests of symbolic link loops exceed the suite's time limit (docs/reference/semantics.md).
     known_failures: &["python rc=124"],
     limit: Duration::from_secs(12 * 60),
 };

@@ -1,4 +1,4 @@
-//! Follows `docs/vpn.md` in network namespaces with 10 Mbit/s uplinks, 60 ms apart. Each test is one case of `scripts/vpn.py`.
+//! Follows `docs/guides/vpn.md` in network namespaces with 10 Mbit/s uplinks, 60 ms apart. Each test is one case of `scripts/vpn.py`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The names, labels and values of all metrics. docs/monitoring.md lists them.
+//! The names, labels and values of all metrics. docs/guides/monitoring.md lists them.
 
 use std::collections::BTreeMap;
 

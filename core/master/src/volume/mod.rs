@@ -1,7 +1,7 @@
 //! Volumes: named directory trees that share the regions, each with an optional quota.
 //!
 //! The master keeps the [`Catalog`] and sums reported usage in a [`UsageLedger`]. A [`Sweep`] takes a creation or a purge
-//! through the metadata regions. See docs/volumes.md.
+//! through the metadata regions. See docs/guides/volumes.md.
 
 mod backups;
 mod catalog;

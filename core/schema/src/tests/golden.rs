@@ -75,7 +75,7 @@ fn compare(file: &str, actual: &BTreeSet<String>) {
     let added: Vec<_> = actual.difference(&golden).collect();
     assert!(
         lost.is_empty(),
-        "{file}: an existing format changed; see docs/format.md\nwas: {lost:#?}\nnow: {added:#?}"
+        "{file}: an existing format changed; see docs/reference/format.md\nwas: {lost:#?}\nnow: {added:#?}"
     );
     if env::var_os("POLYFS_ADD_GOLDEN").is_some() {
         let text: String = actual

@@ -1,4 +1,4 @@
-//! The stored form of a base: a header, then checksummed frames of changes (docs/format.md).
+//! The stored form of a base: a header, then checksummed frames of changes (docs/reference/format.md).
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! The keys of a tree below a prefix (docs/format.md).
+//! The keys of a tree below a prefix (docs/reference/format.md).
 
 use std::io::{self, ErrorKind};
 

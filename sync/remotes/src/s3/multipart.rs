@@ -1,4 +1,4 @@
-//! Multipart uploads that resume, through a progress object in the bucket (docs/format.md).
+//! Multipart uploads that resume, through a progress object in the bucket (docs/reference/format.md).
 
 use std::{
     collections::BTreeMap,

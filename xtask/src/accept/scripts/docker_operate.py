@@ -1,4 +1,4 @@
-"""Operates a real swarm as docs/docker.md and doctor advise: docker_operate.py CASE."""
+"""Operates a real swarm as docs/guides/docker.md and doctor advise: docker_operate.py CASE."""
 
 import json
 import re
@@ -24,7 +24,7 @@ def as_user(host: Host, script: str) -> Done:
 
 def documented(heading: str) -> str:
     """The first block of commands under a heading."""
-    section = (STACKS.parent / "docs/docker.md").read_text().split(f"# {heading}\n")[1]
+    section = (STACKS.parent / "docs/guides/docker.md").read_text().split(f"# {heading}\n")[1]
     block = re.search(r"(^    .*\n)+", section, re.MULTILINE)
     assert block, heading
     return block[0]

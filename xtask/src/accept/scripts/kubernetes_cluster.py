@@ -110,7 +110,7 @@ def apply(*objects: object) -> None:
 
 def documented(heading: str, index: int = 0, **values: str) -> str:
     """A code block under a heading of the manual, with values for its placeholders."""
-    section = (REPOSITORY / "docs/kubernetes.md").read_text().split(f"# {heading}\n")[1]
+    section = (REPOSITORY / "docs/guides/kubernetes.md").read_text().split(f"# {heading}\n")[1]
     blocks = re.findall(r"(?:^    .*\n)+", section.split("\n#")[0], re.MULTILINE)
     block = textwrap.dedent(blocks[index])
     for placeholder, value in values.items():

@@ -1,4 +1,4 @@
-"""Runs the commands and objects of docs/kubernetes.md on three real nodes."""
+"""Runs the commands and objects of docs/guides/kubernetes.md on three real nodes."""
 
 from typing import Any
 

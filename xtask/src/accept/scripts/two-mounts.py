@@ -120,7 +120,7 @@ for turn in range(5):
             os.rename(a(f"{new}/moved"), a(last))
             break
         except OSError as error:
-            # Only while the kernel is being told (docs/semantics.md).
+            # Only while the kernel is being told (docs/reference/semantics.md).
             if error.errno != errno.ESTALE or attempt == 3:
                 raise
     same(os.listdir(b(old)) + os.listdir(b(new)) + os.listdir(b(last)), [], "empty directories")
@@ -135,7 +135,7 @@ os.rename(b("outer"), b("inner/outer"))
 try:
     os.stat("outer", dir_fd=inner)
 except OSError as error:
-    # The kernel still has `inner` below `outer` (docs/semantics.md).
+    # The kernel still has `inner` below `outer` (docs/reference/semantics.md).
     same(error.errno, errno.ELOOP, "a directory in what was below it")
 same(os.listdir(a("inner/outer")), [], "by its whole path")
 os.mkdir("outer/deep", dir_fd=inner)

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/vpn.md on six hosts: vpn.py REPLICAS BINARY REPOSITORY.
+"""Runs the commands of docs/guides/vpn.md on six hosts: vpn.py REPLICAS BINARY REPOSITORY.
 
 Runs in an empty directory, as the first process of new PID, mount and network
 namespaces. Each host is a further network namespace with a TUN device, and this
@@ -33,7 +33,7 @@ TUNSETIFF, IFF_TUN_NO_PI = 0x400454CA, 0x1001
 
 def guide(heading: str) -> str:
     """The commands of a section."""
-    text = Path(REPOSITORY, "docs/vpn.md").read_text()
+    text = Path(REPOSITORY, "docs/guides/vpn.md").read_text()
     section = text.split(f"\n## {heading}\n")[1].split("\n## ")[0]
     return "\n".join(re.findall(r"^    (.+)", section, re.MULTILINE))
 
