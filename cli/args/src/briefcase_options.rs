@@ -13,6 +13,7 @@ pub enum BriefcaseCommand {
     /// Work in a briefcase without a cluster. Run `polyfs umount` before you remove the stick.
     Mount(BriefcaseMount),
     /// Check every byte of a briefcase.
+    #[command(arg = crate::output_format::json_flag())]
     Verify {
         #[command(flatten)]
         location: Location,

@@ -7,13 +7,16 @@ pub mod backup_options;
 pub mod briefcase_options;
 pub mod configuration;
 pub mod docker_options;
+pub mod help;
 pub mod kubernetes_options;
 pub mod mirror_options;
 pub mod mount_options;
+pub mod output_format;
 pub mod recovery_options;
 pub mod schedule_options;
 pub mod security_options;
 pub mod snapshot_options;
+mod snapshot_syntax;
 pub mod transfer_options;
 pub mod units;
 pub mod values;
@@ -30,6 +33,7 @@ use polyfs_schema::ids::NodeId;
 
 use crate::docker_options::DockerCommand;
 use crate::mount_options::{CacheOptions, MountOptions};
+use crate::output_format::{OutputFormat, json_flag};
 use crate::security_options::{CredentialOptions, SecretCommand, Secure, TokenCommand};
 use crate::volume_options::{MountTree, VolumeCommand};
 
@@ -39,18 +43,27 @@ use crate::volume_options::{MountTree, VolumeCommand};
     name = "polyfs",
     about = "A distributed filesystem: as easy as one binary, as safe as the local disk.",
     version = version(),
-    after_help = "Try it:  mkdir -p /mnt/polyfs && polyfs up /mnt/polyfs"
+    after_help = "Try it:  mkdir -p /mnt/polyfs && polyfs up /mnt/polyfs\n\n\
+                  `polyfs COMMAND --help` shows the flags and examples of a command."
 )]
 pub struct Invocation {
     /// Read flags from this TOML file, whose keys are flag names. Flags override the file, which overrides the environment.
-    #[arg(long, global = true, value_name = "FILE")]
+    #[arg(
+        long,
+        global = true,
+        help_heading = "Global options",
+        value_name = "FILE"
+    )]
     config: Option<PathBuf>,
     /// What to log on stderr: a level (error, warn, info) or a filter such as warn,polyfs=info. In a release build debug and
     /// trace mean info.
-    #[arg(long, global = true, value_name = "FILTER", env = "POLYFS_LOG", value_parser = values::log_filter)]
+    #[arg(long, global = true, help_heading = "Global options", value_name = "FILTER", env = "POLYFS_LOG", value_parser = values::log_filter)]
     pub log: Option<String>,
     #[command(flatten)]
     pub credentials: CredentialOptions,
+    // Must precede `command`, whose parser consumes the matches.
+    #[command(flatten)]
+    pub format: OutputFormat,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -61,13 +74,17 @@ pub enum Command {
     Up(Up),
     /// Run a storage node, or drain, undrain or remove one.
     Node(Node),
-    /// Run the discovery service by which nodes and mounts find a cluster.
+    /// Run the service by which nodes and mounts find a cluster.
     Waypoint(WaypointOptions),
-    /// Mount a cluster's filesystem on this machine.
+    /// Mount a volume or snapshot on this machine.
     Mount(Mount),
-    /// Unmount a filesystem. If `polyfs up` mounted it, its node and waypoint stop too.
+    /// Unmount a filesystem.
+    ///
+    /// If `polyfs up` mounted it, its node and waypoint stop too.
     Umount(Umount),
-    /// Switch a running `polyfs mount` to the installed binary and reread its configuration, without failing any call.
+    /// Upgrade or reconfigure a mount while it is in use.
+    ///
+    /// Switches a running `polyfs mount` to the installed binary and rereads its configuration, without failing any call.
     ///
     /// The mount keeps its original flags. --config, --secret-file and --token-file have no effect here: change the files
     /// that the mount was started with.
@@ -75,28 +92,34 @@ pub enum Command {
         /// The mount point.
         mountpoint: PathBuf,
     },
-    /// Wait until everything written through a mount is durable; fail if any of it was lost or cannot be saved.
+    /// Wait until everything written through a mount is durable.
+    ///
+    /// Fails if any of it was lost or cannot be saved.
     Sync {
         /// The mount point, or any path below it.
         mountpoint: PathBuf,
     },
     /// Print the paths that change in a volume, on any machine.
     Watch(Watch),
-    /// Show a cluster's health, its nodes, and the cause of each problem.
+    /// Show a cluster's health, nodes and problems.
     Status(Status),
     /// List the master's recent actions and their reasons.
     Events(CommonOptions),
-    /// Show the live load of each volume and mount, and who holds contended locks.
+    /// Show the live load of volumes and mounts, and contended locks.
     Top(Top),
-    /// Create the secret that authenticates and encrypts a cluster's traffic.
+    /// Create the secret that authenticates and encrypts traffic.
     #[command(subcommand)]
     Secret(SecretCommand),
-    /// Manage tokens, which let a machine mount one volume without the cluster secret.
+    /// Manage tokens, which mount one volume without the secret.
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Print a login token for the web console, which nodes serve with --http. It works without a quorum.
+    /// Print a login token for the web console.
+    ///
+    /// Nodes serve the console with --http. This command works without a quorum.
     Console(security_options::Console),
-    /// Finish a migration to a secret: make all nodes and waypoints refuse plaintext permanently.
+    /// Finish a migration to a secret.
+    ///
+    /// Makes all nodes and waypoints refuse plaintext permanently.
     ///
     /// First create a secret with `polyfs secret new`. Then restart each waypoint, node and mount, one at a time, with
     /// --secret-file FILE --allow-plaintext.
@@ -104,37 +127,45 @@ pub enum Command {
     /// Show or change cluster-wide settings.
     #[command(subcommand)]
     Settings(SettingsCommand),
-    /// Create, list, limit, remove and restore volumes.
+    /// Create, list, change, clone, import, export and remove volumes.
     #[command(subcommand)]
     Volume(VolumeCommand),
-    /// Take, list, remove and restore snapshots of volumes.
+    /// Take, schedule, list, restore and remove snapshots.
     #[command(subcommand)]
     Snapshot(snapshot_options::SnapshotCommand),
-    /// Check this machine and the cluster for misconfigurations, and show how to fix each.
+    /// Find misconfigurations, and show how to fix each.
     ///
     /// Checks the kernel, FUSE, host filesystems, sync latency, reachability, round trips, clock skew, zones, versions,
     /// plaintext and health. Without a cluster it checks only this machine. Exits with 1 if it finds an error.
     Doctor(Doctor),
     /// Check the consistency of all metadata and file data.
     Fsck(CommonOptions),
-    /// Verify the checksums of all replicas and compare them with each other; bad ones are replaced.
+    /// Verify and compare all replicas, and replace bad ones.
     Scrub(CommonOptions),
-    /// Keep a copy of a volume in a directory or on an SFTP, S3 or FTP server, or restore a volume from one.
+    /// Keep a plain copy of a volume elsewhere, or restore from it.
+    ///
+    /// The target is a directory, or an SFTP, S3 or FTP server.
     ///
     /// SFTP runs ssh, or POLYFS_SSH_COMMAND. S3 reads AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and
     /// AWS_ENDPOINT_URL. FTP reads POLYFS_FTP_PASSWORD. `polyfs status` shows each mirror's lag.
     Mirror(mirror_options::Mirror),
-    /// Make encrypted, incremental backups of volumes in a directory or on an SFTP or S3 server, and restore them.
+    /// Make and restore encrypted, incremental backups.
+    ///
+    /// The target is a directory, or an SFTP or S3 server.
     ///
     /// SFTP runs ssh, or POLYFS_SSH_COMMAND. S3 reads AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and
     /// AWS_ENDPOINT_URL. A restore needs only the target and the passphrase, which cannot be recovered.
     #[command(subcommand)]
     Backup(backup_options::BackupCommand),
-    /// Rebuild a cluster that has lost its quorum for good, from the data directories of its stopped survivors.
+    /// Rebuild a cluster that has lost its quorum for good.
+    ///
+    /// It works on the data directories of its stopped survivors.
+    #[command(arg = json_flag())]
     Recover(recovery_options::Recover),
-    /// Copy all files out of the data directories of stopped nodes, without changing them.
+    /// Copy all files out of the data directories of stopped nodes.
+    #[command(arg = json_flag())]
     Salvage(recovery_options::Salvage),
-    /// Carry files on an encrypted stick, work on them offline, and merge the changes.
+    /// Work offline on an encrypted stick, and merge the changes.
     #[command(subcommand)]
     Briefcase(briefcase_options::BriefcaseCommand),
     /// Provide volumes to Docker and Docker Swarm.
@@ -521,7 +552,7 @@ const fn version() -> &'static str {
 
 /// Parses the command line, with the configuration file's flags added.
 pub fn parse(typed: Vec<OsString>) -> Result<Invocation, clap::Error> {
-    let invocation = Invocation::try_parse_from(&typed);
+    let invocation = parse_flags(&typed);
     // The file may supply a required argument.
     if let Err(error) = &invocation
         && error.kind() != ErrorKind::MissingRequiredArgument
@@ -543,7 +574,7 @@ pub fn parse(typed: Vec<OsString>) -> Result<Invocation, clap::Error> {
         }
     }
     // The command line is valid, so any error comes from the file.
-    Invocation::try_parse_from(&all).map_err(|error| match error.kind() {
+    parse_flags(&all).map_err(|error| match error.kind() {
         ErrorKind::MissingRequiredArgument => error,
         kind => {
             let text = error.render().to_string();
@@ -551,6 +582,25 @@ pub fn parse(typed: Vec<OsString>) -> Result<Invocation, clap::Error> {
             clap::Error::raw(kind, format!("in {}: {text}", file.display()))
         }
     })
+}
+
+/// Parses a command line without reading its configuration file.
+fn parse_flags(words: &[OsString]) -> Result<Invocation, clap::Error> {
+    let mut root = help::command();
+    let matches = root.try_get_matches_from_mut(words)?;
+    Invocation::from_arg_matches(&matches).map_err(|error| {
+        // Show the usage of the selected command, as clap's own errors do.
+        let path = std::iter::successors(matches.subcommand(), |(_, at)| at.subcommand());
+        let selected = path.fold(&root, |at, (name, _)| {
+            at.find_subcommand(name).unwrap_or(at)
+        });
+        error.format(&mut selected.clone())
+    })
+}
+
+#[cfg(test)]
+fn parse_line(line: &str) -> Result<Invocation, clap::Error> {
+    parse(line.split(' ').map(Into::into).collect())
 }
 
 /// The value of `--config`, even if the rest of the command line is incomplete.

@@ -2,23 +2,26 @@
 
 use std::path::PathBuf;
 
-const STEPS: &str = "Use this only if the missing nodes or their disks will not come back: changes that only they had are lost.
+const STEPS: &str = "Use this only if the missing nodes or their disks will not come back: changes that only they had are lost. \
 It shows what may be lost and asks before it changes anything. If it is interrupted, run it again.
 
-  1. Unmount everywhere, and stop every surviving node. Leave the waypoints running.
-  2. If you have the space, copy the files out first:  polyfs salvage --data DIR --to OUT
+  1. Unmount everywhere and stop all surviving nodes. Leave waypoints running.
+  2. If you have the space, copy the files out first:
+         polyfs salvage --data DIR --to OUT
   3. With one survivor, or all survivors on this machine:
          polyfs recover --data DIR...
-     With survivors on several machines:
-         polyfs recover --data DIR --export NAME.report     on each; then copy all reports to each
-         polyfs recover --data DIR --reports *.report       on each
+     With survivors on several machines, run on each:
+         polyfs recover --data DIR --export NAME.report
+     Then copy all reports to each, and run there:
+         polyfs recover --data DIR --reports *.report
   4. Start the survivors as before, mount again, and run polyfs fsck.
   5. Start new nodes with empty data directories until polyfs status says ok.
 
 The cluster gets a new ID. Old members that come back are fenced out, and exit.
 
-With the Docker plugin, run this on every surviving host instead:  polyfs docker recover
-On Kubernetes:  polyfs kubernetes recover";
+With Docker or Kubernetes, run one of these on every surviving host instead:
+  polyfs docker recover
+  polyfs kubernetes recover";
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = STEPS)]
@@ -48,10 +51,8 @@ pub struct Recover {
 
 #[derive(clap::Args, Debug)]
 #[command(
-    after_help = "Each volume is copied to OUT/VOLUME/, from the freshest replica of each region.
-Whatever is missing is listed by path, and the exit code is then 1. Run it as root to keep owners.
-
-Example:  polyfs salvage --data /disk1/polyfs /disk2/polyfs --to /backup/rescued"
+    after_help = "Each volume is copied to OUT/VOLUME/, from the freshest replica of each region. \
+Whatever is missing is listed by path, and the exit code is then 1. Run it as root to keep owners."
 )]
 pub struct Salvage {
     /// The data directories of stopped nodes of one cluster; name all that are left. They are only read.

@@ -1,8 +1,8 @@
 //! The arguments of `polyfs snapshot`.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 
-use super::volume_options::{name, snapshot_name};
+use super::volume_options::name;
 use crate::CommonOptions;
 
 #[derive(Subcommand, Debug)]
@@ -28,14 +28,11 @@ pub enum SnapshotCommand {
 }
 
 /// The snapshot that a command applies to.
-#[derive(Args, Debug)]
+#[derive(Debug)]
 pub struct SnapshotTarget {
-    /// The volume.
-    #[arg(value_parser = name)]
+    /// The volume's name.
     pub volume: String,
-    /// The snapshot's name: letters, digits, '_', '.' and '-'.
-    #[arg(value_parser = snapshot_name)]
+    /// The snapshot's name.
     pub name: String,
-    #[command(flatten)]
     pub common: CommonOptions,
 }

@@ -3,7 +3,7 @@
 use std::path::{Component, PathBuf};
 use std::time::Duration;
 
-use clap::builder::{BoolishValueParser, PathBufValueParser, TypedValueParser as _};
+use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 use polyfs_master::volume::DEFAULT_NAME;
 use polyfs_schema::attr::MODE_ALL;
@@ -199,16 +199,13 @@ pub struct ErasureAfter(pub Option<Duration>);
 pub struct Limit(pub Option<u64>);
 
 /// Which directory tree `polyfs mount` shows.
-#[derive(Args, Clone, Debug)]
+#[derive(Clone, Debug)]
 pub struct MountTree {
-    /// The volume to mount [default: the token's volume, or `default`].
-    #[arg(long, value_name = "NAME", value_parser = name)]
+    /// The volume to mount; `None` for the token's volume, or else `default`.
     pub volume: Option<String>,
-    /// Mount this snapshot of the volume, read-only.
-    #[arg(long, value_name = "NAME", value_parser = snapshot_name)]
+    /// The snapshot to mount instead of the volume's present state.
     pub snapshot: Option<String>,
-    /// Mount only this existing directory of the volume.
-    #[arg(long, value_name = "PATH", value_parser = PathBufValueParser::new().try_map(subdir))]
+    /// The directory of the volume that becomes the mount's root.
     pub subdir: Option<PathBuf>,
 }
 
@@ -244,7 +241,7 @@ fn name_or_label(text: &str) -> Result<String, String> {
     name(bare_name(text)).map(|_| text.into())
 }
 
-fn subdir(path: PathBuf) -> Result<PathBuf, String> {
+pub(crate) fn subdir(path: PathBuf) -> Result<PathBuf, String> {
     match path.components().any(|part| part == Component::ParentDir) {
         true => Err("write a path from the volume's root, without `..`".into()),
         false => Ok(path),

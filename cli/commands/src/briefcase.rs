@@ -9,11 +9,13 @@ use anyhow::Context as _;
 use bytesize::ByteSize;
 use indicatif::ProgressBar;
 use polyfs_args::briefcase_options::{BriefcaseCommand, BriefcaseSync, Location};
+use polyfs_args::output_format::OutputFormat;
 use polyfs_briefcase::{Briefcase, Folder, Peer};
 use polyfs_cli_support::{container, output};
 use polyfs_mirror::Options;
 use polyfs_mirror_runner::{Connection, Progress, summary};
 
+use crate::reporter::Reporter;
 use crate::{cluster, passphrase};
 
 /// Each sync first verifies this much content, so that damage shows up while a good copy is at hand.
@@ -24,7 +26,7 @@ pub(crate) fn connects(command: &BriefcaseCommand) -> bool {
     matches!(command, BriefcaseCommand::Sync(options) if options.volume.is_some())
 }
 
-pub(crate) fn run(command: &BriefcaseCommand) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(command: &BriefcaseCommand, format: OutputFormat) -> anyhow::Result<ExitCode> {
     // A core dump would leave the key on this machine.
     nix::sys::prctl::set_dumpable(false)?;
     destinations(command).try_for_each(container::require_persistent)?;
@@ -36,10 +38,16 @@ pub(crate) fn run(command: &BriefcaseCommand) -> anyhow::Result<ExitCode> {
         BriefcaseCommand::Verify {
             location,
             repair: false,
-        } => ("verify", location, verify(location).map(success)),
-        BriefcaseCommand::Verify { location, .. } => {
-            ("repair", location, repair(location).map(success))
-        }
+        } => (
+            "verify",
+            location,
+            Reporter::run(format, |it| verify(location, it)).map(success),
+        ),
+        BriefcaseCommand::Verify { location, .. } => (
+            "repair",
+            location,
+            Reporter::run(format, |it| repair(location, it)).map(success),
+        ),
     };
     result.with_context(|| failure(verb, location))
 }
@@ -93,7 +101,7 @@ fn sync(options: &BriefcaseSync) -> anyhow::Result<ExitCode> {
         );
     }
     let mut briefcase = open(&options.location, !dry_run)?;
-    scrub(&briefcase, SCRUB_BYTES)?;
+    scrub(&briefcase, SCRUB_BYTES, false)?;
     let labels = [
         if options.dir.is_some() {
             "directory"
@@ -160,41 +168,46 @@ fn resolve(path: &Path) -> anyhow::Result<PathBuf> {
     Ok(resolved.unwrap_or(path))
 }
 
-fn verification_bar(bytes: u64) -> ProgressBar {
-    let bar = polyfs_cli_support::progress::start("verifying", "{bytes}/{total_bytes}", false);
+fn verification_bar(bytes: u64, hidden: bool) -> ProgressBar {
+    let bar = polyfs_cli_support::progress::start("verifying", "{bytes}/{total_bytes}", hidden);
     bar.set_length(bytes);
     bar
 }
 
-fn scrub(briefcase: &Briefcase, limit_bytes: u64) -> std::io::Result<()> {
-    let bar = verification_bar(briefcase.stored_bytes().min(limit_bytes));
+fn scrub(briefcase: &Briefcase, limit_bytes: u64, hidden: bool) -> std::io::Result<()> {
+    let bar = verification_bar(briefcase.stored_bytes().min(limit_bytes), hidden);
     briefcase.verify(limit_bytes, &|bytes| bar.inc(bytes))
 }
 
-fn verify(location: &Location) -> anyhow::Result<()> {
+fn verify(location: &Location, reporter: &Reporter) -> anyhow::Result<()> {
     let briefcase = open(location, false)?;
-    scrub(&briefcase, u64::MAX)?;
-    output::print(&format!(
+    scrub(&briefcase, u64::MAX, reporter.is_json())?;
+    reporter.set("verified_bytes", briefcase.stored_bytes());
+    reporter.print(&format!(
         "ok: {} verified",
         ByteSize(briefcase.stored_bytes())
     ))
 }
 
-fn repair(location: &Location) -> anyhow::Result<()> {
+fn repair(location: &Location, reporter: &Reporter) -> anyhow::Result<()> {
     let folder = Folder::lock(&location.path, true)?;
     let (passphrase, bar) = (
         passphrase::obtain(location.passphrase_file.as_deref())?.into(),
-        verification_bar(0),
+        verification_bar(0, reporter.is_json()),
     );
     let repair = Briefcase::repair(folder, &passphrase, &|done, total| {
         bar.set_length(total);
         bar.set_position(done);
     })?;
     drop(bar);
+    reporter.set("damaged", repair.damaged);
+    let paths = repair.lost.iter().map(|path| path.as_bytes());
+    let dropped: Vec<_> = paths.map(String::from_utf8_lossy).collect();
+    reporter.set("dropped", dropped);
     for path in &repair.lost {
-        output::print(&format!("dropped {path}"))?;
+        reporter.print(&format!("dropped {path}"))?;
     }
-    output::print(match (repair.damaged, repair.lost.len()) {
+    reporter.print(match (repair.damaged, repair.lost.len()) {
         (0, _) => "ok: nothing to repair",
         (_, 0) => "repaired",
         _ => {

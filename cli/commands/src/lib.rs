@@ -36,6 +36,7 @@ mod passphrase;
 mod path_checks;
 mod prompt;
 mod recover;
+mod reporter;
 mod rollback;
 mod salvage;
 mod schedule;
@@ -62,6 +63,8 @@ use polyfs_args::{Command, Invocation, Node};
 use polyfs_cli_support::output;
 use polyfs_mount::{goes_to_background, reload, shutdown, worker};
 use polyfs_schema::escape::escaped;
+
+use crate::reporter::Reporter;
 
 /// Parses the command line, starts logging, and runs the command.
 pub fn main() -> ExitCode {
@@ -113,6 +116,7 @@ fn exit_with_usage(mut error: clap::Error) -> ! {
 
 fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
     credentials::install(&invocation)?;
+    let format = invocation.format;
     match invocation.command {
         Command::Up(options) => up::run(&options)?,
         Command::Node(Node::Run(options)) => node::run(&options)?,
@@ -140,9 +144,9 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Fsck(options) => return fsck::run(&options),
         Command::Doctor(options) => return doctor::run(&options),
         Command::Scrub(options) => return scrub::run(&options),
-        Command::Briefcase(command) => return briefcase::run(&command),
-        Command::Recover(options) => recover::run(&options)?,
-        Command::Salvage(options) => salvage::run(&options)?,
+        Command::Briefcase(command) => return briefcase::run(&command, format),
+        Command::Recover(options) => Reporter::run(format, |it| recover::run(&options, it))?,
+        Command::Salvage(options) => Reporter::run(format, |it| salvage::run(&options, it))?,
         Command::ManPages { directory } => man_pages::write(&directory)?,
         Command::Docker(command) => docker::run(command, &invocation.credentials)?,
         Command::Kubernetes(command) => kubernetes::run(command)?,

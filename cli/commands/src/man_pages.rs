@@ -3,12 +3,11 @@
 use std::path::Path;
 
 use anyhow::Context as _;
-use clap::CommandFactory as _;
-use polyfs_args::Invocation;
+use polyfs_args::help;
 
 /// Writes one page for each command.
 pub(crate) fn write(directory: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(directory)
-        .and_then(|()| clap_mangen::generate_to(Invocation::command(), directory))
+        .and_then(|()| clap_mangen::generate_to(help::command(), directory))
         .with_context(|| format!("cannot write manual pages to {}", directory.display()))
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
 use polyfs_args::recovery_options::Recover as Options;
-use polyfs_cli_support::{output, progress};
+use polyfs_cli_support::progress;
 use polyfs_daemon::offline;
 use polyfs_net::links::cluster_at;
 use polyfs_recovery::{self as recovery, HeldShards, Inventory, Loss, Plan, Proposal};
@@ -20,22 +20,24 @@ use polyfs_runtime_tokio::{TokioDir, TokioRuntime, lock_data_dir};
 use polyfs_schema::ids::ClusterId;
 
 use crate::prompt::{self, Confirmation};
+use crate::reporter::Reporter;
 use crate::{cluster, stopped_nodes};
 
 /// What some survivors hold.
 type Report = (Vec<Inventory>, HeldShards);
 
-pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
-    let Some(plan) = rebuild(options, None)? else {
+pub(crate) fn run(options: &Options, reporter: &Reporter) -> anyhow::Result<()> {
+    let Some(plan) = rebuild(options, None, reporter)? else {
         return Ok(());
     };
-    output::print(&format!("Recovered as cluster {}.", plan.cluster))?;
+    reporter.set("outcome", "recovered");
+    reporter.set("cluster", plan.cluster.to_string());
+    reporter.print(&format!("Recovered as cluster {}.", plan.cluster))?;
     if plan.stores.len() > stopped_nodes::directories(&options.data)?.len() {
-        output::print(
-            "Run this command on every other survivor too; each must print the same ID.",
-        )?;
+        reporter
+            .print("Run this command on every other survivor too; each must print the same ID.")?;
     }
-    output::print(
+    reporter.print(
         "Next: start the survivors, mount again, run `polyfs fsck`, and add nodes with empty data directories.",
     )
 }
@@ -45,6 +47,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 pub(crate) fn rebuild(
     options: &Options,
     expected: Option<ClusterId>,
+    reporter: &Reporter,
 ) -> anyhow::Result<Option<Plan>> {
     let paths = stopped_nodes::directories(&options.data)?;
     let mut locks = Vec::new();
@@ -64,21 +67,25 @@ pub(crate) fn rebuild(
             interrupted.is_none(),
             "a recovery was interrupted here; finish it first, by running this command without --export"
         );
-        return export(&inventories(&paths)?, file).map(|()| None);
+        return export(&inventories(&paths, reporter)?, file, reporter).map(|()| None);
     }
+    reporter.set("resumed", interrupted.is_some());
     let plan = match interrupted {
         Some(plan) => {
-            output::print("An earlier recovery was interrupted. This run finishes it.")?;
+            reporter.print("An earlier recovery was interrupted. This run finishes it.")?;
             plan
         }
-        None => new_plan(options, &paths)?,
+        None => new_plan(options, &paths, reporter)?,
     };
     ensure!(
         expected.is_none_or(|cluster| cluster == plan.cluster),
         "nothing was changed: another survivor has recovered from other reports, so this node must rejoin as a new one"
     );
     if options.dry_run {
-        return output::print("Dry run: nothing was changed.").map(|()| None);
+        reporter.set("outcome", "dry_run");
+        return reporter
+            .print("Dry run: nothing was changed.")
+            .map(|()| None);
     }
     if !options.yes {
         match prompt::confirm("Recover the cluster? This cannot be undone.")? {
@@ -90,7 +97,7 @@ pub(crate) fn rebuild(
         }
     }
     let dirs = paths.iter().map(|path| TokioDir::open(path).map(Arc::new));
-    let bar = progress::start("rebuilding", "{percent}% {elapsed}", false);
+    let bar = progress::start("rebuilding", "{percent}% {elapsed}", reporter.is_json());
     offline::apply_recovery(
         &dirs.collect::<Result<Vec<_>, _>>()?,
         &plan,
@@ -115,8 +122,8 @@ pub(crate) fn check_owner(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn inventories(paths: &BTreeSet<PathBuf>) -> anyhow::Result<Report> {
-    let bar = stopped_nodes::reading(2 * paths.len());
+fn inventories(paths: &BTreeSet<PathBuf>, reporter: &Reporter) -> anyhow::Result<Report> {
+    let bar = stopped_nodes::reading(2 * paths.len(), reporter.is_json());
     let (mut all, mut shards) = Report::default();
     for path in paths {
         let context = || format!("cannot recover from {}", path.display());
@@ -132,7 +139,7 @@ fn inventories(paths: &BTreeSet<PathBuf>) -> anyhow::Result<Report> {
 pub(crate) fn own_report(paths: &BTreeSet<PathBuf>) -> anyhow::Result<(Inventory, Vec<u8>)> {
     let locks = paths.iter().map(|path| stopped_nodes::lock(path));
     let _locks = locks.collect::<Result<Vec<_>, _>>()?;
-    let mut report = inventories(paths)?;
+    let mut report = inventories(paths, &Reporter::text())?;
     let bytes = encode(&report);
     Ok((report.0.pop().context("there is no node")?, bytes))
 }
@@ -145,7 +152,7 @@ fn encode(report: &Report) -> Vec<u8> {
     }
 }
 
-fn export(local: &Report, path: &Path) -> anyhow::Result<()> {
+fn export(local: &Report, path: &Path, reporter: &Reporter) -> anyhow::Result<()> {
     let bytes = encode(local);
     let write = || {
         // It lists the file names of all users.
@@ -158,7 +165,8 @@ fn export(local: &Report, path: &Path) -> anyhow::Result<()> {
         file.sync_all()
     };
     write().with_context(|| format!("cannot create the report {}", path.display()))?;
-    output::print(&format!(
+    reporter.set("outcome", "exported");
+    reporter.print(&format!(
         "Wrote {}. Keep the node stopped, copy the reports of all survivors to each, and run there: polyfs recover --data DIR --reports FILE...",
         path.display()
     ))
@@ -199,8 +207,12 @@ fn import(files: &[PathBuf], local: &[Inventory]) -> anyhow::Result<Report> {
     Ok((all, shards))
 }
 
-fn new_plan(options: &Options, paths: &BTreeSet<PathBuf>) -> anyhow::Result<Plan> {
-    let (mut survivors, mut shards) = inventories(paths)?;
+fn new_plan(
+    options: &Options,
+    paths: &BTreeSet<PathBuf>,
+    reporter: &Reporter,
+) -> anyhow::Result<Plan> {
+    let (mut survivors, mut shards) = inventories(paths, reporter)?;
     if !options.reports.is_empty() {
         (survivors, shards) = import(&options.reports, &survivors)?;
     }
@@ -210,6 +222,9 @@ fn new_plan(options: &Options, paths: &BTreeSet<PathBuf>) -> anyhow::Result<Plan
         let images = paths.iter().map(|path| stopped_nodes::image(path));
         let resealed = offline::resealed_layouts(images.collect::<Result<_, _>>()?)?;
         proposal = offline::propose(&survivors, &shards, Some(&resealed))?;
+    }
+    if reporter.is_json() {
+        reporter.set("preview", preview::json(&survivors, &proposal));
     }
     let Proposal {
         plan,
@@ -221,9 +236,9 @@ fn new_plan(options: &Options, paths: &BTreeSet<PathBuf>) -> anyhow::Result<Plan
         ..
     } = proposal;
     cluster::block_on(check_unreachable(&plan, &loss))?;
-    output::print(&preview::text(&survivors, &loss, &salvageable, &outdated))?;
+    reporter.print(&preview::text(&survivors, &loss, &salvageable, &outdated))?;
     if unexamined_blocks > 0 {
-        output::print(&format!(
+        reporter.print(&format!(
             "{unexamined_blocks} sealed blocks of files or snapshots may have been sealed again, narrower. Only a recovery with the data directories of all survivors on one machine, without --reports, can keep them."
         ))?;
     }

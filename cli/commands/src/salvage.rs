@@ -10,11 +10,13 @@ use anyhow::{Context as _, bail, ensure};
 use polyfs_args::recovery_options::Salvage as Options;
 use polyfs_cli_support::{container, output, paths};
 use polyfs_daemon::offline::{self, SalvageSource};
+use serde_json::json;
 
 use self::destination::Destination;
+use crate::reporter::Reporter;
 use crate::stopped_nodes;
 
-pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
+pub(crate) fn run(options: &Options, reporter: &Reporter) -> anyhow::Result<()> {
     container::require_persistent(&options.to)?;
     let (paths, to) = (
         stopped_nodes::directories(&options.data)?,
@@ -25,38 +27,53 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         .iter()
         .map(|path| stopped_nodes::lock(path))
         .collect::<anyhow::Result<Vec<_>>>()?;
-    let mut images = Vec::new();
-    for path in stopped_nodes::reading(paths.len()).wrap_iter(paths.iter()) {
+    let (mut images, mut skipped) = (Vec::new(), Vec::new());
+    for path in stopped_nodes::reading(paths.len(), reporter.is_json()).wrap_iter(paths.iter()) {
         match stopped_nodes::image(path) {
-            Err(error) if paths.len() > 1 => output::print(&format!("skipped: {error:#}"))?,
+            Err(error) if paths.len() > 1 => {
+                let why = format!("{error:#}");
+                reporter.print(&format!("skipped: {why}"))?;
+                skipped.push(json!({ "path": path.to_string_lossy(), "why": why }));
+            }
             opened => images.push(opened?),
         }
     }
+    reporter.set("skipped", skipped);
     ensure!(
         !images.is_empty(),
         "none of the data directories can be read"
     );
     let unreadable = paths.len() - images.len();
     offline::salvage(images, options.set_aside, &|source| {
-        copy_and_report(source, &to, unreadable)
+        copy_and_report(source, &to, unreadable, reporter)
     })
 }
 
 /// `unreadable` is the number of data directories that were skipped.
-fn copy_and_report(source: &dyn SalvageSource, to: &Path, unreadable: usize) -> anyhow::Result<()> {
+fn copy_and_report(
+    source: &dyn SalvageSource,
+    to: &Path,
+    unreadable: usize,
+    reporter: &Reporter,
+) -> anyhow::Result<()> {
     let copy = || {
-        let mut destination = Destination::open(to)?;
+        let mut destination = Destination::open(to, reporter)?;
         source.copy_to(&mut destination)?;
         destination.close()
     };
     let totals = copy().with_context(|| format!("cannot complete the copy in {}", to.display()))?;
+    reporter.set("files", totals.files);
+    reporter.set("directories", totals.directories);
+    reporter.set("bytes", totals.bytes);
+    reporter.set("owners_changed", totals.owners_changed);
+    reporter.set("quorum", source.has_quorums());
     if totals.owners_changed > 0 {
-        output::print(&format!(
+        reporter.print(&format!(
             "{} entries belong to this user instead of their owners; run as root to keep owners",
             totals.owners_changed
         ))?;
     }
-    output::print(&format!(
+    reporter.print(&format!(
         "copied {} files and {} directories ({} bytes) to {}",
         totals.files,
         totals.directories,
@@ -64,7 +81,7 @@ fn copy_and_report(source: &dyn SalvageSource, to: &Path, unreadable: usize) -> 
         to.display()
     ))?;
     if !source.has_quorums() {
-        output::print(
+        reporter.print(
             "note: these directories are not a quorum, so the other nodes may have had newer changes. Recently written files may hold older bytes or zeros",
         )?;
     }

@@ -59,8 +59,8 @@ pub(crate) fn image(path: &Path) -> anyhow::Result<NodeImage> {
 }
 
 /// A progress bar for reading data directories.
-pub(crate) fn reading(steps: usize) -> indicatif::ProgressBar {
-    let bar = progress::start("reading data directories", "{percent}% {elapsed}", false);
+pub(crate) fn reading(steps: usize, hidden: bool) -> indicatif::ProgressBar {
+    let bar = progress::start("reading data directories", "{percent}% {elapsed}", hidden);
     bar.set_length(steps as u64);
     bar
 }

@@ -22,6 +22,7 @@ use polyfs_supervisor::local_host::{LocalHost, Maintenance};
 use super::exchange::{self, Contact, Shared};
 use super::maintenance;
 use super::survivors::{Members, Survivors};
+use crate::reporter::Reporter;
 use crate::{cluster, recover, stopped_nodes};
 
 /// How long to look for other survivors. Each has a running node or this command, except for a moment in between.
@@ -121,7 +122,7 @@ fn rebuild(
         discard_lost_regions: options.discard_lost_regions,
         discard_salvageable: options.discard_salvageable,
     };
-    let plan = recover::rebuild(&options, agreement.cluster)?;
+    let plan = recover::rebuild(&options, agreement.cluster, &Reporter::text())?;
     let cluster = plan.context("the recovery has applied no plan")?.cluster;
     maintenance.save_for_recovery(RECOVERED, &recovery::to_file(&cluster))?;
     Ok(cluster)

@@ -1,9 +1,43 @@
 //! What `polyfs recover` shows before it asks.
 
 use polyfs_cli_support::format::utc;
-use polyfs_recovery::{Inventory, Loss, LostGroup};
+use polyfs_recovery::{Inventory, Loss, LostGroup, Proposal};
 use polyfs_schema::escape::escaped;
 use polyfs_schema::request::Space;
+use serde_json::{Value, json};
+
+/// The `preview` of `--json`.
+pub(super) fn json(survivors: &[Inventory], proposal: &Proposal) -> Value {
+    let (loss, repairs) = (&proposal.loss, &proposal.loss.repairs);
+    let paths =
+        |all: &[Vec<u8>]| -> Value { all.iter().map(|it| String::from_utf8_lossy(it)).collect() };
+    let fenced = loss
+        .nodes
+        .iter()
+        .map(|(node, address)| json!({ "node": node.0, "address": address }));
+    let groups = loss.groups.iter().map(|lost| {
+        let kind = match lost.space {
+            None => "master",
+            Some(Space::Meta) => "metadata",
+            Some(Space::Data) => "data",
+        };
+        let source = lost.source.as_ref().map(|(node, _)| node.0);
+        json!({ "group": lost.group.0, "kind": kind, "source": source })
+    });
+    json!({
+        "survivors": survivors.iter().map(|it| it.node.0).collect::<Value>(),
+        "fenced": fenced.collect::<Value>(),
+        "groups": groups.collect::<Value>(),
+        "lost": paths(&repairs.removed),
+        "incomplete": paths(&repairs.incomplete),
+        "salvageable": paths(&proposal.salvageable),
+        "outdated": paths(&proposal.outdated),
+        "adopted": paths(&repairs.adopted),
+        "freed_chunks": repairs.freed_chunks,
+        "unexamined_blocks": proposal.unexamined_blocks,
+        "last_change": (repairs.last_change.seconds > 0).then(|| utc(repairs.last_change)),
+    })
+}
 
 pub(super) fn text(
     survivors: &[Inventory],

@@ -15,13 +15,16 @@ use nix::fcntl::{AtFlags, OFlag, openat};
 use nix::sys::stat::{self, FchmodatFlags, Mode, SFlag, UtimensatFlags};
 use nix::sys::time::TimeSpec;
 use nix::unistd;
-use polyfs_cli_support::{output, progress};
+use polyfs_cli_support::progress;
 use polyfs_daemon::offline::Sink;
 use polyfs_region::offline::InodeRecord;
 use polyfs_runtime_tokio::set_xattr_at;
 use polyfs_schema::attr::{self, Attr, FileKind};
 use polyfs_schema::escape::escaped;
 use polyfs_schema::place::Ino;
+use serde_json::{Value, json};
+
+use crate::reporter::Reporter;
 
 /// Holds one more link to each file with several names until the end, so that no table of paths is needed.
 const LINKS: &str = ".salvage-in-progress";
@@ -35,7 +38,7 @@ pub(super) struct Totals {
     pub(super) owners_changed: u64,
 }
 
-pub(super) struct Destination {
+pub(super) struct Destination<'a> {
     path: PathBuf,
     current: OwnedFd,
     ancestors: Vec<OwnedFd>,
@@ -47,6 +50,11 @@ pub(super) struct Destination {
     bar: ProgressBar,
     /// The [`work`] of the finished inodes.
     work_done: u64,
+    reporter: &'a Reporter,
+    /// The problems so far, collected only for `--json`.
+    missing: Vec<Value>,
+    /// Likewise, the ranges that may be holes or lost appends.
+    uncertain: Vec<Value>,
 }
 
 /// An inode's share of the progress bar, in bytes. Creating it costs about as much as writing 64 KiB.
@@ -71,8 +79,8 @@ fn make_directory(parent: &OwnedFd, name: &[u8]) -> io::Result<OwnedFd> {
     )?)
 }
 
-impl Destination {
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
+impl<'a> Destination<'a> {
+    pub(super) fn open(path: &Path, reporter: &'a Reporter) -> io::Result<Self> {
         std::fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -86,13 +94,18 @@ impl Destination {
             left: None,
             file: None,
             totals: Totals::default(),
-            bar: progress::start("copying", "{percent}% {eta}", false),
+            bar: progress::start("copying", "{percent}% {eta}", reporter.is_json()),
             work_done: 0,
+            reporter,
+            missing: Vec::new(),
+            uncertain: Vec::new(),
         })
     }
 
     /// Makes the copy durable.
     pub(super) fn close(self) -> io::Result<Totals> {
+        self.reporter.set("missing", self.missing);
+        self.reporter.set("uncertain", self.uncertain);
         self.bar.set_message("syncing");
         self.bar.force_draw();
         std::fs::remove_dir_all(self.path.join(LINKS))?;
@@ -101,7 +114,7 @@ impl Destination {
     }
 }
 
-impl Sink for Destination {
+impl Sink for Destination<'_> {
     fn announce(&mut self, attr: &Attr) -> bool {
         self.bar
             .set_length(self.bar.length().unwrap_or(0).saturating_add(work(attr)));
@@ -234,13 +247,24 @@ impl Sink for Destination {
 
     fn missing(&mut self, path: &[u8], what: &str) {
         self.totals.missing += 1;
+        if self.reporter.is_json() {
+            let path = String::from_utf8_lossy(path);
+            self.missing.push(json!({ "path": path, "why": what }));
+        }
         let separator = if path.is_empty() { "" } else { ": " };
         // The copy matters more than its report, and the exit code still shows the problem.
-        let _ = output::print(&format!("missing: {}{separator}{what}", escaped(path)));
+        let _ = self
+            .reporter
+            .print(&format!("missing: {}{separator}{what}", escaped(path)));
     }
 
     fn uncertain_tail(&mut self, path: &[u8], bytes: std::ops::Range<u64>) {
-        let _ = output::print(&format!(
+        if self.reporter.is_json() {
+            let path = String::from_utf8_lossy(path);
+            self.uncertain
+                .push(json!({ "path": path, "start": bytes.start, "end": bytes.end }));
+        }
+        let _ = self.reporter.print(&format!(
             "check: {}: bytes {bytes:?} read as zeros: a hole, or an append that only other nodes had",
             escaped(path)
         ));
@@ -254,7 +278,8 @@ mod tests {
     #[test]
     fn no_stored_name_or_symlink_leads_outside() {
         let home = std::env::temp_dir().join(format!("polyfs-salvage-{}", std::process::id()));
-        let mut out = Destination::open(&home.join("out")).unwrap();
+        let reporter = Reporter::text();
+        let mut out = Destination::open(&home.join("out"), &reporter).unwrap();
         let inode = |kind, target: &str| InodeRecord {
             attr: Attr::of_removed(Ino(1), kind),
             inline: target.into(),

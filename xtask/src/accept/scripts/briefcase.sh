@@ -110,7 +110,9 @@ faults() {
     briefcase mount inside --daemon --read-only
     fails 'Input/output error' sha256sum inside/large
     "$polyfs" umount inside
+    fails '"done": false' briefcase verify --json
     briefcase verify --repair
+    [[ $(briefcase verify --json 2>&1) == *'"verified_bytes"'* ]]
 
     # Full.
     head -c 70M /dev/urandom >office/huge

@@ -241,7 +241,28 @@ def progress() -> None:
     assert output == piped(salvage)
     preview = "recover --data n2 --dry-run"
     assert on_terminal(preview, "reading data directories BAR") == piped(preview)
+    offline_json()
     on_terminal("recover --data n2 --yes", "rebuilding █+ 100%")
+
+
+def offline_json() -> None:
+    """With --json, stdout is one object, also after a failure."""
+
+    def result(words: str, code: int = 0) -> Any:
+        done = sh(f"polyfs {words} --json </dev/null", check=False)
+        report = json.loads(done.stdout)
+        assert done.returncode == code and report["done"] == (code == 0), done
+        return report
+
+    salvage = "salvage --data n2 n3 --to json-out"
+    copied = result(salvage)
+    assert copied["files"] > 0 and not copied["missing"], copied
+    assert "not empty" in result(salvage, 1)["why"]
+    assert result("recover --data n2 --export n2.report")["outcome"] == "exported"
+    dry_run = result("recover --data n2 --dry-run")
+    assert dry_run["outcome"] == "dry_run" and dry_run["preview"]["groups"], dry_run
+    refused = result("recover --data n2", 1)
+    assert "--yes" in refused["why"] and refused["preview"] == dry_run["preview"]
 
 
 def main() -> None:

@@ -1,0 +1,65 @@
+//! `--json` for the commands whose options have no field for it.
+//!
+//! Their option types are released with only public fields, so a new field would break the code that constructs them.
+
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+
+const FLAG: &str = "json";
+
+/// Whether the selected command was given `--json`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OutputFormat {
+    Text,
+    Json,
+}
+
+pub(crate) fn json_flag() -> Arg {
+    Arg::new(FLAG)
+        .long(FLAG)
+        .action(ArgAction::SetTrue)
+        .help("Print the result as JSON, and all other text on stderr")
+}
+
+impl FromArgMatches for OutputFormat {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        match (matches.subcommand(), matches.try_get_one(FLAG)) {
+            (Some((_, inner)), _) => Self::from_arg_matches(inner),
+            (None, Ok(Some(&true))) => Ok(Self::Json),
+            (None, _) => Ok(Self::Text),
+        }
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|format| *self = format)
+    }
+}
+
+// Each command declares the flag itself.
+impl Args for OutputFormat {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_offline_commands_accept_json() {
+        let format = |line: &str| crate::parse_line(line).expect(line).format;
+        for line in [
+            "polyfs recover --data a b",
+            "polyfs salvage --data a --to out",
+            "polyfs briefcase verify stick",
+        ] {
+            assert_eq!(format(line), OutputFormat::Text);
+            assert_eq!(format(&format!("{line} --json")), OutputFormat::Json);
+        }
+        assert_eq!(format("polyfs up /mnt"), OutputFormat::Text);
+    }
+}
