@@ -1,7 +1,7 @@
 //! Measures the cost of applying a synced 4 KiB overwrite to a region's state, on real files.
 //!
 //! `cargo bench --profile dev -p polyfs-store --bench small_overwrites`, with POLYFS_DIR to choose the disk. Prints a line
-//! for each round; docs/reference/performance.md says what was measured.
+//! for each round.
 #![expect(clippy::print_stdout, reason = "its result is what it prints")]
 #![expect(clippy::disallowed_methods, reason = "it measures time")]
 

@@ -1,1 +1,1 @@
-"""Benchmarks of PolyFS and other filesystems on one machine. See docs/reference/performance.md."""
+"""Benchmarks of PolyFS and other filesystems on one machine. See docs/development/benchmarks.md."""

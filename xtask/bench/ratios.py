@@ -100,5 +100,6 @@ def main(options: argparse.Namespace) -> bool:
     if baseline := targets.against_baseline(results):
         print(f"{baseline}\n")
     text = targets.render(results)
-    page.publish("ratios", text, options)
+    print(text, flush=True)
+    page.publish("ratios", targets.without_targets(text), options)
     return targets.MISSED in text or bool(results.failures) or results.was_cut_short

@@ -93,6 +93,11 @@ def table(header: str, lines: list[str]) -> list[str]:
     return ["\n".join([header, *lines])] if lines else []
 
 
+def without_targets(text: str) -> str:
+    """Drops the last two columns of each table: the target and the verdict."""
+    return "\n".join(line.rsplit("|", 3)[0] + "|" if line.startswith("|") else line for line in text.splitlines())
+
+
 def render(results: Results) -> str:
     ratios = {name: line for name, row in RATIOS.items() if (line := ratio_line(name, row, results))}
     figures, absent = [], [name for name in RATIOS if name not in ratios]

@@ -44,7 +44,7 @@ pub(crate) struct Arguments {
     /// Where the results go (JSON); the table is printed [default: /var/tmp/polyfs-bench.json, or polyfs-TOOL.json]
     #[arg(long)]
     out: Option<PathBuf>,
-    /// Put the table, and the comparison's chart, into docs/reference/performance.md
+    /// Put the table, and the comparison's chart, into the manual
     #[arg(long)]
     write: bool,
     /// Measure nothing: report on the results of an earlier run

@@ -207,7 +207,8 @@ def main(options: argparse.Namespace) -> bool:
     results = load(options.out) if options.add or options.report else {}
     failed = [] if options.report else measure(options, results)
     if results:
-        page.publish("counts", render(results), options)
+        print(render(results), flush=True)
+        page.publish("counts", render(results, with_targets=False), options)
     if failed:
         raise Failure(f"cannot count {', '.join(failed)}")
     return False

@@ -21,20 +21,20 @@ TARGETS = {
 }
 
 
-def cell(operation: str, key: str, counts: Counts) -> str:
+def cell(operation: str, key: str, counts: Counts, with_targets: bool) -> str:
     # The nodes report no count of what has not happened.
     is_measured = key in counts or (key.startswith(("rpcs.", "entries.", "log_writes.")) and "wall_us" in counts)
     if not is_measured:
         return ""
     value = max(0, counts.get(key, 0))
     text = f"{value:.{0 if value >= 10 else 1 if value >= 2 else 2}f}"
-    if (target := TARGETS.get((operation, key))) is None:
+    if not with_targets or (target := TARGETS.get((operation, key))) is None:
         return text
     return f"{text} (target {target:g})" if value <= target else f"**{text}** (target {target:g})"
 
 
-def render(results: dict[str, Counts]) -> str:
+def render(results: dict[str, Counts], with_targets: bool = True) -> str:
     lines = [f"| operation | {' | '.join(COLUMNS.values())} |", f"|---|{'---:|' * len(COLUMNS)}"]
     for operation, counts in results.items():
-        lines.append(f"| `{operation}` | {' | '.join(cell(operation, key, counts) for key in COLUMNS)} |")
+        lines.append(f"| `{operation}` | {' | '.join(cell(operation, key, counts, with_targets) for key in COLUMNS)} |")
     return "\n".join(lines)

@@ -1,4 +1,4 @@
-//! The summary of a run: its failures with their replay commands, and a Markdown table for docs/development/testing.md.
+//! The summary of a run: its failures with their replay commands, and a Markdown table.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
