@@ -1,4 +1,4 @@
-//! The names, labels and values of all metrics. docs/guides/monitoring.md lists them.
+//! The names, labels and values of all metrics. docs/reference/metrics.md lists them.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-"""Operates a real swarm as docs/guides/docker.md and doctor advise: docker_operate.py CASE."""
+"""Operates a real swarm as the manual and doctor advise: docker_operate.py CASE."""
 
 import json
 import re
@@ -24,10 +24,11 @@ def as_user(host: Host, script: str) -> Done:
 
 def documented(heading: str) -> str:
     """The first block of commands under a heading."""
-    section = (STACKS.parent / "docs/guides/docker.md").read_text().split(f"# {heading}\n")[1]
-    block = re.search(r"(^    .*\n)+", section, re.MULTILINE)
+    text = (STACKS.parent / "docs/guides/docker-operations.md").read_text()
+    section = text.split(f"# {heading}\n")[1].split("\n#")[0]
+    block = re.search(r"```sh\n(.*?)```", section, re.DOTALL)
     assert block, heading
-    return block[0]
+    return block[1]
 
 
 def problems(host: Host) -> list[tuple[str, str, str | None]]:

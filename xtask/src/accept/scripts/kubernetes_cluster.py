@@ -14,7 +14,6 @@ import re
 import signal
 import ssl
 import subprocess
-import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -110,9 +109,11 @@ def apply(*objects: object) -> None:
 
 def documented(heading: str, index: int = 0, **values: str) -> str:
     """A code block under a heading of the manual, with values for its placeholders."""
-    section = (REPOSITORY / "docs/guides/kubernetes.md").read_text().split(f"# {heading}\n")[1]
-    blocks = re.findall(r"(?:^    .*\n)+", section.split("\n#")[0], re.MULTILINE)
-    block = textwrap.dedent(blocks[index])
+    pages = ("docs/guides/kubernetes.md", "docs/guides/kubernetes-operations.md")
+    text = "".join((REPOSITORY / page).read_text() for page in pages)
+    _, section = text.split(f"# {heading}\n")
+    blocks = re.findall(r"```\w+\n(.*?)```", section.split("\n#")[0], re.DOTALL)
+    block: str = blocks[index]
     for placeholder, value in values.items():
         assert placeholder in block, (placeholder, block)
         block = block.replace(placeholder, value)

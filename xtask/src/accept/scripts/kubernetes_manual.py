@@ -1,4 +1,4 @@
-"""Runs the commands and objects of docs/guides/kubernetes.md on three real nodes."""
+"""Runs the commands and objects of the Kubernetes guides on three real nodes."""
 
 from typing import Any
 
@@ -39,7 +39,7 @@ def apply_documented(heading: str) -> None:
 
 def in_agent(node: Node, arguments: str) -> str:
     """The manual's script that runs a command in this node's agent."""
-    return documented("Operating", 1, NODE=node.name, doctor=arguments)
+    return documented("The polyfs command", 1, NODE=node.name, doctor=arguments)
 
 
 def storage_node(node: Node) -> Any:
@@ -90,7 +90,7 @@ def use_claims() -> None:
     sh(f"{AGENT} volume restore {name}")
     assert name in volumes()
 
-    sh(documented("Operating", NAME=volume_of("uploads")))
+    sh(documented("The polyfs command", NAME=volume_of("uploads")))
     sh(f"{AGENT} volume import archive - <volume.tar")
     apply_documented("An existing volume")
     apply(claim("intruder", RWX, volumeName="archive"))

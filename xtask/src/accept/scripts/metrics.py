@@ -166,7 +166,7 @@ def check_values() -> None:
 def check_names() -> None:
     """The manual lists every metric, and the rules and panels use only existing ones."""
     until("a complete scrape", lambda: "polyfs_mirror_lag_seconds" in scrape(2))
-    text, manual = scrape(2), Path(REPOSITORY, "docs/guides/monitoring.md").read_text()
+    text, manual = scrape(2), Path(REPOSITORY, "docs/reference/metrics.md").read_text()
     run(f"{TOOLS}/promtool", "check", "metrics", text=text)
     for name in re.findall(r"# TYPE polyfs_[a-z]+_(\w+)", text):
         assert f"`{name}`" in manual, name

@@ -35,7 +35,9 @@ def guide(heading: str) -> str:
     """The commands of a section."""
     text = Path(REPOSITORY, "docs/guides/vpn.md").read_text()
     section = text.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    return "\n".join(re.findall(r"^    (.+)", section, re.MULTILINE))
+    blocks = re.findall(r"```sh\n(.*?)\n```", section, re.DOTALL)
+    assert blocks, heading
+    return "\n".join(blocks)
 
 
 def until(what: str, condition: Callable[[], object]) -> None:
