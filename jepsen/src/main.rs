@@ -8,6 +8,7 @@ mod cluster;
 mod descriptors;
 mod disk;
 mod errno;
+mod exerciser;
 mod features;
 mod figures;
 mod files;
@@ -64,6 +65,11 @@ enum Command {
     },
     /// Run every feature under every fault on long-lived processes; exit code 1 if their resources keep growing
     Soak(soak::Options),
+    /// Access one file in every way through several mounts; exit code 1 if they are not coherent
+    Exercise(exerciser::Options),
+    /// One process of `exercise`
+    #[command(hide = true)]
+    ExerciseProcess { assignment: String },
     /// List workloads and nemeses
     List,
     /// One transaction of the `mmap` workload
@@ -147,6 +153,10 @@ fn main() -> ExitCode {
     let done = match Arguments::parse().command {
         Command::Run(arguments) => all(&arguments),
         Command::Soak(options) => run_soak(&options),
+        Command::Exercise(options) => run_exerciser(&options),
+        Command::ExerciseProcess { assignment } => {
+            exerciser::run_process(&assignment).map(|()| true)
+        }
         Command::Judge { history, workload } => judge(&history, &workload),
         Command::MmapStep { file, id } => workloads::mmap::transaction(&file, id).map(|()| true),
         Command::List => {
@@ -255,6 +265,20 @@ fn run_soak(options: &soak::Options) -> Result<bool> {
     }
     println!("samples and logs are in {}", home.display());
     passed
+}
+
+/// Returns whether all rounds passed.
+fn run_exerciser(options: &exerciser::Options) -> Result<bool> {
+    let binary = if options.directories.is_empty() {
+        require_root()?;
+        Some(find_binary(options.binary.as_deref())?)
+    } else {
+        None
+    };
+    let home = options.out.join(format!("exercise-{}", options.seed));
+    let cluster = home.join("cluster");
+    let _lock = recreate(&home, &cluster)?;
+    exerciser::run(options, binary.as_deref(), &home, &cluster.canonicalize()?)
 }
 
 /// Every workload that was asked for against every nemesis; whether all went well.

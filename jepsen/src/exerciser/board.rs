@@ -1,0 +1,108 @@
+//! The counters that the processes of a round share, in a mapped local file.
+
+use std::fs::File;
+use std::path::Path;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
+
+use anyhow::Result;
+use memmap2::MmapRaw;
+
+use super::mix::WRITERS_MAX;
+
+pub(super) const SLOTS_MAX: usize = 2048;
+pub(super) const CHANGES_MAX: usize = 1 << 16;
+
+#[repr(transparent)]
+pub(super) struct Counter(AtomicUsize);
+
+impl Counter {
+    pub(super) fn get(&self) -> usize {
+        self.0.load(SeqCst)
+    }
+
+    pub(super) fn set(&self, value: usize) {
+        self.0.store(value, SeqCst);
+    }
+
+    /// Returns the new value.
+    pub(super) fn add(&self, amount: usize) -> usize {
+        self.0.fetch_add(amount, SeqCst) + amount
+    }
+
+    pub(super) fn raise_to(&self, value: usize) {
+        self.0.fetch_max(value, SeqCst);
+    }
+}
+
+/// A rising value. A call may see anything from `acknowledged` at its start to `started` at its end.
+#[repr(C)]
+pub(super) struct Progress {
+    pub(super) started: Counter,
+    pub(super) acknowledged: Counter,
+}
+
+/// The bytes that a change may alter, and the file's size after it.
+#[repr(C)]
+pub(super) struct Change {
+    pub(super) start: Counter,
+    pub(super) end: Counter,
+    pub(super) size: Counter,
+}
+
+/// Consists only of counters, which start at 0.
+#[repr(C)]
+pub(super) struct Board {
+    /// The number of processes that have started.
+    pub(super) ready: Counter,
+    stop: Counter,
+    pub(super) steps: Counter,
+    pub(super) refusals: Counter,
+    /// Phases ranges and records: the file's size.
+    pub(super) size: Progress,
+    /// Phase records: the acknowledged records of each writer.
+    pub(super) records: [Counter; WRITERS_MAX],
+    /// Phase ranges: the version of each slot.
+    pub(super) versions: [Progress; SLOTS_MAX],
+    /// Phases locked and turns: an index of `changes`, whose first entry stands for the empty file.
+    pub(super) latest: Progress,
+    pub(super) changes: [Change; CHANGES_MAX],
+}
+
+impl Board {
+    pub(super) fn stop(&self) {
+        self.stop.set(1);
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.stop.get() != 0
+    }
+}
+
+/// A mapping of a round's board.
+pub(super) struct SharedBoard(MmapRaw);
+
+impl SharedBoard {
+    pub(super) fn open(home: &Path) -> Result<Self> {
+        let file = open_or_create(&home.join("board"))?;
+        if file.metadata()?.len() < size_of::<Board>() as u64 {
+            file.set_len(size_of::<Board>() as u64)?;
+        }
+        Ok(Self(MmapRaw::map_raw(&file)?))
+    }
+
+    #[expect(unsafe_code, reason = "atomics in memory that processes share")]
+    pub(super) fn get(&self) -> &Board {
+        // SAFETY: the mapping is aligned and long enough. A board has only atomic integers, so any content is valid.
+        unsafe { &*self.0.as_ptr().cast() }
+    }
+}
+
+pub(super) fn open_or_create(path: &Path) -> std::io::Result<File> {
+    File::options()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path)
+}

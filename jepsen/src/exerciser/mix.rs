@@ -1,0 +1,321 @@
+//! What a seed enables. Each seed has only a few kinds of access, so that rare combinations occur densely.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use clap::ValueEnum;
+use rand::{RngExt as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
+use serde::{Deserialize, Serialize};
+
+pub(super) const PAGE: usize = 4096;
+pub(super) const MIB: usize = 1 << 20;
+pub(super) const MOUNTS_MAX: usize = 3;
+pub(super) const WRITERS_MAX: usize = 4;
+
+/// A phase, a kind of access or a condition that a seed can enable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
+pub(super) enum Kind {
+    /// Phase: writers lock the file, which must equal a local file
+    Locked,
+    /// Phase: the same, but writers take turns by a lock outside the filesystem
+    Turns,
+    /// Phase: writers change ranges of their own, without locks
+    Ranges,
+    /// Phase: writers append records, without locks
+    Records,
+    OneMount,
+    SeveralMounts,
+    Read,
+    /// Loads from a shared mapping that is longer than the file
+    MapLoad,
+    SendfileRead,
+    SpliceRead,
+    /// copy_file_range from the file
+    CopyRead,
+    AioRead,
+    UringRead,
+    Write,
+    /// lseek to the end, then write
+    SeekWrite,
+    MapStore,
+    SendfileWrite,
+    SpliceWrite,
+    CopyWrite,
+    AioWrite,
+    UringWrite,
+    Flock,
+    PosixLock,
+    OfdLock,
+    /// Bystanders open the file with any flags
+    BystanderOpen,
+    BystanderStat,
+    BystanderMap,
+    BystanderRead,
+    /// O_APPEND in the phases locked and turns
+    Append,
+    /// O_APPEND is also combined with O_RDWR
+    AppendRdwr,
+    /// O_DIRECT
+    Direct,
+    /// O_DSYNC
+    Dsync,
+    /// O_RDONLY and O_WRONLY instead of O_RDWR
+    OneWay,
+    /// ftruncate, truncate and O_TRUNC
+    Truncate,
+    Fallocate,
+    Fsync,
+    /// Descriptors and mappings are closed now and then
+    Reopen,
+    /// POSIX_FADV_DONTNEED
+    Evict,
+    /// A writer reads its bytes as soon as the write returns
+    ReadBack,
+    /// All writes cover whole pages
+    Aligned,
+    /// Accesses of up to 3 MiB
+    Large,
+    /// A store counts as acknowledged without msync
+    NoMsync,
+    /// Unlocked accesses need no fstat before them
+    NoFstat,
+    /// No-fstat also applies if another mount can shrink the file
+    NoFstatShrink,
+    /// In the phase ranges, one mount stores to pages that other mounts write to
+    StoreBesideWrite,
+    Quota,
+    FullDisk,
+}
+
+pub(super) const PHASES: &[Kind] = &[Kind::Locked, Kind::Turns, Kind::Ranges, Kind::Records];
+pub(super) const READS: &[Kind] = &[
+    Kind::Read,
+    Kind::MapLoad,
+    Kind::SendfileRead,
+    Kind::SpliceRead,
+    Kind::CopyRead,
+    Kind::AioRead,
+    Kind::UringRead,
+];
+pub(super) const WRITES: &[Kind] = &[
+    Kind::Write,
+    Kind::SeekWrite,
+    Kind::MapStore,
+    Kind::SendfileWrite,
+    Kind::SpliceWrite,
+    Kind::CopyWrite,
+    Kind::AioWrite,
+    Kind::UringWrite,
+];
+/// The writes that Linux allows with O_APPEND.
+pub(super) const APPENDS: &[Kind] = &[Kind::Write, Kind::AioWrite, Kind::UringWrite];
+pub(super) const LOCKS: &[Kind] = &[Kind::Flock, Kind::PosixLock, Kind::OfdLock];
+pub(super) const BYSTANDERS: &[Kind] = &[
+    Kind::BystanderOpen,
+    Kind::BystanderStat,
+    Kind::BystanderMap,
+    Kind::BystanderRead,
+];
+pub(super) const REFUSALS: &[Kind] = &[Kind::Quota, Kind::FullDisk];
+
+/// The probability with which a seed enables each kind of a group.
+const CHANCES: &[(f64, &[Kind])] = &[
+    (0.15, READS),
+    (0.15, WRITES),
+    (0.5, BYSTANDERS),
+    (
+        0.2,
+        &[
+            Kind::MapLoad,
+            Kind::MapStore,
+            Kind::Dsync,
+            Kind::Evict,
+            Kind::Aligned,
+        ],
+    ),
+    (
+        0.3,
+        &[
+            Kind::Append,
+            Kind::Fallocate,
+            Kind::Fsync,
+            Kind::Reopen,
+            Kind::Large,
+        ],
+    ),
+    (
+        0.4,
+        &[Kind::Direct, Kind::Truncate, Kind::ReadBack, Kind::NoMsync],
+    ),
+    (
+        0.5,
+        &[Kind::AppendRdwr, Kind::OneWay, Kind::StoreBesideWrite],
+    ),
+    (0.7, &[Kind::NoFstat, Kind::NoFstatShrink]),
+];
+
+impl fmt::Display for Kind {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(
+            self.to_possible_value()
+                .expect("no kind is hidden")
+                .get_name(),
+        )
+    }
+}
+
+/// One of `choices`, which must not be empty.
+pub(super) fn pick<T: Copy>(rng: &mut ChaCha8Rng, choices: &[T]) -> T {
+    choices[rng.random_range(0..choices.len())]
+}
+
+/// The parameters of one round.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Mix {
+    pub(super) seed: u64,
+    pub(super) mounts: usize,
+    pub(super) writers: usize,
+    pub(super) bystanders: usize,
+    /// The longest access, before alignment.
+    pub(super) access_bytes: usize,
+    /// The longest usual pause between two steps of a process.
+    pub(super) pause_micros: u64,
+    kinds: BTreeSet<Kind>,
+}
+
+impl Mix {
+    /// Returns `None` if the seed cannot do without an excluded kind. Exclusions do not change the other draws.
+    pub(super) fn draw(seed: u64, mounts_max: usize, excluded: &[Kind]) -> Option<Self> {
+        let rng = &mut ChaCha8Rng::seed_from_u64(seed);
+        let mounts = pick(rng, &[1, 2, 2, MOUNTS_MAX]).min(mounts_max);
+        let phase = pick(rng, &[PHASES, &[Kind::Locked]].concat());
+        let spread = if mounts == 1 {
+            Kind::OneMount
+        } else {
+            Kind::SeveralMounts
+        };
+        let writes = if phase == Kind::Records {
+            APPENDS
+        } else {
+            WRITES
+        };
+        let mut kinds = BTreeSet::from([phase, spread]);
+        kinds.extend((phase == Kind::Locked).then_some(pick(rng, LOCKS)));
+        if excluded.iter().any(|kind| kinds.contains(kind)) {
+            return None;
+        }
+        kinds.extend([pick(rng, READS), pick(rng, writes)]);
+        for (chance, group) in CHANCES {
+            kinds.extend(group.iter().filter(|_| rng.random_bool(*chance)));
+        }
+        if phase != Kind::Records && rng.random_bool(0.12) {
+            kinds.insert(pick(rng, REFUSALS));
+        }
+        kinds.retain(|kind| !excluded.contains(kind));
+        let small_bytes = pick(rng, &[200, 200, 3000, 20_000, 200_000]);
+        let mut mix = Self {
+            seed,
+            mounts,
+            writers: pick(rng, &[1, 2, 2, 3, WRITERS_MAX]),
+            bystanders: rng.random_range(0..=3),
+            access_bytes: if kinds.contains(&Kind::Large) {
+                3 * MIB
+            } else {
+                small_bytes
+            },
+            pause_micros: pick(rng, &[100, 1000, 4000]),
+            kinds,
+        };
+        mix.remove_inapplicable();
+        (mix.first_of(READS).is_some() && mix.first_of(WRITES).is_some()).then_some(mix)
+    }
+
+    fn remove_inapplicable(&mut self) {
+        if self.first_of(BYSTANDERS).is_none() || self.bystanders == 0 {
+            self.bystanders = 0;
+            self.remove(BYSTANDERS);
+        }
+        if self.has(Kind::Records) {
+            self.kinds
+                .retain(|kind| APPENDS.contains(kind) || !WRITES.contains(kind));
+        }
+        if self.has(Kind::Records) || self.has(Kind::Ranges) {
+            self.remove(&[Kind::Truncate, Kind::SeekWrite, Kind::Append]);
+        }
+        if !self.has(Kind::Records) && !self.has(Kind::Append) {
+            self.remove(&[Kind::AppendRdwr]);
+        }
+        if !self.has(Kind::MapStore) {
+            self.remove(&[Kind::NoMsync, Kind::StoreBesideWrite]);
+        }
+        if !self.has(Kind::Ranges) {
+            self.remove(&[Kind::StoreBesideWrite]);
+        }
+        if self.refuses() {
+            self.remove(&[Kind::CopyRead, Kind::ReadBack, Kind::NoMsync]);
+        }
+        if !self.shrinks() || self.mounts == 1 || !self.has(Kind::NoFstat) {
+            self.remove(&[Kind::NoFstatShrink]);
+        } else if !self.has(Kind::NoFstatShrink) {
+            self.remove(&[Kind::NoFstat]);
+        }
+    }
+
+    pub(super) fn remove(&mut self, kinds: &[Kind]) {
+        self.kinds.retain(|kind| !kinds.contains(kind));
+    }
+
+    pub(super) fn has(&self, kind: Kind) -> bool {
+        self.kinds.contains(&kind)
+    }
+
+    pub(super) fn first_of(&self, group: &[Kind]) -> Option<Kind> {
+        group.iter().copied().find(|kind| self.has(*kind))
+    }
+
+    pub(super) fn refuses(&self) -> bool {
+        self.first_of(REFUSALS).is_some()
+    }
+
+    /// Whether the file can become shorter, as it does when buffered growth is refused.
+    pub(super) fn shrinks(&self) -> bool {
+        self.has(Kind::Truncate) || self.refuses()
+    }
+}
+
+impl fmt::Display for Mix {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            mounts,
+            writers,
+            bystanders,
+            access_bytes,
+            ..
+        } = self;
+        write!(
+            out,
+            "mounts={mounts} writers={writers} bystanders={bystanders} bytes={access_bytes}"
+        )?;
+        self.kinds
+            .iter()
+            .try_for_each(|kind| write!(out, " {kind}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_kind_is_drawn_and_can_be_excluded() {
+        for &kind in Kind::value_variants() {
+            let occurs = |excluded: &[Kind]| {
+                (0..300)
+                    .filter_map(|seed| Mix::draw(seed, MOUNTS_MAX, excluded))
+                    .any(|mix| mix.has(kind))
+            };
+            assert!(occurs(&[]) && !occurs(&[kind]), "{kind}");
+        }
+    }
+}
