@@ -48,6 +48,27 @@ pub(super) const CLIENTS: Line = Line {
     run: |context| scenario(context, "locks", "clients", &[]),
 };
 
+/// The first seeds of the exerciser, on one node without faults.
+pub(super) const EXERCISER: Line = Line {
+    id: "jepsen-exerciser",
+    title: "random mixes of every kind of access through three mounts behave as on a local file",
+    needs: Needs::Mount,
+    packages: &["fuse3"],
+    limit: LIMIT,
+    run: exercise,
+};
+
+fn exercise(context: &Context) -> Result<Figure> {
+    let mut command = process::command(jepsen::build(&context.root, &context.target)?);
+    command.args(["exercise", "--seconds", "40"]);
+    command.arg("--binary").arg(&context.binary);
+    command.arg("--out").arg(context.scratch.join("out"));
+    let output = process::check("the exerciser", &mut command, LIMIT)?;
+    let summary = output.lines().find_map(|line| line.split_once(" rounds, "));
+    let (rounds, more) = summary.context("the exerciser printed no summary")?;
+    Ok(Figure::count(rounds.parse()?, "rounds", more))
+}
+
 fn scenario(context: &Context, workload: &str, nemesis: &str, flags: &[&str]) -> Result<Figure> {
     let place = (context.root.as_path(), context.target.as_path());
     let mut command = jepsen::scenario(place, (workload, nemesis), SECONDS)?;

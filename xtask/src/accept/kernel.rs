@@ -29,6 +29,15 @@ pub(super) const OWN_WRITES: Line = Line {
     run: own_writes,
 };
 
+pub(super) const COHERENCE: Line = Line {
+    id: "kernel-coherence",
+    title: "locked writes, appends, aio and mappings lose nothing; closed files stay cached; ID-mapped mounts work",
+    needs: Needs::Mount,
+    packages: PACKAGES,
+    limit: Duration::from_secs(300),
+    run: coherence,
+};
+
 pub(super) const MOUNT_CRASH: Line = Line {
     id: "kernel-mount-crash",
     title: "per-write sync flags, replaced files, polyfs sync and --sync-on-close survive a killed mount",
@@ -57,6 +66,21 @@ fn own_writes(context: &Context) -> Result<Figure> {
         context,
         script,
         &[&one.point, &two.point, Path::new(&worker)],
+    )?;
+    one.stop()?;
+    two.stop()?;
+    Ok(figure)
+}
+
+fn coherence(context: &Context) -> Result<Figure> {
+    let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
+    let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
+    let script = include_str!("scripts/coherence.py");
+    let waypoint = Path::new(&cluster.waypoint);
+    let figure = run_script(
+        context,
+        script,
+        &[&one.point, &two.point, &context.binary, waypoint],
     )?;
     one.stop()?;
     two.stop()?;

@@ -156,6 +156,7 @@ const TABLE: &[&Line] = &[
     &posix::EXTENSIONS,
     &kernel::PAGE_CACHE,
     &kernel::OWN_WRITES,
+    &kernel::COHERENCE,
     &kernel::MOUNT_CRASH,
     &disk_cache::SMALL,
     &keeper::CRASH,
@@ -213,6 +214,7 @@ const TABLE: &[&Line] = &[
     &jepsen::KILL,
     &jepsen::HALVES,
     &jepsen::CLIENTS,
+    &jepsen::EXERCISER,
 ];
 
 /// Those that take too long for CI: `cargo xtask nightly` runs them, and so does `--only`.

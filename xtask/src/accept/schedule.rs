@@ -26,12 +26,14 @@ pub(super) const BUSY: &[&str] = &[
     "suite-pjdfstest",
     "cluster-contended",
     "kernel-page-cache",
+    "kernel-coherence",
     "fault-kill",
     "kubernetes-single",
     "live-postgres",
     "jepsen-kill",
     "jepsen-halves",
     "jepsen-clients",
+    "jepsen-exerciser",
 ];
 
 /// How many tests run at a time by default.
