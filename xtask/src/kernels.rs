@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use polyfs_processes::{self as process, Echo};
 
-use crate::install;
 use crate::workspace::Workspace;
+use crate::{install, jepsen};
 
 struct Kernel {
     version: &'static str,
@@ -51,7 +51,7 @@ pub(crate) struct Options {
     /// Boot only this kernel
     #[arg(long, value_name = "VERSION", value_parser = KERNELS.map(|kernel| kernel.version))]
     pub(crate) kernel: Option<String>,
-    /// Run only these test scripts, such as page-cache
+    /// Run only these test scripts, such as page-cache or exercise
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) tests: Vec<String>,
 }
@@ -78,8 +78,9 @@ pub(crate) fn test(
     let Some(root) = fetch(&scripts, kernel)? else {
         return Ok(false);
     };
+    let exerciser = jepsen::build(&workspace.root, &workspace.target)?;
     ensure!(
-        boot(&scripts, &root, binary, tests)?,
+        boot(&scripts, &root, binary, &exerciser, tests)?,
         "mount tests failed on Linux {version}"
     );
     Ok(true)
@@ -102,13 +103,19 @@ fn fetch(scripts: &Path, kernel: &Kernel) -> Result<Option<PathBuf>> {
 }
 
 /// Whether all tests passed.
-fn boot(scripts: &Path, root: &Path, binary: &Path, tests: &[String]) -> Result<bool> {
+fn boot(
+    scripts: &Path,
+    root: &Path,
+    binary: &Path,
+    exerciser: &Path,
+    tests: &[String],
+) -> Result<bool> {
     let work = root.with_file_name(format!("boot-{}", std::process::id()));
     std::fs::create_dir(&work)?;
     let mut command = process::command("bash");
     command
         .arg(scripts.join("boot.sh"))
-        .args([root, binary, &work])
+        .args([root, binary, exerciser, &work])
         .args(tests);
     let finished = process::run(&mut command, STEP_LIMIT, Echo::Show);
     std::fs::remove_dir_all(&work)?;

@@ -1,11 +1,12 @@
 #!/bin/bash
-# Usage: boot.sh KERNEL_ROOT BINARY WORK_DIRECTORY [TEST...]
+# Usage: boot.sh KERNEL_ROOT BINARY POLYFS_JEPSEN WORK_DIRECTORY [TEST...]
 # Starts a node, boots the kernel under QEMU and runs guest.sh. The guest uses the host's /usr, read-only.
+# POLYFS_EXERCISE_OPTIONS has further options for the test `exercise`, such as "--seconds 30 --seed 7".
 set -euo pipefail
 # Namespaces keep the guest off the real network, and end the node with this script.
 [ $$ = 1 ] || exec unshare --net --pid --mount-proc --kill-child bash "$0" "$@"
-kernel=$1 binary=$2 data=$3/data initramfs=$3/initramfs
-shift 3
+kernel=$1 binary=$2 jepsen=$3 data=$4/data initramfs=$4/initramfs
+shift 4
 here=$(dirname "$0")
 
 # Only mounts depend on the kernel, and an emulated node would be too slow.
@@ -19,6 +20,8 @@ mkdir -p "$initramfs"/{dev,etc,modules,proc,sys,tmp,usr}
 cp -r "$here/../accept/scripts" "$here/guest.sh" /bin/busybox "$initramfs"
 install -m 755 "$here/init.sh" "$initramfs/init"
 strip -o "$initramfs/polyfs" "$binary"
+strip -o "$initramfs/polyfs-jepsen" "$jepsen"
+echo "${POLYFS_EXERCISE_OPTIONS:-}" >"$initramfs/exercise-options"
 cp -a /etc/alternatives /etc/ld.so.cache "$initramfs/etc"
 find "$kernel" -regextype egrep -regex '.*/(virtio[^/]*|9p[^/]*|(net_)?failover|netfs|fscache|fuse|autofs4)\.ko' \
   -exec cp -t "$initramfs/modules" {} +

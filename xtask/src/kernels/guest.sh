@@ -15,11 +15,21 @@ keeper() {
     /polyfs umount "$work/m"
 }
 
+exercise() {
+  local options quota="/polyfs volume set default --waypoint $waypoint --size"
+  read -ra options </exercise-options
+  # An emulated guest needs longer rounds.
+  /polyfs-jepsen exercise /tmp/a /tmp/b --out /tmp --seconds 300 --round-millis 4000 --seed "$SRANDOM" \
+    --limit-space "$quota 8KiB" --restore-space "$quota none" "${options[@]}"
+}
+
 run() {
   case $1 in
     posix-tour) mkdir /tmp/a/tour && bash -euo pipefail /scripts/posix-tour.sh /tmp/a/tour ;;
     mount-crash) python3 /scripts/mount-crash.py /polyfs "$waypoint" "$(mktemp -d)" ;;
     automount) (cd "$(mktemp -d)" && python3 /scripts/automount.py autofs /polyfs "$waypoint") ;;
+    coherence) python3 /scripts/coherence.py /tmp/a /tmp/b /polyfs "$waypoint" ;;
+    exercise) exercise ;;
     keeper-*) keeper "${1#keeper-}" ;;
     *) mkdir "/tmp/a/$1" && python3 "/scripts/$1.py" "/tmp/a/$1" "/tmp/b/$1" ;;
   esac
@@ -31,7 +41,12 @@ for point in /tmp/a /tmp/b; do
   /polyfs mount "$point" --waypoint "$waypoint" --wait 120 --daemon --log-file /tmp/mounts.log
 done
 
-[ $# -gt 0 ] || set -- page-cache kernel_caches mount-crash keeper-crash keeper-upgrade locks timestamps posix-tour two-mounts automount
+if [ $# = 0 ]; then
+  set -- page-cache kernel_caches mount-crash keeper-crash keeper-upgrade locks timestamps posix-tour two-mounts automount
+  # The arm64 guest has no exerciser.
+  [ ! -x /polyfs-jepsen ] || set -- "$@" exercise
+  set -- "$@" coherence
+fi
 failed=0
 for test; do
   SECONDS=0

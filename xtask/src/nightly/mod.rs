@@ -6,6 +6,7 @@
 mod acceptance;
 mod budget;
 mod driver;
+mod exerciser;
 mod fault_matrix;
 mod ignored_tests;
 mod part;

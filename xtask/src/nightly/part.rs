@@ -8,7 +8,7 @@ use polyfs_processes::metadata::Metadata::{Deferred, Durable};
 
 use super::setup::{Options, Setup};
 use super::suite::{Outcome, Suite};
-use super::{acceptance, fault_matrix, ignored_tests, seeds, soak};
+use super::{acceptance, exerciser, fault_matrix, ignored_tests, seeds, soak};
 use crate::accept::Group;
 use crate::fuzz::Fuzzer;
 use crate::sim::Floor;
@@ -45,7 +45,9 @@ pub(super) enum Part {
     Jepsen,
     /// One hour of every feature and fault on long-lived processes, whose resources must level off
     Soak,
-    /// The mount tests on Debian's Linux 6.1 and 5.10, under QEMU
+    /// 30 minutes of every kind of file access through three mounts
+    Exerciser,
+    /// The mount tests and the exerciser on Debian's Linux 6.1 and 5.10, under QEMU
     Kernels,
     /// The arm64 build under QEMU: the format fixtures, a mixed cluster, and the mount tests with 16 KiB pages
     Arm64,
@@ -98,13 +100,14 @@ impl Part {
             Self::Scale => minutes(5, ignored_tests::scale),
             Self::Nodes => minutes(5, |it| seeds::open(it, Floor::Node, Durable, 200)),
             Self::Clusters => minutes(20, |it| seeds::open(it, Floor::Cluster, Durable, 500)),
-            Self::Features => minutes(60, |it| seeds::open(it, Floor::Features, Durable, 1_000)),
+            Self::Features => minutes(55, |it| seeds::open(it, Floor::Features, Durable, 1_000)),
             Self::Sequences => minutes(15, seeds::sequences),
             Self::Planted => minutes(50, planted_bugs),
             Self::Fuzz => minutes(10, fuzz_targets),
-            Self::Jepsen => minutes(75, |it| fault_matrix::open(it, Durable)),
+            Self::Jepsen => minutes(70, |it| fault_matrix::open(it, Durable)),
             Self::Soak => minutes(60, soak::open),
-            Self::Kernels => minutes(15, old_kernels),
+            Self::Exerciser => minutes(30, |it| Ok(exerciser::open(it))),
+            Self::Kernels => minutes(25, old_kernels),
             Self::Arm64 => minutes(15, emulated_arm64),
             Self::Upgrade => minutes(5, acceptance::upgrade),
             Self::Accept => minutes(100, |it| acceptance::open(it, Group::Long)),
