@@ -105,7 +105,7 @@ pub(crate) fn run(
             .find(|mix| options.require.iter().all(|kind| mix.has(*kind)))
             .context("no seed matches; shorten --require or --exclude")?;
         if mix.has(Kind::Records) && mix.mounts > 1 && kernel_version()? < vec![6, 6] {
-            // Such appends go through the page cache, which splits them (docs/semantics.md).
+            // Such appends go through the page cache, which splits them (docs/reference/semantics.md).
             mix.remove(&[Kind::AppendRdwr]);
         }
         let round_home = home.join(format!("seed-{}-round-{rounds}", mix.seed));
