@@ -5,11 +5,14 @@
 //!
 //! The master counts a term from the renewal's arrival, and the mount from when it sent it. So the mount's term ends
 //! first, even with clock drift.
+//!
+//! A session that no other client can be waiting for is *retained* after its term: the master postpones its end, and its
+//! mount can still renew it (P16). To the mount and the regions, that looks like an outage of the master.
 
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::{Renewal, SessionId};
 use polyfs_schema::limits::{CLIENT_RETRY, CLOCK_DRIFT_PPM, SESSION_RENEWAL, SESSION_TERM};
 use polyfs_schema::planted;
@@ -58,6 +61,26 @@ pub enum Output {
 struct Expiry {
     until: Instant,
     ending: bool,
+    /// Whether every review since the last renewal allowed retention; `None` before the first.
+    may_retain: Option<bool>,
+}
+
+impl Expiry {
+    const fn new(until: Instant) -> Self {
+        Self {
+            until,
+            ending: false,
+            may_retain: None,
+        }
+    }
+
+    /// When the session's end is proposed next.
+    fn deadline(&self) -> Instant {
+        match self.may_retain {
+            Some(true) if !self.ending => self.until + RETENTION,
+            Some(_) | None => self.until,
+        }
+    }
 }
 
 /// The session deadlines of one master in one term.
@@ -73,21 +96,17 @@ pub struct Sessions {
 /// The interval at which an unapplied end is proposed again.
 const PROPOSE_AGAIN: Duration = Duration::from_secs(1);
 
+/// How long a session is retained after its term. It is bounded because a dead mount's session keeps deleted files, and
+/// makes each new region leader wait a lease term.
+const RETENTION: Duration = Duration::from_secs(120);
+
 impl Sessions {
     /// Gives each of the `living` sessions a full term. `term` is the Raft term of group 0, below 2^31.
     pub fn new(term: u64, living: impl IntoIterator<Item = SessionId>, now: Now) -> Self {
         let until = now.mono + term_with_drift();
         let expiries = living
             .into_iter()
-            .map(|id| {
-                (
-                    id,
-                    Expiry {
-                        until,
-                        ending: false,
-                    },
-                )
-            })
+            .map(|id| (id, Expiry::new(until)))
             .collect();
         Self {
             term,
@@ -109,10 +128,7 @@ impl Sessions {
                 }
             }
             Input::Created(session) => {
-                let expiry = Expiry {
-                    until: now.mono + term_with_drift(),
-                    ending: false,
-                };
+                let expiry = Expiry::new(now.mono + term_with_drift());
                 self.next_expiry = self.next_expiry.min(expiry.until);
                 self.expiries.entry(session).or_insert(expiry);
             }
@@ -124,13 +140,28 @@ impl Sessions {
         }
         self.next_expiry = now.mono + term_with_drift();
         for (id, expiry) in &mut self.expiries {
-            if expiry.until <= now.mono {
+            if expiry.deadline() <= now.mono {
                 expiry.ending = true;
                 expiry.until = now.mono + PROPOSE_AGAIN;
                 self.outputs.push_back(Output::ProposeEnd(*id));
             }
-            self.next_expiry = self.next_expiry.min(expiry.until);
+            self.next_expiry = self.next_expiry.min(expiry.deadline());
         }
+    }
+
+    /// Reports the sessions that may be retained. Any other ends with its current term, even if a later review includes it.
+    pub fn review(&mut self, retainable: &SortedSet<SessionId>) {
+        for (id, expiry) in &mut self.expiries {
+            expiry.may_retain = Some(expiry.may_retain != Some(false) && retainable.contains(id));
+            self.next_expiry = self.next_expiry.min(expiry.deadline());
+        }
+    }
+
+    /// The sessions whose terms are over, but which can still be renewed.
+    pub fn retained(&self, now: Instant) -> impl Iterator<Item = SessionId> {
+        let all = self.expiries.iter();
+        all.filter(move |(_, expiry)| (expiry.until..expiry.deadline()).contains(&now))
+            .map(|(id, _)| *id)
     }
 
     /// The next action for the driver.
@@ -142,7 +173,7 @@ impl Sessions {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         Some((
-            self.expiries.values().map(|expiry| expiry.until).min()?,
+            self.expiries.values().map(Expiry::deadline).min()?,
             "a session's life ends",
         ))
     }
@@ -157,12 +188,12 @@ impl Sessions {
 
     fn renew(&mut self, now: Instant, session: SessionId, token: u64) {
         let Some(known) = self.expiries.get_mut(&session).filter(|known| {
-            (!known.ending && known.until > now) || planted!("session_revived_while_ending")
+            (!known.ending && known.deadline() > now) || planted!("session_revived_while_ending")
         }) else {
             // Never revive a session whose end may be in the log: another client may have taken over its leases.
             return self.outputs.push_back(Output::Over { token });
         };
-        known.until = now + term_with_drift();
+        (known.until, known.may_retain) = (now + term_with_drift(), None);
         self.count += 1;
         let renewal = Renewal((self.term << 32) | self.count);
         self.outputs.push_back(Output::Renewed { token, renewal });
@@ -224,6 +255,49 @@ mod tests {
         assert!(!expiries.is_any_overdue(at(4400)) && expiries.is_any_overdue(at(4600)));
         step(&mut expiries, 13_000, Input::Ended(session));
         assert!(!expiries.is_any_overdue(at(13_000)));
+    }
+
+    #[test]
+    fn a_retained_session_can_be_renewed_for_a_limited_time() {
+        let session = SessionId(4);
+        let mut expiries = Sessions::new(3, [session], Now::default());
+        let at = |ms| Instant(0) + Duration::from_millis(ms);
+        let retainable = SortedSet::from_iter([session]);
+        for ms in [100_000, 200_000] {
+            expiries.review(&retainable);
+            assert_eq!(step(&mut expiries, ms, Input::Tick), []);
+            assert!(expiries.retained(at(ms)).eq([session]));
+            let outputs = step(&mut expiries, ms, Input::Renew { session, token: 1 });
+            assert!(matches!(outputs[..], [Output::Renewed { .. }]));
+            assert_eq!(expiries.retained(at(ms)).count(), 0);
+        }
+        for ms in [331_000, 332_000] {
+            expiries.review(&retainable);
+            assert_eq!(
+                step(&mut expiries, ms, Input::Tick),
+                [Output::ProposeEnd(session)]
+            );
+        }
+    }
+
+    #[test]
+    fn contention_ends_retention_but_never_shortens_a_term() {
+        let session = SessionId(4);
+        let retainable = SortedSet::from_iter([session]);
+        for (contended_ms, end_ms) in [(5000, 10_100), (20_000, 20_000)] {
+            let mut expiries = Sessions::new(3, [session], Now::default());
+            expiries.review(&retainable);
+            assert_eq!(step(&mut expiries, contended_ms, Input::Tick), []);
+            expiries.review(&SortedSet::new());
+            expiries.review(&retainable);
+            if contended_ms < end_ms {
+                assert_eq!(step(&mut expiries, 10_000, Input::Tick), []);
+            }
+            assert_eq!(
+                step(&mut expiries, end_ms, Input::Renew { session, token: 1 }),
+                [Output::Over { token: 1 }, Output::ProposeEnd(session)]
+            );
+        }
     }
 
     #[test]

@@ -227,7 +227,7 @@ impl Fault {
     }
 }
 
-/// The volume refuses a second writer, and stays with its writer through an outage that ends the session.
+/// The volume refuses a second writer, and stays with its writer through an outage longer than the session term.
 async fn defend(cluster: &mut Cluster, writer: &Writer, host: &str, fault: Fault) {
     let rival = connect(cluster, &format!("rival of {host}")).await;
     let held = OpenClientError::Held {

@@ -9,11 +9,14 @@ mod tests;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedSet;
 use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::level::Level;
 use polyfs_schema::planted;
 use polyfs_schema::security::PublicKey;
-use polyfs_schema::volume::{Setting, VolumeChange, VolumeEntry, VolumeError};
+use polyfs_schema::volume::{
+    CloneEntry, Setting, VolumeChange, VolumeEntry, VolumeError, VolumeRequest,
+};
 use polyfs_schema::writer::{OpenWriter, WriterEpoch, WriterRefusal};
 
 use super::{MasterState, Session, tokens};
@@ -68,6 +71,41 @@ pub fn is_exclusive(state: &MasterState, volume: VolumeId) -> bool {
 pub fn live(state: &MasterState, volume: VolumeId) -> impl Iterator<Item = SessionId> {
     let live = writable(state, volume).filter(|(_, session)| !session.ended);
     live.map(|(id, _)| id)
+}
+
+/// The sessions that may be [retained](crate::sessions): the writers of exclusive volumes that have no other session and are
+/// not `contended`. A reader could be waiting for the writer's locks or directory leases, which the master cannot see.
+#[must_use]
+pub fn retainable(state: &MasterState, contended: &[VolumeId]) -> SortedSet<SessionId> {
+    let open = || {
+        state
+            .sessions
+            .iter()
+            .filter(|(_, it)| !it.ended && is_exclusive(state, it.volume))
+    };
+    let mut seen = SortedSet::from_iter(contended.iter().copied());
+    let volumes = open().map(|(_, it)| it.volume);
+    let shared = SortedSet::from_iter(volumes.filter(|volume| !seen.insert(*volume)));
+    open()
+        .filter(|(_, it)| !it.read_only)
+        .filter(|(_, it)| !shared.contains(&it.volume) || planted!("contended_session_retained"))
+        .map(|(id, _)| *id)
+        .collect()
+}
+
+/// The volume that must have no session for `request` to succeed.
+#[must_use]
+pub const fn must_be_unmounted(request: &VolumeRequest) -> Option<VolumeId> {
+    if let VolumeRequest::Propose(VolumeEntry::Change {
+        id,
+        change: VolumeChange::Remove | VolumeChange::Purge,
+        ..
+    })
+    | VolumeRequest::Clone(CloneEntry::Replace { old: id, .. }) = request
+    {
+        return Some(*id);
+    }
+    None
 }
 
 /// A volume's writable sessions that some region may still accept.

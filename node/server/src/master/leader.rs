@@ -9,8 +9,8 @@ use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use polyfs_master::controller::Input as ControllerInput;
 use polyfs_master::entry::{Entry, Reply as Applied};
-use polyfs_master::sessions::{Input, Sessions};
-use polyfs_master::state::MasterState;
+use polyfs_master::sessions::{Input, Output, Sessions};
+use polyfs_master::state::{MasterState, writers};
 use polyfs_net::replica::LogId;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::machines;
@@ -154,6 +154,23 @@ impl<R: Runtime> MasterLeader<R> {
     /// Whether a mount has missed its renewals; `None` if this node does not lead.
     pub(super) fn is_any_mount_overdue(&self) -> Option<bool> {
         self.with_sessions(|sessions, now, _| sessions.is_any_overdue(now.mono))
+    }
+
+    /// The sessions whose end is due. None is retained on the volume `wanted`, or on one with a snapshot in progress.
+    pub(super) fn expired_sessions(&self, wanted: Option<VolumeId>) -> Option<Vec<SessionId>> {
+        self.under_term(|term, now| {
+            let (sessions, term_state) = (&mut term.sessions, &mut term.term_state);
+            let contended = Vec::from_iter(term_state.cuts.running.keys().copied().chain(wanted));
+            sessions.review(&writers::retainable(&*self.state()?, &contended));
+            sessions.handle_input(now, Input::Tick);
+            term_state.volumes.retained = sessions.retained(now.mono).collect();
+            let outputs = std::iter::from_fn(|| sessions.poll_output());
+            let ends = outputs.filter_map(|output| match output {
+                Output::ProposeEnd(session) => Some(session),
+                Output::Renewed { .. } | Output::Over { .. } => None,
+            });
+            Some(ends.collect())
+        })?
     }
 
     /// Runs a closure on this term's session timers. A new term gives every session a full lifetime.

@@ -34,13 +34,14 @@ use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Reply;
 use polyfs_schema::heartbeat::{Heard, Heartbeat};
 use polyfs_schema::host::HostRequest;
-use polyfs_schema::ids::{Renewal, SessionId};
+use polyfs_schema::ids::{Renewal, SessionId, VolumeId};
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::master_rpc::{Joiner, MasterReply, MasterRequest};
 use polyfs_schema::planted;
 use polyfs_schema::security::{PublicKey, TokenEntry};
 use polyfs_schema::snapshot::SnapshotRequest;
 use polyfs_schema::volume::VolumeRequest;
+use polyfs_schema::writer::WriterRefusal;
 
 use crate::context::Context;
 use crate::groups::Groups;
@@ -198,12 +199,24 @@ impl<R: Runtime> Master<R> {
     }
 
     /// The refusal that apply would give, if any. A mount that waits for an exclusive volume must not cause log entries.
-    async fn refuse_writer(&self, applicant: &Applicant<'_>) -> Option<Option<MasterReply>> {
+    async fn refuse_writer(
+        self: &Arc<Self>,
+        applicant: &Applicant<'_>,
+    ) -> Option<Option<MasterReply>> {
         let refusal = || writers::refusal(&*self.leader.state()?, applicant);
         if refusal().is_none() {
             return Some(None);
         }
         self.leader.read_index().await?;
+        if let Some(WriterRefusal::Held { session, .. }) = refusal() {
+            let volume = self
+                .leader
+                .state()?
+                .sessions
+                .get(&session)
+                .map(|it| it.volume);
+            self.end_expired(volume).await?;
+        }
         match refusal() {
             Some(refusal) => volumes::writer_refused(&self.leader, refusal).map(Some),
             None => Some(None),
@@ -268,9 +281,14 @@ impl<R: Runtime> Master<R> {
         }
         let state = self.leader.state()?;
         match request {
-            Request::Volume(request) => volumes::respond(&self.leader, request)
-                .await
-                .map(Answer::Volume),
+            Request::Volume(request) => {
+                if let Some(volume) = writers::must_be_unmounted(&request) {
+                    self.end_expired(Some(volume)).await?;
+                }
+                volumes::respond(&self.leader, request)
+                    .await
+                    .map(Answer::Volume)
+            }
             Request::Snapshot(request) => snapshots::respond(&self.leader, request)
                 .await
                 .map(Answer::Snapshot),
@@ -406,23 +424,18 @@ impl<R: Runtime> Master<R> {
     async fn expire_sessions(self: Arc<Self>) {
         while !self.context.is_stopped() {
             self.context.runtime().rest(CHECK_INTERVAL).await;
-            let over = self.leader.with_sessions(|sessions, now, _| {
-                sessions.handle_input(now, Input::Tick);
-                let outputs = std::iter::from_fn(|| sessions.poll_output());
-                let ends = outputs.filter_map(|output| match output {
-                    Output::ProposeEnd(session) => Some(session),
-                    Output::Renewed { .. } | Output::Over { .. } => None,
-                });
-                ends.collect::<Vec<_>>()
-            });
-            if over.is_none() {
-                continue;
+            if self.end_expired(None).await.is_some() {
+                self.ends.propagate().await;
             }
-            for session in over.unwrap_or_default() {
-                self.end(session).await;
-            }
-            self.ends.propagate().await;
         }
+    }
+
+    /// Ends the expired sessions that are not retained. A request is waiting for the volume `wanted`.
+    async fn end_expired(self: &Arc<Self>, wanted: Option<VolumeId>) -> Option<()> {
+        for session in self.leader.expired_sessions(wanted)? {
+            self.end(session).await;
+        }
+        Some(())
     }
 }
 

@@ -18,6 +18,8 @@ pub(crate) struct VolumeView {
     /// The version of the region map that the ledger has.
     map_version: u64,
     pub(super) hosts: SortedMap<SessionId, String>,
+    /// These sessions do not count as mounts: agents start a successor only when a volume has no writer.
+    pub(super) retained: BTreeSet<SessionId>,
 }
 
 impl VolumeView {
@@ -44,7 +46,7 @@ impl VolumeView {
         let live = state
             .sessions
             .iter()
-            .filter(|(_, it)| it.volume == volume && !it.ended);
+            .filter(|(id, it)| it.volume == volume && !it.ended && !self.retained.contains(id));
         let hosts = live.map(|(id, _)| self.host(*id));
         BTreeSet::from_iter(hosts)
             .into_iter()
@@ -77,6 +79,7 @@ impl VolumeView {
         let live = state.sessions.iter().filter(|(_, it)| {
             !it.read_only && !it.ended && writers::is_exclusive(state, it.volume)
         });
+        let live = live.filter(|(id, _)| !self.retained.contains(id));
         let hosts = live.map(|(id, it)| (it.volume, self.host(*id).to_owned()));
         VolumeReply::Writers(hosts.collect())
     }

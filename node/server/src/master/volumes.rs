@@ -38,7 +38,7 @@ fn with_view<R: Runtime, T>(
     })
 }
 
-/// Records the host of a session's mount. A peer without a network address runs on the master's host.
+/// Records contact with a session's mount, and its host. A peer without a network address runs on the master's host.
 pub(super) fn note_host<R: Runtime>(master: &MasterLeader<R>, session: SessionId, peer: &str) {
     let own = master.context.address();
     let host = match peer.parse::<SocketAddr>() {
@@ -48,7 +48,10 @@ pub(super) fn note_host<R: Runtime>(master: &MasterLeader<R>, session: SessionId
             .map_or(&own[..], |(host, _)| host)
             .to_owned(),
     };
-    with_view(master, |view, _, _| view.hosts.insert(session, host));
+    with_view(master, |view, _, _| {
+        view.retained.remove(&session);
+        view.hosts.insert(session, host)
+    });
 }
 
 /// The response to a refused writer, with the holder's host.

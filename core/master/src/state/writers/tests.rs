@@ -261,3 +261,17 @@ fn the_setting_needs_level_8() {
     open_plain(state, false).unwrap();
     assert!(state.catalog.writer_epochs().is_empty());
 }
+
+#[test]
+fn only_the_sole_session_of_an_exclusive_volume_is_retainable() {
+    let state = &mut exclusive();
+    let reader = open_plain(state, true).unwrap();
+    assert!(retainable(state, &[]).is_empty());
+    let writer = mount(state).unwrap();
+    assert!(retainable(state, &[]).is_empty(), "the reader may wait");
+    state.apply(Entry::EndSession { session: reader });
+    assert!(retainable(state, &[]).into_iter().eq([writer]));
+    assert!(retainable(state, &[VOLUME]).is_empty());
+    set_exclusive(state, false).unwrap();
+    assert!(retainable(state, &[]).is_empty());
+}
