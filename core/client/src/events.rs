@@ -76,6 +76,7 @@ pub(super) fn handle(parts: &mut Parts, input: Input) {
         Input::Unmount => unmount::start(parts),
         Input::Tick => {}
     }
+    session_loss::drive_reclaim(parts);
     runner::run_deferred(parts);
     while let Some(wake) = parts.env.timers.due(now) {
         on_timer(parts, wake);
@@ -113,6 +114,7 @@ fn on_timer(parts: &mut Parts, wake: Wake) {
         }
         Wake::Probe(group) => transfers::drive_probes(&mut parts.request_context(), group),
         Wake::Task(id) => runner::step_waiting(parts, id, OpEvent::Woken),
+        Wake::Reclaim(ino) => locking::reclaim_next(parts, ino),
         Wake::File(ino) => queue::advance(&mut parts.content_context(), ino),
     }
     completion::send_ready(parts);

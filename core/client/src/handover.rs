@@ -246,6 +246,7 @@ impl Handover {
 
 fn is_idle(parts: &Parts) -> bool {
     parts.tasks.is_idle()
+        && parts.locks.reclaim.is_none()
         && parts.deferral.is_idle()
         && parts.requests.is_idle()
         && parts.interrupts.is_idle()

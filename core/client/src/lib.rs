@@ -151,7 +151,7 @@ impl Client {
         self.parts.env.level
     }
 
-    /// Reports the volume's current settings. The driver follows it with an input.
+    /// Reports the volume's current settings. The driver follows it with an input: the renewal that carried them, if any.
     pub const fn set_volume_settings(&mut self, settings: VolumeSettings) {
         self.parts.env.volume_settings = settings;
     }

@@ -9,6 +9,7 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::admin;
 use polyfs_schema::handover::SessionRecord;
 use polyfs_schema::ids::{Renewal, SessionId};
+use polyfs_schema::level::Level;
 use polyfs_schema::limits::{CLOCK_DRIFT_PPM, REQUEST_DEADLINE, SESSION_RENEWAL, SESSION_TERM};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
 use polyfs_schema::place::Ino;
@@ -16,6 +17,7 @@ use polyfs_schema::planted;
 use polyfs_schema::snapshot::{SnapshotReply, SnapshotRequest, VolumeEra};
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::FsStats;
+use polyfs_schema::volume::Setting;
 use polyfs_schema::writer::{OpenWriter, WriterRefusal};
 
 use super::env::Env;
@@ -87,6 +89,8 @@ pub(super) struct Session {
     latest: Option<SessionId>,
     /// Why the master refused the last open request, if the volume is or was exclusive.
     refusal: Option<WriterRefusal>,
+    /// Whether the volume was exclusive at this session's last renewal; `None` before the first.
+    is_exclusive: Option<bool>,
 }
 
 impl Session {
@@ -107,12 +111,21 @@ impl Session {
             pinned: None,
             latest: None,
             refusal: None,
+            is_exclusive: None,
         }
     }
 
     /// Whether the session is open and cannot have expired, so that leaders still wait for this mount.
     pub(super) fn is_valid(&self, now: Instant) -> bool {
         self.live().is_some() && now < self.valid_until
+    }
+
+    /// Whether this mount is the unfenced writer of an exclusive volume (P16); `None` until a renewal shows it.
+    pub(super) fn is_sole_writer(&self, env: &Env) -> Option<bool> {
+        if env.config.read_only || env.level < Level::INTEGRITY || self.is_denied() {
+            return Some(false);
+        }
+        self.is_exclusive
     }
 
     /// Whether close(2) must wait for write-back, because that may fail for lack of space.
@@ -337,6 +350,7 @@ impl Session {
                 self.low_on_space = low_on_space;
                 if let Stage::Open(live) = &mut self.stage {
                     live.renewal = live.renewal.max(renewal);
+                    self.is_exclusive = Some(env.volume_settings.has(Setting::Exclusive));
                     let was_good = self.is_valid(env.now.mono);
                     self.confirmed(sent);
                     self.observe_map_version(env, map);
@@ -450,6 +464,7 @@ impl Session {
         self.stage = Stage::Opening;
         self.nonce = env.rng.next();
         self.opening_since = None;
+        self.is_exclusive = None;
         self.valid_until = Instant(0);
         // Late responses for the old session must not affect the new one.
         let in_flight = &mut self.in_flight;

@@ -1,22 +1,26 @@
 //! The order in which the parts give up an ended session's requests, locks and leases (P8).
+//!
+//! The writer of an exclusive volume reclaims its locks instead, if its next session shows that it is still the writer (P16).
 
 use polyfs_schema::error::FsError;
+use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
-use polyfs_schema::request::Answer;
+use polyfs_schema::request::{Answer, Refusal};
 
-use super::calls::{completion, runner};
+use super::calls::{completion, locking, runner};
 use super::content::outage;
 use super::deferred::driver;
+use super::locks::reclaim::Reclaim;
 use super::ops::machine::OpEvent;
 use super::parts::Parts;
 use crate::port::Output;
 
-/// Other mounts may hold the session's locks now. Every handle of a locked file is revoked, whichever owner held the lock.
-fn lose_locks(parts: &mut Parts) {
+/// Other mounts may hold the selected files' locks now. Every handle of a locked file is revoked, whichever owner held the lock.
+fn lose_locks(parts: &mut Parts, selects: &dyn Fn(Ino) -> bool) {
     if planted!("lost_locks_untold") || parts.env.era.snapshot().is_some() {
         return;
     }
-    let lost = parts.locks.mark_lost();
+    let lost = parts.locks.mark_lost(selects);
     for id in parts.locks.lock_calls(|ino| lost.contains(&ino)) {
         runner::cancel(parts, id);
     }
@@ -37,18 +41,27 @@ fn lose_locks(parts: &mut Parts) {
 
 /// The session has ended: operations in slots fail, and a new session is opened. Dirty data is kept.
 pub(super) fn recover(parts: &mut Parts) {
+    let reclaims =
+        parts.session.is_sole_writer(&parts.env) != Some(false) || parts.locks.reclaim.is_some();
     if !parts.session.reset(&mut parts.env) {
         return;
     }
+    parts.locks.reclaim = reclaims.then(Reclaim::default);
     let waiting = parts.locks.delegations.lose_all();
     outage::strand_dirty_files(&mut parts.files);
     let (layer, mut cx) = parts.deferred_context();
     driver::on_session_loss(layer, &mut cx);
+    if reclaims {
+        // Their effects end with the session, so their calls can start over.
+        for id in parts.requests.lock_changes() {
+            completion::finish(parts, id, Answer::Refused(Refusal::Changed), None);
+        }
+    }
     let deferred = parts.requests.of_deferral();
     for id in parts.requests.end_session().into_iter().chain(deferred) {
         completion::finish(parts, id, Answer::Meta(Err(FsError::Io)), None);
     }
-    lose_locks(parts);
+    lose_locks(parts, &|_| !reclaims);
     parts
         .metadata
         .views
@@ -65,4 +78,29 @@ pub(super) fn recover(parts: &mut Parts) {
         runner::step_waiting(parts, task, OpEvent::Woken);
     }
     parts.session.drive(&mut parts.env);
+}
+
+/// Starts a reclaim once the new session is confirmed, and resumes the other requests when it has ended.
+pub(super) fn drive_reclaim(parts: &mut Parts) {
+    let Some(reclaim) = &parts.locks.reclaim else {
+        return;
+    };
+    let Some(is_sole_writer) = parts.session.is_sole_writer(&parts.env) else {
+        return;
+    };
+    let is_refused = parts.session.is_denied() || !is_sole_writer && !reclaim.is_started();
+    if !is_refused && !reclaim.is_started() {
+        parts.locks.reclaim = Some(Reclaim::start(parts.locks.held()));
+        for (ino, _) in parts.locks.lock_holders() {
+            locking::reclaim_next(parts, ino);
+        }
+    }
+    if let Some(ended) = parts
+        .locks
+        .reclaim
+        .take_if(|it| is_refused || it.is_finished())
+    {
+        lose_locks(parts, &|ino| !is_sole_writer || ended.is_lost(ino));
+        parts.requests.unpark();
+    }
 }

@@ -24,6 +24,8 @@ pub(super) enum Wake {
     DiskCache(LookupId),
     /// The timeout of a session renewal, which is cancelled by its response.
     Renewal,
+    /// The next attempt to reclaim a lock on this file.
+    Reclaim(Ino),
 }
 
 impl Wake {
@@ -38,6 +40,7 @@ impl Wake {
             Self::Deferred => "deferred metadata",
             Self::Era => "snapshot hold",
             Self::DiskCache(_) => "disk cache",
+            Self::Reclaim(_) => "lock reclaim",
         }
     }
 }

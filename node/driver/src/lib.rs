@@ -407,14 +407,15 @@ impl<R: Runtime> Driver<R> {
                 return mount.feed(Input::MasterSilent { message });
             };
             let next = mount_settings::follow_up(&request, &reply, mount.level());
-            let (reply, mut settings) = mount_settings::incoming(mount.statfs.incoming(reply));
-            mount.feed(Input::MasterAnswer { message, reply });
+            let (reply, settings) = mount_settings::incoming(mount.statfs.incoming(reply));
+            mount.drive(|inner| {
+                if let Some(settings) = settings {
+                    inner.client.set_volume_settings(settings);
+                }
+                Input::MasterAnswer { message, reply }
+            });
             if let Some(next) = next {
-                settings = Some(mount_settings::received(
-                    mount.access.ask_master(next).await,
-                ));
-            }
-            if let Some(settings) = settings {
+                let settings = mount_settings::received(mount.access.ask_master(next).await);
                 mount.drive(|inner| {
                     inner.client.set_volume_settings(settings);
                     Input::Tick

@@ -144,6 +144,7 @@ pub(crate) fn finish(
             let (layer, mut cx) = parts.deferred_context();
             driver::on_response(layer, &mut cx, grant, retired.body, answer);
         }
+        Owner::Reclaim(ino) => locking::on_reclaim_response(parts, ino, &answer),
         Owner::Detached => {}
     }
     runner::run_deferred(parts);

@@ -1,8 +1,9 @@
-//! Starts lock calls, releases locks at close, and returns delegations.
+//! Starts lock calls, releases locks at close, reclaims them, and returns delegations.
 
+use bytes::Bytes;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
-use polyfs_schema::request::{Answer, MetaOp};
+use polyfs_schema::request::{Answer, MetaOp, RequestBody};
 use polyfs_schema::vfs::{Call, LockOwner, Outcome};
 
 use super::runner;
@@ -12,7 +13,10 @@ use crate::ops::machine::OpEvent;
 use crate::ops::single::Single;
 use crate::parts::{Parts, Unmount};
 use crate::port::CallId;
+use crate::requests::pending::Owner;
+use crate::requests::send;
 use crate::tasks::Continuation;
+use crate::timers::Wake;
 
 fn count_lock_call(parts: &mut Parts, ino: Ino) {
     if parts.files.has_open(ino) {
@@ -208,5 +212,24 @@ pub(super) fn cancel_waiting_lock(parts: &mut Parts, id: CallId) -> bool {
 pub(crate) fn fail_lock_waits(parts: &mut Parts, error: FsError) {
     for id in parts.locks.lock_calls(|_| true) {
         runner::stop_lock_wait(parts, id, error);
+    }
+}
+
+/// Sends the next request that reclaims a file's locks.
+pub(crate) fn reclaim_next(parts: &mut Parts, ino: Ino) {
+    if let Some(reclaim) = &mut parts.locks.reclaim
+        && let Some(op) = reclaim.next_request(ino)
+    {
+        let (owner, body) = (Owner::Reclaim(ino), RequestBody::MetaOp(op));
+        send::submit(&mut parts.request_context(), owner, body, Bytes::new());
+    }
+}
+
+pub(super) fn on_reclaim_response(parts: &mut Parts, ino: Ino, answer: &Answer) {
+    if let Some(reclaim) = &mut parts.locks.reclaim
+        && let Some(delay) = reclaim.on_response(ino, answer)
+    {
+        let at = parts.env.now.mono + delay;
+        parts.env.timers.set(at, Wake::Reclaim(ino));
     }
 }

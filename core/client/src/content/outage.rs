@@ -38,7 +38,10 @@ pub(super) fn resolve_takeover(cx: &mut ContentContext<'_>, ino: Ino, changed_el
     }
     if changed_elsewhere || !file.has_bytes() || planted!("takeover_discards") {
         discard_dirty(cx, ino, FsError::Io, LossCause::Conflict);
-    } else if file.uses_locks && !file.is_finished_append() {
+    } else if file.uses_locks
+        && !file.is_finished_append()
+        && cx.session.is_sole_writer(cx.env) != Some(true)
+    {
         // A reader may hold the lock now, and be about to write on the basis of what it read.
         discard_dirty(cx, ino, FsError::Io, LossCause::Locks);
     } else {

@@ -11,6 +11,7 @@ use polyfs_schema::planted;
 use polyfs_schema::vfs::{Call, LockOwner, LockRange, Outcome};
 
 use super::delegations::Delegations;
+use super::reclaim::Reclaim;
 use crate::env::Env;
 use crate::port::CallId;
 use crate::session::Session;
@@ -46,6 +47,8 @@ pub(crate) struct LockTable {
     /// Running lock calls. One may be granted after its owner has closed another descriptor and released all it held.
     acquiring: SortedMap<CallId, (Ino, LockOwner, LockRange)>,
     pub(crate) delegations: Delegations,
+    /// Present while the locks of an ended session are being reclaimed.
+    pub(crate) reclaim: Option<Reclaim>,
 }
 
 impl LockTable {
@@ -172,9 +175,12 @@ impl LockTable {
         }
     }
 
-    /// Marks every owner of each locked file as having lost its locks. Returns those files.
-    pub(crate) fn mark_lost(&mut self) -> SortedSet<Ino> {
-        let held = self.owners.iter().filter(|(_, told)| told.has_some());
+    /// Marks every owner of each selected, locked file as having lost its locks. Returns those files.
+    pub(crate) fn mark_lost(&mut self, selects: &dyn Fn(Ino) -> bool) -> SortedSet<Ino> {
+        let held = self
+            .owners
+            .iter()
+            .filter(|((ino, _), locks)| locks.has_some() && selects(*ino));
         let lost: SortedSet<Ino> = held.map(|((ino, _), _)| *ino).collect();
         for ((ino, _), told) in &mut self.owners {
             if lost.contains(ino) {

@@ -52,7 +52,10 @@ pub(crate) fn assign_slots(cx: &mut RequestContext<'_>) {
         let line = cx.regions.find(pending.space, pending.place);
         let group = line.map(|line| line.group);
         let is_unavailable = |group| cx.requests.probes.is_unavailable(cx.env.now.mono, group);
-        if (doubts_locks && is_unfenced(&pending.body)) || group.is_some_and(is_unavailable) {
+        if pending.awaits_reclaim(cx.locks)
+            || (doubts_locks && is_unfenced(&pending.body))
+            || group.is_some_and(is_unavailable)
+        {
             // It would occupy a slot that it cannot use.
             cx.requests.parked.insert(id);
             continue;

@@ -10,12 +10,14 @@ use polyfs_schema::attr::SetAttr;
 use polyfs_schema::deferred::DeferredOp;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal};
 use polyfs_schema::place::{Ino, Place, Places};
+use polyfs_schema::planted;
 use polyfs_schema::request::{DataOp, MetaOp, MetaQuery, RequestBody, SlotUse, Space};
 use polyfs_schema::time::Instant;
 
 use super::local_replicas::LocalRead;
 use super::window::BULK_BYTES_MIN;
 use crate::ids::{RequestId, TaskId};
+use crate::locks::table::LockTable;
 use crate::metadata::views::ViewKey;
 use crate::port::{CallId, MessageId};
 use crate::routing::Route;
@@ -58,6 +60,8 @@ pub(crate) enum Owner {
     },
     /// The deferred layer. For a lookup, the number of its directory lease.
     Deferred(u64),
+    /// The reclaim of a file's locks.
+    Reclaim(Ino),
     /// A report whose response is ignored.
     Detached,
 }
@@ -74,6 +78,7 @@ impl Owner {
             | Self::Bases(_)
             | Self::Prefetch(_)
             | Self::Deferred(_)
+            | Self::Reclaim(_)
             | Self::Detached => None,
         }
     }
@@ -142,6 +147,13 @@ pub(super) struct PendingRequest {
 impl PendingRequest {
     pub(super) const fn awaits_slot(&self) -> bool {
         self.slotted && self.slot.is_none()
+    }
+
+    /// While locks are being reclaimed, all other requests wait: a program may rely on any lock to make any of them safe.
+    pub(super) fn awaits_reclaim(&self, locks: &LockTable) -> bool {
+        locks.reclaim.is_some()
+            && !matches!(self.owner, Owner::Reclaim(_))
+            && !planted!("request_overtakes_reclaim")
     }
 
     /// Whether it is a listing or prefetch that this node may be sending still. Other replicas are asked meanwhile, in case they lead.

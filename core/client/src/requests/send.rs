@@ -114,7 +114,7 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
     let live = cx
         .session
         .live()
-        .filter(|_| !cx.env.era.withholds(&pending.body));
+        .filter(|_| !cx.env.era.withholds(&pending.body) && !pending.awaits_reclaim(cx.locks));
     let Some(live) = live.filter(|_| !doubts_locks || !is_unfenced(&pending.body)) else {
         cx.requests.parked.insert(id);
         return;
@@ -267,7 +267,7 @@ fn request_deadline(env: &Env, owner: Owner) -> Option<Instant> {
         {
             None
         }
-        (None, Owner::Deferred(_)) => None,
+        (None, Owner::Deferred(_) | Owner::Reclaim(_)) => None,
         (None, Owner::Prefetch(_)) => Some(now + env.links.longest_timeout(REQUEST_DEADLINE)),
         (None, _) => Some(now + CALL_DEADLINE),
     }

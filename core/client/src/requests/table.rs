@@ -13,7 +13,7 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal};
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::planted;
-use polyfs_schema::request::{Answer, Refusal, Space};
+use polyfs_schema::request::{Answer, MetaOp, Refusal, RequestBody, Space};
 use polyfs_schema::time::Instant;
 
 use super::local_replicas::LocalReplicas;
@@ -128,6 +128,16 @@ impl Requests {
         open.map(|id| self.last_progress(regions, env, &self.open[&id]))
             .max()
             .unwrap_or_default()
+    }
+
+    /// The open requests that take or release a lock.
+    pub(crate) fn lock_changes(&self) -> Vec<RequestId> {
+        self.matching(|it| {
+            matches!(
+                it.body,
+                RequestBody::MetaOp(MetaOp::SetLock { .. } | MetaOp::Unlock { .. })
+            )
+        })
     }
 
     /// The read-only requests of a call's task.
@@ -335,6 +345,7 @@ impl Requests {
                 | Owner::Bases(_)
                 | Owner::Prefetch(_)
                 | Owner::Deferred(_)
+                | Owner::Reclaim(_)
                 | Owner::Detached => None,
             };
             if let Some(ino) = ino {

@@ -469,7 +469,8 @@ impl Cluster {
     }
 
     fn op(&mut self, session: SessionId, op: &MetaOp) -> Option<Result<MetaReply, FsError>> {
-        if let MetaOp::Content { ino, change, .. } = op {
+        if let MetaOp::Content { ino, change, .. } | MetaOp::TrackedContent { ino, change, .. } = op
+        {
             let holds = self
                 .leases
                 .get(ino)

@@ -16,7 +16,7 @@ use crate::port::{Input, Output};
 use crate::{Client, session_loss};
 
 /// Refuses the first client's open request. Returns the epoch that it stated, and the client's next outputs.
-fn refuse(net: &mut Net, refusal: WriterRefusal) -> (Option<SessionId>, Vec<Output>) {
+pub(super) fn refuse(net: &mut Net, refusal: WriterRefusal) -> (Option<SessionId>, Vec<Output>) {
     let now = net.both();
     let client = &mut net.clients[0];
     let mut respond = |refusal| {

@@ -35,7 +35,7 @@ fn write_call((ino, handle): (Ino, Handle)) -> Call {
 }
 
 /// Every call by which a handle can read or change a file's content.
-fn uses((ino, handle): (Ino, Handle)) -> [Call; 5] {
+pub(super) fn uses((ino, handle): (Ino, Handle)) -> [Call; 5] {
     let read = Call::Read {
         ino,
         handle,
@@ -61,7 +61,7 @@ const fn flush((ino, handle): (Ino, Handle), owner: LockOwner) -> Call {
     Call::Flush { ino, handle, owner }
 }
 
-fn text(net: &Net, ino: Ino) -> &[u8] {
+pub(super) fn text(net: &Net, ino: Ino) -> &[u8] {
     net.cluster.inodes[&ino].inline.as_deref().unwrap()
 }
 

@@ -32,6 +32,7 @@ mod pages;
 mod posix;
 mod prefetch;
 mod real;
+mod reclaim;
 mod replica_reads;
 mod replicated;
 mod slow_links;
