@@ -1,4 +1,5 @@
 //! Two programs take turns at a locked file. Each must find what the other wrote, and never hold the lock beside it.
+//! A lock on an exclusive volume must also outlast an outage.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -7,11 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join;
 use polyfs_schema::error::FsError;
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::limits::LOCK_CALLS_ASKED;
 use polyfs_schema::vfs::LockOwner;
 
 use super::cluster::Cluster;
-use super::model::Edit;
-use super::mount::{Mode, Mount};
+use super::model::{Edit, FileId};
+use super::mount::{Mode, Mount, OpenFile};
 use super::workload::{SMALL, Workload};
 
 const RECORD_BYTES: usize = 100;
@@ -108,4 +111,52 @@ pub(super) async fn take_turns(workload: &mut Workload) {
         .tree
         .apply(file, &Edit::Write(0, contest.record.take()));
     model.mount = Some(first);
+}
+
+/// A lock that the writer of an exclusive volume holds through an outage. The master retains the session, unless a snapshot
+/// ends it: then the mount reclaims the lock (P16).
+pub(super) struct HeldLock {
+    volume: VolumeId,
+    file: OpenFile,
+}
+
+impl HeldLock {
+    const OWNER: LockOwner = LockOwner(2);
+
+    pub(super) async fn if_exclusive(
+        workload: &mut Workload,
+        mount: &Mount,
+        volume: VolumeId,
+        id: FileId,
+    ) -> Option<Self> {
+        if !workload.volumes[&volume].is_exclusive {
+            return None;
+        }
+        let path = workload.volume(volume).tree.file(id).path();
+        let file = mount.open_file(path).await.expect("open succeeds");
+        let is_delegated = workload.cluster.one_in(2);
+        for _ in 0..if is_delegated { LOCK_CALLS_ASKED } else { 1 } {
+            mount.lock(file, Self::OWNER).await.expect("it is free");
+        }
+        Some(Self { volume, file })
+    }
+
+    /// The lock excludes local and remote programs, and its owner can convert and release it.
+    pub(super) async fn check_and_release(self, workload: &mut Workload, mount: &Mount) {
+        let Self { volume, file } = self;
+        let reader = workload.new_mount(volume, Mode::ReadOnly).await;
+        let found = (
+            mount.is_locked(file.ino).await,
+            reader.is_locked(file.ino).await,
+            mount.lock(file, Self::OWNER).await,
+            mount.unlock(file, Self::OWNER).await,
+            reader.is_locked(file.ino).await,
+        );
+        if found != (Ok(true), Ok(true), Ok(()), Ok(()), Ok(false)) {
+            (workload.cluster.journal).violation(format!("lock lost in an outage: {found:?}"));
+        }
+        let closed = mount.close(file).await;
+        tracing::info!("close of the locked file: {closed:?}");
+        reader.unmount().await;
+    }
 }

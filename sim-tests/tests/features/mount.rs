@@ -31,6 +31,12 @@ const PROBES: usize = 6;
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Half of the default timeout. Reading a volume with lost blocks takes less.
 const LOST_BLOCKS_MAX: Duration = Duration::from_secs(15);
+const WHOLE_FILE: LockRange = LockRange {
+    start: 0,
+    end: u64::MAX,
+    kind: LockKind::Exclusive,
+    pid: 1,
+};
 /// Longer than any fault, and than the session of a crashed writer.
 const TAKEOVER_MAX: Duration = Duration::from_secs(60);
 const READ_ONLY: OpenFlags = OpenFlags {
@@ -229,13 +235,7 @@ impl Mount {
 
     /// Waits for the exclusive lock on a whole file.
     pub(super) async fn lock(&self, file: OpenFile, owner: LockOwner) -> Result<(), FsError> {
-        let lock = LockRange {
-            start: 0,
-            end: u64::MAX,
-            kind: LockKind::Exclusive,
-            pid: 1,
-        };
-        let (ino, wait) = (file.ino, true);
+        let (ino, lock, wait) = (file.ino, WHOLE_FILE, true);
         (self
             .call(Call::SetLock {
                 ino,
@@ -245,6 +245,13 @@ impl Mount {
             })
             .await)
             .map(drop)
+    }
+
+    /// Whether any program has a lock on the file.
+    pub(super) async fn is_locked(&self, ino: Ino) -> Result<bool, FsError> {
+        let (owner, lock) = (LockOwner(0), WHOLE_FILE);
+        let reply = self.call(Call::TestLock { ino, owner, lock }).await?;
+        Ok(matches!(reply, Reply::Lock(Some(_))))
     }
 
     pub(super) async fn unlock(&self, file: OpenFile, owner: LockOwner) -> Result<(), FsError> {

@@ -1,5 +1,5 @@
 //! A mount with unsynced changes crashes or loses the cluster. If it survives, its next fsync must report any loss,
-//! even if a snapshot has made it flush in between.
+//! even if a snapshot has made it flush in between. The writer of an exclusive volume must keep its locks.
 
 use std::rc::Rc;
 
@@ -11,6 +11,7 @@ use polyfs_schema::snapshot::VolumeEra;
 
 use super::cluster::Cluster;
 use super::feature::Feature;
+use super::locks::HeldLock;
 use super::model::{Edit, FileId, Listing};
 use super::mount::{Mode, Mount, OpenFile};
 use super::workload::{SMALL, Workload};
@@ -85,6 +86,7 @@ async fn interrupt(workload: &mut Workload, kind: Kind, millis: usize) -> bool {
     let mount = workload.new_mount(volume, Mode::Write).await;
     // Until then the mount may not know that it can defer, and a recalled directory is not leased.
     cluster.sleep_ms(2_100).await;
+    let lock = HeldLock::if_exclusive(workload, &mount, volume, files[0]).await;
     let unsynced = change(workload, &mount, volume, [files[0], files[1]]).await;
     cluster.sleep_ms([0, 0, 10, 60][cluster.within(0..4)]).await;
     let stats = mount.client.deferred_stats();
@@ -123,6 +125,9 @@ async fn interrupt(workload: &mut Workload, kind: Kind, millis: usize) -> bool {
         cluster.journal.mark_if(has_lost, "deferred changes lost");
         let mark = "snapshot between a loss and its report";
         (cluster.journal).mark_if(has_lost && !snapshots.is_empty(), mark);
+        if let Some(lock) = lock {
+            lock.check_and_release(workload, &mount).await;
+        }
         mount.unmount().await;
         snapshots
     };

@@ -1,4 +1,4 @@
-//! Acceptance test for exclusive volumes: the commands, takeover and fencing, on real mounts.
+//! Acceptance test for exclusive volumes: the commands, outages, takeover and fencing, on real mounts.
 
 use std::time::Duration;
 

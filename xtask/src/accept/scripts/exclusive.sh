@@ -33,6 +33,15 @@ unmount() { "$polyfs" umount "$1"; wait "${keeper[$1]}"; }
 worker() { pgrep -P "${keeper[$1]}" -x polyfs-worker; }
 shows() { volume show db --json | grep -q "$1"; }
 save() { echo "$2" | dd of="$1" conv=fsync status=none; }
+# Freezes the writer while a command runs. Another process holds its files, because closing them would block.
+outage() {
+    read -r -t 60 <>held
+    kill -STOP "$(worker a)"
+    "$@"
+    kill -CONT "$(worker a)"
+    echo >resumed
+}
+await_outage() { echo >held; read -r -t 120 <>resumed; }
 clean_up() {
     for point in "${!keeper[@]}"; do
         pkill -CONT -P "${keeper[$point]}" || true
@@ -60,9 +69,34 @@ shows '"writer": "127'
 volume list | grep -q 'exclusive to 127'
 fails 1 'mounted for writing on 127' "$polyfs" mount b --volume db --wait 1s
 
-# Readers are not affected.
+# The only mount keeps its session through an outage, and with it an unlinked file.
 save a/file first
+# A refused writer counts as waiting until the next renewal.
+sleep 3
+mkfifo held resumed
+{
+    flock 8
+    rm a/unlinked
+    await_outage
+    echo kept | dd conv=fsync status=none >&9
+    exec 9>&-
+    echo first >&8
+    await_outage
+    dd if=/dev/null conv=fsync status=none >&8
+    for point in a reader; do
+        fails 1 'failed to get lock' flock --verbose --nonblock "$point/file" true
+    done
+} 8<>a/file 9<>a/unlinked &
+holder=$!
+outage soon shows '"writer": null'
+
+# Beside a reader the session ends, and the writer reclaims its lock.
+soon shows '"writer": "127'
 mount reader --read-only
+outage flock reader/file true
+wait "$holder"
+
+# Readers are not affected.
 "$polyfs" snapshot create db before
 mount b --snapshot before
 [ "$(cat reader/file b/file)" = $'first\nfirst' ]
