@@ -41,16 +41,20 @@ fn lose_locks(parts: &mut Parts, selects: &dyn Fn(Ino) -> bool) {
 
 /// The session has ended: operations in slots fail, and a new session is opened. Dirty data is kept.
 pub(super) fn recover(parts: &mut Parts) {
-    let reclaims =
+    let may_reclaim =
         parts.session.is_sole_writer(&parts.env) != Some(false) || parts.locks.reclaim.is_some();
     if !parts.session.reset(&mut parts.env) {
         return;
     }
-    parts.locks.reclaim = reclaims.then(Reclaim::default);
     let waiting = parts.locks.delegations.lose_all();
     outage::strand_dirty_files(&mut parts.files);
     let (layer, mut cx) = parts.deferred_context();
+    let losses = layer.stats().losses;
     driver::on_session_loss(layer, &mut cx);
+    // A lock's holder assumes that its files are as it left them: SQLite would roll back from a journal that is now empty.
+    let is_intact = layer.stats().losses == losses || planted!("locks_outlive_deferred_changes");
+    let reclaims = may_reclaim && is_intact;
+    parts.locks.reclaim = reclaims.then(Reclaim::default);
     if reclaims {
         // Their effects end with the session, so their calls can start over.
         for id in parts.requests.lock_changes() {

@@ -141,7 +141,7 @@ impl HeldLock {
         Some(Self { volume, file })
     }
 
-    /// The lock excludes local and remote programs, and its owner can convert and release it.
+    /// The lock excludes local and remote programs, unless deferred changes were lost: then its owner gets EIO.
     pub(super) async fn check_and_release(self, workload: &mut Workload, mount: &Mount) {
         let Self { volume, file } = self;
         let reader = workload.new_mount(volume, Mode::ReadOnly).await;
@@ -152,8 +152,13 @@ impl HeldLock {
             mount.unlock(file, Self::OWNER).await,
             reader.is_locked(file.ino).await,
         );
-        if found != (Ok(true), Ok(true), Ok(()), Ok(()), Ok(false)) {
-            (workload.cluster.journal).violation(format!("lock lost in an outage: {found:?}"));
+        let expected = match mount.client.deferred_stats().losses {
+            0 => (Ok(true), Ok(true), Ok(()), Ok(()), Ok(false)),
+            _ => (Ok(false), Ok(false), Err(FsError::Io), Ok(()), Ok(false)),
+        };
+        if found != expected {
+            (workload.cluster.journal)
+                .violation(format!("wrong lock state after an outage: {found:?}"));
         }
         let closed = mount.close(file).await;
         tracing::info!("close of the locked file: {closed:?}");

@@ -15,13 +15,14 @@ use polyfs_client::port::Input;
 use polyfs_schema::acl::AclKind;
 use polyfs_schema::attr::{Attr, FileKind, NewInode, SetAttr, SetTime};
 use polyfs_schema::error::FsError;
+use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::RequestBody;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::{
     Call, Handle, LockKind, LockOwner, LockRange, OpenFlags, Outcome, RenameMode, Reply, XattrMode,
 };
-use polyfs_schema::volume::VolumeSettings;
+use polyfs_schema::volume::{Setting, VolumeSettings};
 
 use self::world::World;
 use crate::ROOT;
@@ -531,6 +532,38 @@ fn a_lost_tail_keeps_the_old_file_and_is_reported() {
             );
         }
         assert_eq!(world.clients[0].deferred_stats().losses, 1);
+    }
+}
+
+#[test]
+fn an_exclusive_writer_keeps_its_locks_only_with_its_deferred_changes() {
+    for is_lost in [false, true] {
+        let (mut world, dir) = start();
+        let settings = world.clients[0].volume_settings();
+        world.clients[0].set_volume_settings(settings.with(Setting::Exclusive, true));
+        world.clients[0].set_level(Level::INTEGRITY);
+        world.pass(3000);
+        let database = create(&mut world, dir, "database", OpenFlags::READ_WRITE);
+        let lock = Call::SetLock {
+            ino: database.0,
+            owner: OWNER,
+            lock: LockRange {
+                start: 0,
+                end: 9,
+                kind: LockKind::Exclusive,
+                pid: 1,
+            },
+            wait: false,
+        };
+        world.call(0, lock.clone()).unwrap();
+        put(&mut world, dir, "journal", 9000);
+        if is_lost {
+            world.drops = |body| matches!(body, RequestBody::DataOp(_));
+        }
+        world.pass(500);
+        world.expire_session();
+        assert_eq!(append(&mut world, database, 1).is_err(), is_lost);
+        assert_eq!(world.call(1, lock).is_ok(), is_lost);
     }
 }
 
