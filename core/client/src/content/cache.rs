@@ -12,6 +12,7 @@ use polyfs_schema::planted;
 use polyfs_schema::request::LeaseKind;
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Handle, LockOwner, OpenFlags, Outcome};
+use polyfs_schema::volume::Setting;
 
 use super::disk_lookups::DiskLookups;
 use super::file::{FileState, SyncWaiter};
@@ -402,6 +403,8 @@ impl ContentCache {
         let is_fenced = known
             .is_some_and(|known| known.fence < attr.fence && known.change < attr.change)
             && !file.allows(LeaseKind::Shared, env.now.mono)
+            // On an exclusive volume the change is this mount's own, and only its response was lost.
+            && !env.volume_settings.has(Setting::Exclusive)
             && !planted!("fenced_bytes_shown");
         (file.is_dirty() && !is_fenced || file.content.number > attr.change).then_some(file)
     }

@@ -8,7 +8,7 @@ use polyfs_schema::ids::SessionId;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{SESSION_RENEWAL, SESSION_TERM, SLOTS_PER_SESSION};
 use polyfs_schema::place::Ino;
-use polyfs_schema::vfs::{Handle, Reply};
+use polyfs_schema::vfs::{Call, Handle, Reply};
 use polyfs_schema::volume::{Setting, VolumeSettings};
 use polyfs_schema::writer::WriterRefusal;
 
@@ -176,4 +176,20 @@ fn locks_survive_an_upgrade_at_any_point_of_the_reclaim() {
         net.pass(SESSION_TERM);
         assert_eq!(locked_bytes(&net, ino), [0, 2], "after {millis} ms");
     }
+}
+
+#[test]
+fn stat_includes_unsynced_data_before_the_lease_is_regained() {
+    let (mut net, file) = locked_file(7);
+    write(&mut net, 0, file, 0, b"unsynced");
+    net.lose_leases(|cluster| {
+        let attr = &mut cluster.inodes.get_mut(&file.0).unwrap().attr;
+        attr.fence.0 += 1;
+        attr.change += 2;
+    });
+    let shown = net.call(0, Call::GetAttr { ino: file.0 });
+    assert!(
+        matches!(&shown, Ok(Reply::Attr(attr)) if attr.size == 8),
+        "{shown:?}"
+    );
 }
