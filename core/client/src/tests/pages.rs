@@ -272,3 +272,23 @@ fn a_recall_leaves_a_reader_the_time_to_copy_its_page() {
     net.pass(core::time::Duration::from_millis(5));
     assert_eq!(net.invalidations.len(), 1);
 }
+
+#[test]
+fn pages_outlive_an_idle_lease_unless_the_content_changes() {
+    for is_changed in [false, true] {
+        let mut net = Net::new(2, 1);
+        let (ino, handle) = create(&mut net, 0);
+        write(&mut net, 0, (ino, handle), 0, b"mine");
+        close(&mut net, 0, ino, handle);
+        net.pass(LEASE_TERM * 30);
+        assert_eq!(net.clients[0].cached_size(ino), None, "its state is gone");
+        if is_changed {
+            let theirs = open(&mut net, 1, ino, BOTH);
+            write(&mut net, 1, (ino, theirs), 0, b"your");
+            close(&mut net, 1, ino, theirs);
+            net.pass(LEASE_TERM * 30);
+        }
+        let again = open(&mut net, 0, ino, BOTH);
+        assert_eq!(keeps(&net, 0, again), !is_changed);
+    }
+}
