@@ -21,19 +21,19 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::limits::NAME_BYTES_MAX;
 use polyfs_schema::vfs::{Call, CopySource, Reply, SeekWhat};
 
-use crate::allocate::Allocation;
-use crate::caller::Caller;
+use crate::calls::syncfs::{IOCTL_SYNC, IOCTL_WRITE_BACK};
 use crate::context::Context;
-use crate::convert::{self, handle, new_inode, owner};
-use crate::copy::RangeCopy;
-use crate::errno::{errno, failure};
-use crate::export::HandleLookup;
+use crate::handlers::allocate::Allocation;
+use crate::handlers::copy::RangeCopy;
+use crate::handlers::export::HandleLookup;
+use crate::handlers::writes::Write;
+use crate::handlers::{attributes, directories, lookup, names, opens, reads, xattrs};
+use crate::process::caller::Caller;
+use crate::process::privileges;
+use crate::protocol::capabilities;
+use crate::protocol::convert::{self, handle, new_inode, owner};
+use crate::protocol::errno::{errno, failure};
 use crate::readers::Readers;
-use crate::syncfs::{IOCTL_SYNC, IOCTL_WRITE_BACK};
-use crate::writes::Write;
-use crate::{
-    attributes, capabilities, directories, lookup, names, opens, privileges, reads, xattrs,
-};
 
 /// One FUSE session of a mount.
 pub(crate) struct Adapter {
@@ -80,14 +80,14 @@ impl Filesystem for Adapter {
     }
 
     fn forget(&self, _request: &Request, ino: INodeNo, _nlookup: u64) {
-        if self.cx.unshown.explains_forget(ino) {
+        if self.cx.placeholders.explains_forget(ino) {
             return;
         }
         self.cx.known.forgotten(ino);
         self.cx
             .pages
             .handle(self.cx.numbers.ino(ino), Event::Forgotten);
-        self.cx.whereabouts.forgotten(ino);
+        self.cx.dentries.forgotten(ino);
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
@@ -503,7 +503,7 @@ impl Filesystem for Adapter {
         self.cx
             .call(request, Call::StatFs, move |outcome| match outcome {
                 Ok(Reply::Stats(stats)) => {
-                    crate::space::statfs(reply, stats, client.volume_stats())
+                    crate::handlers::space::statfs(reply, stats, client.volume_stats())
                 }
                 other => reply.error(failure(other)),
             });

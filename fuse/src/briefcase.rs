@@ -10,8 +10,8 @@ use std::sync::Arc;
 use fuser::{Config, Session};
 use polyfs_briefcase::{Briefcase, Filesystem};
 
-use crate::mount_flags::MountFlags;
-use crate::mountpoint::{self, MountError};
+use crate::mount::flags::MountFlags;
+use crate::mount::mountpoint::{self, MountError};
 use crate::session;
 use adapter::{Adapter, Shared};
 

@@ -9,23 +9,23 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Outcome};
 
-use crate::cached_listings::CachedListings;
-use crate::cached_names::CachedNames;
-use crate::caller::Caller;
-use crate::capabilities::Features;
-use crate::convert::Numbers;
-use crate::directory_cache::DirectoryCache;
-use crate::errno::errno;
-use crate::invalidator::Invalidator;
-use crate::known::Known;
-use crate::listings::Listings;
-use crate::locks::Locks;
-use crate::old_names::OldNames;
-use crate::page_cache::PageCache;
-use crate::requests::Requests;
-use crate::syncfs::MountSync;
-use crate::unshown::Unshown;
-use crate::whereabouts::Whereabouts;
+use crate::caches::cached_listings::CachedListings;
+use crate::caches::cached_names::CachedNames;
+use crate::caches::dentries::Dentries;
+use crate::caches::directory_cache::DirectoryCache;
+use crate::caches::inode_set::InodeSet;
+use crate::caches::listings::Listings;
+use crate::caches::old_names::OldNames;
+use crate::caches::page_cache::PageCache;
+use crate::caches::placeholders::Placeholders;
+use crate::calls::requests::Requests;
+use crate::calls::syncfs::MountSync;
+use crate::locking::locks::Locks;
+use crate::notify::invalidator::Invalidator;
+use crate::process::caller::Caller;
+use crate::protocol::capabilities::Features;
+use crate::protocol::convert::Numbers;
+use crate::protocol::errno::errno;
 
 /// One mount, apart from its connection to the kernel.
 pub(crate) struct Context {
@@ -38,15 +38,15 @@ pub(crate) struct Context {
     pub(crate) locks: Arc<Locks>,
     pub(crate) mount_sync: MountSync,
     /// Inodes that the kernel has named in a request, and not forgotten since.
-    pub(crate) known: Known,
+    pub(crate) known: InodeSet,
     /// Non-directories that LOOKUP has found. FORGET removes none, because it may arrive after a later LOOKUP.
-    pub(crate) files: Arc<Known>,
+    pub(crate) files: Arc<InodeSet>,
     /// Inodes whose access ACL the kernel has read and may still cache.
-    pub(crate) acls: Known,
+    pub(crate) acls: InodeSet,
     pub(crate) listings: Arc<Listings>,
-    pub(crate) whereabouts: Arc<Whereabouts>,
+    pub(crate) dentries: Arc<Dentries>,
     pub(crate) old_names: Arc<OldNames>,
-    pub(crate) unshown: Arc<Unshown>,
+    pub(crate) placeholders: Arc<Placeholders>,
     features: OnceLock<Features>,
 }
 
@@ -72,13 +72,13 @@ impl Context {
             requests,
             invalidator,
             pages,
-            known: Known::default(),
+            known: InodeSet::default(),
             files: Arc::default(),
-            acls: Known::default(),
+            acls: InodeSet::default(),
             listings: Arc::default(),
-            whereabouts: Arc::default(),
+            dentries: Arc::default(),
             old_names: Arc::default(),
-            unshown: Arc::default(),
+            placeholders: Arc::default(),
             features: OnceLock::new(),
         }))
     }

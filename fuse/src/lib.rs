@@ -1,64 +1,39 @@
-//! The FUSE adapter: the kernel's requests become calls of a client, outcomes become replies.
+//! The FUSE adapter: turns the kernel's requests into calls of a client, and their outcomes into replies (P11).
 //!
-//! Owns everything about FUSE: mounting and unmounting, the table of error numbers, conversions, invalidations of the
-//! kernel's caches. The only crate that knows fuser and errno (P11). Deliberately knows no region, lease or network.
+//! It knows no region or network. Each layer imports only those below it.
+//!
+//! | layer | responsibility |
+//! |---|---|
+//! | `worker`, `briefcase`, `session` | starting and ending a mount |
+//! | `adapter`, `readers` | receiving requests |
+//! | `handlers`, `context` | a request from its arrival to its reply |
+//! | `locking` | file locks |
+//! | `caches` | what the kernel may cache; drives the state machines of `core` |
+//! | `notify` | notifications to the kernel |
+//! | `calls` | running calls, with signals and the crash rule |
+//! | `saved`, `process`, `mount`, `protocol` | a worker's saved state; callers; mount points; the kernel's types |
 
-mod abort_on_exit;
-mod activity;
 mod adapter;
-mod allocate;
-mod attributes;
 mod briefcase;
-mod cached_listings;
-mod cached_names;
-mod caller;
-mod capabilities;
+mod caches;
+mod calls;
 mod context;
-mod convert;
-mod copy;
-mod directories;
-mod directory_cache;
-mod errno;
-mod export;
-mod invalidator;
-mod known;
-mod listings;
-mod lock_conflicts;
-mod lockers;
-mod locks;
-mod lookup;
-mod mount_flags;
-mod mount_table;
-mod mountpoint;
-mod names;
-mod notifier;
-mod old_names;
-mod opens;
-mod page_cache;
-mod preempted;
-mod privileges;
-mod probe;
-mod proc_files;
+mod handlers;
+mod locking;
+mod mount;
+mod notify;
+mod process;
+mod protocol;
 mod readers;
-mod reads;
-mod refresh;
-mod requests;
+mod saved;
 mod session;
-mod signals;
-mod space;
-mod syncfs;
-mod unshown;
-mod users;
-mod whereabouts;
 pub mod worker;
-mod writes;
-mod xattrs;
 
-pub use abort_on_exit::run_exit_watcher;
 pub use briefcase::BriefcaseMount;
-pub use mount_flags::MountFlags;
-pub use mount_table::polyfs_around;
-pub use mountpoint::{MountError, check, device, owner, unmount};
+pub use calls::syncfs::{SyncError, sync, write_back};
+pub use mount::abort_on_exit::run_exit_watcher;
+pub use mount::flags::MountFlags;
+pub use mount::mountpoint::{MountError, check, device, owner, unmount};
+pub use mount::table::polyfs_around;
+pub use mount::users::mounts_of;
 pub use session::{Mounted, Options};
-pub use syncfs::{SyncError, sync, write_back};
-pub use users::mounts_of;

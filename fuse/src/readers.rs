@@ -9,7 +9,7 @@ use std::time::Duration;
 use fuser::{Errno, InitFlags, KernelConfig, ReplyStatfs};
 use parking_lot::{Condvar, Mutex};
 
-use crate::worker::record::Protocol;
+use crate::saved::record::Protocol;
 
 /// Threads that read requests from the kernel.
 pub(crate) const THREADS: usize = 2;

@@ -10,14 +10,14 @@ use fuser::{Config, Session, SessionACL};
 use polyfs_driver::ClientHandle;
 use polyfs_schema::place::Ino;
 
-use crate::abort_on_exit::AbortOnExit;
 use crate::adapter::Adapter;
 use crate::context::Context;
-use crate::mount_flags::MountFlags;
-use crate::mountpoint::{self, MountError};
-use crate::notifier::Notifier;
+use crate::mount::abort_on_exit::AbortOnExit;
+use crate::mount::flags::MountFlags;
+use crate::mount::mountpoint::{self, MountError};
+use crate::notify::notifier::Notifier;
+use crate::notify::refresh::OwnMount;
 use crate::readers::{Readers, THREADS};
-use crate::refresh::OwnMount;
 
 /// The kernel reads this far ahead of a sequential reader; more than its own offer of 128 KiB.
 const READ_AHEAD_KIB: u32 = 4096;

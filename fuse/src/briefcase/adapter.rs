@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use polyfs_briefcase::{Attr, Filesystem, Ino, Kind, NAME_BYTES_MAX, SetAttr};
 use polyfs_collections::SortedMap;
 
-use crate::syncfs::IOCTL_SYNC;
+use crate::calls::syncfs::IOCTL_SYNC;
 
 const TTL: Duration = Duration::from_secs(60);
 const BLOCK_BYTES: u32 = 4096;

@@ -8,11 +8,11 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use polyfs_schema::ids::SessionId;
 
-use super::journal::Journal;
-use super::record::MountInfo;
 use super::wire;
-use crate::abort_on_exit::AbortOnExit;
-use crate::mountpoint::{self, MountError};
+use crate::mount::abort_on_exit::AbortOnExit;
+use crate::mount::mountpoint::{self, MountError};
+use crate::saved::journal::Journal;
+use crate::saved::record::MountInfo;
 
 /// A read needs room for the largest request that fuser can negotiate. Only the pages that are used take memory.
 const REQUEST_BYTES_MAX: usize = (16 << 20) + 4096;

@@ -14,12 +14,12 @@ use polyfs_page_cache::{Event, OpenMode};
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::Handle;
 
-use super::record::{CachedHandle, MountInfo, Record};
 use crate::adapter::Adapter;
 use crate::context::Context;
-use crate::mountpoint;
-use crate::notifier::{Notifier, spawn_isolated};
+use crate::mount::mountpoint;
+use crate::notify::notifier::{Notifier, spawn_isolated};
 use crate::readers::{Readers, THREADS};
+use crate::saved::record::{CachedHandle, MountInfo, Record};
 
 /// For the reader threads to work through the kernel's queue.
 pub(super) const PARK_LIMIT: Duration = Duration::from_secs(5);
@@ -58,7 +58,7 @@ impl AdapterState {
             locks: self.cx.locks.export(),
             files: self.cx.files.export(),
             listings: self.cx.dirs.listings.table.lock().export(),
-            directories: self.cx.whereabouts.export(),
+            directories: self.cx.dentries.export(),
             reported_losses: self.cx.mount_sync.reported.load(Ordering::Relaxed),
         }
     }
@@ -80,7 +80,7 @@ impl AdapterState {
             self.cx.files.named(INodeNo(file));
         }
         self.cx.dirs.listings.table.lock().import(&record.listings);
-        self.cx.whereabouts.import(&record.directories);
+        self.cx.dentries.import(&record.directories);
         self.cx
             .mount_sync
             .reported

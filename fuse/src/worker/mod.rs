@@ -5,13 +5,10 @@
 
 mod connection;
 mod handover;
-mod journal;
-pub(crate) mod open_files;
-pub(crate) mod record;
 mod start;
 mod wire;
 
+pub use crate::saved::record::{MountInfo, Record};
 pub use connection::Connection;
 pub use handover::Handover;
-pub use record::{MountInfo, Record};
 pub use start::Worker;

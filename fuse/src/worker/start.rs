@@ -22,15 +22,16 @@ use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
 
 use super::connection::Connection;
 use super::handover::{AdapterState, Handover, PARK_LIMIT};
-use super::open_files::OpenFiles;
-use super::record::{MountInfo, Record};
-use super::{journal, wire};
+use super::wire;
 use crate::adapter::Adapter;
 use crate::context::Context;
-use crate::mount_flags::MountFlags;
-use crate::mountpoint::{self, MountError};
-use crate::notifier::{Notifier, Redirect, spawn_isolated};
+use crate::mount::flags::MountFlags;
+use crate::mount::mountpoint::{self, MountError};
+use crate::notify::notifier::{Notifier, Redirect, spawn_isolated};
 use crate::readers::THREADS;
+use crate::saved::journal;
+use crate::saved::open_files::OpenFiles;
+use crate::saved::record::{MountInfo, Record};
 use crate::session::{self, Mounted};
 
 /// The caller of requests that the kernel has not sent.

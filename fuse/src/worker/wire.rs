@@ -2,7 +2,7 @@
 
 #![expect(clippy::host_endian_bytes, reason = "FUSE uses the host's byte order")]
 
-use super::record::{LockWait, Protocol};
+use crate::saved::record::{LockWait, Protocol};
 
 const FORGET: u32 = 2;
 const STATFS: u32 = 17;

@@ -1,0 +1,317 @@
+//! Drives the state machine of the kernel's sizes and pages: gives it events and time, and performs its actions.
+
+use std::cell::Cell;
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
+use std::thread::Thread;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use polyfs_driver::ClientHandle;
+use polyfs_page_cache::{
+    Access, Action, Caller, Config, Content, Event, OpenMode, Outcome, Permit, Report, RequestId,
+    Rollback,
+};
+use polyfs_schema::attr::{Attr, FileKind};
+use polyfs_schema::place::Ino;
+use polyfs_schema::time::Instant;
+use polyfs_schema::vfs::{Call, Handle};
+
+use crate::calls::requests::Requests;
+use crate::notify::invalidator::Invalidator;
+use crate::notify::notifier::Notifier;
+use crate::notify::refresh::OwnMount;
+use crate::process::preempted;
+use crate::protocol::capabilities::{BACKGROUND_MAX, WRITE_BYTES_MAX};
+use crate::protocol::convert::Numbers;
+
+/// A refresh that goes by path can wait for a lock that a request holds while it waits for the refresh.
+const REFRESH_LIMIT: Duration = Duration::from_secs(5);
+/// A request that completes at once resumes the next. Beyond this depth, another thread continues.
+const NESTING_MAX: u32 = 6;
+
+thread_local! {
+    static NESTING: Cell<u32> = const { Cell::new(0) };
+}
+
+type Continuation = Box<dyn FnOnce(Permit) + Send>;
+
+struct State {
+    machine: polyfs_page_cache::PageCache<Continuation>,
+    /// When the timer thread wakes.
+    armed: Option<Instant>,
+}
+
+/// What the kernel may hold of a mount's regular files.
+pub(crate) struct PageCache {
+    /// Taken before the client's lock.
+    state: Mutex<State>,
+    client: ClientHandle,
+    requests: Arc<Requests>,
+    numbers: Numbers,
+    invalidator: Invalidator,
+    timer: OnceLock<Thread>,
+    mount: OnceLock<Arc<OwnMount>>,
+    /// The threads that are refreshing a file.
+    refreshers: Arc<Mutex<Vec<u32>>>,
+}
+
+/// An access that has begun. It blocks others until it is finished.
+#[must_use]
+pub(crate) struct Running {
+    cache: Arc<PageCache>,
+    ino: Ino,
+    id: RequestId,
+}
+
+impl Running {
+    /// The client's call has ended. Calls `reply` once the kernel may learn that.
+    pub(crate) fn finish(self, outcome: Outcome, reply: impl FnOnce(Permit) + Send + 'static) {
+        let event = Event::Finish(self.id, outcome, self.cache.continuation(reply));
+        self.cache.handle(self.ino, event);
+    }
+}
+
+impl PageCache {
+    pub(crate) fn new(
+        client: ClientHandle,
+        requests: Arc<Requests>,
+        numbers: Numbers,
+        invalidator: Invalidator,
+    ) -> Arc<Self> {
+        let machine = polyfs_page_cache::PageCache::new(Config {
+            page_bytes: procfs::page_size(),
+            request_bytes: u64::from(WRITE_BYTES_MAX) / 2,
+            flushes_before_direct_io: false,
+            waiting_writes_max: usize::from(BACKGROUND_MAX) * 3 / 4,
+        });
+        Arc::new(Self {
+            state: Mutex::new(State {
+                machine,
+                armed: None,
+            }),
+            client,
+            requests,
+            numbers,
+            invalidator,
+            timer: OnceLock::new(),
+            mount: OnceLock::new(),
+            refreshers: Arc::default(),
+        })
+    }
+
+    /// Starts the timers, and takes over the client's invalidations.
+    pub(crate) fn start(self: &Arc<Self>, mount: OwnMount) -> std::io::Result<()> {
+        self.mount.get_or_init(|| Arc::new(mount));
+        let cache = Arc::clone(self);
+        let timer = std::thread::Builder::new()
+            .name("polyfs-pages".into())
+            .spawn(move || run_timers(&cache))?;
+        self.timer.get_or_init(|| timer.thread().clone()).unpark();
+        let cache = Arc::clone(self);
+        self.client
+            .on_invalidate(Box::new(move |ino| cache.handle(ino, Event::Purge)));
+        Ok(())
+    }
+
+    pub(crate) fn set_flushes_before_direct_io(&self, flushes: bool) {
+        let machine = &mut self.state.lock().machine;
+        machine.set_flushes_before_direct_io(flushes);
+    }
+
+    pub(crate) fn is_open(&self, ino: Ino) -> bool {
+        self.state.lock().machine.is_open(ino)
+    }
+
+    pub(crate) fn mode(&self, ino: Ino, handle: Handle) -> OpenMode {
+        let mode = self.state.lock().machine.mode(ino, handle);
+        mode.unwrap_or_default()
+    }
+
+    pub(crate) fn handles(&self) -> Vec<(Ino, Handle, OpenMode)> {
+        self.state.lock().machine.handles().collect()
+    }
+
+    /// Whether a listing may carry these attributes.
+    pub(crate) fn may_list(&self, attr: &Attr) -> bool {
+        attr.kind != FileKind::Regular || self.state.lock().machine.may_list(attr.ino, attr.size)
+    }
+
+    pub(crate) fn may_copy_to(&self, ino: Ino, range: &Range<u64>) -> bool {
+        self.state.lock().machine.may_copy_to(ino, range)
+    }
+
+    pub(crate) fn rollback(&self, ino: Ino, caller: Caller, size: u64) -> Rollback {
+        let now = self.client.now();
+        self.state.lock().machine.rollback(now, ino, caller, size)
+    }
+
+    pub(crate) fn is_refresher(&self, tid: u32) -> bool {
+        self.refreshers.lock().contains(&tid)
+    }
+
+    /// Calls `start` once the access may run.
+    pub(crate) fn begin(
+        self: &Arc<Self>,
+        caller: crate::process::caller::Caller,
+        (ino, handle): (Ino, Option<Handle>),
+        access: Access,
+        start: impl FnOnce(Running, Permit) + Send + 'static,
+    ) {
+        let (cache, id) = (Arc::clone(self), RequestId(caller.request.0));
+        let start = self.continuation(move |permit| start(Running { cache, ino, id }, permit));
+        self.handle(ino, Event::Begin(id, caller.through(handle), access, start));
+    }
+
+    /// Calls `reply` once the kernel's size and pages are current.
+    pub(crate) fn report(
+        self: &Arc<Self>,
+        ino: Ino,
+        caller: Caller,
+        report: Report,
+        reply: impl FnOnce(Permit) + Send + 'static,
+    ) {
+        self.handle(ino, Event::Report(caller, report, self.continuation(reply)));
+    }
+
+    /// [`Self::report`] for attributes of any inode. `reply` gets those to send, and whether they may have a timeout.
+    pub(crate) fn report_attr(
+        self: &Arc<Self>,
+        caller: Caller,
+        report: fn(u64) -> Report,
+        mut attr: Attr,
+        reply: impl FnOnce(Attr, bool) + Send + 'static,
+    ) {
+        if attr.kind != FileKind::Regular {
+            return reply(attr, true);
+        }
+        let report = match self.is_refresher(caller.thread) {
+            true => Report::Refresh(attr.size),
+            false => report(attr.size),
+        };
+        self.report(attr.ino, caller, report, move |permit| {
+            attr.size = permit.size.unwrap_or(attr.size);
+            reply(attr, permit.is_cacheable);
+        });
+    }
+
+    fn continuation(&self, then: impl FnOnce(Permit) + Send + 'static) -> Continuation {
+        let step = self.requests.activity.begin();
+        Box::new(move |permit| {
+            then(permit);
+            drop(step);
+        })
+    }
+
+    pub(crate) fn handle(self: &Arc<Self>, ino: Ino, event: Event<Continuation>) {
+        let content = || {
+            self.client.file_version(ino).map(|version| Content {
+                size: version.attr.size,
+                generation: version.generation,
+                change: version.attr.change,
+                is_leased: version.is_leased,
+                permissions: (version.attr.mode, version.attr.uid, version.attr.gid),
+            })
+        };
+        let mut state = self.state.lock();
+        let actions = state.machine.handle(self.client.now(), ino, content, event);
+        if let Some((due, _)) = state.machine.poll_timeout()
+            && state.armed.is_none_or(|armed| due < armed)
+            && let Some(timer) = self.timer.get()
+        {
+            state.armed = Some(due);
+            timer.unpark();
+        }
+        drop(state);
+        for action in actions {
+            self.perform(ino, action);
+        }
+    }
+
+    fn perform(self: &Arc<Self>, ino: Ino, action: Action<Continuation>) {
+        let (this, number) = (Arc::clone(self), self.numbers.number(ino));
+        match action {
+            Action::Resume(then, permit) => {
+                if permit.is_outdated {
+                    self.invalidator.notifier().drop_attributes(number);
+                }
+                if NESTING.get() >= NESTING_MAX {
+                    return self.invalidator.run(move |_| then(permit));
+                }
+                NESTING.set(NESTING.get() + 1);
+                then(permit);
+                NESTING.set(NESTING.get() - 1);
+            }
+            Action::DropPages {
+                job,
+                ranges,
+                tail,
+                readers,
+            } => self.invalidator.run(move |kernel| {
+                for range in ranges {
+                    kernel.drop_pages(number, range);
+                }
+                if let Some(tail) = tail {
+                    kernel.drop_locked_page(number, tail, || {
+                        preempted::wait_for(&readers);
+                        this.handle(ino, Event::Stalled(job));
+                    });
+                }
+                preempted::wait_for(&readers);
+                this.handle(ino, Event::Dropped(job));
+            }),
+            Action::RaiseSize(size) => self.invalidator.run(move |kernel| {
+                kernel.raise_size(number, size, || this.handle(ino, Event::Raised));
+            }),
+            Action::Refresh => self.invalidator.run(move |kernel| {
+                this.handle(ino, Event::Refreshed(this.refresh(kernel, ino)));
+            }),
+            Action::Poll if self.requests.is_upgrading() => self.handle(ino, Event::Polled),
+            Action::Poll => {
+                let done = move |_| this.handle(ino, Event::Polled);
+                self.client.call(Call::GetAttr { ino }, Box::new(done));
+            }
+            Action::Purged { requests, is_empty } => {
+                for _ in 0..requests {
+                    match is_empty {
+                        true => self.client.purged(ino),
+                        false => self.client.invalidated(ino),
+                    }
+                }
+                self.handle(ino, Event::PurgeAcknowledged);
+            }
+        }
+    }
+
+    fn refresh(&self, kernel: &Notifier, ino: Ino) -> Option<u64> {
+        let (mount, refreshers) = (Arc::clone(self.mount.wait()), Arc::clone(&self.refreshers));
+        let (number, path) = (self.numbers.number(ino), self.client.last_path(ino));
+        let refresh = move || {
+            let tid = nix::unistd::gettid().as_raw().cast_unsigned();
+            refreshers.lock().push(tid);
+            let size = mount.refresh(number, &path);
+            refreshers.lock().retain(|other| *other != tid);
+            size
+        };
+        let size = kernel.call_mount(REFRESH_LIMIT, refresh);
+        size.inspect_err(|error| tracing::debug!(?ino, %error, "cannot refresh a file's size"))
+            .ok()
+    }
+}
+
+fn run_timers(cache: &Arc<PageCache>) {
+    loop {
+        let mut state = cache.state.lock();
+        let (now, next) = (cache.client.now(), state.machine.poll_timeout());
+        // An earlier time stays armed, or a program that opens and closes files would wake this thread for each.
+        let earlier = state.armed.filter(|armed| *armed > now);
+        let armed = next.map(|(due, _)| due).into_iter().chain(earlier).min();
+        state.armed = armed;
+        drop(state);
+        match (next, armed) {
+            (Some((due, ino)), _) if due <= now => cache.handle(ino, Event::Tick),
+            (_, Some(armed)) => std::thread::park_timeout(armed.since(now)),
+            (_, None) => std::thread::park(),
+        }
+    }
+}

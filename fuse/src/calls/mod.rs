@@ -1,0 +1,5 @@
+//! Calls to the client that are in progress.
+
+pub(crate) mod activity;
+pub(crate) mod requests;
+pub(crate) mod syncfs;

@@ -1,0 +1,356 @@
+//! Kernel requests in progress, and the client call that each one waits for.
+//!
+//! Reports a waiting caller's signals to the client, which decides whether they end the call. The kernel sends no INTERRUPT
+//! for read-ahead, for direct I/O or for an exiting process, so a thread checks on those callers.
+//! Under a keeper it also applies the crash rule to each call, and holds lock waits back during an upgrade.
+
+use std::sync::{Arc, OnceLock, Weak, mpsc};
+
+use fuser::RequestId;
+use parking_lot::Mutex;
+use polyfs_client::port::{CallId, Signal};
+use polyfs_collections::SortedMap;
+use polyfs_driver::{ClientHandle, Done};
+use polyfs_schema::error::FsError;
+use polyfs_schema::limits::INTERRUPT_AFTER;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
+
+use crate::calls::activity::Activity;
+use crate::process::caller::Caller;
+use crate::process::{privileges, signals};
+use crate::saved::open_files::{OpenFiles, Verdict};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Read,
+    Write,
+    Close,
+    Sync,
+    Other,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Waiting {
+    tid: u32,
+    kind: Kind,
+    /// `None` until the client has accepted the call.
+    call: Option<CallId>,
+    /// The kernel has sent INTERRUPT.
+    interrupted: bool,
+    is_lock_wait: bool,
+    /// An upgrade has ended this lock wait, which is to be repeated.
+    withdrawn: bool,
+}
+
+impl Waiting {
+    fn accepts_eintr(&self) -> bool {
+        match self.kind {
+            Kind::Read => true,
+            // The kernel ends a synchronous write with FSYNC. After EINTR the program would write the data again.
+            Kind::Sync => signals::is_syncing(self.tid),
+            // For a lock the kernel turns EINTR into ERESTARTSYS, which a thread without a signal sees as errno 512.
+            Kind::Write | Kind::Close | Kind::Other => self.interrupted,
+        }
+    }
+
+    fn signal(&self) -> Signal {
+        match (signals::pending(self.tid), self.kind) {
+            (Signal::Fatal, _) => Signal::Fatal,
+            // No signal can reach it any more.
+            (_, Kind::Close) if signals::is_exiting(self.tid) => Signal::Terminate,
+            (Signal::Routine, _) => Signal::Routine,
+            // An error in a page fault would raise SIGBUS.
+            (signal, Kind::Read) if signals::is_reading(self.tid) => signal,
+            (Signal::Handled, Kind::Sync) if !signals::is_syncing(self.tid) => Signal::Routine,
+            (signal, Kind::Write | Kind::Close | Kind::Sync | Kind::Other) if self.interrupted => {
+                signal
+            }
+            _ => Signal::Routine,
+        }
+    }
+}
+
+type HeldWaits = SortedMap<RequestId, (Caller, Call, Done)>;
+
+/// Makes client calls that a signal can interrupt.
+pub(crate) struct Requests {
+    client: ClientHandle,
+    waiting: Mutex<SortedMap<RequestId, Waiting>>,
+    /// Wakes the watching thread, which sleeps while no caller needs it.
+    wake_watcher: mpsc::SyncSender<()>,
+    /// Set in a worker.
+    files: OnceLock<Arc<OpenFiles>>,
+    /// `Some` during an upgrade.
+    held: Mutex<Option<HeldWaits>>,
+    /// Lock waits that are held do not count.
+    pub(crate) activity: Activity,
+}
+
+impl Requests {
+    /// Starts the watching thread, which ends when the result is dropped.
+    pub(crate) fn start(client: ClientHandle) -> std::io::Result<Arc<Self>> {
+        let (wake_watcher, woken) = mpsc::sync_channel(1);
+        let requests = Arc::new(Self {
+            client,
+            waiting: Mutex::default(),
+            wake_watcher,
+            files: OnceLock::new(),
+            held: Mutex::default(),
+            activity: Activity::default(),
+        });
+        let watched = Arc::downgrade(&requests);
+        std::thread::Builder::new()
+            .name("polyfs-signals".into())
+            .spawn(move || watch(&watched, &woken))?;
+        Ok(requests)
+    }
+
+    /// Records open files and unsaved writes in `files` from now on.
+    pub(crate) fn track(&self, files: Arc<OpenFiles>) {
+        let files = Arc::clone(self.files.get_or_init(|| files));
+        self.client.on_unsaved(Box::new(move |ino, is_unsaved| {
+            files.set_unsaved(ino, is_unsaved)
+        }));
+    }
+
+    /// See [`OpenFiles::add_listing`].
+    pub(crate) fn add_listing(&self, dir: Ino, handle: Handle) {
+        if let Some(files) = self.files.get() {
+            files.add_listing(dir, handle);
+        }
+    }
+
+    /// See [`OpenFiles::admit_lock`].
+    pub(crate) fn admit_lock(&self, handle: Handle) -> bool {
+        self.files
+            .get()
+            .is_none_or(|files| files.admit_lock(handle))
+    }
+
+    /// Makes a call for a request. `done` may make the request's next call.
+    pub(crate) fn call(
+        self: &Arc<Self>,
+        caller: Caller,
+        call: Call,
+        done: impl FnOnce(Outcome) + Send + 'static,
+    ) {
+        match privileges::prerequisite(&self.client, caller, &call) {
+            Some(first) => self.call_after(caller, first, call, done),
+            None => self.admit(caller, call, Box::new(done)),
+        }
+    }
+
+    /// Makes `call` once `first` has succeeded.
+    pub(crate) fn call_after(
+        self: &Arc<Self>,
+        caller: Caller,
+        first: Call,
+        call: Call,
+        done: impl FnOnce(Outcome) + Send + 'static,
+    ) {
+        let this = Arc::clone(self);
+        let then = move |outcome: Outcome| match outcome {
+            Ok(_) => this.admit(caller, call, Box::new(done)),
+            Err(_) => done(outcome),
+        };
+        self.admit(caller, first, Box::new(then));
+    }
+
+    fn admit(self: &Arc<Self>, caller: Caller, mut call: Call, done: Done) {
+        let Some(files) = self.files.get() else {
+            return self.submit(caller, call, done);
+        };
+        // The kernel then reads the source, which reopens a crashed worker's handle.
+        if caller
+            .context
+            .copy_from
+            .is_some_and(|source| files.is_inherited(source.handle))
+        {
+            return done(Err(FsError::Unsupported));
+        }
+        match files.admit(&mut call) {
+            Verdict::Pass => {
+                let (files, opening) = (Arc::clone(files), OpenFiles::opening(&call));
+                let record = move |outcome: Outcome| {
+                    files.completed(opening, &outcome);
+                    done(outcome);
+                };
+                self.submit(caller, call, Box::new(record));
+            }
+            Verdict::Fail => done(Err(FsError::Io)),
+            Verdict::Lose(ino) => {
+                files.set_unsaved(ino, true);
+                self.client.mark_lost(&[ino]);
+                done(Err(FsError::Io));
+            }
+            Verdict::PassAndFail => {
+                self.submit(caller, call, Box::new(move |_| done(Err(FsError::Io))))
+            }
+            Verdict::Reopen(ino, old) => self.reopen((ino, old), caller, call, done),
+        }
+    }
+
+    /// Replaces a crashed worker's handle, then makes the call.
+    fn reopen(self: &Arc<Self>, (ino, old): (Ino, Handle), caller: Caller, call: Call, done: Done) {
+        let this = Arc::clone(self);
+        let opened = move |outcome: Outcome| {
+            let Ok(Reply::Opened(handle)) = outcome else {
+                return done(Err(FsError::Io));
+            };
+            if this
+                .files
+                .get()
+                .is_some_and(|files| files.reopened(old, handle))
+            {
+                return this.admit(caller, call, done);
+            }
+            let release = Call::Release {
+                ino,
+                handle,
+                owner: None,
+            };
+            Arc::clone(&this).submit(
+                caller,
+                release,
+                Box::new(move |_| this.admit(caller, call, done)),
+            );
+        };
+        let flags = OpenFlags {
+            read: true,
+            ..OpenFlags::default()
+        };
+        self.submit(caller, Call::Open { ino, flags }, Box::new(opened));
+    }
+
+    /// Withdraws lock waits from the client and holds them, without a reply. Repeat it until the activity is idle.
+    pub(crate) fn hold_lock_waits(&self) {
+        self.held.lock().get_or_insert_default();
+        let withdraw = |waiting: &mut Waiting| {
+            waiting.withdrawn = waiting.is_lock_wait;
+            waiting.call.filter(|_| waiting.is_lock_wait)
+        };
+        let calls: Vec<CallId> = self
+            .waiting
+            .lock()
+            .values_mut()
+            .filter_map(withdraw)
+            .collect();
+        for call in calls {
+            self.client.interrupt(call, Signal::Routine);
+        }
+    }
+
+    /// Whether an upgrade is waiting for requests to end.
+    pub(crate) fn is_upgrading(&self) -> bool {
+        self.held.lock().is_some()
+    }
+
+    pub(crate) fn release_lock_waits(self: &Arc<Self>) {
+        let held = self.held.lock().take().unwrap_or_default();
+        for (caller, call, done) in held.into_values() {
+            self.submit(caller, call, done);
+        }
+    }
+
+    fn submit(self: &Arc<Self>, caller: Caller, call: Call, done: Done) {
+        let is_lock_wait = matches!(call, Call::SetLock { wait: true, .. });
+        if is_lock_wait && let Some(held) = &mut *self.held.lock() {
+            held.insert(caller.request, (caller, call, done));
+            return;
+        }
+        let (step, repeat) = (
+            self.activity.begin(),
+            is_lock_wait.then(|| Box::new(call.clone())),
+        );
+        let kind = match call {
+            Call::Read { .. } => Kind::Read,
+            Call::Write { .. } => Kind::Write,
+            Call::Flush { .. } => Kind::Close,
+            Call::Sync { .. } => Kind::Sync,
+            _ => Kind::Other,
+        };
+        let waiting = Waiting {
+            tid: caller.tid,
+            kind,
+            call: None,
+            interrupted: false,
+            is_lock_wait,
+            withdrawn: false,
+        };
+        self.waiting.lock().insert(caller.request, waiting);
+        if waiting.kind != Kind::Other {
+            // If the channel is full, the thread has a wake-up pending.
+            let _ = self.wake_watcher.try_send(());
+        }
+        let requests = Arc::clone(self);
+        let done = move |outcome: Outcome| {
+            let _step = step;
+            let waiting = requests.waiting.lock().remove(&caller.request);
+            if let (Some(call), Err(FsError::Interrupted)) = (repeat, &outcome)
+                && waiting.is_some_and(|waiting| waiting.withdrawn && !waiting.interrupted)
+            {
+                return requests.submit(caller, *call, done);
+            }
+            done(match outcome {
+                Err(FsError::Interrupted)
+                    if !waiting.as_ref().is_some_and(Waiting::accepts_eintr) =>
+                {
+                    Err(FsError::Io)
+                }
+                outcome => outcome,
+            });
+        };
+        let id = self.client.call_with(caller.context, call, Box::new(done));
+        if let Some(waiting) = self.waiting.lock().get_mut(&caller.request) {
+            // The entry may already belong to the request's next call, whose ID is higher.
+            waiting.call = waiting.call.max(Some(id));
+        }
+    }
+
+    /// The kernel sent INTERRUPT for a request.
+    pub(crate) fn interrupt(&self, request: RequestId) {
+        let held = self
+            .held
+            .lock()
+            .as_mut()
+            .and_then(|held| held.remove(&request));
+        if let Some((_, _, done)) = held {
+            return done(Err(FsError::Interrupted));
+        }
+        let waiting = self.waiting.lock().get_mut(&request).map(|waiting| {
+            waiting.interrupted = true;
+            *waiting
+        });
+        if let Some(waiting) = waiting {
+            self.report(&waiting);
+        }
+    }
+
+    fn report(&self, waiting: &Waiting) {
+        if let Some(call) = waiting.call {
+            self.client.interrupt(call, waiting.signal());
+        }
+    }
+
+    /// Reports the signals of the callers that the kernel may not interrupt. Returns whether there are such callers.
+    fn check_callers(&self) -> bool {
+        let mut all: Vec<Waiting> = self.waiting.lock().values().copied().collect();
+        all.retain(|waiting| waiting.kind != Kind::Other && !waiting.interrupted);
+        for waiting in &all {
+            self.report(waiting);
+        }
+        !all.is_empty()
+    }
+}
+
+fn watch(requests: &Weak<Requests>, woken: &mpsc::Receiver<()>) {
+    for () in woken {
+        loop {
+            std::thread::sleep(INTERRUPT_AFTER);
+            if !requests.upgrade().is_some_and(|it| it.check_callers()) {
+                break;
+            }
+        }
+    }
+}

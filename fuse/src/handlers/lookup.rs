@@ -1,0 +1,123 @@
+//! LOOKUP requests.
+//!
+//! The reply's attributes may have a timeout, like those of GETATTR: the kernel ignores both if an invalidation overtakes
+//! them (`attr_version`). It does not check other replies.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::sync::Arc;
+
+use fuser::{Generation, INodeNo, ReplyEntry};
+use polyfs_client::kernel_cache::{AttrRequest, names};
+use polyfs_page_cache::Report;
+use polyfs_schema::acl::AclKind;
+use polyfs_schema::attr::{Attr, FileKind};
+use polyfs_schema::vfs::{Call, Reply};
+
+use crate::caches::dentries::Place;
+use crate::context::Context;
+use crate::handlers::attributes::hide_own_writes;
+use crate::process::caller::Caller;
+use crate::protocol::convert::UNCACHED;
+use crate::protocol::errno::failure;
+
+pub(crate) fn lookup(
+    cx: &Arc<Context>,
+    caller: Caller,
+    parent: INodeNo,
+    name: &OsStr,
+    reply: ReplyEntry,
+) {
+    let (dir, tid, place) = (
+        cx.numbers.ino(parent),
+        caller.tid,
+        (parent, name.to_owned()),
+    );
+    cx.known.named(parent);
+    cx.dirs.names.begin_lookup(tid, dir);
+    cx.dirs.listings.looked_up(dir);
+    let (this, name) = (Arc::clone(cx), name.as_bytes().to_vec());
+    cx.call(caller, Call::Lookup { dir, name }, move |outcome| {
+        let names = &this.dirs.names;
+        let grant = names.end_lookup(tid, dir, place.1.as_bytes(), &outcome);
+        match outcome {
+            Ok(Reply::Attr(attr)) if attr.kind == FileKind::Directory => {
+                found_directory(&this, tid, place, &attr, grant.is_some(), reply);
+            }
+            Ok(Reply::Attr(attr)) => {
+                this.dentries.shown_none(tid, place);
+                found_file(&this, caller, attr, reply);
+            }
+            other => {
+                this.dentries.shown_none(tid, place);
+                reply.error(failure(other));
+            }
+        }
+        names.replied(grant);
+    });
+}
+
+fn found_file(cx: &Arc<Context>, caller: Caller, attr: Attr, reply: ReplyEntry) {
+    cx.files.named(cx.numbers.number(attr.ino));
+    let this = Arc::clone(cx);
+    let reply = move |mut attr, is_cacheable: bool| {
+        let is_hidden = hide_own_writes(&this, AttrRequest::Entry, &mut attr);
+        send(&this, &attr, is_cacheable && !is_hidden, reply);
+    };
+    cx.pages
+        .report_attr(caller.through(None), Report::Entry, attr, reply);
+}
+
+fn found_directory(
+    cx: &Context,
+    tid: u32,
+    place: Place,
+    attr: &Attr,
+    caches_name: bool,
+    reply: ReplyEntry,
+) {
+    let (parent, converted) = (place.0, cx.numbers.attr(attr));
+    let directory = converted.ino;
+    let old = cx.dentries.found(directory, parent, &place.1);
+    if old.is_some() {
+        let entry = (cx.numbers.ino(parent), place.1.as_bytes().to_vec());
+        cx.dirs.names.moved(attr.ino, &entry);
+    }
+    cx.dentries.shown(tid, directory, place);
+    if let Some((old_parent, old_name)) = old {
+        // Within one directory the kernel moves it even in the middle of rename(2).
+        let in_the_way = (old_parent != parent).then(|| cx.old_names.add(directory));
+        cx.invalidator.run_detached(move |kernel| {
+            kernel.drop_name(old_parent, old_name);
+            drop(in_the_way);
+        });
+    } else if cx.old_names.contains(directory) {
+        let step = cx.requests.activity.begin();
+        return Arc::clone(&cx.old_names).after(directory, move || {
+            reply.entry(&UNCACHED, &converted, Generation(0));
+            drop(step);
+        });
+    }
+    if caches_name {
+        // The GETATTR that follows shows when the kernel has started the entry's timeout.
+        reply.entry_with_ttls(&UNCACHED, &names::TIMEOUT, &converted, Generation(0));
+    } else {
+        send(cx, attr, true, reply);
+    }
+}
+
+fn send(cx: &Context, attr: &Attr, is_cacheable: bool, reply: ReplyEntry) {
+    let number = cx.numbers.number(attr.ino);
+    // An inode that the kernel does not have yet cannot be invalidated.
+    // A LOOKUP under a new name leaves a cached ACL in place; the GETATTR that follows drops it.
+    let is_cacheable = is_cacheable
+        && cx.known.contains(number)
+        && attr.mode & AclKind::Access.flag() == 0
+        && !cx.acls.contains(number)
+        && (attr.kind != FileKind::Directory || cx.dirs.is_current(attr));
+    let timeout = match is_cacheable {
+        true => cx.client.keep_attr(attr),
+        false => UNCACHED,
+    };
+    reply.entry_with_ttls(&timeout, &UNCACHED, &cx.numbers.attr(attr), Generation(0));
+}

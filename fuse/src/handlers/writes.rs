@@ -1,0 +1,111 @@
+//! WRITE requests.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use fuser::{ReplyWrite, WriteFlags};
+use polyfs_page_cache::{self as cache, Access};
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
+
+use crate::caches::page_cache::Running;
+use crate::context::Context;
+use crate::process::caller::Caller;
+use crate::protocol::errno::failure;
+
+/// One WRITE request.
+pub(crate) struct Write {
+    pub(crate) cx: Arc<Context>,
+    pub(crate) caller: Caller,
+    pub(crate) ino: Ino,
+    pub(crate) handle: Handle,
+    pub(crate) offset: u64,
+    pub(crate) data: Bytes,
+    pub(crate) origin: WriteFlags,
+    /// The descriptor's current flags, plus this write's `RWF_SYNC` or `RWF_DSYNC`.
+    pub(crate) flags: OpenFlags,
+    pub(crate) reply: ReplyWrite,
+}
+
+impl Write {
+    fn is_mapped(&self) -> bool {
+        self.origin.contains(WriteFlags::FUSE_WRITE_CACHE)
+    }
+
+    /// Only `fuse_direct_io` names a lock owner.
+    fn is_direct(&self) -> bool {
+        self.origin.contains(WriteFlags::FUSE_WRITE_LOCKOWNER)
+    }
+
+    /// A dirty page has its offset, whichever descriptor the kernel names with it.
+    fn is_append(&self) -> bool {
+        self.flags.append && !self.is_mapped()
+    }
+
+    /// The kernel follows a buffered synchronous write with FSYNC, but not a direct one.
+    fn needs_sync(&self) -> bool {
+        !self.is_mapped()
+            && (self.flags.direct || (self.flags.sync && self.is_direct()))
+            && !self.cx.pages.mode(self.ino, self.handle).is_synchronous
+    }
+
+    pub(crate) fn start(self) {
+        let range = self.offset..self.offset + self.data.len() as u64;
+        let access = match self.is_mapped() {
+            true => Access::WriteBack(range),
+            false => Access::Write {
+                range,
+                is_append: self.is_append(),
+                is_direct: self.is_direct(),
+            },
+        };
+        let file = (self.ino, Some(self.handle));
+        Arc::clone(&self.cx.pages).begin(self.caller, file, access, move |running, permit| {
+            let parts = permit.parts(self.offset, &self.data);
+            self.apply(running, parts);
+        });
+    }
+
+    /// Writes these parts of the data.
+    fn apply(self, running: Running, mut parts: Vec<Range<usize>>) {
+        let Some(part) = parts.pop() else {
+            return self.sync(running);
+        };
+        let call = Call::Write {
+            ino: self.ino,
+            handle: self.handle,
+            offset: (!self.is_append()).then_some(self.offset + part.start as u64),
+            data: self.data.slice(part),
+            mapped: self.is_mapped(),
+        };
+        Arc::clone(&self.cx.requests).call(self.caller, call, move |outcome| match outcome {
+            Ok(_) => self.apply(running, parts),
+            Err(_) => self.finish(running, outcome),
+        });
+    }
+
+    fn sync(self, running: Running) {
+        if !self.needs_sync() {
+            return self.finish(running, Ok(Reply::Done));
+        }
+        let sync = Call::Sync {
+            ino: self.ino,
+            handle: Some(self.handle),
+            data_only: false,
+        };
+        let requests = Arc::clone(&self.cx.requests);
+        requests.call(self.caller, sync, |outcome| self.finish(running, outcome));
+    }
+
+    fn finish(self, running: Running, outcome: Outcome) {
+        let bytes = u32::try_from(self.data.len()).expect("a request is small");
+        let reply = self.reply;
+        match outcome {
+            Ok(_) => running.finish(cache::Outcome::Done(bytes.into()), move |_| {
+                reply.written(bytes);
+            }),
+            Err(_) => running.finish(cache::Outcome::Failed, |_| reply.error(failure(outcome))),
+        }
+    }
+}

@@ -1,0 +1,404 @@
+//! Lock requests: fcntl(2), flock(2), and the locks that end with FLUSH and RELEASE.
+
+use std::sync::Arc;
+
+use fuser::{Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock};
+use parking_lot::Mutex;
+use polyfs_client::lock_layout::{LAST_BYTE, LockLayout};
+use polyfs_collections::SortedMap;
+use polyfs_driver::ClientHandle;
+use polyfs_page_cache::Report;
+use polyfs_schema::error::FsError;
+use polyfs_schema::vfs::{self, Call, Handle, LockRange, Outcome, Reply};
+
+use crate::caches::page_cache::PageCache;
+use crate::calls::requests::Requests;
+use crate::locking::conflicts::{Conflicts, Wanted};
+use crate::locking::owners::LockOwners;
+use crate::process::caller::Caller;
+use crate::protocol::convert::{self, Numbers, handle, owner};
+use crate::protocol::errno::failure;
+use crate::saved::record::{FlockState, LockState, LockWait};
+
+/// An inode and one of its open file descriptions.
+pub(crate) type OpenFile = (INodeNo, FileHandle);
+
+/// The fields of a `struct flock`: first byte, last byte, type and process.
+type Fields = (u64, u64, i32, u32);
+
+/// The flock(2) state of an open file.
+#[derive(Clone, Copy, Debug)]
+struct Flock {
+    /// Fixed by the first call, so that a lock is converted and freed where it was taken.
+    layout: LockLayout,
+    /// Whether the last call may have left a lock.
+    held: bool,
+}
+
+/// The lock requests of one mount.
+pub(crate) struct Locks {
+    client: ClientHandle,
+    requests: Arc<Requests>,
+    pages: Arc<PageCache>,
+    conflicts: Arc<Conflicts>,
+    numbers: Numbers,
+    lockers: LockOwners,
+    flocks: Mutex<SortedMap<Handle, Flock>>,
+    /// SETLKW requests without a reply, by their IDs.
+    waits: Arc<Mutex<SortedMap<u64, LockWait>>>,
+}
+
+/// The owner of an independent flock. The kernel's is also that of the file's OFD locks, and is reused after close. Its IDs
+/// are encrypted 64-bit values, so they do not collide with a counter in practice.
+const fn flock_owner(file: OpenFile) -> LockOwner {
+    LockOwner(file.1.0)
+}
+
+impl Locks {
+    pub(crate) fn start(
+        client: ClientHandle,
+        requests: Arc<Requests>,
+        pages: Arc<PageCache>,
+        numbers: Numbers,
+    ) -> std::io::Result<Arc<Self>> {
+        let conflicts = Conflicts::start(client.clone(), Arc::clone(&requests))?;
+        Ok(Arc::new(Self {
+            client,
+            requests,
+            pages,
+            conflicts,
+            numbers,
+            lockers: LockOwners::default(),
+            flocks: Mutex::default(),
+            waits: Arc::default(),
+        }))
+    }
+
+    /// F_GETLK.
+    pub(crate) fn test(
+        &self,
+        caller: Caller,
+        file: OpenFile,
+        by: LockOwner,
+        (start, end, typ, pid): Fields,
+        reply: ReplyLock,
+    ) {
+        let Some(lock) = convert::lock_range(start, end, typ, pid) else {
+            return reply.error(Errno::EINVAL);
+        };
+        let layout = self.layout();
+        let wanted = self.wanted(caller, file, by, layout.fcntl(lock));
+        self.conflicts.test(wanted, move |outcome| match outcome {
+            Ok(Reply::Lock(None)) => reply.locked(start, end, libc::F_UNLCK, 0),
+            Ok(Reply::Lock(Some(held))) => {
+                let held = layout.reported(held);
+                reply.locked(
+                    held.start,
+                    held.end,
+                    convert::lock_type(held.kind),
+                    held.pid,
+                );
+            }
+            other => reply.error(failure(other)),
+        });
+    }
+
+    /// F_SETLK and F_SETLKW.
+    pub(crate) fn set(
+        &self,
+        caller: Caller,
+        file: OpenFile,
+        by: LockOwner,
+        (start, end, typ, pid): Fields,
+        wait: bool,
+        reply: ReplyEmpty,
+    ) {
+        let waiting = wait.then(|| lock_wait(caller, file, by, (start, end, typ, pid), false));
+        let Some(done) = self.admit(file, waiting, reply) else {
+            return;
+        };
+        self.lockers.locks(file, by);
+        let layout = self.layout();
+        let Some(lock) = convert::lock_range(start, end, typ, pid) else {
+            let unlock = self.unlock(file, by, layout.fcntl_unlock(start, end));
+            return self.requests.call(caller, unlock, done);
+        };
+        let wanted = self.wanted(caller, file, by, layout.fcntl(lock));
+        self.conflicts
+            .acquire(wanted, wait, self.revalidating(wanted, done));
+    }
+
+    /// Delays a granted lock until the kernel has the file's size, and no stale page. Mappings and sendfile(2) check neither.
+    fn revalidating<F: FnOnce(Outcome) + Send + 'static>(
+        &self,
+        wanted: Wanted,
+        done: F,
+    ) -> impl FnOnce(Outcome) + Send + use<F> {
+        let Wanted {
+            caller,
+            ino,
+            handle,
+            ..
+        } = wanted;
+        let (client, requests) = (self.client.clone(), Arc::clone(&self.requests));
+        let pages = Arc::clone(&self.pages);
+        move |outcome: Outcome| {
+            if outcome.is_err() {
+                return done(outcome);
+            }
+            let origin = caller.through(Some(handle));
+            let report = move || pages.report(ino, origin, Report::Locked, |_| done(outcome));
+            if client.file_version(ino).is_some_and(|it| it.is_leased) {
+                report();
+            } else {
+                // The lock is held even if this fails.
+                requests.call(caller, Call::Revalidate { ino, handle }, |_| report());
+            }
+        }
+    }
+
+    /// flock(2).
+    pub(crate) fn flock(
+        self: &Arc<Self>,
+        caller: Caller,
+        file: OpenFile,
+        by: LockOwner,
+        (typ, pid): (i32, u32),
+        wait: bool,
+        reply: ReplyEmpty,
+    ) {
+        let waiting = wait.then(|| lock_wait(caller, file, by, (0, LAST_BYTE, typ, pid), true));
+        let Some(finish) = self.admit(file, waiting, reply) else {
+            return;
+        };
+        let before = self.note_flock(file, false);
+        let by = match before.layout {
+            LockLayout::Independent => flock_owner(file),
+            LockLayout::Combined => {
+                self.lockers.locks(file, by);
+                by
+            }
+        };
+        let unlock = self.unlock(file, by, (0, LAST_BYTE));
+        let Some(lock) = convert::lock_range(0, LAST_BYTE, typ, pid) else {
+            return self.requests.call(caller, unlock, finish);
+        };
+        let wanted = self.wanted(caller, file, by, before.layout.flock(lock.kind, pid));
+        let (this, finish) = (Arc::clone(self), self.revalidating(wanted, finish));
+        let done = move |outcome: Outcome| {
+            if outcome != Err(FsError::WouldBlock) {
+                this.note_flock(file, true);
+            }
+            finish(outcome);
+        };
+        if before.held {
+            self.convert_flock(wanted, unlock, wait, done);
+        } else {
+            self.conflicts.acquire(wanted, wait, done);
+        }
+    }
+
+    /// Fails a request through a crashed worker's handle. Otherwise returns the function that replies, and remembers a wait until then.
+    fn admit(
+        &self,
+        file: OpenFile,
+        wait: Option<LockWait>,
+        reply: ReplyEmpty,
+    ) -> Option<impl FnOnce(Outcome) + Send + use<>> {
+        if !self.requests.admit_lock(handle(file.1)) {
+            respond(Err(FsError::Io), reply);
+            return None;
+        }
+        let entry = wait.map(|wait| {
+            self.waits.lock().insert(wait.request, wait);
+            (Arc::clone(&self.waits), wait.request)
+        });
+        Some(move |outcome| {
+            if let Some((waits, request)) = entry {
+                waits.lock().remove(&request);
+            }
+            respond(outcome, reply);
+        })
+    }
+
+    /// The state for the next worker. Only lock waits may be in progress.
+    pub(crate) fn export(&self) -> LockState {
+        let flock = |(handle, flock): (&Handle, &Flock)| FlockState {
+            handle: handle.0,
+            independent: flock.layout == LockLayout::Independent,
+            held: flock.held,
+        };
+        let closing = self.conflicts.closing_files().into_iter();
+        LockState {
+            owners: self.lockers.export(),
+            flocks: self.flocks.lock().iter().map(flock).collect(),
+            closing: closing
+                .map(|(ino, handle)| (self.numbers.number(ino).0, handle.0))
+                .collect(),
+            waits: self.waits.lock().values().copied().collect(),
+        }
+    }
+
+    /// Imports all but the waits, which arrive as requests again.
+    pub(crate) fn import(&self, state: &LockState) {
+        for &(ino, file, owner) in &state.owners {
+            self.lockers
+                .locks((INodeNo(ino), FileHandle(file)), LockOwner(owner));
+        }
+        for &FlockState {
+            handle,
+            independent,
+            held,
+        } in &state.flocks
+        {
+            let layout = if independent {
+                LockLayout::Independent
+            } else {
+                LockLayout::Combined
+            };
+            self.flocks
+                .lock()
+                .insert(Handle(handle), Flock { layout, held });
+        }
+        for &(ino, handle) in &state.closing {
+            self.conflicts
+                .flushed((self.numbers.ino(INodeNo(ino)), Handle(handle)));
+        }
+    }
+
+    /// As in Linux, a conversion is atomic unless it conflicts. Then it drops the old lock first, so two upgraders cannot deadlock.
+    fn convert_flock(
+        &self,
+        wanted: Wanted,
+        unlock: Call,
+        wait: bool,
+        done: impl FnOnce(Outcome) + Send + 'static,
+    ) {
+        let (requests, conflicts) = (Arc::clone(&self.requests), Arc::clone(&self.conflicts));
+        self.requests
+            .call(wanted.caller, wanted.set(false), move |outcome| {
+                if outcome != Err(FsError::WouldBlock) {
+                    return done(outcome);
+                }
+                requests.call(wanted.caller, unlock, move |outcome| match outcome {
+                    Ok(_) => conflicts.acquire(wanted, wait, done),
+                    Err(_) => done(outcome),
+                });
+            });
+    }
+
+    /// Records whether an open file may hold a flock; returns its previous state.
+    fn note_flock(&self, file: OpenFile, held: bool) -> Flock {
+        let first = Flock {
+            layout: self.layout(),
+            held: false,
+        };
+        let mut flocks = self.flocks.lock();
+        let flock = flocks.entry(handle(file.1)).or_insert(first);
+        std::mem::replace(flock, Flock { held, ..*flock })
+    }
+
+    /// FLUSH: a process closed one descriptor.
+    pub(crate) fn flushed(&self, file: OpenFile, by: LockOwner) {
+        self.lockers.flushed(file, by);
+        if self.may_own_locks(file) {
+            self.conflicts
+                .flushed((self.numbers.ino(file.0), handle(file.1)));
+        }
+    }
+
+    /// RELEASE: closes the handle and frees the locks of the open file description.
+    pub(crate) fn release(
+        &self,
+        caller: Caller,
+        file: OpenFile,
+        named: Option<LockOwner>,
+        reply: ReplyEmpty,
+    ) {
+        let (ino, handle) = (self.numbers.ino(file.0), handle(file.1));
+        if self.may_own_locks(file) {
+            self.conflicts.releasing((ino, handle));
+        }
+        let flock = self.flocks.lock().remove(&handle);
+        let has_flock_owner = flock.is_some_and(|flock| flock.layout == LockLayout::Independent);
+        let release = move |owner: Option<vfs::LockOwner>| Call::Release { ino, handle, owner };
+        let (requests, conflicts) = (Arc::clone(&self.requests), Arc::clone(&self.conflicts));
+        let done = move |_| {
+            conflicts.released((ino, handle));
+            reply.ok();
+        };
+        self.lockers
+            .released(file, named.filter(|_| !has_flock_owner), |freed| {
+                // A call frees the locks of one owner. Releasing a handle twice is harmless.
+                let mut owners = freed
+                    .into_iter()
+                    .chain(has_flock_owner.then_some(flock_owner(file)))
+                    .map(owner);
+                let (first, second) = (owners.next(), owners.next());
+                self.requests
+                    .call(caller, release(first), move |outcome| match second {
+                        Some(_) => requests.call(caller, release(second), done),
+                        None => done(outcome),
+                    });
+            });
+    }
+
+    fn may_own_locks(&self, file: OpenFile) -> bool {
+        self.lockers.has_locked(file)
+            || self
+                .flocks
+                .lock()
+                .get(&handle(file.1))
+                .is_some_and(|flock| flock.held)
+    }
+
+    fn layout(&self) -> LockLayout {
+        LockLayout::at(self.client.level())
+    }
+
+    fn wanted(&self, caller: Caller, file: OpenFile, by: LockOwner, lock: LockRange) -> Wanted {
+        Wanted {
+            caller,
+            ino: self.numbers.ino(file.0),
+            handle: handle(file.1),
+            owner: owner(by),
+            lock,
+        }
+    }
+
+    fn unlock(&self, file: OpenFile, by: LockOwner, (start, end): (u64, u64)) -> Call {
+        Call::Unlock {
+            ino: self.numbers.ino(file.0),
+            owner: owner(by),
+            start,
+            end,
+        }
+    }
+}
+
+const fn lock_wait(
+    caller: Caller,
+    file: OpenFile,
+    by: LockOwner,
+    lock: Fields,
+    is_flock: bool,
+) -> LockWait {
+    LockWait {
+        request: caller.request.0,
+        tid: caller.tid,
+        ino: file.0.0,
+        handle: file.1.0,
+        owner: by.0,
+        lock,
+        is_flock,
+    }
+}
+
+fn respond(outcome: Outcome, reply: ReplyEmpty) {
+    match outcome {
+        Ok(_) => reply.ok(),
+        // The lock table is full (fcntl(2)).
+        Err(FsError::NoSpace) => reply.error(Errno::ENOLCK),
+        other => reply.error(failure(other)),
+    }
+}

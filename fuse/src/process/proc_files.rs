@@ -1,0 +1,48 @@
+//! Reads the procfs files of the threads that call into a mount.
+
+use std::sync::LazyLock;
+
+use procfs::FromRead;
+use procfs::process::{Process, Status};
+
+/// Whether /proc belongs to this process's PID namespace, in which the kernel numbers callers.
+static PROC_IS_OURS: LazyLock<bool> = LazyLock::new(|| {
+    Process::myself().is_ok_and(|process| u32::try_from(process.pid) == Ok(std::process::id()))
+});
+
+/// Parses `/proc/TID/FILE`. Returns `None` if the thread is gone or not visible.
+pub(crate) fn read<T: FromRead>(tid: u32, file: &str) -> Option<T> {
+    let bytes = PROC_IS_OURS
+        .then(|| std::fs::read(format!("/proc/{tid}/{file}")))?
+        .ok()?;
+    // A thread's name need not be UTF-8, which the parsers require.
+    T::from_read(String::from_utf8_lossy(&bytes).as_bytes()).ok()
+}
+
+/// A thread's state, as one letter. Reads `status`, because `stat` takes a lock that execve(2) holds during file I/O.
+pub(crate) fn state(tid: u32) -> Option<char> {
+    read::<Status>(tid, "status")?.state.chars().next()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_whose_name_is_not_utf8_is_visible() {
+        let thread = std::thread::spawn(|| {
+            std::fs::write("/proc/thread-self/comm", b"a\xff:\n) b").unwrap();
+            let own = std::fs::read_link("/proc/thread-self").unwrap();
+            let tid = own.file_name().unwrap().to_str().unwrap().parse().unwrap();
+            assert!(
+                read::<Status>(tid, "status")
+                    .unwrap()
+                    .state
+                    .starts_with('R')
+            );
+            // It is in read(2) while it reads its own `syscall` file.
+            assert!(crate::process::signals::is_reading(tid));
+        });
+        thread.join().unwrap();
+    }
+}

@@ -1,0 +1,135 @@
+//! Which signal a waiting thread has pending, from proc(5). The kernel's INTERRUPT does not say.
+
+use polyfs_client::port::Signal;
+use procfs::process::{Status, Syscall};
+
+use crate::process::proc_files::read;
+
+/// Requests to stop a program.
+const TERMINATE: u64 = bit(libc::SIGINT) | bit(libc::SIGTERM) | bit(libc::SIGQUIT);
+/// Signals whose handlers may implement a timeout or a shutdown.
+const HANDLED: u64 =
+    bit(libc::SIGALRM) | bit(libc::SIGHUP) | bit(libc::SIGUSR1) | bit(libc::SIGUSR2);
+/// Signals whose default action does not end the process (signal(7)).
+const SURVIVED: u64 = bit(libc::SIGCHLD)
+    | bit(libc::SIGURG)
+    | bit(libc::SIGWINCH)
+    | bit(libc::SIGCONT)
+    | bit(libc::SIGSTOP)
+    | bit(libc::SIGTSTP)
+    | bit(libc::SIGTTIN)
+    | bit(libc::SIGTTOU);
+
+/// System calls that pass the error of a READ on to the program.
+const READS: [libc::c_long; 8] = [
+    libc::SYS_read,
+    libc::SYS_pread64,
+    libc::SYS_readv,
+    libc::SYS_preadv,
+    libc::SYS_preadv2,
+    libc::SYS_sendfile,
+    libc::SYS_splice,
+    libc::SYS_copy_file_range,
+];
+
+const fn bit(signal: i32) -> u64 {
+    1 << (signal - 1)
+}
+
+/// The most urgent signal that a thread has pending.
+pub(crate) fn pending(tid: u32) -> Signal {
+    read(tid, "status").map_or(Signal::Unknown, |status| classify(&status))
+}
+
+/// A thread's status, unless it is outside this PID namespace.
+pub(crate) fn status(tid: u32) -> Option<Status> {
+    read(tid, "status")
+}
+
+/// Whether a thread is in read(2) or a similar call, rather than in a page fault.
+pub(crate) fn is_reading(tid: u32) -> bool {
+    is_in(tid, &READS)
+}
+
+/// Whether a thread is in fsync(2) or a similar call, rather than at the end of a synchronous write.
+pub(crate) fn is_syncing(tid: u32) -> bool {
+    is_in(
+        tid,
+        &[libc::SYS_fsync, libc::SYS_fdatasync, libc::SYS_msync],
+    )
+}
+
+/// Whether this process can see a thread's system calls.
+pub(crate) fn is_traceable(tid: u32) -> bool {
+    read::<Syscall>(tid, "syscall").is_some()
+}
+
+/// Whether a thread is known to be in one of these system calls.
+fn is_in(tid: u32, system_calls: &[libc::c_long]) -> bool {
+    let Some(Syscall::Blocked { syscall_number, .. }) = read(tid, "syscall") else {
+        return false;
+    };
+    system_calls
+        .iter()
+        .any(|number| i128::from(*number) == i128::from(syscall_number))
+}
+
+/// [`is_in`] for a request that has just arrived. Its thread may still be on its way to sleep, and shows no call until then.
+pub(crate) fn waits_in(tid: u32, system_calls: &[libc::c_long]) -> bool {
+    for doublings in 0..11 {
+        if !matches!(read(tid, "syscall"), Some(Syscall::Running)) {
+            break;
+        }
+        std::thread::sleep(std::time::Duration::from_micros(50 << doublings));
+    }
+    is_in(tid, system_calls)
+}
+
+fn classify(status: &Status) -> Signal {
+    let pending = (status.sigpnd | status.shdpnd) & !status.sigblk & !status.sigign;
+    if pending & !status.sigcgt & !SURVIVED != 0 {
+        Signal::Fatal
+    } else if pending & TERMINATE != 0 {
+        Signal::Terminate
+    } else if pending & HANDLED != 0 {
+        Signal::Handled
+    } else {
+        Signal::Routine
+    }
+}
+
+/// Whether a thread is exiting: it has given up its memory, which it does before it closes its files.
+pub(crate) fn is_exiting(tid: u32) -> bool {
+    read(tid, "status").is_some_and(|status: Status| status.vmsize.is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signal_is_classified_by_its_effect() {
+        for (signal, blocked, caught, expected) in [
+            (libc::SIGKILL, 0, 0, Signal::Fatal),
+            (libc::SIGQUIT, 0, 0, Signal::Fatal),
+            (libc::SIGINT, 0, u64::MAX, Signal::Terminate),
+            (libc::SIGINT, u64::MAX, 0, Signal::Routine),
+            (libc::SIGALRM, 0, u64::MAX, Signal::Handled),
+            (libc::SIGURG, 0, u64::MAX, Signal::Routine),
+            (libc::SIGPROF, 0, u64::MAX, Signal::Routine),
+            (libc::SIGTSTP, 0, 0, Signal::Routine),
+        ] {
+            let mut status: Status = read(std::process::id(), "status").unwrap();
+            (status.sigpnd, status.shdpnd) = (0, bit(signal));
+            (status.sigblk, status.sigign, status.sigcgt) = (blocked, 0, caught);
+            assert_eq!(classify(&status), expected, "signal {signal}");
+        }
+    }
+
+    #[test]
+    fn a_caller_in_another_pid_namespace_is_unknown() {
+        assert_eq!(pending(0), Signal::Unknown);
+        assert!(!is_exiting(0) && !is_reading(0));
+        assert!(!is_exiting(std::process::id()));
+    }
+}

@@ -1,0 +1,255 @@
+//! A table in a memory file that the keeper holds, so that it survives the worker.
+//!
+//! Each change is one write of an aligned slot. A slot never spans pages, so a kill cannot tear it.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use polyfs_collections::SortedMap;
+use polyfs_schema::ids::SessionId;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::Handle;
+
+/// Flags, inode, handle and reopened handle, as little-endian words. A free slot is all zeros.
+type Slot = [u64; 4];
+const SLOT_BYTES: usize = size_of::<Slot>();
+
+const UNSAVED: u64 = 1;
+const OPEN: u64 = 1 << 1;
+const WRITABLE: u64 = 1 << 2;
+const LOCKED: u64 = 1 << 3;
+const DAMAGED: u64 = 1 << 4;
+const LISTING: u64 = 1 << 5;
+/// The slot's second word is a session ID.
+const SESSION: u64 = 1 << 6;
+
+/// An open regular file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct OpenFile {
+    pub(crate) ino: Ino,
+    pub(crate) writable: bool,
+    /// A lock was requested through it.
+    pub(crate) locked: bool,
+    /// Its inode lost writes or locks in a crash while it was open.
+    pub(crate) damaged: bool,
+    /// The current client's handle that replaces a dead worker's.
+    pub(crate) reopened: Option<Handle>,
+}
+
+/// The open files, the inodes with unsaved writes, and the mount's latest session.
+#[derive(Debug)]
+pub(crate) struct Journal {
+    slots: Slots,
+    files: SortedMap<Handle, (usize, OpenFile)>,
+    unsaved: SortedMap<Ino, usize>,
+    /// Open directories that use the kernel's cached listing.
+    listings: SortedMap<Handle, (usize, Ino)>,
+    session: Option<(usize, SessionId)>,
+}
+
+#[derive(Debug)]
+struct Slots {
+    file: File,
+    len: usize,
+    free: Vec<usize>,
+}
+
+impl Slots {
+    fn allocate(&mut self) -> usize {
+        self.free.pop().unwrap_or_else(|| {
+            self.len += 1;
+            self.len - 1
+        })
+    }
+
+    /// A failure crashes the worker before it acknowledges the change, which is safe.
+    fn write(&self, index: usize, slot: Slot) {
+        self.file
+            .write_all_at(
+                slot.map(u64::to_le_bytes).as_flattened(),
+                (index * SLOT_BYTES) as u64,
+            )
+            .expect("a memory file is writable unless memory has run out");
+    }
+
+    fn release(&mut self, index: usize) {
+        self.write(index, Slot::default());
+        self.free.push(index);
+    }
+}
+
+/// The file of an empty journal.
+pub(crate) fn create() -> io::Result<File> {
+    Ok(memfd_create(c"polyfs-journal", MFdFlags::MFD_CLOEXEC)?.into())
+}
+
+impl Journal {
+    /// No other process may be changing the file.
+    pub(crate) fn load(file: &File) -> io::Result<Self> {
+        let mut bytes = vec![0; usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?];
+        file.read_exact_at(&mut bytes, 0)?;
+        let (slots, _) = bytes.as_chunks::<8>().0.as_chunks::<4>();
+        let (mut files, mut unsaved, mut free) = (SortedMap::new(), SortedMap::new(), Vec::new());
+        let (mut listings, mut session) = (SortedMap::new(), None);
+        for (index, slot) in slots.iter().enumerate() {
+            let [flags, ino, handle, reopened] = slot.map(u64::from_le_bytes);
+            if flags & OPEN != 0 {
+                let file = OpenFile {
+                    ino: Ino(ino),
+                    writable: flags & WRITABLE != 0,
+                    locked: flags & LOCKED != 0,
+                    damaged: flags & DAMAGED != 0,
+                    reopened: (reopened != 0).then_some(Handle(reopened)),
+                };
+                files.insert(Handle(handle), (index, file));
+            } else if flags & UNSAVED != 0 {
+                unsaved.insert(Ino(ino), index);
+            } else if flags & LISTING != 0 {
+                listings.insert(Handle(handle), (index, Ino(ino)));
+            } else if flags & SESSION != 0 {
+                session = Some((index, SessionId(ino)));
+            } else {
+                free.push(index);
+            }
+        }
+        let slots = Slots {
+            file: file.try_clone()?,
+            len: slots.len(),
+            free,
+        };
+        Ok(Self {
+            slots,
+            files,
+            unsaved,
+            listings,
+            session,
+        })
+    }
+
+    pub(crate) fn session(&self) -> Option<SessionId> {
+        self.session.map(|(_, session)| session)
+    }
+
+    pub(crate) fn set_session(&mut self, session: SessionId) {
+        let index = self
+            .session
+            .map_or_else(|| self.slots.allocate(), |(index, _)| index);
+        self.slots.write(index, [SESSION, session.0, 0, 0]);
+        self.session = Some((index, session));
+    }
+
+    pub(crate) fn listings(&self) -> Vec<(Ino, Handle)> {
+        self.listings
+            .iter()
+            .map(|(handle, (_, dir))| (*dir, *handle))
+            .collect()
+    }
+
+    pub(crate) fn add_listing(&mut self, dir: Ino, handle: Handle) {
+        let index = self.slots.allocate();
+        self.slots.write(index, [LISTING, dir.0, handle.0, 0]);
+        self.listings.insert(handle, (index, dir));
+    }
+
+    pub(crate) fn remove_listing(&mut self, handle: Handle) {
+        if let Some((index, _)) = self.listings.remove(&handle) {
+            self.slots.release(index);
+        }
+    }
+
+    pub(crate) fn files(&self) -> Vec<(Handle, OpenFile)> {
+        self.files
+            .iter()
+            .map(|(handle, (_, file))| (*handle, *file))
+            .collect()
+    }
+
+    pub(crate) fn file(&self, handle: Handle) -> Option<OpenFile> {
+        self.files.get(&handle).map(|(_, file)| *file)
+    }
+
+    pub(crate) fn put_file(&mut self, handle: Handle, file: OpenFile) {
+        let index = match self.files.get(&handle) {
+            Some((_, known)) if *known == file => return,
+            Some((index, _)) => *index,
+            None => self.slots.allocate(),
+        };
+        let flag = |is_set: bool, flag: u64| if is_set { flag } else { 0 };
+        let flags = OPEN
+            | flag(file.writable, WRITABLE)
+            | flag(file.locked, LOCKED)
+            | flag(file.damaged, DAMAGED);
+        let reopened = file.reopened.map_or(0, |handle| handle.0);
+        self.slots
+            .write(index, [flags, file.ino.0, handle.0, reopened]);
+        self.files.insert(handle, (index, file));
+    }
+
+    pub(crate) fn remove_file(&mut self, handle: Handle) -> Option<OpenFile> {
+        let (index, file) = self.files.remove(&handle)?;
+        self.slots.release(index);
+        Some(file)
+    }
+
+    pub(crate) fn unsaved(&self) -> Vec<Ino> {
+        self.unsaved.keys().copied().collect()
+    }
+
+    pub(crate) fn set_unsaved(&mut self, ino: Ino, is_unsaved: bool) {
+        if is_unsaved {
+            self.unsaved.entry(ino).or_insert_with(|| {
+                let index = self.slots.allocate();
+                self.slots.write(index, [UNSAVED, ino.0, 0, 0]);
+                index
+            });
+        } else if let Some(index) = self.unsaved.remove(&ino) {
+            self.slots.release(index);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_journal_of_arbitrary_bytes_loads_and_takes_changes() {
+        for byte in 0..=u8::MAX {
+            let memory = create().unwrap();
+            memory
+                .write_all_at(&vec![byte; usize::from(byte)], 0)
+                .unwrap();
+            Journal::load(&memory).unwrap().set_unsaved(Ino(7), true);
+            assert!(Journal::load(&memory).unwrap().unsaved().contains(&Ino(7)));
+        }
+    }
+
+    #[test]
+    fn every_change_survives_and_slots_are_reused() {
+        let memory = create().unwrap();
+        let mut journal = Journal::load(&memory).unwrap();
+        for step in 0..200 {
+            let file = OpenFile {
+                ino: Ino(step),
+                writable: step & 1 != 0,
+                locked: step & 2 != 0,
+                damaged: step & 4 != 0,
+                reopened: (step & 8 != 0).then_some(Handle(step)),
+            };
+            journal.put_file(Handle(step % 7), file);
+            journal.remove_file(Handle(step % 11));
+            journal.set_unsaved(Ino(step % 5), step % 3 != 0);
+            journal.set_session(SessionId(step));
+            let next = Journal::load(&memory).unwrap();
+            assert_eq!(next.session(), Some(SessionId(step)));
+            assert_eq!(
+                (next.files(), next.unsaved()),
+                (journal.files(), journal.unsaved())
+            );
+            journal = next;
+        }
+        assert!(journal.slots.len <= 7 + 5 + 1);
+    }
+}

@@ -1,0 +1,5 @@
+//! The state that outlives a worker, across a crash or an upgrade.
+
+pub(crate) mod journal;
+pub(crate) mod open_files;
+pub(crate) mod record;
