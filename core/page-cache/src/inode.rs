@@ -18,6 +18,8 @@ use crate::purge::{Progress, Purge, SLOT_TIME, Step};
 use crate::ranges::{ALL, Ranges, overlap};
 use crate::rollback::FailedWrite;
 use crate::size::{Bounds, Effect, KernelSize};
+use crate::stale::{exactly, stale_bytes};
+use crate::waiter::{Needs, Then, Waiter};
 
 /// A busy writer makes the kernel ignore each refresh, so a reply waits for this many at most.
 const REFRESHES_MAX: u8 = 16;
@@ -36,52 +38,6 @@ pub(crate) struct Context<'a, T> {
     /// See [`Config::waiting_writes_max`].
     pub(crate) may_delay_write: bool,
     pub(crate) out: Vec<Action<T>>,
-}
-
-/// What must happen before a request proceeds.
-#[derive(Debug, Default)]
-struct Needs {
-    jobs: Vec<JobId>,
-    /// The kernel's size must be raised to this.
-    size: Option<u64>,
-    /// The remaining attempts to lower it.
-    refreshes: u8,
-    /// It needs a refresh that has not started yet.
-    lacks_refresh: bool,
-    /// No invalidation waits for it, so it can wait until the kernel's size has caught up.
-    follows_growth: bool,
-    /// No write-back of these bytes may be running.
-    written: Range<u64>,
-}
-
-impl Needs {
-    const fn are_met(&self) -> bool {
-        self.jobs.is_empty() && self.size.is_none() && self.refreshes == 0
-    }
-}
-
-/// What happens when a request proceeds.
-#[derive(Clone, Copy, Debug)]
-enum Then {
-    Nothing,
-    /// The kernel receives attributes with this size, and may ignore them.
-    Report(u64),
-    /// It takes the file's size, or else this one.
-    Set(Effect, u64),
-    /// It takes exactly this size.
-    Apply(Effect, u64),
-    /// It receives pages, with this many bytes unless the read has failed.
-    Fill(RequestId, Option<u64>),
-    /// It learns that the direct write at this offset has failed.
-    Fail(u64),
-}
-
-#[derive(Debug)]
-struct Waiter<T> {
-    caller: Caller,
-    needs: Needs,
-    then: Then,
-    token: T,
 }
 
 /// What the kernel may hold of one file.
@@ -451,56 +407,13 @@ impl<T> Inode<T> {
                 permit.masks.extend(end);
             }
             change @ (Access::Write { .. } | Access::Allocate { .. } | Access::Truncate(_)) => {
-                let stale = self.stale_bytes(entry.caller, change);
+                let (size, end) = (self.file_size(), &mut self.outdated_end);
+                let stale = stale_bytes(&mut self.pages, end, size, entry.caller, change);
                 entry.repair = self.repair(cx, change, stale);
             }
         }
         self.accesses.start(entry);
         cx.out.push(Action::Resume(token, permit));
-    }
-
-    /// The bytes that may be wrong in cached pages once a change is applied.
-    fn stale_bytes(&mut self, caller: Caller, change: &Access) -> Vec<Mask> {
-        let size = self.file_size();
-        let mut stale = Vec::new();
-        let hole_end = match change {
-            Access::Write {
-                range,
-                is_append,
-                is_direct,
-            } => {
-                if *is_append && (*is_direct || range.start != size) {
-                    stale.push(exactly(size..u64::MAX));
-                }
-                let differs = match is_direct {
-                    true => !is_append,
-                    false => {
-                        self.pages.on_buffered_write(caller, range)
-                            || (*is_append && range.start != size)
-                    }
-                };
-                stale.extend(differs.then(|| exactly(range.clone())));
-                stale.extend(self.outdated_end.take().map(|end| Mask {
-                    range: end..range.start.min(self.pages.round_up(end)),
-                    only_zeros: true,
-                }));
-                range.start
-            }
-            Access::Allocate {
-                range,
-                overwrites,
-                extends,
-            } => {
-                stale.extend(overwrites.then(|| exactly(range.clone())));
-                if *extends { range.end } else { 0 }
-            }
-            Access::Truncate(new) => *new,
-            Access::Fill(_) | Access::DirectRead(_) | Access::WriteBack(_) => 0,
-        };
-        // A mapping may have stored bytes beyond the end, which must not appear in the new hole.
-        let hole = size..hole_end.min(self.pages.round_up(size));
-        stale.extend(self.pages.may_cache(&hole).then(|| exactly(hole)));
-        stale
     }
 
     fn finish(&mut self, cx: &mut Context<'_, T>, id: RequestId, outcome: Outcome, token: T) {
@@ -841,12 +754,5 @@ impl<T> Inode<T> {
         };
         let job = self.pages.start(job, self.file_size(), &mut cx.out);
         self.purge.on_started(cx.now, job, ranges);
-    }
-}
-
-const fn exactly(range: Range<u64>) -> Mask {
-    Mask {
-        range,
-        only_zeros: false,
     }
 }

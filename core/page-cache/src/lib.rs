@@ -20,7 +20,9 @@ mod purge;
 mod ranges;
 mod rollback;
 mod size;
+mod stale;
 mod table;
+mod waiter;
 
 pub use self::port::{
     Access, Action, Caller, Config, Content, Event, JobId, OpenMode, Outcome, Permit, Report,

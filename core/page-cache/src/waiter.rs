@@ -1,0 +1,53 @@
+//! A request that waits for notifications to the kernel.
+
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use crate::port::{Caller, JobId, RequestId};
+use crate::size::Effect;
+
+/// What must happen before a request proceeds.
+#[derive(Debug, Default)]
+pub(crate) struct Needs {
+    pub(crate) jobs: Vec<JobId>,
+    /// The kernel's size must be raised to this.
+    pub(crate) size: Option<u64>,
+    /// The remaining attempts to lower it.
+    pub(crate) refreshes: u8,
+    /// It needs a refresh that has not started yet.
+    pub(crate) lacks_refresh: bool,
+    /// No invalidation waits for it, so it can wait until the kernel's size has caught up.
+    pub(crate) follows_growth: bool,
+    /// No write-back of these bytes may be running.
+    pub(crate) written: Range<u64>,
+}
+
+impl Needs {
+    pub(crate) const fn are_met(&self) -> bool {
+        self.jobs.is_empty() && self.size.is_none() && self.refreshes == 0
+    }
+}
+
+/// What happens when a request proceeds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Then {
+    Nothing,
+    /// The kernel receives attributes with this size, and may ignore them.
+    Report(u64),
+    /// It takes the file's size, or else this one.
+    Set(Effect, u64),
+    /// It takes exactly this size.
+    Apply(Effect, u64),
+    /// It receives pages, with this many bytes unless the read has failed.
+    Fill(RequestId, Option<u64>),
+    /// It learns that the direct write at this offset has failed.
+    Fail(u64),
+}
+
+#[derive(Debug)]
+pub(crate) struct Waiter<T> {
+    pub(crate) caller: Caller,
+    pub(crate) needs: Needs,
+    pub(crate) then: Then,
+    pub(crate) token: T,
+}
