@@ -78,7 +78,7 @@ pub(super) enum Kind {
     Large,
     /// A store counts as acknowledged without msync
     NoMsync,
-    /// Unlocked accesses need no fstat before them
+    /// Unlocked accesses omit fstat where the kernel allows that
     NoFstat,
     /// No-fstat also applies if another mount can shrink the file
     NoFstatShrink,
@@ -272,6 +272,19 @@ impl Mix {
 
     pub(super) fn first_of(&self, group: &[Kind]) -> Option<Kind> {
         group.iter().copied().find(|kind| self.has(*kind))
+    }
+
+    /// Whether an unlocked access may omit fstat. If it uses the kernel's size without a request, as a page fault does
+    /// (`filemap_fault`), no FUSE server can show it another mount's change at once.
+    pub(super) fn skips_fstat(&self, access: Kind) -> bool {
+        let asks_mount = match access {
+            Kind::Read => true,
+            Kind::AioRead | Kind::UringRead => {
+                !self.has(Kind::Direct) && !self.has(Kind::AppendRdwr)
+            }
+            _ => false,
+        };
+        self.has(Kind::NoFstat) && (asks_mount || self.mounts == 1)
     }
 
     pub(super) fn refuses(&self) -> bool {

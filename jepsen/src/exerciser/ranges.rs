@@ -80,7 +80,7 @@ impl Phase for Ranges {
         let may_store = range.end <= size && (is_aligned || worker.mount == 0);
         if kind == Kind::MapStore && !may_store {
             kind = worker.draw_kind(APPENDS);
-        } else if kind == Kind::MapStore && !worker.mix.has(Kind::NoFstat) {
+        } else if kind == Kind::MapStore && !worker.mix.skips_fstat(kind) {
             worker.check_size(self, false)?;
         }
         let flags = worker.draw_write_flags(kind, false, is_aligned);

@@ -107,6 +107,11 @@ impl Phase for Serial {
     }
 }
 
+/// Whether a turn begins with a lock on the file, or with fstat.
+fn is_current(worker: &Worker<'_>) -> bool {
+    !worker.mix.has(Kind::Turns) || !worker.mix.has(Kind::NoFstat)
+}
+
 fn take_turn(worker: &mut Worker<'_>, lock: Lock) -> Result<()> {
     let board = worker.board;
     if worker.mix.has(Kind::Turns) && !worker.mix.has(Kind::NoFstat) {
@@ -134,7 +139,7 @@ fn take_turn(worker: &mut Worker<'_>, lock: Lock) -> Result<()> {
         if worker.rng.random_bool(0.04) {
             worker.check_size(&Serial, true)?;
         } else if lock == Lock::Shared || worker.rng.random_bool(0.2) {
-            worker.check_read(&Serial, READS, true)?;
+            worker.check_read(&Serial, READS, is_current(worker))?;
         } else if worker.chance(Kind::Truncate, 0.2) {
             let near = worker.draw_range(size.min(FILE_BYTES_MAX));
             let new_size = pick(&mut worker.rng, &[near.start, near.end, align(&near).start]);
@@ -186,6 +191,9 @@ fn write(worker: &mut Worker<'_>, size: usize) -> Result<()> {
         range.start = size;
     } else if kind == Kind::MapStore {
         range = range.start.min(size - 1)..range.end.min(size);
+        if !is_current(worker) && !worker.mix.skips_fstat(kind) {
+            worker.check_size(&Serial, false)?;
+        }
     }
     let flags = worker.draw_write_flags(kind, appends, range == align(&range));
     let position = if kind == Kind::SeekWrite {

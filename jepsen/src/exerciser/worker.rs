@@ -191,7 +191,7 @@ impl Worker<'_> {
         let versions = phase.versions(self.board, &range);
         // A size that fstat reports must be readable, even if its write has not returned yet.
         let mut reported = 0;
-        if !is_current && !self.mix.has(Kind::NoFstat) {
+        if !is_current && !self.mix.skips_fstat(kind) {
             let size = self.fstat()?;
             rules::size(size, &phase.sizes_since(self.board, mark)).context("fstat")?;
             reported = if self.mix.shrinks() { 0 } else { size };
