@@ -459,7 +459,9 @@ impl<T> Inode<T> {
                 let end = bytes.map_or(0, |bytes| range.start + bytes);
                 Then::Apply(Effect::GuardedExtend, end)
             }
-            Access::Write { range, .. } => {
+            Access::Write {
+                range, is_append, ..
+            } => {
                 if bytes.is_none() {
                     self.accesses.restart_appends();
                 }
@@ -470,7 +472,9 @@ impl<T> Inode<T> {
                         .failed_write
                         .as_ref()
                         .is_some_and(|it| it.caller == caller);
-                needs.size = Some(size).filter(|_| may_roll_back && self.size.visible() < size);
+                let is_misplaced = *is_append && range.end < size;
+                let must_raise = (may_roll_back || is_misplaced) && self.size.visible() < size;
+                needs.size = must_raise.then_some(size);
                 if !cx.may_delay_write {
                     needs = Needs::default();
                 }
