@@ -443,6 +443,10 @@ impl<T> Inode<T> {
                 if bytes.is_some_and(|bytes| bytes > 0 && range.start + bytes > low) {
                     (needs.size, self.outdated_end) = (Some(size), Some(low));
                 }
+                // The kernel ignores a short read that a notification has overtaken, and returns zeros for the rest.
+                needs.lowering = bytes.is_some_and(|bytes| range.start + bytes < range.end)
+                    && self.is_too_large()
+                    && !self.size.is_lowering();
                 self.accesses.start(entry);
                 Then::Fill(id, bytes)
             }
@@ -538,18 +542,7 @@ impl<T> Inode<T> {
                 let effect = caller.handle.map_or(Effect::Set, Effect::SetOnOpen);
                 (Needs::default(), Then::Set(effect, size))
             }
-            Report::Refresh(size) => {
-                let size = self.content.map_or(size, |content| content.size);
-                // Growth is left to a raise, which waits for stale pages.
-                let size = size.min(self.size.settled().high);
-                self.size.may_fall_to(size);
-                self.permissions = self.content.map(|content| content.permissions);
-                let permit = Permit {
-                    size: Some(size),
-                    ..Permit::default()
-                };
-                return cx.out.push(Action::Resume(token, permit));
-            }
+            Report::Refresh(size) => return self.answer_refresh(cx, caller, size, token),
             Report::Stat(size) => (self.needs(self.size.visible()), Then::Report(size)),
             Report::Read(size) | Report::Entry(size) => {
                 if caller.handle.is_some() {
@@ -564,6 +557,27 @@ impl<T> Inode<T> {
             }
         };
         self.wait(caller, needs, then, token);
+    }
+
+    fn answer_refresh(&mut self, cx: &mut Context<'_, T>, caller: Caller, size: u64, token: T) {
+        let size = self.content.map_or(size, |content| content.size);
+        self.permissions = self.content.map(|content| content.permissions);
+        let permit = Permit {
+            size: Some(self.size.lower(size)),
+            ..Permit::default()
+        };
+        cx.out.push(Action::Resume(token, permit));
+        for waiter in self.waiters.iter_mut().filter(|it| it.needs.lowering) {
+            let job = Job {
+                threads: alloc::vec![caller.thread],
+                ..Job::default()
+            };
+            waiter.needs.lowering = false;
+            waiter
+                .needs
+                .jobs
+                .push(self.pages.start(job, size, &mut cx.out));
+        }
     }
 
     /// What brings the kernel up to date, if its size is at least `low`.
@@ -613,6 +627,7 @@ impl<T> Inode<T> {
         let has_succeeded = found.is_none_or(|found| found <= self.file_size());
         let is_current = !self.is_too_large();
         for Waiter { needs, .. } in &mut self.waiters {
+            needs.lowering = false;
             needs.refreshes = match is_current || (has_succeeded && !needs.lacks_refresh) {
                 true => 0,
                 false => needs.refreshes.saturating_sub(1),
@@ -637,6 +652,7 @@ impl<T> Inode<T> {
             {
                 self.is_unannounced |= needs.size.take().is_some();
             }
+            needs.lowering &= !is_blocked;
             let is_written =
                 needs.written.is_empty() || !self.accesses.is_writing_back(&needs.written);
             // A late raise would undo a truncation.
@@ -705,7 +721,7 @@ impl<T> Inode<T> {
     fn update_size(&mut self, cx: &mut Context<'_, T>) {
         let announces = self.is_unannounced && self.is_open() && !planted!("growth_not_pushed");
         let mut needs = self.waiters.iter().map(|waiter| &waiter.needs);
-        let wants_refresh = needs.clone().any(|it| it.refreshes > 0);
+        let wants_refresh = needs.clone().any(|it| it.refreshes > 0 || it.lowering);
         let wants_raise = needs.any(|it| it.size.is_some());
         let is_free = !self.size.is_raising() && self.may_raise();
         self.is_unannounced &= !is_free || self.size.is_refreshing();

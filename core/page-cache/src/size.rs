@@ -77,6 +77,8 @@ pub(crate) struct KernelSize {
     raising: Option<u64>,
     /// During a refresh: the largest size that the kernel may have taken from elsewhere.
     refreshing: Option<u64>,
+    /// The refresh has its reply, and may be waiting for locked pages.
+    is_lowering: bool,
 }
 
 impl KernelSize {
@@ -87,6 +89,7 @@ impl KernelSize {
             pending: Vec::new(),
             raising: None,
             refreshing: None,
+            is_lowering: false,
         }
     }
 
@@ -223,7 +226,19 @@ impl KernelSize {
         self.include_pending();
     }
 
+    /// The size for the reply to a refresh. Growth is left to a raise, which waits for stale pages.
+    pub(crate) fn lower(&mut self, size: u64) -> u64 {
+        self.is_lowering = self.is_refreshing();
+        self.may_fall_to(size);
+        size.min(self.settled.high)
+    }
+
+    pub(crate) const fn is_lowering(&self) -> bool {
+        self.is_lowering
+    }
+
     pub(crate) fn finish_refresh(&mut self, found: Option<u64>) {
+        self.is_lowering = false;
         let others = self.refreshing.take().expect("a refresh is running");
         if let Some(found) = found {
             self.settled.high = found.max(others);

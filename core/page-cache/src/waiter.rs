@@ -16,6 +16,8 @@ pub(crate) struct Needs {
     pub(crate) refreshes: u8,
     /// It needs a refresh that has not started yet.
     pub(crate) lacks_refresh: bool,
+    /// It has locked pages, so it waits only until a refresh has lowered the size.
+    pub(crate) lowering: bool,
     /// No invalidation waits for it, so it can wait until the kernel's size has caught up.
     pub(crate) follows_growth: bool,
     /// No write-back of these bytes may be running.
@@ -24,7 +26,7 @@ pub(crate) struct Needs {
 
 impl Needs {
     pub(crate) const fn are_met(&self) -> bool {
-        self.jobs.is_empty() && self.size.is_none() && self.refreshes == 0
+        self.jobs.is_empty() && self.size.is_none() && self.refreshes == 0 && !self.lowering
     }
 }
 

@@ -59,7 +59,8 @@ pub(crate) fn get(
             Report::Read,
         ),
     };
-    cx.call(caller, call, move |outcome| match outcome {
+    let is_refresh = cx.pages.is_refresher(tid);
+    let done = move |outcome| match outcome {
         _ if export::opens_deleted(&outcome, &this.pages, ino, tid) => reply.error(Errno::ESTALE),
         Ok(Reply::Attr(attr)) if attr.kind == FileKind::Directory => {
             Arc::clone(&this.dirs).reply(attr, tid, reply);
@@ -67,8 +68,7 @@ pub(crate) fn get(
         Ok(Reply::Attr(attr)) => {
             let pages = Arc::clone(&this.pages);
             let reply = move |mut attr, is_cacheable: bool| {
-                let is_hidden =
-                    !this.pages.is_refresher(tid) && hide_own_writes(&this, purpose, &mut attr);
+                let is_hidden = !is_refresh && hide_own_writes(&this, purpose, &mut attr);
                 let timeout = match is_cacheable && !is_hidden {
                     true => this.client.keep_attr(&attr),
                     false => UNCACHED,
@@ -78,7 +78,12 @@ pub(crate) fn get(
             pages.report_attr(caller.through(handle), report, attr, reply);
         }
         other => reply.error(failure(other)),
-    });
+    };
+    // A refresh must not query the leader, whose recall may be waiting for it.
+    match is_refresh.then(|| cx.client.file_version(ino)).flatten() {
+        Some(version) => done(Ok(Reply::Attr(version.attr))),
+        None => cx.call(caller, call, done),
+    }
 }
 
 /// Prepares a reply so that the kernel keeps its pages across the mount's own writes. If so, the reply must have no timeout.
