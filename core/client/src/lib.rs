@@ -327,7 +327,7 @@ impl Client {
     /// What this mount knows of a file in use.
     #[must_use]
     pub fn file_version(&self, now: Now, ino: Ino) -> Option<FileVersion> {
-        let deferred = self.parts.deferral.attr(ino);
+        let deferred = self.parts.deferral.uncommitted_attr(ino);
         pages::version(&self.parts.files, &self.parts.env, now.mono, ino, deferred)
     }
 

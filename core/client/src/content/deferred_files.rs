@@ -51,6 +51,7 @@ pub(crate) fn take_over(cx: &mut ContentContext<'_>, attr: Attr, content_number:
     };
     (file.content.size, file.content.mtime) = (attr.size, attr.mtime);
     (file.content.attr, file.content.number) = (Some(attr), content_number);
+    file.content.shown = None;
     file.has_pages();
     let kind = file.min_lease();
     lease::acquire(cx, ino, kind);

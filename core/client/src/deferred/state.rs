@@ -138,6 +138,12 @@ impl Deferral {
         self.inodes.get(ino).map(|inode| &inode.attr)
     }
 
+    /// The same, or those of an open file that has yet to pass to the content cache.
+    pub(crate) fn uncommitted_attr(&self, ino: Ino) -> Option<&Attr> {
+        let leaving = || self.inodes.leaving.get(&ino).map(|(_, inode)| &inode.attr);
+        self.attr(ino).or_else(leaving)
+    }
+
     /// The next held call that may now take the ordinary path.
     pub(crate) fn next_ready(&mut self) -> Option<(CallId, Call)> {
         self.calls.ready.pop_front()

@@ -692,3 +692,28 @@ fn nothing_is_deferred_without_the_setting_or_when_space_is_low() {
         assert_eq!(world.clients[0].deferred_stats(), before);
     }
 }
+
+#[test]
+fn a_file_keeps_its_size_while_it_passes_to_the_content_cache() {
+    let (mut world, dir) = start();
+    let (ino, handle) = create(&mut world, dir, "file", OpenFlags::READ_WRITE);
+    append(&mut world, (ino, handle), 10).unwrap();
+    assert_eq!(attr(world.call(0, Call::GetAttr { ino })).size, 10);
+    append(&mut world, (ino, handle), 90).unwrap();
+    world.spacing = Duration::from_millis(5);
+    let overwrite = Call::Write {
+        ino,
+        handle,
+        offset: Some(0),
+        data: "x".into(),
+        mapped: false,
+    };
+    let call = world.start(0, overwrite);
+    assert!(!world.has_finished(call));
+    for _ in 0..200 {
+        let version = world.clients[0].file_version(world.now, ino).unwrap();
+        assert_eq!(version.attr.size, 100);
+        world.pass(1);
+    }
+    assert_eq!(world.finish(call), Ok(Reply::Written(1)));
+}
