@@ -147,12 +147,16 @@ impl Locks {
                 return done(outcome);
             }
             let origin = caller.through(Some(handle));
-            let report = move || pages.report(ino, origin, Report::Locked, |_| done(outcome));
+            let report = move |revalidated: Outcome| match revalidated {
+                Ok(_) => pages.report(ino, origin, Report::Locked, |_| done(outcome)),
+                // The lock may have been lost meanwhile. EINTR would promise that it was not taken.
+                Err(FsError::Interrupted) => done(Err(FsError::Io)),
+                Err(_) => done(revalidated),
+            };
             if client.file_version(ino).is_some_and(|it| it.is_leased) {
-                report();
+                report(Ok(Reply::Done));
             } else {
-                // The lock is held even if this fails.
-                requests.call(caller, Call::Revalidate { ino, handle }, |_| report());
+                requests.call(caller, Call::Revalidate { ino, handle }, report);
             }
         }
     }

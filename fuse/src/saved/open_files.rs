@@ -286,7 +286,7 @@ mod tests {
         files.set_unsaved(INO, false);
         for generation in 1..=2 {
             let (files, damage) = restart(&memory, generation);
-            assert!(damage.lost.is_empty() && damage.open.contains(&INO));
+            assert!(damage.lost.is_empty() && damage.open.contains(&(INO, READER, false)));
             assert_eq!(damage.readers, [(INO, READER)]);
             assert_eq!(files.admit(&mut sync(WRITER)), Verdict::Fail);
             assert_eq!(
