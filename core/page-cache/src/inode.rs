@@ -16,7 +16,7 @@ use crate::port::{
 };
 use crate::purge::{Progress, Purge, SLOT_TIME, Step};
 use crate::ranges::{ALL, Ranges, overlap};
-use crate::rollback::FailedWrite;
+use crate::rollback::FailedWrites;
 use crate::size::{Bounds, Effect, KernelSize};
 use crate::stale::{exactly, stale_bytes};
 use crate::waiter::{Needs, Then, Waiter};
@@ -57,7 +57,7 @@ pub(crate) struct Inode<T> {
     accesses: Accesses<T>,
     waiters: Vec<Waiter<T>>,
     purge: Purge,
-    failed_write: Option<FailedWrite>,
+    failed_writes: FailedWrites,
 }
 
 impl<T> Inode<T> {
@@ -77,7 +77,7 @@ impl<T> Inode<T> {
             accesses: Accesses::new(config.request_bytes),
             waiters: Vec::new(),
             purge: Purge::default(),
-            failed_write: None,
+            failed_writes: FailedWrites::default(),
         }
     }
 
@@ -119,14 +119,12 @@ impl<T> Inode<T> {
     }
 
     pub(crate) fn waiting_writes(&self) -> usize {
-        let is_direct = |then| matches!(then, Then::Apply(Effect::Extend, _) | Then::Fail(_));
-        self.waiters.iter().filter(|it| is_direct(it.then)).count()
+        self.waiters.iter().filter(|it| it.is_direct_io()).count()
     }
 
     pub(crate) fn rollback(&self, now: Instant, caller: Caller, size: u64) -> Rollback {
-        let failed = self.failed_write.as_ref();
         match caller.handle.and_then(|handle| self.handles.get(&handle)) {
-            Some(_) if failed.is_some_and(|it| it.explains(now, caller, size)) => {
+            Some(_) if self.failed_writes.explain(now, caller, size) => {
                 match size <= self.size.settled().high {
                     true => Rollback::Likely,
                     false => Rollback::Possible,
@@ -202,7 +200,10 @@ impl<T> Inode<T> {
             Event::Tick => {
                 // O_TRUNC empties the kernel's file late, even if another thread has written since.
                 self.size.expire(cx.now);
-                self.is_unannounced |= self.accesses.is_idle() && self.lagging().is_some();
+                // The client may have inherited an outdated size too.
+                let is_inherited = self.size.settled().high == u64::MAX;
+                self.is_unannounced |=
+                    !is_inherited && self.accesses.is_idle() && self.lagging().is_some();
             }
             Event::Forgotten | Event::Polled => {}
         }
@@ -331,13 +332,8 @@ impl<T> Inode<T> {
         if let Access::Fill(range) = &access {
             self.pages.on_fill_requested(range);
             self.pages.note_reader(caller.thread);
-        } else if let Access::Write { range, .. } = &access {
-            self.failed_write
-                .take_if(|it| it.caller == caller && !it.is_continued_by(caller, range));
         } else if access.is_change() {
-            self.failed_write.take_if(|it| it.caller == caller);
-        }
-        if access.is_change() {
+            self.failed_writes.on_change(caller, &access);
             self.size.confirm_by_change(caller);
         }
         let entry = Entry {
@@ -386,7 +382,9 @@ impl<T> Inode<T> {
         let mut permit = Permit::default();
         match &entry.access {
             Access::DirectRead(range)
-                if !cx.config.flushes_before_direct_io && self.may_be_dirty(range) =>
+                if !cx.config.flushes_before_direct_io
+                    && cx.may_delay_write
+                    && self.may_be_dirty(range) =>
             {
                 let needs = Needs {
                     jobs: Vec::from_iter(self.drop_cached(cx, &self.pages.covering(range))),
@@ -471,19 +469,12 @@ impl<T> Inode<T> {
                 }
                 needs.jobs = self.pages.repairs().collect();
                 // After this, the kernel's rollback differs from a program's.
-                let may_roll_back = bytes.is_none()
-                    || self
-                        .failed_write
-                        .as_ref()
-                        .is_some_and(|it| it.caller == caller);
+                let may_roll_back = bytes.is_none() || self.failed_writes.contains(caller);
                 let is_misplaced = *is_append && range.end < size;
                 let must_raise = (may_roll_back || is_misplaced) && self.size.visible() < size;
                 needs.size = must_raise.then_some(size);
                 if !cx.may_delay_write {
                     needs = Needs::default();
-                }
-                if let Some(failed) = &mut self.failed_write {
-                    failed.answered = cx.now;
                 }
                 bytes.map_or(Then::Fail(range.start), |bytes| {
                     Then::Apply(Effect::Extend, range.start + bytes)
@@ -523,10 +514,7 @@ impl<T> Inode<T> {
 
     fn report(&mut self, cx: &mut Context<'_, T>, caller: Caller, report: Report, token: T) {
         self.size.confirm_by_caller(cx.now, caller);
-        self.failed_write.take_if(|it| {
-            caller.is_thread(it.caller.thread)
-                || (it.caller == caller && matches!(report, Report::Set(_)))
-        });
+        self.failed_writes.on_report(caller, report);
         let (needs, then) = match report {
             Report::Set(size) => {
                 // If this reply extended the file, the kernel would zero pages that are read right after it.
@@ -689,9 +677,8 @@ impl<T> Inode<T> {
                 permit.size = Some(content.size);
             }
             (Then::Apply(effect, size), _) => {
-                if let Some(failed) = self.failed_write.as_mut().filter(|it| it.caller == caller) {
-                    failed.size = self.size.visible();
-                }
+                self.failed_writes
+                    .on_succeeded(now, caller, self.size.visible());
                 self.size.apply(now, caller.thread, effect, size);
             }
             (Then::Fill(id, bytes), _) => {
@@ -706,12 +693,8 @@ impl<T> Inode<T> {
                 self.purge.on_filled(now);
             }
             (Then::Fail(offset), _) => {
-                self.failed_write = Some(FailedWrite {
-                    caller,
-                    size: self.size.visible(),
-                    offset,
-                    answered: now,
-                });
+                self.failed_writes
+                    .on_failed(now, caller, offset, self.size.visible());
             }
         }
         permit

@@ -17,7 +17,7 @@ pub struct Config {
     pub request_bytes: u64,
     /// The kernel writes dirty pages back before a direct read (Linux 6.6).
     pub flushes_before_direct_io: bool,
-    /// How many writes may wait for invalidations. Asynchronous writes use the kernel's background slots, which the
+    /// How many direct reads and writes may wait for invalidations. Asynchronous ones use the kernel's background slots, which the
     /// write-back and read-ahead that an invalidation waits for also need.
     pub waiting_writes_max: usize,
 }

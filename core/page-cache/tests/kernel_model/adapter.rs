@@ -105,7 +105,11 @@ impl World {
                 Event::Raised
             }
             Action::Refresh => {
-                let size = self.getattr(NO_CALLER, Report::Refresh).await;
+                let refresher = Caller {
+                    thread: u32::MAX,
+                    ..NO_CALLER
+                };
+                let size = self.getattr(refresher, Report::Refresh).await;
                 self.tasks.pause().await;
                 self.mark_if(self.inode.size.get() > size, Mark::RefreshIgnored);
                 Event::Refreshed(Some(self.inode.size.get()))
