@@ -222,6 +222,42 @@ def load_from_remote_growth(a: Path, b: Path) -> None:
         assert ctypes.string_at(address + 3 * PAGE, 1) == b"b"
 
 
+def growth_reaches_an_idle_file(a: Path, b: Path) -> None:
+    """sendfile stops at the kernel's size, and never asks for it."""
+    here, _ = map_then_grow(a, b, 5 * PAGE)
+    copy, deadline = os.memfd_create("copy"), time.monotonic() + 20
+    while not os.sendfile(copy, here, 3 * PAGE, 1):
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+    assert os.pread(copy, 1, 0) == b"b"
+
+
+def locked_appends_through_the_cache(a: Path, b: Path) -> None:
+    """Both kinds of append use the kernel's size, which a lock corrects in either direction."""
+    here, there = os.open(a, os.O_RDWR | os.O_CREAT), os.open(b, os.O_RDWR)
+    for open_flags, write_flags in (0, os.RWF_APPEND), (os.O_APPEND, 0):
+        fcntl.fcntl(here, fcntl.F_SETFL, open_flags)
+        for size in 3 * PAGE + 1, 100:
+            with locked(there):
+                os.ftruncate(there, 0)
+                os.pwrite(there, b"b" * size, 0)
+            with locked(here):
+                os.pwritev(here, [b"a" * 2 * PAGE], 0, write_flags)
+            assert a.read_bytes() == b.read_bytes() == b"b" * size + b"a" * 2 * PAGE
+
+
+def store_after_opening_under_a_shared_lease(a: Path, b: Path) -> None:
+    """The other mount's write conflicts with no store, so msync must succeed."""
+    b.write_bytes(b"b" * PAGE)
+    assert a.read_bytes()
+    here = os.open(a, os.O_RDWR)
+    os.pwrite(os.open(b, os.O_RDWR), b"B", 0)
+    with mmap.mmap(here, PAGE) as mapping:
+        mapping[1:2] = b"a"
+        mapping.flush()
+    assert b.read_bytes()[:3] == b"Bab"
+
+
 def mapping_shows_own_write(a: Path, _b: Path) -> None:
     """Meanwhile, another process calls fstat and loads from a different page."""
     length = MIB - PAGE
@@ -396,6 +432,9 @@ TESTS = [
     store_into_remote_growth,
     store_before_remote_growth,
     load_from_remote_growth,
+    growth_reaches_an_idle_file,
+    locked_appends_through_the_cache,
+    store_after_opening_under_a_shared_lease,
     mapping_shows_own_write,
     reads_during_remote_appends,
     reads_while_both_append,
