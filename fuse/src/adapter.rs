@@ -69,6 +69,7 @@ impl Filesystem for Adapter {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        self.cx.pages.note_request_thread();
         if name.len() > NAME_BYTES_MAX {
             return reply.error(Errno::ENAMETOOLONG);
         }
@@ -91,6 +92,7 @@ impl Filesystem for Adapter {
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        self.cx.pages.note_request_thread();
         attributes::get(&self.cx, request.into(), ino, fh.map(handle), reply);
     }
 
@@ -343,6 +345,7 @@ impl Filesystem for Adapter {
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        self.cx.pages.note_request_thread();
         let write = Write {
             caller: match write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
                 // A store through a mapping clears no bits.

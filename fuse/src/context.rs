@@ -85,9 +85,8 @@ impl Context {
 
     /// INIT. The first one counts: a later one only replays it.
     pub(crate) fn set_features(&self, features: Features) {
-        let features = self.features.get_or_init(|| features);
         self.pages
-            .set_flushes_before_direct_io(features.maps_direct_files);
+            .set_features(*self.features.get_or_init(|| features));
     }
 
     pub(crate) fn features(&self) -> Features {

@@ -110,7 +110,11 @@ impl<T> Inode<T> {
 
     /// Whether a mapping may have dirtied a page in this range.
     pub(crate) fn may_be_dirty(&self, bytes: &Range<u64>) -> bool {
-        self.pages.may_cache(bytes) && self.handles.values().any(|mode| mode.can_dirty)
+        self.pages.may_cache(bytes) && self.can_dirty()
+    }
+
+    pub(crate) fn can_dirty(&self) -> bool {
+        self.handles.values().any(|mode| mode.can_dirty)
     }
 
     /// Whether attributes with this size change nothing in the kernel.

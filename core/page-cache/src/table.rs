@@ -219,6 +219,12 @@ impl<T> PageCache<T> {
         self.inode(ino).is_some_and(Inode::is_open)
     }
 
+    /// Whether the file has a handle that can be mapped for writing.
+    #[must_use]
+    pub fn can_dirty(&self, ino: Ino) -> bool {
+        self.inode(ino).is_some_and(Inode::can_dirty)
+    }
+
     /// How a handle was opened.
     #[must_use]
     pub fn mode(&self, ino: Ino, handle: Handle) -> Option<OpenMode> {

@@ -22,7 +22,7 @@ use crate::notify::invalidator::Invalidator;
 use crate::notify::notifier::Notifier;
 use crate::notify::refresh::OwnMount;
 use crate::process::preempted;
-use crate::protocol::capabilities::{BACKGROUND_MAX, WRITE_BYTES_MAX};
+use crate::protocol::capabilities::{BACKGROUND_MAX, Features, WRITE_BYTES_MAX};
 use crate::protocol::convert::Numbers;
 
 /// A refresh that goes by path can wait for a lock that a request holds while it waits for the refresh.
@@ -31,6 +31,7 @@ const REFRESH_LIMIT: Duration = Duration::from_secs(5);
 const NESTING_MAX: u32 = 6;
 
 thread_local! {
+    static IS_LISTED: Cell<bool> = const { Cell::new(false) };
     static NESTING: Cell<u32> = const { Cell::new(0) };
 }
 
@@ -54,6 +55,8 @@ pub(crate) struct PageCache {
     mount: OnceLock<Arc<OwnMount>>,
     /// The threads that are refreshing a file.
     refreshers: Arc<Mutex<Vec<u32>>>,
+    /// The threads that read requests, if an invalidation can end while one has yet to report a write-back.
+    request_threads: OnceLock<Mutex<Vec<u32>>>,
 }
 
 /// An access that has begun. It blocks others until it is finished.
@@ -97,6 +100,7 @@ impl PageCache {
             timer: OnceLock::new(),
             mount: OnceLock::new(),
             refreshers: Arc::default(),
+            request_threads: OnceLock::new(),
         })
     }
 
@@ -114,9 +118,33 @@ impl PageCache {
         Ok(())
     }
 
-    pub(crate) fn set_flushes_before_direct_io(&self, flushes: bool) {
+    pub(crate) fn set_features(&self, features: Features) {
+        if !features.awaits_write_back {
+            self.request_threads.get_or_init(Mutex::default);
+        }
         let machine = &mut self.state.lock().machine;
-        machine.set_flushes_before_direct_io(flushes);
+        machine.set_flushes_before_direct_io(features.maps_direct_files);
+    }
+
+    /// The calling thread reads the kernel's requests.
+    pub(crate) fn note_request_thread(&self) {
+        if let Some(threads) = self.request_threads.get()
+            && !IS_LISTED.replace(true)
+        {
+            threads
+                .lock()
+                .push(nix::unistd::gettid().as_raw().cast_unsigned());
+        }
+    }
+
+    /// Lets the write-backs that the kernel has already sent reach the state machine.
+    fn await_write_backs(&self, ino: Ino) {
+        if let Some(threads) = self.request_threads.get()
+            && self.state.lock().machine.can_dirty(ino)
+        {
+            let threads = threads.lock().clone();
+            preempted::wait_for(&threads);
+        }
     }
 
     pub(crate) fn is_open(&self, ino: Ino) -> bool {
@@ -258,6 +286,7 @@ impl PageCache {
                     });
                 }
                 preempted::wait_for(&readers);
+                this.await_write_backs(ino);
                 this.handle(ino, Event::Dropped(job));
             }),
             Action::RaiseSize(size) => self.invalidator.run(move |kernel| {

@@ -14,6 +14,8 @@ pub(crate) struct Features {
     pub(crate) maps_direct_files: bool,
     /// The kernel marks the requests of callers without CAP_FSETID (Linux 5.11).
     pub(crate) marks_unprivileged: bool,
+    /// An invalidation waits for write-back that is under way. Older kernels write from a copy of the page.
+    pub(crate) awaits_write_back: bool,
 }
 
 pub(crate) fn negotiate(config: &mut KernelConfig) -> Features {
@@ -54,6 +56,7 @@ pub(crate) fn negotiate(config: &mut KernelConfig) -> Features {
     }
     Features {
         maps_direct_files: maps.is_ok(),
+        awaits_write_back: config.kernel_abi().1 >= 46,
         marks_unprivileged: config
             .capabilities()
             .contains(InitFlags::FUSE_HANDLE_KILLPRIV_V2),
