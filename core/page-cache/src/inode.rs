@@ -54,6 +54,8 @@ pub(crate) struct Inode<T> {
     /// The kernel's size when it requested a page that reached beyond it. A write that had read that size zeroes the page
     /// from there to its own offset (`fuse_perform_write`).
     outdated_end: Option<u64>,
+    /// A mapping has been written back since the file was opened.
+    has_stores: bool,
     accesses: Accesses<T>,
     waiters: Vec<Waiter<T>>,
     purge: Purge,
@@ -74,6 +76,7 @@ impl<T> Inode<T> {
             size: KernelSize::new(closed.size),
             pages,
             outdated_end: None,
+            has_stores: false,
             accesses: Accesses::new(config.request_bytes),
             waiters: Vec::new(),
             purge: Purge::default(),
@@ -109,8 +112,12 @@ impl<T> Inode<T> {
     }
 
     /// Whether a mapping may have dirtied a page in this range.
-    pub(crate) fn may_be_dirty(&self, bytes: &Range<u64>) -> bool {
+    fn may_be_dirty(&self, bytes: &Range<u64>) -> bool {
         self.pages.may_cache(bytes) && self.can_dirty()
+    }
+
+    pub(crate) const fn has_stores(&self) -> bool {
+        self.has_stores
     }
 
     pub(crate) fn can_dirty(&self) -> bool {
@@ -400,6 +407,7 @@ impl<T> Inode<T> {
             }
             Access::Fill(_) | Access::DirectRead(_) => {}
             Access::WriteBack(_) => {
+                self.has_stores = true;
                 permit.masks = self.pages.masks();
                 permit.masks.append(&mut entry.masks);
                 // The kernel's size may be too large, and a mapping never extends a file.

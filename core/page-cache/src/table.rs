@@ -240,15 +240,12 @@ impl<T> PageCache<T> {
     }
 
     /// Whether COPY_FILE_RANGE may write this range. The kernel then discards the pages at both its ends, even if a mapping
-    /// has dirtied their other bytes (`__fuse_copy_file_range`).
+    /// has dirtied their other bytes (`__fuse_copy_file_range`). It writes them back first, which reveals a mapping in use.
     #[must_use]
     pub fn may_copy_to(&self, ino: Ino, range: &Range<u64>) -> bool {
-        let shares_page = |inode: &Inode<T>, at: u64| {
-            !at.is_multiple_of(self.config.page_bytes) && inode.may_be_dirty(&(at..at + 1))
-        };
-        !self
-            .inode(ino)
-            .is_some_and(|inode| shares_page(inode, range.start) || shares_page(inode, range.end))
+        let is_aligned = |at: u64| at.is_multiple_of(self.config.page_bytes);
+        (is_aligned(range.start) && is_aligned(range.end))
+            || !self.inode(ino).is_some_and(Inode::has_stores)
     }
 
     /// Classifies a SETATTR that sets only this size. The adapter answers a rollback with [`crate::Report::Set`].
