@@ -53,9 +53,9 @@ use polyfs_schema::time::{Instant, Now};
 #[cfg(test)]
 use polyfs_schema::{ids::Epoch, master_log::Role, place::Places, split::Birth};
 
-pub use self::mounts::MountInfo;
 use super::entry::Entry;
 use super::state::MasterState;
+pub use polyfs_schema::handshake::MountInfo;
 pub use polyfs_schema::heartbeat::CATCH_UP_ENTRIES;
 
 /// A node with a heartbeat this recent is alive: it may get replicas and votes.

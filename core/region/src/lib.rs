@@ -44,7 +44,6 @@ mod home;
 mod inode;
 mod intent;
 mod invalidation;
-pub mod large_map;
 pub mod leader;
 pub(crate) mod lock;
 pub mod lost;
@@ -75,7 +74,7 @@ mod volume;
 mod volume_boundary;
 mod xattr;
 
-pub use polyfs_schema::{command, key, kv};
+pub use polyfs_schema::{command, key, kv, large_map};
 
 /// The former name of [`bootstrap()`].
 pub use self::bootstrap::bootstrap as found;

@@ -1,5 +1,7 @@
 //! The first messages on a connection. Their encoding never changes.
 
+use alloc::string::String;
+
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -102,4 +104,13 @@ impl HelloRefusal {
         }
         Ok(())
     }
+}
+
+/// What the handshake of a mount's connection revealed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MountInfo {
+    /// The highest feature level that it supports.
+    pub newest: Level,
+    /// Where it connects from; empty for a mount inside a node's process.
+    pub address: String,
 }

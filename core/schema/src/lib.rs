@@ -38,6 +38,7 @@ pub mod host;
 pub mod ids;
 pub mod key;
 pub mod kv;
+pub mod large_map;
 pub mod lease;
 pub mod level;
 pub mod limits;

@@ -43,7 +43,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("node", "access driver net raft schema server"),
     ("access", "collections master net region schema"),
     ("driver", "access client collections master net region schema"),
-    ("net", "collections master region replication schema store"),
+    ("net", "collections replication schema store"),
     ("raft", "collections master net region replication schema store"),
     ("server", "access collections master net raft recovery region replication schema store"),
     ("runtime-sim", "net schema store"),

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_collections::SortedMap;
+use polyfs_schema::handshake::MountInfo;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::planted;
@@ -18,15 +19,6 @@ use crate::state::{MasterState, TABLE_MAX};
 
 /// A mount whose session expired has this long to open another before the level is raised without it.
 pub(super) const RECONNECT_GRACE: Duration = Duration::from_secs(30);
-
-/// What the handshake of a mount's connection revealed.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct MountInfo {
-    /// The highest feature level that it supports.
-    pub newest: Level,
-    /// Where it connects from; empty for a mount inside a node's process.
-    pub address: String,
-}
 
 #[derive(Default)]
 struct Record {

@@ -1,7 +1,7 @@
 //! Moves a large region map into the payload of its response and back. Callers see only `MasterReply::Map`.
 
 use bytes::Bytes;
-use polyfs_region::large_map::{PAGE_LINES, decode, encode};
+use polyfs_schema::large_map::{PAGE_LINES, decode, encode};
 use polyfs_schema::limits::FRAME_PAYLOAD_BYTES_MAX;
 use polyfs_schema::master_rpc::MasterReply;
 

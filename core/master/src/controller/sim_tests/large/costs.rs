@@ -4,10 +4,10 @@
 
 use core::hint::black_box;
 
-use polyfs_region::large_map;
 use polyfs_schema::codec;
 use polyfs_schema::heartbeat::Heartbeat;
 use polyfs_schema::ids::VolumeId;
+use polyfs_schema::large_map;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::FRAME_PAYLOAD_BYTES_MAX;
 use polyfs_schema::stored::Stored;

@@ -4,8 +4,8 @@
 
 use alloc::vec::Vec;
 
-use polyfs_schema::codec::{self, DecodeError};
-use polyfs_schema::master_rpc::RegionLine;
+use crate::codec::{self, DecodeError};
+use crate::master_rpc::RegionLine;
 
 /// The lines of one page. A map with more than this is sent as pages.
 pub const PAGE_LINES: usize = 4096;
