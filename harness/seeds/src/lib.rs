@@ -1,7 +1,53 @@
-//! Selects the seeds of a randomised test: `POLYFS_SEED=n` requests one, and `POLYFS_SEEDS=a..b` several (b excluded).
+//! Selects and runs the seeds of a randomised test.
+//!
+//! | environment | seeds |
+//! |---|---|
+//! | none | a sample of the test's seeds |
+//! | `POLYFS_ALL_SEEDS=1`, as in `cargo xtask nightly tests` | all of them |
+//! | `POLYFS_SEED=n`, or `POLYFS_SEEDS=a..b` (b excluded) | the requested ones |
+
+mod sweep;
 
 use core::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+pub use self::sweep::Sweep;
+
+#[derive(Debug, PartialEq, Eq)]
+enum Selection {
+    Sample,
+    All,
+    Requested(Range<u64>),
+}
+
+impl Selection {
+    fn from_env() -> Self {
+        match requested() {
+            Some(seeds) => Self::Requested(seeds),
+            None if runs_all() => Self::All,
+            None => Self::Sample,
+        }
+    }
+}
+
+/// Whether tests run all their seeds and cases instead of a sample.
+#[must_use]
+pub fn runs_all() -> bool {
+    std::env::var_os("POLYFS_ALL_SEEDS").is_some_and(|it| !it.is_empty() && it != "0")
+}
+
+/// The seeds that a [`Sweep`] without coverage marks would run, for a test with a loop of its own.
+///
+/// # Panics
+/// As [`requested`].
+#[must_use]
+pub fn sample(all: Range<u64>, count: u64) -> Range<u64> {
+    match Selection::from_env() {
+        Selection::Sample => all.start..all.end.min(all.start + count),
+        Selection::All => all,
+        Selection::Requested(seeds) => seeds,
+    }
+}
 
 /// The seeds that the environment requests, if any. The range is never empty.
 ///
