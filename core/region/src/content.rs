@@ -322,7 +322,9 @@ pub(super) fn take_over(state: &mut dyn Kv, ino: Ino) -> Result<(), KvError> {
     let Some(mut inode) = inode::get(state, ino)? else {
         return Ok(());
     };
-    inode.fence = fences::next(state)?;
+    let fence = fences::next(state)?;
+    debug_assert!(fence > inode.fence, "a takeover raises the fence (P8)");
+    inode.fence = fence;
     reservation::revoke(state, ino, &mut inode)?;
     if open_tail::get(state, ino)?.is_none() {
         discard_beyond_end(state, ino, &mut inode)?;

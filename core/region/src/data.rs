@@ -162,7 +162,7 @@ fn raise_fence(state: &mut dyn Kv, name: &ChunkName, fence: Fence) -> Result<Ans
         written: before.is_some_and(|chunk| chunk.written),
         stage: before.map_or(Stage::Active, |chunk| chunk.stage),
     };
-    put(state, name, after)?;
+    replace(state, name, before, after)?;
     Ok(Answer::Data(Ok(DataReply::Done)))
 }
 
@@ -181,6 +181,20 @@ fn delete(state: &mut dyn Kv, time: Timestamp, chunks: &[ChunkName]) -> Result<A
     let limit = TOMBSTONES_PER_STEP + chunks.len() * TOMBSTONES_PER_NEW;
     drop_old_tombstones(state, time, limit)?;
     Ok(Answer::Data(Ok(DataReply::Done)))
+}
+
+fn replace(
+    state: &mut dyn Kv,
+    name: &ChunkName,
+    before: Option<Chunk>,
+    after: Chunk,
+) -> Result<(), KvError> {
+    debug_assert!(
+        before.is_none_or(|it| it.fence <= after.fence || it.fence == lost::GUARD_FENCE)
+            || planted!("chunk_fence_unchecked"),
+        "a chunk's fence only rises (P8)"
+    );
+    put(state, name, after)
 }
 
 pub(super) fn put(state: &mut dyn Kv, name: &ChunkName, chunk: Chunk) -> Result<(), KvError> {
@@ -257,7 +271,7 @@ fn under_fence(
         stage,
     };
     if before != Some(after) {
-        put(state, name, after)?;
+        replace(state, name, before, after)?;
     }
     Ok(Answer::Data(Ok(DataReply::Done)))
 }

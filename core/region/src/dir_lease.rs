@@ -27,6 +27,10 @@ pub(super) fn get(state: &dyn KvRead, bucket: Bucket) -> Result<Option<Record>, 
 }
 
 pub(super) fn put(state: &mut dyn Kv, lease: &Record) -> Result<(), KvError> {
+    debug_assert!(
+        (lease.first..=lease.end).contains(&lease.next),
+        "a directory lease uses only the inode numbers that it reserved (P12)"
+    );
     record::write(state, &key::dir_lease(lease.dir.bucket()), lease)
 }
 

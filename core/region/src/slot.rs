@@ -51,6 +51,10 @@ pub(super) fn store(
     if !is_final || (planted!("failure_forgotten") && !matches!(answer, Answer::Meta(Ok(_)))) {
         return Ok(());
     }
+    debug_assert!(
+        last_sequence(state, session, slot)? <= Some(sequence),
+        "a slot's sequence number only rises (P6)"
+    );
     record::write(
         state,
         &key::slot(session, slot),
@@ -68,11 +72,15 @@ pub(super) fn store_late(
     used: SlotUse,
     answer: &Answer,
 ) -> Result<(), KvError> {
-    let record: Option<Record> = record::read(state, "slot", &key::slot(session, used.slot))?;
-    if record.is_some_and(|record| record.sequence > used.sequence) {
+    if last_sequence(state, session, used.slot)? > Some(used.sequence) {
         return Ok(());
     }
     store(state, session, Some(used), answer)
+}
+
+fn last_sequence(state: &dyn KvRead, session: SessionId, slot: u8) -> Result<Option<u64>, KvError> {
+    let record: Option<Record> = record::read(state, "slot", &key::slot(session, slot))?;
+    Ok(record.map(|record| record.sequence))
 }
 
 /// Records that a transaction's intents in this region were executed.

@@ -138,6 +138,13 @@ pub(super) fn start_job(cx: &mut ContentContext<'_>, ino: Ino, mut plan: Plan, f
     }
     let file = cx.files.file(ino);
     assert!(file.job.is_none(), "a file has one job at a time");
+    debug_assert!(
+        file.lease
+            .held
+            .is_some_and(|held| held.kind == LeaseKind::Exclusive),
+        "content changes only under the exclusive lease (P8)"
+    );
+    debug_assert!(!file.lease.mapping, "a job needs the whole chunk map");
     // These writes may reach a newer leader than the one that served earlier reads.
     if !planted!("led_over_writes") {
         file.content.led.clear();

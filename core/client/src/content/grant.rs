@@ -83,6 +83,10 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, mut grant: Grant, route: &Rout
     let is_reserved = grant.content == CONTENT_RESERVED;
     grant.content = grant.content.max(1);
     let now = cx.env.now.mono;
+    debug_assert!(
+        route.sent <= now,
+        "a lease's term counts from its request (P8)"
+    );
     if !leaders::accept_grant(cx, route, grant.serial.term) {
         return;
     }
@@ -163,6 +167,10 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, mut grant: Grant, route: &Rout
 
 /// Takes a file's content from a grant, apart from the size and the mtime of what this mount has not committed.
 fn replace_content(file: &mut FileState, grant: Grant, is_reserved: bool, is_fenced: bool) {
+    debug_assert!(
+        file.job.is_none(),
+        "a job keeps the fence and the chunk map that it began with (P8)"
+    );
     let (mut size, mut mtime) = (grant.attr.size, grant.attr.mtime);
     size = size.max(file.tail.end().map_or(0, |end| end.size));
     if file.has_bytes() {
@@ -200,6 +208,7 @@ fn extend(cx: &mut ContentContext<'_>, ino: Ino, grant: &Grant, route: &Route) {
     let now = cx.env.now.mono;
     let file = cx.files.file(ino);
     if let Some(held) = &mut file.lease.held {
+        debug_assert!(now < held.until, "an expired lease is never extended (P8)");
         *held = Held {
             kind: held.kind.max(grant.kind),
             serial: grant.serial,
@@ -227,6 +236,10 @@ fn extend(cx: &mut ContentContext<'_>, ino: Ino, grant: &Grant, route: &Route) {
         // The job uses the old chunk map, so it must keep the old fence.
         attr.fence = fence;
     }
+    debug_assert!(
+        file.content.attr.as_ref().map(|attr| attr.fence) >= fence,
+        "the fence of a held lease only rises (P8)"
+    );
     if file.job.is_none() {
         file.tail.on_grant(grant.attr.fence);
     }

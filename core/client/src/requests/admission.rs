@@ -62,6 +62,10 @@ pub(crate) fn assign_slots(cx: &mut RequestContext<'_>) {
         }
         match cx.requests.slots.take(group, pending.body.gives_back()) {
             Ok(slot) => {
+                debug_assert!(
+                    pending.slot.is_none(),
+                    "an operation keeps its slot until it ends (P6)"
+                );
                 pending.slot = Some(slot);
                 cx.requests.ready.push_back(id);
             }

@@ -47,6 +47,10 @@ impl Slots {
             return Err(Full::All);
         }
         let slot = self.free.pop_front().ok_or(Full::All)?;
+        assert!(
+            !self.used.contains_key(&slot),
+            "a free slot counts towards no region's share"
+        );
         self.used.extend(group.map(|group| (slot, group)));
         Ok(self.advance(slot))
     }
@@ -59,6 +63,11 @@ impl Slots {
             slot,
             sequence: *sequence,
         }
+    }
+
+    /// Whether the slot is taken, and this is its latest sequence number.
+    pub(super) fn is_outstanding(&self, used: SlotUse) -> bool {
+        self.reached.get(&used.slot) == Some(&used.sequence) && !self.free.contains(&used.slot)
     }
 
     /// Frees a slot, and returns the region that used it.

@@ -92,12 +92,18 @@ impl File {
             is_notified: true,
         };
         let held = self.holders.entry(session).or_insert(fresh);
+        assert!(held.serial <= serial, "a holder's serial only rises");
         held.kind = held.kind.max(kind);
         held.serial = serial;
         // An outstanding recall names an earlier grant, so its response will be ignored. It must be sent again.
         held.recalled = None;
         held.is_notified = true;
-        held.kind
+        let kind = held.kind;
+        assert!(
+            kind == LeaseKind::Shared || self.holders.len() == 1,
+            "an exclusive lease is granted only to the sole holder (P8)"
+        );
+        kind
     }
 
     /// A waiter has retried, so the recalls are sent again. One may have been lost with its connection, and a holder that
@@ -182,6 +188,7 @@ impl LeaseTable {
         let held = file.hold(session, kind, serial);
         let mut recalls = self.recall_for_first(ino);
         recalls.extend(self.repeat_flush_recall(ino));
+        self.check_invariants(ino);
         Some((held, serial, recalls))
     }
 
@@ -200,6 +207,7 @@ impl LeaseTable {
                 file.hold(session, kind, serial);
             }
         }
+        self.check_invariants(ino);
         true
     }
 
@@ -291,6 +299,7 @@ impl LeaseTable {
                 tickets.push(first.ticket);
             }
         }
+        self.check_invariants(ino);
         (tickets, self.recall_for_first(ino))
     }
 
@@ -493,6 +502,25 @@ impl LeaseTable {
         let is_recalled = |file: &File| file.holders.values().any(|held| held.recalled.is_some());
         if !self.files.get(&ino).is_some_and(is_recalled) {
             self.recalled.remove(&ino);
+        }
+        self.check_invariants(ino);
+    }
+
+    /// Checks one file's leases. It visits every holder, so release builds omit it.
+    fn check_invariants(&self, ino: Ino) {
+        if cfg!(debug_assertions)
+            && let Some(file) = self.files.get(&ino)
+        {
+            for held in file.holders.values() {
+                assert!(
+                    held.kind == LeaseKind::Shared || file.holders.len() == 1,
+                    "an exclusive lease excludes all others (P8)"
+                );
+                assert!(
+                    held.recalled.is_none() || self.recalled.contains(&ino),
+                    "every recall is tracked, so that a dead holder is taken over (P8)"
+                );
+            }
         }
     }
 }
