@@ -1,42 +1,34 @@
 //! Developer tasks: `cargo xtask TASK`.
 //!
-//! Owns the entry points that CI and people share, so that both run the same checks: [`verify`] and [`tidy`] look and
-//! never write, `fix` may write, [`accept`] runs the acceptance lines against the real binary, [`ci`] is all of them.
-//! [`sim`] and [`planted`] drive the simulators, [`mod@bench`] compares with other filesystems. Deliberately knows no
-//! crate of the product: it sees them as packages, sources and a binary.
+//! CI and developers run the same entry points. [`verify`] and [`tidy`] only check, `fix` may write, [`accept`] runs the
+//! acceptance tests, and [`ci`] runs all checks. [`sim`] and [`planted`] drive the simulators, and [`mod@bench`] compares
+//! with other filesystems. This crate imports no crate of the product.
 #![expect(
     clippy::print_stdout,
     reason = "what a developer tool says is its output"
 )]
 
-mod accept;
 mod api;
 mod arm64;
 mod bench;
 mod ci;
-mod docker28;
 mod fuzz;
-mod image;
-mod install;
-mod jepsen;
 mod kernels;
-mod kubernetes;
 mod nightly;
 mod package;
 mod planted;
-mod platform;
-mod released;
 mod scripts;
 mod sim;
 mod test_binaries;
 mod tidy;
 mod verify;
-mod workspace;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use polyfs_acceptance as accept;
+use polyfs_tooling::{docker28, install, jepsen, platform, released, workspace};
 
 /// Developer tasks of PolyFS.
 #[derive(Parser)]
@@ -50,7 +42,7 @@ struct Arguments {
 enum Task {
     /// Check everything that a change must satisfy; never writes to the tree
     Verify(verify::Arguments),
-    /// Mend what can be mended by machine: formatting, and clippy's suggestions
+    /// Apply formatting and clippy's suggestions
     Fix,
     /// Check dependency directions, module headers, sizes and names
     Tidy,
@@ -58,7 +50,7 @@ enum Task {
     Install,
     /// Run .ci/run: install, lint, acceptance tests and tests
     Ci,
-    /// Run acceptance lines against a release build of polyfs
+    /// Run the acceptance tests against a release build of polyfs
     Accept(accept::Arguments),
     /// Run seeds of a simulation, each range in processes of its own
     Sim(sim::Arguments),
@@ -66,7 +58,7 @@ enum Task {
     Nightly(nightly::Arguments),
     /// Build with a rule broken on purpose and see that its finder notices
     Planted(planted::Arguments),
-    /// Let libFuzzer look for bytes and calls under which something does not hold
+    /// Let libFuzzer look for bytes and calls that violate an invariant
     Fuzz(fuzz::Arguments),
     /// Compare with a native disk and GlusterFS; takes long, not part of CI
     Bench(bench::Arguments),
@@ -77,9 +69,9 @@ enum Task {
         /// The polyfs binary of that release
         binary: PathBuf,
     },
-    /// One acceptance line in a process of its own; for `accept` itself
+    /// Run one acceptance test in this process; used by `accept`
     #[command(hide = true)]
-    AcceptLine(accept::LineArguments),
+    AcceptWorker(accept::WorkerArguments),
 }
 
 fn main() -> ExitCode {
@@ -97,7 +89,7 @@ fn main() -> ExitCode {
         Task::Package(arguments) => package::run(&arguments),
         Task::Bench(arguments) => bench::run(&arguments),
         Task::Fixture { binary } => accept::generate_fixture(binary),
-        Task::AcceptLine(arguments) => accept::run_line(&arguments),
+        Task::AcceptWorker(arguments) => accept::run_worker(&arguments),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -14,11 +14,11 @@ const EXEMPT: &[&str] = &[
     "jepsen/kernel-clamp.py",
     "xtask/fixtures/contents.sh",
     "xtask/fixtures/make.sh",
-    "xtask/src/accept/scripts/contended.py",
-    "xtask/src/accept/scripts/limits.py",
-    "xtask/src/accept/scripts/posix-tour.sh",
-    "xtask/src/accept/scripts/signals.sh",
-    "xtask/src/accept/scripts/two-mounts.py",
+    "harness/acceptance/scripts/contended.py",
+    "harness/acceptance/scripts/limits.py",
+    "harness/acceptance/scripts/posix-tour.sh",
+    "harness/acceptance/scripts/signals.sh",
+    "harness/acceptance/scripts/two-mounts.py",
 ];
 
 /// Each linter, its flags, and the git pathspecs of its files.

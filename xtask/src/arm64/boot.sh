@@ -22,7 +22,7 @@ cp -a "$root" "$tree"
 rm -rf "${tree:?}"/{boot,usr/share/doc,usr/lib/linux-image-*}
 find "$tree"/usr/lib/modules/*/kernel/drivers -type f ! -name 'virtio*' ! -name '*failover*' -delete
 mkdir -p "$tree"/{dev,proc,sys,tmp,data}
-cp -r "$here/../accept/scripts" "$here/../kernels/guest.sh" "$tree"
+cp -r "$here/../../../harness/acceptance/scripts" "$here/../kernels/guest.sh" "$tree"
 install -m 755 "$here/init.sh" "$tree/init"
 aarch64-linux-gnu-strip -o "$tree/polyfs" "$foreign"
 (cd "$tree" && find . | busybox cpio -o -H newc >../initramfs.cpio)

@@ -17,7 +17,7 @@ busybox ip address add "$host/32" dev lo
 "$binary" node --data "$data" --listen "$host:7791" --waypoint "$host:7790" &
 
 mkdir -p "$initramfs"/{dev,etc,modules,proc,sys,tmp,usr}
-cp -r "$here/../accept/scripts" "$here/guest.sh" /bin/busybox "$initramfs"
+cp -r "$here/../../../harness/acceptance/scripts" "$here/guest.sh" /bin/busybox "$initramfs"
 install -m 755 "$here/init.sh" "$initramfs/init"
 strip -o "$initramfs/polyfs" "$binary"
 strip -o "$initramfs/polyfs-jepsen" "$jepsen"

@@ -8,7 +8,7 @@ use polyfs_processes::metadata::Metadata;
 
 use super::setup::Setup;
 use super::suite::{Outcome, Suite};
-use crate::accept::{self, Ending, Group, Options};
+use crate::accept::{self, Group, Options, TestResult};
 use crate::{docker28, released};
 
 pub(super) fn open(setup: Setup<'_>, group: Group) -> Result<Suite<'_>> {
@@ -34,10 +34,10 @@ pub(super) fn open(setup: Setup<'_>, group: Group) -> Result<Suite<'_>> {
 /// Runs the acceptance test `id` as an item, for at most the time that is `left`.
 pub(super) fn run(setup: Setup<'_>, id: &str, options: Options, left: Duration) -> Result<Outcome> {
     Ok(match accept::run_one(setup.workspace, id, options, left)? {
-        Ending::Passed => Outcome::passed(1),
-        Ending::Failed(cause) => Outcome::Failed(cause),
-        Ending::Unsupported(reason) => Outcome::Skipped(reason.to_owned()),
-        Ending::Interrupted => Outcome::Interrupted,
+        TestResult::Passed => Outcome::passed(1),
+        TestResult::Failed(cause) => Outcome::Failed(cause),
+        TestResult::Unsupported(reason) => Outcome::Skipped(reason.to_owned()),
+        TestResult::Interrupted => Outcome::Interrupted,
     })
 }
 

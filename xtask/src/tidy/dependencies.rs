@@ -56,7 +56,9 @@ const ALLOWED: &[(&str, &str)] = &[
     ("remotes", "mirror"),
     ("mirror-runner", "access briefcase cli-support client connect driver fuse master mirror net region remotes runtime-tokio schema"),
     ("transfer", "driver schema"),
-    ("xtask", "processes"),
+    ("acceptance", "processes tooling"),
+    ("tooling", "processes"),
+    ("xtask", "acceptance processes tooling"),
 ];
 
 /// Crates of others that only some of ours may name.

@@ -1,0 +1,379 @@
+"""A real Kubernetes cluster for tests, without a registry, DNS or kube-proxy.
+
+The calling script is the first process of new PID, mount and network namespaces, and runs the
+control plane. Each node has its own namespaces, root directory and cgroups. The working
+directory holds polyfs.tar, and POLYFS_KUBERNETES_ROOT has the programs.
+"""
+
+import contextlib
+import hashlib
+import http.client
+import json
+import os
+import re
+import signal
+import ssl
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from docker_disks import Disk
+from docker_hosts import (
+    CGROUP,
+    ENVIRONMENT,
+    SWITCH,
+    WORK,
+    Done,
+    attempt,
+    build_app,
+    output,
+    passed,
+    sh,
+    until,
+)
+
+TOOLS = os.environ["POLYFS_KUBERNETES_ROOT"]
+REPOSITORY = Path(__file__).resolve().parents[3]
+MANIFEST = REPOSITORY / "kubernetes/polyfs.yml"
+SERVER, SERVICE = "10.77.0.254", "10.96.0.1"
+ENVIRONMENT["PATH"] = f"{TOOLS}/bin:{ENVIRONMENT['PATH']}"
+ENVIRONMENT["KUBECONFIG"] = str(WORK / "share/admin.conf")
+IDLE = "trap exit TERM INT; sleep 1000000 & wait"
+KEY = (
+    "-config /dev/null -x509 -days 2 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256"
+)
+# The API server listens on port 443, so its Service needs no proxy.
+CONTROL_PLANE = f"""
+ip address add {SERVICE}/32 dev lo
+cd share
+daemon() {{ "$@" >"../$1.log" 2>&1 </dev/null & }}
+daemon etcd --data-dir ../etcd --unsafe-no-fsync
+daemon kube-apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address {SERVER} --secure-port 443 \
+    --tls-cert-file admin.crt --tls-private-key-file admin.key --client-ca-file ca.crt \
+    --kubelet-client-certificate admin.crt --kubelet-client-key admin.key --kubelet-preferred-address-types InternalIP \
+    --service-account-issuer https://kubernetes.default.svc \
+    --service-account-key-file admin.crt --service-account-signing-key-file admin.key \
+    --service-cluster-ip-range {SERVICE}/24 --authorization-mode Node,RBAC --allow-privileged
+for _ in $(seq 300); do
+    ! curl -sf --cacert ca.crt --cert admin.crt --key admin.key https://{SERVER}/readyz || break
+    sleep 1
+done
+daemon kube-controller-manager --kubeconfig admin.conf --leader-elect=false --secure-port 0 \
+    --root-ca-file ca.crt --flex-volume-plugin-dir "$HOME/flex"
+daemon kube-scheduler --kubeconfig admin.conf --leader-elect=false --secure-port 0
+"""
+
+
+def create_identity(name: str, subject: str) -> None:
+    sh(f"""cd share; openssl req {KEY} -CA ca.crt -CAkey ca.key -subj {subject} \
+        -keyout {name}.key -out {name}.crt -addext subjectAltName=IP:{SERVER},IP:{SERVICE}""")
+    cluster = {"server": f"https://{SERVER}", "certificate-authority": "ca.crt"}
+    user = {"client-certificate": f"{name}.crt", "client-key": f"{name}.key"}
+    config = {
+        "apiVersion": "v1",
+        "kind": "Config",
+        "current-context": "test",
+        "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+        "clusters": [{"name": "test", "cluster": cluster}],
+        "users": [{"name": "test", "user": user}],
+    }
+    Path(f"share/{name}.conf").write_text(json.dumps(config))
+
+
+def request(method: str, path: str, body: object = None) -> Any:
+    """Calls the core API, which is far cheaper than kubectl. A missing object is empty."""
+    context = ssl.create_default_context(cafile="share/ca.crt")
+    context.load_cert_chain("share/admin.crt", "share/admin.key")
+    connection = http.client.HTTPSConnection(SERVER, context=context, timeout=120)
+    with contextlib.closing(connection):
+        headers = {"content-type": "application/json"}
+        connection.request(
+            method, f"/api/v1/{path}", json.dumps(body) if body else None, headers
+        )
+        response = connection.getresponse()
+        text = response.read()
+    assert response.status < 300 or response.status == 404, text
+    return {} if response.status == 404 else json.loads(text)
+
+
+def get(resource: str, name: str = "", namespace: str = "default") -> Any:
+    return request("GET", f"namespaces/{namespace}/{resource}/{name}")
+
+
+def apply(*objects: object) -> None:
+    listing = {"apiVersion": "v1", "kind": "List", "items": objects}
+    Path("objects.json").write_text(json.dumps(listing))
+    sh("kubectl apply --validate=false -f objects.json")
+
+
+def documented(heading: str, index: int = 0, **values: str) -> str:
+    """A code block under a heading of the manual, with values for its placeholders."""
+    pages = ("docs/guides/kubernetes.md", "docs/guides/kubernetes-operations.md")
+    text = "".join((REPOSITORY / page).read_text() for page in pages)
+    _, section = text.split(f"# {heading}\n")
+    blocks = re.findall(r"```\w+\n(.*?)```", section.split("\n#")[0], re.DOTALL)
+    block: str = blocks[index]
+    for placeholder, value in values.items():
+        assert placeholder in block, (placeholder, block)
+        block = block.replace(placeholder, value)
+    return block
+
+
+def polyfs(arguments: str) -> Any:
+    """Runs a command as the documentation does, and returns its JSON."""
+    command = f"kubectl -n polyfs exec ds/polyfs-agent -- polyfs {arguments} --json"
+    return json.loads(attempt(command).stdout or "{}")
+
+
+def is_ready(pod: Any) -> bool:
+    conditions = pod.get("status", {}).get("conditions", [])
+    is_up = any(it["type"] == "Ready" and it["status"] == "True" for it in conditions)
+    return is_up and "deletionTimestamp" not in pod["metadata"]
+
+
+def await_pods(*names: str) -> None:
+    until(
+        f"{', '.join(names)} running",
+        lambda: all(is_ready(get("pods", it)) for it in names),
+    )
+
+
+def await_agents(count: int) -> None:
+    def are_ready() -> bool:
+        pods = get("pods", namespace="polyfs")["items"]
+        pods = [it for it in pods if "backup" not in it["metadata"]["name"]]
+        return len(pods) == 2 * count and all(map(is_ready, pods))
+
+    until("all PolyFS pods are ready", are_ready, 400)
+
+
+def await_event(name: str, text: str) -> None:
+    def is_recorded() -> bool:
+        events = get("events")["items"]
+        return any(
+            it["involvedObject"]["name"] == name and text in it["message"]
+            for it in events
+        )
+
+    until(f"{name} has the event: {text}", is_recorded)
+
+
+def claim(name: str, mode: str, size: str = "1Gi", **spec: object) -> Any:
+    defaults = {
+        "storageClassName": "polyfs",
+        "accessModes": [mode],
+        "resources": {"requests": {"storage": size}},
+    }
+    kind = {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}
+    return kind | {"metadata": {"name": name}, "spec": defaults | spec}
+
+
+def pod(name: str, claim_name: str, script: str = IDLE, **spec: object) -> Any:
+    """A pod with the claim at /data."""
+    container = {
+        "name": "main",
+        "image": "app:1",
+        "command": ["sh", "-ec", script],
+        "volumeMounts": [{"name": "data", "mountPath": "/data"}],
+    }
+    defaults = {
+        "containers": [container],
+        "volumes": [
+            {"name": "data", "persistentVolumeClaim": {"claimName": claim_name}}
+        ],
+        "restartPolicy": "Never",
+        "terminationGracePeriodSeconds": 2,
+    }
+    kind = {"apiVersion": "v1", "kind": "Pod"}
+    return kind | {"metadata": {"name": name}, "spec": defaults | spec}
+
+
+def run_in(name: str, script: str) -> Done:
+    return attempt('kubectl exec "$POD" -- sh -ec "$SCRIPT"', POD=name, SCRIPT=script)
+
+
+def build_image(directory: str, tag: str, **config: object) -> Path:
+    """Packs a directory in the format of `docker save`."""
+    sh(f"mkdir -p image; tar c -f image/layer.tar -C {directory} .")
+    digest = hashlib.sha256(Path("image/layer.tar").read_bytes()).hexdigest()
+    description = {
+        "os": "linux",
+        "architecture": sh("dpkg --print-architecture"),
+        "config": {"Env": ["PATH=/bin:/usr/bin"]} | config,
+        "rootfs": {"type": "layers", "diff_ids": [f"sha256:{digest}"]},
+    }
+    manifest = [{"Config": "config.json", "RepoTags": [tag], "Layers": ["layer.tar"]}]
+    Path("image/config.json").write_text(json.dumps(description))
+    Path("image/manifest.json").write_text(json.dumps(manifest))
+    sh(
+        f"tar c -f share/{directory}.tar -C image manifest.json config.json layer.tar; rm -r image"
+    )
+    return Path(f"share/{directory}.tar")
+
+
+class Node:
+    def __init__(self, number: int, has_disk: bool) -> None:
+        self.number, self.address = number, f"10.77.0.{number}"
+        self.name = f"node{number}"
+        self.home = WORK / self.name
+        self.machine: subprocess.Popen[bytes] | None = None
+        self.pid = 0
+        sh(f"mkdir -p {self.name}/{{root,state}}")
+        sh(f"ip route add 10.244.{number}.0/24 via {self.address}")
+        self.disk = Disk(self.home / "state") if has_disk else None
+        create_identity(self.name, f"/O=system:nodes/CN=system:node:{self.name}")
+        # Below the caller's cgroups, so that its limits apply and kubelet sees no others.
+        self.cgroups = []
+        for line in Path("/proc/self/cgroup").read_text().splitlines():
+            _, controllers, path = line.split(":", 2)
+            if controllers:
+                parent = Path(
+                    f"/sys/fs/cgroup/{controllers.removeprefix('name=')}{path}"
+                )
+                self.cgroups.append(parent / f"{CGROUP}-{self.name}")
+
+    def power_on(self) -> None:
+        for cgroup in self.cgroups:
+            cgroup.mkdir()
+            if (cgroup / "cpuset.cpus").exists():
+                sh(f"cp {cgroup.parent}/cpuset.{{cpus,mems}} {cgroup}")
+        enter = "".join(f"echo 0 >{it}/cgroup.procs; " for it in self.cgroups)
+        unshare = "unshare --net --pid --ipc --uts --cgroup --mount-proc --kill-child"
+        init = Path(__file__).with_name("kubernetes_node.sh")
+        with open(self.home / "node.log", "ab") as log:
+            self.machine = machine = subprocess.Popen(
+                [
+                    "bash",
+                    "-ec",
+                    f"{enter} exec {unshare} bash {init} {self.number} {TOOLS}",
+                ],
+                cwd=self.home,
+                env={"PATH": "/usr/sbin:/usr/bin"},
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=log,
+            )
+        assert machine.stdin and machine.stdout and machine.stdout.readline()
+        self.pid = int(sh(f"cat /proc/{machine.pid}/task/*/children"))
+        peer = f"name eth0 address 02:00:00:77:00:{self.number:02} netns {self.pid}"
+        sh(f"ip link add {self.name} up master switch type veth peer {peer}")
+        machine.stdin.write(b"\n")
+        machine.stdin.close()
+
+    def power_off(self) -> None:
+        """Cuts the link first, so peers see no reset. Only a `Disk` loses writes."""
+        if self.machine:
+            attempt(f"ip link del {self.name}")
+            if self.disk:
+                self.disk.fail()
+            if self.pid:
+                os.kill(self.pid, signal.SIGKILL)
+            self.machine.wait(120)
+            self.machine, self.pid = None, 0
+            if self.disk:
+                self.disk.recover()
+        for cgroup in filter(Path.exists, self.cgroups):
+            sh(
+                f"for _ in $(seq 100); do ! find {cgroup} -depth -type d -delete || exit 0; sleep 0.2; done; exit 1"
+            )
+
+    def attempt(self, script: str) -> Done:
+        enter = (
+            f"nsenter -t {self.pid} -m -n -p -u env PATH=/tools/bin:/usr/sbin:/usr/bin"
+        )
+        return attempt(f'{enter} bash -euo pipefail -c "$SCRIPT"', SCRIPT=script)
+
+    def sh(self, script: str) -> str:
+        return output(self.attempt(script))
+
+    def load(self, image: Path) -> None:
+        self.sh(f"ctr -n k8s.io images import /{image}")
+
+    def mounts(self) -> list[str]:
+        """The mount points of PolyFS."""
+        lines = Path(f"/proc/{self.pid}/mounts").read_text().splitlines()
+        return [line.split()[1] for line in lines if line.startswith("polyfs ")]
+
+    def processes(self, *words: str) -> list[int]:
+        """The processes of this node and its pods that have all these arguments."""
+        found = {}
+        for process in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):
+                arguments = (process / "cmdline").read_text().split("\0")
+                is_here = f"{CGROUP}-{self.name}" in (process / "cgroup").read_text()
+                if is_here and set(words) <= {os.path.basename(a) for a in arguments}:
+                    parent = (
+                        (process / "stat").read_text().rpartition(")")[2].split()[1]
+                    )
+                    found[int(process.name)] = int(parent), arguments
+        # Until it calls exec, a child has its parent's arguments.
+        return [
+            pid
+            for pid, (parent_pid, arguments) in found.items()
+            if parent_pid not in found or found[parent_pid][1] != arguments
+        ]
+
+    def kill(self, *words: str) -> None:
+        """Waits for the process, which may be between two runs."""
+
+        def is_killed() -> bool:
+            with contextlib.suppress(ProcessLookupError):
+                if found := self.processes(*words):
+                    assert len(found) == 1, (words, found)
+                    os.kill(found[0], signal.SIGKILL)
+                    return True
+            return False
+
+        until(f"{' '.join(words)} is killed on {self.name}", is_killed)
+
+
+def print_diagnosis() -> None:
+    print(
+        attempt("""set +e; exec 2>&1; k="kubectl --request-timeout 10s"
+        $k get -A pods,pvc; $k get -A events --field-selector type=Warning | tail -n 20
+        tail -n 15 node*/root/var/log/pods/polyfs_*/*/*.log; tail -n 5 node*/node.log""").stdout
+    )
+
+
+@contextlib.contextmanager
+def cluster(count: int, has_disks: bool = False) -> Iterator[list[Node]]:
+    """Yields ready nodes that have the images polyfs:latest and app:1."""
+    assert os.getpid() == 1, "run this under `unshare --net --pid --mount-proc --fork`"
+    is_unified = Path("/sys/fs/cgroup/cgroup.controllers").exists()
+    assert not is_unified, "the test nodes need cgroup v1"
+    sh(SWITCH)
+    sh(f"""mkdir share; mv polyfs.tar share; cd share
+        openssl req {KEY} -subj /CN=test -keyout ca.key -out ca.crt \
+            -addext basicConstraints=critical,CA:TRUE -addext keyUsage=keyCertSign""")
+    create_identity("admin", "/O=system:masters/CN=admin")
+    build_app()
+    # It is also the image of the pods' sandboxes.
+    app = build_image("app", "app:1", Cmd=["sh", "-c", IDLE])
+    nodes = [Node(number + 1, has_disks) for number in range(count)]
+    try:
+        sh(CONTROL_PLANE)
+        passed("the control plane is up")
+        for node in nodes:
+            node.power_on()
+        for node in nodes:
+            node.sh("for _ in $(seq 100); do ! ctr version || break; sleep 0.5; done")
+            node.load(app)
+            node.load(Path("share/polyfs.tar"))
+
+        def accepts_pods() -> bool:
+            found = request("GET", "nodes")["items"]
+            untainted = [
+                it for it in found if is_ready(it) and not it["spec"].get("taints")
+            ]
+            return len(untainted) == count and bool(get("serviceaccounts", "default"))
+
+        until("the nodes are ready", accepts_pods)
+        yield nodes
+    except BaseException:
+        print_diagnosis()
+        raise
+    finally:
+        for node in nodes:
+            node.disk = None
+            node.power_off()

@@ -1,0 +1,32 @@
+//! Acceptance tests of volume options, exclusive volumes and the example stacks on real Docker engines.
+
+use super::TestCase;
+use super::docker::{FAULTS, SINGLE, SWARM, script};
+
+pub(super) const OPTIONS: TestCase = TestCase {
+    id: "docker-options",
+    title: "one engine: options outlast Docker's copy, containers take turns on an exclusive volume, and no copy stays in a container",
+    run: |context| script(context, "docker_volumes.py", "options"),
+    ..SINGLE
+};
+
+pub(super) const EXCLUSIVE: TestCase = TestCase {
+    id: "docker-exclusive",
+    title: "one engine: errors name a volume's holder, a fenced container is stopped, and the plugin hides nothing of the host",
+    run: |context| script(context, "docker_volumes.py", "exclusive"),
+    ..FAULTS
+};
+
+pub(super) const FAILOVER: TestCase = TestCase {
+    id: "swarm-failover",
+    title: "three engines: PostgreSQL on an exclusive volume loses no commit when its host is partitioned, frozen or powered off",
+    run: |context| script(context, "docker_failover.py", "failover"),
+    ..SWARM
+};
+
+pub(super) const MIRRORS: TestCase = TestCase {
+    id: "swarm-mirrors",
+    title: "the example stacks mirror and back up a volume over SFTP and to S3 with TLS",
+    run: |context| script(context, "docker_mirrors.py", "mirrors"),
+    ..SWARM
+};

@@ -1,0 +1,111 @@
+//! Acceptance tests of the kernel boundary: page cache coherence, and what survives the crash of a mount.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use super::cluster::Cluster;
+use super::{Context, Measurement, Requires, TestCase};
+
+const PACKAGES: &[&str] = &["fuse3", "python3"];
+const SCRIPT_LIMIT: Duration = Duration::from_secs(240);
+
+pub(super) const PAGE_CACHE: TestCase = TestCase {
+    id: "kernel-page-cache",
+    title: "readers and mappings stay coherent with O_APPEND and O_DIRECT writers",
+    requires: Requires::Mount,
+    packages: PACKAGES,
+    limit: Duration::from_secs(300),
+    run: page_cache,
+};
+
+pub(super) const OWN_WRITES: TestCase = TestCase {
+    id: "kernel-own-writes",
+    title: "a cached file needs no READ after the mount's own writes, and follows all other changes",
+    requires: Requires::Mount,
+    packages: PACKAGES,
+    limit: Duration::from_secs(300),
+    run: own_writes,
+};
+
+pub(super) const COHERENCE: TestCase = TestCase {
+    id: "kernel-coherence",
+    title: "locked writes, appends, aio and mappings lose nothing; closed files stay cached; ID-mapped mounts work",
+    requires: Requires::Mount,
+    packages: PACKAGES,
+    limit: Duration::from_secs(300),
+    run: coherence,
+};
+
+pub(super) const MOUNT_CRASH: TestCase = TestCase {
+    id: "kernel-mount-crash",
+    title: "per-write sync flags, replaced files, polyfs sync and --sync-on-close survive a killed mount",
+    requires: Requires::Mount,
+    packages: PACKAGES,
+    limit: Duration::from_secs(300),
+    run: mount_crash,
+};
+
+fn page_cache(context: &Context) -> Result<Measurement> {
+    let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
+    let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
+    let script = include_str!("../../scripts/page-cache.py");
+    let figure = run_script(context, script, &[&one.point, &two.point])?;
+    one.stop()?;
+    two.stop()?;
+    Ok(figure)
+}
+
+fn own_writes(context: &Context) -> Result<Measurement> {
+    let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
+    let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
+    let worker = two.worker_id()?.to_string();
+    let script = include_str!("../../scripts/own_writes.py");
+    let figure = run_script(
+        context,
+        script,
+        &[&one.point, &two.point, Path::new(&worker)],
+    )?;
+    one.stop()?;
+    two.stop()?;
+    Ok(figure)
+}
+
+fn coherence(context: &Context) -> Result<Measurement> {
+    let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
+    let (one, two) = (cluster.mount("m1")?, cluster.mount("m2")?);
+    let script = include_str!("../../scripts/coherence.py");
+    let waypoint = Path::new(&cluster.waypoint);
+    let figure = run_script(
+        context,
+        script,
+        &[&one.point, &two.point, &context.binary, waypoint],
+    )?;
+    one.stop()?;
+    two.stop()?;
+    Ok(figure)
+}
+
+fn mount_crash(context: &Context) -> Result<Measurement> {
+    let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
+    let (waypoint, mounts) = (Path::new(&cluster.waypoint), context.directory("mounts")?);
+    let script = include_str!("../../scripts/mount-crash.py");
+    run_script(context, script, &[&context.binary, waypoint, &mounts])
+}
+
+fn run_script(context: &Context, script: &str, arguments: &[&Path]) -> Result<Measurement> {
+    std::fs::write(context.scratch.join("script.py"), script)?;
+    let output = context.bash(
+        "script",
+        r#"python3 script.py "$@""#,
+        arguments,
+        SCRIPT_LIMIT,
+    )?;
+    ensure!(
+        output.contains("all done"),
+        "the script ended early:\n{output}"
+    );
+    let passed = output.lines().filter(|line| line.starts_with("ok "));
+    Ok(Measurement::count(passed.count(), "tests", ""))
+}

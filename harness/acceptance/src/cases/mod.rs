@@ -1,0 +1,296 @@
+//! The acceptance tests, one module per topic. A test runs only if it is listed in [`DEFAULT`] or [`LONG`].
+
+mod backups;
+mod bad_input;
+mod bad_usage;
+mod briefcase;
+mod build;
+pub(crate) mod console;
+mod controller;
+mod copy;
+mod damage;
+mod databases;
+mod deferred;
+mod disk_cache;
+mod docker;
+mod docker_volumes;
+mod doctor;
+mod durability;
+mod elastic;
+mod entries;
+mod erasure;
+mod exclusive;
+mod faults;
+mod files;
+pub(crate) mod fixture;
+pub(crate) mod format;
+mod formation;
+mod hosts;
+mod idle;
+mod jepsen;
+mod keeper;
+mod kernel;
+mod kubernetes;
+mod links;
+mod live;
+mod load;
+mod locks;
+mod metrics;
+mod mirrors;
+mod operate;
+mod outage;
+mod packages;
+mod posix;
+mod powercut;
+mod recovery;
+mod rollback;
+mod scale;
+mod scrub;
+mod security;
+mod shaper;
+mod sharing;
+mod snapshots;
+mod space;
+pub(crate) mod suites;
+mod transfer;
+mod tree;
+mod up;
+pub(crate) mod upgrade;
+mod volumes;
+mod vpn;
+mod watch;
+
+use polyfs_processes::inspect::is_mounted;
+use polyfs_processes::{cluster, mount};
+
+use crate::context::{Context, Measurement};
+use crate::test_case::{Requires, TestCase};
+
+/// The tests that CI runs, in order.
+pub(crate) const DEFAULT: &[&TestCase] = &[
+    &build::VERSION,
+    &build::WRONG_ARGUMENT,
+    &up::START,
+    &up::STOP,
+    &up::REPLACED,
+    &up::GROW,
+    &up::SIGNALS,
+    &up::NO_FUSE_CLONE,
+    &up::POSIX,
+    &up::OTHER_USER,
+    &durability::KILL,
+    &databases::SQLITE,
+    &databases::POSTGRES,
+    &suites::PJDFSTEST,
+    &formation::START,
+    &formation::GROW,
+    &formation::MEMBERS,
+    &console::CONSOLE,
+    &security::SECRET,
+    &security::TOKENS,
+    &security::CAPTURE,
+    &security::MIGRATION,
+    &security::ROTATION,
+    &sharing::SHARED,
+    &sharing::KERNEL_CACHES,
+    &metrics::METRICS,
+    &locks::LOCKS,
+    &locks::OUTAGE,
+    &sharing::CONTENDED,
+    &volumes::VOLUMES,
+    &transfer::IMPORT_EXPORT,
+    &backups::TREE,
+    &exclusive::EXCLUSIVE,
+    &snapshots::COMMANDS,
+    &snapshots::SCHEDULE,
+    &erasure::BASIC,
+    &entries::UNTAR,
+    &entries::SQLITE_WAL,
+    &deferred::CRASH,
+    &deferred::MODES,
+    &copy::COPY,
+    &watch::WATCH,
+    &briefcase::COMMUTE,
+    &posix::EXTENSIONS,
+    &kernel::PAGE_CACHE,
+    &kernel::OWN_WRITES,
+    &kernel::COHERENCE,
+    &kernel::MOUNT_CRASH,
+    &disk_cache::SMALL,
+    &keeper::CRASH,
+    &keeper::UPGRADE,
+    &faults::KILL,
+    &faults::QUICK,
+    &faults::MAJORITY,
+    &outage::QUORUM,
+    &outage::PAUSED,
+    &mirrors::DIRECTORY,
+    &mirrors::SFTP,
+    &mirrors::S3,
+    &mirrors::FTP,
+    &mirrors::PURE_FTPD,
+    &mirrors::RCLONE,
+    &mirrors::CEPH,
+    &mirrors::LOCK,
+    &mirrors::GUARDS,
+    &mirrors::FILESYSTEMS,
+    &live::POSTGRES,
+    &bad_input::NETWORK,
+    &bad_input::FOREIGN_NODE,
+    &bad_input::MOUNTPOINT,
+    &bad_input::DATA,
+    &bad_input::FULL,
+    &space::HEADROOM,
+    &bad_usage::FLAGS,
+    &bad_usage::MOUNTS,
+    &bad_usage::LOSSES,
+    &docker::SINGLE,
+    &docker_volumes::OPTIONS,
+    &kubernetes::SINGLE,
+    &hosts::VALUES,
+    &hosts::NAMES,
+    &hosts::BTRFS,
+    &hosts::FALLOCATE,
+    &hosts::MOUNTPOINT,
+    &hosts::UNIT,
+    &hosts::PROCESS_GROUP,
+    &doctor::HOST,
+    &doctor::CLUSTER,
+    &doctor::PROGRESS,
+    &operate::NAMES,
+    &operate::BASICS,
+    &damage::SINGLE,
+    &links::SHORT,
+    &recovery::ONE_SURVIVOR,
+    &scrub::SCRUB,
+    &format::OLD,
+    &format::RELEASED,
+    &fixture::RELEASED_VOLUMES,
+    &packages::DEB,
+    &packages::TARBALL,
+    &idle::IDLE,
+    &jepsen::KILL,
+    &jepsen::HALVES,
+    &jepsen::CLIENTS,
+    &jepsen::EXERCISER,
+];
+
+/// Those that take too long for CI: `cargo xtask nightly` runs them, and so does `--only`.
+pub(crate) const LONG: &[&TestCase] = &[
+    &briefcase::FAULTS,
+    &build::CLEAN,
+    &packages::CARGO_INSTALL,
+    &tree::COPY,
+    &faults::PAUSE,
+    &powercut::KILL,
+    &live::SQLITE,
+    &keeper::POSTGRES,
+    &keeper::IDLE,
+    &disk_cache::LARGE,
+    &damage::THREE,
+    &space::FULL,
+    &snapshots::FULL,
+    &snapshots::POSTGRES,
+    &snapshots::BENCHMARK,
+    &erasure::PAIRS,
+    &erasure::MAINTENANCE,
+    &erasure::SPACE,
+    &erasure::BENCHMARK,
+    &security::COST,
+    &suites::FSX,
+    &suites::APPS,
+    &sharing::LIMITS,
+    &sharing::TREE,
+    &powercut::MOVE,
+    &docker::FAULTS,
+    &docker::SWARM,
+    &docker::MANAGERS,
+    &docker_volumes::EXCLUSIVE,
+    &docker_volumes::FAILOVER,
+    &docker_volumes::MIRRORS,
+    &operate::HOSTS,
+    &operate::RECOVERY,
+    &kubernetes::CLAIMS,
+    &kubernetes::FAULTS,
+    &kubernetes::SHARING,
+    &kubernetes::POSTGRES,
+    &kubernetes::EXTERNAL,
+    &kubernetes::RECOVERY,
+    &kubernetes::BACKUP,
+    &kubernetes::MANUAL,
+    &elastic::SMALL,
+    &controller::LARGE,
+    &outage::QUORUM_LONG,
+    &elastic::LARGE,
+    &scale::REGIONS,
+    &scale::MILLION,
+    &mirrors::LARGE,
+    &mirrors::S3_CLEANUP,
+    &mirrors::BENCHMARK,
+    &backups::FAULTS,
+    &backups::RECOVERY,
+    &backups::POSTGRES,
+    &backups::BENCHMARK,
+    &links::SLOW_NEAR,
+    &links::SLOW_FAR,
+    &links::FAST_NEAR,
+    &links::FAST_FAR,
+    &vpn::THREE,
+    &vpn::FIVE,
+    &recovery::TWO_SURVIVORS,
+    &rollback::FORK,
+];
+
+/// The tests that also run with `--metadata deferred`.
+pub(crate) const DEFERRED: &[&TestCase] = &[
+    &up::STOP,
+    &up::POSIX,
+    &up::OTHER_USER,
+    &databases::SQLITE,
+    &databases::POSTGRES,
+    &suites::PJDFSTEST,
+    &suites::FSX,
+    &suites::APPS,
+    &sharing::SHARED,
+    &sharing::CONTENDED,
+    &sharing::LIMITS,
+    &sharing::TREE,
+    &locks::LOCKS,
+    &locks::OUTAGE,
+    &posix::EXTENSIONS,
+    &kernel::PAGE_CACHE,
+    &kernel::OWN_WRITES,
+    &keeper::UPGRADE,
+    &faults::KILL,
+    &snapshots::POSTGRES,
+    &live::POSTGRES,
+    &jepsen::KILL,
+    &jepsen::HALVES,
+    &jepsen::CLIENTS,
+];
+
+/// Finds a test by its ID.
+pub(crate) fn find(id: &str) -> Option<&'static TestCase> {
+    let unlisted = [&upgrade::ROLLING, &upgrade::VOLUMES, &fixture::GENERATE];
+    let mut all = DEFAULT.iter().chain(LONG).copied().chain(unlisted);
+    all.find(|test| test.id == id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_are_unique_and_plain() {
+        let mut ids: Vec<&str> = DEFAULT.iter().chain(LONG).map(|test| test.id).collect();
+        let plain = |id: &&str| {
+            id.chars()
+                .all(|c| c.is_ascii_lowercase() || "-0123456789".contains(c))
+        };
+        assert!(ids.iter().all(plain));
+        ids.sort_unstable();
+        let count = ids.len();
+        ids.dedup();
+        assert_eq!(ids.len(), count);
+    }
+}
