@@ -157,8 +157,17 @@ fn check_package(workspace: &Workspace, package: &Package, findings: &mut Vec<Fi
     for dependency in &package.dependencies {
         let name = dependency.name.as_str();
         let development = dependency.kind.as_deref() == Some("dev");
-        if workspace.package(name).is_some() {
-            if development {
+        if let Some(other) = workspace.package(name) {
+            let is_in = |it: &Package, top| it.folder().starts_with(workspace.root.join(top));
+            if is_in(other, "cli") && !is_in(package, "cli") && !is_in(package, "harness") {
+                report(
+                    name,
+                    format!(
+                        "{} is outside cli/, and may not depend on {name}",
+                        package.name
+                    ),
+                );
+            } else if development {
                 check_development(workspace, package, name, &mut report);
             } else if !allowed.contains(&folder(name)) {
                 let list = if allowed.is_empty() {
@@ -278,6 +287,24 @@ mod tests {
             package("polyfs-model", &[("polyfs-schema", None)]),
         ]);
         assert_eq!(found, Vec::<String>::new());
+    }
+
+    #[test]
+    fn only_the_cli_and_the_harness_may_depend_on_the_cli() {
+        let placed = |top: &str, package| Package {
+            manifest_path: format!("/none/{top}/crate/Cargo.toml").into(),
+            ..package
+        };
+        for (top, expected) in [("cli", 0), ("harness", 0), ("sync", 1)] {
+            let found = findings(vec![
+                placed("cli", package("polyfs-connect", &[])),
+                placed(
+                    top,
+                    package("polyfs-mirror-runner", &[("polyfs-connect", None)]),
+                ),
+            ]);
+            assert_eq!(found.len(), expected, "{top}: {found:?}");
+        }
     }
 
     #[test]
