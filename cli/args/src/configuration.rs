@@ -9,6 +9,8 @@ use std::sync::OnceLock;
 use anyhow::{Context as _, bail};
 use clap::Arg;
 
+use crate::output_format;
+
 /// Far above any real configuration. It bounds the read of an endless file such as `/dev/zero`.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -93,7 +95,7 @@ fn find_flag(command: &clap::Command, key: &str) -> Option<Arg> {
     }
     let mut arguments = command.get_arguments();
     let found = arguments.find(|argument| argument.get_long() == Some(key));
-    found.cloned()
+    found.filter(|it| !output_format::is_json_flag(it)).cloned()
 }
 
 fn find_flag_in_subcommands(command: &clap::Command, key: &str) -> Option<Arg> {
@@ -228,6 +230,26 @@ mod tests {
             "--waypoint=a:1,b:2",
         ];
         assert_eq!(generated, wanted.map(OsString::from));
+    }
+
+    #[test]
+    fn json_in_a_file_does_not_apply_to_the_offline_commands() {
+        let generated =
+            |line: &str| flags(b"json = true", &Vec::from_iter(line.split(' '))).unwrap();
+        for line in [
+            "polyfs recover",
+            "polyfs salvage",
+            "polyfs briefcase verify",
+        ] {
+            assert!(generated(line).is_empty(), "{line}");
+        }
+        for line in [
+            "polyfs status",
+            "polyfs backup verify",
+            "polyfs briefcase sync",
+        ] {
+            assert_eq!(generated(line), ["--json"], "{line}");
+        }
     }
 
     #[test]

@@ -4,9 +4,10 @@
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
-const FLAG: &str = "json";
+/// Differs from the ID of the other commands' `--json`.
+const ID: &str = "offline-json";
 
-/// Whether the selected command was given `--json`.
+/// Whether `recover`, `salvage` or `briefcase verify` was given `--json`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OutputFormat {
     Text,
@@ -14,15 +15,20 @@ pub enum OutputFormat {
 }
 
 pub(crate) fn json_flag() -> Arg {
-    Arg::new(FLAG)
-        .long(FLAG)
+    Arg::new(ID)
+        .long("json")
         .action(ArgAction::SetTrue)
         .help("Print the result as JSON, and all other text on stderr")
 }
 
+/// A configuration file cannot set this flag: up to release 0.2.0, these commands ignored its `json` key.
+pub(crate) fn is_json_flag(argument: &Arg) -> bool {
+    argument.get_id() == ID
+}
+
 impl FromArgMatches for OutputFormat {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        match (matches.subcommand(), matches.try_get_one(FLAG)) {
+        match (matches.subcommand(), matches.try_get_one(ID)) {
             (Some((_, inner)), _) => Self::from_arg_matches(inner),
             (None, Ok(Some(&true))) => Ok(Self::Json),
             (None, _) => Ok(Self::Text),
