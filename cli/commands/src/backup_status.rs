@@ -8,10 +8,11 @@ use polyfs_cli_support::format::{table, utc};
 use polyfs_schema::escape::escaped;
 use polyfs_schema::level::Level;
 use polyfs_schema::volume::backup::BackupInfo;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::advice::{Advisor, Remedy};
 use crate::cluster::ClusterAccess;
+use crate::volume::VolumeRow;
 
 /// The status does not wait longer for a master that has just responded.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,17 +35,54 @@ impl Backups {
         })
     }
 
-    /// Adds the backups to both forms of a status.
-    pub(crate) fn annotate(&self, (mut json, mut text): (Value, String)) -> (Value, String) {
-        json["backups"] = self
-            .0
-            .as_ref()
-            .map_or(Value::Null, |all| all.iter().map(to_json).collect());
-        if let Some(all) = self.0.as_deref().filter(|all| !all.is_empty()) {
-            text += &to_text(all, json["volumes"].as_array().map_or(&[], Vec::as_slice));
-        }
-        (json, text)
+    pub(crate) fn rows(&self) -> Option<Vec<BackupRow>> {
+        Some(self.0.as_ref()?.iter().map(to_row).collect())
     }
+
+    /// The table of `polyfs status`, after an empty line.
+    pub(crate) fn to_text(&self, volumes: &[VolumeRow]) -> String {
+        match self.0.as_deref() {
+            None | Some([]) => String::new(),
+            Some(all) => to_text(all, volumes),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(Default))]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum BackupState {
+    #[cfg_attr(test, default)]
+    Scheduled,
+    Unscheduled,
+    Overdue,
+    Failing,
+}
+
+impl BackupState {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Scheduled => "scheduled",
+            Self::Unscheduled => "unscheduled",
+            Self::Overdue => "overdue",
+            Self::Failing => "failing",
+        }
+    }
+}
+
+/// An element of `backups` in `polyfs status --json`.
+#[derive(Clone, Serialize)]
+#[cfg_attr(test, derive(Default))]
+pub(crate) struct BackupRow {
+    pub(crate) volume: String,
+    pub(crate) target: String,
+    pub(crate) host: String,
+    pub(crate) state: BackupState,
+    pub(crate) id: Option<String>,
+    pub(crate) created: Option<String>,
+    pub(crate) age_seconds: Option<u64>,
+    pub(crate) every_seconds: Option<u32>,
+    pub(crate) error: Option<String>,
 }
 
 /// The age from which a backup is late: two periods of its schedule and time to finish, or else a little over a day.
@@ -53,31 +91,31 @@ pub(crate) fn age_limit_seconds(info: &BackupInfo) -> u64 {
     scheduled.unwrap_or(26 * 3600)
 }
 
-fn state(info: &BackupInfo) -> &'static str {
+fn state(info: &BackupInfo) -> BackupState {
     match (&info.record.error, info.record.interval) {
-        (Some(_), _) => "failing",
-        (None, None) => "unscheduled",
-        (None, Some(_)) if info.age_seconds > Some(age_limit_seconds(info)) => "overdue",
-        (None, Some(_)) => "scheduled",
+        (Some(_), _) => BackupState::Failing,
+        (None, None) => BackupState::Unscheduled,
+        (None, Some(_)) if info.age_seconds > Some(age_limit_seconds(info)) => BackupState::Overdue,
+        (None, Some(_)) => BackupState::Scheduled,
     }
 }
 
-fn to_json(info: &BackupInfo) -> Value {
+fn to_row(info: &BackupInfo) -> BackupRow {
     let record = &info.record;
-    json!({
-        "volume": info.volume,
-        "target": info.key.target,
-        "host": record.host,
-        "state": state(info),
-        "id": record.last.as_ref().map(|it| &it.id),
-        "created": record.last.as_ref().map(|it| utc(it.created)),
-        "age_seconds": info.age_seconds,
-        "every_seconds": record.interval.map(|it| it.0),
-        "error": record.error,
-    })
+    BackupRow {
+        volume: info.volume.clone(),
+        target: info.key.target.clone(),
+        host: record.host.clone(),
+        state: state(info),
+        id: record.last.as_ref().map(|it| it.id.clone()),
+        created: record.last.as_ref().map(|it| utc(it.created)),
+        age_seconds: info.age_seconds,
+        every_seconds: record.interval.map(|it| it.0),
+        error: record.error.clone(),
+    }
 }
 
-fn to_text(all: &[BackupInfo], volumes: &[Value]) -> String {
+fn to_text(all: &[BackupInfo], volumes: &[VolumeRow]) -> String {
     let mut table = table(&["volume", "backups on", "host", "state", "last backup"]);
     let mut notes = String::new();
     for info in all {
@@ -94,7 +132,7 @@ fn to_text(all: &[BackupInfo], volumes: &[Value]) -> String {
             &info.volume,
             &info.key.target,
             &info.record.host,
-            state(info),
+            state(info).name(),
             &age,
         ];
         table.add_row(cells.map(|cell| escaped(cell).to_string()));
@@ -104,7 +142,7 @@ fn to_text(all: &[BackupInfo], volumes: &[Value]) -> String {
     }
     if let Some(behind) = all
         .iter()
-        .find(|it| matches!(state(it), "failing" | "overdue"))
+        .find(|it| matches!(state(it), BackupState::Failing | BackupState::Overdue))
     {
         let remedy = Remedy::RetryBackup(escaped(&behind.record.host).to_string());
         notes.extend(
@@ -113,8 +151,8 @@ fn to_text(all: &[BackupInfo], volumes: &[Value]) -> String {
                 .map(|hint| format!("\n{hint}")),
         );
     }
-    let ready = volumes.iter().filter(|it| it["state"] == "ready");
-    let names = ready.filter_map(|it| it["name"].as_str());
+    let ready = volumes.iter().filter(|it| it.is_ready());
+    let names = ready.map(|it| it.name.as_str());
     let mut without = Vec::from_iter(names.filter(|name| all.iter().all(|it| it.volume != *name)));
     if without.len() > NAMED_MAX {
         without.truncate(NAMED_MAX);
@@ -149,17 +187,16 @@ mod tests {
                 },
                 age_seconds: Some(age),
             };
-            let volumes = ["db", "web"].map(|name| json!({ "name": name, "state": "ready" }));
-            Backups(Some(vec![info])).annotate((json!({ "volumes": volumes }), String::new()))
+            let volumes = ["db", "web"].map(|name| VolumeRow {
+                name: name.into(),
+                state: "ready",
+                ..VolumeRow::default()
+            });
+            let backups = Backups(Some(vec![info]));
+            (serde_json::json!(backups.rows()), backups.to_text(&volumes))
         };
-        assert_eq!(
-            shown(7200, Some(3600)).0["backups"][0]["state"],
-            "scheduled"
-        );
-        assert_eq!(
-            shown(9_999_999, None).0["backups"][0]["state"],
-            "unscheduled"
-        );
+        assert_eq!(shown(7200, Some(3600)).0[0]["state"], "scheduled");
+        assert_eq!(shown(9_999_999, None).0[0]["state"], "unscheduled");
         let text = shown(9000, Some(3600)).1;
         assert!(
             text.contains("overdue") && text.contains("2h 30m ago"),

@@ -6,7 +6,7 @@ use polyfs_cli_support::format::bytes;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::shard_health::ErasureStatus;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::cluster::ClusterAccess;
 
@@ -24,28 +24,42 @@ impl SealedBlocks {
         }
     }
 
-    /// Adds the blocks to both forms of a status.
-    pub(crate) fn annotate(&self, (mut json, text): (Value, String)) -> (Value, String) {
-        let Some(status) = &self.0 else {
-            return (json, text);
-        };
-        json["erasure"] = json!({
-            "blocks": status.blocks,
-            "sealed_bytes": status.sealed_bytes,
-            "stored_bytes": status.stored_bytes,
-            "degraded_blocks": status.degraded_blocks,
-            "lost_blocks": status.lost_blocks,
-            "unreported_regions": status.unreported_regions,
-            "fault_tolerance": status.fault_tolerance(),
-            "block_tolerance": status.block_tolerance,
-            "group_tolerance": status.group_tolerance,
-        });
-        for node in json["nodes"].as_array_mut().into_iter().flatten() {
-            let shards = node["id"].as_u64().map(|id| status.shards_on(NodeId(id)));
-            node["shards"] = json!(shards);
-        }
-        (json, text + &to_text(status))
+    pub(crate) fn summary(&self) -> Option<ErasureSummary> {
+        self.0.as_ref().map(|status| ErasureSummary {
+            blocks: status.blocks,
+            sealed_bytes: status.sealed_bytes,
+            stored_bytes: status.stored_bytes,
+            degraded_blocks: status.degraded_blocks,
+            lost_blocks: status.lost_blocks,
+            unreported_regions: status.unreported_regions,
+            fault_tolerance: status.fault_tolerance(),
+            block_tolerance: status.block_tolerance,
+            group_tolerance: status.group_tolerance,
+        })
     }
+
+    pub(crate) fn shards_on(&self, node: NodeId) -> Option<u64> {
+        self.0.as_ref().map(|status| status.shards_on(node))
+    }
+
+    /// The lines of `polyfs status`, each after a newline.
+    pub(crate) fn to_text(&self) -> String {
+        self.0.as_ref().map(to_text).unwrap_or_default()
+    }
+}
+
+/// `erasure` in `polyfs status --json`.
+#[derive(Clone, Copy, Serialize)]
+pub(crate) struct ErasureSummary {
+    blocks: u64,
+    sealed_bytes: u64,
+    stored_bytes: u64,
+    degraded_blocks: u64,
+    pub(crate) lost_blocks: u64,
+    unreported_regions: u64,
+    fault_tolerance: usize,
+    block_tolerance: Option<usize>,
+    group_tolerance: usize,
 }
 
 fn to_text(status: &ErasureStatus) -> String {
@@ -90,20 +104,19 @@ mod tests {
 
     #[test]
     fn the_raft_groups_limit_the_fault_tolerance() {
-        let plain = (
-            json!({ "nodes": [{ "id": 1 }, { "id": 2 }] }),
-            String::new(),
-        );
-        assert_eq!(SealedBlocks(None).annotate(plain.clone()), plain);
+        let none = SealedBlocks(None);
+        assert!(none.summary().is_none() && none.to_text().is_empty());
+        assert_eq!(none.shards_on(NodeId(2)), None);
         let status = ErasureStatus {
             shards: [(NodeId(2), 7)].into(),
             block_tolerance: Some(2),
             group_tolerance: 1,
             ..ErasureStatus::default()
         };
-        let (json, text) = SealedBlocks(Some(status)).annotate(plain);
-        assert_eq!(json["erasure"]["fault_tolerance"], 1);
-        assert_eq!(json["nodes"][1]["shards"], 7);
+        let blocks = SealedBlocks(Some(status));
+        assert_eq!(blocks.summary().unwrap().fault_tolerance, 1);
+        assert_eq!(blocks.shards_on(NodeId(2)), Some(7));
+        let text = blocks.to_text();
         assert!(
             text.contains("1 node, limited by the Raft groups"),
             "{text}"

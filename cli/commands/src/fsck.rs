@@ -1,7 +1,6 @@
-//! `polyfs fsck`: everything a cluster holds, checked.
+//! `polyfs fsck`: runs the consistency checks, and prints their progress and findings.
 //!
-//! Owns the progress bar, both presentations and the exit code: 1 when something is wrong or a region was not checked.
-//! The checks are core's.
+//! The exit code is 1 if there is a finding, or if a region was not checked.
 
 mod shards;
 
@@ -17,6 +16,7 @@ use polyfs_schema::escape::escaped;
 use polyfs_schema::place::Ino;
 use serde_json::{Value, json};
 
+use self::shards::RemovedShards;
 use crate::cluster;
 
 /// Audits and prints.
@@ -25,14 +25,14 @@ pub(crate) fn run(options: &CommonOptions) -> anyhow::Result<ExitCode> {
     let report = cluster::block_on(async {
         let access = cluster::reach(&options.cluster).await?;
         let checked = checks::fsck(access.clone(), &|progress| show(&bar, progress)).await?;
-        Ok((checked, shards::RemovedShards::count(&access).await))
+        Ok((checked, RemovedShards::count(&access).await))
     });
     bar.finish_and_clear();
     let ((report, coverage), removed) = report?;
     let text = if options.json {
-        format!("{:#}", removed.annotate_json(to_json(&report, &coverage)))
+        format!("{:#}", to_json(&report, &coverage, &removed))
     } else {
-        removed.annotate_text(for_people(&report, &coverage))
+        removed.annotate_text(to_text(&report, &coverage))
     };
     output::print(&text)?;
     Ok(
@@ -67,7 +67,7 @@ fn is_complete(report: &Report, coverage: &Coverage) -> bool {
     coverage.regions.is_empty() && report.unsettled == 0
 }
 
-fn to_json(report: &Report, coverage: &Coverage) -> Value {
+fn to_json(report: &Report, coverage: &Coverage, removed: &RemovedShards) -> Value {
     let path = |ino: &Ino| String::from_utf8_lossy(&coverage.paths.of(*ino)).into_owned();
     let finding = |found: &Finding| {
         let inodes: Vec<u64> = found.subjects().iter().map(|ino| ino.0).collect();
@@ -88,12 +88,13 @@ fn to_json(report: &Report, coverage: &Coverage) -> Value {
         "inodes": report.inodes,
         "chunks": report.chunks,
         "chunks_verified": report.verified,
+        "shards_on_removed_nodes": removed.0,
         "unsettled": report.unsettled,
         "findings": report.findings.iter().map(finding).collect::<Vec<_>>(),
     })
 }
 
-fn for_people(report: &Report, coverage: &Coverage) -> String {
+fn to_text(report: &Report, coverage: &Coverage) -> String {
     let path = |ino: &Ino| escaped(&coverage.paths.of(*ino)).to_string();
     let mut text = String::new();
     for found in &report.findings {
@@ -139,12 +140,12 @@ fn for_people(report: &Report, coverage: &Coverage) -> String {
 mod tests {
     use super::*;
 
-    fn for_people(report: &Report) -> String {
-        super::for_people(report, &Coverage::default())
+    fn to_text(report: &Report) -> String {
+        super::to_text(report, &Coverage::default())
     }
 
     fn to_json(report: &Report) -> Value {
-        super::to_json(report, &Coverage::default())
+        super::to_json(report, &Coverage::default(), &RemovedShards(0))
     }
 
     #[test]
@@ -153,14 +154,14 @@ mod tests {
             unsettled: 1,
             ..Report::default()
         };
-        assert!(for_people(&report).ends_with("the check is incomplete"));
+        assert!(to_text(&report).ends_with("the check is incomplete"));
         assert_eq!(to_json(&report)["clean"], false);
     }
 
     #[test]
-    fn findings_are_said_to_people_and_to_programs() {
+    fn findings_appear_in_text_and_json() {
         let mut report = Report::default();
-        assert!(for_people(&report).ends_with("all is well"));
+        assert!(to_text(&report).ends_with("all is well"));
         assert_eq!(to_json(&report)["clean"], true);
         report.findings.push(Finding::Forgotten { ino: Ino(77) });
         let json = to_json(&report);
@@ -169,7 +170,7 @@ mod tests {
         assert_eq!(json["findings"][0]["code"], "forgotten");
         let released = format!("{:?} has no name and nobody waits for its end", Ino(77));
         assert_eq!(json["findings"][0]["what"], released);
-        assert!(for_people(&report).contains("has no name and no orphan record"));
-        assert!(for_people(&report).contains("1 findings"));
+        assert!(to_text(&report).contains("has no name and no orphan record"));
+        assert!(to_text(&report).contains("1 findings"));
     }
 }

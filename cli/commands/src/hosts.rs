@@ -20,7 +20,7 @@ use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_supervisor::local_host::LocalHost;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::advice::{Advisor, Fix, polyfs_command, quoted};
 use crate::cluster::ClusterAccess;
@@ -287,23 +287,29 @@ impl Hosts {
         found.into_values().collect()
     }
 
-    /// Adds the warnings to both forms of a status, after those about security.
-    pub(crate) fn annotate(&self, (mut json, mut text): (Value, String)) -> (Value, String) {
-        let mut details = Vec::new();
+    /// The lines of `polyfs status`, each after a newline.
+    pub(crate) fn to_text(&self) -> String {
+        let mut text = String::new();
         for warning in self.warnings() {
-            let (message, code) = (warning.to_string(), warning.code());
-            let (advice, command) = warning.fix();
-            let [shown, advice, line] = [&message, &advice, &command].map(|it| escaped(it));
-            text += &format!("\nwarning: {shown}\n  {advice}\n  $ {line}");
-            for (key, value) in [("warnings", message.as_str()), ("warning_codes", code)] {
-                if let Some(all) = json[key].as_array_mut() {
-                    all.push(value.into());
-                }
-            }
+            let (message, (advice, command)) = (warning.to_string(), warning.fix());
+            let [message, advice, command] = [&message, &advice, &command].map(|it| escaped(it));
+            text += &format!("\nwarning: {message}\n  {advice}\n  $ {command}");
+        }
+        text
+    }
+
+    /// One row for each warning and affected host.
+    pub(crate) fn problems(&self) -> Vec<HostProblemRow> {
+        let mut rows = Vec::new();
+        for warning in self.warnings() {
+            let (code, (_, command)) = (warning.code(), warning.fix());
             let mut add = |host: &str, volume: Option<&str>| {
-                details.push(
-                    json!({ "code": code, "host": host, "volume": volume, "command": command }),
-                );
+                rows.push(HostProblemRow {
+                    code,
+                    host: host.into(),
+                    volume: volume.map(Into::into),
+                    command: command.clone(),
+                });
             };
             match warning {
                 HostWarning::ShadowedVolume(host, volume) => add(&host.name, Some(volume)),
@@ -311,14 +317,26 @@ impl Hosts {
                 HostWarning::StaleSecret(hosts) => hosts.iter().for_each(|it| add(&it.name, None)),
             }
         }
-        json["host_problems"] = details.into();
-        (json, text)
+        rows
     }
+}
+
+/// An element of `host_problems` in `polyfs status --json`.
+#[derive(Clone, Serialize)]
+pub(crate) struct HostProblemRow {
+    code: &'static str,
+    host: String,
+    volume: Option<String>,
+    command: String,
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
+    use crate::secure::Survey;
+    use crate::status::Observation;
 
     pub(crate) fn swarm_host(name: &str) -> HostReport {
         HostReport {
@@ -348,8 +366,10 @@ pub(crate) mod tests {
         let reports = agents
             .into_iter()
             .map(|it| (Reporter::Agent(it.name.clone()), it));
-        let json = json!({ "warnings": ["first"], "warning_codes": ["first"] });
-        Hosts::new(reports.collect(), Advisor::default()).annotate((json, String::new()))
+        let hosts = Hosts::new(reports.collect(), Advisor::default());
+        let mut observed = Observation::unreachable(Default::default(), Vec::new(), hosts);
+        observed.security = Survey::without_secret();
+        (json!(observed.report()), observed.to_text())
     }
 
     #[test]
@@ -365,7 +385,7 @@ pub(crate) mod tests {
         assert_eq!(
             json["warning_codes"],
             json!([
-                "first",
+                "no_secret",
                 "shadowed_volume",
                 "shadowed_volume",
                 "stale_secret"

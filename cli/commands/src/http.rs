@@ -13,7 +13,7 @@ use polyfs_daemon::handle::NodeHandle;
 use polyfs_daemon::node::RunningNode;
 use polyfs_runtime_tokio::Credentials;
 use polyfs_schema::volume::Phase;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use tokio::runtime::Handle;
 
 use crate::cluster::ClusterAccess;
@@ -145,23 +145,26 @@ impl Documents {
                 .to_string(),
             Resource::Load => self.exporter.live().await.to_string(),
             Resource::Snapshots => {
-                let mut listed = json!({});
+                let mut listed = Map::new();
                 // The page shows the snapshots of the remaining volumes as unknown.
                 let _ =
                     tokio::time::timeout(SNAPSHOTS_TIMEOUT, self.list_snapshots(&mut listed)).await;
-                listed.to_string()
+                Value::Object(listed).to_string()
             }
         })
     }
 
-    async fn list_snapshots(&self, listed: &mut Value) -> Option<()> {
+    async fn list_snapshots(&self, listed: &mut Map<String, Value>) -> Option<()> {
         for volume in volume::list(&self.access).await.ok()? {
             if volume.record.phase == Phase::Ready {
                 let all = history::own(&self.access, &volume).await.ok()?;
                 let newest: Value = all.iter().rev().take(SNAPSHOTS_LISTED_MAX)
                     .map(|it| json!({ "name": it.snapshot.name, "created": utc(it.snapshot.created) }))
                     .collect();
-                listed[volume.id.0.to_string()] = json!({ "count": all.len(), "newest": newest });
+                listed.insert(
+                    volume.id.0.to_string(),
+                    json!({ "count": all.len(), "newest": newest }),
+                );
             }
         }
         Some(())

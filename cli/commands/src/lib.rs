@@ -2,6 +2,8 @@
 //!
 //! Exit codes are 0, 1 for a failure, and 2 for wrong usage.
 //!
+//! JSON output has sorted keys, so a report struct is converted with `json!` before it is printed.
+//!
 //! This crate is not optimised, even in release builds. Code on the data path belongs in `polyfs-daemon`, `polyfs-mount`
 //! or `polyfs-connect`, behind an entry point that is neither generic nor an `async fn`.
 

@@ -20,7 +20,7 @@ use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::metrics::{Load, MountReport, MountReports};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -137,7 +137,7 @@ impl Exporter {
     pub(crate) async fn live(&self) -> Value {
         let mut cached = self.live.lock().await;
         if Instant::now() >= cached.0 {
-            let json = live::with_history(&self.collect().await);
+            let json = json!(live::with_history(&self.collect().await));
             *cached = (Instant::now() + CACHE_TIME, json);
         }
         cached.1.clone()

@@ -9,7 +9,7 @@ use polyfs_cli_support::format::utc;
 use polyfs_master::mirrors::{MirrorInfo, MirrorMode, MirrorReply, MirrorRequest};
 use polyfs_schema::escape::escaped;
 use polyfs_schema::level::Level;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::cluster::ClusterAccess;
 
@@ -29,14 +29,52 @@ impl Mirrors {
         })
     }
 
-    /// Adds the mirrors to both forms of a status.
-    pub(crate) fn annotate(&self, (mut json, text): (Value, String)) -> (Value, String) {
-        json["mirrors"] = self
-            .0
-            .as_ref()
-            .map_or(Value::Null, |all| all.iter().map(to_json).collect());
-        (json, text + &to_text(self.0.as_deref().unwrap_or_default()))
+    pub(crate) fn rows(&self) -> Option<Vec<MirrorRow>> {
+        Some(self.0.as_ref()?.iter().map(to_row).collect())
     }
+
+    /// The table of `polyfs status`, after an empty line.
+    pub(crate) fn to_text(&self) -> String {
+        to_text(self.0.as_deref().unwrap_or_default())
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(Default))]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum MirrorState {
+    #[cfg_attr(test, default)]
+    Running,
+    Failing,
+    Unreachable,
+    Stopped,
+}
+
+impl MirrorState {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Failing => "failing",
+            Self::Unreachable => "unreachable",
+            Self::Stopped => "stopped",
+        }
+    }
+}
+
+/// An element of `mirrors` in `polyfs status --json`.
+#[derive(Clone, Serialize)]
+#[cfg_attr(test, derive(Default))]
+pub(crate) struct MirrorRow {
+    pub(crate) volume: String,
+    pub(crate) target: String,
+    pub(crate) mode: &'static str,
+    pub(crate) host: String,
+    pub(crate) state: MirrorState,
+    pub(crate) lag_seconds: Option<f64>,
+    pub(crate) synced: Option<String>,
+    pub(crate) pending: u64,
+    pub(crate) skipped: u64,
+    pub(crate) error: Option<String>,
 }
 
 const fn mode(info: &MirrorInfo) -> &'static str {
@@ -47,33 +85,33 @@ const fn mode(info: &MirrorInfo) -> &'static str {
     }
 }
 
-const fn state(info: &MirrorInfo) -> &'static str {
+const fn state(info: &MirrorInfo) -> MirrorState {
     match (
         info.is_running,
         &info.record.runner,
         &info.record.report.error,
     ) {
-        (true, _, None) => "running",
-        (true, _, Some(_)) => "failing",
-        (false, Some(_), _) => "unreachable",
-        (false, None, _) => "stopped",
+        (true, _, None) => MirrorState::Running,
+        (true, _, Some(_)) => MirrorState::Failing,
+        (false, Some(_), _) => MirrorState::Unreachable,
+        (false, None, _) => MirrorState::Stopped,
     }
 }
 
-fn to_json(info: &MirrorInfo) -> Value {
+fn to_row(info: &MirrorInfo) -> MirrorRow {
     let report = &info.record.report;
-    json!({
-        "volume": info.key.volume,
-        "target": info.key.target,
-        "mode": mode(info),
-        "host": report.host,
-        "state": state(info),
-        "lag_seconds": info.lag_ms.map(|lag| lag as f64 / 1000.0),
-        "synced": info.record.synced.map(utc),
-        "pending": report.pending,
-        "skipped": report.skipped,
-        "error": report.error,
-    })
+    MirrorRow {
+        volume: info.key.volume.clone(),
+        target: info.key.target.clone(),
+        mode: mode(info),
+        host: report.host.clone(),
+        state: state(info),
+        lag_seconds: info.lag_ms.map(|lag| lag as f64 / 1000.0),
+        synced: info.record.synced.map(utc),
+        pending: report.pending,
+        skipped: report.skipped,
+        error: report.error.clone(),
+    }
 }
 
 fn to_text(all: &[MirrorInfo]) -> String {
@@ -96,7 +134,7 @@ fn to_text(all: &[MirrorInfo]) -> String {
             target,
             mode(info),
             &report.host,
-            state(info),
+            state(info).name(),
             &lag,
         ];
         table.add_row(cells.map(|cell| escaped(cell).to_string()));

@@ -1,7 +1,6 @@
 //! `polyfs node drain|undrain|remove`, `polyfs settings` and `polyfs events`.
 //!
-//! Owns both presentations of the master's answers; a refusal is a failure with its reason. Whether an order may be
-//! carried out is the master's to say.
+//! The master decides whether an admin command is allowed. A refusal is printed as an error, with its reason.
 
 use anyhow::{Context as _, bail};
 use polyfs_args::{CommonOptions, Drain, Forcible, NodeCommand, SettingsCommand};
@@ -13,6 +12,7 @@ use polyfs_master::operator::{Answer, Order, Request};
 use polyfs_master::settings::{self, SettingLine};
 use polyfs_schema::escape::escaped;
 use polyfs_schema::messages::{AdminRefusal, RefusalReason, SettingHelp};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::prompt::{Confirmation, confirm};
@@ -104,7 +104,8 @@ pub(crate) fn events(options: &CommonOptions) -> anyhow::Result<()> {
         true => "no events yet".to_owned(),
         false => events.iter().map(event_text).collect::<Vec<_>>().join("\n"),
     };
-    print(options, &events.iter().map(event_json).collect(), &text)
+    let rows = Vec::from_iter(events.iter().map(EventRow::new));
+    print(options, &json!(rows), &text)
 }
 
 fn ask(options: &CommonOptions, request: &Request) -> anyhow::Result<Answer> {
@@ -200,16 +201,40 @@ const fn topic(topic: Topic) -> &'static str {
     }
 }
 
-pub(crate) fn event_json(event: &Event) -> Value {
-    json!({
-        "time": utc(event.at),
-        "topic": topic(event.topic),
-        "what": event.what,
-        "code": event.action().code(),
-        "why": event.why,
-        "why_code": event.cause().code(),
-        "more": event.more,
-    })
+/// An element of `polyfs events --json`.
+#[derive(Serialize)]
+pub(crate) struct EventRow {
+    time: String,
+    topic: &'static str,
+    what: String,
+    code: &'static str,
+    why: String,
+    why_code: &'static str,
+    more: u32,
+}
+
+impl EventRow {
+    /// With the texts that the master stored.
+    fn new(event: &Event) -> Self {
+        Self {
+            time: utc(event.at),
+            topic: topic(event.topic),
+            what: event.what.clone(),
+            code: event.action().code(),
+            why: event.why.clone(),
+            why_code: event.cause().code(),
+            more: event.more,
+        }
+    }
+
+    /// With the texts of the human-readable output.
+    pub(crate) fn reworded(event: &Event) -> Self {
+        Self {
+            what: event.action().to_string(),
+            why: event.cause().to_string(),
+            ..Self::new(event)
+        }
+    }
 }
 
 fn event_text(event: &Event) -> String {
@@ -260,7 +285,7 @@ mod tests {
             more: 0,
         };
         assert!(event_text(&event).ends_with("n2 is marked dead: no heartbeat for 10m"));
-        let json = event_json(&event);
+        let json = json!(EventRow::new(&event));
         assert_eq!([&json["what"], &json["why"]], [&event.what, &event.why]);
         assert_eq!(
             [&json["code"], &json["why_code"]],

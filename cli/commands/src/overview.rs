@@ -4,6 +4,7 @@ use polyfs_access::status::Known;
 use polyfs_master::events::Event;
 use polyfs_master::operator::{Answer, Request};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::cluster::ClusterAccess;
@@ -11,15 +12,29 @@ use crate::doctor::facts::Facts;
 use crate::doctor::finding::Severity;
 use crate::doctor::tolerance::Tolerance;
 use crate::doctor::{health, setup};
-use crate::operator::event_json;
+use crate::operator::EventRow;
+use crate::status::report::{NodeRow, StatusReport};
 
 /// Pings grow with the square of the nodes, so larger clusters leave them to `polyfs doctor`.
 const PROBED_NODES_MAX: usize = 9;
 
+/// The console's status resource.
+#[derive(Serialize)]
+struct Document {
+    #[serde(flatten)]
+    status: StatusReport,
+    headline: &'static str,
+    /// Whether the nodes' details and the events are from before the master became unreachable.
+    stale: bool,
+    tolerance: Value,
+    problems: Vec<Value>,
+    events: Vec<EventRow>,
+}
+
 /// Remembers what only the master knows, for the time without one.
 #[derive(Default)]
 pub(crate) struct Overview {
-    nodes: Vec<Value>,
+    nodes: Vec<NodeRow>,
     events: Vec<Event>,
 }
 
@@ -38,47 +53,30 @@ impl Overview {
     }
 
     pub(crate) fn present(&mut self, facts: &Facts) -> Value {
-        let (mut json, tolerance) = (facts.status.clone(), Tolerance::of(facts));
+        let (mut status, tolerance) = (facts.status.clone(), Tolerance::of(facts));
         let is_stale = matches!(facts.known, Known::Headless(_));
-        match json["nodes"].as_array_mut() {
-            Some(nodes) if is_stale => nodes.iter_mut().for_each(|node| self.complete(node)),
-            nodes => self.nodes = nodes.cloned().unwrap_or_default(),
+        if is_stale {
+            for node in &mut status.nodes {
+                if let Some(earlier) = self.nodes.iter().find(|it| it.id == node.id) {
+                    node.fill_from(earlier);
+                }
+            }
+        } else {
+            self.nodes.clone_from(&status.nodes);
         }
         let mut problems = health::check(facts);
         problems.extend(setup::check(facts, &tolerance));
         problems.retain(|it| it.severity >= Severity::Warning);
         problems.sort_by_key(|it| std::cmp::Reverse(it.severity));
-        let event = |event: &Event| {
-            let mut json = event_json(event);
-            json["what"] = json!(event.action().to_string());
-            json["why"] = json!(event.cause().to_string());
-            json
+        let advisor = &facts.hosts.advisor;
+        let document = Document {
+            status,
+            headline: health::headline(facts),
+            stale: is_stale,
+            tolerance: tolerance.to_json(),
+            problems: problems.iter().map(|it| it.to_json(advisor)).collect(),
+            events: self.events.iter().rev().map(EventRow::reworded).collect(),
         };
-        json["headline"] = json!(health::headline(facts));
-        json["stale"] = json!(is_stale);
-        json["tolerance"] = tolerance.to_json();
-        json["problems"] = problems
-            .iter()
-            .map(|it| it.to_json(&facts.hosts.advisor))
-            .collect();
-        json["events"] = self.events.iter().rev().map(event).collect();
-        json
-    }
-
-    fn complete(&self, node: &mut Value) {
-        if let Some(last) = self.nodes.iter().find(|last| last["id"] == node["id"]) {
-            for key in [
-                "zone",
-                "version",
-                "used_bytes",
-                "capacity_bytes",
-                "replicas",
-            ] {
-                node[key] = last[key].clone();
-            }
-            if node["host"].is_null() {
-                node["host"] = last["host"].clone();
-            }
-        }
+        json!(document)
     }
 }

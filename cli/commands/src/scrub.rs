@@ -72,10 +72,7 @@ pub(crate) fn run(options: &CommonOptions) -> anyhow::Result<ExitCode> {
     bar.finish_and_clear();
     let (scrubs, comparison) = scrubs?;
     let text = if options.json {
-        format!(
-            "{:#}",
-            shards.annotate_json(report_json(&scrubs, &comparison))
-        )
+        format!("{:#}", report_json(&scrubs, &comparison, &shards))
     } else {
         shards.annotate_text(report_text(&scrubs, &comparison))
     };
@@ -115,7 +112,7 @@ fn show(bar: &ProgressBar, scrubs: &Scrubs) {
     bar.set_message(format!("{} read", HumanBytes(bytes(scrubs))));
 }
 
-fn to_json(scrubs: &Scrubs) -> Value {
+fn report_json(scrubs: &Scrubs, comparison: &Comparison, shards: &ShardFindings) -> Value {
     let (mut damaged, mut unread) = (Vec::new(), Vec::new());
     for (node, status) in scrubs {
         let Some(status) = status else {
@@ -127,27 +124,31 @@ fn to_json(scrubs: &Scrubs) -> Value {
             found.map(|(group, what)| json!({ "node": node.0, "group": group.0, "what": what })),
         );
     }
-    json!({ "clean": is_clean(scrubs), "bytes": bytes(scrubs), "damaged": damaged, "unread_nodes": unread })
-}
-
-fn report_json(scrubs: &Scrubs, comparison: &Comparison) -> Value {
     let ids = |nodes: &Vec<NodeId>| nodes.iter().map(|node| node.0).collect::<Value>();
     let diverged = comparison.diverged.iter().map(|(group, it)| {
         let sides: Value = it.sides.iter().map(ids).collect();
         let set_aside = ids(&it.set_aside);
         json!({ "group": group.0, "index": it.index, "sides": sides, "set_aside": set_aside })
     });
-    let mut report = to_json(scrubs);
-    report["clean"] = json!(passes(scrubs, comparison));
-    report["equal_groups"] = json!(comparison.equal.len());
-    report["diverged"] = diverged.collect();
-    report["not_compared"] = json!(comparison.unchecked);
-    report
+    let bad_shards = shards.bad_shards().into_iter();
+    let bad_shards = bad_shards.map(|(node, shards)| json!({ "node": node.0, "shards": shards }));
+    json!({
+        "clean": passes(scrubs, comparison) && shards.is_clean(),
+        "bytes": bytes(scrubs),
+        "damaged": damaged,
+        "unread_nodes": unread,
+        "equal_groups": comparison.equal.len(),
+        "diverged": diverged.collect::<Value>(),
+        "not_compared": comparison.unchecked,
+        "damaged_shards": bad_shards.collect::<Value>(),
+        "lost_blocks": shards.lost.len(),
+        "shards_not_checked": shards.error,
+    })
 }
 
 fn report_text(scrubs: &Scrubs, comparison: &Comparison) -> String {
     if comparison.is_clean() {
-        return for_people(scrubs);
+        return checksum_text(scrubs);
     }
     let mut text = node_findings(scrubs);
     for (group, divergence) in &comparison.diverged {
@@ -195,7 +196,7 @@ fn node_findings(scrubs: &Scrubs) -> String {
     text
 }
 
-fn for_people(scrubs: &Scrubs) -> String {
+fn checksum_text(scrubs: &Scrubs) -> String {
     let text = node_findings(scrubs);
     let is_damaged = scrubs
         .values()
@@ -217,6 +218,10 @@ mod tests {
 
     use super::*;
 
+    fn to_json(scrubs: &Scrubs) -> Value {
+        report_json(scrubs, &Comparison::default(), &ShardFindings::default())
+    }
+
     #[test]
     fn replicas_that_differ_or_were_not_compared_are_not_clean() {
         let scrubs = Scrubs::from([(NodeId(1), Some(ScrubStatus::default()))]);
@@ -237,16 +242,19 @@ mod tests {
                 text.contains(expected) && !text.contains("all is well"),
                 "{text}"
             );
-            assert_eq!(report_json(&scrubs, &comparison)["clean"], false);
+            assert_eq!(
+                report_json(&scrubs, &comparison, &ShardFindings::default())["clean"],
+                false
+            );
         }
     }
 
     #[test]
     fn unread_data_is_not_reported_as_healthy() {
         let mut scrubs = Scrubs::from([(NodeId(1), Some(ScrubStatus::default()))]);
-        assert!(for_people(&scrubs).ends_with("all is well"));
+        assert!(checksum_text(&scrubs).ends_with("all is well"));
         scrubs.insert(NodeId(2), None);
-        assert!(for_people(&scrubs).contains("n2 is unreachable"));
+        assert!(checksum_text(&scrubs).contains("n2 is unreachable"));
         assert_eq!(to_json(&scrubs)["clean"], false);
         let damaged = [(GroupId(3), "a page".to_owned())].into();
         scrubs.insert(
@@ -256,7 +264,7 @@ mod tests {
                 ..ScrubStatus::default()
             }),
         );
-        assert!(for_people(&scrubs).contains("g3 on node n2 is damaged"));
+        assert!(checksum_text(&scrubs).contains("g3 on node n2 is damaged"));
         assert_eq!(to_json(&scrubs)["damaged"][0]["group"], 3);
         assert!(!is_clean(&scrubs));
     }

@@ -15,7 +15,8 @@ use polyfs_net::waypoint;
 use polyfs_runtime_tokio::{Credentials, SocketNet};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::security::{SecurityReport, TlsMode};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
 use crate::cluster::{self, ClusterAccess};
 use crate::operator;
@@ -115,6 +116,14 @@ impl Survey {
         Self { is_open, reports }
     }
 
+    #[cfg(test)]
+    pub(crate) fn without_secret() -> Self {
+        Self {
+            is_open: true,
+            ..Self::default()
+        }
+    }
+
     /// The least strict mode of any node.
     pub(crate) fn mode(&self) -> Option<TlsMode> {
         let modes = self.reports.values().map(|report| report.mode);
@@ -155,34 +164,44 @@ impl Survey {
         warnings
     }
 
-    /// Completes both forms of a status.
-    pub(crate) fn annotate(&self, (json, mut text): (Value, String)) -> (Value, String) {
-        for warning in self.warnings() {
-            text += &format!("\nwarning: {warning}");
-        }
-        (self.annotate_json(json), text)
+    /// The lines of `polyfs status`, each after a newline.
+    pub(crate) fn to_text(&self) -> String {
+        let warnings = self.warnings().into_iter();
+        warnings.map(|it| format!("\nwarning: {it}")).collect()
     }
 
-    /// Adds the keys `security`, `warnings` and `warning_codes` to a status.
-    pub(crate) fn annotate_json(&self, mut status: Value) -> Value {
-        let node = |(id, report): (&NodeId, &SecurityReport)| {
-            let keys: Vec<_> = report
+    pub(crate) fn summary(&self) -> SecuritySummary {
+        let node = |(id, report): (&NodeId, &SecurityReport)| NodeSecurity {
+            id: *id,
+            tls: name(report.mode),
+            fingerprints: report
                 .cluster_keys
                 .iter()
                 .map(ToString::to_string)
-                .collect();
-            json!({ "id": id.0, "tls": name(report.mode), "fingerprints": keys })
+                .collect(),
         };
-        status["security"] = json!({
-            "tls": self.mode().map(name),
-            "plaintext_peers": self.plaintext_peers(),
-            "nodes": self.reports.iter().map(node).collect::<Vec<_>>(),
-        });
-        let warnings = self.warnings();
-        status["warnings"] = warnings.iter().map(ToString::to_string).collect();
-        status["warning_codes"] = warnings.iter().map(SecurityWarning::code).collect();
-        status
+        SecuritySummary {
+            tls: self.mode().map(name),
+            plaintext_peers: self.plaintext_peers(),
+            nodes: self.reports.iter().map(node).collect(),
+        }
     }
+}
+
+/// `security` in `polyfs status --json`.
+#[derive(Clone, Serialize)]
+pub(crate) struct SecuritySummary {
+    /// `None` if no node reported its mode.
+    pub(crate) tls: Option<&'static str>,
+    plaintext_peers: Vec<String>,
+    nodes: Vec<NodeSecurity>,
+}
+
+#[derive(Clone, Serialize)]
+struct NodeSecurity {
+    id: NodeId,
+    tls: &'static str,
+    fingerprints: Vec<String>,
 }
 
 const fn name(mode: TlsMode) -> &'static str {

@@ -121,8 +121,7 @@ async fn restore(
     let access = &cluster::reach(&common.cluster).await?;
     let previous = replaced_name(volume, volume::find(access, volume).await?.id);
     let restored = clones::restore(access, volume, name, &progress_bar(common)).await?;
-    let restored =
-        crate::volume::to_json(&restored, &crate::volume::Settings::fetch(access).await?);
+    let restored = crate::volume::to_row(&restored, &crate::volume::Settings::fetch(access).await?);
     Ok((
         json!({ "done": true, "volume": restored, "previous": previous }),
         format!(

@@ -1,6 +1,6 @@
-//! `polyfs status`: how a cluster is doing, for people and for programs.
-//!
-//! Owns both presentations and the exit code: 0 when it is served, 1 when it is not. The verdict is the master's.
+//! `polyfs status`: a cluster's health, as text or JSON. The exit code is 1 if the cluster is unavailable.
+
+pub(crate) mod report;
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
@@ -12,14 +12,19 @@ use polyfs_args::{CommonOptions, Status};
 use polyfs_cli_support::format::{bytes, table};
 use polyfs_cli_support::output;
 use polyfs_master::controller::health::Verdict;
-use polyfs_master::entry::Why;
-use polyfs_master::status::{ClusterStatus, LevelStatus, MoveLine, NodeLine, NodeState};
+use polyfs_master::status::{
+    ClusterStatus, LevelStatus, MoveLine, NodeLine, NodeState, RegionCounts,
+};
 use polyfs_net::find::FindError;
 use polyfs_schema::escape::escaped;
-use polyfs_schema::ids::NodeId;
+use polyfs_schema::ids::ClusterId;
 use polyfs_schema::messages::HealthReason;
 use serde_json::{Value, json};
 
+use self::report::{
+    LevelSummary, MasterGroup, MoveRow, NodeRow, StatusReport, cause_name, health_name, members,
+    state_name, waits_for_mounts,
+};
 use crate::advice::{Advisor, Remedy};
 use crate::backup_status::Backups;
 use crate::erasure::SealedBlocks;
@@ -28,12 +33,11 @@ use crate::mirror_status::Mirrors;
 use crate::secure::Survey;
 use crate::{cluster, volume};
 
-/// Between two looks of `--watch`.
+/// The refresh interval of `--watch`.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
-/// Moves that people are shown one by one.
+/// The most moves that the text lists.
 const MOVES_LISTED_MAX: usize = 12;
 
-/// Asks and prints, once or again and again.
 pub(crate) fn run(options: &Status) -> anyhow::Result<ExitCode> {
     match options.watch {
         true => cluster::block_on(watch(&options.common)).map(|()| ExitCode::SUCCESS),
@@ -41,7 +45,7 @@ pub(crate) fn run(options: &Status) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Ends when nobody reads it any more.
+/// Ends when stdout is closed.
 async fn watch(options: &CommonOptions) -> anyhow::Result<()> {
     let access = match cluster::reach(&options.cluster).await {
         Err(error) if options.json => {
@@ -51,19 +55,11 @@ async fn watch(options: &CommonOptions) -> anyhow::Result<()> {
         access => access?,
     };
     loop {
-        let (known, volumes) = look_with_volumes(&access).await;
-        let survey = Survey::of(&access, &known).await;
-        let blocks = SealedBlocks::fetch(&access, &known).await;
-        let mirrors = Mirrors::fetch(&access, &known).await;
-        let backups = Backups::fetch(&access, &known).await;
-        let hosts = Hosts::fetch(&access, &known).await;
-        let status = blocks.annotate(present(&known, volumes.as_ref(), &hosts));
-        let (json, text) =
-            backups.annotate(mirrors.annotate(hosts.annotate(survey.annotate(status))));
+        let observed = Observation::fetch(&access).await;
         let is_read = match (options.json, std::io::stdout().is_terminal()) {
-            (true, _) => output::print_to_reader(&json.to_string()),
-            (false, true) => output::redraw(&text),
-            (false, false) => output::print_to_reader(&format!("{text}\n")),
+            (true, _) => output::print_to_reader(&json!(observed.report()).to_string()),
+            (false, true) => output::redraw(&observed.to_text()),
+            (false, false) => output::print_to_reader(&(observed.to_text() + "\n")),
         };
         if !is_read? {
             return Ok(());
@@ -73,33 +69,13 @@ async fn watch(options: &CommonOptions) -> anyhow::Result<()> {
 }
 
 fn once(options: &CommonOptions) -> anyhow::Result<ExitCode> {
-    let mut survey = Survey::default();
-    let mut blocks = SealedBlocks::default();
-    let mut mirrors = Mirrors::default();
-    let mut hosts = Hosts::local();
-    let mut backups = Backups::default();
-    let (known, volumes) = cluster::block_on(async {
+    let observed = cluster::block_on(async {
         match cluster::reach(&options.cluster).await {
-            Ok(access) => {
-                let (known, volumes) = look_with_volumes(&access).await;
-                survey = Survey::of(&access, &known).await;
-                blocks = SealedBlocks::fetch(&access, &known).await;
-                mirrors = Mirrors::fetch(&access, &known).await;
-                hosts = Hosts::fetch(&access, &known).await;
-                backups = Backups::fetch(&access, &known).await;
-                Ok((known, volumes))
+            Ok(access) => Ok(Observation::fetch(&access).await),
+            // The waypoints know the cluster, so it has a status.
+            Err(FindError::NoMember { cluster, addresses }) => {
+                Ok(Observation::unreachable(cluster, addresses, Hosts::local()))
             }
-            // The waypoints know the cluster, and none of it is left: that is an answer.
-            Err(FindError::NoMember { cluster, addresses }) => Ok((
-                Known::Headless(Headless {
-                    cluster,
-                    reachable: Default::default(),
-                    unreachable: Default::default(),
-                    nobody_at: addresses,
-                    unled: Default::default(),
-                }),
-                None,
-            )),
             Err(error) => {
                 if options.json {
                     output::print(&format!("{:#}", not_found_json(&error, &Advisor::local())))?;
@@ -108,15 +84,13 @@ fn once(options: &CommonOptions) -> anyhow::Result<ExitCode> {
             }
         }
     })?;
-    let status = blocks.annotate(present(&known, volumes.as_ref(), &hosts));
-    let (json, text) = backups.annotate(mirrors.annotate(hosts.annotate(survey.annotate(status))));
     let text = if options.json {
-        format!("{json:#}")
+        format!("{:#}", json!(observed.report()))
     } else {
-        text
+        observed.to_text()
     };
     output::print(&text)?;
-    Ok(match &known {
+    Ok(match &observed.known {
         Known::Cluster(status) if status.health != Verdict::Unavailable => ExitCode::SUCCESS,
         Known::Cluster(_) | Known::Headless(_) => ExitCode::FAILURE,
     })
@@ -135,199 +109,153 @@ pub(crate) async fn look_with_volumes(
     (known, listed.ok().and_then(Result::ok))
 }
 
-/// The status as JSON and as text.
-pub(crate) fn present(
-    known: &Known,
-    volumes: Option<&volume::Listing>,
-    hosts: &Hosts,
-) -> (Value, String) {
-    let mut json = to_json(known);
-    for node in json["nodes"].as_array_mut().into_iter().flatten() {
-        node["host"] = json!(node["id"].as_u64().and_then(|id| hosts.name(NodeId(id))));
+/// Everything that was fetched for one status.
+pub(crate) struct Observation {
+    pub(crate) known: Known,
+    pub(crate) volumes: Option<volume::Listing>,
+    pub(crate) security: Survey,
+    pub(crate) blocks: SealedBlocks,
+    pub(crate) mirrors: Mirrors,
+    pub(crate) hosts: Hosts,
+    pub(crate) backups: Backups,
+}
+
+impl Observation {
+    pub(crate) fn new(known: Known, hosts: Hosts) -> Self {
+        Self {
+            known,
+            volumes: None,
+            security: Survey::default(),
+            blocks: SealedBlocks::default(),
+            mirrors: Mirrors::default(),
+            hosts,
+            backups: Backups::default(),
+        }
     }
-    let reasons = known.reasons();
-    json["hints"] = reasons.iter().map(|it| json!(hint(it, hosts))).collect();
-    json["volumes"] = volumes.map_or(Value::Null, volume::Listing::to_json);
-    (
-        json,
-        for_people(known, hosts) + &volume::status_text(volumes.map_or(&[], |it| &it.volumes)),
-    )
-}
 
-const fn word(verdict: Verdict) -> &'static str {
-    match verdict {
-        Verdict::Ok => "ok",
-        Verdict::Degraded => "degraded",
-        Verdict::Unavailable => "unavailable",
+    /// A cluster of which no member responds.
+    pub(crate) fn unreachable(cluster: ClusterId, addresses: Vec<String>, hosts: Hosts) -> Self {
+        let left = Headless {
+            cluster,
+            reachable: Default::default(),
+            unreachable: Default::default(),
+            nobody_at: addresses,
+            unled: Default::default(),
+        };
+        Self::new(Known::Headless(left), hosts)
     }
-}
 
-const fn state(state: NodeState) -> &'static str {
-    match state {
-        NodeState::Alive => "alive",
-        NodeState::Silent => "silent",
-        NodeState::Dead => "dead",
-        NodeState::Draining => "draining",
-        NodeState::Stalled => "stalled",
+    async fn fetch(access: &cluster::ClusterAccess) -> Self {
+        let (known, volumes) = look_with_volumes(access).await;
+        Self {
+            security: Survey::of(access, &known).await,
+            blocks: SealedBlocks::fetch(access, &known).await,
+            mirrors: Mirrors::fetch(access, &known).await,
+            hosts: Hosts::fetch(access, &known).await,
+            backups: Backups::fetch(access, &known).await,
+            known,
+            volumes,
+        }
     }
-}
 
-const fn reason(why: Why) -> &'static str {
-    match why {
-        Why::Growth => "growth",
-        Why::Repair => "repair",
-        Why::Drain => "drain",
-        Why::Zone => "zone",
-        Why::Full => "full",
-        Why::Balance => "balance",
+    pub(crate) fn report(&self) -> StatusReport {
+        let (cluster, why, regions, status) = match &self.known {
+            Known::Cluster(it) => (it.cluster_id, it.why.clone(), it.regions, Some(it)),
+            Known::Headless(left) => {
+                let regions = RegionCounts {
+                    unavailable: left.unled.len(),
+                    ..RegionCounts::default()
+                };
+                (left.cluster, left.why(), regions, None)
+            }
+        };
+        let reasons = self.known.reasons();
+        let (security, hosts) = (self.security.warnings(), self.hosts.warnings());
+        let security = security.iter().map(|it| (it.to_string(), it.code()));
+        let hosts = hosts.iter().map(|it| (it.to_string(), it.code()));
+        let (warnings, warning_codes) = security.chain(hosts).unzip();
+        StatusReport {
+            cluster_id: Some(cluster.to_string()),
+            health: status.map_or(Verdict::Unavailable, |it| it.health),
+            why,
+            codes: reasons.iter().map(HealthReason::code).collect(),
+            hints: reasons.iter().map(|it| hint(it, &self.hosts)).collect(),
+            master: status.map(|it| it.master),
+            feature_level: status.map(|it| LevelSummary::new(&it.level)),
+            master_group: MasterGroup {
+                members: status.map_or_else(Vec::new, |it| it.mrg.members.clone()),
+                leader: status.map(|it| it.mrg.leader),
+            },
+            nodes: self.node_rows(),
+            moves: status.map_or_else(Vec::new, |it| it.moves.iter().map(MoveRow::new).collect()),
+            regions,
+            erasure: self.blocks.summary(),
+            security: self.security.summary(),
+            warnings,
+            warning_codes,
+            host_problems: self.hosts.problems(),
+            volumes: self.volumes.as_ref().map(volume::Listing::rows),
+            mirrors: self.mirrors.rows(),
+            backups: self.backups.rows(),
+        }
     }
-}
 
-fn move_json(line: &MoveLine) -> Value {
-    json!({
-        "group": line.group.0,
-        "from": line.from.map(|node| node.0),
-        "to": line.to.0,
-        "why": reason(line.why),
-        "bytes_left": line.bytes_left,
-        "seconds_left": line.seconds_left,
-    })
-}
-
-/// Whether every node supports a higher level. The master names the mounts that do not among its reasons.
-fn waits_for_mounts(level: &LevelStatus) -> bool {
-    level.current < level.newest && level.held_back_by.is_empty()
-}
-
-fn level_json(level: &LevelStatus) -> Value {
-    let held_back_by: Vec<u64> = level.held_back_by.iter().map(|node| node.0).collect();
-    json!({
-        "current": level.current.0,
-        "newest": level.newest.0,
-        "held_back_by": held_back_by,
-        "waiting_for_mounts": waits_for_mounts(level),
-    })
-}
-
-fn to_json(known: &Known) -> Value {
-    match known {
-        Known::Cluster(status) => cluster_json(status),
-        Known::Headless(left) => headless_json(left),
+    fn node_rows(&self) -> Vec<NodeRow> {
+        let mut rows = match &self.known {
+            Known::Cluster(status) => status.nodes.iter().map(NodeRow::new).collect(),
+            Known::Headless(left) => NodeRow::without_master(left),
+        };
+        for row in &mut rows {
+            row.host = row.id.and_then(|id| self.hosts.name(id)).map(Into::into);
+            row.shards = row.id.and_then(|id| self.blocks.shards_on(id));
+        }
+        rows
     }
-}
 
-fn cluster_json(status: &ClusterStatus) -> Value {
-    let members: Vec<u64> = status.mrg.members.iter().map(|node| node.0).collect();
-    let node = |line: &NodeLine| {
-        json!({
-            "id": line.id.0,
-            "address": line.address,
-            "zone": line.zone,
-            "state": state(line.state),
-            "version": line.version,
-            "used_bytes": line.used_bytes,
-            "capacity_bytes": line.capacity_bytes,
-            "replicas": line.replicas,
-            "leaders": line.leaders,
-        })
-    };
-    json!({
-        "cluster_id": status.cluster_id.to_string(),
-        "health": word(status.health),
-        "why": status.why,
-        "codes": codes(&status.reasons()),
-        "master": status.master.0,
-        "feature_level": level_json(&status.level),
-        "mrg": { "members": members, "leader": status.mrg.leader.0 },
-        "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),
-        "moves": status.moves.iter().map(move_json).collect::<Vec<_>>(),
-        "regions": {
-            "meta": status.regions.meta,
-            "data": status.regions.data,
-            "under_replicated": status.regions.under_replicated,
-            "unavailable": status.regions.unavailable,
-        },
-    })
-}
-
-fn headless_json(left: &Headless) -> Value {
-    let node = |(id, state, address): (Option<NodeId>, &str, &str)| {
-        json!({
-            "id": id.map(|id| id.0),
-            "address": address,
-            "zone": "",
-            "state": if state == REACHED { "alive" } else { "silent" },
-            "version": "",
-            "used_bytes": 0,
-            "capacity_bytes": 0,
-            "replicas": 0,
-            "leaders": 0,
-        })
-    };
-    let nodes: Vec<Value> = lines(left).map(node).collect();
-    json!({
-        "cluster_id": left.cluster.to_string(),
-        "health": "unavailable",
-        "why": left.why(),
-        "codes": codes(&left.reasons()),
-        "master": null,
-        "feature_level": null,
-        "mrg": { "members": [], "leader": null },
-        "nodes": nodes,
-        "moves": [],
-        "regions": {
-            "meta": 0,
-            "data": 0,
-            "under_replicated": 0,
-            "unavailable": left.unled.len(),
-        },
-    })
+    pub(crate) fn to_text(&self) -> String {
+        let listing = self.volumes.as_ref();
+        let volumes = listing.map_or_else(Vec::new, volume::Listing::rows);
+        [
+            nodes_text(&self.known, &self.hosts),
+            volume::status_text(listing.map_or(&[], |it| &it.volumes)),
+            self.blocks.to_text(),
+            self.security.to_text(),
+            self.hosts.to_text(),
+            self.mirrors.to_text(),
+            self.backups.to_text(&volumes),
+        ]
+        .concat()
+    }
 }
 
 /// The status when no cluster was found: the usual keys, with the error as the reason.
 fn not_found_json(error: &FindError, advisor: &Advisor) -> Value {
-    let mut status = headless_json(&Headless {
-        cluster: Default::default(),
-        reachable: Default::default(),
-        unreachable: Default::default(),
-        nobody_at: Vec::new(),
-        unled: Default::default(),
-    });
-    status["why"] = json!([advisor.describe(error)]);
-    status["hints"] = json!([Remedy::of_search(error).and_then(|it| advisor.hint(&it))]);
-    status["codes"] = json!(["cluster_not_found"]);
-    status["cluster_id"] = match error {
-        FindError::Lost(cluster) | FindError::NoMember { cluster, .. } => {
-            json!(cluster.to_string())
-        }
-        _ => Value::Null,
+    let empty = Observation::unreachable(ClusterId::default(), Vec::new(), Hosts::default());
+    let report = StatusReport {
+        cluster_id: match error {
+            FindError::Lost(cluster) | FindError::NoMember { cluster, .. } => {
+                Some(cluster.to_string())
+            }
+            _ => None,
+        },
+        why: vec![advisor.describe(error)],
+        codes: vec!["cluster_not_found"],
+        hints: vec![Remedy::of_search(error).and_then(|it| advisor.hint(&it))],
+        ..empty.report()
     };
-    status["volumes"] = Value::Null;
-    status["mirrors"] = Value::Null;
-    status["host_problems"] = json!([]);
-    status["backups"] = Value::Null;
-    Survey::default().annotate_json(status)
+    json!(report)
 }
 
-const REACHED: &str = "reached";
-
-/// Who is left, and who is not: the number when it is known, whether it answers, and where it should be.
-fn lines(left: &Headless) -> impl Iterator<Item = (Option<NodeId>, &'static str, &str)> {
-    let here = left.reachable.iter().map(|of| (of, REACHED));
-    let gone = left.unreachable.iter().map(|of| (of, "unreachable"));
-    let known = here.chain(gone);
-    let nobody = left.nobody_at.iter();
-    known
-        .map(|((id, at), state)| (Some(*id), state, at.as_str()))
-        .chain(nobody.map(|at| (None, "unreachable", at.as_str())))
-}
-
-fn for_people(known: &Known, hosts: &Hosts) -> String {
+fn nodes_text(known: &Known, hosts: &Hosts) -> String {
     match known {
         Known::Cluster(status) => cluster_text(status, hosts),
         Known::Headless(left) => {
             let mut table = table(&["node", "state", "address", "host"]);
-            for (node, state, address) in lines(left) {
+            for (node, state, address) in members(left) {
+                let state = match state {
+                    NodeState::Alive => "reached",
+                    _ => "unreachable",
+                };
                 let host = node.and_then(|node| hosts.name(node)).unwrap_or_default();
                 let node = node.map_or("?".to_owned(), |node| node.to_string());
                 table.add_row([node.as_str(), state, address, &escaped(host).to_string()]);
@@ -352,7 +280,7 @@ fn cluster_text(status: &ClusterStatus, hosts: &Hosts) -> String {
         let right = |text: String| Cell::new(text).set_alignment(CellAlignment::Right);
         table.add_row([
             Cell::new(id),
-            Cell::new(state(line.state)),
+            Cell::new(state_name(line.state)),
             Cell::new(&line.address),
             Cell::new(escaped(hosts.name(line.id).unwrap_or_default())),
             Cell::new(escaped(&line.zone)),
@@ -368,7 +296,7 @@ fn cluster_text(status: &ClusterStatus, hosts: &Hosts) -> String {
     format!(
         "cluster {}: {}\n{}\n{table}\n\nmaster group: {}\nfeature level: {}\nregions: {} metadata, {} data; {} groups under-replicated, {} unavailable{}{}",
         status.cluster_id,
-        word(status.health),
+        health_name(status.health),
         reasons(&status.reasons(), hosts),
         members.join(", "),
         level_text(&status.level),
@@ -403,7 +331,7 @@ fn level_text(level: &LevelStatus) -> String {
     }
 }
 
-/// Nothing when nothing moves.
+/// Empty if there are no moves.
 fn moves_text(moves: &[MoveLine]) -> String {
     let Some(longest) = moves.iter().map(|line| line.seconds_left).max() else {
         return String::new();
@@ -414,7 +342,7 @@ fn moves_text(moves: &[MoveLine]) -> String {
             line.group.to_string(),
             line.from.map_or("-".to_owned(), |node| node.to_string()),
             line.to.to_string(),
-            reason(line.why).to_owned(),
+            cause_name(line.why).to_owned(),
             bytes(line.bytes_left),
             format!("{} s", line.seconds_left),
         ]);
@@ -422,10 +350,6 @@ fn moves_text(moves: &[MoveLine]) -> String {
     let left = bytes(moves.iter().map(|line| line.bytes_left).sum());
     let count = moves.len();
     format!("\nmoves: {count} in progress, {left} and about {longest} s left\n\n{table}")
-}
-
-fn codes(reasons: &[HealthReason]) -> Vec<&'static str> {
-    reasons.iter().map(HealthReason::code).collect()
 }
 
 /// The fix for this kind of installation. A reason's own text names the commands of a native one.
@@ -453,8 +377,9 @@ fn reasons(reasons: &[HealthReason], hosts: &Hosts) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use polyfs_master::entry::Why;
     use polyfs_schema::host::Installation;
-    use polyfs_schema::ids::{ClusterId, GroupId};
+    use polyfs_schema::ids::{GroupId, NodeId};
     use polyfs_schema::level::Level;
 
     #[test]
@@ -465,13 +390,19 @@ mod tests {
             held_back_by: vec![NodeId(2), NodeId(3)],
         };
         assert_eq!(level_text(&level), "1 of 2, held back by n2, n3");
-        assert_eq!(level_json(&level)["held_back_by"], json!([2, 3]));
+        assert_eq!(
+            json!(LevelSummary::new(&level))["held_back_by"],
+            json!([2, 3])
+        );
         let level = LevelStatus {
             held_back_by: Vec::new(),
             ..level
         };
         assert_eq!(level_text(&level), "1 of 2, waiting for mounts");
-        assert_eq!(level_json(&level)["waiting_for_mounts"], json!(true));
+        assert_eq!(
+            json!(LevelSummary::new(&level))["waiting_for_mounts"],
+            json!(true)
+        );
     }
 
     #[test]
@@ -518,7 +449,7 @@ mod tests {
             nobody_at: Vec::new(),
             unled: Default::default(),
         });
-        let (json, _) = present(&known, None, &Hosts::new(Vec::new(), advisor));
+        let json = json!(Observation::new(known, Hosts::new(Vec::new(), advisor)).report());
         assert_eq!(json["codes"][2], "recovery_hint");
         let hint = json["hints"][2].to_string();
         assert!(hint.contains("sudo /d/polyfs kubernetes recover"), "{json}");
@@ -534,7 +465,8 @@ mod tests {
             nobody_at: vec!["c:1".to_owned()],
             unled: [GroupId(0), GroupId(3)].into(),
         };
-        let json = to_json(&Known::Headless(left.clone()));
+        let observed = Observation::new(Known::Headless(left), Hosts::default());
+        let json = json!(observed.report());
         assert_eq!(json["health"], "unavailable");
         let codes = [
             "master_unreachable",
@@ -550,7 +482,7 @@ mod tests {
                 .is_some_and(|why| why.contains("1 of 3")),
             "{json}"
         );
-        let text = for_people(&Known::Headless(left), &Hosts::default());
+        let text = observed.to_text();
         assert!(
             text.contains("n2 at b:1, c:1;") && text.contains("unreachable"),
             "{text}"

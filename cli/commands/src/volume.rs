@@ -20,6 +20,7 @@ use polyfs_schema::snapshot::SnapshotError;
 use polyfs_schema::volume::{
     CloneRecord, Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeOptions, VolumeSettings,
 };
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::advice::Advisor;
@@ -86,10 +87,10 @@ impl Listing {
         })
     }
 
-    pub(crate) fn to_json(&self) -> Value {
+    pub(crate) fn rows(&self) -> Vec<VolumeRow> {
         self.volumes
             .iter()
-            .map(|it| to_json(it, &self.settings))
+            .map(|it| to_row(it, &self.settings))
             .collect()
     }
 }
@@ -191,7 +192,7 @@ async fn execute(
             let volumes = &mut listing.volumes;
             volumes.retain(|it| *all || it.is_live());
             volumes.sort_by(|a, b| a.record.name.cmp(&b.record.name));
-            return Ok((listing.to_json(), to_table(&listing)));
+            return Ok((json!(listing.rows()), to_table(&listing)));
         }
         VolumeCommand::Show { target } => return show(access, &target.name).await,
         VolumeCommand::Clone(options) => {
@@ -234,7 +235,7 @@ async fn execute(
     }
     let settings = Settings::fetch(access).await?;
     Ok((
-        json!({ "done": true, "volume": to_json(&changed, &settings) }),
+        json!({ "done": true, "volume": to_row(&changed, &settings) }),
         summary(&changed, &settings),
     ))
 }
@@ -251,13 +252,16 @@ async fn show(access: &ClusterAccess, label: &str) -> anyhow::Result<(Value, Str
     let Some(volume) = listing.volumes.first() else {
         return Err(VolumeError::NotFound(label.into()).into());
     };
-    let mut json = json!({ "done": true, "volume": to_json(volume, &listing.settings) });
     // A recovered volume has lost its origin with its creation time.
     let records = clones::records(access)
         .await
         .ok()
         .filter(|_| volume.record.created.is_some());
-    json["volume"]["origin"] = json!(records.and_then(|it| origin(volume.id, &it, &names)));
+    let details = VolumeDetails {
+        row: to_row(volume, &listing.settings),
+        origin: records.and_then(|it| origin(volume.id, &it, &names)),
+    };
+    let json = json!({ "done": true, "volume": details });
     Ok((json, to_table(&listing)))
 }
 
@@ -468,7 +472,49 @@ fn quota_warning(volume: &VolumeInfo) -> Option<String> {
     })
 }
 
-pub(crate) fn to_json(
+/// A volume in the output of `--json`.
+#[derive(Clone, Serialize)]
+#[cfg_attr(test, derive(Default))]
+pub(crate) struct VolumeRow {
+    pub(crate) name: String,
+    pub(crate) id: VolumeId,
+    pub(crate) state: &'static str,
+    pub(crate) size: Option<u64>,
+    pub(crate) files: Option<u64>,
+    pub(crate) metadata: &'static str,
+    pub(crate) exclusive: bool,
+    pub(crate) writer: Option<String>,
+    pub(crate) erasure_after_seconds: Option<u64>,
+    pub(crate) root: Option<RootRow>,
+    pub(crate) used_bytes: u64,
+    pub(crate) used_files: u64,
+    pub(crate) mounts: Vec<String>,
+    pub(crate) created: Option<String>,
+    pub(crate) purge_at: Option<String>,
+}
+
+impl VolumeRow {
+    pub(crate) fn is_ready(&self) -> bool {
+        self.state == Phase::Ready.word()
+    }
+}
+
+#[derive(Clone, Serialize)]
+pub(crate) struct RootRow {
+    uid: u32,
+    gid: u32,
+    mode: String,
+}
+
+/// The output of `polyfs volume show`.
+#[derive(Serialize)]
+struct VolumeDetails {
+    #[serde(flatten)]
+    row: VolumeRow,
+    origin: Option<Value>,
+}
+
+pub(crate) fn to_row(
     VolumeInfo {
         id,
         record,
@@ -476,29 +522,29 @@ pub(crate) fn to_json(
         mounts,
     }: &VolumeInfo,
     settings: &Settings,
-) -> Value {
-    json!({
-        "name": record.name,
-        "id": id.0,
-        "state": shown_phase(record).word(),
-        "size": record.quota.bytes,
-        "files": record.quota.files,
-        "metadata": metadata_mode(settings, *id),
-        "exclusive": settings.is_exclusive(*id),
-        "writer": settings.writers.get(id),
-        "erasure_after_seconds": settings.erasure.get(id).map(Duration::as_secs),
+) -> VolumeRow {
+    VolumeRow {
+        name: record.name.clone(),
+        id: *id,
+        state: shown_phase(record).word(),
+        size: record.quota.bytes,
+        files: record.quota.files,
+        metadata: metadata_mode(settings, *id),
+        exclusive: settings.is_exclusive(*id),
+        writer: settings.writers.get(id).cloned(),
+        erasure_after_seconds: settings.erasure.get(id).map(Duration::as_secs),
         // A recovered volume has lost these options with its creation time.
-        "root": record.created.map(|_| json!({
-            "uid": record.root.uid,
-            "gid": record.root.gid,
-            "mode": format!("{:04o}", record.root.mode),
-        })),
-        "used_bytes": usage.bytes,
-        "used_files": usage.files,
-        "mounts": mounts,
-        "created": record.created.map(utc),
-        "purge_at": record.phase.purge_at().map(utc),
-    })
+        root: record.created.map(|_| RootRow {
+            uid: record.root.uid,
+            gid: record.root.gid,
+            mode: format!("{:04o}", record.root.mode),
+        }),
+        used_bytes: usage.bytes,
+        used_files: usage.files,
+        mounts: mounts.clone(),
+        created: record.created.map(utc),
+        purge_at: record.phase.purge_at().map(utc),
+    }
 }
 
 fn to_table(Listing { volumes, settings }: &Listing) -> String {

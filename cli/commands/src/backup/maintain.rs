@@ -1,9 +1,12 @@
 //! `polyfs backup list`, `verify` and `prune`, which need only the target.
 
+use std::collections::BTreeSet;
+
 use polyfs_args::backup_options::{Location, Prune, Verify};
 use polyfs_backup::{Error, PruneOptions, Pruned, Retention, Verification};
 use polyfs_cli_support::format::{bytes, table, utc};
 use polyfs_cli_support::output;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{Meter, Outcome, Site, now, to_json};
@@ -61,18 +64,28 @@ pub(super) fn verify(options: &Verify) -> anyhow::Result<()> {
     complaint.map_or(Ok(()), Err)
 }
 
+#[derive(Serialize)]
+struct VerifyReport<'a> {
+    done: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    code: Option<&'static str>,
+    intact: &'a [String],
+    affected: &'a [String],
+    damaged: &'a BTreeSet<String>,
+    missing: &'a BTreeSet<String>,
+    bytes: u64,
+}
+
 fn describe_verification(found: &Verification) -> (Value, String) {
-    let mut json = json!({
-        "done": found.is_clean(),
-        "intact": found.intact,
-        "affected": found.affected,
-        "damaged": found.damaged,
-        "missing": found.missing,
-        "bytes": found.bytes,
-    });
-    if !found.is_clean() {
-        json["code"] = json!("damaged");
-    }
+    let report = VerifyReport {
+        done: found.is_clean(),
+        code: (!found.is_clean()).then_some("damaged"),
+        intact: &found.intact,
+        affected: &found.affected,
+        damaged: &found.damaged,
+        missing: &found.missing,
+        bytes: found.bytes,
+    };
     let mut lines = Vec::from_iter(found.damaged.iter().map(|it| format!("{it} is damaged")));
     lines.extend(found.missing.iter().map(|it| format!("{it} is missing")));
     lines.extend(
@@ -89,7 +102,7 @@ fn describe_verification(found: &Verification) -> (Value, String) {
         "{intact} of {all} backups are intact; checked {}",
         bytes(found.bytes)
     ));
-    (json, lines.join("\n"))
+    (json!(report), lines.join("\n"))
 }
 
 pub(super) fn prune(flags: &Prune) -> Outcome {

@@ -13,7 +13,8 @@ use polyfs_cli_support::output::{self, Usage};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::schedule::Interval;
 use polyfs_schema::volume::{Phase, VolumeInfo};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
 use super::create::Runner;
 use super::{Interrupted, Outcome, Site, maintain, now};
@@ -46,7 +47,7 @@ pub(super) fn run(options: &ScheduleBackups) -> anyhow::Result<()> {
     match schedule(options) {
         Err(error) if error.is::<Interrupted>() && !options.once => Ok(()),
         Err(error) if options.location.common.json => {
-            output::print(&failure_json(&error).to_string())?;
+            print_failure_json(&error, None)?;
             Err(error)
         }
         result => result,
@@ -59,8 +60,23 @@ fn permanent(error: anyhow::Error) -> anyhow::Error {
     error.context(Usage(text))
 }
 
-fn failure_json(error: &anyhow::Error) -> Value {
-    json!({ "done": false, "code": code(error), "why": output::explain(error) })
+#[derive(Serialize)]
+struct FailureReport<'a> {
+    done: bool,
+    code: &'static str,
+    why: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    volume: Option<&'a str>,
+}
+
+fn print_failure_json(error: &anyhow::Error, volume: Option<&str>) -> anyhow::Result<()> {
+    let report = FailureReport {
+        done: false,
+        code: code(error),
+        why: output::explain(error),
+        volume,
+    };
+    output::print(&json!(report).to_string())
 }
 
 fn schedule(options: &ScheduleBackups) -> anyhow::Result<()> {
@@ -200,11 +216,7 @@ impl Scheduler<'_> {
             Err(error) => {
                 self.has_failed = true;
                 if self.options.location.common.json {
-                    let mut json = failure_json(&error);
-                    if let Some(name) = volume {
-                        json["volume"] = json!(name);
-                    }
-                    output::print(&json.to_string())?;
+                    print_failure_json(&error, volume)?;
                 }
                 let subject = volume.map_or_else(|| "prune".into(), |it| format!("volume {it}"));
                 output::notice(&format!("polyfs: {subject}: {}", output::explain(&error)));

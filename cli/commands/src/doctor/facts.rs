@@ -8,7 +8,6 @@ use polyfs_master::status::{ClusterStatus, NodeState};
 use polyfs_schema::diagnosis::{Diagnosis, Quorum};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
-use serde_json::Value;
 
 use super::network::Links;
 use crate::backup_status::Backups;
@@ -17,12 +16,12 @@ use crate::erasure::SealedBlocks;
 use crate::hosts::Hosts;
 use crate::mirror_status::Mirrors;
 use crate::secure::{SecurityWarning, Survey};
-use crate::status;
+use crate::status::report::StatusReport;
+use crate::status::{self, Observation};
 
 pub(crate) struct Facts {
     pub(crate) known: Known,
-    /// The output of `polyfs status --json`.
-    pub(crate) status: Value,
+    pub(crate) status: StatusReport,
     pub(super) security_warnings: Vec<SecurityWarning>,
     pub(crate) hosts: Hosts,
     pub(super) nodes: Vec<Node>,
@@ -109,24 +108,25 @@ impl Facts {
         for node in &mut nodes {
             node.response = responses.remove(&node.id);
         }
-        let status = blocks.annotate(status::present(&known, volumes.as_ref(), &hosts));
-        let (status, _) =
-            backups.annotate(mirrors.annotate(hosts.annotate(security.annotate(status))));
-        Self {
+        let observed = Observation {
             known,
-            status,
-            security_warnings: security.warnings(),
+            volumes,
+            security,
+            blocks,
+            mirrors,
             hosts,
+            backups,
+        };
+        Self {
+            status: observed.report(),
+            known: observed.known,
+            security_warnings: observed.security.warnings(),
+            hosts: observed.hosts,
             nodes,
             links,
             quorums,
             is_estimate,
         }
-    }
-
-    /// The elements of an array in the status.
-    pub(super) fn listed(&self, key: &str) -> &[Value] {
-        self.status[key].as_array().map_or(&[], Vec::as_slice)
     }
 }
 

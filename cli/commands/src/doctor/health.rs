@@ -3,23 +3,26 @@
 use polyfs_access::status::Known;
 use polyfs_master::status::NodeState;
 use polyfs_schema::messages::HealthReason;
-use serde_json::Value;
+use polyfs_schema::status::Verdict;
 
 use super::facts::{Facts, Node};
 use super::finding::{Check, Finding, Fix, shell_word};
 use super::problem::Problem;
 use crate::advice::{Remedy, THREE_NODES};
+use crate::backup_status::{BackupRow, BackupState};
+use crate::mirror_status::{MirrorRow, MirrorState};
+use crate::volume::VolumeRow;
 
 const QUOTA_WARNING_PERCENT: u128 = 90;
 
 pub(crate) fn headline(facts: &Facts) -> &'static str {
-    match (&facts.known, facts.status["health"].as_str()) {
+    match (&facts.known, facts.status.health) {
         (Known::Headless(_), _) => {
             "The cluster has no quorum. It resumes by itself when enough nodes are back."
         }
-        (_, Some("ok")) => "All data is available and fully replicated.",
-        (_, Some("degraded")) => "All data is available, with reduced redundancy.",
-        _ if facts.status["erasure"]["lost_blocks"].as_u64() > Some(0) => {
+        (_, Verdict::Ok) => "All data is available and fully replicated.",
+        (_, Verdict::Degraded) => "All data is available, with reduced redundancy.",
+        _ if facts.status.erasure.is_some_and(|it| it.lost_blocks > 0) => {
             "Some data is unavailable until the nodes with its shards are back."
         }
         _ => "Some data is unavailable until its groups have a quorum again.",
@@ -36,9 +39,9 @@ pub(crate) fn check(facts: &Facts) -> Vec<Finding> {
     found.extend(missing.map(|node| unreachable(facts, node)));
     Check::Reachability.conclude(&mut found, "this machine reaches every node");
     Check::Health.conclude(&mut found, headline(facts));
-    found.extend(facts.listed("volumes").iter().filter_map(quota));
-    found.extend(facts.listed("mirrors").iter().filter_map(mirror));
-    found.extend(facts.listed("backups").iter().filter_map(backup));
+    found.extend(facts.status.volumes.iter().flatten().filter_map(quota));
+    found.extend(facts.status.mirrors.iter().flatten().filter_map(mirror));
+    found.extend(facts.status.backups.iter().flatten().filter_map(backup));
     for warning in facts.hosts.warnings() {
         let (advice, command) = warning.fix();
         let remedy = Remedy::Fixed(advice, command);
@@ -107,7 +110,7 @@ fn redundancy_fix(facts: &Facts, reason: &HealthReason) -> Remedy {
     };
     let has_three_nodes = facts.nodes.len() >= 3;
     let is_node_down = facts.nodes.iter().any(|it| !it.is_up);
-    let is_healthy = facts.status["health"] == "ok";
+    let is_healthy = facts.status.health == Verdict::Ok;
     let fix = match reason {
         SoleVoter { .. } | MoreSoleVoters { .. } if has_three_nodes && is_healthy => (
             "Keep at least three replicas of everything.",
@@ -161,9 +164,10 @@ fn unreachable(facts: &Facts, node: &Node) -> Finding {
             .iter()
             .any(|it| it.id == *id && it.state == NodeState::Dead && it.replicas == 0)
             && !facts
-                .listed("nodes")
+                .status
+                .nodes
                 .iter()
-                .any(|it| it["id"] == id.0 && it["shards"].as_u64() > Some(0))
+                .any(|it| it.id == Some(*id) && it.shards > Some(0))
         {
             return Problem::NodeUnreachable.warning(
                 format!("{text} and holds no data"),
@@ -186,48 +190,51 @@ pub(super) fn port_test(node: &Node) -> String {
     )
 }
 
-fn quota(volume: &Value) -> Option<Finding> {
-    let name = volume["name"]
-        .as_str()
-        .filter(|_| volume["state"] == "ready")?;
-    [("size", "used_bytes"), ("files", "used_files")]
-        .into_iter()
-        .find_map(|(flag, used)| {
-            let (limit, used) = (volume[flag].as_u64()?, volume[used].as_u64()?);
-            let percent = (u128::from(used) * 100).checked_div(limit.into())?;
-            let command = format!(
-                "polyfs volume set {} --{flag} {}",
-                shell_word(name, "VOLUME"),
-                limit.max(used).saturating_mul(2)
-            );
-            let text = format!("volume {name} uses {percent}% of its quota");
-            (percent >= QUOTA_WARNING_PERCENT).then(|| {
-                Problem::QuotaNearlyFull.warning(
-                    text,
-                    ("Delete files, or raise the quota.", command.as_str()),
-                )
-            })
+fn quota(volume: &VolumeRow) -> Option<Finding> {
+    let name = volume.is_ready().then_some(&volume.name)?;
+    [
+        ("size", volume.size, volume.used_bytes),
+        ("files", volume.files, volume.used_files),
+    ]
+    .into_iter()
+    .find_map(|(flag, limit, used)| {
+        let limit = limit?;
+        let percent = (u128::from(used) * 100).checked_div(limit.into())?;
+        let command = format!(
+            "polyfs volume set {} --{flag} {}",
+            shell_word(name, "VOLUME"),
+            limit.max(used).saturating_mul(2)
+        );
+        let text = format!("volume {name} uses {percent}% of its quota");
+        (percent >= QUOTA_WARNING_PERCENT).then(|| {
+            Problem::QuotaNearlyFull.warning(
+                text,
+                ("Delete files, or raise the quota.", command.as_str()),
+            )
         })
+    })
 }
 
-fn mirror(mirror: &Value) -> Option<Finding> {
-    let [volume, target, host, state] =
-        ["volume", "target", "host", "state"].map(|key| mirror[key].as_str().unwrap_or_default());
-    let cause = mirror["error"]
-        .as_str()
-        .or((state == "unreachable").then_some("its process does not report"))?;
+fn mirror(mirror: &MirrorRow) -> Option<Finding> {
+    let (volume, target, state) = (&mirror.volume, &mirror.target, mirror.state.name());
+    let is_unreachable = mirror.state == MirrorState::Unreachable;
+    let cause = mirror
+        .error
+        .as_deref()
+        .or(is_unreachable.then_some("its process does not report"))?;
     Some(Problem::MirrorFailing.warning(
         format!("the mirror of {volume} at {target} is {state}: {cause}"),
-        Remedy::RestartMirror(host.into()),
+        Remedy::RestartMirror(mirror.host.clone()),
     ))
 }
 
-fn backup(backup: &Value) -> Option<Finding> {
-    let [volume, target, host, state] =
-        ["volume", "target", "host", "state"].map(|key| backup[key].as_str().unwrap_or_default());
-    let cause = backup["error"]
-        .as_str()
-        .or((state == "overdue").then_some("its schedule has missed two periods"))?;
+fn backup(backup: &BackupRow) -> Option<Finding> {
+    let (volume, target, state) = (&backup.volume, &backup.target, backup.state.name());
+    let is_overdue = backup.state == BackupState::Overdue;
+    let cause = backup
+        .error
+        .as_deref()
+        .or(is_overdue.then_some("its schedule has missed two periods"))?;
     let text = format!("the backup of {volume} on {target} is {state}: {cause}");
-    Some(Problem::BackupBehind.warning(text, Remedy::RetryBackup(host.into())))
+    Some(Problem::BackupBehind.warning(text, Remedy::RetryBackup(backup.host.clone())))
 }

@@ -242,7 +242,7 @@ fn plaintext(facts: &Facts, found: &mut Vec<Finding>) {
         };
         found.push(Problem::Security(warning).warning(warning.summary(), fix));
     }
-    if facts.status["security"]["tls"].is_null() {
+    if facts.status.security.tls.is_none() {
         found.push(Check::Plaintext.skipped("no node reported its TLS mode"));
     }
     Check::Plaintext.conclude(found, "the nodes require TLS");

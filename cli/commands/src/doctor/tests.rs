@@ -16,10 +16,14 @@ use super::finding::{Severity, shell_word};
 use super::host;
 use super::tolerance::Tolerance;
 use crate::advice::Advisor;
+use crate::backup_status::{BackupRow, BackupState};
 use crate::hosts::Hosts;
 use crate::hosts::tests::swarm_host;
+use crate::mirror_status::{MirrorRow, MirrorState};
 use crate::overview::Overview;
 use crate::secure::SecurityWarning;
+use crate::status::Observation;
+use crate::volume::VolumeRow;
 
 fn facts(known: Known, groups: &[&[u64]]) -> Facts {
     let mut nodes = Node::all(&known);
@@ -33,9 +37,10 @@ fn facts(known: Known, groups: &[&[u64]]) -> Facts {
         voters: ids.iter().copied().map(NodeId).collect(),
         needed: ids.len() / 2 + 1,
     });
+    let observed = Observation::new(known, Hosts::default());
     Facts {
-        status: crate::status::present(&known, None, &Hosts::default()).0,
-        known,
+        status: observed.report(),
+        known: observed.known,
         security_warnings: Vec::new(),
         hosts: Hosts::default(),
         nodes,
@@ -187,10 +192,21 @@ fn problems_of_the_status_get_commands() {
             "a new reason",
         ],
     );
-    facts.status["volumes"] =
-        json!([{ "name": "db", "state": "ready", "files": 10, "used_files": 9 }]);
-    facts.status["mirrors"] = json!([{ "state": "unreachable" }]);
-    facts.status["backups"] = json!([{ "state": "overdue" }]);
+    facts.status.volumes = Some(vec![VolumeRow {
+        name: "db".into(),
+        state: "ready",
+        files: Some(10),
+        used_files: 9,
+        ..VolumeRow::default()
+    }]);
+    facts.status.mirrors = Some(vec![MirrorRow {
+        state: MirrorState::Unreachable,
+        ..MirrorRow::default()
+    }]);
+    facts.status.backups = Some(vec![BackupRow {
+        state: BackupState::Overdue,
+        ..BackupRow::default()
+    }]);
     for expected in [
         "node drain n2",
         "a new reason",
@@ -258,7 +274,8 @@ fn a_swarm_gets_its_own_commands_and_the_names_of_its_dead_hosts() {
         assert!(found.contains(expected), "{expected}: {found}");
     }
     assert!(!found.contains("systemctl"), "{found}");
-    let (json, text) = crate::status::present(&facts.known, None, &facts.hosts);
+    let observed = Observation::new(facts.known, facts.hosts);
+    let (json, text) = (json!(observed.report()), observed.to_text());
     assert_eq!(json["nodes"][2]["host"], "three");
     assert!(text.contains("three") && text.contains("docker recover"));
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use polyfs_schema::diagnosis::Quorum;
 use polyfs_schema::ids::NodeId;
+use polyfs_schema::status::Verdict;
 use serde_json::{Value, json};
 
 use super::facts::{Facts, Node};
@@ -35,7 +36,7 @@ impl Tolerance {
             .filter(|it| it.response.is_some())
             .collect();
         let ids: Vec<NodeId> = running.iter().map(|it| it.id).collect();
-        let is_available = facts.status["health"] != "unavailable" && !facts.quorums.is_empty();
+        let is_available = facts.status.health != Verdict::Unavailable && !facts.quorums.is_empty();
         let survives = |quorum: &Quorum, lost: usize| {
             is_available && votes(quorum, &ids) >= quorum.needed + lost
         };

@@ -2,12 +2,11 @@
 
 use polyfs_access::status::{ClusterView, look};
 use polyfs_access::volume::erasure;
-use serde_json::{Value, json};
 
 use crate::cluster::ClusterAccess;
 
 /// The number of shards that layouts still place on removed nodes.
-pub(super) struct RemovedShards(u64);
+pub(super) struct RemovedShards(pub(super) u64);
 
 impl RemovedShards {
     /// Zero if the master is unreachable.
@@ -21,11 +20,6 @@ impl RemovedShards {
             return Self(erasure.shards.values().sum());
         }
         Self(0)
-    }
-
-    pub(super) fn annotate_json(&self, mut report: Value) -> Value {
-        report["shards_on_removed_nodes"] = json!(self.0);
-        report
     }
 
     pub(super) fn annotate_text(&self, report: String) -> String {
@@ -48,7 +42,7 @@ mod tests {
 
     #[test]
     fn all_is_not_well_until_a_removed_nodes_shards_are_rebuilt() {
-        let report = || super::super::for_people(&Report::default(), &Coverage::default());
+        let report = || super::super::to_text(&Report::default(), &Coverage::default());
         assert!(
             RemovedShards(0)
                 .annotate_text(report())

@@ -1,12 +1,13 @@
-//! The current load and the contended locks as JSON, for `polyfs top` and the console.
+//! The current load and the contended locks, for `polyfs top` and the console. Field names are JSON keys.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use polyfs_access::metrics::HISTORY_STEP;
-use polyfs_schema::metrics::{Load, LockUse, MountReport};
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::metrics::{Load, LockUse, MountLabels, MountReport};
 use polyfs_schema::vfs::LockKind;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::Collected;
 
@@ -14,68 +15,126 @@ const LOCKED_FILES_MAX: usize = 100;
 
 type Locker<'a> = (&'a MountReport, &'a LockUse);
 
-pub(crate) fn current(all: &Collected) -> Value {
-    let load = |fields, mounts: &[MountReport]| {
-        let loads: Vec<_> = mounts
-            .iter()
-            .map(|it| (it.sample.recent, it.window))
-            .collect();
-        with_rates(fields, &loads)
-    };
+#[derive(Serialize)]
+pub(crate) struct LoadReport<'a> {
+    total: Rates,
+    pub(crate) volumes: Vec<VolumeLoad<'a>>,
+    pub(crate) mounts: Vec<MountLoad<'a>>,
+    pub(crate) locks: Vec<ContendedLock<'a>>,
+    pub(crate) missing_nodes: &'a [NodeId],
+}
+
+#[derive(Serialize)]
+pub(super) struct LoadHistory<'a> {
+    #[serde(flatten)]
+    current: LoadReport<'a>,
+    step_seconds: u64,
+    /// Oldest first.
+    history: Vec<Rates>,
+}
+
+#[derive(Serialize)]
+pub(crate) struct VolumeLoad<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) mounts: usize,
+    #[serde(flatten)]
+    pub(crate) rates: Rates,
+}
+
+#[derive(Serialize)]
+pub(crate) struct MountLoad<'a> {
+    #[serde(flatten)]
+    pub(crate) labels: &'a MountLabels,
+    pub(crate) oldest_operation_seconds: u64,
+    #[serde(flatten)]
+    pub(crate) rates: Rates,
+}
+
+/// The latencies are `None` if there were no operations.
+#[derive(Serialize)]
+pub(crate) struct Rates {
+    pub(crate) ops_per_second: f64,
+    pub(crate) read_bytes_per_second: f64,
+    pub(crate) write_bytes_per_second: f64,
+    pub(crate) latency_mean_seconds: Option<f64>,
+    pub(crate) latency_max_seconds: Option<f64>,
+}
+
+#[derive(Serialize)]
+pub(crate) struct ContendedLock<'a> {
+    pub(crate) volume: &'a str,
+    pub(crate) path: &'a str,
+    pub(crate) holders: Vec<Process<'a>>,
+    pub(crate) waiters: Vec<Process<'a>>,
+}
+
+#[derive(Serialize)]
+pub(crate) struct Process<'a> {
+    pub(crate) host: &'a str,
+    pub(crate) mountpoint: &'a str,
+    pub(crate) pid: u32,
+    pub(crate) command: &'a str,
+}
+
+pub(crate) fn current(all: &Collected) -> LoadReport<'_> {
     let volumes = all
         .mounts
         .chunk_by(|a, b| a.labels.volume == b.labels.volume);
-    let volumes = volumes.map(|mounts| {
-        load(
-            json!({"name": mounts[0].labels.volume, "mounts": mounts.len()}),
-            mounts,
-        )
+    let volumes = volumes.map(|mounts| VolumeLoad {
+        name: &mounts[0].labels.volume,
+        mounts: mounts.len(),
+        rates: Rates::of_mounts(mounts),
     });
-    let mounts = all.mounts.iter().map(|mount| {
-        let mut fields = json!(mount.labels);
-        fields["oldest_operation_seconds"] = mount.sample.oldest_operation_seconds.into();
-        load(fields, std::slice::from_ref(mount))
+    let mounts = all.mounts.iter().map(|mount| MountLoad {
+        labels: &mount.labels,
+        oldest_operation_seconds: mount.sample.oldest_operation_seconds,
+        rates: Rates::of_mounts(std::slice::from_ref(mount)),
     });
-    json!({
-        "total": load(json!({}), &all.mounts),
-        "volumes": volumes.collect::<Value>(),
-        "mounts": mounts.collect::<Value>(),
-        "locks": locks(&all.mounts),
-        "missing_nodes": all.missing,
-    })
-}
-
-pub(super) fn with_history(all: &Collected) -> Value {
-    let mut json = current(all);
-    json["step_seconds"] = HISTORY_STEP.as_secs().into();
-    json["history"] = all
-        .history
-        .iter()
-        .rev()
-        .map(|load| with_rates(json!({}), &[(*load, HISTORY_STEP)]))
-        .collect();
-    json
-}
-
-/// Adds the combined rates of concurrent loads, each measured over its own window.
-fn with_rates(mut fields: Value, loads: &[(Load, Duration)]) -> Value {
-    let rate = |count: fn(&Load) -> u64| {
-        let rates = loads
-            .iter()
-            .map(|(load, window)| count(load) as f64 / window.as_secs_f64().max(1e-3));
-        Value::from((rates.fold(0.0, |sum, rate| sum + rate) * 10.0).round() / 10.0)
-    };
-    fields["ops_per_second"] = rate(|load| load.operations);
-    fields["read_bytes_per_second"] = rate(|load| load.read_bytes);
-    fields["write_bytes_per_second"] = rate(|load| load.written_bytes);
-    let mut sum = Load::default();
-    for (load, _) in loads {
-        sum.add(load);
+    LoadReport {
+        total: Rates::of_mounts(&all.mounts),
+        volumes: volumes.collect(),
+        mounts: mounts.collect(),
+        locks: locks(&all.mounts),
+        missing_nodes: &all.missing,
     }
-    let mean = sum.latency_nanos.checked_div(sum.operations);
-    fields["latency_mean_seconds"] = mean.map(|nanos| nanos as f64 / 1e9).into();
-    fields["latency_max_seconds"] = mean.map(|_| sum.latency_max_nanos as f64 / 1e9).into();
-    fields
+}
+
+pub(super) fn with_history(all: &Collected) -> LoadHistory<'_> {
+    let steps = all.history.iter().rev();
+    LoadHistory {
+        current: current(all),
+        step_seconds: HISTORY_STEP.as_secs(),
+        history: steps.map(|it| Rates::new(&[(*it, HISTORY_STEP)])).collect(),
+    }
+}
+
+impl Rates {
+    fn of_mounts(mounts: &[MountReport]) -> Self {
+        let loads = mounts.iter().map(|it| (it.sample.recent, it.window));
+        Self::new(&Vec::from_iter(loads))
+    }
+
+    /// Combines concurrent loads, each measured over its own window.
+    fn new(loads: &[(Load, Duration)]) -> Self {
+        let rate = |count: fn(&Load) -> u64| {
+            let rates = loads
+                .iter()
+                .map(|(load, window)| count(load) as f64 / window.as_secs_f64().max(1e-3));
+            (rates.fold(0.0, |sum, rate| sum + rate) * 10.0).round() / 10.0
+        };
+        let mut sum = Load::default();
+        for (load, _) in loads {
+            sum.add(load);
+        }
+        let mean = sum.latency_nanos.checked_div(sum.operations);
+        Self {
+            ops_per_second: rate(|load| load.operations),
+            read_bytes_per_second: rate(|load| load.read_bytes),
+            write_bytes_per_second: rate(|load| load.written_bytes),
+            latency_mean_seconds: mean.map(|nanos| nanos as f64 / 1e9),
+            latency_max_seconds: mean.map(|_| sum.latency_max_nanos as f64 / 1e9),
+        }
+    }
 }
 
 /// Locks meet within a volume, but those of a snapshot only within one mount.
@@ -93,7 +152,7 @@ fn conflict((one, held): Locker<'_>, (other, wanted): Locker<'_>) -> bool {
         && [held.range.kind, wanted.range.kind].contains(&LockKind::Exclusive)
 }
 
-fn locks(mounts: &[MountReport]) -> Value {
+fn locks(mounts: &[MountReport]) -> Vec<ContendedLock<'_>> {
     let mut files = BTreeMap::new();
     for mount in mounts {
         for (lock, path) in &mount.sample.wanted {
@@ -117,28 +176,26 @@ fn locks(mounts: &[MountReport]) -> Value {
     }
     let files = files.into_iter().take(LOCKED_FILES_MAX);
     files
-        .map(|(((volume, _), _), (path, waiters, holders))| {
-            json!({
-                "volume": volume,
-                "path": path,
-                "holders": processes(holders),
-                "waiters": processes(waiters),
-            })
-        })
+        .map(
+            |(((volume, _), _), (path, waiters, holders))| ContendedLock {
+                volume,
+                path,
+                holders: processes(holders),
+                waiters: processes(waiters),
+            },
+        )
         .collect()
 }
 
-fn processes(mut lockers: Vec<Locker<'_>>) -> Value {
+fn processes(mut lockers: Vec<Locker<'_>>) -> Vec<Process<'_>> {
     lockers.dedup_by_key(|(mount, lock)| (mount.id, lock.range.pid));
-    let process = |(mount, lock): Locker<'_>| {
-        json!({
-            "host": mount.labels.host,
-            "mountpoint": mount.labels.mountpoint,
-            "pid": lock.range.pid,
-            "command": lock.command,
-        })
-    };
-    lockers.into_iter().map(process).collect()
+    let processes = lockers.into_iter().map(|(mount, lock)| Process {
+        host: &mount.labels.host,
+        mountpoint: &mount.labels.mountpoint,
+        pid: lock.range.pid,
+        command: &lock.command,
+    });
+    processes.collect()
 }
 
 #[cfg(test)]
@@ -146,6 +203,7 @@ mod tests {
     use polyfs_schema::metrics::MountReports;
     use polyfs_schema::place::Ino;
     use polyfs_schema::vfs::{LockOwner, LockRange};
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -165,7 +223,7 @@ mod tests {
                 history: vec![],
             });
         }
-        let json = with_history(&all);
+        let json = json!(with_history(&all));
         assert_eq!(json["volumes"][0]["mounts"], 2);
         assert_eq!(json["total"]["ops_per_second"], 25.0);
         assert_eq!(
@@ -203,11 +261,11 @@ mod tests {
         ]);
         mounts[2].labels.snapshot = Some("daily".into());
         mounts[3].labels.volume = "other".into();
-        assert_eq!(locks(&mounts), json!([]));
+        assert_eq!(json!(locks(&mounts)), json!([]));
         let wanted = holder(1, 0, LockKind::Shared).sample.held.remove(0);
         mounts[0].sample.wanted.push((wanted, "db".into()));
         assert_eq!(
-            locks(&mounts)[0]["holders"],
+            json!(locks(&mounts))[0]["holders"],
             json!([{"host": "", "mountpoint": "", "pid": 2, "command": ""}])
         );
     }

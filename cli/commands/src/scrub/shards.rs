@@ -8,7 +8,6 @@ use polyfs_connect::checks;
 use polyfs_region::audit::Finding;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::request::ChunkName;
-use serde_json::{Value, json};
 
 use crate::cluster::ClusterAccess;
 
@@ -17,9 +16,9 @@ pub(super) struct ShardFindings {
     damaged: BTreeMap<NodeId, BTreeSet<ChunkName>>,
     /// What each node's own pass has found. Those shards may be rebuilt before they can be listed.
     counted: BTreeMap<NodeId, u64>,
-    lost: BTreeSet<ChunkName>,
+    pub(super) lost: BTreeSet<ChunkName>,
     /// Why the check is incomplete.
-    error: Option<String>,
+    pub(super) error: Option<String>,
 }
 
 impl ShardFindings {
@@ -65,7 +64,7 @@ impl ShardFindings {
     }
 
     /// The least number of bad shards on each node that has any.
-    fn bad_shards(&self) -> BTreeMap<NodeId, u64> {
+    pub(super) fn bad_shards(&self) -> BTreeMap<NodeId, u64> {
         let mut all = self.counted.clone();
         for (node, chunks) in &self.damaged {
             let shards = all.entry(*node).or_default();
@@ -76,20 +75,6 @@ impl ShardFindings {
 
     pub(super) fn is_clean(&self) -> bool {
         self.bad_shards().is_empty() && self.lost.is_empty() && self.error.is_none()
-    }
-
-    pub(super) fn annotate_json(&self, mut report: Value) -> Value {
-        let damaged = self
-            .bad_shards()
-            .into_iter()
-            .map(|(node, shards)| json!({ "node": node.0, "shards": shards }));
-        report["damaged_shards"] = damaged.collect();
-        report["lost_blocks"] = json!(self.lost.len());
-        report["shards_not_checked"] = json!(self.error);
-        if !self.is_clean() {
-            report["clean"] = json!(false);
-        }
-        report
     }
 
     pub(super) fn annotate_text(&self, report: String) -> String {

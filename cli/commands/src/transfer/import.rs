@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::{Session, copy, describe, failure, local_failure, on_thread, progress_bar};
 use crate::cluster::{self, ClusterAccess};
-use crate::volume::{Settings, check_erasure, owned_by_caller, set_erasure, to_json};
+use crate::volume::{Settings, check_erasure, owned_by_caller, set_erasure, to_row};
 
 /// An open source, and what is known of its size.
 struct Input {
@@ -124,7 +124,7 @@ async fn execute(options: &Import, input: Input) -> anyhow::Result<(Value, Strin
     }
     // Its session has ended since.
     let current = volume::find(access, name).await.unwrap_or(published);
-    let volume = to_json(&current, &Settings::fetch(access).await?);
+    let volume = to_row(&current, &Settings::fetch(access).await?);
     Ok((
         json!({ "done": true, "volume": volume, "entries": totals.entries, "bytes": totals.bytes }),
         format!("imported {} into volume {name}", describe(totals)),

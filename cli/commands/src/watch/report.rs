@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use polyfs_region::change_feed::{Event, EventKind, Rescan};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::escape::escaped;
+use serde::Serialize;
 use serde_json::json;
 
 /// One line of output, and one run of the hook.
@@ -12,6 +13,32 @@ use serde_json::json;
 pub(super) enum Report<'a> {
     Change(&'a Event),
     Gap(Rescan),
+}
+
+#[derive(Serialize)]
+struct JsonLine {
+    event: &'static str,
+    path: String,
+    /// Present if the path is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    path_base64: Option<String>,
+    #[serde(rename = "type")]
+    file_type: &'static str,
+    #[serde(flatten)]
+    details: Details,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Details {
+    Gap {
+        reason: &'static str,
+    },
+    Change {
+        /// As a number, it would lose precision in many parsers.
+        inode: String,
+        time: Option<String>,
+    },
 }
 
 impl<'a> Report<'a> {
@@ -67,20 +94,24 @@ impl<'a> Report<'a> {
 
     pub(super) fn json(self) -> String {
         let path = self.path();
-        let mut object = json!({"event": self.event(), "path": String::from_utf8_lossy(path), "type": self.file_type()});
-        if str::from_utf8(path).is_err() {
-            object["path_base64"] = STANDARD.encode(path).into();
-        }
-        match self {
-            Self::Gap(Rescan::Replaced) => object["reason"] = "replaced".into(),
-            Self::Gap(_) => object["reason"] = "expired".into(),
+        let details = match self {
+            Self::Gap(Rescan::Replaced) => Details::Gap { reason: "replaced" },
+            Self::Gap(_) => Details::Gap { reason: "expired" },
             Self::Change(event) => {
-                // As a number, it would lose precision in many parsers.
-                object["inode"] = event.ino.0.to_string().into();
                 let time = jiff::Timestamp::new(event.time.seconds, event.time.nanos.cast_signed());
-                object["time"] = time.ok().map(|it| it.to_string()).into();
+                Details::Change {
+                    inode: event.ino.0.to_string(),
+                    time: time.ok().map(|it| it.to_string()),
+                }
             }
-        }
-        object.to_string()
+        };
+        let line = JsonLine {
+            event: self.event(),
+            path: String::from_utf8_lossy(path).into_owned(),
+            path_base64: str::from_utf8(path).is_err().then(|| STANDARD.encode(path)),
+            file_type: self.file_type(),
+            details,
+        };
+        json!(line).to_string()
     }
 }
