@@ -3,8 +3,10 @@
 //! openraft's `AsyncRuntime` has no `self`, so this hangs on the thread. A simulation runs on one thread and has it for
 //! itself ([`crate::World::run`]).
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::sync::Weak;
 
 use madsim::task::NodeId;
 use madsim::time::TimeHandle;
@@ -17,6 +19,8 @@ struct Context {
     clocks: BTreeMap<NodeId, MachineClock>,
     recorder: Recorder,
     cleanups: Vec<Box<dyn FnOnce()>>,
+    /// Values that must not outlive the run, with their descriptions.
+    tracked: Vec<(String, Weak<dyn Any>)>,
 }
 
 thread_local! {
@@ -46,6 +50,22 @@ pub(crate) fn clean_up() {
     for cleanup in CONTEXT.with_borrow_mut(|context| std::mem::take(&mut context.cleanups)) {
         cleanup();
     }
+}
+
+/// Registers a value for [`leaks`].
+pub(crate) fn track(description: String, value: Weak<dyn Any>) {
+    CONTEXT.with_borrow_mut(|context| context.tracked.push((description, value)));
+}
+
+/// Describes the registered values that still exist.
+pub(crate) fn leaks() -> Vec<String> {
+    CONTEXT.with_borrow(|context| {
+        let tracked = context.tracked.iter();
+        tracked
+            .filter(|(_, value)| value.strong_count() > 0)
+            .map(|(what, value)| format!("{what} ({} clones)", value.strong_count()))
+            .collect()
+    })
 }
 
 /// Nanoseconds of true time since the simulation began; 0 outside one.

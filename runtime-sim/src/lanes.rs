@@ -32,6 +32,16 @@ struct Queue {
     working: bool,
 }
 
+/// A lane's task. If it is killed, it drops the queued jobs, which may own the lanes.
+struct Worker(Arc<Mutex<Queue>>);
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        let jobs = std::mem::take(&mut self.0.lock().jobs);
+        drop(jobs);
+    }
+}
+
 impl Lanes {
     pub(crate) fn new(drive: Drive) -> Self {
         Self {
@@ -56,11 +66,11 @@ impl Lanes {
         state.jobs.push_back(job);
         if !state.working {
             state.working = true;
-            let queue = Arc::clone(queue);
+            let worker = Worker(Arc::clone(queue));
             madsim::task::spawn(async move {
                 loop {
                     let job = {
-                        let mut queue = queue.lock();
+                        let mut queue = worker.0.lock();
                         let job = queue.jobs.pop_front();
                         queue.working = job.is_some();
                         job

@@ -283,3 +283,31 @@ fn the_end_of_a_run_drops_the_tasks_of_its_machines() {
     });
     assert_eq!(Arc::strong_count(&ticks), 1);
 }
+
+#[test]
+#[should_panic(expected = "the run leaked the runtime of one, boot 1")]
+fn a_leak_in_an_earlier_boot_fails_the_run() {
+    World::run(1, async |world| {
+        let machine = world.machine("one");
+        std::mem::forget(machine.attach());
+        machine.kill();
+        drop(machine.attach());
+    });
+}
+
+#[test]
+fn a_kill_drops_the_queued_disk_work() {
+    World::run(1, async |world| {
+        let machine = world.machine("one");
+        machine.disk().pause_lane(Lane::Log);
+        machine.start(async |runtime| {
+            let held = runtime.clone();
+            let _first = runtime.blocking(Lane::Log, || ());
+            runtime.blocking(Lane::Log, || drop(held)).await;
+        });
+        world.sleep(SECOND).await;
+        machine.kill();
+        world.sleep(SECOND).await;
+        assert_eq!(machine.runtime_clones(), 0);
+    });
+}

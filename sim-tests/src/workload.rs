@@ -5,7 +5,7 @@
 //! are one call that ends when the sync has succeeded, and nothing else is under way meanwhile that could see it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::channel::oneshot;
@@ -300,7 +300,8 @@ impl Notes {
 /// One mount at work. When its machine dies, what it had under way has an outcome that nobody learns.
 pub struct User<R> {
     runtime: R,
-    client: ClientHandle,
+    /// The client's own callback holds it weakly.
+    client: Arc<ClientHandle>,
     seat: Seat,
     id: ClientId,
     notes: Notes,
@@ -311,10 +312,10 @@ impl<R: Runtime> User<R> {
     #[must_use]
     pub fn new(runtime: R, client: ClientHandle, seat: Seat, notes: &Notes) -> Self {
         let id = notes.mount(seat);
-        let of_lost = notes.clone();
-        let deferring = notes.0.lock().is_deferred.then(|| client.clone());
+        let (client, of_lost) = (Arc::new(client), notes.clone());
+        let deferring = notes.0.lock().is_deferred.then(|| Arc::downgrade(&client));
         client.on_lost(Box::new(move |ino| {
-            if let Some(client) = &deferring {
+            if let Some(client) = deferring.as_ref().and_then(Weak::upgrade) {
                 of_lost.discarded(id, client.deferred_stats().losses);
             }
             of_lost.lost(id, ino);

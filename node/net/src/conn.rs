@@ -210,7 +210,8 @@ impl Conn {
             streams: Mutex::new(Some(SortedMap::new())),
         });
         runtime.spawn(Arc::clone(&conn).send_frames(sender, Arc::clone(&incoming)));
-        runtime.spawn(Arc::clone(&conn).receive_frames(receiver, incoming));
+        let guard = ReleaseCalls(Arc::clone(&conn));
+        runtime.spawn(Arc::clone(&conn).receive_frames(receiver, incoming, guard));
         if level.is_some() {
             runtime.spawn(Arc::clone(&conn).watch_peer(runtime.clone()));
         }
@@ -604,6 +605,7 @@ impl Conn {
         self: Arc<Self>,
         mut receiver: impl FrameReceiver,
         incoming: Arc<dyn Incoming>,
+        _guard: ReleaseCalls,
     ) {
         let mut fragments = Reassembler::default();
         while self.is_open() {
@@ -769,6 +771,18 @@ impl Drop for PendingCall<'_> {
         if let Some(calls) = self.conn.calls.lock().as_mut() {
             calls.remove(&self.id);
         }
+    }
+}
+
+/// Held by the receiving task. The callback of a pending request may own the connection, so this breaks the cycle if
+/// the executor drops the task of an open connection.
+struct ReleaseCalls(Arc<Conn>);
+
+impl Drop for ReleaseCalls {
+    fn drop(&mut self) {
+        // Dropped without the lock: the destructor of a callback may close the connection.
+        let calls = self.0.calls.lock().as_mut().map(std::mem::take);
+        drop(calls);
     }
 }
 

@@ -3,6 +3,7 @@
 //! This module handles handshakes, addresses, dialling with backoff, and the locations of replicas.
 
 mod gate;
+mod peer_link;
 mod plaintext;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,7 @@ use polyfs_schema::security::{Principal, SecurityReport, TlsMode};
 use polyfs_schema::time::Instant;
 
 pub use self::gate::Gate;
+use self::peer_link::PeerLink;
 use self::plaintext::PlaintextPeers;
 use crate::conn::{Conn, Incoming, LinkStats, Negotiated, Peer};
 use crate::handshake::{self, PeerInfo};
@@ -77,35 +79,13 @@ struct Inner<R: Runtime> {
     successor: std::sync::OnceLock<ClusterId>,
 }
 
-#[derive(Default)]
-struct PeerLink {
-    address: Option<String>,
-    identity: Option<NodeIdentity>,
-    /// The machine ID in its last handshake.
-    machine: Option<u128>,
-    /// If both sides dialled at once, both connections stay open and this side uses its first.
-    conns: Vec<Arc<Conn>>,
-    dialling: bool,
-    failures: u32,
-    /// A dial has failed since the last connection was made.
-    redial_failed: bool,
-    not_before: Instant,
-    waiting: Vec<oneshot::Sender<()>>,
-}
+/// Held by the accepting task. The handler owns the links, so this breaks the cycle if the executor drops the task of
+/// links that were never stopped.
+struct ReleaseHandler<R: Runtime>(Links<R>);
 
-impl PeerLink {
-    fn live(&self) -> Option<Arc<Conn>> {
-        self.conns.iter().find(|conn| conn.is_open()).cloned()
-    }
-
-    /// Adds a connection, and returns those to earlier starts of the peer (P1), possibly including the new one.
-    fn add(&mut self, conn: Arc<Conn>) -> Vec<Arc<Conn>> {
-        self.conns.retain(|conn| conn.is_open());
-        self.conns.push(conn);
-        self.redial_failed = false;
-        let latest = self.identity.map(Peer::Node);
-        let is_stale = |conn: &mut Arc<Conn>| Some(conn.peer()) != latest;
-        self.conns.extract_if(.., is_stale).collect()
+impl<R: Runtime> Drop for ReleaseHandler<R> {
+    fn drop(&mut self) {
+        self.0.release_handler();
     }
 }
 
@@ -525,8 +505,9 @@ impl<R: Runtime> Links<R> {
 
     /// Accepts connections until the links are stopped.
     pub fn serve(&self, mut listener: <R::Net as Net>::Listener) {
-        let links = self.clone();
+        let guard = ReleaseHandler(self.clone());
         let (accepting, handle) = abortable(async move {
+            let links = &guard.0;
             let waiting = Arc::new(());
             while !links.inner.stopped.load(Ordering::Acquire) {
                 match listener.accept().await {
@@ -721,6 +702,10 @@ impl<R: Runtime> Links<R> {
         }
         let listeners = std::mem::take(&mut *self.inner.listeners.lock());
         listeners.iter().for_each(AbortHandle::abort);
+        self.release_handler();
+    }
+
+    fn release_handler(&self) {
         // Dropped without the lock: this may be the last reference to the node.
         let incoming = self.inner.incoming.lock().take();
         drop(incoming);

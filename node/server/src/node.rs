@@ -134,7 +134,7 @@ impl<R: Runtime> Node<R> {
             node.stop().await;
             return Err(error);
         }
-        // The links keep the node alive through its server, until they are stopped.
+        // The links keep the node alive through its server, until they are stopped or their task is dropped.
         node.links()
             .set_incoming(Arc::new(Server::new(node.clone())));
         node.links().serve(listener);

@@ -220,6 +220,8 @@ impl Machine {
         context::record("start", &[inner.id.into()]);
         let lanes = Arc::new(Lanes::new(inner.drive.clone()));
         *inner.lanes.lock() = Arc::downgrade(&lanes);
+        let description = format!("the runtime of {}, boot {}", inner.name, self.starts());
+        context::track(description, Arc::<Lanes>::downgrade(&lanes));
         SimRuntime {
             clock: inner.clock.clone(),
             net: SimNet(Attachment {

@@ -4,6 +4,7 @@
 //! on true time and without faults.
 
 mod machine;
+mod memory;
 mod network;
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -11,12 +12,14 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use madsim::runtime::{Handle, Runtime};
 use parking_lot::Mutex;
 
 pub use machine::Machine;
 pub use network::Network;
 
+use self::memory::Permit;
 use crate::executor::Sleep;
 use crate::net::{Fabric, MachineId};
 use crate::trace::Trace;
@@ -43,30 +46,46 @@ pub fn true_time() -> Duration {
 impl World {
     /// Runs a test in a world of its own, on a thread of its own; everything random in it follows from the seed.
     ///
+    /// To bound its memory, a process runs only a few worlds at a time. Further calls wait, so runs must not be nested.
+    ///
     /// # Panics
-    /// When the test does; the seed is printed then.
-    #[expect(
-        clippy::print_stderr,
-        reason = "the seed of a failure is what one needs most"
-    )]
+    /// If the test panics, or if a [`SimRuntime`](crate::SimRuntime) outlives the tasks of all machines, which indicates
+    /// a reference cycle. The seed is printed then.
     pub fn run<F, T>(seed: u64, test: impl FnOnce(Self) -> F + Send + 'static) -> T
     where
         F: Future<Output = T> + 'static,
         T: Send + 'static,
     {
+        let result = Arc::new(Mutex::new(None));
+        let output = Arc::clone(&result);
+        let test = async move |world| {
+            let value = test(world).await;
+            *output.lock() = Some(value);
+        };
+        Self::run_boxed(seed, Box::new(|world| Box::pin(test(world))));
+        result.lock().take().expect("the test has returned")
+    }
+
+    /// Not generic, so that the executor's loop is compiled once.
+    #[expect(
+        clippy::print_stderr,
+        reason = "the seed of a failure is what one needs most"
+    )]
+    fn run_boxed(seed: u64, test: Box<dyn FnOnce(Self) -> LocalBoxFuture<'static, ()> + Send>) {
+        let _permit = Permit::acquire();
         let run = move || {
             context::reset();
             let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
             let handle = runtime.handle().clone();
-            let result = runtime.block_on(async move {
+            runtime.block_on(async move {
                 context::cache_time();
-                let result = test(Self::new(handle)).await;
+                test(Self::new(handle)).await;
                 // The executor does not drop tasks that wait for each other, unless their machine is killed.
                 context::clean_up();
-                result
             });
+            let leaks = context::leaks();
             context::reset();
-            result
+            assert!(leaks.is_empty(), "the run leaked {}", leaks.join("; "));
         };
         let thread = thread::Builder::new()
             .name(format!("seed {seed}"))
@@ -75,7 +94,7 @@ impl World {
         thread.join().unwrap_or_else(|panic| {
             eprintln!("the simulation failed with seed {seed}");
             std::panic::resume_unwind(panic)
-        })
+        });
     }
 
     fn new(handle: Handle) -> Self {

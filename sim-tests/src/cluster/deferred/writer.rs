@@ -140,7 +140,8 @@ impl Board {
 struct Mount {
     id: ClientId,
     root: Ino,
-    client: ClientHandle,
+    /// The client's own callbacks hold it weakly.
+    client: Arc<ClientHandle>,
     board: Arc<Board>,
 }
 
@@ -159,13 +160,15 @@ impl Mount {
         let mount = Self {
             id,
             root,
-            client,
+            client: Arc::new(client),
             board: Arc::clone(board),
         };
-        let theirs = mount.clone();
+        let (board, client) = (Arc::clone(board), Arc::downgrade(&mount.client));
         let lost = move |ino| {
-            let mut state = theirs.board.state.lock();
-            state.update(id, theirs.client.deferred_stats());
+            let mut state = board.state.lock();
+            if let Some(client) = client.upgrade() {
+                state.update(id, client.deferred_stats());
+            }
             state.history.lost(id, ino);
         };
         mount.client.on_lost(Box::new(lost.clone()));
