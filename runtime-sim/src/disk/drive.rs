@@ -146,7 +146,7 @@ impl Drive {
     }
 
     /// Lets syncs fail. What such a sync covered is durable, still to be synced, or lost for good while the machine
-    /// still reads it back: each change meets its own fate.
+    /// still reads it back: each change has its own outcome.
     pub fn fail_syncs(&self, fails: Fails) {
         self.0.media.lock().faults.sync = fails;
     }

@@ -7,7 +7,7 @@ use crc_fast::crc32_iscsi;
 
 use super::media::Media;
 use super::pages::Pages;
-use super::power::Mood;
+use super::power::LossMode;
 
 /// A disk in the middle of a write or a sync.
 #[derive(Clone, Debug)]
@@ -34,9 +34,9 @@ impl Moment {
     pub fn cut(&self, survivors: Survivors) -> Image {
         let mut media = self.0.clone();
         media.lose_power(|| match survivors {
-            Survivors::Nothing => Mood::AllLost,
-            Survivors::Everything => Mood::AllKept,
-            Survivors::Some => Mood::draw(),
+            Survivors::Nothing => LossMode::AllLost,
+            Survivors::Everything => LossMode::AllKept,
+            Survivors::Some => LossMode::draw(),
         });
         Image(media)
     }

@@ -1,9 +1,8 @@
-//! What a power cut does.
+//! The effect of a power cut on unsynced changes.
 //!
-//! Each cut draws a mood first, since the two extremes (nothing unsynced survives, everything does) are the likeliest
-//! in the world and the rarest under fair coins. Otherwise every change meets its own fate, which also covers every
-//! order in which a disk may have written them: a change that another one overtook is one that was lost. Only two
-//! changes to the same bytes always keep their order, as a page cache and a disk's cache see to.
+//! Each cut first draws a [`LossMode`], because the extremes (no unsynced change survives, or all do) are common on real
+//! disks but rare under independent draws. In the other modes each change has its own [`Outcome`]. That also covers
+//! reordering: a change that was overtaken is a lost one. Changes to the same bytes keep their order, as in a cache.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +14,7 @@ use super::media::{File, FileId, Media, tear};
 use crate::{chance, context};
 
 #[derive(Clone, Copy)]
-pub(super) enum Mood {
+pub(super) enum LossMode {
     AllLost,
     AllKept,
     Mixed,
@@ -24,7 +23,7 @@ pub(super) enum Mood {
 }
 
 #[derive(Clone, Copy)]
-enum Fate {
+enum Outcome {
     Lost,
     Kept,
     Torn,
@@ -32,7 +31,7 @@ enum Fate {
     CutShort,
 }
 
-impl Mood {
+impl LossMode {
     pub(super) fn draw() -> Self {
         match chance::below(8) {
             0 | 1 => Self::AllLost,
@@ -41,20 +40,20 @@ impl Mood {
         }
     }
 
-    fn fate(self) -> Fate {
+    fn draw_outcome(self) -> Outcome {
         match self {
-            Self::AllLost => Fate::Lost,
-            Self::AllKept => Fate::Kept,
+            Self::AllLost => Outcome::Lost,
+            Self::AllKept => Outcome::Kept,
             Self::Mixed => match chance::below(5) {
-                0 | 1 => Fate::Lost,
-                2 | 3 => Fate::Kept,
-                _ => Fate::Torn,
+                0 | 1 => Outcome::Lost,
+                2 | 3 => Outcome::Kept,
+                _ => Outcome::Torn,
             },
             Self::Writing => match chance::below(8) {
-                0 => Fate::Lost,
-                1 => Fate::Kept,
-                2 | 3 => Fate::Torn,
-                _ => Fate::CutShort,
+                0 => Outcome::Lost,
+                1 => Outcome::Kept,
+                2 | 3 => Outcome::Torn,
+                _ => Outcome::CutShort,
             },
         }
     }
@@ -67,7 +66,7 @@ impl Media {
             return;
         }
         context::record("power cut", &[self.machine]);
-        self.lose_power(Mood::draw);
+        self.lose_power(LossMode::draw);
     }
 
     /// The same in the middle of a file's sync, if that was asked for.
@@ -79,20 +78,20 @@ impl Media {
             return Ok(());
         }
         context::record("power cut in a sync", &[self.machine, id.0]);
-        self.lose_power(|| Mood::Writing);
+        self.lose_power(|| LossMode::Writing);
         Err(DiskError::PowerLost)
     }
 
-    /// The same; what becomes of each file's changes, and at last of the names', says `mood`.
-    pub(super) fn lose_power(&mut self, mut mood: impl FnMut() -> Mood) {
+    /// Cuts the power. `mode` is called for each file, and then for the directory.
+    pub(super) fn lose_power(&mut self, mut mode: impl FnMut() -> LossMode) {
         (self.in_use, self.powered) = (false, false);
         self.faults.power_fails_after = None;
         self.faults.power_fails_in_sync_of = None;
         self.stats.crashes += 1;
         for file in self.files.values_mut() {
-            settle(file, mood(), &mut self.stats);
+            settle(file, mode(), &mut self.stats);
         }
-        self.settle_names(mood());
+        self.settle_names(mode());
         let names = &self.names;
         self.files
             .retain(|id, _| names.values().any(|named| named == id));
@@ -106,10 +105,10 @@ impl Media {
         }
     }
 
-    fn settle_names(&mut self, mood: Mood) {
+    fn settle_names(&mut self, mode: LossMode) {
         for change in std::mem::take(&mut self.name_changes) {
             // A name is changed or not; there is no half.
-            if !matches!(mood.fate(), Fate::Lost) {
+            if !matches!(mode.draw_outcome(), Outcome::Lost) {
                 apply(change, &mut self.durable_names);
                 self.stats.kept += 1;
             } else {
@@ -138,22 +137,22 @@ fn apply(change: NameChange, names: &mut BTreeMap<String, FileId>) {
     }
 }
 
-fn settle(file: &mut File, mood: Mood, stats: &mut DiskStats) {
+fn settle(file: &mut File, mode: LossMode, stats: &mut DiskStats) {
     file.handles = 0;
     for change in std::mem::take(&mut file.changes) {
-        match (mood.fate(), &change) {
-            (Fate::Lost, _) => stats.lost += 1,
-            (Fate::Torn, Change::Write(offset, bytes)) => {
+        match (mode.draw_outcome(), &change) {
+            (Outcome::Lost, _) => stats.lost += 1,
+            (Outcome::Torn, Change::Write(offset, bytes)) => {
                 stats.torn += 1;
                 tear(*offset, bytes).apply(&mut file.durable);
             }
-            (Fate::CutShort, Change::Write(offset, bytes)) => {
+            (Outcome::CutShort, Change::Write(offset, bytes)) => {
                 stats.torn += 1;
                 let last = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
                 let kept = &bytes[..chance::index(last + 1)];
                 Change::Write(*offset, kept.into()).apply(&mut file.durable);
             }
-            (Fate::Kept | Fate::Torn | Fate::CutShort, change) => {
+            (Outcome::Kept | Outcome::Torn | Outcome::CutShort, change) => {
                 stats.kept += 1;
                 change.apply(&mut file.durable);
             }

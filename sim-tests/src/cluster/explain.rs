@@ -1,6 +1,6 @@
 //! Explains a failing seed: finds a smaller plan under which it breaks the same law, and draws that run.
 //!
-//! Owns what is left out. Whole nodes take another course after the least change, and a run takes seconds: so parts of the
+//! Owns what is left out. Whole nodes take another cluster after the least change, and a run takes seconds: so parts of the
 //! plan go, not single calls or messages as among core's machines.
 
 mod drawing;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use polyfs_model::failure::{law, said};
 use polyfs_timeline::{Page, Section};
 
-use super::{Plan, Run, Witnesses, run_as};
+use super::{Plan, Recorders, Run, run_as};
 
 /// Runs that making a seed smaller may take.
 const RUNS_MAX: usize = 40;
@@ -20,21 +20,21 @@ const RUNS_MAX: usize = 40;
 /// A run that has failed.
 struct Failed {
     why: String,
-    witnesses: Witnesses,
+    recorders: Recorders,
     /// Unless it ended in a panic.
     run: Option<Run>,
 }
 
 fn attempt(seed: u64, plan: Option<Plan>) -> Option<Failed> {
-    let witnesses = Witnesses::default();
-    let run = || run_as(seed, plan, true, witnesses.clone());
+    let recorders = Recorders::default();
+    let run = || run_as(seed, plan, true, recorders.clone());
     let (why, run) = match std::panic::catch_unwind(AssertUnwindSafe(run)) {
         Ok(run) => (run.judge().err()?, Some(run)),
         Err(panic) => (said(panic.as_ref()), None),
     };
     Some(Failed {
         why,
-        witnesses,
+        recorders,
         run,
     })
 }
@@ -48,7 +48,7 @@ pub fn explain(seed: u64, file: &Path) -> std::io::Result<String> {
         return Ok(format!("seed {seed} does not fail when it is run again"));
     };
     let before = size(&failed);
-    shrink(failed.witnesses.story.plan(), |plan| {
+    shrink(failed.recorders.story.plan(), |plan| {
         let same =
             attempt(seed, Some(plan.clone())).filter(|other| law(&other.why) == law(&failed.why));
         same.map(|smaller| failed = smaller).is_some()
@@ -64,7 +64,7 @@ pub fn explain(seed: u64, file: &Path) -> std::io::Result<String> {
         page.add("What is wrong", Section::Verbatim(failed.why));
         page.add(
             "Plan and faults",
-            Section::Verbatim(failed.witnesses.story.to_string()),
+            Section::Verbatim(failed.recorders.story.to_string()),
         );
         std::fs::write(file, page.to_html())?;
     }
@@ -72,7 +72,7 @@ pub fn explain(seed: u64, file: &Path) -> std::io::Result<String> {
 }
 
 fn size(failed: &Failed) -> String {
-    let Witnesses { notes, story, .. } = &failed.witnesses;
+    let Recorders { notes, story, .. } = &failed.recorders;
     let (nodes, faults, calls) = (
         story.plan().nodes,
         story.faults().len(),

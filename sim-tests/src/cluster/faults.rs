@@ -18,7 +18,7 @@ use polyfs_runtime_sim::Machine;
 use polyfs_schema::limits::{SESSION_RENEWAL, SESSION_TERM};
 
 use super::atlas::{self, Atlas};
-use super::{Course, programs};
+use super::{Cluster, programs};
 use crate::workload::Seat;
 
 /// The longest fault of a node among several, in milliseconds: well below a call's deadline.
@@ -246,7 +246,7 @@ impl Fault {
     }
 }
 
-impl Course {
+impl Cluster {
     pub(super) fn below(&self, bound: usize) -> usize {
         let bound = u64::try_from(bound).expect("few");
         usize::try_from(self.world.random() % bound).expect("few")

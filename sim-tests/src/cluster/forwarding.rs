@@ -11,7 +11,7 @@ use polyfs_runtime_sim::World;
 use polyfs_schema::request::Space;
 
 use super::shaped::{Shape, ShapedCluster, mount, write_file};
-use super::{Course, LOOK, programs};
+use super::{Cluster, POLL_INTERVAL, programs};
 
 const NODES: usize = 5;
 
@@ -73,14 +73,14 @@ struct Job {
     took: Option<Duration>,
 }
 
-fn start_node(course: &Course, number: usize, job: Arc<Mutex<Job>>, mib: usize) {
-    let (shared, plan) = (course.shared.clone(), Arc::clone(&course.plan));
-    course.machines.nodes[number].start(move |runtime| {
+fn start_node(cluster: &Cluster, number: usize, job: Arc<Mutex<Job>>, mib: usize) {
+    let (shared, plan) = (cluster.shared.clone(), Arc::clone(&cluster.plan));
+    cluster.machines.nodes[number].start(move |runtime| {
         let node = programs::node(runtime.clone(), shared.clone(), Arc::clone(&plan), number);
         let (job, waypoints) = (Arc::clone(&job), programs::waypoints(&plan));
         let copy = async move {
             while job.lock().node != Some(number) {
-                runtime.sleep(LOOK).await;
+                runtime.sleep(POLL_INTERVAL).await;
             }
             let (client, root) = mount(runtime, waypoints).await;
             let took = write_file(&client, root, "copy", mib).await;
@@ -92,8 +92,8 @@ fn start_node(course: &Course, number: usize, job: Arc<Mutex<Job>>, mib: usize) 
 }
 
 /// The machines of a data region: its leader, then the followers in ring order.
-fn chain(course: &Course) -> Vec<usize> {
-    let nodes = course.shared.nodes.lock();
+fn chain(cluster: &Cluster) -> Vec<usize> {
+    let nodes = cluster.shared.nodes.lock();
     let mut replicas = nodes.values().flat_map(|node| {
         let leader = node.identity().node;
         node.groups()
@@ -115,16 +115,16 @@ fn chain(course: &Course) -> Vec<usize> {
     chain
 }
 
-fn inject(course: &Course, failure: Failure, leader: usize, forwarder: usize) {
-    let (network, nodes) = (course.world.network(), &course.machines.nodes);
-    course.note(format!("{failure:?} of node {forwarder}"));
+fn inject(cluster: &Cluster, failure: Failure, leader: usize, forwarder: usize) {
+    let (network, nodes) = (cluster.world.network(), &cluster.machines.nodes);
+    cluster.note(format!("{failure:?} of node {forwarder}"));
     match failure {
         Failure::None => {}
         Failure::Kill => {
             nodes[forwarder].kill();
-            course.shared.nodes.lock().remove(&forwarder);
+            cluster.shared.nodes.lock().remove(&forwarder);
         }
-        Failure::PowerCut => course.power_off(forwarder),
+        Failure::PowerCut => cluster.power_off(forwarder),
         Failure::Partition => {
             for other in (0..NODES).filter(|it| ![leader, forwarder].contains(it)) {
                 network.partition(&[&nodes[forwarder]], &[&nodes[other]]);
@@ -144,24 +144,26 @@ pub async fn run(world: World, scenario: Scenario) -> Outcome {
         round_trip_ms: 60,
         shared_uplink: true,
     };
-    let cluster = ShapedCluster::unstarted(world, shape(scenario.mbit), NODES);
-    let (course, job) = (&cluster.course, Arc::new(Mutex::new(Job::default())));
+    let shaped = ShapedCluster::unstarted(world, shape(scenario.mbit), NODES);
+    let (cluster, job) = (&shaped.cluster, Arc::new(Mutex::new(Job::default())));
     for number in 0..NODES {
-        start_node(course, number, Arc::clone(&job), scenario.mib);
+        start_node(cluster, number, Arc::clone(&job), scenario.mib);
     }
-    course.until_well("the cluster forms").await;
+    cluster.until_healthy("the cluster forms").await;
     // Large regions keep the traffic and the leader transfers of rebalancing out of the measurement.
     for (name, value) in [
         ("replicas", scenario.replicas as u64),
         ("region_size", 16 << 30),
     ] {
         let (name, value) = (name.to_owned(), value.to_string());
-        let answer = course.order_master(Order::Set { name, value }).await;
+        let answer = cluster.order_master(Order::Set { name, value }).await;
         assert!(matches!(answer, Answer::Done { .. }), "{answer:?}");
     }
-    course.world.sleep(LOOK * 20).await;
-    course.until_well("the regions have their replicas").await;
-    let (chain, terms) = (chain(course), cluster.terms());
+    cluster.world.sleep(POLL_INTERVAL * 20).await;
+    cluster
+        .until_healthy("the regions have their replicas")
+        .await;
+    let (chain, terms) = (chain(cluster), shaped.terms());
     assert_eq!(chain.len(), scenario.replicas);
     let (writer, forwarder) = match scenario.writer {
         Writer::Leader => (chain[0], chain[1]),
@@ -170,36 +172,36 @@ pub async fn run(world: World, scenario: Scenario) -> Outcome {
 
     let size = (scenario.mib << 20) as f64;
     let total = |node: usize| {
-        course
+        cluster
             .world
             .network()
-            .bytes_sent(&course.machines.nodes[node])
+            .bytes_sent(&cluster.machines.nodes[node])
     };
     let before: Vec<u64> = (0..NODES).map(total).collect();
     let sent = |node: usize| (total(node) - before[node]) as f64 / size;
     job.lock().node = Some(writer);
-    course
+    cluster
         .until("a third is sent", |_| sent(writer) > 0.33)
         .await;
-    inject(course, scenario.failure, chain[0], forwarder);
+    inject(cluster, scenario.failure, chain[0], forwarder);
     // `until` would restart the forwarder.
-    let deadline = course.world.now() + super::PATIENCE;
+    let deadline = cluster.world.now() + super::PATIENCE;
     while job.lock().took.is_none() {
-        assert!(course.world.now() < deadline, "the copy stalls");
-        course.world.sleep(LOOK).await;
+        assert!(cluster.world.now() < deadline, "the copy stalls");
+        cluster.world.sleep(POLL_INTERVAL).await;
     }
     // The end of the chain is still receiving.
-    course.world.sleep(Duration::from_secs(10)).await;
+    cluster.world.sleep(Duration::from_secs(10)).await;
     let took = job.lock().took.expect("it was waited for");
     let outcome = Outcome {
         writer_sent: sent(writer),
         sent: (0..NODES).map(sent).collect(),
         link_percent: size / took.as_secs_f64() / (scenario.mbit * 1250) as f64,
-        had_election: cluster.terms() != terms,
+        had_election: shaped.terms() != terms,
     };
-    cluster.heal();
-    cluster.reshape(shape(1000));
-    cluster.converge().await;
-    cluster.verify("copy", scenario.mib).await;
+    shaped.heal();
+    shaped.reshape(shape(1000));
+    shaped.converge().await;
+    shaped.verify("copy", scenario.mib).await;
     outcome
 }

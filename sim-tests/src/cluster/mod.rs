@@ -65,7 +65,7 @@ const CALLS_PER_SECOND: u64 = 5;
 /// Past this nothing moves any more.
 const PATIENCE: Duration = Duration::from_secs(180);
 /// How often is looked.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What a run was.
 #[derive(Clone, Debug)]
@@ -181,7 +181,7 @@ impl Shared {
     }
 
     /// The groups with other voters that a node leads, and that no other node leads by now.
-    fn led_by_one_alone(&self, number: usize) -> Vec<GroupId> {
+    fn led_only_by(&self, number: usize) -> Vec<GroupId> {
         let nodes = self.nodes.lock();
         let Some(node) = nodes.get(&number) else {
             return Vec::new();
@@ -210,7 +210,7 @@ impl Shared {
     }
 
     /// Whether a node may end by itself.
-    fn may_end(&self, number: usize) -> bool {
+    fn may_exit(&self, number: usize) -> bool {
         self.failing.lock().contains(&number) || self.is_rotten(number)
     }
 
@@ -241,7 +241,7 @@ impl Machines {
 }
 
 /// One run under way.
-struct Course {
+struct Cluster {
     world: World,
     plan: Arc<Plan>,
     shared: Shared,
@@ -257,7 +257,7 @@ struct Course {
 /// When a machine's program does, or nothing moves any more; the seed is printed then.
 #[must_use]
 pub fn run(seed: u64, keep_text: bool) -> Run {
-    run_and_tell(seed, None, keep_text)
+    run_and_report(seed, None, keep_text)
 }
 
 /// Runs a seed under a plan that was made by hand: a scenario stays what it is when the odds change.
@@ -266,29 +266,29 @@ pub fn run(seed: u64, keep_text: bool) -> Run {
 /// As [`run`].
 #[must_use]
 pub fn scenario(seed: u64, plan: Plan) -> Run {
-    run_and_tell(seed, Some(plan), false)
+    run_and_report(seed, Some(plan), false)
 }
 
 #[expect(clippy::print_stderr, reason = "beside the panic's own words")]
-fn run_and_tell(seed: u64, plan: Option<Plan>, keep_text: bool) -> Run {
-    let witnesses = Witnesses::default();
-    let run = || run_as(seed, plan, keep_text, witnesses.clone());
+fn run_and_report(seed: u64, plan: Option<Plan>, keep_text: bool) -> Run {
+    let recorders = Recorders::default();
+    let run = || run_as(seed, plan, keep_text, recorders.clone());
     std::panic::catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
-        eprint!("{}", witnesses.story);
+        eprint!("{}", recorders.story);
         std::panic::resume_unwind(panic)
     })
 }
 
 /// Those who can tell of a run, also when it has ended in a panic.
 #[derive(Clone, Default)]
-struct Witnesses {
+struct Recorders {
     notes: Notes,
     story: Story,
     laws: Laws,
 }
 
 /// With another plan than the seed's, if there is one.
-fn run_as(seed: u64, other: Option<Plan>, keep_text: bool, witnesses: Witnesses) -> Run {
+fn run_as(seed: u64, other: Option<Plan>, keep_text: bool, recorders: Recorders) -> Run {
     World::run(seed, async move |world| {
         if keep_text {
             world.keep_trace_text();
@@ -299,18 +299,18 @@ fn run_as(seed: u64, other: Option<Plan>, keep_text: bool, witnesses: Witnesses)
             true => drawn.made_elastic(&world),
             false => drawn,
         };
-        let course = Course::begin(world, other.unwrap_or(drawn), witnesses);
-        let _listening = course.shared.seen.listen();
-        let formed = course.form().await;
-        select(Box::pin(course.work()), Box::pin(course.operate())).await;
-        course.come_to_rest().await;
-        let served = course.recover().await;
-        course.end(formed, served).await
+        let cluster = Cluster::new(world, other.unwrap_or(drawn), recorders);
+        let _listening = cluster.shared.seen.listen();
+        let formed = cluster.form().await;
+        select(Box::pin(cluster.work()), Box::pin(cluster.operate())).await;
+        cluster.stabilise().await;
+        let served = cluster.recover().await;
+        cluster.end(formed, served).await
     })
 }
 
-impl Course {
-    fn begin(world: World, plan: Plan, Witnesses { notes, story, laws }: Witnesses) -> Self {
+impl Cluster {
+    fn new(world: World, plan: Plan, Recorders { notes, story, laws }: Recorders) -> Self {
         story.begin(&plan);
         let plan = Arc::new(plan);
         let shared = Shared {
@@ -334,7 +334,7 @@ impl Course {
         *shared.addresses.lock() = programs::addresses(plan.nodes, 0);
         for (number, address) in shared.addresses.lock().iter().enumerate() {
             let machine = world.machine_at(&format!("node{number}"), *address);
-            slow_down(&world, &machine);
+            draw_disk_latency(&world, &machine);
             machines.nodes.push(machine);
         }
         for number in 0..plan.mounts_outside {
@@ -380,11 +380,13 @@ impl Course {
             });
         }
         if !self.plan.grows_at_work {
-            self.until_well("the cluster forms").await;
+            self.until_healthy("the cluster forms").await;
             *self.shared.phase.lock() = Phase::Work;
         }
-        self.until("a mount works", |course| *course.shared.mounted.lock() > 0)
-            .await;
+        self.until("a mount works", |cluster| {
+            *cluster.shared.mounted.lock() > 0
+        })
+        .await;
         self.world.now()
     }
 
@@ -394,17 +396,17 @@ impl Course {
             let pause = 2_000 + self.world.random() % 6_000;
             self.world.sleep(Duration::from_millis(pause)).await;
             self.some_faults().await;
-            self.start_what_ended();
+            self.restart_stopped();
         }
         while self.world.now() < end {
-            self.world.sleep(LOOK).await;
+            self.world.sleep(POLL_INTERVAL).await;
         }
         self.until_enough_calls().await;
     }
 
     async fn until_enough_calls(&self) {
-        self.until("calls end", |course| {
-            course.shared.notes.ended() as u64 >= CALLS_PER_SECOND * course.plan.work.as_secs()
+        self.until("calls end", |cluster| {
+            cluster.shared.notes.ended() as u64 >= CALLS_PER_SECOND * cluster.plan.work.as_secs()
         })
         .await;
     }
@@ -426,11 +428,11 @@ impl Course {
             machine.restart();
         }
         self.machines.mounts[0].restart();
-        self.until("everything is read back", |course| {
-            course.shared.end.lock().is_some()
+        self.until("everything is read back", |cluster| {
+            cluster.shared.end.lock().is_some()
         })
         .await;
-        self.until_well("the cluster is well at the end").await;
+        self.until_healthy("the cluster is well at the end").await;
         let end = self.shared.end.lock().take();
         let (root, mut findings) = end.expect("it was waited for");
         findings.extend(orphans::left(&self.world, &self.shared).await);
@@ -479,8 +481,8 @@ impl Course {
             node.disk().leave_free(deletes::LEFT_BYTES);
         }
         *self.shared.phase.lock() = Phase::Full;
-        self.until("full disks are emptied", |course| {
-            course.shared.is_in(Phase::End)
+        self.until("full disks are emptied", |cluster| {
+            cluster.shared.is_in(Phase::End)
         })
         .await;
         for node in &self.machines.nodes {
@@ -489,26 +491,26 @@ impl Course {
     }
 
     /// Waits until the master says that all nodes are there and nothing is wrong, asked from now on.
-    async fn until_well(&self, what: &str) {
+    async fn until_healthy(&self, what: &str) {
         self.shared.status.lock().1 = None;
-        self.until(what, |course| {
-            let status = course.shared.status.lock();
+        self.until(what, |cluster| {
+            let status = cluster.shared.status.lock();
             status.1.as_ref().is_some_and(|status| {
                 // One node or two hold fewer copies than there should be; and who began anew is missed under the old id.
-                let renewed = *course.shared.renewed.lock();
-                let is_small = course.plan.nodes < REGION_REPLICAS_GOAL;
-                let may_lack = is_small || renewed > *course.shared.removed.lock();
+                let renewed = *cluster.shared.renewed.lock();
+                let is_small = cluster.plan.nodes < REGION_REPLICAS_GOAL;
+                let may_lack = is_small || renewed > *cluster.shared.removed.lock();
                 let is_good =
                     status.health == Health::Ok || may_lack && status.health == Health::Degraded;
-                let removed = *course.shared.removed.lock();
-                status.nodes.len() + removed == course.plan.nodes + renewed && is_good
+                let removed = *cluster.shared.removed.lock();
+                status.nodes.len() + removed == cluster.plan.nodes + renewed && is_good
             })
         })
         .await;
     }
 
     /// As service managers do, and the operator of a node that says it must begin with an empty directory.
-    fn start_what_ended(&self) {
+    fn restart_stopped(&self) {
         for (number, node) in self.machines.nodes.iter().enumerate() {
             if !node.is_running() && self.shared.rotten.lock().remove(&number) {
                 self.note(format!("node {number} begins anew"));
@@ -526,14 +528,14 @@ impl Course {
         let give_up = self.world.now() + PATIENCE;
         while !good(self) {
             if self.world.now() >= give_up {
-                self.despair(what);
+                self.fail_liveness(what);
             }
-            self.start_what_ended();
-            self.world.sleep(LOOK).await;
+            self.restart_stopped();
+            self.world.sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn despair(&self, what: &str) -> ! {
+    fn fail_liveness(&self, what: &str) -> ! {
         let why = match atlas::keep_majorities(&BTreeSet::new(), &self.shared) {
             true => "every group has a majority of sound voters, so this is a bug of liveness",
             false => "some group has lost the majority of its sound voters",
@@ -557,7 +559,7 @@ impl Course {
 }
 
 /// Disk work takes time, so that a cut finds some under way.
-fn slow_down(world: &World, machine: &Machine) {
+fn draw_disk_latency(world: &World, machine: &Machine) {
     let millis = |least: u64, most: u64| {
         Duration::from_millis(least)..Duration::from_millis(most + world.random() % 10)
     };

@@ -13,7 +13,7 @@ use polyfs_schema::limits::{MRG_REPLICAS_GOAL, REGION_REPLICAS_GOAL};
 
 use super::checkers::vacating;
 use super::programs::Order;
-use super::{Course, LOOK};
+use super::{Cluster, POLL_INTERVAL};
 
 /// Longer than any fault of a node that is to come back.
 pub(super) const DEAD_AFTER: Duration = Duration::from_secs(20);
@@ -29,7 +29,7 @@ const GROWTH: Duration = Duration::from_secs(6);
 /// An order is answered within this, or given again.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-impl Course {
+impl Cluster {
     /// Gives an order through any node, until the master answers.
     pub(super) async fn order_master(&self, wish: Wish) -> Answer {
         loop {
@@ -43,7 +43,9 @@ impl Course {
                     self.note(format!("{wish:?}: {answer:?}"));
                     return answer;
                 }
-                Either::Left((Err(_), _)) | Either::Right(_) => self.world.sleep(LOOK).await,
+                Either::Left((Err(_), _)) | Either::Right(_) => {
+                    self.world.sleep(POLL_INTERVAL).await
+                }
             }
         }
     }
@@ -85,7 +87,7 @@ impl Course {
     }
 
     /// Nothing splits or moves any more when this returns: which nodes may go for good is judged by where the votes are.
-    pub(super) async fn come_to_rest(&self) {
+    pub(super) async fn stabilise(&self) {
         if self.plan.elastic.is_none() {
             return;
         }
@@ -110,7 +112,7 @@ impl Course {
         let give_up = self.world.now() + super::PATIENCE;
         while !is_replicated() {
             if self.world.now() >= give_up {
-                self.despair("moves end");
+                self.fail_liveness("moves end");
             }
             if let Some(node) = self.irreplaceable_node().filter(|it| !removed.contains(it))
                 && let Answer::Done { .. } =
@@ -119,8 +121,8 @@ impl Course {
                 removed.insert(node);
                 *self.shared.removed.lock() += 1;
             }
-            self.start_what_ended();
-            self.world.sleep(LOOK).await;
+            self.restart_stopped();
+            self.world.sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -43,7 +43,7 @@ use crate::workload::{Seat, User};
 use crate::world::small;
 
 /// How often is looked.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The seat of the mount in a node's process; those of the others are numbered.
 pub(super) const INSIDE: Seat = Seat(100);
 
@@ -118,7 +118,7 @@ pub(super) async fn node(runtime: SimRuntime, shared: Shared, plan: Arc<Plan>, n
         Ok(up) => up,
         // The power failed while it started: this task is about to end.
         Err(_) if runtime.dir().list().is_err() => return std::future::pending().await,
-        Err(_) if shared.may_end(number) => return,
+        Err(_) if shared.may_exit(number) => return,
         Err(error) => panic!("node {number} with a good disk does not come up: {error}"),
     };
     shared.nodes.lock().insert(number, node.clone());
@@ -137,7 +137,7 @@ pub(super) async fn node(runtime: SimRuntime, shared: Shared, plan: Arc<Plan>, n
     // It ends, and its service manager starts it again.
     shared.nodes.lock().remove(&number);
     assert!(
-        shared.may_end(number),
+        shared.may_exit(number),
         "node {number} with a good disk must not go on: {why}"
     );
 }
@@ -240,7 +240,7 @@ async fn watch(node: Node<SimRuntime>, shared: Shared, look: Box<dyn Fn() + Send
             let mut noted = shared.status.lock();
             *noted = (noted.0 + 1, Some(status));
         }
-        node.runtime().sleep(LOOK).await;
+        node.runtime().sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -256,7 +256,7 @@ async fn take_orders(node: Node<SimRuntime>, shared: Shared, number: usize) {
                 }
             }
         }
-        node.runtime().sleep(LOOK).await;
+        node.runtime().sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -298,7 +298,7 @@ pub(super) fn client_config() -> ClientConfig {
 
 async fn until_work(runtime: &SimRuntime, shared: &Shared) {
     while shared.is_in(Phase::Formation) {
-        runtime.sleep(LOOK).await;
+        runtime.sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -351,7 +351,7 @@ pub(super) async fn mount(runtime: SimRuntime, shared: Shared, plan: Arc<Plan>, 
         let finder = Finder::waypoints(runtime.clone(), waypoints(&plan));
         match Access::outside(runtime.clone(), finder).await {
             Ok(access) => break access,
-            Err(_) => runtime.sleep(LOOK).await,
+            Err(_) => runtime.sleep(POLL_INTERVAL).await,
         }
     };
     let opened = client::open_through(access.clone(), client_config()).await;
@@ -371,7 +371,7 @@ pub(super) async fn mount(runtime: SimRuntime, shared: Shared, plan: Arc<Plan>, 
     findings.extend(unread.map(|error| format!("a synced file can't be read: {error}")));
     *shared.end.lock() = Some((root, findings));
     while !shared.is_in(Phase::Full) {
-        runtime.sleep(LOOK).await;
+        runtime.sleep(POLL_INTERVAL).await;
     }
     match deletes::check(&runtime, &client, aside).await {
         Ok(()) => shared.seen.mark("deleted when full"),
@@ -393,7 +393,7 @@ pub(crate) async fn audit(runtime: &SimRuntime, access: Access<SimRuntime>) -> V
             Ok(report) => last = format!("{} records do not settle", report.unsettled),
             Err(error) => last = error.to_string(),
         }
-        runtime.sleep(LOOK).await;
+        runtime.sleep(POLL_INTERVAL).await;
     }
     vec![format!("no audit can be made: {last}")]
 }

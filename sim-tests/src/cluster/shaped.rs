@@ -20,7 +20,7 @@ use polyfs_schema::vfs::{Call, RenameMode, Reply};
 use polyfs_server::node::Node;
 
 use super::checkers::replicas;
-use super::{Course, Fault, LOOK, Plan, Witnesses, programs};
+use super::{Cluster, Fault, POLL_INTERVAL, Plan, Recorders, programs};
 use crate::file::{self, File};
 use crate::workload::ask;
 
@@ -39,7 +39,7 @@ pub struct Shape {
 
 /// A formed cluster.
 pub struct ShapedCluster {
-    pub(super) course: Course,
+    pub(super) cluster: Cluster,
     mount: Machine,
     /// The node that is to be partitioned and then try a read, and whether that read was confirmed.
     probe: Arc<Mutex<(Option<usize>, Option<bool>)>>,
@@ -79,12 +79,12 @@ pub(super) async fn write_file(
 impl ShapedCluster {
     /// Bootstraps a cluster over these links and waits until it is healthy.
     pub async fn form(world: World, shape: Shape) -> Self {
-        let cluster = Self::unstarted(world, shape, 3);
-        for number in 0..cluster.course.plan.nodes {
-            cluster.start_node(number);
+        let shaped = Self::unstarted(world, shape, 3);
+        for number in 0..shaped.cluster.plan.nodes {
+            shaped.start_node(number);
         }
-        cluster.course.until_well("the cluster forms").await;
-        cluster
+        shaped.cluster.until_healthy("the cluster forms").await;
+        shaped
     }
 
     /// The machines and their links, with no node running.
@@ -94,29 +94,29 @@ impl ShapedCluster {
             mounts_outside: 0,
             ..Plan::of(Fault::LeaderCrash)
         };
-        let cluster = Self {
+        let shaped = Self {
             mount: world.machine("mount"),
-            course: Course::begin(world, plan, Witnesses::default()),
+            cluster: Cluster::new(world, plan, Recorders::default()),
             probe: Arc::default(),
         };
-        cluster.reshape(shape);
-        cluster
+        shaped.reshape(shape);
+        shaped
     }
 
     fn start_node(&self, number: usize) {
-        let Course {
+        let Cluster {
             shared,
             plan,
             machines,
             ..
-        } = &self.course;
+        } = &self.cluster;
         let (shared, plan, probe) = (shared.clone(), Arc::clone(plan), Arc::clone(&self.probe));
         machines.nodes[number].start(move |runtime| {
             let node = programs::node(runtime.clone(), shared.clone(), Arc::clone(&plan), number);
             let (shared, probe) = (shared.clone(), Arc::clone(&probe));
             let read = async move {
                 while probe.lock().0 != Some(number) {
-                    runtime.sleep(LOOK / 10).await;
+                    runtime.sleep(POLL_INTERVAL / 10).await;
                 }
                 let replica = shared.nodes.lock()[&number].replica(GroupId::MASTER);
                 let read = read_index(&replica.expect("it leads"), Duration::ZERO).await;
@@ -128,14 +128,14 @@ impl ShapedCluster {
 
     /// Changes all links at once.
     pub fn reshape(&self, shape: Shape) {
-        let (network, rate) = (self.course.world.network(), shape.mbit * 125_000);
+        let (network, rate) = (self.cluster.world.network(), shape.mbit * 125_000);
         let one_way = Duration::from_millis(shape.round_trip_ms) / 2;
         network.set_all(LinkSettings {
             delay: one_way..one_way + Duration::from_millis(1),
             bytes_per_second: (!shape.shared_uplink).then_some(rate),
             ..LinkSettings::default()
         });
-        for machine in self.course.machines.all().chain([&self.mount]) {
+        for machine in self.cluster.machines.all().chain([&self.mount]) {
             network.set_uplink(machine, shape.shared_uplink.then_some(rate));
         }
     }
@@ -145,7 +145,7 @@ impl ShapedCluster {
     pub fn terms(&self) -> BTreeMap<GroupId, u64> {
         let mut terms = BTreeMap::new();
         for group in self
-            .course
+            .cluster
             .shared
             .nodes
             .lock()
@@ -166,10 +166,10 @@ impl ShapedCluster {
     /// The bytes sent so far by the mount, and by all nodes.
     #[must_use]
     pub fn bytes_sent(&self) -> (u64, u64) {
-        let sent = |machine| self.course.world.network().bytes_sent(machine);
+        let sent = |machine| self.cluster.world.network().bytes_sent(machine);
         (
             sent(&self.mount),
-            self.course.machines.nodes.iter().map(sent).sum(),
+            self.cluster.machines.nodes.iter().map(sent).sum(),
         )
     }
 
@@ -181,7 +181,7 @@ impl ShapedCluster {
     where
         F: Future<Output = Duration> + Send,
     {
-        let (done, plan) = (Arc::new(Mutex::new(None)), Arc::clone(&self.course.plan));
+        let (done, plan) = (Arc::new(Mutex::new(None)), Arc::clone(&self.cluster.plan));
         let result = Arc::clone(&done);
         self.mount.start(move |runtime| {
             let waypoints = programs::waypoints(&plan);
@@ -195,7 +195,7 @@ impl ShapedCluster {
                 *done.lock() = Some(took);
             }
         });
-        self.course
+        self.cluster
             .until("the mount is done", |_| result.lock().is_some())
             .await;
         result.lock().expect("it was waited for")
@@ -223,7 +223,7 @@ impl ShapedCluster {
             };
             let lookups = async {
                 loop {
-                    runtime.sleep(LOOK).await;
+                    runtime.sleep(POLL_INTERVAL).await;
                     let (began, name) = (true_time(), runtime.random().to_string().into());
                     ask(&client, Call::Lookup { dir, name })
                         .await
@@ -278,7 +278,7 @@ impl ShapedCluster {
                 };
                 let lookups = async {
                     loop {
-                        runtime.sleep(LOOK).await;
+                        runtime.sleep(POLL_INTERVAL).await;
                         let _ = ask(
                             &client,
                             Call::Lookup {
@@ -300,22 +300,21 @@ impl ShapedCluster {
     /// Partitions the master's node, which must confirm no read from then on. Returns how long it takes until the other
     /// nodes lead all groups.
     pub async fn isolate_master(&self) -> Duration {
-        let Course {
+        let Cluster {
             world,
             shared,
             machines,
             ..
-        } = &self.course;
+        } = &self.cluster;
         let (began, master) = (
             world.now(),
             shared.leader(GroupId::MASTER).expect("there is one"),
         );
         world.network().isolate(&machines.nodes[master]);
         *self.probe.lock() = (Some(master), None);
-        let failed_over = |_: &Course| {
-            shared.led_by_one_alone(master).is_empty() && self.probe.lock().1.is_some()
-        };
-        self.course.until("others lead", failed_over).await;
+        let failed_over =
+            |_: &Cluster| shared.led_only_by(master).is_empty() && self.probe.lock().1.is_some();
+        self.cluster.until("others lead", failed_over).await;
         assert_eq!(
             self.probe.lock().1,
             Some(false),
@@ -327,12 +326,12 @@ impl ShapedCluster {
     /// Kills the master's process while one mount writes and syncs files of `bytes` and another holds a lease and is idle.
     /// Returns the longest time that a file took.
     pub async fn kill_under_writes(&self, bytes: usize) -> Duration {
-        let Course {
+        let Cluster {
             world,
             plan,
             machines,
             ..
-        } = &self.course;
+        } = &self.cluster;
         // When the last file was completed, and the longest interval so far.
         let progress = Arc::new(Mutex::new((None, Duration::ZERO)));
         let (reported, waypoints) = (Arc::clone(&progress), programs::waypoints(plan));
@@ -352,13 +351,13 @@ impl ShapedCluster {
                 }
             }
         });
-        self.course
+        self.cluster
             .until("a file is written", |_| progress.lock().0.is_some())
             .await;
         world
             .sleep(Duration::from_millis(world.random() % 500))
             .await;
-        let master = self.course.shared.leader(GroupId::MASTER);
+        let master = self.cluster.shared.leader(GroupId::MASTER);
         machines.nodes[master.expect("there is one")].kill();
         world.sleep(Duration::from_secs(2)).await;
         let (last, longest) = *progress.lock();
@@ -367,26 +366,26 @@ impl ShapedCluster {
 
     /// Purges all logs, so that a partitioned node needs snapshots.
     pub async fn purge_logs(&self) {
-        for number in 0..self.course.plan.nodes {
-            self.course
+        for number in 0..self.cluster.plan.nodes {
+            self.cluster
                 .shared
                 .orders
                 .lock()
                 .insert(number, vec![programs::Order::Purge]);
         }
-        self.course.world.sleep(LOOK * 8).await;
+        self.cluster.world.sleep(POLL_INTERVAL * 8).await;
     }
 
     /// Ends all partitions.
     pub fn heal(&self) {
-        self.course.world.network().heal();
+        self.cluster.world.network().heal();
     }
 
     /// Waits until the cluster is healthy, and checks that its replicas are equal.
     pub async fn converge(&self) {
-        self.course.until_well("the cluster is healthy").await;
-        let mut findings = replicas::differences(&self.course.world, &self.course.shared).await;
-        findings.extend(self.course.shared.laws.broken().into_keys());
+        self.cluster.until_healthy("the cluster is healthy").await;
+        let mut findings = replicas::differences(&self.cluster.world, &self.cluster.shared).await;
+        findings.extend(self.cluster.shared.laws.broken().into_keys());
         assert!(findings.is_empty(), "{findings:?}");
     }
 }

@@ -15,11 +15,11 @@ use tracing::subscriber::DefaultGuard;
 
 use super::checkers::{expected_alarms, orphans, replicas};
 pub use super::snapshots::process::Process;
-use super::{Course, Fault, Plan, Witnesses, atlas, programs};
+use super::{Cluster, Fault, Plan, Recorders, atlas, programs};
 
 /// A cluster without mounts. Nodes are numbered from 0, by their machines.
 pub struct Testbed {
-    course: Course,
+    cluster: Cluster,
     _listening: DefaultGuard,
 }
 
@@ -33,18 +33,18 @@ impl Testbed {
             plan.mounts_outside == 0 && plan.mount_inside.is_none(),
             "a testbed's mounts run on its guests"
         );
-        let mut course = Course::begin(world, plan, Witnesses::default());
-        let guest = |number| course.world.machine(&format!("guest{number}"));
-        course.machines.guests = (0..guests).map(guest).collect();
-        for machine in course.machines.all() {
-            let network = course.world.network();
+        let mut cluster = Cluster::new(world, plan, Recorders::default());
+        let guest = |number| cluster.world.machine(&format!("guest{number}"));
+        cluster.machines.guests = (0..guests).map(guest).collect();
+        for machine in cluster.machines.all() {
+            let network = cluster.world.network();
             network.set_principal(machine, Principal::Cluster);
         }
-        let listening = course.shared.seen.listen();
-        course.start_nodes().await;
-        course.until_well("the cluster forms").await;
+        let listening = cluster.shared.seen.listen();
+        cluster.start_nodes().await;
+        cluster.until_healthy("the cluster forms").await;
         Self {
-            course,
+            cluster,
             _listening: listening,
         }
     }
@@ -52,105 +52,105 @@ impl Testbed {
     /// The simulation.
     #[must_use]
     pub const fn world(&self) -> &World {
-        &self.course.world
+        &self.cluster.world
     }
 
     /// The nodes' machines.
     #[must_use]
     pub fn machines(&self) -> &[Machine] {
-        &self.course.machines.nodes
+        &self.cluster.machines.nodes
     }
 
     /// The machines for mounts and commands. No fault aims at them.
     #[must_use]
     pub fn guests(&self) -> &[Machine] {
-        &self.course.machines.guests
+        &self.cluster.machines.guests
     }
 
     /// The nodes that are up. Do not keep them across a crash.
     #[must_use]
     pub fn nodes(&self) -> BTreeMap<usize, Node<SimRuntime>> {
-        self.course.shared.nodes.lock().clone()
+        self.cluster.shared.nodes.lock().clone()
     }
 
     /// The groups of which a running node has a replica.
     #[must_use]
     pub fn groups(&self) -> BTreeSet<GroupId> {
-        self.course.shared.groups()
+        self.cluster.shared.groups()
     }
 
     /// The master's latest status, if it has reported one since the previous call.
     #[must_use]
     pub fn take_status(&self) -> Option<ClusterStatus> {
-        self.course.shared.status.lock().1.take()
+        self.cluster.shared.status.lock().1.take()
     }
 
     /// The configuration of the nodes' stores, for the offline tools.
     #[must_use]
     pub fn store_config(&self) -> StoreConfig {
-        programs::config(&self.course.plan)
+        programs::config(&self.cluster.plan)
     }
 
     /// Starts a process on an idle guest.
     #[must_use]
     pub fn start_process(&self, guest: &Machine, principal: Principal) -> Process {
-        Process::start(&self.course, guest, principal)
+        Process::start(&self.cluster, guest, principal)
     }
 
     /// Injects one round of the plan's faults, and returns when they have ended.
     pub async fn fault_round(&self) {
-        self.course.fault_round(None).await;
-        self.course.start_what_ended();
+        self.cluster.fault_round(None).await;
+        self.cluster.restart_stopped();
     }
 
     /// Injects one fault, whether or not the groups can spare the node. Returns when it has ended.
     pub async fn inject(&self, fault: Fault, node: usize) {
-        self.course.inject(fault, node).await;
-        self.course.start_what_ended();
+        self.cluster.inject(fault, node).await;
+        self.cluster.restart_stopped();
     }
 
     /// Whether every group has a quorum without these nodes.
     #[must_use]
     pub fn can_spare(&self, nodes: &BTreeSet<usize>) -> bool {
-        atlas::keep_majorities(nodes, &self.course.shared)
+        atlas::keep_majorities(nodes, &self.cluster.shared)
     }
 
     /// Cuts a node's power now.
     pub fn power_off(&self, node: usize) {
-        self.course.power_off(node);
+        self.cluster.power_off(node);
     }
 
     /// Cuts the power of these nodes within a second, if possible while each writes its log.
     pub async fn cut_power(&self, nodes: &BTreeSet<usize>) {
-        self.course.cut_power_of_all(nodes).await;
+        self.cluster.cut_power_of_all(nodes).await;
     }
 
     /// Ends every partition between a machine and the others.
     pub fn reconnect(&self, machine: &Machine) {
-        self.course.reconnect(machine);
+        self.cluster.reconnect(machine);
     }
 
     /// Restarts every node that is not running, with an empty disk if it has refused its own.
     pub fn restart_stopped(&self) {
-        self.course.start_what_ended();
+        self.cluster.restart_stopped();
     }
 
     /// Empties the disk of a node without power.
     pub fn erase_disk(&self, node: usize) {
-        self.machines()[node].disk().insert(&self.course.empty);
+        self.machines()[node].disk().insert(&self.cluster.empty);
     }
 
     /// Restarts a node from an earlier image of its disk.
     pub fn roll_back(&self, node: usize, image: &Image) {
-        self.course.power_off(node);
+        self.cluster.power_off(node);
         self.machines()[node].disk().insert(image);
-        self.course.shared.rotten.lock().insert(node);
+        self.cluster.shared.rotten.lock().insert(node);
         self.machines()[node].restart();
     }
 
     /// Tells the checkers that `recover` has replaced the cluster. All nodes must be stopped.
     pub fn begin_new_cluster(&self) {
-        let shared = &self.course.shared;
+        let shared = &self.cluster.shared;
         shared.laws.begin_new_cluster();
         shared.clusters.lock().clear();
         shared.rotten.lock().clear();
@@ -159,7 +159,7 @@ impl Testbed {
 
     /// Checks for orphans, unequal replicas, violations of Raft's invariants and a second cluster. Nothing may be mounted.
     pub async fn findings(&self) -> Vec<String> {
-        let Course { world, shared, .. } = &self.course;
+        let Cluster { world, shared, .. } = &self.cluster;
         let mut findings = Vec::from_iter(orphans::left(world, shared).await);
         findings.extend(replicas::differences(world, shared).await);
         replicas::compare_old_pages(shared);
@@ -176,7 +176,7 @@ impl Testbed {
     /// # Errors
     /// Lists those that no injected fault explains, and that have neither one of these types nor one of these texts.
     pub fn check_errors(&self, types: &[LogEvent], texts: &[&str]) -> Result<(), String> {
-        let shared = &self.course.shared;
+        let shared = &self.cluster.shared;
         let struck: Vec<_> = shared.story.faults().iter().map(|it| it.fault).collect();
         let alarms = (types.iter()).fold(shared.seen.alarms(), |all, it| all.without(*it));
         alarms.judge(&[&expected_alarms(&struck), texts].concat())

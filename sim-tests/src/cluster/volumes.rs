@@ -17,7 +17,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::ChunkName;
 
 use self::tenant::Board;
-use super::{Course, Plan, Run, Witnesses, programs};
+use super::{Cluster, Plan, Recorders, Run, programs};
 use crate::workload::Seat;
 
 const TENANTS: Seat = Seat(200);
@@ -34,51 +34,51 @@ pub fn run(seed: u64) -> Run {
             fills: false,
             ..Plan::draw(&world).made_elastic(&world)
         };
-        let mut course = Course::begin(world, plan, Witnesses::default());
-        let _listening = course.shared.seen.listen();
-        let formed = course.form().await;
+        let mut cluster = Cluster::new(world, plan, Recorders::default());
+        let _listening = cluster.shared.seen.listen();
+        let formed = cluster.form().await;
         // Their writes beyond the quota are logged as lost.
-        course.disturbed.lock().insert(TENANTS);
+        cluster.disturbed.lock().insert(TENANTS);
         let board = Arc::new(Board::default());
-        let (theirs, waypoints) = (Arc::clone(&board), programs::waypoints(&course.plan));
-        let machine = course.world.machine("tenants");
-        course.machines.guests.push(machine.clone());
+        let (theirs, waypoints) = (Arc::clone(&board), programs::waypoints(&cluster.plan));
+        let machine = cluster.world.machine("tenants");
+        cluster.machines.guests.push(machine.clone());
         machine
             .start(move |runtime| tenant::run_all(runtime, waypoints.clone(), Arc::clone(&theirs)));
-        select(Box::pin(course.work()), Box::pin(course.operate())).await;
+        select(Box::pin(cluster.work()), Box::pin(cluster.operate())).await;
         board.stop.store(true, Ordering::Release);
-        course.come_to_rest().await;
-        course
+        cluster.stabilise().await;
+        cluster
             .until("do the tenants finish", |_| board.kept.get().is_some())
             .await;
         let kept = BTreeSet::from_iter(board.kept.get().copied());
-        let is_purged = |course: &Course| {
+        let is_purged = |cluster: &Cluster| {
             [Kind::Inode, Kind::Chunk]
                 .iter()
-                .all(|kind| stored(course, *kind).as_ref() == Some(&kept))
+                .all(|kind| stored(cluster, *kind).as_ref() == Some(&kept))
         };
-        course
+        cluster
             .until(
                 "do the regions hold exactly the volumes that were kept",
                 is_purged,
             )
             .await;
-        let served = course.recover().await;
-        course.end(formed, served).await
+        let served = cluster.recover().await;
+        cluster.end(formed, served).await
     })
 }
 
 /// The volumes other than `default` that have inodes, or chunks; `None` while a region has no leader.
-fn stored(course: &Course, kind: Kind) -> Option<BTreeSet<VolumeId>> {
+fn stored(cluster: &Cluster, kind: Kind) -> Option<BTreeSet<VolumeId>> {
     let (mut volumes, (from, to)) = (BTreeSet::new(), key::all_of(kind));
-    for group in course
+    for group in cluster
         .shared
         .groups()
         .into_iter()
         .filter(|group| *group != GroupId::MASTER)
     {
-        let leader = course.shared.leader(group)?;
-        let replica = course.shared.nodes.lock()[&leader].replica(group)?;
+        let leader = cluster.shared.leader(group)?;
+        let replica = cluster.shared.nodes.lock()[&leader].replica(group)?;
         for (key, value) in replica
             .state()
             .read(|state| state.scan(&from, &to, usize::MAX))

@@ -9,7 +9,7 @@ use polyfs_schema::limits::{LEASE_TERM, SESSION_TERM};
 
 use crate::cluster::faults::Scope;
 use crate::cluster::programs::INSIDE;
-use crate::cluster::{Course, Fault, atlas};
+use crate::cluster::{Cluster, Fault, atlas};
 
 const GAP_MAX: Duration = Duration::from_secs(3);
 /// Every mount makes a call within this, however short a fault was.
@@ -28,7 +28,7 @@ impl Fault {
     }
 }
 
-impl Course {
+impl Cluster {
     /// Whether a fault that begins now, with none beside it, is bound so.
     pub(in crate::cluster) fn is_of_one_node(&self, fault: Fault, node: usize) -> bool {
         let has_left_nothing = self.shared.story.faults().iter().all(|earlier| {

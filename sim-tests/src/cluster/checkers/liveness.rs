@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::cluster::{Course, atlas};
+use crate::cluster::{Cluster, atlas};
 use crate::workload::Seat;
 
 /// After the last fault among those that are well every call is answered within this.
@@ -19,14 +19,14 @@ const WATCHED: Duration = Duration::from_secs(5);
 const GIVEN_UP: Duration = Duration::from_secs(60);
 /// What was restarted last has come up by then.
 const UP: Duration = Duration::from_secs(3);
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Course {
+impl Cluster {
     /// Returns the longest that a mount then waits for an answer.
     pub(in crate::cluster) async fn recover(&self) -> Duration {
         // Suspects that start anew would wait a minute for a voter that is just being replaced (P10).
-        self.until("suspect replicas are replaced", |course| {
-            atlas::suspects(&course.shared) < 2
+        self.until("suspect replicas are replaced", |cluster| {
+            atlas::suspects(&cluster.shared) < 2
         })
         .await;
         self.world.sleep(UP).await;
@@ -92,7 +92,7 @@ impl Course {
             if is_over || longest > GIVEN_UP {
                 return longest;
             }
-            self.world.sleep(LOOK).await;
+            self.world.sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -10,14 +10,14 @@ use crate::cluster::Shared;
 
 /// A session's life, its end in each region, and some steps of reclaiming.
 const BOUND: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What is still kept so long after this was called, when nobody has anything open.
 pub(in crate::cluster) async fn left(world: &World, shared: &Shared) -> Option<String> {
     let bound = world.now() + BOUND;
     while world.now() < bound {
         kept(shared)?;
-        world.sleep(LOOK).await;
+        world.sleep(POLL_INTERVAL).await;
     }
     kept(shared)
 }

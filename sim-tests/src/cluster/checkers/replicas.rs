@@ -18,7 +18,7 @@ use polyfs_server::node::Node;
 use crate::cluster::Shared;
 
 /// How often, and how long, replicas are waited for.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const LOOKS: u32 = 600;
 
 /// What differs between replicas that have applied the same.
@@ -32,7 +32,7 @@ pub(in crate::cluster) async fn differences(world: &World, shared: &Shared) -> V
             if look + 1 == LOOKS {
                 differences.push(difference);
             }
-            world.sleep(LOOK).await;
+            world.sleep(POLL_INTERVAL).await;
         }
     }
     differences

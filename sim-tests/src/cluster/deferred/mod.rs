@@ -18,7 +18,7 @@ use polyfs_runtime_sim::{Machine, World};
 use polyfs_schema::limits::{LEASE_TERM, SESSION_TERM};
 
 use self::writer::{Board, Stage};
-use super::{Course, PATIENCE, Plan, Run, Witnesses, programs};
+use super::{Cluster, PATIENCE, Plan, Recorders, Run, programs};
 use crate::verdict;
 use crate::workload::Seat;
 
@@ -57,21 +57,21 @@ pub fn run(seed: u64) -> Run {
             mount_inside: None,
             ..drawn
         };
-        let witnesses = Witnesses::default();
-        witnesses.notes.defer_metadata();
-        let mut course = Course::begin(world, plan, witnesses);
-        course.machines.guests = ["admin", "writer0", "writer1"]
-            .map(|name| course.world.machine(name))
+        let recorders = Recorders::default();
+        recorders.notes.defer_metadata();
+        let mut cluster = Cluster::new(world, plan, recorders);
+        cluster.machines.guests = ["admin", "writer0", "writer1"]
+            .map(|name| cluster.world.machine(name))
             .into();
-        let _listening = course.shared.seen.listen();
-        let formed = course.form().await;
-        course.disturbed.lock().insert(WRITERS);
+        let _listening = cluster.shared.seen.listen();
+        let formed = cluster.form().await;
+        cluster.disturbed.lock().insert(WRITERS);
         let (exposed, victims) = mpsc::unbounded();
-        let board = Arc::new(Board::new(programs::waypoints(&course.plan), exposed));
+        let board = Arc::new(Board::new(programs::waypoints(&cluster.plan), exposed));
         let theirs = Arc::clone(&board);
-        let (admin, writers) = (&course.machines.guests[0], &course.machines.guests[1..]);
+        let (admin, writers) = (&cluster.machines.guests[0], &cluster.machines.guests[1..]);
         admin.start(move |runtime| writer::administer(runtime, Arc::clone(&theirs)));
-        course
+        cluster
             .until("the volumes defer metadata", |_| {
                 board.state.lock().stage == Stage::Write
             })
@@ -80,76 +80,76 @@ pub fn run(seed: u64) -> Run {
             let board = Arc::clone(&board);
             machine.start(move |runtime| writer::write(runtime, Arc::clone(&board), number));
         }
-        let work = join(course.work(), disturb(&course, &board, writers, victims));
-        select(Box::pin(work), Box::pin(course.operate())).await;
-        course.come_to_rest().await;
+        let work = join(cluster.work(), disturb(&cluster, &board, writers, victims));
+        select(Box::pin(work), Box::pin(cluster.operate())).await;
+        cluster.stabilise().await;
         // Dead mounts hold their directories until their sessions end.
-        course.world.sleep(SESSION_TERM + LEASE_TERM).await;
+        cluster.world.sleep(SESSION_TERM + LEASE_TERM).await;
         board.state.lock().stage = Stage::Read;
-        course
+        cluster
             .until("the bursts are read back", |_| {
                 board.state.lock().stage == Stage::Done
             })
             .await;
-        let served = course.recover().await;
-        let mut run = course.end(formed, served).await;
+        let served = cluster.recover().await;
+        let mut run = cluster.end(formed, served).await;
         run.marks = judge(&board, &mut run.findings);
         run
     })
 }
 
 async fn disturb(
-    course: &Course,
+    cluster: &Cluster,
     board: &Board,
     writers: &[Machine],
     mut victims: mpsc::UnboundedReceiver<usize>,
 ) {
     for _ in 0..ROUNDS {
-        course
+        cluster
             .world
-            .sleep(Duration::from_millis(course.world.random() % 10_000))
+            .sleep(Duration::from_millis(cluster.world.random() % 10_000))
             .await;
-        board.begin_burst(10 + course.below(100));
-        let victim = select(victims.next(), Box::pin(course.world.sleep(PATIENCE))).await;
+        board.begin_burst(10 + cluster.below(100));
+        let victim = select(victims.next(), Box::pin(cluster.world.sleep(PATIENCE))).await;
         let Either::Left((Some(number), _)) = victim else {
-            course.despair("a burst makes its calls");
+            cluster.fail_liveness("a burst makes its calls");
         };
         let (machine, span) = (
             &writers[number],
-            Duration::from_millis(2_000 + course.world.random() % 16_000),
+            Duration::from_millis(2_000 + cluster.world.random() % 16_000),
         );
-        match course.below(8) {
+        match cluster.below(8) {
             0..3 => {
-                course.note(format!("{} crashes", machine.name()));
+                cluster.note(format!("{} crashes", machine.name()));
                 machine.crash();
                 board.crashed(number);
                 machine.restart();
             }
             3..6 => {
-                course.note(format!("{} is partitioned for {span:?}", machine.name()));
+                cluster.note(format!("{} is partitioned for {span:?}", machine.name()));
                 board.partitioned(number);
-                course.world.network().isolate(machine);
-                course.world.sleep(span).await;
-                course.reconnect(machine);
+                cluster.world.network().isolate(machine);
+                cluster.world.sleep(span).await;
+                cluster.reconnect(machine);
             }
-            6 if !course.plan.mix.contains(&super::Fault::Full) => {
-                course.note("all disks are nearly full");
-                course
+            6 if !cluster.plan.mix.contains(&super::Fault::Full) => {
+                cluster.note("all disks are nearly full");
+                cluster
                     .machines
                     .nodes
                     .iter()
                     .for_each(|node| node.disk().leave_free(LOW_BYTES));
-                course.world.sleep(span).await;
-                course
+                cluster.world.sleep(span).await;
+                cluster
                     .machines
                     .nodes
                     .iter()
                     .for_each(|node| node.disk().set_capacity(1 << 40));
             }
             _ => {
-                course.note("the volumes become durable");
+                cluster.note("the volumes become durable");
                 board.state.lock().is_deferred = false;
-                course.world.sleep(span).await;
+                cluster.world.sleep(span).await;
                 board.state.lock().is_deferred = true;
             }
         }

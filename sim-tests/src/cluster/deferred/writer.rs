@@ -20,7 +20,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::Call;
 use polyfs_schema::volume::{Setting, VolumeOptions};
 
-use crate::cluster::{LOOK, programs};
+use crate::cluster::{POLL_INTERVAL, programs};
 use crate::workload::ask;
 
 const VOLUME: &str = "bursts";
@@ -129,7 +129,7 @@ impl Board {
             let finder = Finder::waypoints(runtime.clone(), self.waypoints.clone());
             match Access::outside(runtime.clone(), finder).await {
                 Ok(access) => return access,
-                Err(_) => runtime.sleep(LOOK).await,
+                Err(_) => runtime.sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -210,7 +210,7 @@ pub(super) async fn write(runtime: SimRuntime, board: Arc<Board>, writer: usize)
     board.state.lock().mounts.insert(writer, mount.id);
     let mut program = Burst::new(mount.root, runtime.random());
     loop {
-        let mut pause = LOOK;
+        let mut pause = POLL_INTERVAL;
         if board.take_call(writer) {
             mount.step(&mut program).await;
             pause /= 1000;
@@ -226,7 +226,7 @@ pub(super) async fn administer(runtime: SimRuntime, board: Arc<Board>) {
         .await
         .is_err()
     {
-        runtime.sleep(LOOK).await;
+        runtime.sleep(POLL_INTERVAL).await;
     }
     let mut current = false;
     while board.state.lock().stage != Stage::Read {
@@ -236,14 +236,14 @@ pub(super) async fn administer(runtime: SimRuntime, board: Arc<Board>) {
             .filter(|_| wanted != current)
         {
             while set(&access, name, wanted).await.is_none() {
-                runtime.sleep(LOOK).await;
+                runtime.sleep(POLL_INTERVAL).await;
             }
         }
         current = wanted;
         if board.state.lock().stage == Stage::Prepare {
             board.state.lock().stage = Stage::Write;
         }
-        runtime.sleep(LOOK).await;
+        runtime.sleep(POLL_INTERVAL).await;
     }
     let mount = Mount::open(&runtime, &board).await;
     let mut program = Burst::reader(mount.root);

@@ -25,7 +25,7 @@ use self::observer::Observer;
 use self::scenario::Scenario;
 use super::snapshots::driver::Driver;
 use super::snapshots::nemesis::Nemesis;
-use super::{Course, Fault, Plan, Run, Witnesses};
+use super::{Cluster, Fault, Plan, Recorders, Run};
 
 /// For the commands, a reader, and two mounts each of a volume and its clone.
 const MACHINES: usize = 6;
@@ -63,23 +63,23 @@ fn draw_plan(world: &World, seed: u64) -> Plan {
 pub fn run(seed: u64) -> Run {
     World::run(seed, async move |world| {
         let plan = draw_plan(&world, seed);
-        let mut course = Course::begin(world, plan, Witnesses::default());
-        course.machines.guests = (0..MACHINES)
-            .map(|number| course.world.machine(&format!("guest{number}")))
+        let mut cluster = Cluster::new(world, plan, Recorders::default());
+        cluster.machines.guests = (0..MACHINES)
+            .map(|number| cluster.world.machine(&format!("guest{number}")))
             .collect();
-        for machine in course.machines.all() {
-            course
+        for machine in cluster.machines.all() {
+            cluster
                 .world
                 .network()
                 .set_principal(machine, Principal::Cluster);
         }
-        let _listening = course.shared.seen.listen();
-        let formed = course.form().await;
+        let _listening = cluster.shared.seen.listen();
+        let formed = cluster.form().await;
         let marks = {
-            let (nemesis, observer) = (Nemesis::new(&course), Observer::new(&course));
-            let driver = Driver::start(&course, &nemesis, seed);
+            let (nemesis, observer) = (Nemesis::new(&cluster), Observer::new(&cluster));
+            let driver = Driver::start(&cluster, &nemesis, seed);
             let scenario = Scenario {
-                course: &course,
+                cluster: &cluster,
                 driver: &driver,
                 nemesis: &nemesis,
                 observer: &observer,
@@ -88,13 +88,13 @@ pub fn run(seed: u64) -> Run {
             assert!(
                 matches!(ended, Either::Left(_)),
                 "the scenario does not end\n{}",
-                course.shared.story
+                cluster.shared.story
             );
             observer.marks()
         };
         Run {
             marks,
-            ..course.end(formed, Duration::ZERO).await
+            ..cluster.end(formed, Duration::ZERO).await
         }
     })
 }

@@ -10,7 +10,7 @@ use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::request::ChunkName;
 
 use super::census::Census;
-use crate::cluster::{Course, LOOK, PATIENCE};
+use crate::cluster::{Cluster, PATIENCE, POLL_INTERVAL};
 
 /// The situations that runs with sealing exercise.
 pub const MARKS: &Table = &[(
@@ -33,7 +33,7 @@ pub const MARKS: &Table = &[(
 const POLL: Duration = Duration::from_millis(10);
 
 pub(super) struct Observer<'a> {
-    course: &'a Course,
+    cluster: &'a Cluster,
     marks: RefCell<Marks>,
     /// Each block as it was last seen.
     blocks: RefCell<BTreeMap<ChunkName, (GroupId, Block)>>,
@@ -42,9 +42,9 @@ pub(super) struct Observer<'a> {
 }
 
 impl<'a> Observer<'a> {
-    pub(super) fn new(course: &'a Course) -> Self {
+    pub(super) fn new(cluster: &'a Cluster) -> Self {
         Self {
-            course,
+            cluster,
             marks: Marks::of(MARKS).into(),
             blocks: RefCell::default(),
             replicas: RefCell::default(),
@@ -61,15 +61,15 @@ impl<'a> Observer<'a> {
 
     /// Counts marks until the simulated time is `end`.
     pub(super) async fn watch(&self, end: Duration) {
-        while self.course.world.now() < end {
+        while self.cluster.world.now() < end {
             self.census();
-            self.course.world.sleep(2 * LOOK).await;
+            self.cluster.world.sleep(2 * POLL_INTERVAL).await;
         }
     }
 
     /// Waits until `check` passes, and panics if it never does.
     pub(super) async fn require(&self, check: impl Fn(&Census) -> Result<(), String>) {
-        let Course { world, shared, .. } = self.course;
+        let Cluster { world, shared, .. } = self.cluster;
         let deadline = world.now() + PATIENCE;
         while let Err(error) = check(&self.census()) {
             assert!(
@@ -78,7 +78,7 @@ impl<'a> Observer<'a> {
                 shared.story,
                 shared.status.lock()
             );
-            world.sleep(LOOK).await;
+            world.sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -88,18 +88,18 @@ impl<'a> Observer<'a> {
         limit: Duration,
         find: impl Fn(&Census) -> Option<T>,
     ) -> Option<T> {
-        let deadline = self.course.world.now() + limit;
+        let deadline = self.cluster.world.now() + limit;
         loop {
             let found = find(&self.census());
-            if found.is_some() || self.course.world.now() >= deadline {
+            if found.is_some() || self.cluster.world.now() >= deadline {
                 return found;
             }
-            self.course.world.sleep(POLL).await;
+            self.cluster.world.sleep(POLL).await;
         }
     }
 
     pub(super) fn census(&self) -> Census {
-        let census = Census::take(&self.course.shared);
+        let census = Census::take(&self.cluster.shared);
         let (mut known, mut replicas) = (self.blocks.borrow_mut(), self.replicas.borrow_mut());
         known.retain(|chunk, (_, block)| {
             let is_replicated = census.chunks.contains(chunk) && !census.blocks.contains_key(chunk);

@@ -15,14 +15,14 @@ use super::volume::Edit;
 use super::workload::{SEALABLE, Workload};
 use crate::cluster::snapshots::driver::Driver;
 use crate::cluster::snapshots::nemesis::Nemesis;
-use crate::cluster::{Course, PATIENCE, Phase, atlas, audit};
+use crate::cluster::{Cluster, PATIENCE, Phase, atlas, audit};
 
 const ROUNDS: usize = 5;
 /// Without faults, a seal begins within this time after a write.
 const SEAL_DELAY: Duration = Duration::from_secs(12);
 
 pub(super) struct Scenario<'a> {
-    pub(super) course: &'a Course,
+    pub(super) cluster: &'a Cluster,
     pub(super) driver: &'a Driver<'a>,
     pub(super) nemesis: &'a Nemesis<'a>,
     pub(super) observer: &'a Observer<'a>,
@@ -30,22 +30,22 @@ pub(super) struct Scenario<'a> {
 
 impl Scenario<'_> {
     pub(super) async fn run(&self) {
-        let course = self.course;
-        let mut workload = Workload::start(course, self.driver).await;
+        let cluster = self.cluster;
+        let mut workload = Workload::start(cluster, self.driver).await;
         self.change_sealed_files(&mut workload).await;
         select(
             Box::pin(join(
                 self.work_under_faults(&mut workload),
                 self.nemesis.run(),
             )),
-            Box::pin(course.operate()),
+            Box::pin(cluster.operate()),
         )
         .await;
         // The usual workload ends here, so that repair and garbage collection must also work in quiescent groups.
-        *course.shared.phase.lock() = Phase::Formation;
-        course.machines.mounts[0].crash();
-        course.start_what_ended();
-        course.come_to_rest().await;
+        *cluster.shared.phase.lock() = Phase::Formation;
+        cluster.machines.mounts[0].crash();
+        cluster.restart_stopped();
+        cluster.stabilise().await;
         self.write_during_seal(&mut workload).await;
         self.cut_power_after_seal(&mut workload).await;
         self.drain(&mut workload).await;
@@ -55,9 +55,9 @@ impl Scenario<'_> {
 
     async fn until_at_rest(&self) {
         self.observer
-            .require(|it| it.check_at_rest(&self.course.shared))
+            .require(|it| it.check_at_rest(&self.cluster.shared))
             .await;
-        self.course.note("all blocks are at rest");
+        self.cluster.note("all blocks are at rest");
     }
 
     /// Every seed overwrites and deletes sealed chunks under a snapshot.
@@ -77,9 +77,9 @@ impl Scenario<'_> {
             self.nemesis.strike_within(150);
             for _ in 0..3 {
                 workload.edit().await;
-                self.course
+                self.cluster
                     .world
-                    .sleep(Duration::from_millis(self.course.world.random() % 2_000))
+                    .sleep(Duration::from_millis(self.cluster.world.random() % 2_000))
                     .await;
             }
             match round {
@@ -104,14 +104,14 @@ impl Scenario<'_> {
         assert!(
             begun.is_some(),
             "no seal begins\n{}",
-            self.course.shared.story
+            self.cluster.shared.story
         );
         origin.edit("raced", Edit::Write(100..200)).await;
         self.observer.require(Census::check_sealed).await;
     }
 
     async fn cut_power_after_seal(&self, workload: &mut Workload<'_>) {
-        let course = self.course;
+        let cluster = self.cluster;
         let ino = workload
             .origin()
             .edit("fresh", Edit::Write(0..SEALABLE))
@@ -123,12 +123,12 @@ impl Scenario<'_> {
                 .find(|chunk| chunk.ino == ino && it.layout(chunk).is_some())
         };
         let sealed = self.observer.catch(PATIENCE, find).await;
-        assert!(sealed.is_some(), "no seal ends\n{}", course.shared.story);
-        course.note("power cut of all nodes after a seal");
-        (0..course.plan.nodes).for_each(|number| course.power_off(number));
+        assert!(sealed.is_some(), "no seal ends\n{}", cluster.shared.story);
+        cluster.note("power cut of all nodes after a seal");
+        (0..cluster.plan.nodes).for_each(|number| cluster.power_off(number));
         self.delay_checkpoints(Duration::from_millis(10));
-        course
-            .until_well("the cluster recovers from the power cut")
+        cluster
+            .until_healthy("the cluster recovers from the power cut")
             .await;
         self.until_at_rest().await;
         workload.verify().await;
@@ -136,32 +136,32 @@ impl Scenario<'_> {
 
     /// The machines that hold the shards of a random block, from a random shard on.
     fn holders(&self) -> Vec<(usize, NodeId)> {
-        let (census, course) = (self.observer.census(), self.course);
+        let (census, cluster) = (self.observer.census(), self.cluster);
         let layouts: Vec<_> = census
             .chunks
             .iter()
             .filter_map(|it| census.layout(it))
             .collect();
-        let shards = &layouts[course.below(layouts.len())].shards;
-        let nodes = course.shared.nodes.lock();
+        let shards = &layouts[cluster.below(layouts.len())].shards;
+        let nodes = cluster.shared.nodes.lock();
         let all = nodes
             .iter()
             .map(|(number, node)| (*number, node.identity().node));
         let mut holders: Vec<_> = all
             .filter(|(_, id)| shards.iter().any(|it| it.node == *id))
             .collect();
-        holders.rotate_left(course.below(shards.len()));
+        holders.rotate_left(cluster.below(shards.len()));
         holders
     }
 
     async fn drain(&self, workload: &mut Workload<'_>) {
-        let (course, (_, node)) = (self.course, self.holders()[0]);
-        if let Answer::Refused(why) = course
+        let (cluster, (_, node)) = (self.cluster, self.holders()[0]);
+        if let Answer::Refused(why) = cluster
             .order_master(Order::Drain { node, force: false })
             .await
         {
             assert!(
-                course.plan.nodes <= 6,
+                cluster.plan.nodes <= 6,
                 "a drain was refused although a node is spare: {why:?}"
             );
             return;
@@ -173,7 +173,7 @@ impl Scenario<'_> {
                 || it
                     .layout
                     .as_ref()
-                    .is_some_and(|it| it.shards.len() < course.plan.nodes)
+                    .is_some_and(|it| it.shards.len() < cluster.plan.nodes)
         };
         let is_drained = |census: &Census| {
             let mut shards = census
@@ -187,38 +187,40 @@ impl Scenario<'_> {
         };
         self.observer.require(is_drained).await;
         self.observer.mark("holder drained");
-        course.order_master(Order::Undrain { node }).await;
-        course.come_to_rest().await;
+        cluster.order_master(Order::Undrain { node }).await;
+        cluster.stabilise().await;
         self.until_at_rest().await;
     }
 
     /// One holder loses its disk, or two if every group keeps its quorum. They return as new nodes.
     async fn lose_disks(&self, workload: &mut Workload<'_>) {
-        let course = self.course;
-        let count = if course.plan.nodes >= 5 {
-            1 + course.below(2)
+        let cluster = self.cluster;
+        let count = if cluster.plan.nodes >= 5 {
+            1 + cluster.below(2)
         } else {
             1
         };
         if count == 2 {
-            course.set("replicas", 5).await;
-            course.world.sleep(Duration::from_secs(3)).await;
+            cluster.set("replicas", 5).await;
+            cluster.world.sleep(Duration::from_secs(3)).await;
             self.observer.mark("two disks lost");
         }
-        course.until_well("all groups have their replicas").await;
+        cluster
+            .until_healthy("all groups have their replicas")
+            .await;
         self.until_at_rest().await;
         let lost: BTreeSet<usize> = self.holders()[..count].iter().map(|it| it.0).collect();
-        course
+        cluster
             .until("the holders can be spared", |it| {
                 atlas::keep_majorities(&lost, &it.shared)
             })
             .await;
-        course.note(format!("nodes {lost:?} lose their disks"));
-        lost.iter().for_each(|number| course.power_off(*number));
+        cluster.note(format!("nodes {lost:?} lose their disks"));
+        lost.iter().for_each(|number| cluster.power_off(*number));
         workload.verify().await;
         workload.edit().await;
-        course.shared.rotten.lock().extend(&lost);
-        course.start_what_ended();
+        cluster.shared.rotten.lock().extend(&lost);
+        cluster.restart_stopped();
         self.until_at_rest().await;
         workload.verify().await;
     }
@@ -229,7 +231,7 @@ impl Scenario<'_> {
             .console()
             .run(|access| async move { audit(access.runtime(), access.clone()).await });
         assert_eq!(fsck.await, Vec::<String>::new(), "fsck");
-        if self.course.below(2) == 0 {
+        if self.cluster.below(2) == 0 {
             // The clone holds a snapshot.
             workload.purge_from(1).await;
             while workload.remove_snapshot().await {}
@@ -252,7 +254,7 @@ impl Scenario<'_> {
     }
 
     fn delay_checkpoints(&self, delay: Duration) {
-        for node in &self.course.machines.nodes {
+        for node in &self.cluster.machines.nodes {
             node.disk().set_delay(Lane::Checkpoint, delay..2 * delay);
         }
     }

@@ -10,7 +10,7 @@ use polyfs_schema::vfs::{AllocateMode, Call, Handle, OpenFlags, Reply};
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
-use crate::cluster::Course;
+use crate::cluster::Cluster;
 use crate::cluster::snapshots::driver::Driver;
 use crate::file;
 
@@ -29,20 +29,20 @@ pub(super) enum Edit {
 /// Makes calls through one mount.
 #[derive(Clone, Copy)]
 pub(super) struct Client<'a> {
-    course: &'a Course,
+    cluster: &'a Cluster,
     driver: &'a Driver<'a>,
     mount: Mount,
 }
 
 impl<'a> Client<'a> {
     pub(super) async fn mount(
-        course: &'a Course,
+        cluster: &'a Cluster,
         driver: &'a Driver<'a>,
         volume: &str,
         snapshot: Option<&str>,
     ) -> Self {
         Self {
-            course,
+            cluster,
             driver,
             mount: driver.mount(volume, snapshot).await,
         }
@@ -59,8 +59,8 @@ impl<'a> Client<'a> {
             .unwrap_or_else(|error| {
                 panic!(
                     "{text} failed at {:?}: {error}\n{}",
-                    self.course.world.now(),
-                    self.course.shared.story
+                    self.cluster.world.now(),
+                    self.cluster.shared.story
                 )
             })
     }
@@ -105,7 +105,7 @@ impl<'a> Client<'a> {
         loop {
             let (offset, size) = (
                 found.len() as u64,
-                [777, 4096, 131_072, 600_001, 1 << 20][self.course.below(5)],
+                [777, 4096, 131_072, 600_001, 1 << 20][self.cluster.below(5)],
             );
             match self
                 .call(Call::Read {
@@ -126,7 +126,7 @@ impl<'a> Client<'a> {
             found.len(),
             expected.len(),
             found.iter().zip(expected).position(|(a, b)| a != b),
-            self.course.shared.story
+            self.cluster.shared.story
         );
         self.call(Call::Release {
             ino,
@@ -146,7 +146,7 @@ impl<'a> Client<'a> {
 
 /// A volume with two long-lived mounts, whose caches outlive seals and repairs.
 pub(super) struct Volume<'a> {
-    course: &'a Course,
+    cluster: &'a Cluster,
     clients: [Client<'a>; 2],
     pub(super) name: &'static str,
     pub(super) files: Files,
@@ -154,14 +154,14 @@ pub(super) struct Volume<'a> {
 
 impl<'a> Volume<'a> {
     pub(super) async fn mount(
-        course: &'a Course,
+        cluster: &'a Cluster,
         driver: &'a Driver<'a>,
         name: &'static str,
         files: Files,
     ) -> Self {
-        let mount = || Client::mount(course, driver, name, None);
+        let mount = || Client::mount(cluster, driver, name, None);
         Self {
-            course,
+            cluster,
             clients: [mount().await, mount().await],
             name,
             files,
@@ -177,7 +177,7 @@ impl<'a> Volume<'a> {
     /// Reads a file, if it exists, through either mount.
     pub(super) async fn verify(&self, name: &str) {
         if let Some(expected) = self.files.get(name) {
-            self.clients[self.course.below(2)]
+            self.clients[self.cluster.below(2)]
                 .verify(name, expected)
                 .await;
         }
@@ -185,16 +185,16 @@ impl<'a> Volume<'a> {
 
     /// Changes a file durably through either mount, after creating it if necessary.
     pub(super) async fn edit(&mut self, name: &'static str, edit: Edit) -> Ino {
-        let client = self.clients[self.course.below(2)];
+        let client = self.clients[self.cluster.below(2)];
         let (ino, handle) = client.create(name).await;
-        self.course
+        self.cluster
             .note(format!("{edit:?} of {}/{name} ({ino:?})", self.name));
         let content = self.files.entry(name).or_default();
         let call = match edit {
             Edit::Write(range) => {
                 content.resize(content.len().max(range.end), 0);
                 let (offset, bytes) = (Some(range.start as u64), &mut content[range]);
-                ChaCha8Rng::seed_from_u64(self.course.world.random()).fill_bytes(bytes);
+                ChaCha8Rng::seed_from_u64(self.cluster.world.random()).fill_bytes(bytes);
                 Call::Write {
                     ino,
                     handle,

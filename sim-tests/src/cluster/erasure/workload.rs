@@ -10,7 +10,7 @@ use polyfs_schema::volume::VolumeError;
 
 use super::volume::{Client, Edit, Files, Volume};
 use crate::cluster::snapshots::driver::Driver;
-use crate::cluster::{Course, LOOK};
+use crate::cluster::{Cluster, POLL_INTERVAL};
 
 const ORIGIN: &str = "cold";
 const CLONE: &str = "clone";
@@ -20,7 +20,7 @@ const CHUNK: usize = 1 << 20;
 pub(super) const SEALABLE: usize = 270_000;
 
 pub(super) struct Workload<'a> {
-    course: &'a Course,
+    cluster: &'a Cluster,
     driver: &'a Driver<'a>,
     /// The origin, and later its clone.
     volumes: Vec<Volume<'a>>,
@@ -30,9 +30,9 @@ pub(super) struct Workload<'a> {
 
 impl<'a> Workload<'a> {
     /// Creates a volume with a few files, one of which has two chunks.
-    pub(super) async fn start(course: &'a Course, driver: &'a Driver<'a>) -> Self {
+    pub(super) async fn start(cluster: &'a Cluster, driver: &'a Driver<'a>) -> Self {
         let mut workload = Self {
-            course,
+            cluster,
             driver,
             volumes: Vec::new(),
             snapshots: Vec::new(),
@@ -45,7 +45,7 @@ impl<'a> Workload<'a> {
             origin
                 .edit(
                     name,
-                    Edit::Write(start..start + SEALABLE + course.below(100_000)),
+                    Edit::Write(start..start + SEALABLE + cluster.below(100_000)),
                 )
                 .await;
         }
@@ -64,12 +64,12 @@ impl<'a> Workload<'a> {
                     ),
                     "{error}"
                 );
-                access.runtime().sleep(LOOK).await;
+                access.runtime().sleep(POLL_INTERVAL).await;
             }
         });
         enabled.await;
         self.volumes
-            .push(Volume::mount(self.course, self.driver, name, files).await);
+            .push(Volume::mount(self.cluster, self.driver, name, files).await);
     }
 
     pub(super) fn origin(&mut self) -> &mut Volume<'a> {
@@ -78,17 +78,17 @@ impl<'a> Workload<'a> {
 
     /// Changes a random file. Sometimes a snapshot, which may share its blocks, is read meanwhile.
     pub(super) async fn edit(&mut self) {
-        let (course, driver) = (self.course, self.driver);
+        let (cluster, driver) = (self.cluster, self.driver);
         let (index, name) = (
-            course.below(self.volumes.len()),
-            NAMES[course.below(NAMES.len())],
+            cluster.below(self.volumes.len()),
+            NAMES[cluster.below(NAMES.len())],
         );
         let volume = &mut self.volumes[index];
-        let edit = draw_edit(course, volume.files.get(name).map_or(0, Vec::len));
+        let edit = draw_edit(cluster, volume.files.get(name).map_or(0, Vec::len));
         let reader = async {
-            if let Some((snapshot, files)) = self.snapshots.get(course.below(6)) {
-                course.note(format!("reading snapshot {snapshot}"));
-                Client::mount(course, driver, ORIGIN, Some(snapshot))
+            if let Some((snapshot, files)) = self.snapshots.get(cluster.below(6)) {
+                cluster.note(format!("reading snapshot {snapshot}"));
+                Client::mount(cluster, driver, ORIGIN, Some(snapshot))
                     .await
                     .verify_and_unmount(files)
                     .await;
@@ -100,7 +100,7 @@ impl<'a> Workload<'a> {
     }
 
     pub(super) async fn take_snapshot(&mut self) {
-        let name = format!("s{}", self.course.world.now().as_millis());
+        let name = format!("s{}", self.cluster.world.now().as_millis());
         self.driver
             .administer(ORIGIN, Command::Snapshot(name.clone()))
             .await;
@@ -109,7 +109,7 @@ impl<'a> Workload<'a> {
 
     /// Verifies and removes a random snapshot. Returns whether any are left.
     pub(super) async fn remove_snapshot(&mut self) -> bool {
-        let index = self.course.below(self.snapshots.len());
+        let index = self.cluster.below(self.snapshots.len());
         let (name, files) = self.snapshots.remove(index);
         self.verify_fresh(ORIGIN, Some(&name), &files).await;
         self.driver.administer(ORIGIN, Command::Remove(name)).await;
@@ -141,9 +141,9 @@ impl<'a> Workload<'a> {
     }
 
     async fn verify_fresh(&self, volume: &str, snapshot: Option<&str>, files: &Files) {
-        self.course
+        self.cluster
             .note(format!("reading {volume} at {snapshot:?}"));
-        Client::mount(self.course, self.driver, volume, snapshot)
+        Client::mount(self.cluster, self.driver, volume, snapshot)
             .await
             .verify_and_unmount(files)
             .await;
@@ -159,18 +159,18 @@ impl<'a> Workload<'a> {
     }
 }
 
-fn draw_edit(course: &Course, size: usize) -> Edit {
+fn draw_edit(cluster: &Cluster, size: usize) -> Edit {
     if size < SEALABLE {
-        return Edit::Write(size..SEALABLE + course.below(100_000));
+        return Edit::Write(size..SEALABLE + cluster.below(100_000));
     }
     let (start, length) = (
-        course.below(size),
-        1 + course.below([100, 9_000, 150_000][course.below(3)]),
+        cluster.below(size),
+        1 + cluster.below([100, 9_000, 150_000][cluster.below(3)]),
     );
-    match course.below(10) {
+    match cluster.below(10) {
         0 => Edit::Delete,
         1 => Edit::Truncate(size - length),
-        2 => Edit::Truncate([0, start, size + length][course.below(3)]),
+        2 => Edit::Truncate([0, start, size + length][cluster.below(3)]),
         3 => Edit::Punch(start..start + length),
         4 => Edit::Write(size..size + length),
         5 => Edit::Write(0..size.next_multiple_of(4096).min(CHUNK)),

@@ -18,7 +18,7 @@ const CALLS_SHOWN: usize = 12;
 const FRAMES_SHOWN: usize = 30;
 
 pub(super) fn timeline(failed: &Failed) -> Timeline {
-    let (story, laws) = (&failed.witnesses.story, &failed.witnesses.laws);
+    let (story, laws) = (&failed.recorders.story, &failed.recorders.laws);
     let (plan, mut timeline) = (story.plan(), Timeline::new(Scale::Events));
     let all = timeline.lane("cluster", "all");
     let mut lanes = |what: &str, count: usize| -> Vec<LaneId> {
@@ -74,7 +74,7 @@ fn calls(
     seats: &BTreeMap<Seat, LaneId>,
     broken: Option<Duration>,
 ) -> Duration {
-    let notes = &failed.witnesses.notes;
+    let notes = &failed.recorders.notes;
     let (history, times) = (notes.history(), notes.times());
     let root = failed.run.as_ref().map(|run| run.root);
     let misfits = root

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use polyfs_runtime_sim::{Fails, Survivors};
 use polyfs_schema::ids::GroupId;
 
-use super::Course;
+use super::Cluster;
 use crate::cluster::atlas::keep_majorities;
 use crate::cluster::programs;
 
@@ -24,7 +24,7 @@ const KINDS: [&str; 3] = ["log-", "state.", "data-"];
 /// Who starts with a data directory of before is told so within this.
 const REFUSED_AFTER: Duration = Duration::from_secs(10);
 
-impl Course {
+impl Cluster {
     /// A disk stands still, now and then for so long that its node must lead no more (P2).
     pub(super) async fn stall(&self, number: usize) {
         let disk = self.machines.nodes[number].disk();
@@ -46,7 +46,7 @@ impl Course {
             if !keep_majorities(&BTreeSet::from([number]), &self.shared) {
                 continue;
             }
-            for group in self.shared.led_by_one_alone(number) {
+            for group in self.shared.led_only_by(number) {
                 self.shared.laws.break_one(format!(
                     "node {number} leads {group} with a disk that stands still"
                 ));

@@ -5,7 +5,7 @@ use polyfs_master::controller::Directive;
 use polyfs_runtime_sim::LinkSettings;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 
-use super::Course;
+use super::Cluster;
 use crate::cluster::programs::Order;
 
 /// An id that no master draws in a run.
@@ -13,7 +13,7 @@ const UNBORN: ReplicaId = ReplicaId(1 << 40);
 /// A snapshot is on its way for a while at this rate.
 const BYTES_PER_SECOND: u64 = 2 << 20;
 
-impl Course {
+impl Cluster {
     pub(in crate::cluster) fn order(&self, number: usize, order: Order) {
         self.shared
             .orders
@@ -25,7 +25,7 @@ impl Course {
 
     /// To any other voter, be it behind, or down.
     pub(super) async fn hand_over(&self, number: usize) {
-        let groups = self.shared.led_by_one_alone(number);
+        let groups = self.shared.led_only_by(number);
         for group in groups.iter().copied() {
             let heirs = self.other_voters(number, group);
             let to = heirs[self.below(heirs.len())];
@@ -110,7 +110,7 @@ impl Course {
     pub(super) async fn feed_unborn(&self, number: usize) {
         let other = (number + 1) % self.plan.nodes;
         let host = self.shared.nodes.lock().get(&other).cloned();
-        let (Some(group), Some(host)) = (self.shared.led_by_one_alone(number).pop(), host) else {
+        let (Some(group), Some(host)) = (self.shared.led_only_by(number).pop(), host) else {
             return;
         };
         let refused = || {

@@ -3,7 +3,7 @@
 use polyfs_master::operator::{Answer, Order as Wish};
 use polyfs_schema::ids::{GroupId, NodeId};
 
-use super::Course;
+use super::Cluster;
 use crate::cluster::checkers::vacating;
 use crate::cluster::operator::DEAD_AFTER;
 use crate::cluster::programs::Order;
@@ -13,7 +13,7 @@ const EMPTIED_AFTER: u64 = 120;
 /// A removed node has heard so, and ended, within so many.
 const ENDS_AFTER: u64 = 30;
 
-impl Course {
+impl Cluster {
     fn id_of(&self, number: usize) -> Option<NodeId> {
         Some(self.shared.nodes.lock().get(&number)?.identity().node)
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 
-use super::Course;
+use super::Cluster;
 use crate::workload::Seat;
 
 /// The length of an outage, in milliseconds.
@@ -13,7 +13,7 @@ const LONGEST: u64 = 100_000;
 /// By then the mount has reconnected and saved everything.
 const RECOVERY: Duration = Duration::from_secs(20);
 
-impl Course {
+impl Cluster {
     /// The cluster loses its quorum, or the first mount is partitioned or paused. All mounts must be outside the nodes.
     pub(super) async fn long_outage(&self) {
         let (written, wait) = oneshot::channel();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::Course;
+use super::Cluster;
 
 /// How the names of the log's files begin.
 const LOG: &str = "log-";
@@ -14,7 +14,7 @@ const OPERATIONS: u64 = 60;
 /// ... and of a start: more than it takes.
 const OPERATIONS_OF_A_START: u64 = 120;
 
-impl Course {
+impl Cluster {
     /// A node's process, for so many milliseconds at most.
     pub(super) async fn kill(&self, number: usize, longest: u64) {
         let node = &self.machines.nodes[number];

@@ -7,10 +7,10 @@ use polyfs_net::runtime::Lane;
 use polyfs_runtime_sim::{LinkSettings, Machine};
 use polyfs_schema::limits::CLOCK_DRIFT_PPM;
 
-use super::{Course, LONGEST_ALONE};
-use crate::cluster::slow_down;
+use super::{Cluster, LONGEST_ALONE};
+use crate::cluster::draw_disk_latency;
 
-impl Course {
+impl Cluster {
     /// Opens every way to and from a machine.
     pub(in crate::cluster) fn reconnect(&self, machine: &Machine) {
         for other in self.machines.all().chain(&self.machines.guests) {
@@ -119,7 +119,7 @@ impl Course {
         }
         self.a_while(2_000, 15_000).await;
         self.world.network().set_all(self.plan.ways());
-        slow_down(&self.world, node);
+        draw_disk_latency(&self.world, node);
     }
 
     /// Any two clocks stay within the bound (P8).

@@ -12,7 +12,7 @@ use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::snapshot::SnapshotError;
 use polyfs_schema::volume::{Setting, VolumeError, VolumeOptions};
 
-use crate::cluster::LOOK;
+use crate::cluster::POLL_INTERVAL;
 
 /// Usually enough for a sweep.
 const SWEEP: Duration = Duration::from_secs(2);
@@ -48,7 +48,7 @@ pub(super) async fn execute(
             }
             _ => panic!("{command:?} of {name} failed: {error}"),
         }
-        access.runtime().sleep(LOOK).await;
+        access.runtime().sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -82,7 +82,7 @@ async fn attempt(
         Command::Purge => {
             let id = volume::remove(access, name, true).await?.id;
             while volume::list(access).await?.iter().any(|it| it.id == id) {
-                access.runtime().sleep(LOOK).await;
+                access.runtime().sleep(POLL_INTERVAL).await;
             }
         }
     }

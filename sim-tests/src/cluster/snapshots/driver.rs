@@ -26,11 +26,11 @@ use super::nemesis::Nemesis;
 use super::process::Process;
 use super::watcher::Watcher;
 use crate::cluster::checkers::replicas;
-use crate::cluster::{Course, LOOK, programs};
+use crate::cluster::{Cluster, POLL_INTERVAL, programs};
 use crate::workload::ask;
 
 pub(in crate::cluster) struct Driver<'a> {
-    course: &'a Course,
+    cluster: &'a Cluster,
     nemesis: &'a Nemesis<'a>,
     is_deferred: bool,
     uses_tokens: bool,
@@ -43,14 +43,14 @@ pub(in crate::cluster) struct Driver<'a> {
 
 impl<'a> Driver<'a> {
     pub(in crate::cluster) fn start(
-        course: &'a Course,
+        cluster: &'a Cluster,
         nemesis: &'a Nemesis<'a>,
         seed: u64,
     ) -> Self {
-        let guests = &course.machines.guests;
-        let console = Process::start(course, &guests[0], Principal::Cluster);
+        let guests = &cluster.machines.guests;
+        let console = Process::start(cluster, &guests[0], Principal::Cluster);
         Self {
-            course,
+            cluster,
             nemesis,
             is_deferred: seed % 2 == 1,
             uses_tokens: seed % 4 >= 2,
@@ -83,7 +83,7 @@ impl<'a> Driver<'a> {
                 .await
                 .is_err()
             {
-                access.runtime().sleep(LOOK).await;
+                access.runtime().sleep(POLL_INTERVAL).await;
             }
         });
         created.await;
@@ -92,8 +92,8 @@ impl<'a> Driver<'a> {
 
     /// The records of a group's leader.
     fn records(&self, group: GroupId) -> Option<MemKv> {
-        let leader = self.course.shared.leader(group)?;
-        let replica = self.course.shared.nodes.lock()[&leader].replica(group)?;
+        let leader = self.cluster.shared.leader(group)?;
+        let replica = self.cluster.shared.nodes.lock()[&leader].replica(group)?;
         let mut copy = MemKv::default();
         for (key, value) in replica
             .state()
@@ -108,7 +108,7 @@ impl<'a> Driver<'a> {
 
 impl Cluster for Driver<'_> {
     fn sleep(&self, span: Duration) -> LocalBoxFuture<'_, ()> {
-        Box::pin(self.course.world.sleep(span))
+        Box::pin(self.cluster.world.sleep(span))
     }
 
     fn settle(&self) -> LocalBoxFuture<'_, ()> {
@@ -116,12 +116,12 @@ impl Cluster for Driver<'_> {
     }
 
     fn administer<'a>(&'a self, volume: &'a str, command: Command) -> LocalBoxFuture<'a, ()> {
-        self.course.note(format!("{command:?} of volume {volume}"));
+        self.cluster.note(format!("{command:?} of volume {volume}"));
         if let (Some(watchers), Command::Purge) = (&self.watchers, &command) {
             watchers.borrow_mut().remove(volume);
         }
         if let Command::Remove(_) | Command::Purge = command {
-            replicas::compare_old_pages(&self.course.shared);
+            replicas::compare_old_pages(&self.cluster.shared);
         }
         self.nemesis.aim_at(&command);
         let (volume, is_deferred) = (volume.to_owned(), self.is_deferred);
@@ -148,7 +148,7 @@ impl Cluster for Driver<'_> {
         );
         Box::pin(async move {
             let process = Process::start(
-                self.course,
+                self.cluster,
                 machine,
                 self.principal(id, volume, snapshot.is_some()).await,
             );
@@ -211,7 +211,7 @@ impl Cluster for Driver<'_> {
     fn inspect(&self) -> Option<(Vec<VolumeEra>, Vec<MemKv>)> {
         let master = master_state(&self.records(GroupId::MASTER)?).ok()?;
         let regions = self
-            .course
+            .cluster
             .shared
             .groups()
             .into_iter()

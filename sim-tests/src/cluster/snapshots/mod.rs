@@ -18,7 +18,7 @@ use polyfs_schema::security::Principal;
 
 use self::driver::Driver;
 use self::nemesis::Nemesis;
-use super::{Course, Fault, Plan, Run, Witnesses};
+use super::{Cluster, Fault, Plan, Recorders, Run};
 use crate::workload::Seat;
 
 const GUESTS: Seat = Seat(202);
@@ -41,21 +41,21 @@ pub fn run(seed: u64) -> Run {
         };
         plan.mix
             .extend([Fault::Blackout, Fault::LeaderCrash].repeat(plan.mix.len().div_ceil(5)));
-        let mut course = Course::begin(world, plan, Witnesses::default());
-        course.machines.guests = (0..MACHINES)
-            .map(|number| course.world.machine(&format!("guest{number}")))
+        let mut cluster = Cluster::new(world, plan, Recorders::default());
+        cluster.machines.guests = (0..MACHINES)
+            .map(|number| cluster.world.machine(&format!("guest{number}")))
             .collect();
-        for machine in course.machines.all() {
-            course
+        for machine in cluster.machines.all() {
+            cluster
                 .world
                 .network()
                 .set_principal(machine, Principal::Cluster);
         }
-        let _listening = course.shared.seen.listen();
-        let formed = course.form().await;
-        course.disturbed.lock().insert(GUESTS);
-        let nemesis = Nemesis::new(&course);
-        let (driver, marks) = (Driver::start(&course, &nemesis, seed), Cell::new(None));
+        let _listening = cluster.shared.seen.listen();
+        let formed = cluster.form().await;
+        cluster.disturbed.lock().insert(GUESTS);
+        let nemesis = Nemesis::new(&cluster);
+        let (driver, marks) = (Driver::start(&cluster, &nemesis, seed), Cell::new(None));
         let workload = async {
             let plan = snapshots::Plan {
                 snapshots: 7,
@@ -64,30 +64,30 @@ pub fn run(seed: u64) -> Run {
             };
             match select(
                 Box::pin(snapshots::run(&driver, plan, seed)),
-                Box::pin(course.world.sleep(LIMIT)),
+                Box::pin(cluster.world.sleep(LIMIT)),
             )
             .await
             {
                 Either::Left((met, _)) => marks.set(Some(met)),
-                Either::Right(_) => course.despair(&format!(
+                Either::Right(_) => cluster.fail_liveness(&format!(
                     "does the snapshot workload end\n{}",
-                    course.shared.story
+                    cluster.shared.story
                 )),
             }
             nemesis.stop();
         };
         select(
             Box::pin(join(workload, nemesis.run())),
-            Box::pin(course.operate()),
+            Box::pin(cluster.operate()),
         )
         .await;
         drop(driver);
-        course.until_enough_calls().await;
-        course.come_to_rest().await;
-        let served = course.recover().await;
+        cluster.until_enough_calls().await;
+        cluster.stabilise().await;
+        let served = cluster.recover().await;
         Run {
             marks: marks.take().expect("the workload has ended"),
-            ..course.end(formed, served).await
+            ..cluster.end(formed, served).await
         }
     })
 }

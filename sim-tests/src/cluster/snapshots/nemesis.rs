@@ -6,23 +6,23 @@ use std::time::Duration;
 use polyfs_model::snapshots::Command;
 use polyfs_schema::ids::GroupId;
 
-use crate::cluster::Course;
+use crate::cluster::Cluster;
 
 const POLL: Duration = Duration::from_millis(5);
 /// The shortest time between two rounds of faults.
 const PAUSE: Duration = Duration::from_secs(3);
 
 pub(in crate::cluster) struct Nemesis<'a> {
-    course: &'a Course,
+    cluster: &'a Cluster,
     /// The delay of the current round. It stays set until the pause after that round has ended.
     round: Cell<Option<Duration>>,
     is_stopped: Cell<bool>,
 }
 
 impl<'a> Nemesis<'a> {
-    pub(in crate::cluster) fn new(course: &'a Course) -> Self {
+    pub(in crate::cluster) fn new(cluster: &'a Cluster) -> Self {
         Self {
-            course,
+            cluster,
             round: None.into(),
             is_stopped: false.into(),
         }
@@ -36,7 +36,7 @@ impl<'a> Nemesis<'a> {
             Command::Clone { .. } => (1, 800),
             Command::Remove(_) | Command::Purge => (2, 1_200),
         };
-        if self.round.get().is_none() && self.course.below(one_in) == 0 {
+        if self.round.get().is_none() && self.cluster.below(one_in) == 0 {
             self.strike_within(within_ms);
         }
     }
@@ -45,14 +45,14 @@ impl<'a> Nemesis<'a> {
     pub(in crate::cluster) fn strike_within(&self, within_ms: u64) {
         if self.round.get().is_none() {
             self.round.set(Some(Duration::from_millis(
-                self.course.world.random() % within_ms,
+                self.cluster.world.random() % within_ms,
             )));
         }
     }
 
     pub(super) async fn until_idle(&self) {
         while self.round.get().is_some() {
-            self.course.world.sleep(POLL).await;
+            self.cluster.world.sleep(POLL).await;
         }
     }
 
@@ -62,20 +62,20 @@ impl<'a> Nemesis<'a> {
 
     /// Half of the rounds hit the master, which drives the commands.
     pub(in crate::cluster) async fn run(&self) {
-        let course = self.course;
+        let cluster = self.cluster;
         while !self.is_stopped.get() {
             if let Some(delay) = self.round.get() {
-                course.world.sleep(delay).await;
-                let master = course.shared.leader(GroupId::MASTER);
-                course
-                    .some_faults_at(master.filter(|_| course.below(2) == 0))
+                cluster.world.sleep(delay).await;
+                let master = cluster.shared.leader(GroupId::MASTER);
+                cluster
+                    .some_faults_at(master.filter(|_| cluster.below(2) == 0))
                     .await;
-                course.start_what_ended();
-                course.world.sleep(PAUSE).await;
+                cluster.restart_stopped();
+                cluster.world.sleep(PAUSE).await;
                 self.round.set(None);
             }
-            course.start_what_ended();
-            course.world.sleep(POLL).await;
+            cluster.restart_stopped();
+            cluster.world.sleep(POLL).await;
         }
     }
 }

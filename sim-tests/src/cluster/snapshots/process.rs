@@ -10,7 +10,7 @@ use polyfs_net::find::Finder;
 use polyfs_runtime_sim::{Machine, SimRuntime};
 use polyfs_schema::security::Principal;
 
-use crate::cluster::{Course, LOOK, programs};
+use crate::cluster::{Cluster, POLL_INTERVAL, programs};
 
 type Job = Box<dyn FnOnce(Access<SimRuntime>) -> BoxFuture<'static, ()> + Send>;
 
@@ -20,13 +20,13 @@ pub struct Process(mpsc::UnboundedSender<Job>);
 
 impl Process {
     pub(in crate::cluster) fn start(
-        course: &Course,
+        cluster: &Cluster,
         machine: &Machine,
         principal: Principal,
     ) -> Self {
         let (sender, jobs) = mpsc::unbounded::<Job>();
-        let (jobs, waypoints) = (Mutex::new(Some(jobs)), programs::waypoints(&course.plan));
-        course.world.network().set_principal(machine, principal);
+        let (jobs, waypoints) = (Mutex::new(Some(jobs)), programs::waypoints(&cluster.plan));
+        cluster.world.network().set_principal(machine, principal);
         machine.start(move |runtime| {
             let jobs = jobs.lock().take().expect("the process never restarts");
             let finder = Finder::waypoints(runtime.clone(), waypoints.clone());
@@ -38,7 +38,7 @@ impl Process {
                                 .for_each_concurrent(None, |job| job(access.clone()))
                                 .await;
                         }
-                        Err(_) => runtime.sleep(LOOK).await,
+                        Err(_) => runtime.sleep(POLL_INTERVAL).await,
                     }
                 }
             }

@@ -11,7 +11,7 @@ use polyfs_region::change_feed::{Cursor, Event, Rescan};
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::volume::VolumeError;
 
-use crate::cluster::LOOK;
+use crate::cluster::POLL_INTERVAL;
 
 /// One in this many batches with events is lost.
 const RESTART_ODDS: u64 = 6;
@@ -55,7 +55,9 @@ async fn open(
 ) -> Result<Feed<SimRuntime>, FeedError> {
     loop {
         match Feed::open(access.clone(), volume, cursor.clone()).await {
-            Err(FeedError::Volume(VolumeError::Unavailable)) => access.runtime().sleep(LOOK).await,
+            Err(FeedError::Volume(VolumeError::Unavailable)) => {
+                access.runtime().sleep(POLL_INTERVAL).await
+            }
             result => return result,
         }
     }

@@ -27,7 +27,7 @@ use polyfs_schema::request::Refusal;
 use polyfs_schema::security::{NewToken, Principal, PublicKey, TokenRequest};
 
 use self::probe::{Contents, FILE, Probe, ask_master};
-use super::{Course, Fault, LOOK, Plan, Run, Witnesses, programs};
+use super::{Cluster, Fault, POLL_INTERVAL, Plan, Recorders, Run, programs};
 use crate::file::File;
 
 /// Both tokens are for [`OWN`].
@@ -38,25 +38,25 @@ const OTHER: &str = "other";
 
 /// A cluster whose machines hold the secret, and one more machine for commands.
 struct Secured {
-    course: Course,
+    cluster: Cluster,
     console: Machine,
-    /// Kept from the course until their tokens exist, because it restarts every machine that is not running.
+    /// Kept from the cluster until their tokens exist, because it restarts every machine that is not running.
     mounts: Vec<Machine>,
 }
 
 impl Secured {
     fn begin(world: World, plan: Plan) -> Self {
         let console = world.machine("console");
-        let mut course = Course::begin(world, plan, Witnesses::default());
-        for machine in course.machines.all() {
-            course
+        let mut cluster = Cluster::new(world, plan, Recorders::default());
+        for machine in cluster.machines.all() {
+            cluster
                 .world
                 .network()
                 .set_principal(machine, Principal::Cluster);
         }
-        let mounts = std::mem::take(&mut course.machines.mounts);
+        let mounts = std::mem::take(&mut cluster.machines.mounts);
         Self {
-            course,
+            cluster,
             console,
             mounts,
         }
@@ -73,8 +73,8 @@ impl Secured {
         F: Future<Output = T> + Send,
     {
         let (work, result) = (Mutex::new(Some(work)), Arc::new(Mutex::new(None)));
-        let (waypoints, output) = (programs::waypoints(&self.course.plan), Arc::clone(&result));
-        self.course
+        let (waypoints, output) = (programs::waypoints(&self.cluster.plan), Arc::clone(&result));
+        self.cluster
             .world
             .network()
             .set_principal(&self.console, principal);
@@ -91,26 +91,26 @@ impl Secured {
                 *output.lock() = Some(value);
             }
         });
-        self.course
+        self.cluster
             .until("a command finishes", |_| !self.console.is_running())
             .await;
         result.lock().take().expect("the command has finished")
     }
 
     async fn form(&self) {
-        self.course.start_nodes().await;
-        self.course.until_well("the cluster forms").await;
+        self.cluster.start_nodes().await;
+        self.cluster.until_healthy("the cluster forms").await;
         self.run_as(Principal::Cluster, create_tokens).await;
     }
 
     /// Cuts the master's power at a random time, and starts it again.
     async fn crash_master(&self) {
-        let Course {
+        let Cluster {
             world,
             shared,
             machines,
             ..
-        } = &self.course;
+        } = &self.cluster;
         world
             .sleep(Duration::from_millis(world.random() % 1000))
             .await;
@@ -142,22 +142,22 @@ async fn create_tokens(access: Access<SimRuntime>) {
 #[must_use]
 pub fn scenario(seed: u64, plan: Plan) -> Run {
     World::run(seed, async move |world| {
-        let cluster = Secured::begin(world, plan);
-        let _listening = cluster.course.shared.seen.listen();
-        cluster.form().await;
-        let mut course = cluster.course;
-        course.machines.mounts = cluster.mounts;
-        for mount in &course.machines.mounts[1..] {
-            course
+        let secured = Secured::begin(world, plan);
+        let _listening = secured.cluster.shared.seen.listen();
+        secured.form().await;
+        let mut cluster = secured.cluster;
+        cluster.machines.mounts = secured.mounts;
+        for mount in &cluster.machines.mounts[1..] {
+            cluster
                 .world
                 .network()
                 .set_principal(mount, Principal::Token(WRITER));
         }
-        let formed = course.start_mounts().await;
-        select(Box::pin(course.work()), Box::pin(course.operate())).await;
-        course.come_to_rest().await;
-        let served = course.recover().await;
-        course.end(formed, served).await
+        let formed = cluster.start_mounts().await;
+        select(Box::pin(cluster.work()), Box::pin(cluster.operate())).await;
+        cluster.stabilise().await;
+        let served = cluster.recover().await;
+        cluster.end(formed, served).await
     })
 }
 
@@ -167,9 +167,9 @@ pub fn scenario(seed: u64, plan: Plan) -> Run {
 /// When a node grants a token more than its rights, or a volume has changed.
 pub fn check_isolation(seed: u64) {
     World::run(seed, async move |world| {
-        let cluster = Secured::begin(world, Plan::of(Fault::LeaderCrash));
-        cluster.form().await;
-        let before = cluster.run_as(Principal::Cluster, |access| async move {
+        let secured = Secured::begin(world, Plan::of(Fault::LeaderCrash));
+        secured.form().await;
+        let before = secured.run_as(Principal::Cluster, |access| async move {
             let created = volume::create(&access, OTHER, &Default::default()).await;
             created.expect("the volume is created");
             [
@@ -178,28 +178,28 @@ pub fn check_isolation(seed: u64) {
             ]
         });
         let before = before.await;
-        let waypoint = programs::waypoints(&cluster.course.plan).remove(0);
-        cluster
+        let waypoint = programs::waypoints(&secured.cluster.plan).remove(0);
+        secured
             .run_as(Principal::Token(WRITER), |access| {
                 exceed_role(access, waypoint)
             })
             .await;
 
         let volumes = before.clone();
-        let reading = cluster.run_as(Principal::Token(READER), |access| read(access, volumes));
-        let (readers, ()) = join(reading, cluster.crash_master()).await;
+        let reading = secured.run_as(Principal::Token(READER), |access| read(access, volumes));
+        let (readers, ()) = join(reading, secured.crash_master()).await;
         let volumes = before.clone();
-        let writing = cluster.run_as(Principal::Token(WRITER), move |access| {
+        let writing = secured.run_as(Principal::Token(WRITER), move |access| {
             write(access, volumes, readers)
         });
-        let (writers, ()) = join(writing, cluster.crash_master()).await;
+        let (writers, ()) = join(writing, secured.crash_master()).await;
 
-        let revoking = cluster.run_as(Principal::Cluster, |access| async move {
+        let revoking = secured.run_as(Principal::Cluster, |access| async move {
             admin::revoke(&access, WRITER).await
         });
-        assert_eq!(join(revoking, cluster.crash_master()).await.0, Ok(()));
+        assert_eq!(join(revoking, secured.crash_master()).await.0, Ok(()));
         let requests = [before[0].reads(), before[0].writes()].concat();
-        let revoked = cluster.run_as(Principal::Token(WRITER), move |access| async move {
+        let revoked = secured.run_as(Principal::Token(WRITER), move |access| async move {
             Probe::in_session(&access, writers)
                 .expect_refusal(requests, Refusal::SessionEnded)
                 .await;
@@ -210,7 +210,7 @@ pub fn check_isolation(seed: u64) {
             "token isolation: a revoked token opens a session"
         );
 
-        let after = cluster.run_as(Principal::Cluster, |access| async move {
+        let after = secured.run_as(Principal::Cluster, |access| async move {
             let findings = programs::audit(access.runtime(), access.clone()).await;
             assert!(findings.is_empty(), "{findings:?}");
             [
@@ -246,7 +246,7 @@ async fn inspect(access: &Access<SimRuntime>, volume: &str, fill: bool) -> Conte
     let (unmounted, wait) = futures::channel::oneshot::channel::<()>();
     client.unmount(Box::new(|| drop(unmounted)));
     let _ = wait.await;
-    access.runtime().sleep(LOOK).await;
+    access.runtime().sleep(POLL_INTERVAL).await;
     let (mut probe, _) = Probe::open(access, volume).await.expect("a session");
     probe.contents(root).await
 }
@@ -305,7 +305,7 @@ async fn write(
 
 /// A token is neither an operator nor a node.
 async fn exceed_role(access: Access<SimRuntime>, waypoint: String) {
-    let (runtime, cluster) = (access.runtime(), access.cluster());
+    let (runtime, secured) = (access.runtime(), access.secured());
     let revoke = operator::Request::Token(TokenRequest::Revoke(READER));
     let calls = [
         Call::Master(MasterRequest::Operator(revoke)),
@@ -313,7 +313,7 @@ async fn exceed_role(access: Access<SimRuntime>, waypoint: String) {
         Call::ReleaseSetAside,
     ];
     let identity = NodeIdentity {
-        cluster,
+        secured,
         node: NodeId(9),
         store: Default::default(),
         boot: Default::default(),
@@ -333,7 +333,7 @@ async fn exceed_role(access: Access<SimRuntime>, waypoint: String) {
             "token isolation: it connects as a node"
         );
     }
-    let forget = polyfs_schema::waypoint::Request::Forget(cluster);
+    let forget = polyfs_schema::waypoint::Request::Forget(secured);
     assert!(
         waypoint::ask(runtime, &waypoint, forget).await.is_err(),
         "token isolation: a waypoint obeys it"

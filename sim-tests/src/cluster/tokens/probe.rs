@@ -17,7 +17,7 @@ use polyfs_schema::request::{
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::RenameMode;
 
-use crate::cluster::LOOK;
+use crate::cluster::POLL_INTERVAL;
 use crate::file;
 
 /// The one file in each volume's root.
@@ -209,7 +209,7 @@ impl Probe {
                 return answer;
             }
             attempt += 1;
-            self.access.runtime().sleep(LOOK / 10).await;
+            self.access.runtime().sleep(POLL_INTERVAL / 10).await;
         }
     }
 

@@ -12,7 +12,7 @@ use polyfs_schema::request::ChunkName;
 use polyfs_schema::shard::{Reader, ShardError, ShardRange, ShardRequest};
 use polyfs_schema::snapshot::{Era, VolumeEra};
 
-use crate::cluster::LOOK;
+use crate::cluster::POLL_INTERVAL;
 
 /// No chunk is sealed, so a permitted read finds its shard missing.
 pub(super) async fn check(
@@ -78,7 +78,7 @@ pub(super) async fn check(
                 | Some(
                     Reply::Refused(Refused::Overloaded)
                     | Reply::Shard(Err(ShardError::Unavailable)),
-                ) => access.runtime().sleep(LOOK).await,
+                ) => access.runtime().sleep(POLL_INTERVAL).await,
                 Some(reply) => {
                     assert_eq!(reply, expected, "token isolation: {request:?}");
                     break;

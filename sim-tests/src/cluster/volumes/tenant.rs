@@ -20,7 +20,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, RenameMode, Reply};
 use polyfs_schema::volume::{Quota, Usage, VolumeError, VolumeInfo, VolumeOptions};
 
-use crate::cluster::{LOOK, programs};
+use crate::cluster::{POLL_INTERVAL, programs};
 use crate::file::{self, File};
 use crate::workload::ask;
 
@@ -46,7 +46,7 @@ pub(super) async fn run_all(runtime: SimRuntime, waypoints: Vec<String>, board: 
         let finder = Finder::waypoints(runtime.clone(), waypoints.clone());
         match Access::outside(runtime.clone(), finder).await {
             Ok(access) => break access,
-            Err(_) => runtime.sleep(LOOK).await,
+            Err(_) => runtime.sleep(POLL_INTERVAL).await,
         }
     };
     let unlimited = VolumeOptions::default();
@@ -70,7 +70,7 @@ pub(super) async fn run_all(runtime: SimRuntime, waypoints: Vec<String>, board: 
     )
     .await;
     while retry(|| volume::list(&access)).await.expect("listed").len() > 2 {
-        runtime.sleep(LOOK).await;
+        runtime.sleep(POLL_INTERVAL).await;
     }
     neighbour.verify().await;
     neighbour.unmount().await;
@@ -219,7 +219,7 @@ impl Tenant {
                 self.files.len() as u64 <= (DIRS + 1) * fitting,
                 "the quota is not enforced"
             );
-            self.access.runtime().sleep(LOOK).await;
+            self.access.runtime().sleep(POLL_INTERVAL).await;
         };
         assert_eq!(error, FsError::QuotaExceeded);
         let left = quota.left(self.verify().await);
@@ -255,7 +255,7 @@ impl Tenant {
         }
         while let Err(error) = self.add_file().await {
             assert_eq!(error, FsError::QuotaExceeded);
-            self.access.runtime().sleep(LOOK).await;
+            self.access.runtime().sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -322,7 +322,7 @@ impl Tenant {
             if reported == [Some(used); 2] {
                 return used;
             }
-            self.access.runtime().sleep(LOOK).await;
+            self.access.runtime().sleep(POLL_INTERVAL).await;
         }
         panic!("wrong accounting: {used:?} is used, {reported:?} is reported");
     }
@@ -339,7 +339,9 @@ impl Tenant {
         loop {
             match retry(|| volume::remove(&self.access, &self.volume.record.name, now)).await {
                 // An unmount during an outage leaves its session to expire.
-                Err(VolumeError::Mounted { .. }) => self.access.runtime().sleep(LOOK).await,
+                Err(VolumeError::Mounted { .. }) => {
+                    self.access.runtime().sleep(POLL_INTERVAL).await
+                }
                 Err(VolumeError::NotFound(_)) if now => return,
                 result => return assert_eq!(result.map(|it| it.is_live()), Ok(false)),
             }
