@@ -1,12 +1,12 @@
-//! Worlds, workloads, scenarios, checkers, the seed swarm.
+//! Simulations of whole nodes, with the real store and consensus, on the simulated runtime.
 //!
-//! ```text
-//! world ──── one machine, its power cuts ── program of each boot: store, node, founding, mount
-//! cluster ── nodes, waypoints, mounts, rounds of faults ── programs: waypoint, node, mount
-//!   └─────── workload: calls of mounts, noted in a history ── polyfs_model::linearize, audit
-//! ```
-//! Here whole nodes run, with the real store and the real consensus, on the simulated runtime. Deliberately holds no
-//! rule of the protocol: what is right is said by the reference filesystem and the audit.
+//! | module | role |
+//! |---|---|
+//! | [`cluster`] | the driver of simulated clusters, with its faults, checkers and workloads |
+//! | [`sequences`] | short sequences of operations, with a power cut at every write and sync |
+//! | [`workload`] | random calls of mounts, and their history |
+//!
+//! The reference filesystem and fsck define what is correct.
 #![warn(missing_docs)]
 
 pub mod alarms;
@@ -17,4 +17,8 @@ mod marks;
 pub mod sequences;
 mod verdict;
 pub mod workload;
-pub mod world;
+
+/// The former name of [`cluster::single_node`].
+pub mod world {
+    pub use crate::cluster::single_node::{Run, run};
+}

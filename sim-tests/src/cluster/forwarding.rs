@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join;
 use parking_lot::Mutex;
 use polyfs_master::operator::{Answer, Order};
 use polyfs_net::Runtime as _;
@@ -74,11 +73,10 @@ struct Job {
 }
 
 fn start_node(cluster: &Cluster, number: usize, job: Arc<Mutex<Job>>, mib: usize) {
-    let (shared, plan) = (cluster.shared.clone(), Arc::clone(&cluster.plan));
-    cluster.machines.nodes[number].start(move |runtime| {
-        let node = programs::node(runtime.clone(), shared.clone(), Arc::clone(&plan), number);
-        let (job, waypoints) = (Arc::clone(&job), programs::waypoints(&plan));
-        let copy = async move {
+    let waypoints = programs::waypoints(&cluster.plan);
+    cluster.start_node(number, move |runtime| {
+        let (job, waypoints) = (Arc::clone(&job), waypoints.clone());
+        Box::pin(async move {
             while job.lock().node != Some(number) {
                 runtime.sleep(POLL_INTERVAL).await;
             }
@@ -86,8 +84,7 @@ fn start_node(cluster: &Cluster, number: usize, job: Arc<Mutex<Job>>, mib: usize
             let took = write_file(&client, root, "copy", mib).await;
             job.lock().took = Some(took);
             client.unmount(Box::new(|| ()));
-        };
-        async { join(node, copy).await.0 }
+        })
     });
 }
 

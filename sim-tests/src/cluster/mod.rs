@@ -1,13 +1,13 @@
-//! A world of nodes, waypoints and mounts in which one thing after the other goes wrong, or several at a time.
+//! The driver of simulated clusters: nodes, waypoints and mounts, each a process on a machine of its own.
 //!
-//! Owns the order of a run. A run:
+//! The public modules are workloads on this driver. The standard [`run`] has these phases:
 //!
 //! ```text
-//! formation ──▶ work, rounds of faults ──▶ some nodes gone for good ──▶ power cut of everything ──▶ read back, audit, compare replicas
+//! formation ──▶ workload, rounds of faults ──▶ loss of some nodes ──▶ power cut of all ──▶ read back, fsck, compare replicas
 //! ```
-//! Those at fault at a time leave every group a majority, or it has one again before a call's deadline: every call must
-//! succeed, and everything acknowledged must be there at the end. Only a mount that itself stood still or was cut off may
-//! say EIO, of files of which it has said that changes are lost (P8), or if its session ended under the call (P6).
+//! Concurrent faults leave every group a quorum, or end before a call's deadline. So every call must succeed, and every
+//! acknowledged change must survive. Only a mount that was paused or partitioned may return EIO: for files whose changes
+//! it has reported as lost (P8), or if its session expired during the call (P6).
 
 mod atlas;
 mod checkers;
@@ -21,6 +21,7 @@ mod plan;
 mod programs;
 pub mod replacement;
 pub mod shaped;
+pub mod single_node;
 pub mod snapshots;
 mod story;
 pub mod testbed;
@@ -33,7 +34,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::select;
+use futures::future::{BoxFuture, join, select};
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use polyfs_master::controller::health::Verdict as Health;
@@ -45,7 +46,9 @@ use polyfs_runtime_sim::{Image, Machine, SimRuntime, Survivors, Trace, World};
 use polyfs_schema::ids::{ClusterId, GroupId};
 use polyfs_schema::limits::REGION_REPLICAS_GOAL;
 use polyfs_schema::place::Ino;
+use polyfs_schema::security::Principal;
 use polyfs_server::node::Node;
+use tracing::subscriber::DefaultGuard;
 
 use self::checkers::consensus::Laws;
 use self::checkers::durability::Promises;
@@ -58,47 +61,46 @@ use crate::workload::{Failure, Notes, Seat};
 pub use explain::explain;
 pub use faults::Fault;
 pub use plan::Plan;
-pub(crate) use programs::audit;
+pub(crate) use programs::{audit, small_store};
 
 /// The least number of calls for each second of work.
 const CALLS_PER_SECOND: u64 = 5;
-/// Past this nothing moves any more.
+/// A longer wait is a liveness failure.
 const PATIENCE: Duration = Duration::from_secs(180);
-/// How often is looked.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What a run was.
+/// The record of a run.
 #[derive(Clone, Debug)]
 pub struct Run {
-    /// What was drawn.
+    /// The size, workload and faults.
     pub plan: Plan,
     /// All calls.
     pub history: History,
     /// The volume's root.
     pub root: Ino,
-    /// What checkers have found on the way.
+    /// The violations that the checkers found.
     pub findings: Vec<String>,
-    /// The plan, and what went wrong when, for people.
+    /// The plan and the timeline of faults, as text.
     pub story: String,
     /// The kinds of those faults.
     pub struck: Vec<Fault>,
     /// Calls that failed with EIO.
     pub failures: Vec<Failure>,
-    /// Mounts that stood still or were cut off.
+    /// Mounts that were paused or partitioned.
     pub disturbed: BTreeSet<Seat>,
     /// Errors that were logged.
     pub alarms: Alarms,
     /// Its fingerprint.
     pub trace: Trace,
-    /// Its events in words, when they were asked for.
+    /// Its events as text, if they were requested.
     pub text: Vec<String>,
     /// Calls whose outcome is known.
     pub ended: usize,
     /// Simulated time until work began.
     pub formed: Duration,
-    /// The longest that a mount waited for an answer once faults had ended, but for some nodes that were gone for good.
+    /// The longest wait for a response after the faults had ended, while some nodes stayed down.
     pub served: Duration,
-    /// What was exercised.
+    /// The coverage marks.
     pub marks: Marks,
     /// Simulated time it took.
     pub took: Duration,
@@ -108,7 +110,7 @@ pub struct Run {
     pub starts: u64,
 }
 
-/// What is going on.
+/// The phase of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     /// Nodes find each other.
@@ -125,30 +127,30 @@ enum Phase {
 /// The volume's root, and what the audit found.
 type End = (Ino, Vec<String>);
 
-/// What test and machines share, as a test shares it: beside the simulation.
+/// The state that the driver shares with the machines' programs, bypassing the simulated network.
 #[derive(Clone, Default)]
 struct Shared {
     notes: Notes,
     phase: Arc<Mutex<Phase>>,
     nodes: Arc<Mutex<BTreeMap<usize, Node<SimRuntime>>>>,
-    /// What the master said last, and how often one did.
+    /// The number of status reports from the master, and the latest one.
     status: Arc<Mutex<(u64, Option<ClusterStatus>)>>,
-    /// Mounts that work.
+    /// The number of mounts that have begun their workload.
     mounted: Arc<Mutex<u64>>,
     end: Arc<Mutex<Option<End>>>,
-    /// Where each node is.
+    /// Each node's address.
     addresses: Arc<Mutex<Vec<IpAddr>>>,
-    /// Nodes whose disks fail: they may end by themselves.
+    /// Nodes whose disks fail. They may exit.
     failing: Arc<Mutex<BTreeSet<usize>>>,
-    /// Nodes that have lost what they promised. One that ends by itself begins anew with an empty disk.
+    /// Nodes that have lost acknowledged data. If one exits, it restarts with an empty disk.
     rotten: Arc<Mutex<BTreeSet<usize>>>,
-    /// How many did.
+    /// How many nodes have rejoined under a new ID.
     renewed: Arc<Mutex<usize>>,
     /// How many nodes the operator has removed.
     removed: Arc<Mutex<usize>>,
     /// A fault waits for a split.
     splits_wanted: Arc<Mutex<bool>>,
-    /// What each node is to do next.
+    /// Each node's pending commands.
     orders: Arc<Mutex<BTreeMap<usize, Vec<programs::Order>>>>,
     clusters: Arc<Mutex<BTreeSet<ClusterId>>>,
     promises: Promises,
@@ -173,7 +175,7 @@ impl Shared {
             .find_map(|(number, node)| leads(node).map(|()| *number))
     }
 
-    /// Whether a node has noticed that its disk stands still.
+    /// Whether a node has noticed that its disk is stalled.
     fn is_stalled(&self, number: usize) -> bool {
         let nodes = self.nodes.lock();
         let node = nodes.get(&number);
@@ -209,7 +211,7 @@ impl Shared {
         .collect()
     }
 
-    /// Whether a node may end by itself.
+    /// Whether a fault justifies the exit of a node.
     fn may_exit(&self, number: usize) -> bool {
         self.failing.lock().contains(&number) || self.is_rotten(number)
     }
@@ -240,27 +242,29 @@ impl Machines {
     }
 }
 
-/// One run under way.
+/// A simulated cluster.
 struct Cluster {
     world: World,
     plan: Arc<Plan>,
     shared: Shared,
     machines: Machines,
-    /// What is on a new disk.
+    /// The image of a new disk.
     empty: Image,
     disturbed: Mutex<BTreeSet<Seat>>,
+    /// Collects coverage marks and errors from the log.
+    _subscriber: DefaultGuard,
 }
 
 /// Runs a seed, and keeps its events as text if asked to.
 ///
 /// # Panics
-/// When a machine's program does, or nothing moves any more; the seed is printed then.
+/// If a machine's program panics, or progress stops. The seed is printed then.
 #[must_use]
 pub fn run(seed: u64, keep_text: bool) -> Run {
     run_and_report(seed, None, keep_text)
 }
 
-/// Runs a seed under a plan that was made by hand: a scenario stays what it is when the odds change.
+/// Runs a seed with a fixed plan, which does not depend on the odds of random plans.
 ///
 /// # Panics
 /// As [`run`].
@@ -279,7 +283,7 @@ fn run_and_report(seed: u64, plan: Option<Plan>, keep_text: bool) -> Run {
     })
 }
 
-/// Those who can tell of a run, also when it has ended in a panic.
+/// The records of a run that remain readable after a panic.
 #[derive(Clone, Default)]
 struct Recorders {
     notes: Notes,
@@ -287,7 +291,7 @@ struct Recorders {
     laws: Laws,
 }
 
-/// With another plan than the seed's, if there is one.
+/// Runs a seed. `other` replaces the plan that it draws.
 fn run_as(seed: u64, other: Option<Plan>, keep_text: bool, recorders: Recorders) -> Run {
     World::run(seed, async move |world| {
         if keep_text {
@@ -299,18 +303,25 @@ fn run_as(seed: u64, other: Option<Plan>, keep_text: bool, recorders: Recorders)
             true => drawn.made_elastic(&world),
             false => drawn,
         };
-        let cluster = Cluster::new(world, other.unwrap_or(drawn), recorders);
-        let _listening = cluster.shared.seen.listen();
+        let cluster = Cluster::with_recorders(world, other.unwrap_or(drawn), recorders);
         let formed = cluster.form().await;
-        select(Box::pin(cluster.work()), Box::pin(cluster.operate())).await;
+        cluster.with_operator(cluster.work()).await;
         cluster.stabilise().await;
-        let served = cluster.recover().await;
-        cluster.end(formed, served).await
+        cluster.finish(formed).await
     })
 }
 
 impl Cluster {
-    fn new(world: World, plan: Plan, Recorders { notes, story, laws }: Recorders) -> Self {
+    /// Creates the plan's machines, and starts only the waypoints.
+    fn new(world: World, plan: Plan) -> Self {
+        Self::with_recorders(world, plan, Recorders::default())
+    }
+
+    fn with_recorders(
+        world: World,
+        plan: Plan,
+        Recorders { notes, story, laws }: Recorders,
+    ) -> Self {
         story.begin(&plan);
         let plan = Arc::new(plan);
         let shared = Shared {
@@ -343,6 +354,7 @@ impl Cluster {
                 .push(world.machine(&format!("mount{number}")));
         }
         Self {
+            _subscriber: shared.seen.listen(),
             empty: machines.nodes[0].disk().moment().cut(Survivors::Nothing),
             world,
             shared,
@@ -352,7 +364,21 @@ impl Cluster {
         }
     }
 
-    /// Starts everything; returns when work begins, and when that was.
+    fn add_guests(&mut self, count: usize) {
+        let guests = (0..count).map(|number| self.world.machine(&format!("guest{number}")));
+        self.machines.guests.extend(guests);
+    }
+
+    /// Lets every machine except the guests authenticate with the cluster's secret.
+    fn share_secret(&self) {
+        for machine in self.machines.all() {
+            self.world
+                .network()
+                .set_principal(machine, Principal::Cluster);
+        }
+    }
+
+    /// Starts the nodes and mounts, and waits until the workload begins. Returns that time.
     async fn form(&self) -> Duration {
         if self.plan.grows_at_work {
             *self.shared.phase.lock() = Phase::Work;
@@ -363,13 +389,24 @@ impl Cluster {
 
     async fn start_nodes(&self) {
         for number in 0..self.plan.nodes {
-            let (shared, plan) = (self.shared.clone(), Arc::clone(&self.plan));
-            self.machines.nodes[number].start(move |runtime| {
-                programs::node(runtime, shared.clone(), Arc::clone(&plan), number)
-            });
+            self.start_node(number, |_| Box::pin(async {}));
             let pause = self.world.random() % self.plan.starts_apart;
             self.world.sleep(Duration::from_millis(pause)).await;
         }
+    }
+
+    /// Starts a node, whose process also runs `task` at each boot.
+    fn start_node(
+        &self,
+        number: usize,
+        task: impl Fn(SimRuntime) -> BoxFuture<'static, ()> + Send + Sync + 'static,
+    ) {
+        let (shared, plan) = (self.shared.clone(), Arc::clone(&self.plan));
+        self.machines.nodes[number].start(move |runtime| {
+            let node = programs::node(runtime.clone(), shared.clone(), Arc::clone(&plan), number);
+            let both = join(node, task(runtime));
+            async { both.await.0 }
+        });
     }
 
     async fn start_mounts(&self) -> Duration {
@@ -390,6 +427,12 @@ impl Cluster {
         self.world.now()
     }
 
+    /// Runs `work` while the operator of an elastic cluster causes splits and changes the replica counts.
+    async fn with_operator(&self, work: impl Future) {
+        select(Box::pin(work), Box::pin(self.operate())).await;
+    }
+
+    /// Injects the plan's rounds of faults, and waits until the mounts have done enough work.
     async fn work(&self) {
         let end = self.world.now() + self.plan.work;
         for _ in 0..self.plan.rounds {
@@ -411,7 +454,13 @@ impl Cluster {
         .await;
     }
 
-    /// The power of all nodes and mounts fails; one mount comes back and reads.
+    /// Checks liveness without some nodes, and then ends the run.
+    async fn finish(self, formed: Duration) -> Run {
+        let served = self.recover().await;
+        self.end(formed, served).await
+    }
+
+    /// Cuts the power of all nodes and mounts, reads everything back through one mount, and runs the checkers.
     async fn end(self, formed: Duration, served: Duration) -> Run {
         self.note("power cut of everything");
         *self.shared.phase.lock() = Phase::End;
@@ -428,13 +477,9 @@ impl Cluster {
             machine.restart();
         }
         self.machines.mounts[0].restart();
-        self.until("everything is read back", |cluster| {
-            cluster.shared.end.lock().is_some()
-        })
-        .await;
-        self.until_healthy("the cluster is well at the end").await;
-        let end = self.shared.end.lock().take();
-        let (root, mut findings) = end.expect("it was waited for");
+        let (root, mut findings) = self.until_read_back().await;
+        self.until_healthy("the cluster is healthy at the end")
+            .await;
         findings.extend(orphans::left(&self.world, &self.shared).await);
         if self.plan.fills {
             self.fill_all().await;
@@ -475,6 +520,13 @@ impl Cluster {
         }
     }
 
+    async fn until_read_back(&self) -> End {
+        let end = &self.shared.end;
+        self.until("everything is read back", |_| end.lock().is_some())
+            .await;
+        end.lock().take().expect("it was waited for")
+    }
+
     async fn fill_all(&self) {
         self.note("all disks fill up");
         for node in &self.machines.nodes {
@@ -490,13 +542,13 @@ impl Cluster {
         }
     }
 
-    /// Waits until the master says that all nodes are there and nothing is wrong, asked from now on.
+    /// Waits for a new status report that shows a healthy cluster with all nodes.
     async fn until_healthy(&self, what: &str) {
         self.shared.status.lock().1 = None;
         self.until(what, |cluster| {
             let status = cluster.shared.status.lock();
             status.1.as_ref().is_some_and(|status| {
-                // One node or two hold fewer copies than there should be; and who began anew is missed under the old id.
+                // Fewer than three nodes are under-replicated, and the old ID of a rejoined node counts as down.
                 let renewed = *cluster.shared.renewed.lock();
                 let is_small = cluster.plan.nodes < REGION_REPLICAS_GOAL;
                 let may_lack = is_small || renewed > *cluster.shared.removed.lock();
@@ -509,7 +561,7 @@ impl Cluster {
         .await;
     }
 
-    /// As service managers do, and the operator of a node that says it must begin with an empty directory.
+    /// Restarts the stopped machines, with an empty disk if a node has refused its own.
     fn restart_stopped(&self) {
         for (number, node) in self.machines.nodes.iter().enumerate() {
             if !node.is_running() && self.shared.rotten.lock().remove(&number) {
@@ -558,7 +610,7 @@ impl Cluster {
     }
 }
 
-/// Disk work takes time, so that a cut finds some under way.
+/// Gives disk operations a duration, so that a power cut interrupts some.
 fn draw_disk_latency(world: &World, machine: &Machine) {
     let millis = |least: u64, most: u64| {
         Duration::from_millis(least)..Duration::from_millis(most + world.random() % 10)

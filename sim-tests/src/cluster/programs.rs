@@ -34,15 +34,16 @@ use polyfs_server::join::{Broken, JoinConfig, join};
 use polyfs_server::node::Node;
 use polyfs_server::waypoint;
 use polyfs_store::disk::Dir as _;
+use polyfs_store::extents::DataConfig;
+use polyfs_store::state::{ReserveConfig, StateConfig};
+use polyfs_store::wal::LogConfig;
 use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
 
 use super::checkers::deletes;
 use super::{Phase, Plan, Shared};
 use crate::workload::{Seat, User};
-use crate::world::small;
 
-/// How often is looked.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The seat of the mount in a node's process; those of the others are numbered.
 pub(super) const INSIDE: Seat = Seat(100);
@@ -88,10 +89,39 @@ pub(super) async fn waypoint(runtime: SimRuntime) {
     }
 }
 
+/// Small files, so that logs are recycled and data files fill.
+pub(crate) fn small_store() -> StoreConfig {
+    StoreConfig {
+        log: LogConfig {
+            segment_bytes: 4 << 20,
+            segments_initial: 2,
+            segments_max: 8,
+            segments_spare: 1,
+            batch_bytes_max: 2 << 20,
+            cache_bytes_max: 1 << 20,
+        },
+        state: StateConfig {
+            cache_bytes: 1 << 20,
+            data: DataConfig {
+                file_bytes: 16 << 20,
+                step_bytes: 1 << 20,
+                direct: true,
+                punch_bytes_min: 64 << 10,
+                fresh_bytes_max: 1 << 20,
+            },
+            reserve: ReserveConfig {
+                part: 1 << 30,
+                bytes_min: 1 << 20,
+                ..ReserveConfig::default()
+            },
+        },
+    }
+}
+
 /// A small store that keeps as many spare segments as a large one: with fewer a log takes itself for full from the first
 /// time that its disk has no room for another one.
 pub(super) fn config(plan: &Plan) -> StoreConfig {
-    let mut config = small();
+    let mut config = small_store();
     config.log.segments_spare = 2;
     if plan.fills {
         config.state.reserve.bytes_min = deletes::RESERVE_BYTES;

@@ -6,7 +6,7 @@ use polyfs_master::status::{ClusterStatus, NodeState};
 use polyfs_runtime_sim::World;
 
 use super::operator::DEAD_AFTER;
-use super::{Cluster, Fault, Plan, Recorders, Run, programs};
+use super::{Cluster, Fault, Plan, Run, programs};
 
 fn run(seed: u64, nodes: usize, script: impl AsyncFnOnce(&Cluster) + Send + 'static) -> Run {
     World::run(seed, async move |world| {
@@ -15,15 +15,13 @@ fn run(seed: u64, nodes: usize, script: impl AsyncFnOnce(&Cluster) + Send + 'sta
             elastic: Some(0),
             ..Plan::of(Fault::Loss)
         };
-        let cluster = Cluster::new(world, plan, Recorders::default());
-        let _listening = cluster.shared.seen.listen();
+        let cluster = Cluster::new(world, plan);
         let formed = cluster.form().await;
         cluster
             .set("dead_after", format!("{}s", DEAD_AFTER.as_secs()))
             .await;
         script(&cluster).await;
-        let served = cluster.recover().await;
-        cluster.end(formed, served).await
+        cluster.finish(formed).await
     })
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join, select};
+use futures::future::select;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use polyfs_access::Access;
@@ -20,7 +20,7 @@ use polyfs_schema::vfs::{Call, RenameMode, Reply};
 use polyfs_server::node::Node;
 
 use super::checkers::replicas;
-use super::{Cluster, Fault, POLL_INTERVAL, Plan, Recorders, programs};
+use super::{Cluster, Fault, POLL_INTERVAL, Plan, programs};
 use crate::file::{self, File};
 use crate::workload::ask;
 
@@ -96,7 +96,7 @@ impl ShapedCluster {
         };
         let shaped = Self {
             mount: world.machine("mount"),
-            cluster: Cluster::new(world, plan, Recorders::default()),
+            cluster: Cluster::new(world, plan),
             probe: Arc::default(),
         };
         shaped.reshape(shape);
@@ -104,25 +104,17 @@ impl ShapedCluster {
     }
 
     fn start_node(&self, number: usize) {
-        let Cluster {
-            shared,
-            plan,
-            machines,
-            ..
-        } = &self.cluster;
-        let (shared, plan, probe) = (shared.clone(), Arc::clone(plan), Arc::clone(&self.probe));
-        machines.nodes[number].start(move |runtime| {
-            let node = programs::node(runtime.clone(), shared.clone(), Arc::clone(&plan), number);
+        let (shared, probe) = (self.cluster.shared.clone(), Arc::clone(&self.probe));
+        self.cluster.start_node(number, move |runtime| {
             let (shared, probe) = (shared.clone(), Arc::clone(&probe));
-            let read = async move {
+            Box::pin(async move {
                 while probe.lock().0 != Some(number) {
                     runtime.sleep(POLL_INTERVAL / 10).await;
                 }
                 let replica = shared.nodes.lock()[&number].replica(GroupId::MASTER);
                 let read = read_index(&replica.expect("it leads"), Duration::ZERO).await;
                 *probe.lock() = (None, Some(read.is_some()));
-            };
-            async { join(node, read).await.0 }
+            })
         });
     }
 

@@ -11,16 +11,14 @@ use polyfs_runtime_sim::{Image, Machine, SimRuntime, World};
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::security::Principal;
 use polyfs_server::node::Node;
-use tracing::subscriber::DefaultGuard;
 
 use super::checkers::{expected_alarms, orphans, replicas};
 pub use super::snapshots::process::Process;
-use super::{Cluster, Fault, Plan, Recorders, atlas, programs};
+use super::{Cluster, Fault, Plan, atlas, programs};
 
 /// A cluster without mounts. Nodes are numbered from 0, by their machines.
 pub struct Testbed {
     cluster: Cluster,
-    _listening: DefaultGuard,
 }
 
 impl Testbed {
@@ -33,20 +31,12 @@ impl Testbed {
             plan.mounts_outside == 0 && plan.mount_inside.is_none(),
             "a testbed's mounts run on its guests"
         );
-        let mut cluster = Cluster::new(world, plan, Recorders::default());
-        let guest = |number| cluster.world.machine(&format!("guest{number}"));
-        cluster.machines.guests = (0..guests).map(guest).collect();
-        for machine in cluster.machines.all() {
-            let network = cluster.world.network();
-            network.set_principal(machine, Principal::Cluster);
-        }
-        let listening = cluster.shared.seen.listen();
+        let mut cluster = Cluster::new(world, plan);
+        cluster.add_guests(guests);
+        cluster.share_secret();
         cluster.start_nodes().await;
         cluster.until_healthy("the cluster forms").await;
-        Self {
-            cluster,
-            _listening: listening,
-        }
+        Self { cluster }
     }
 
     /// The simulation.

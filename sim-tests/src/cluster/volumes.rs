@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use futures::future::select;
 use polyfs_region::inode_usage;
 use polyfs_runtime_sim::World;
 use polyfs_schema::ids::{GroupId, VolumeId};
@@ -17,7 +16,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::ChunkName;
 
 use self::tenant::Board;
-use super::{Cluster, Plan, Recorders, Run, programs};
+use super::{Cluster, Plan, Run, programs};
 use crate::workload::Seat;
 
 const TENANTS: Seat = Seat(200);
@@ -34,8 +33,7 @@ pub fn run(seed: u64) -> Run {
             fills: false,
             ..Plan::draw(&world).made_elastic(&world)
         };
-        let mut cluster = Cluster::new(world, plan, Recorders::default());
-        let _listening = cluster.shared.seen.listen();
+        let mut cluster = Cluster::new(world, plan);
         let formed = cluster.form().await;
         // Their writes beyond the quota are logged as lost.
         cluster.disturbed.lock().insert(TENANTS);
@@ -45,7 +43,7 @@ pub fn run(seed: u64) -> Run {
         cluster.machines.guests.push(machine.clone());
         machine
             .start(move |runtime| tenant::run_all(runtime, waypoints.clone(), Arc::clone(&theirs)));
-        select(Box::pin(cluster.work()), Box::pin(cluster.operate())).await;
+        cluster.with_operator(cluster.work()).await;
         board.stop.store(true, Ordering::Release);
         cluster.stabilise().await;
         cluster
@@ -63,8 +61,7 @@ pub fn run(seed: u64) -> Run {
                 is_purged,
             )
             .await;
-        let served = cluster.recover().await;
-        cluster.end(formed, served).await
+        cluster.finish(formed).await
     })
 }
 

@@ -26,8 +26,9 @@ use super::operation::{
     new_inode,
 };
 use crate::cluster::audit;
+use crate::cluster::single_node::up;
+use crate::cluster::small_store;
 use crate::workload::{Notes, Seat, User, ask};
-use crate::world::{small, up};
 
 /// After this long without work the log has written down that all of it is durable.
 const IDLE: Duration = Duration::from_millis(30);
@@ -77,7 +78,7 @@ struct Mount {
 
 /// As little as a store can do with: a start reads all of its log.
 fn tiny() -> StoreConfig {
-    let small = small();
+    let small = small_store();
     StoreConfig {
         log: LogConfig {
             segment_bytes: 512 << 10,

@@ -18,7 +18,7 @@ use polyfs_runtime_sim::{Machine, World};
 use polyfs_schema::limits::{LEASE_TERM, SESSION_TERM};
 
 use self::writer::{Board, Stage};
-use super::{Cluster, PATIENCE, Plan, Recorders, Run, programs};
+use super::{Cluster, PATIENCE, Plan, Run, programs};
 use crate::verdict;
 use crate::workload::Seat;
 
@@ -57,13 +57,11 @@ pub fn run(seed: u64) -> Run {
             mount_inside: None,
             ..drawn
         };
-        let recorders = Recorders::default();
-        recorders.notes.defer_metadata();
-        let mut cluster = Cluster::new(world, plan, recorders);
+        let mut cluster = Cluster::new(world, plan);
+        cluster.shared.notes.defer_metadata();
         cluster.machines.guests = ["admin", "writer0", "writer1"]
             .map(|name| cluster.world.machine(name))
             .into();
-        let _listening = cluster.shared.seen.listen();
         let formed = cluster.form().await;
         cluster.disturbed.lock().insert(WRITERS);
         let (exposed, victims) = mpsc::unbounded();
@@ -81,7 +79,7 @@ pub fn run(seed: u64) -> Run {
             machine.start(move |runtime| writer::write(runtime, Arc::clone(&board), number));
         }
         let work = join(cluster.work(), disturb(&cluster, &board, writers, victims));
-        select(Box::pin(work), Box::pin(cluster.operate())).await;
+        cluster.with_operator(work).await;
         cluster.stabilise().await;
         // Dead mounts hold their directories until their sessions end.
         cluster.world.sleep(SESSION_TERM + LEASE_TERM).await;
@@ -91,8 +89,7 @@ pub fn run(seed: u64) -> Run {
                 board.state.lock().stage == Stage::Done
             })
             .await;
-        let served = cluster.recover().await;
-        let mut run = cluster.end(formed, served).await;
+        let mut run = cluster.finish(formed).await;
         run.marks = judge(&board, &mut run.findings);
         run
     })

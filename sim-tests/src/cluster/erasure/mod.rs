@@ -18,14 +18,13 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use polyfs_runtime_sim::World;
-use polyfs_schema::security::Principal;
 
 pub use self::observer::MARKS;
 use self::observer::Observer;
 use self::scenario::Scenario;
 use super::snapshots::driver::Driver;
 use super::snapshots::nemesis::Nemesis;
-use super::{Cluster, Fault, Plan, Recorders, Run};
+use super::{Cluster, Fault, Plan, Run};
 
 /// For the commands, a reader, and two mounts each of a volume and its clone.
 const MACHINES: usize = 6;
@@ -63,17 +62,9 @@ fn draw_plan(world: &World, seed: u64) -> Plan {
 pub fn run(seed: u64) -> Run {
     World::run(seed, async move |world| {
         let plan = draw_plan(&world, seed);
-        let mut cluster = Cluster::new(world, plan, Recorders::default());
-        cluster.machines.guests = (0..MACHINES)
-            .map(|number| cluster.world.machine(&format!("guest{number}")))
-            .collect();
-        for machine in cluster.machines.all() {
-            cluster
-                .world
-                .network()
-                .set_principal(machine, Principal::Cluster);
-        }
-        let _listening = cluster.shared.seen.listen();
+        let mut cluster = Cluster::new(world, plan);
+        cluster.add_guests(MACHINES);
+        cluster.share_secret();
         let formed = cluster.form().await;
         let marks = {
             let (nemesis, observer) = (Nemesis::new(&cluster), Observer::new(&cluster));

@@ -1,4 +1,4 @@
-//! A simulated cluster as the workload's [`Cluster`].
+//! A simulated cluster as the workload's [`SnapshotTarget`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use futures::future::LocalBoxFuture;
 use polyfs_access::security;
 use polyfs_client::ClientConfig;
 use polyfs_driver::{self as client, ClientHandle};
-use polyfs_model::snapshots::{Cluster, Command, Mount};
+use polyfs_model::snapshots::{Cluster as SnapshotTarget, Command, Mount};
 use polyfs_net::Runtime as _;
 use polyfs_raft::machines::master_state;
 use polyfs_region::change_feed::Event;
@@ -106,7 +106,7 @@ impl<'a> Driver<'a> {
     }
 }
 
-impl Cluster for Driver<'_> {
+impl SnapshotTarget for Driver<'_> {
     fn sleep(&self, span: Duration) -> LocalBoxFuture<'_, ()> {
         Box::pin(self.cluster.world.sleep(span))
     }

@@ -14,11 +14,10 @@ use std::time::Duration;
 use futures::future::{Either, join, select};
 use polyfs_model::snapshots;
 use polyfs_runtime_sim::World;
-use polyfs_schema::security::Principal;
 
 use self::driver::Driver;
 use self::nemesis::Nemesis;
-use super::{Cluster, Fault, Plan, Recorders, Run};
+use super::{Cluster, Fault, Plan, Run};
 use crate::workload::Seat;
 
 const GUESTS: Seat = Seat(202);
@@ -41,17 +40,9 @@ pub fn run(seed: u64) -> Run {
         };
         plan.mix
             .extend([Fault::Blackout, Fault::LeaderCrash].repeat(plan.mix.len().div_ceil(5)));
-        let mut cluster = Cluster::new(world, plan, Recorders::default());
-        cluster.machines.guests = (0..MACHINES)
-            .map(|number| cluster.world.machine(&format!("guest{number}")))
-            .collect();
-        for machine in cluster.machines.all() {
-            cluster
-                .world
-                .network()
-                .set_principal(machine, Principal::Cluster);
-        }
-        let _listening = cluster.shared.seen.listen();
+        let mut cluster = Cluster::new(world, plan);
+        cluster.add_guests(MACHINES);
+        cluster.share_secret();
         let formed = cluster.form().await;
         cluster.disturbed.lock().insert(GUESTS);
         let nemesis = Nemesis::new(&cluster);
@@ -76,18 +67,13 @@ pub fn run(seed: u64) -> Run {
             }
             nemesis.stop();
         };
-        select(
-            Box::pin(join(workload, nemesis.run())),
-            Box::pin(cluster.operate()),
-        )
-        .await;
+        cluster.with_operator(join(workload, nemesis.run())).await;
         drop(driver);
         cluster.until_enough_calls().await;
         cluster.stabilise().await;
-        let served = cluster.recover().await;
         Run {
             marks: marks.take().expect("the workload has ended"),
-            ..cluster.end(formed, served).await
+            ..cluster.finish(formed).await
         }
     })
 }

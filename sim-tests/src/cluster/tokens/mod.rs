@@ -6,7 +6,7 @@ mod shards;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join, select};
+use futures::future::join;
 use parking_lot::Mutex;
 use polyfs_access::Access;
 use polyfs_access::security as admin;
@@ -27,7 +27,7 @@ use polyfs_schema::request::Refusal;
 use polyfs_schema::security::{NewToken, Principal, PublicKey, TokenRequest};
 
 use self::probe::{Contents, FILE, Probe, ask_master};
-use super::{Cluster, Fault, POLL_INTERVAL, Plan, Recorders, Run, programs};
+use super::{Cluster, Fault, POLL_INTERVAL, Plan, Run, programs};
 use crate::file::File;
 
 /// Both tokens are for [`OWN`].
@@ -47,13 +47,8 @@ struct Secured {
 impl Secured {
     fn begin(world: World, plan: Plan) -> Self {
         let console = world.machine("console");
-        let mut cluster = Cluster::new(world, plan, Recorders::default());
-        for machine in cluster.machines.all() {
-            cluster
-                .world
-                .network()
-                .set_principal(machine, Principal::Cluster);
-        }
+        let mut cluster = Cluster::new(world, plan);
+        cluster.share_secret();
         let mounts = std::mem::take(&mut cluster.machines.mounts);
         Self {
             cluster,
@@ -143,7 +138,6 @@ async fn create_tokens(access: Access<SimRuntime>) {
 pub fn scenario(seed: u64, plan: Plan) -> Run {
     World::run(seed, async move |world| {
         let secured = Secured::begin(world, plan);
-        let _listening = secured.cluster.shared.seen.listen();
         secured.form().await;
         let mut cluster = secured.cluster;
         cluster.machines.mounts = secured.mounts;
@@ -154,10 +148,9 @@ pub fn scenario(seed: u64, plan: Plan) -> Run {
                 .set_principal(mount, Principal::Token(WRITER));
         }
         let formed = cluster.start_mounts().await;
-        select(Box::pin(cluster.work()), Box::pin(cluster.operate())).await;
+        cluster.with_operator(cluster.work()).await;
         cluster.stabilise().await;
-        let served = cluster.recover().await;
-        cluster.end(formed, served).await
+        cluster.finish(formed).await
     })
 }
 
@@ -305,7 +298,7 @@ async fn write(
 
 /// A token is neither an operator nor a node.
 async fn exceed_role(access: Access<SimRuntime>, waypoint: String) {
-    let (runtime, secured) = (access.runtime(), access.secured());
+    let (runtime, cluster) = (access.runtime(), access.cluster());
     let revoke = operator::Request::Token(TokenRequest::Revoke(READER));
     let calls = [
         Call::Master(MasterRequest::Operator(revoke)),
@@ -313,7 +306,7 @@ async fn exceed_role(access: Access<SimRuntime>, waypoint: String) {
         Call::ReleaseSetAside,
     ];
     let identity = NodeIdentity {
-        secured,
+        cluster,
         node: NodeId(9),
         store: Default::default(),
         boot: Default::default(),
@@ -333,7 +326,7 @@ async fn exceed_role(access: Access<SimRuntime>, waypoint: String) {
             "token isolation: it connects as a node"
         );
     }
-    let forget = polyfs_schema::waypoint::Request::Forget(secured);
+    let forget = polyfs_schema::waypoint::Request::Forget(cluster);
     assert!(
         waypoint::ask(runtime, &waypoint, forget).await.is_err(),
         "token isolation: a waypoint obeys it"

@@ -1,20 +1,13 @@
-//! A world of one machine whose power fails again and again.
-//!
-//! Owns the machine's program (what `polyfs up` does, without the kernel's mount), the power cuts, and the verdict over
-//! what was seen. One seed is one run.
+//! One node with a mount in its process and no waypoint, under repeated power cuts.
 
 use std::error::Error;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use polyfs_client::ClientConfig;
 use polyfs_driver::{self as client, ClientHandle};
 use polyfs_model::generate::Workload;
 use polyfs_model::history::History;
 use polyfs_net::Runtime as _;
-use polyfs_net::runtime::Lane;
 use polyfs_raft::store::{Store, StoreConfig};
 use polyfs_raft::{identity, machines};
 use polyfs_region::audit;
@@ -22,22 +15,19 @@ use polyfs_region::mem::MemKv;
 use polyfs_runtime_sim::{Machine, SimRuntime, Trace, World};
 use polyfs_schema::ids::{ClusterId, GroupId, NodeId};
 use polyfs_schema::kv::{Kv as _, KvError, KvRead};
-use polyfs_schema::limits::WRITE_BACK_BYTES_MAX;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::Space;
 use polyfs_server::bootstrap::{self, Bootstrap};
 use polyfs_server::node::Node;
 use polyfs_store::disk::Dir as _;
-use polyfs_store::extents::DataConfig;
-use polyfs_store::state::{ReserveConfig, StateConfig};
-use polyfs_store::wal::LogConfig;
 use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
 
+use super::programs::{client_config, small_store};
+use super::{Cluster, Fault, Phase, Plan, Shared};
 use crate::alarms::Alarms;
-use crate::marks::Seen;
 use crate::verdict;
-use crate::workload::{Failure, Notes, Seat, User};
+use crate::workload::{Failure, Seat, User};
 
 /// Power cuts in the middle of work; one more comes at the end.
 const CUTS: u64 = 3;
@@ -45,10 +35,8 @@ const CUTS: u64 = 3;
 const WORK_MIN: Duration = Duration::from_secs(60);
 /// The least number of calls.
 const CALLS_MIN: usize = 300;
-/// Past this nothing moves any more.
-const PATIENCE: Duration = Duration::from_secs(600);
 
-/// What a run was.
+/// The record of a run.
 #[derive(Clone, Debug)]
 pub struct Run {
     /// All calls.
@@ -61,7 +49,7 @@ pub struct Run {
     pub alarms: Alarms,
     /// Its fingerprint.
     pub trace: Trace,
-    /// Its events in words, when they were asked for.
+    /// Its events as text, if they were requested.
     pub text: Vec<String>,
     /// Calls whose outcome is known.
     pub ended: usize,
@@ -71,17 +59,6 @@ pub struct Run {
     pub starts: u64,
     /// Calls that failed with EIO.
     pub failures: Vec<Failure>,
-}
-
-/// The volume's root, and what the audit found.
-type End = (Ino, Vec<String>);
-
-/// What test and machine share, as a test shares it: beside the simulation.
-#[derive(Clone, Default)]
-struct Shared {
-    notes: Notes,
-    is_last: Arc<AtomicBool>,
-    end: Arc<Mutex<Option<End>>>,
 }
 
 /// Runs a seed, and keeps its events as text if asked to.
@@ -94,39 +71,36 @@ pub fn run(seed: u64, keep_text: bool) -> Run {
         if keep_text {
             world.keep_trace_text();
         }
-        let seen = Seen::default();
-        let _listening = seen.listen();
-        let (shared, machine) = (Shared::default(), world.machine("one"));
-        slow_down(&world, &machine);
+        let plan = Plan {
+            nodes: 1,
+            waypoints: 0,
+            mounts_outside: 0,
+            ..Plan::of(Fault::NodeCrash)
+        };
+        let cluster = Cluster::new(world.clone(), plan);
+        let (shared, machine) = (&cluster.shared, &cluster.machines.nodes[0]);
         // Inline files, then chunks.
         let size_max = [3_000, 20_000, 150_000][usize::try_from(world.random() % 3).expect("few")];
         let of_program = shared.clone();
-        machine.start(move |runtime| live(runtime, of_program.clone(), size_max));
+        machine.start(move |runtime| program(runtime, of_program.clone(), size_max));
         for cut in 1..=CUTS {
             let span = 4_000 + world.random() % 14_000;
             world.sleep(Duration::from_millis(span)).await;
-            cut_power(&world, &machine, cut == CUTS).await;
+            cut_power(&world, machine, cut == CUTS).await;
         }
-        while world.now() < WORK_MIN || shared.notes.ended() < CALLS_MIN {
-            assert!(world.now() < PATIENCE, "work goes on after power cuts");
-            world.sleep(Duration::from_secs(1)).await;
-        }
-        shared.is_last.store(true, Ordering::Release);
+        world.sleep(WORK_MIN.saturating_sub(world.now())).await;
+        cluster
+            .until("calls end", |_| shared.notes.ended() >= CALLS_MIN)
+            .await;
+        *shared.phase.lock() = Phase::End;
         machine.crash();
         machine.restart();
-        let patience = world.now() + PATIENCE;
-        let (root, findings) = loop {
-            if let Some(end) = shared.end.lock().take() {
-                break end;
-            }
-            assert!(world.now() < patience, "everything is read back");
-            world.sleep(Duration::from_millis(500)).await;
-        };
+        let (root, findings) = cluster.until_read_back().await;
         Run {
             history: shared.notes.history(),
             root,
             findings,
-            alarms: seen.alarms(),
+            alarms: shared.seen.alarms(),
             trace: world.trace(),
             text: world.trace_text(),
             ended: shared.notes.ended(),
@@ -137,25 +111,10 @@ pub fn run(seed: u64, keep_text: bool) -> Run {
     })
 }
 
-/// Disk work takes time, so that a cut finds some under way.
-fn slow_down(world: &World, machine: &Machine) {
-    let millis = |least: u64, most: u64| {
-        Duration::from_millis(least)..Duration::from_millis(most + world.random() % 10)
-    };
-    machine.disk().set_delay(Lane::Log, millis(1, 4));
-    machine.disk().set_delay(Lane::Checkpoint, millis(2, 30));
-    machine.disk().set_delay(Lane::Read, millis(0, 3));
-}
-
-/// Cuts the power, now or in the middle of some write or sync, and lets the machine start again; sometimes the power
-/// fails once more while it does.
+/// Cuts the power, now or during a write or sync, and restarts the machine. `at_start_too` cuts it again as it starts.
 async fn cut_power(world: &World, machine: &Machine, at_start_too: bool) {
     if world.random().is_multiple_of(2) {
-        machine.disk().power_fails_after(world.random() % 60);
-        let patience = world.now() + Duration::from_secs(5);
-        while machine.is_running() && world.now() < patience {
-            world.sleep(Duration::from_millis(1)).await;
-        }
+        cut_power_after(world, machine, world.random() % 60).await;
     }
     machine.crash();
     world
@@ -163,26 +122,31 @@ async fn cut_power(world: &World, machine: &Machine, at_start_too: bool) {
         .await;
     machine.restart();
     if at_start_too {
-        machine.disk().power_fails_after(world.random() % 40);
-        let patience = world.now() + Duration::from_secs(5);
-        while machine.is_running() && world.now() < patience {
-            world.sleep(Duration::from_millis(1)).await;
-        }
-        machine.crash();
+        cut_power_after(world, machine, world.random() % 40).await;
         machine.restart();
     }
 }
 
+/// Cuts the power after so many writes and syncs, or after five seconds.
+async fn cut_power_after(world: &World, machine: &Machine, operations: u64) {
+    machine.disk().power_fails_after(operations);
+    let deadline = world.now() + Duration::from_secs(5);
+    while machine.is_running() && world.now() < deadline {
+        world.sleep(Duration::from_millis(1)).await;
+    }
+    machine.crash();
+}
+
 /// The machine's program.
-async fn live(runtime: SimRuntime, shared: Shared, size_max: u64) {
-    let (node, client, root) = match up(&runtime, small()).await {
+async fn program(runtime: SimRuntime, shared: Shared, size_max: u64) {
+    let (node, client, root) = match up(&runtime, small_store()).await {
         Ok(up) => up,
         // The power failed while it started: this task is about to end.
         Err(_) if runtime.dir().list().is_err() => return std::future::pending().await,
         Err(error) => panic!("a node with a good disk does not come up: {error}"),
     };
     let user = User::new(runtime.clone(), client, Seat(0), &shared.notes);
-    if shared.is_last.load(Ordering::Acquire) {
+    if shared.is_in(Phase::End) {
         user.read_back(root).await;
         let findings = audit(&node).expect("the state can be read");
         *shared.end.lock() = Some((root, findings));
@@ -215,42 +179,8 @@ pub(crate) async fn up(
         capacity: 0,
     };
     bootstrap::bootstrap(&node, &options).await?;
-    let config = ClientConfig {
-        volume: "default".into(),
-        read_only: false,
-        write_back_bytes_max: WRITE_BACK_BYTES_MAX,
-    };
-    let (client, root) = client::open(node.clone(), config).await?;
+    let (client, root) = client::open(node.clone(), client_config()).await?;
     Ok((node, client, root))
-}
-
-/// Small files, so that logs are recycled and data files fill.
-pub(crate) fn small() -> StoreConfig {
-    StoreConfig {
-        log: LogConfig {
-            segment_bytes: 4 << 20,
-            segments_initial: 2,
-            segments_max: 8,
-            segments_spare: 1,
-            batch_bytes_max: 2 << 20,
-            cache_bytes_max: 1 << 20,
-        },
-        state: StateConfig {
-            cache_bytes: 1 << 20,
-            data: DataConfig {
-                file_bytes: 16 << 20,
-                step_bytes: 1 << 20,
-                direct: true,
-                punch_bytes_min: 64 << 10,
-                fresh_bytes_max: 1 << 20,
-            },
-            reserve: ReserveConfig {
-                part: 1 << 30,
-                bytes_min: 1 << 20,
-                ..ReserveConfig::default()
-            },
-        },
-    }
 }
 
 fn audit(node: &Node<SimRuntime>) -> Result<Vec<String>, KvError> {
@@ -270,7 +200,7 @@ fn audit(node: &Node<SimRuntime>) -> Result<Vec<String>, KvError> {
     audit::meta(&regions)
 }
 
-pub(crate) fn copy(state: &dyn KvRead) -> Result<MemKv, KvError> {
+fn copy(state: &dyn KvRead) -> Result<MemKv, KvError> {
     let mut copy = MemKv::default();
     for (key, value) in state.scan(&[0], &[u8::MAX; 64], usize::MAX)? {
         copy.put(&key, &value)?;
@@ -279,10 +209,10 @@ pub(crate) fn copy(state: &dyn KvRead) -> Result<MemKv, KvError> {
 }
 
 impl Run {
-    /// Whether all is as it must be; what is not, in words.
+    /// Checks the run.
     ///
     /// # Errors
-    /// What is wrong.
+    /// Describes the first violation.
     pub fn judge(&self) -> Result<(), String> {
         if !self.findings.is_empty() {
             return Err(format!("the audit found {:#?}", self.findings));
