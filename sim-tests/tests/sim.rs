@@ -6,6 +6,7 @@ mod deferred;
 mod erasure;
 mod features;
 mod links;
+mod nodes;
 mod scenarios;
 mod sequences;
 mod snapshots;

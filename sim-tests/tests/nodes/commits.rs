@@ -7,38 +7,39 @@ use bytes::Bytes;
 use polyfs_net::runtime::Lane;
 use polyfs_server::metrics::sync_times;
 
-use crate::support::time::{Instant, sleep};
-use crate::support::world::{NODES, World, name};
-use crate::support::{each, once};
+use crate::nodes::support::cluster::{Cluster, name};
+use crate::nodes::support::masterless::{GROUP, NODES};
+use crate::nodes::support::time::{Instant, sleep};
+use crate::nodes::support::{each, once};
 
 const fn ms(span: u64) -> Duration {
     Duration::from_millis(span)
 }
 
-fn set_sync_time(world: &World, node: u64, millis: &Range<u64>) {
-    let machine = world.fabric.machine(&name(node));
+fn set_sync_time(cluster: &Cluster, node: u64, millis: &Range<u64>) {
+    let machine = cluster.fabric.machine(&name(node));
     machine
         .disk()
         .set_delay(Lane::Log, ms(millis.start)..ms(millis.end));
 }
 
 /// A world whose log writes take this long and whose leader has measured them, and that leader.
-async fn world_with_syncs(seed: u64, millis: &Range<u64>) -> (World, u64) {
-    let world = World::new(seed).await;
+async fn cluster_with_syncs(seed: u64, millis: &Range<u64>) -> (Cluster, u64) {
+    let cluster = Cluster::masterless(seed).await;
     for node in 1..=NODES {
-        set_sync_time(&world, node, millis);
+        set_sync_time(&cluster, node, millis);
     }
-    write(&world, 50).await;
-    let leader = world.leader().expect("it has committed entries");
-    (world, leader)
+    write(&cluster, 50).await;
+    let leader = cluster.leader(GROUP).expect("it has committed entries");
+    (cluster, leader)
 }
 
 /// Commits 4 KiB entries one at a time, as a database does. Returns their latencies in ascending order.
-async fn write(world: &World, entries: u64) -> Vec<Duration> {
+async fn write(cluster: &Cluster, entries: u64) -> Vec<Duration> {
     let (page, mut latencies) = (Bytes::from(vec![7; 4096]), Vec::new());
     for value in 0..entries {
         let begun = Instant::now();
-        world.put(0, value, page.clone()).await;
+        cluster.put(0, value, page.clone()).await;
         latencies.push(begun.elapsed());
         sleep(ms(1)).await;
     }
@@ -46,8 +47,8 @@ async fn write(world: &World, entries: u64) -> Vec<Duration> {
     latencies
 }
 
-fn log_writes(world: &World) -> u64 {
-    let nodes = world.nodes.values();
+fn log_writes(cluster: &Cluster) -> u64 {
+    let nodes = cluster.nodes.values();
     nodes.map(|node| sync_times(node).count()).sum()
 }
 
@@ -57,13 +58,13 @@ fn an_entry_costs_little_more_than_the_log_writes_of_a_quorum() {
     const SYNC_MILLIS: [Range<u64>; 3] = [1..1, 5..5, 2..8];
     for millis in SYNC_MILLIS {
         once(async move || {
-            let (world, _) = world_with_syncs(1, &millis).await;
-            let before = log_writes(&world);
-            write(&world, ENTRIES).await;
-            let per_hundred = (log_writes(&world) - before) * 100 / ENTRIES;
+            let (cluster, _) = cluster_with_syncs(1, &millis).await;
+            let before = log_writes(&cluster);
+            write(&cluster, ENTRIES).await;
+            let per_hundred = (log_writes(&cluster) - before) * 100 / ENTRIES;
             println!("syncs of {millis:?} ms: {per_hundred} log writes per 100 entries");
             assert!(per_hundred <= 230, "{millis:?} ms: {per_hundred}");
-            world.converge().await;
+            cluster.converge().await;
         });
     }
 }
@@ -71,14 +72,14 @@ fn an_entry_costs_little_more_than_the_log_writes_of_a_quorum() {
 #[test]
 fn the_mark_follows_the_last_entry_and_the_logs_then_rest() {
     once(async || {
-        let (world, _) = world_with_syncs(2, &(5..5)).await;
-        let before = log_writes(&world);
+        let (cluster, _) = cluster_with_syncs(2, &(5..5)).await;
+        let before = log_writes(&cluster);
         sleep(ms(250)).await;
-        let settled = log_writes(&world);
+        let settled = log_writes(&cluster);
         assert!(settled >= before + NODES, "{before} to {settled}");
         sleep(ms(250)).await;
         // A checkpoint may purge the log meanwhile, which takes a batch and its mark.
-        assert!(log_writes(&world) <= settled + 2 * NODES);
+        assert!(log_writes(&cluster) <= settled + 2 * NODES);
     });
 }
 
@@ -86,24 +87,24 @@ fn the_mark_follows_the_last_entry_and_the_logs_then_rest() {
 #[test]
 fn a_paused_follower_delays_few_commits_and_only_briefly() {
     each(0..2, async |case| {
-        let (world, leader) = world_with_syncs(3, &(5..5)).await;
+        let (cluster, leader) = cluster_with_syncs(3, &(5..5)).await;
         let paused = name(1 + (leader + case) % NODES);
-        world.fabric.freeze(&paused);
-        let latencies = write(&world, 20).await;
+        cluster.fabric.freeze(&paused);
+        let latencies = write(&cluster, 20).await;
         assert!(latencies[19] < ms(75), "{latencies:?}");
         assert!(latencies[15] < ms(20), "{latencies:?}");
-        world.fabric.thaw(&paused);
-        world.converge().await;
+        cluster.fabric.thaw(&paused);
+        cluster.converge().await;
     });
 }
 
 #[test]
 fn two_followers_commit_ahead_of_a_leader_with_a_slow_disk() {
     once(async || {
-        let (world, leader) = world_with_syncs(5, &(5..5)).await;
-        set_sync_time(&world, leader, &(30..30));
-        write(&world, 100).await;
-        let latencies = write(&world, 30).await;
+        let (cluster, leader) = cluster_with_syncs(5, &(5..5)).await;
+        set_sync_time(&cluster, leader, &(30..30));
+        write(&cluster, 100).await;
+        let latencies = write(&cluster, 30).await;
         assert!(latencies[15] < ms(19), "{latencies:?}");
     });
 }
@@ -112,10 +113,10 @@ fn two_followers_commit_ahead_of_a_leader_with_a_slow_disk() {
 #[test]
 fn the_faster_follower_determines_the_commit_time() {
     each(0..2, async |case| {
-        let (world, leader) = world_with_syncs(4, &(8..8)).await;
-        set_sync_time(&world, 1 + (leader + case) % NODES, &(20..20));
-        write(&world, 30).await;
-        let latencies = write(&world, 30).await;
+        let (cluster, leader) = cluster_with_syncs(4, &(8..8)).await;
+        set_sync_time(&cluster, 1 + (leader + case) % NODES, &(20..20));
+        write(&cluster, 30).await;
+        let latencies = write(&cluster, 30).await;
         assert!(latencies[15] < ms(19), "{latencies:?}");
     });
 }

@@ -12,10 +12,9 @@ use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::{Level, Levels};
 use polyfs_store::state::{RegionKv as _, StateDb};
 
-use crate::rollback::{three_nodes, wait, write};
-use crate::support::cluster::Cluster;
-use crate::support::world::store_config;
-use crate::support::{data_dir, once, time};
+use crate::nodes::rollback::{three_nodes, wait, write};
+use crate::nodes::support::cluster::{Cluster, store_config};
+use crate::nodes::support::{data_dir, once, time};
 
 pub(crate) async fn operator(cluster: &Cluster) -> Access<SimRuntime> {
     let host = cluster.fabric.host("operator");

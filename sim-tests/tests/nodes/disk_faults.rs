@@ -23,8 +23,8 @@ use polyfs_server::node::{Node, NodeError, ReplicaStatus};
 use polyfs_store::memory::{Dice, MemoryDir};
 use polyfs_store::wal::LogConfig;
 
-use crate::support::world::*;
-use crate::support::{Fabric, data_dir, disk, each, once, restarted, time};
+use crate::nodes::support::masterless::{GROUP, *};
+use crate::nodes::support::{Fabric, data_dir, disk, each, once, restarted, time};
 
 const REPLICA: ReplicaId = ReplicaId(11);
 
@@ -182,14 +182,14 @@ fn a_single_node_reports_bit_rot_or_serves_correct_data() {
 #[test]
 fn a_corrupt_page_retires_one_replica_and_the_others_serve() {
     once(async || {
-        let mut world = World::new(5).await;
+        let mut cluster = Cluster::masterless(5).await;
         for key in 0..20 {
-            world.put(key, key, vec![b'R'; 100_000].into()).await;
+            cluster.put(key, key, vec![b'R'; 100_000].into()).await;
         }
-        world.converge().await;
-        let victim = 1 + world.leader().expect("somebody leads") % NODES;
-        world.nodes[&victim].checkpoint().await.expect("it works");
-        let image = world.dirs[&victim].image("data-0000");
+        cluster.converge().await;
+        let victim = 1 + cluster.leader(GROUP).expect("somebody leads") % NODES;
+        cluster.nodes[&victim].checkpoint().await.expect("it works");
+        let image = cluster.dirs[&victim].image("data-0000");
         let at = image
             .windows(64)
             .position(|w| w == [b'R'; 64])
@@ -198,15 +198,15 @@ fn a_corrupt_page_retires_one_replica_and_the_others_serve() {
             let places = (0..24).map(|page| at + page * 4096 + 100);
             places.for_each(|place| dir.flip("data-0000", place, 1));
         };
-        flip(&world.dirs[&victim]);
-        let replica = world.nodes[&victim].replica(GROUP).expect("it runs");
+        flip(&cluster.dirs[&victim]);
+        let replica = cluster.nodes[&victim].replica(GROUP).expect("it runs");
         for key in 0..20 {
             let _ = replica
                 .state()
                 .read(|kv| kv.read_chunk(&chunk(key), 0, 100_000));
         }
         time::sleep(Duration::from_millis(300)).await;
-        let status = world.nodes[&victim].status();
+        let status = cluster.nodes[&victim].status();
         assert!(
             status.replicas.is_empty(),
             "the replica is gone: {status:?}"
@@ -214,17 +214,17 @@ fn a_corrupt_page_retires_one_replica_and_the_others_serve() {
         assert_eq!(status.lost.len(), 1, "and the status says why");
         assert_eq!(status.failure, None, "the node goes on");
         for key in 0..20 {
-            world.put(key, key + 100, Bytes::new()).await;
-            assert_eq!(world.get(key).await, Some(key + 100));
+            cluster.put(key, key + 100, Bytes::new()).await;
+            assert_eq!(cluster.get(key).await, Some(key + 100));
         }
-        world.kill(victim).await;
+        cluster.kill(victim).await;
         // The corruption was transient, but the replica must stay retired.
-        flip(&world.dirs[&victim]);
-        world.start(victim).await;
+        flip(&cluster.dirs[&victim]);
+        cluster.start(victim).await;
         for round in 0..50 {
-            world.put(7, round, Bytes::new()).await;
+            cluster.put(7, round, Bytes::new()).await;
         }
-        let back = &world.nodes[&victim];
+        let back = &cluster.nodes[&victim];
         assert!(back.replica(GROUP).is_none(), "it never speaks again");
         let id = ReplicaId(10 + victim);
         let again = back.create_replica(GROUP, id, |_| Ok(())).await;
@@ -235,18 +235,18 @@ fn a_corrupt_page_retires_one_replica_and_the_others_serve() {
     });
 }
 
-async fn put_payloads(world: &World) {
-    let puts = (0..20).map(|key| world.put(key, key, vec![b'R'; 100_000].into()));
+async fn put_payloads(cluster: &Cluster) {
+    let puts = (0..20).map(|key| cluster.put(key, key, vec![b'R'; 100_000].into()));
     futures::future::join_all(puts).await;
 }
 
 /// Kills a node and flips bits in the payloads of its log. Its last checkpoint does not cover all of them.
-async fn damage_payloads(world: &mut World, victim: u64) {
-    world.kill(victim).await;
-    let image = world.dirs[&victim].image("data-0000");
+async fn damage_payloads(cluster: &mut Cluster, victim: u64) {
+    cluster.kill(victim).await;
+    let image = cluster.dirs[&victim].image("data-0000");
     for (page, bytes) in image.chunks(4096).enumerate() {
         if bytes[..64] == [b'R'; 64] {
-            world.dirs[&victim].flip("data-0000", page * 4096 + 10, 1);
+            cluster.dirs[&victim].flip("data-0000", page * 4096 + 10, 1);
         }
     }
 }
@@ -255,23 +255,23 @@ async fn damage_payloads(world: &mut World, victim: u64) {
 #[test]
 fn a_replica_too_damaged_to_open_is_retired_and_the_others_serve() {
     once(async || {
-        let mut world = World::new(6).await;
+        let mut cluster = Cluster::masterless(6).await;
         let other = GroupId(20);
-        world.create_region(other, Space::Meta).await;
-        world.converge().await;
-        let victim = 1 + world.leader().expect("somebody leads") % NODES;
-        world.nodes[&victim].checkpoint().await.expect("it works");
-        put_payloads(&world).await;
-        damage_payloads(&mut world, victim).await;
-        world.start(victim).await;
-        let status = world.nodes[&victim].status();
+        cluster.create_region(other, Space::Meta).await;
+        cluster.converge().await;
+        let victim = 1 + cluster.leader(GROUP).expect("somebody leads") % NODES;
+        cluster.nodes[&victim].checkpoint().await.expect("it works");
+        put_payloads(&cluster).await;
+        damage_payloads(&mut cluster, victim).await;
+        cluster.start(victim).await;
+        let status = cluster.nodes[&victim].status();
         let lost: Vec<_> = status.lost.keys().copied().collect();
         assert_eq!(lost, [(GROUP, ReplicaId(10 + victim))], "{status:?}");
         assert_eq!(status.failure, None);
-        assert!(world.nodes[&victim].replica(GROUP).is_none());
-        assert!(world.nodes[&victim].replica(other).is_some(), "it serves");
-        world.put(7, 8, Bytes::new()).await;
-        let node = &world.nodes[&victim];
+        assert!(cluster.nodes[&victim].replica(GROUP).is_none());
+        assert!(cluster.nodes[&victim].replica(other).is_some(), "it serves");
+        cluster.put(7, 8, Bytes::new()).await;
+        let node = &cluster.nodes[&victim];
         let made = node.create_replica(GROUP, ReplicaId(99), |_| Ok(())).await;
         assert!(made.is_ok(), "another may come");
         node.checkpoint().await.expect("checkpoints go on");
@@ -284,27 +284,27 @@ fn a_replica_too_damaged_to_open_is_retired_and_the_others_serve() {
 fn the_voters_of_a_replica_that_does_not_open_come_from_its_log() {
     once(async || {
         for quarter in 0..4 {
-            let mut world = World::new(8).await;
+            let mut cluster = Cluster::masterless(8).await;
             time::sleep(Duration::from_millis(250) * quarter).await;
-            world.put(0, 0, Bytes::new()).await;
-            let victim = world.leader().expect("somebody leads");
-            let replica = world.nodes[&victim].replica(GROUP).expect("it leads");
+            cluster.put(0, 0, Bytes::new()).await;
+            let victim = cluster.leader(GROUP).expect("somebody leads");
+            let replica = cluster.nodes[&victim].replica(GROUP).expect("it leads");
             let alone = BTreeSet::from([replica.id().0]);
             let shrunk = replica.raft().change_membership(alone, true).await;
             shrunk.expect("it leads");
-            world.nodes[&victim].checkpoint().await.expect("it works");
-            put_payloads(&world).await;
+            cluster.nodes[&victim].checkpoint().await.expect("it works");
+            put_payloads(&cluster).await;
             let all: BTreeSet<u64> = (1..=NODES).map(|node| 10 + node).collect();
             let grown = replica.raft().change_membership(all, false).await;
             grown.expect("it leads");
             // Later entries record that the membership change is committed.
-            put_payloads(&world).await;
-            damage_payloads(&mut world, victim).await;
-            world.start(victim).await;
-            let status = world.nodes[&victim].status();
+            put_payloads(&cluster).await;
+            damage_payloads(&mut cluster, victim).await;
+            cluster.start(victim).await;
+            let status = cluster.nodes[&victim].status();
             let lost: Vec<_> = status.lost.keys().copied().collect();
             assert_eq!(lost, [(GROUP, replica.id())], "{status:?}");
-            world.put(7, 8, Bytes::new()).await;
+            cluster.put(7, 8, Bytes::new()).await;
         }
     });
 }
@@ -313,10 +313,10 @@ fn the_voters_of_a_replica_that_does_not_open_come_from_its_log() {
 #[test]
 fn a_replica_is_not_recreated_while_it_is_being_retired() {
     once(async || {
-        let world = World::new(7).await;
-        world.put(0, 0, Bytes::new()).await;
-        let victim = 1 + world.leader().expect("somebody leads") % NODES;
-        let node = &world.nodes[&victim];
+        let cluster = Cluster::masterless(7).await;
+        cluster.put(0, 0, Bytes::new()).await;
+        let victim = 1 + cluster.leader(GROUP).expect("somebody leads") % NODES;
+        let node = &cluster.nodes[&victim];
         let (id, maker) = (ReplicaId(10 + victim), node.clone());
         let (sender, told) = futures::channel::oneshot::channel();
         // A separate task that yields continuously, so that it runs between the steps of the retirement.
@@ -415,30 +415,30 @@ fn a_sync_that_fails_during_a_start_poisons_too() {
 #[test]
 fn an_unreadable_block_retires_one_replica_and_the_node_restarts() {
     once(async || {
-        let mut world = World::new(9).await;
+        let mut cluster = Cluster::masterless(9).await;
         let other = GroupId(20);
-        world.create_region(other, Space::Meta).await;
-        world.put(1, 1, vec![b'R'; 100_000].into()).await;
-        world.converge().await;
-        let victim = 1 + world.leader().expect("somebody leads") % NODES;
-        world.nodes[&victim].checkpoint().await.expect("it works");
-        let image = world.dirs[&victim].image("data-0000");
+        cluster.create_region(other, Space::Meta).await;
+        cluster.put(1, 1, vec![b'R'; 100_000].into()).await;
+        cluster.converge().await;
+        let victim = 1 + cluster.leader(GROUP).expect("somebody leads") % NODES;
+        cluster.nodes[&victim].checkpoint().await.expect("it works");
+        let image = cluster.dirs[&victim].image("data-0000");
         let mut pages = image.chunks(4096);
         let page = pages.position(|bytes| bytes[..64] == [b'R'; 64]);
         let offset = page.expect("it is there") * 4096;
-        world.dirs[&victim].wear_out("data-0000", offset);
-        let reader = world.nodes[&victim].replica(GROUP).expect("it serves");
+        cluster.dirs[&victim].wear_out("data-0000", offset);
+        let reader = cluster.nodes[&victim].replica(GROUP).expect("it serves");
         let read = reader
             .state()
             .read(|kv| kv.read_chunk(&chunk(1), 0, 100_000));
         assert!(read.is_err(), "{read:?}");
-        world.nodes[&victim].health().over().await;
-        world.kill(victim).await;
-        world.start(victim).await;
-        let status = world.nodes[&victim].status();
+        cluster.nodes[&victim].health().over().await;
+        cluster.kill(victim).await;
+        cluster.start(victim).await;
+        let status = cluster.nodes[&victim].status();
         let lost: Vec<_> = status.lost.keys().copied().collect();
         assert_eq!(lost, [(GROUP, ReplicaId(10 + victim))], "{status:?}");
-        assert!(world.nodes[&victim].replica(other).is_some(), "it serves");
+        assert!(cluster.nodes[&victim].replica(other).is_some(), "it serves");
     });
 }
 
@@ -452,36 +452,36 @@ fn a_leader_that_cannot_read_its_snapshot_keeps_its_vote_and_another_sends_it() 
             cache_bytes_max: 256 << 10,
             ..LogConfig::default()
         };
-        let mut world = World::with_log(8, log).await;
-        world.put(1000, 1, Bytes::new()).await;
-        let leader = world.leader().expect("somebody leads");
+        let mut cluster = Cluster::masterless_with_log(8, log).await;
+        cluster.put(1000, 1, Bytes::new()).await;
+        let leader = cluster.leader(GROUP).expect("somebody leads");
         let behind = 1 + leader % NODES;
         let third = 1 + behind % NODES;
-        world.kill(behind).await;
+        cluster.kill(behind).await;
         // Several times the log's capacity, so the entries that `behind` lacks are purged.
         for key in 0..200 {
-            world.put(key, key, vec![b'R'; 60_000].into()).await;
+            cluster.put(key, key, vec![b'R'; 60_000].into()).await;
         }
-        let victim = world.leader().expect("somebody leads");
-        world.nodes[&victim].checkpoint().await.expect("it works");
-        let image = world.dirs[&victim].image("data-0000");
+        let victim = cluster.leader(GROUP).expect("somebody leads");
+        cluster.nodes[&victim].checkpoint().await.expect("it works");
+        let image = cluster.dirs[&victim].image("data-0000");
         for (page, bytes) in image.chunks(4096).enumerate() {
             if bytes[..64] == [b'R'; 64] {
-                world.dirs[&victim].flip("data-0000", page * 4096 + 10, 1);
+                cluster.dirs[&victim].flip("data-0000", page * 4096 + 10, 1);
             }
         }
-        world.start(behind).await;
+        cluster.start(behind).await;
         let other = if victim == leader { third } else { leader };
         let is_suspect =
-            |world: &World| world.nodes[&victim].is_suspect(GROUP, ReplicaId(10 + victim));
+            |cluster: &Cluster| cluster.nodes[&victim].is_suspect(GROUP, ReplicaId(10 + victim));
         for _ in 0..3000 {
-            if !is_suspect(&world) {
+            if !is_suspect(&cluster) {
                 time::sleep(Duration::from_millis(20)).await;
             }
         }
-        assert!(is_suspect(&world), "the source says that it is damaged");
+        assert!(is_suspect(&cluster), "the source says that it is damaged");
         // As the master does.
-        let source = world.nodes[&victim].replica(GROUP).expect("it serves");
+        let source = cluster.nodes[&victim].replica(GROUP).expect("it serves");
         source
             .raft()
             .trigger()
@@ -491,21 +491,21 @@ fn a_leader_that_cannot_read_its_snapshot_keeps_its_vote_and_another_sends_it() 
 
         for _ in 0..3000 {
             time::sleep(Duration::from_millis(20)).await;
-            let replica = world.nodes[&behind].replica(GROUP).expect("it runs");
+            let replica = cluster.nodes[&behind].replica(GROUP).expect("it runs");
             let there = replica.state().read(|kv| kv.get(&put_key(199)));
             if there.expect("it can be read").is_some() {
                 break;
             }
         }
-        let status = world.nodes[&victim].status();
+        let status = cluster.nodes[&victim].status();
         assert!(status.lost.is_empty() && status.failure.is_none());
         for key in 200..220 {
-            world.put(key, key, Bytes::new()).await;
+            cluster.put(key, key, Bytes::new()).await;
         }
-        assert_eq!(world.get(219).await, Some(219));
+        assert_eq!(cluster.get(219).await, Some(219));
         time::sleep(Duration::from_secs(1)).await;
         assert!(
-            world.content(behind) == world.content(other),
+            cluster.content(behind) == cluster.content(other),
             "no damaged byte was passed on, and nothing is missing"
         );
     });
@@ -597,28 +597,28 @@ fn below_the_reserve_only_requests_that_free_space_are_accepted() {
 #[test]
 fn a_leader_refuses_writes_for_which_no_quorum_has_space() {
     once(async || {
-        let world = World::new(51).await;
-        world.put(0, 0, Bytes::new()).await;
-        let leader = world.leader().expect("somebody leads");
+        let cluster = Cluster::masterless(51).await;
+        cluster.put(0, 0, Bytes::new()).await;
+        let leader = cluster.leader(GROUP).expect("somebody leads");
         let victims = [1 + leader % NODES, 1 + (leader + 1) % NODES];
-        let node = &world.nodes[&leader];
+        let node = &cluster.nodes[&leader];
         assert!(!node.status().reserve_only, "it has room itself");
         let grows = content(GROWS);
         let full = Reply::Answer(Answer::Refused(Refusal::ReserveOnly));
         for (victim, refused) in victims.into_iter().zip([false, true]) {
-            leave_free(&world.dirs[&victim], 16 << 10);
+            leave_free(&cluster.dirs[&victim], 16 << 10);
             time::sleep(Duration::from_secs(1)).await;
-            assert!(world.nodes[&victim].status().reserve_only);
+            assert!(cluster.nodes[&victim].status().reserve_only);
             let answer = ask(node, grows.clone()).await;
             assert_eq!(answer == full, refused, "{victim} is full: {answer:?}");
         }
         let frees = content(ContentOp::Truncate { size: 0 });
         assert_ne!(ask(node, frees).await, full, "what frees space is taken");
         for victim in victims {
-            world.dirs[&victim].set_capacity(1 << 40);
+            cluster.dirs[&victim].set_capacity(1 << 40);
         }
         time::sleep(Duration::from_secs(4)).await;
-        assert_eq!(world.leader(), Some(leader));
+        assert_eq!(cluster.leader(GROUP), Some(leader));
         assert_ne!(ask(node, grows).await, full, "it has room again");
     });
 }
@@ -627,16 +627,16 @@ fn a_leader_refuses_writes_for_which_no_quorum_has_space() {
 #[test]
 fn writes_wait_for_a_slow_voter_that_has_space() {
     once(async || {
-        let world = World::new(53).await;
-        world.put(0, 0, Bytes::new()).await;
-        let leader = world.leader().expect("somebody leads");
+        let cluster = Cluster::masterless(53).await;
+        cluster.put(0, 0, Bytes::new()).await;
+        let leader = cluster.leader(GROUP).expect("somebody leads");
         let (full, slow) = (1 + leader % NODES, 1 + (leader + 1) % NODES);
-        world.nodes[&full].offer_at_most(0);
+        cluster.nodes[&full].offer_at_most(0);
         time::sleep(Duration::from_secs(3)).await;
-        world.fabric.freeze(&name(slow));
+        cluster.fabric.freeze(&name(slow));
         for (seconds, refusal) in [(4, Refusal::Busy), (15, Refusal::ReserveOnly)] {
             time::sleep(Duration::from_secs(seconds)).await;
-            let answer = ask(&world.nodes[&leader], content(GROWS)).await;
+            let answer = ask(&cluster.nodes[&leader], content(GROWS)).await;
             assert_eq!(answer, Reply::Answer(Answer::Refused(refusal)));
         }
     });
@@ -646,17 +646,17 @@ fn writes_wait_for_a_slow_voter_that_has_space() {
 #[test]
 fn a_leader_with_a_full_disk_transfers_leadership() {
     once(async || {
-        let world = World::new(52).await;
-        world.put(0, 0, Bytes::new()).await;
-        let leader = world.leader().expect("somebody leads");
-        world.nodes[&leader].offer_at_most(0);
+        let cluster = Cluster::masterless(52).await;
+        cluster.put(0, 0, Bytes::new()).await;
+        let leader = cluster.leader(GROUP).expect("somebody leads");
+        cluster.nodes[&leader].offer_at_most(0);
         time::sleep(Duration::from_secs(1)).await;
-        let answer = ask(&world.nodes[&leader], content(GROWS)).await;
+        let answer = ask(&cluster.nodes[&leader], content(GROWS)).await;
         assert_eq!(answer, Reply::Answer(Answer::Refused(Refusal::Busy)));
         time::sleep(Duration::from_secs(1)).await;
-        let next = world.leader().expect("somebody leads");
+        let next = cluster.leader(GROUP).expect("somebody leads");
         assert_ne!(next, leader);
-        let answer = ask(&world.nodes[&next], content(GROWS)).await;
+        let answer = ask(&cluster.nodes[&next], content(GROWS)).await;
         assert!(
             !matches!(answer, Reply::Answer(Answer::Refused(_))),
             "{answer:?}"
@@ -665,15 +665,15 @@ fn a_leader_with_a_full_disk_transfers_leadership() {
 }
 
 /// Makes a node lead a group.
-async fn lead(world: &World, group: GroupId, node: u64) {
-    let own = world.nodes[&node].replica(group).expect("it runs");
+async fn lead(cluster: &Cluster, group: GroupId, node: u64) {
+    let own = cluster.nodes[&node].replica(group).expect("it runs");
     loop {
         time::sleep(Duration::from_millis(500)).await;
         let leader = own.metrics().borrow_watched().current_leader;
         if leader == Some(own.id().0) {
             return;
         }
-        for node in world.nodes.values() {
+        for node in cluster.nodes.values() {
             let other = node.replica(group).expect("it runs");
             if leader == Some(other.id().0) {
                 let handed = other.raft().trigger().transfer_leader(own.id().0).await;
@@ -683,8 +683,8 @@ async fn lead(world: &World, group: GroupId, node: u64) {
     }
 }
 
-fn standing(world: &World, node: u64) -> ReplicaStatus {
-    let status = world.nodes[&node].status();
+fn standing(cluster: &Cluster, node: u64) -> ReplicaStatus {
+    let status = cluster.nodes[&node].status();
     let mut held = status.replicas.into_iter();
     held.find(|held| held.group == GROUP).expect("it is held")
 }
@@ -694,43 +694,43 @@ fn standing(world: &World, node: u64) -> ReplicaStatus {
 fn a_follower_with_a_full_disk_waits_for_space_and_catches_up() {
     once(async || {
         for (seed, bytes) in [(80, 100_000), (81, 5_000)] {
-            let mut world = World::new(seed).await;
-            world.put(0, 0, Bytes::new()).await;
-            let victim = 1 + world.leader().expect("somebody leads") % NODES;
-            let dir = world.dirs[&victim].clone();
+            let mut cluster = Cluster::masterless(seed).await;
+            cluster.put(0, 0, Bytes::new()).await;
+            let victim = 1 + cluster.leader(GROUP).expect("somebody leads") % NODES;
+            let dir = cluster.dirs[&victim].clone();
             let other = GroupId(20);
-            world.create_region(other, Space::Meta).await;
-            lead(&world, other, victim).await;
+            cluster.create_region(other, Space::Meta).await;
+            lead(&cluster, other, victim).await;
             leave_free(&dir, 64 << 10);
             for key in 0..12_000_000 / bytes as u64 {
-                world.put(key, key, Bytes::from(vec![9; bytes])).await;
+                cluster.put(key, key, Bytes::from(vec![9; bytes])).await;
             }
             for _ in 0..50 {
                 time::sleep(Duration::from_millis(100)).await;
             }
-            assert_eq!(world.nodes[&victim].health().ended(), None);
-            let leads = standing(&world, world.leader().expect("still"));
-            let held = standing(&world, victim);
+            assert_eq!(cluster.nodes[&victim].health().ended(), None);
+            let leads = standing(&cluster, cluster.leader(GROUP).expect("still"));
+            let held = standing(&cluster, victim);
             assert!(held.running && held.applied < leads.applied, "{held:?}");
-            let status = world.nodes[&victim].status();
+            let status = cluster.nodes[&victim].status();
             assert!(status.log_stalled, "it is no leader to rely on");
-            let vitals = world.nodes[&victim].heartbeat().vitals;
+            let vitals = cluster.nodes[&victim].heartbeat().vitals;
             assert_eq!(vitals.free_bytes(), 0, "and the master is told why");
             // The node must also be able to stop and start while it is full.
             if bytes < 10_000 {
                 // The log is full of waiting entries, so the other group is blocked too.
-                let follower = world.nodes[&victim].replica(other).expect("it runs");
+                let follower = cluster.nodes[&victim].replica(other).expect("it runs");
                 let leader = follower.metrics().borrow_watched().current_leader;
                 assert_ne!(leader, Some(follower.id().0));
-                let killed = time::timeout(Duration::from_secs(30), world.kill(victim));
+                let killed = time::timeout(Duration::from_secs(30), cluster.kill(victim));
                 assert!(killed.await.is_ok(), "it ends");
-                leave_free(&world.dirs[&victim], 0);
-                world.start(victim).await;
-                assert!(standing(&world, victim).running, "it starts without room");
+                leave_free(&cluster.dirs[&victim], 0);
+                cluster.start(victim).await;
+                assert!(standing(&cluster, victim).running, "it starts without room");
             }
-            world.dirs[&victim].set_capacity(1 << 40);
-            world.converge().await;
-            assert!(!world.nodes[&victim].status().log_stalled);
+            cluster.dirs[&victim].set_capacity(1 << 40);
+            cluster.converge().await;
+            assert!(!cluster.nodes[&victim].status().log_stalled);
         }
     });
 }

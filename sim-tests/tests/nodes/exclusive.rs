@@ -22,9 +22,9 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply};
 use polyfs_schema::volume::{Setting, VolumeError, VolumeOptions};
 
-use crate::support::cluster::{Cluster, Mount};
-use crate::support::world::name;
-use crate::support::{each, once, seeds, time};
+use crate::nodes::support::cluster::{Cluster, name};
+use crate::nodes::support::mount::Mount;
+use crate::nodes::support::{each, once, seeds, time};
 
 const VOLUME: &str = "db";
 const LOG: &str = "log";

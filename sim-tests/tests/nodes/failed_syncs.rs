@@ -9,31 +9,31 @@ use polyfs_raft::health::NodeEnd;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_store::disk::Dir;
 
-use crate::support::cluster::Cluster;
-use crate::support::world::*;
-use crate::support::{each, once, seeds, time};
-use crate::torn::forget;
+use crate::nodes::support::cluster::Cluster;
+use crate::nodes::support::masterless::{GROUP, *};
+use crate::nodes::support::{each, once, seeds, time};
+use crate::nodes::torn::forget;
 
 /// Fails a node's next sync during writes, which stops the node.
-async fn poison(world: &mut World, victim: u64) {
-    world.dirs[&victim].fail_sync_after(1);
+async fn poison(cluster: &mut Cluster, victim: u64) {
+    cluster.dirs[&victim].fail_sync_after(1);
     for key in 0..20 {
-        world.put(key, key + 1, Bytes::new()).await;
+        cluster.put(key, key + 1, Bytes::new()).await;
     }
-    let over = world.nodes[&victim].health().over();
+    let over = cluster.nodes[&victim].health().over();
     let end = time::timeout(Duration::from_secs(5), over).await;
     assert!(matches!(end, Ok(NodeEnd::Poisoned(_))), "{end:?}");
-    world.kill(victim).await;
-    assert!(has(world, victim, "POISON"));
+    cluster.kill(victim).await;
+    assert!(has(cluster, victim, "POISON"));
 }
 
-fn has(world: &World, node: u64, file: &str) -> bool {
-    let names = world.dirs[&node].list().expect("it can be listed");
+fn has(cluster: &Cluster, node: u64, file: &str) -> bool {
+    let names = cluster.dirs[&node].list().expect("it can be listed");
     names.iter().any(|name| name == file)
 }
 
-fn is_suspect(world: &World, node: u64) -> bool {
-    let node = &world.nodes[&node];
+fn is_suspect(cluster: &Cluster, node: u64) -> bool {
+    let node = &cluster.nodes[&node];
     let replica = node.replica(GROUP).expect("it runs");
     node.is_suspect(GROUP, replica.id())
 }
@@ -41,22 +41,22 @@ fn is_suspect(world: &World, node: u64) -> bool {
 #[test]
 fn a_suspect_replica_serves_and_stays_suspect_until_it_is_replaced() {
     once(async || {
-        let mut world = World::new(6).await;
+        let mut cluster = Cluster::masterless(6).await;
         for key in 0..20 {
-            world.put(key, key, Bytes::new()).await;
+            cluster.put(key, key, Bytes::new()).await;
         }
-        let victim = 1 + world.leader().expect("somebody leads") % NODES;
-        poison(&mut world, victim).await;
-        world.start(victim).await;
-        assert!(is_suspect(&world, victim));
-        assert!(!has(&world, victim, "POISON"), "it was verified");
-        world.put(1, 3, Bytes::new()).await;
-        world.converge().await;
+        let victim = 1 + cluster.leader(GROUP).expect("somebody leads") % NODES;
+        poison(&mut cluster, victim).await;
+        cluster.start(victim).await;
+        assert!(is_suspect(&cluster, victim));
+        assert!(!has(&cluster, victim, "POISON"), "it was verified");
+        cluster.put(1, 3, Bytes::new()).await;
+        cluster.converge().await;
         // It is still suspect after another restart.
-        world.kill(victim).await;
-        world.start(victim).await;
-        assert!(is_suspect(&world, victim));
-        let node = world.nodes[&victim].clone();
+        cluster.kill(victim).await;
+        cluster.start(victim).await;
+        assert!(is_suspect(&cluster, victim));
+        let node = cluster.nodes[&victim].clone();
         let old = node.replica(GROUP).expect("it runs").id();
         let create = |replica| Directive::CreateReplica {
             group: GROUP,
@@ -74,12 +74,12 @@ fn a_suspect_replica_serves_and_stays_suspect_until_it_is_replaced() {
         let held = node.replica(GROUP).expect("the new one runs");
         assert_eq!(held.id(), next);
         for _ in 0..2 {
-            assert!(!is_suspect(&world, victim), "the new one is sound");
-            world.kill(victim).await;
-            world.start(victim).await;
+            assert!(!is_suspect(&cluster, victim), "the new one is sound");
+            cluster.kill(victim).await;
+            cluster.start(victim).await;
         }
-        world.put(2, 4, Bytes::new()).await;
-        assert_eq!(world.get(2).await, Some(4));
+        cluster.put(2, 4, Bytes::new()).await;
+        assert_eq!(cluster.get(2).await, Some(4));
     });
 }
 
@@ -87,21 +87,26 @@ fn a_suspect_replica_serves_and_stays_suspect_until_it_is_replaced() {
 #[test]
 fn an_isolated_suspect_replica_neither_votes_nor_campaigns_for_a_minute() {
     once(async || {
-        let mut world = World::new(7).await;
-        world.put(1, 1, Bytes::new()).await;
-        let victim = 1 + world.leader().expect("somebody leads") % NODES;
-        poison(&mut world, victim).await;
+        let mut cluster = Cluster::masterless(7).await;
+        cluster.put(1, 1, Bytes::new()).await;
+        let victim = 1 + cluster.leader(GROUP).expect("somebody leads") % NODES;
+        poison(&mut cluster, victim).await;
         for other in (1..=NODES).filter(|other| *other != victim) {
-            world.fabric.cut(&name(victim), &name(other), true);
+            cluster.fabric.cut(&name(victim), &name(other), true);
         }
-        world.start(victim).await;
+        cluster.start(victim).await;
         for _ in 0..59 {
-            assert!(world.refuses_votes(victim).await);
-            assert!(world.nodes[&victim].replica(GROUP).unwrap().is_held_back());
+            assert!(cluster.refuses_votes(victim).await);
+            assert!(
+                cluster.nodes[&victim]
+                    .replica(GROUP)
+                    .unwrap()
+                    .is_held_back()
+            );
             time::sleep(Duration::from_secs(1)).await;
         }
         time::sleep(Duration::from_secs(2)).await;
-        assert!(!world.refuses_votes(victim).await);
+        assert!(!cluster.refuses_votes(victim).await);
     });
 }
 
@@ -110,41 +115,41 @@ fn an_isolated_suspect_replica_neither_votes_nor_campaigns_for_a_minute() {
 #[test]
 fn a_suspect_quorum_elects_at_once_with_all_votes() {
     each(11..17, async |seed| {
-        let mut world = World::new(seed).await;
-        world.put(0, 1, Bytes::new()).await;
+        let mut cluster = Cluster::masterless(seed).await;
+        cluster.put(0, 1, Bytes::new()).await;
         let sound = 1 + seed % NODES;
         let victims: Vec<_> = (1..=NODES).filter(|node| *node != sound).collect();
         for victim in &victims {
-            world.dirs[victim].fail_sync_after(1 + seed);
+            cluster.dirs[victim].fail_sync_after(1 + seed);
         }
         let mut acknowledged = 0;
         loop {
-            let put = world.put(acknowledged + 1, 7, Bytes::new());
+            let put = cluster.put(acknowledged + 1, 7, Bytes::new());
             if time::timeout(Duration::from_secs(5), put).await.is_err() {
                 break;
             }
             acknowledged += 1;
         }
         for node in 1..=NODES {
-            world.kill(node).await;
+            cluster.kill(node).await;
         }
         for node in 1..=NODES {
-            world.start(node).await;
+            cluster.start(node).await;
         }
-        assert!(victims.iter().all(|victim| is_suspect(&world, *victim)));
+        assert!(victims.iter().all(|victim| is_suspect(&cluster, *victim)));
         let started = time::Instant::now();
-        while world.leader().is_none() {
+        while cluster.leader(GROUP).is_none() {
             time::sleep(Duration::from_millis(100)).await;
             let waited = started.elapsed();
             assert!(waited < Duration::from_secs(15), "seed {seed}: no leader");
         }
         println!("seed {seed}: a leader after {:?}", started.elapsed());
         for key in 1..=acknowledged {
-            assert_eq!(world.get(key).await, Some(7), "seed {seed}: key {key}");
+            assert_eq!(cluster.get(key).await, Some(7), "seed {seed}: key {key}");
         }
-        world.put(0, 2, Bytes::new()).await;
-        world.converge().await;
-        let held_back = |node: &u64| world.nodes[node].replica(GROUP).unwrap().is_held_back();
+        cluster.put(0, 2, Bytes::new()).await;
+        cluster.converge().await;
+        let held_back = |node: &u64| cluster.nodes[node].replica(GROUP).unwrap().is_held_back();
         assert!(!victims.iter().any(held_back), "seed {seed}");
     });
 }
@@ -153,38 +158,42 @@ fn a_suspect_quorum_elects_at_once_with_all_votes() {
 #[test]
 fn a_quorum_with_a_suspect_replica_does_not_elect_without_the_third() {
     each(21..25, async |seed| {
-        let mut world = World::new(seed).await;
-        world.put(0, 1, Bytes::new()).await;
-        world.converge().await;
-        let leader = world.leader().expect("somebody leads");
+        let mut cluster = Cluster::masterless(seed).await;
+        cluster.put(0, 1, Bytes::new()).await;
+        cluster.converge().await;
+        let leader = cluster.leader(GROUP).expect("somebody leads");
         let (behind, victim) = (1 + leader % NODES, 1 + (leader + 1) % NODES);
-        world.kill(behind).await;
+        cluster.kill(behind).await;
         for key in 1..10 {
-            world.put(key, 7, Bytes::new()).await;
+            cluster.put(key, 7, Bytes::new()).await;
         }
-        world.dirs[&victim].fail_sync_after(1);
-        let put = world.put(0, 2, Bytes::new());
+        cluster.dirs[&victim].fail_sync_after(1);
+        let put = cluster.put(0, 2, Bytes::new());
         let alone = time::timeout(Duration::from_secs(5), put).await;
         assert!(alone.is_err(), "a third is no majority");
         for node in [leader, victim] {
-            world.kill(node).await;
+            cluster.kill(node).await;
         }
         for _ in 0..3 {
-            forget(&world.dirs[&victim]);
+            forget(&cluster.dirs[&victim]);
         }
         for node in [behind, victim] {
-            world.start(node).await;
+            cluster.start(node).await;
         }
-        assert!(is_suspect(&world, victim));
+        assert!(is_suspect(&cluster, victim));
         for _ in 0..50 {
-            assert_eq!(world.leader(), None, "seed {seed}: it lacks something");
+            assert_eq!(
+                cluster.leader(GROUP),
+                None,
+                "seed {seed}: it lacks something"
+            );
             time::sleep(Duration::from_secs(1)).await;
         }
-        world.start(leader).await;
+        cluster.start(leader).await;
         for key in 1..10 {
-            assert_eq!(world.get(key).await, Some(7), "seed {seed}: key {key}");
+            assert_eq!(cluster.get(key).await, Some(7), "seed {seed}: key {key}");
         }
-        world.converge().await;
+        cluster.converge().await;
     });
 }
 
@@ -192,17 +201,17 @@ fn a_quorum_with_a_suspect_replica_does_not_elect_without_the_third() {
 #[test]
 fn a_damaged_list_of_suspects_makes_everything_suspect() {
     once(async || {
-        let mut world = World::new(8).await;
-        world.put(1, 1, Bytes::new()).await;
-        let victim = 1 + world.leader().expect("somebody leads") % NODES;
-        world.kill(victim).await;
-        world.dirs[&victim].put_image("suspect", vec![7; 40]);
+        let mut cluster = Cluster::masterless(8).await;
+        cluster.put(1, 1, Bytes::new()).await;
+        let victim = 1 + cluster.leader(GROUP).expect("somebody leads") % NODES;
+        cluster.kill(victim).await;
+        cluster.dirs[&victim].put_image("suspect", vec![7; 40]);
         for _ in 0..2 {
-            world.start(victim).await;
-            assert!(is_suspect(&world, victim));
-            world.kill(victim).await;
+            cluster.start(victim).await;
+            assert!(is_suspect(&cluster, victim));
+            cluster.kill(victim).await;
         }
-        assert_ne!(world.dirs[&victim].image("suspect"), vec![7; 40]);
+        assert_ne!(cluster.dirs[&victim].image("suspect"), vec![7; 40]);
     });
 }
 

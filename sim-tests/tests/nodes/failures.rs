@@ -11,10 +11,10 @@ use polyfs_schema::ids::GroupId;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::place::Ino;
 
-use crate::support::cluster::{Cluster, Mount};
-use crate::support::time::Instant;
-use crate::support::world::name;
-use crate::support::{each, once, seeds, time};
+use crate::nodes::support::cluster::{Cluster, name};
+use crate::nodes::support::mount::Mount;
+use crate::nodes::support::time::Instant;
+use crate::nodes::support::{each, once, seeds, time};
 
 /// A fault in a minority shows as latency of at most this: an election, and a round in which mounts re-assert what they
 /// hold (P8).

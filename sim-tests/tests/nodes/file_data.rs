@@ -12,10 +12,10 @@ use polyfs_schema::vfs::{
 };
 use polyfs_store::memory::Dice;
 
-use crate::support::cluster::{Cluster, Mount};
-use crate::support::once;
-use crate::support::time::sleep;
-use crate::support::world::leave_free;
+use crate::nodes::support::cluster::{Cluster, leave_free};
+use crate::nodes::support::mount::Mount;
+use crate::nodes::support::once;
+use crate::nodes::support::time::sleep;
 
 const MIB: usize = 1 << 20;
 

@@ -18,9 +18,9 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Answer, ChunkName, DataOp, DataReply, RequestBody, Space};
 use polyfs_schema::stored::Stored;
 
-use crate::support::cluster::Cluster;
-use crate::support::once;
-use crate::support::world::request;
+use crate::nodes::support::cluster::Cluster;
+use crate::nodes::support::masterless::request;
+use crate::nodes::support::once;
 
 /// Log ID (3, 7), then the membership of log ID (2, 4) with voter 8 and learner 9.
 const POSITION: &[u8] = &[1, 3, 7, 1, 2, 4, 1, 1, 8, 2, 8, 9];

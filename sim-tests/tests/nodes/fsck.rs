@@ -22,9 +22,9 @@ use polyfs_schema::request::{
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::{Call, RenameMode};
 
-use crate::support::handmade::*;
-use crate::support::world::*;
-use crate::support::{each, once, seeds, time};
+use crate::nodes::support::handmade::*;
+use crate::nodes::support::masterless::*;
+use crate::nodes::support::{each, once, seeds, time};
 
 async fn audit(access: &Access<SimRuntime>) -> Report {
     let report = fsck::run(access.clone(), &|_| {}).await;
@@ -92,15 +92,15 @@ async fn churn(mount: Mount, name: &'static str, stop: Arc<AtomicBool>) -> u32 {
 #[test]
 fn a_running_cluster_has_no_findings() {
     each(seeds(90..92), async |seed| {
-        let world = World::new(seed).await;
-        bootstrap_cluster(&world).await;
+        let cluster = Cluster::masterless(seed).await;
+        bootstrap_cluster(&cluster).await;
         let stop = Arc::new(AtomicBool::new(false));
         let mut users = Vec::new();
         for name in ["a", "b"] {
-            let mount = Mount::outside(&world, name).await;
+            let mount = Mount::outside(&cluster, name).await;
             users.push(SimAsync::spawn(churn(mount, name, Arc::clone(&stop))));
         }
-        let access = outside(&world, "tool").await;
+        let access = outside(&cluster, "tool").await;
         for _ in 0..6 {
             time::sleep(Duration::from_millis(700)).await;
             let report = audit(&access).await;
@@ -169,11 +169,11 @@ async fn ask(
 #[test]
 fn chunks_that_are_lost_or_left_over_are_found() {
     once(async || {
-        let world = World::new(95).await;
-        bootstrap_cluster(&world).await;
-        let mount = Mount::outside(&world, "c1").await;
+        let cluster = Cluster::masterless(95).await;
+        bootstrap_cluster(&cluster).await;
+        let mount = Mount::outside(&cluster, "c1").await;
         mount.write("file", &vec![9; 3 << 20]).await;
-        let access = outside(&world, "tool").await;
+        let access = outside(&cluster, "tool").await;
         let report = audit(&access).await;
         assert_eq!(
             (report.findings, report.verified, report.chunks),

@@ -20,8 +20,8 @@ use polyfs_schema::request::{
 };
 use polyfs_store::memory::Dice;
 
-use crate::support::world::*;
-use crate::support::{each, once, time};
+use crate::nodes::support::masterless::{GROUP, *};
+use crate::nodes::support::{each, once, time};
 
 fn payload(dice: &mut Dice) -> Bytes {
     let bytes = match dice.below(4) {
@@ -37,54 +37,58 @@ fn payload(dice: &mut Dice) -> Bytes {
 #[test]
 fn three_replicas_elect_write_and_read() {
     once(async || {
-        let world = World::new(1).await;
+        let cluster = Cluster::masterless(1).await;
         for key in 0..50 {
-            world.put(key, key * 3, Bytes::new()).await;
+            cluster.put(key, key * 3, Bytes::new()).await;
         }
         for key in 0..50 {
-            assert_eq!(world.get(key).await, Some(key * 3));
+            assert_eq!(cluster.get(key).await, Some(key * 3));
         }
-        world.converge().await;
+        cluster.converge().await;
     });
 }
 
 #[test]
 fn large_payloads_arrive_everywhere() {
     once(async || {
-        let world = World::new(2).await;
+        let cluster = Cluster::masterless(2).await;
         let mut dice = Dice::new(2);
         for key in 0..20 {
-            world.put(key, 1, payload(&mut dice)).await;
+            cluster.put(key, 1, payload(&mut dice)).await;
         }
-        world.put(99, 1, vec![7; 1 << 20].into()).await;
-        world.converge().await;
+        cluster.put(99, 1, vec![7; 1 << 20].into()).await;
+        cluster.converge().await;
     });
 }
 
 #[test]
 fn a_replica_that_lost_power_comes_back_from_its_store() {
     each(10..16, async |seed| {
-        let mut world = World::new(seed).await;
+        let mut cluster = Cluster::masterless(seed).await;
         let mut dice = Dice::new(seed);
         let mut model = BTreeMap::new();
         for round in 0..4 {
             for _ in 0..20 {
                 let (key, value) = (dice.below(30), dice.below(u64::MAX));
-                world.put(key, value, payload(&mut dice)).await;
+                cluster.put(key, value, payload(&mut dice)).await;
                 model.insert(key, value);
             }
             let victim = 1 + dice.below(NODES);
-            world.kill(victim).await;
+            cluster.kill(victim).await;
             for _ in 0..dice.below(20) {
                 let (key, value) = (dice.below(30), round);
-                world.put(key, value, Bytes::new()).await;
+                cluster.put(key, value, Bytes::new()).await;
                 model.insert(key, value);
             }
-            world.start(victim).await;
+            cluster.start(victim).await;
         }
-        world.converge().await;
+        cluster.converge().await;
         for (key, value) in model {
-            assert_eq!(world.get(key).await, Some(value), "seed {seed}, key {key}");
+            assert_eq!(
+                cluster.get(key).await,
+                Some(value),
+                "seed {seed}, key {key}"
+            );
         }
     });
 }
@@ -92,29 +96,29 @@ fn a_replica_that_lost_power_comes_back_from_its_store() {
 #[test]
 fn broken_connections_heal() {
     once(async || {
-        let world = World::new(3).await;
+        let cluster = Cluster::masterless(3).await;
         let mut dice = Dice::new(3);
         for key in 0..40 {
             let (a, b) = (1 + dice.below(NODES), 1 + dice.below(NODES));
             if a != b {
-                world.fabric.cut(&name(a), &name(b), dice.below(2) == 0);
+                cluster.fabric.cut(&name(a), &name(b), dice.below(2) == 0);
             }
-            world.put(key, key, payload(&mut dice)).await;
-            world.fabric.heal(&name(a), &name(b));
+            cluster.put(key, key, payload(&mut dice)).await;
+            cluster.fabric.heal(&name(a), &name(b));
         }
-        world.converge().await;
+        cluster.converge().await;
     });
 }
 
 #[test]
 fn requests_over_a_connection_are_answered_by_the_leader() {
     once(async || {
-        let mut world = World::new(4).await;
+        let mut cluster = Cluster::masterless(4).await;
         for round in 1..4_u64 {
-            world.put(1, round, Bytes::new()).await;
-            let leader = world.leader().expect("a write was acknowledged");
+            cluster.put(1, round, Bytes::new()).await;
+            let leader = cluster.leader(GROUP).expect("a write was acknowledged");
             let other = 1 + leader % NODES;
-            let links = world.nodes[&other].links();
+            let links = cluster.nodes[&other].links();
             let conn = links
                 .reach(NodeId(leader))
                 .await
@@ -157,7 +161,7 @@ fn requests_over_a_connection_are_answered_by_the_leader() {
             let (told, _) = conn.call(renew, vec![]).await.expect("it answers");
             assert!(matches!(told, Reply::LeasesRenewed(by) if by.len() == 1));
 
-            let links = world.nodes[&leader].links();
+            let links = cluster.nodes[&leader].links();
             let conn = links
                 .reach(NodeId(other))
                 .await
@@ -173,19 +177,19 @@ fn requests_over_a_connection_are_answered_by_the_leader() {
                 panic!("a follower answers {told:?}");
             };
             assert_eq!(node, NodeId(leader));
-            world.kill(leader).await;
-            world.start(leader).await;
+            cluster.kill(leader).await;
+            cluster.start(leader).await;
         }
-        world.converge().await;
+        cluster.converge().await;
     });
 }
 
 /// Checkpoints and compacts the followers' logs, then makes one of them the leader, because a leader keeps the entries
 /// that it is still trying to send.
-async fn purge(world: &World) {
-    let leader = world.leader().expect("there is one");
+async fn purge(cluster: &Cluster) {
+    let leader = cluster.leader(GROUP).expect("there is one");
     let mut heir = None;
-    for (id, node) in world.nodes.iter().filter(|(id, _)| **id != leader) {
+    for (id, node) in cluster.nodes.iter().filter(|(id, _)| **id != leader) {
         node.checkpoint().await.expect("the disk works");
         let replica = node.replica(GROUP).expect("it runs");
         let applied = replica.metrics().borrow_watched().last_applied;
@@ -208,7 +212,7 @@ async fn purge(world: &World) {
         heir = Some(*id);
     }
     let heir = heir.expect("two of three run");
-    let leader = world.nodes[&leader].replica(GROUP).expect("it runs");
+    let leader = cluster.nodes[&leader].replica(GROUP).expect("it runs");
     leader
         .raft()
         .trigger()
@@ -216,61 +220,61 @@ async fn purge(world: &World) {
         .await
         .expect("it runs");
     for _ in 0..200 {
-        if world.leader() == Some(heir) {
+        if cluster.leader(GROUP) == Some(heir) {
             return;
         }
         time::sleep(Duration::from_millis(20)).await;
     }
-    panic!("seed {}: the lead is not handed over", world.seed);
+    panic!("seed {}: the lead is not handed over", cluster.seed);
 }
 
 #[test]
 fn a_replica_that_missed_purged_entries_gets_a_snapshot() {
     each(20..24, async |seed| {
-        let mut world = World::new(seed).await;
+        let mut cluster = Cluster::masterless(seed).await;
         let mut dice = Dice::new(seed);
         for key in 0..40 {
-            world.put(key, key, payload(&mut dice)).await;
+            cluster.put(key, key, payload(&mut dice)).await;
         }
         let victim = 1 + dice.below(NODES);
-        let lineage = |world: &World| {
-            world.nodes[&victim]
+        let lineage = |cluster: &Cluster| {
+            cluster.nodes[&victim]
                 .replica(GROUP)
                 .expect("it runs")
                 .state()
                 .record()
                 .lineage
         };
-        let before = lineage(&world);
-        world.kill(victim).await;
+        let before = lineage(&cluster);
+        cluster.kill(victim).await;
         for key in 20..60 {
-            world.put(key, key + seed, payload(&mut dice)).await;
+            cluster.put(key, key + seed, payload(&mut dice)).await;
         }
-        purge(&world).await;
-        world.start(victim).await;
+        purge(&cluster).await;
+        cluster.start(victim).await;
         for _ in 0..dice.below(5) {
             time::sleep(Duration::from_millis(dice.below(400))).await;
             let other = 1 + dice.below(NODES);
             if other != victim {
-                world.fabric.cut(&name(victim), &name(other), false);
+                cluster.fabric.cut(&name(victim), &name(other), false);
             }
         }
-        world.converge().await;
-        assert_ne!(lineage(&world), before, "it came by snapshot");
+        cluster.converge().await;
+        assert_ne!(lineage(&cluster), before, "it came by snapshot");
         // The installed snapshot is durable.
-        world.kill(victim).await;
-        world.start(victim).await;
-        world.converge().await;
+        cluster.kill(victim).await;
+        cluster.start(victim).await;
+        cluster.converge().await;
     });
 }
 
 #[test]
 fn regions_keep_names_and_data_across_power_cuts() {
     each(30..33, async |seed| {
-        let mut world = World::new(seed).await;
-        world.create_region(META, Space::Meta).await;
-        world.create_region(DATA, Space::Data).await;
-        let made = world.order(META, 1, make(b"file"), Bytes::new()).await;
+        let mut cluster = Cluster::masterless(seed).await;
+        cluster.create_region(META, Space::Meta).await;
+        cluster.create_region(DATA, Space::Data).await;
+        let made = cluster.order(META, 1, make(b"file"), Bytes::new()).await;
         let Answer::Meta(Ok(MetaReply::Made { attr, .. })) = made else {
             panic!("seed {seed}: {made:?}");
         };
@@ -290,17 +294,17 @@ fn regions_keep_names_and_data_across_power_cuts() {
                 offset: 0,
             };
             let body = CommandBody::Data(write);
-            let done = world.order(DATA, number + 1, body, content.clone()).await;
+            let done = cluster.order(DATA, number + 1, body, content.clone()).await;
             assert_eq!(done, Answer::Data(Ok(DataReply::Done)), "seed {seed}");
             written.push((chunk, content));
             if number % 4 == 3 {
                 let victim = 1 + dice.below(NODES);
-                world.kill(victim).await;
-                world.start(victim).await;
+                cluster.kill(victim).await;
+                cluster.start(victim).await;
             }
         }
         time::sleep(Duration::from_secs(10)).await;
-        for node in world.nodes.values() {
+        for node in cluster.nodes.values() {
             let replica = node.replica(DATA).expect("it runs");
             for (chunk, content) in &written {
                 let ask = DataQuery::Read {
@@ -350,27 +354,27 @@ fn make(name: &[u8]) -> CommandBody {
 #[test]
 fn a_group_that_waits_for_space_blocks_no_other() {
     once(async || {
-        let world = World::new(82).await;
-        world.put(0, 0, Bytes::new()).await;
-        world.create_region(META, Space::Meta).await;
-        let made = world.order(META, 1, make(b"before"), Bytes::new()).await;
+        let cluster = Cluster::masterless(82).await;
+        cluster.put(0, 0, Bytes::new()).await;
+        cluster.create_region(META, Space::Meta).await;
+        let made = cluster.order(META, 1, make(b"before"), Bytes::new()).await;
         assert!(matches!(made, Answer::Meta(Ok(_))), "{made:?}");
-        for dir in world.dirs.values() {
+        for dir in cluster.dirs.values() {
             leave_free(dir, 64 << 10);
         }
-        let leader = world.leader().expect("somebody leads");
-        let replica = world.nodes[&leader].replica(GROUP).expect("it leads");
+        let leader = cluster.leader(GROUP).expect("somebody leads");
+        let replica = cluster.nodes[&leader].replica(GROUP).expect("it leads");
         let command = GroupCommand::new(&Put { key: 1, value: 1 }, Bytes::from(vec![9; 1 << 20]));
         let raft = replica.raft();
         let written = raft.client_write(command);
         let written = time::timeout(Duration::from_secs(5), written).await;
         assert!(!matches!(written, Ok(Ok(_))), "there is no room for it");
-        for node in world.nodes.values() {
+        for node in cluster.nodes.values() {
             assert!(node.status().log_stalled, "all wait");
         }
         for sequence in 2..20 {
             let name = sequence.to_string();
-            let made = world.order(META, sequence, make(name.as_bytes()), Bytes::new());
+            let made = cluster.order(META, sequence, make(name.as_bytes()), Bytes::new());
             let made = time::timeout(Duration::from_secs(10), made).await;
             assert!(matches!(made, Ok(Answer::Meta(Ok(_)))), "{made:?}");
         }
@@ -381,10 +385,10 @@ fn a_group_that_waits_for_space_blocks_no_other() {
 #[test]
 fn a_replica_is_a_member_until_its_removal_is_committed() {
     once(async || {
-        let world = World::new(90).await;
-        world.put(1, 1, Bytes::new()).await;
-        let leader = world.leader().expect("somebody leads");
-        let node = &world.nodes[&leader];
+        let cluster = Cluster::masterless(90).await;
+        cluster.put(1, 1, Bytes::new()).await;
+        let leader = cluster.leader(GROUP).expect("somebody leads");
+        let node = &cluster.nodes[&leader];
         let replica = node.replica(GROUP).expect("it leads");
         let (raft, alone) = (replica.raft(), [replica.id().0]);
         let change = || raft.change_membership(BTreeSet::from(alone), false);
@@ -397,14 +401,14 @@ fn a_replica_is_a_member_until_its_removal_is_committed() {
         };
         // Only the first step of the change is committed.
         assert!(change().now_or_never().is_none());
-        world.put(2, 2, Bytes::new()).await;
+        cluster.put(2, 2, Bytes::new()).await;
         assert_eq!(told(), Some((true, 3)));
-        world.fabric.stall_disk(&name(leader));
+        cluster.fabric.stall_disk(&name(leader));
         let waited = time::timeout(Duration::from_millis(300), change()).await;
         assert!(waited.is_err(), "the end is appended, and not committed");
         assert_eq!(told(), Some((true, 3)), "the others may be destroyed");
-        world.fabric.resume_disk(&name(leader));
-        world.put(3, 3, Bytes::new()).await;
+        cluster.fabric.resume_disk(&name(leader));
+        cluster.put(3, 3, Bytes::new()).await;
         assert_eq!(told(), Some((false, 1)));
     });
 }

@@ -12,8 +12,8 @@ use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_store::disk::Dir;
 use polyfs_store::memory::MemoryDir;
 
-use crate::support::cluster::Cluster;
-use crate::support::{disk, each, once, time};
+use crate::nodes::support::cluster::Cluster;
+use crate::nodes::support::{disk, each, once, time};
 
 /// The content of a numbered file: inline for some numbers, in chunks for others.
 fn content(number: usize) -> Vec<u8> {

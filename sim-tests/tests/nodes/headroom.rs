@@ -11,9 +11,9 @@ use polyfs_schema::messages::HealthReason;
 use polyfs_schema::vfs::Call;
 use polyfs_store::disk::Dir as _;
 
-use crate::support::cluster::{Cluster, Mount};
-use crate::support::world::leave_free;
-use crate::support::{once, time};
+use crate::nodes::support::cluster::{Cluster, leave_free};
+use crate::nodes::support::mount::Mount;
+use crate::nodes::support::{once, time};
 
 const MIB: u64 = 1 << 20;
 const HEADROOM: u64 = 16 * MIB;

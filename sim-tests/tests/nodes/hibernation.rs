@@ -12,9 +12,9 @@ use polyfs_schema::ids::GroupId;
 use polyfs_schema::place::Ino;
 use polyfs_server::group::Group;
 
-use crate::support::cluster::{Cluster, Mount};
-use crate::support::world::name;
-use crate::support::{once, time};
+use crate::nodes::support::cluster::{Cluster, name};
+use crate::nodes::support::mount::Mount;
+use crate::nodes::support::{once, time};
 
 const FILES: usize = 100;
 /// Long enough for splits to finish, the mount to stop renewing its regions, and the groups to hibernate.

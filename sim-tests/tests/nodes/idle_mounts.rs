@@ -21,9 +21,9 @@ use polyfs_schema::time::Now;
 use polyfs_schema::vfs::{Call, OpenFlags, Reply};
 use polyfs_schema::volume::VolumeOptions;
 
-use crate::support::cluster::{Cluster, Mount};
-use crate::support::world::{address, name};
-use crate::support::{each, once, time};
+use crate::nodes::support::cluster::{Cluster, address, name};
+use crate::nodes::support::mount::Mount;
+use crate::nodes::support::{each, once, time};
 
 /// A mount is dormant this long after it has closed its last file.
 const SETTLING: Duration = Duration::from_secs(20);

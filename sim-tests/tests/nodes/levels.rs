@@ -14,9 +14,9 @@ use polyfs_schema::level::{Level, Levels, UnknownLevel};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_server::node::NodeError;
 
-use crate::support::cluster::{Cluster, Mount};
-use crate::support::world::name;
-use crate::support::{once, time};
+use crate::nodes::support::cluster::{Cluster, name};
+use crate::nodes::support::mount::Mount;
+use crate::nodes::support::{once, time};
 
 const NEW: Levels = Levels::BUILD;
 const OLD: Levels = Levels {

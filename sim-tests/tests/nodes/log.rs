@@ -16,8 +16,8 @@ use polyfs_store::memory::MemoryDir;
 use polyfs_store::state::StateDb;
 use polyfs_store::wal::{self, LogConfig, Pressure};
 
-use crate::support::world::{leave_free, store_config};
-use crate::support::{Fabric, data_dir, disk, once, restarted, time};
+use crate::nodes::support::cluster::{leave_free, store_config};
+use crate::nodes::support::{Fabric, data_dir, disk, once, restarted, time};
 
 const BUSY: GroupId = GroupId(1);
 const QUIET: GroupId = GroupId(2);

@@ -10,8 +10,8 @@ use polyfs_schema::request::Space;
 use polyfs_store::disk::Dir as _;
 use polyfs_store::wal::LogConfig;
 
-use crate::support::world::*;
-use crate::support::{each, once, seeds, time};
+use crate::nodes::support::masterless::{GROUP, *};
+use crate::nodes::support::{each, once, seeds, time};
 
 /// Sixteen segments of 256 KiB, which fill quickly.
 fn small() -> LogConfig {
@@ -24,13 +24,13 @@ fn small() -> LogConfig {
     }
 }
 
-fn all_run(world: &World) {
-    for node in world.nodes.values() {
+fn all_run(cluster: &Cluster) {
+    for node in cluster.nodes.values() {
         let status = node.status();
-        assert_eq!(status.failure, None, "seed {}", world.seed);
+        assert_eq!(status.failure, None, "seed {}", cluster.seed);
         for replica in status.replicas {
             let group = replica.group;
-            assert!(replica.running, "seed {}: {group} stopped", world.seed);
+            assert!(replica.running, "seed {}: {group} stopped", cluster.seed);
         }
     }
 }
@@ -40,30 +40,30 @@ fn a_full_log_delays_a_busy_group_and_stops_no_replica() {
     // Covers a restart from a log whose commit index is beyond its entries, and a follower that must apply more than
     // its log can hold.
     each(seeds(2..5).chain([15]), async |seed| {
-        let mut world = World::with_log(seed, small()).await;
+        let mut cluster = Cluster::masterless_with_log(seed, small()).await;
         // Six groups that are written once, into what will be the oldest segment, and then rarely.
         for quiet in 20..26 {
-            world.create_region(GroupId(quiet), Space::Meta).await;
+            cluster.create_region(GroupId(quiet), Space::Meta).await;
         }
         let mut key = 0;
         for round in 0..6 {
             // More at once than the whole log holds.
             let payload = Bytes::from(vec![7; 60_000]);
-            let puts = (key..key + 120).map(|key| world.put(key, key * 3, payload.clone()));
+            let puts = (key..key + 120).map(|key| cluster.put(key, key * 3, payload.clone()));
             futures::future::join_all(puts).await;
             key += 120;
-            all_run(&world);
+            all_run(&cluster);
             if round % 2 == 1 {
                 let node = 1 + (seed + round) % NODES;
-                world.kill(node).await;
-                world.start(node).await;
+                cluster.kill(node).await;
+                cluster.start(node).await;
             }
         }
         for key in (0..key).step_by(37) {
-            assert_eq!(world.get(key).await, Some(key * 3), "seed {seed}");
+            assert_eq!(cluster.get(key).await, Some(key * 3), "seed {seed}");
         }
-        world.converge().await;
-        all_run(&world);
+        cluster.converge().await;
+        all_run(&cluster);
     });
 }
 
@@ -71,19 +71,19 @@ fn a_full_log_delays_a_busy_group_and_stops_no_replica() {
 #[test]
 fn a_sole_voter_accepts_more_at_once_than_the_log_holds() {
     once(async || {
-        let world = World::with_log(8, small()).await;
-        world.put(0, 0, Bytes::new()).await;
-        let leader = world.leader().expect("it took a write");
-        let replica = world.nodes[&leader].replica(GROUP).expect("it leads");
+        let cluster = Cluster::masterless_with_log(8, small()).await;
+        cluster.put(0, 0, Bytes::new()).await;
+        let leader = cluster.leader(GROUP).expect("it took a write");
+        let replica = cluster.nodes[&leader].replica(GROUP).expect("it leads");
         let alone = BTreeSet::from([replica.id().0]);
         let changed = replica.raft().change_membership(alone, true).await;
         changed.expect("the others are there");
         let payload = Bytes::from(vec![7; 60_000]);
-        let puts = (1..=120).map(|key| world.put(key, key, payload.clone()));
+        let puts = (1..=120).map(|key| cluster.put(key, key, payload.clone()));
         let all = futures::future::join_all(puts);
         let ended = time::timeout(Duration::from_secs(30), all).await;
         assert!(ended.is_ok(), "room is never made");
-        all_run(&world);
+        all_run(&cluster);
     });
 }
 
@@ -91,14 +91,14 @@ fn a_sole_voter_accepts_more_at_once_than_the_log_holds() {
 #[test]
 fn batches_do_not_wait_for_segment_creation() {
     once(async || {
-        let world = World::with_log(7, small()).await;
-        world.put(0, 0, Bytes::new()).await;
+        let cluster = Cluster::masterless_with_log(7, small()).await;
+        cluster.put(0, 0, Bytes::new()).await;
         for node in 1..=NODES {
-            world.fabric.stall_lane(&name(node), Lane::Read);
+            cluster.fabric.stall_lane(&name(node), Lane::Read);
         }
         let fill_one = async {
             for key in 1..8 {
-                world.put(key, key, Bytes::from(vec![7; 50_000])).await;
+                cluster.put(key, key, Bytes::from(vec![7; 50_000])).await;
             }
         };
         let filled = time::timeout(Duration::from_secs(1), fill_one).await;
@@ -110,18 +110,18 @@ fn batches_do_not_wait_for_segment_creation() {
 #[test]
 fn a_follower_that_was_sent_more_than_its_log_holds_catches_up() {
     each(seeds(1..4), async |seed| {
-        let world = World::with_log(seed, small()).await;
-        world.put(0, 0, Bytes::new()).await;
-        world.converge().await;
-        let slow = name(1 + world.leader().expect("it took a write") % NODES);
-        world.fabric.stall_disk(&slow);
+        let cluster = Cluster::masterless_with_log(seed, small()).await;
+        cluster.put(0, 0, Bytes::new()).await;
+        cluster.converge().await;
+        let slow = name(1 + cluster.leader(GROUP).expect("it took a write") % NODES);
+        cluster.fabric.stall_disk(&slow);
         let payload = Bytes::from(vec![7; 60_000]);
-        let puts = (1..=80).map(|key| world.put(key, key, payload.clone()));
+        let puts = (1..=80).map(|key| cluster.put(key, key, payload.clone()));
         futures::future::join_all(puts).await;
         time::sleep(Duration::from_secs(2)).await;
-        world.fabric.resume_disk(&slow);
-        world.converge().await;
-        all_run(&world);
+        cluster.fabric.resume_disk(&slow);
+        cluster.converge().await;
+        all_run(&cluster);
     });
 }
 
@@ -129,18 +129,20 @@ fn a_follower_that_was_sent_more_than_its_log_holds_catches_up() {
 #[test]
 fn a_log_recycles_as_few_segments_as_its_load_needs() {
     once(async || {
-        let world = World::with_log(9, small()).await;
-        world.create_region(GroupId(20), Space::Meta).await;
+        let cluster = Cluster::masterless_with_log(9, small()).await;
+        cluster.create_region(GroupId(20), Space::Meta).await;
         // About one segment every ten seconds, and more than twenty in all.
         for key in 0..240 {
-            world.put(key % 4, key, Bytes::from(vec![7; 20_000])).await;
+            cluster
+                .put(key % 4, key, Bytes::from(vec![7; 20_000]))
+                .await;
             time::sleep(Duration::from_secs(1)).await;
         }
-        for (node, dir) in &world.dirs {
+        for (node, dir) in &cluster.dirs {
             let names = dir.list().expect("its disk is well");
             let segments = names.iter().filter(|name| name.starts_with("log-")).count();
             assert!(segments <= 4, "node {node} has {segments} segments");
         }
-        world.converge().await;
+        cluster.converge().await;
     });
 }

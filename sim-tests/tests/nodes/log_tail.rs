@@ -3,10 +3,9 @@
 use polyfs_raft::store::{Store, StoreOpenError};
 use polyfs_store::disk::Dir as _;
 
-use crate::rollback::{check, snapshot, wait, write};
-use crate::support::cluster::Cluster;
-use crate::support::world::store_config;
-use crate::support::{data_dir, once};
+use crate::nodes::rollback::{check, snapshot, wait, write};
+use crate::nodes::support::cluster::{Cluster, store_config};
+use crate::nodes::support::{data_dir, once};
 
 /// Before the next checkpoint only the watermark file reveals the loss; after it the state does too.
 #[test]

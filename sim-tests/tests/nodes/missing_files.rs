@@ -3,8 +3,8 @@
 use polyfs_store::disk::Dir as _;
 use polyfs_store::memory::Rng;
 
-use crate::disk_faults::{alone, check, open, stopped};
-use crate::support::once;
+use crate::nodes::disk_faults::{alone, check, open, stopped};
+use crate::nodes::support::once;
 
 /// Without its state or its log, a member would consider itself empty, bootstrap again, or vote twice (P1).
 #[test]

@@ -7,17 +7,17 @@ use polyfs_net::find::{FindError, Finder};
 use polyfs_net::links::cluster_at;
 use polyfs_schema::ids::NodeId;
 
-use crate::support::handmade::*;
-use crate::support::world::*;
-use crate::support::{each, once, seeds, time};
+use crate::nodes::support::handmade::*;
+use crate::nodes::support::masterless::*;
+use crate::nodes::support::{each, once, seeds, time};
 
 #[test]
 fn two_mounts_outside_share_files_and_recall_each_other() {
     once(async || {
-        let world = World::new(50).await;
-        bootstrap_cluster(&world).await;
-        let one = Mount::outside(&world, "c1").await;
-        let two = Mount::outside(&world, "c2").await;
+        let cluster = Cluster::masterless(50).await;
+        bootstrap_cluster(&cluster).await;
+        let one = Mount::outside(&cluster, "c1").await;
+        let two = Mount::outside(&cluster, "c2").await;
         one.write("a", b"first").await;
         // The leader recalls the dirty data of `one` over that mount's connection.
         assert_eq!(two.read("a").await, b"first");
@@ -34,9 +34,9 @@ fn two_mounts_outside_share_files_and_recall_each_other() {
 #[test]
 fn a_mount_outside_outlives_any_node() {
     each(seeds(60..63), async |seed| {
-        let mut world = World::new(seed).await;
-        bootstrap_cluster(&world).await;
-        let mount = Mount::outside(&world, "c1").await;
+        let mut cluster = Cluster::masterless(seed).await;
+        bootstrap_cluster(&cluster).await;
+        let mount = Mount::outside(&cluster, "c1").await;
         let mut written = Vec::new();
         for victim in 1..=NODES {
             for number in 0..5 {
@@ -44,19 +44,19 @@ fn a_mount_outside_outlives_any_node() {
                 mount.write(&name, name.as_bytes()).await;
                 written.push(name);
             }
-            world.kill(victim).await;
-            world.fabric.cut(&name(victim), "c1", true);
+            cluster.kill(victim).await;
+            cluster.fabric.cut(&name(victim), "c1", true);
             for number in 5..10 {
                 let name = format!("{victim}-{number}");
                 mount.write(&name, name.as_bytes()).await;
                 written.push(name);
             }
-            world.start(victim).await;
-            world.fabric.heal(&name(victim), "c1");
+            cluster.start(victim).await;
+            cluster.fabric.heal(&name(victim), "c1");
             // The node rejoins its groups.
             time::sleep(Duration::from_secs(3)).await;
         }
-        let other = Mount::outside(&world, "c2").await;
+        let other = Mount::outside(&cluster, "c2").await;
         for name in written {
             assert_eq!(other.read(&name).await, name.as_bytes(), "seed {seed}");
         }
@@ -66,11 +66,11 @@ fn a_mount_outside_outlives_any_node() {
 #[test]
 fn a_mount_inside_a_node_that_leads_nothing_works_and_is_recalled() {
     once(async || {
-        let world = World::new(70).await;
-        bootstrap_cluster(&world).await;
+        let cluster = Cluster::masterless(70).await;
+        bootstrap_cluster(&cluster).await;
         let mut mounts = Vec::new();
         for node in 1..=NODES {
-            mounts.push(Mount::inside(&world, node).await);
+            mounts.push(Mount::inside(&cluster, node).await);
         }
         for (number, mount) in mounts.iter().enumerate() {
             mount.write("shared", format!("{number}").as_bytes()).await;
@@ -84,8 +84,8 @@ fn a_mount_inside_a_node_that_leads_nothing_works_and_is_recalled() {
 #[test]
 fn an_unreachable_cluster_is_reported_in_time() {
     once(async || {
-        let world = World::new(80).await;
-        let host = world.fabric.host("c1");
+        let cluster = Cluster::masterless(80).await;
+        let host = cluster.fabric.host("c1");
         let before = time::Instant::now();
         let finder = Finder::nodes(host.clone(), vec!["nobody:1".into()]);
         let error = Access::outside(host.clone(), finder).await.err();
@@ -93,9 +93,9 @@ fn an_unreachable_cluster_is_reported_in_time() {
         assert!(before.elapsed() <= Duration::from_secs(6));
         let error = Access::outside(host.clone(), Finder::nodes(host.clone(), vec![])).await;
         assert_eq!(error.err(), Some(FindError::NobodyToAsk));
-        let address = world.nodes[&1].address();
-        let cluster = cluster_at(&host, &address).await.expect("a node answers");
-        assert_eq!(cluster, world.nodes[&1].identity().cluster);
+        let address = cluster.nodes[&1].address();
+        let id = cluster_at(&host, &address).await.expect("a node answers");
+        assert_eq!(id, cluster.nodes[&1].identity().cluster);
         let access = Access::outside(host.clone(), Finder::nodes(host, vec![address]))
             .await
             .expect("it is there");

@@ -12,39 +12,39 @@ use polyfs_schema::limits::CONFIRMED_FOR;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Answer, MetaQuery, RequestBody};
 
-use crate::support::world::*;
-use crate::support::{once, time};
+use crate::nodes::support::masterless::{GROUP, *};
+use crate::nodes::support::{once, time};
 
 /// Whether a node serves a local read.
-async fn answers(world: &World, node: u64) -> bool {
+async fn answers(cluster: &Cluster, node: u64) -> bool {
     let query = RequestBody::MetaQuery(MetaQuery::GetAttr { ino: Ino(1) });
     let (answer, answered) = oneshot::channel();
-    let group = world.nodes[&node].group(GROUP).expect("it runs");
+    let group = cluster.nodes[&node].group(GROUP).expect("it runs");
     let answer = Box::new(move |reply, _| drop(answer.send(reply)));
     group.request(request(1, query), Bytes::new(), answer);
     matches!(answered.await, Ok(Reply::Answer(Answer::Meta(Ok(_)))))
 }
 
 /// A world whose leader has just served a read, and that leader.
-async fn busy(seed: u64) -> (World, u64) {
-    let world = World::new(seed).await;
-    world.put(1, 1, Bytes::new()).await;
-    world.converge().await;
-    let leader = world.leader().expect("a write was acknowledged");
-    assert!(answers(&world, leader).await);
-    (world, leader)
+async fn busy(seed: u64) -> (Cluster, u64) {
+    let cluster = Cluster::masterless(seed).await;
+    cluster.put(1, 1, Bytes::new()).await;
+    cluster.converge().await;
+    let leader = cluster.leader(GROUP).expect("a write was acknowledged");
+    assert!(answers(&cluster, leader).await);
+    (cluster, leader)
 }
 
 #[test]
 fn a_leader_needs_no_round_for_a_moment_after_a_commit_and_no_longer() {
     once(async || {
-        let (world, leader) = busy(1).await;
+        let (cluster, leader) = busy(1).await;
         time::sleep(CONFIRMED_FOR + Duration::from_millis(10)).await;
-        world.put(1, 2, Bytes::new()).await;
-        world.fabric.freeze(&name(leader));
-        assert!(answers(&world, leader).await, "it has just committed");
+        cluster.put(1, 2, Bytes::new()).await;
+        cluster.fabric.freeze(&name(leader));
+        assert!(answers(&cluster, leader).await, "it has just committed");
         time::sleep(CONFIRMED_FOR).await;
-        assert!(!answers(&world, leader).await, "nobody has confirmed it");
+        assert!(!answers(&cluster, leader).await, "nobody has confirmed it");
     });
 }
 
@@ -52,15 +52,15 @@ fn a_leader_needs_no_round_for_a_moment_after_a_commit_and_no_longer() {
 #[test]
 fn a_leadership_transfer_ends_the_read_lease() {
     once(async || {
-        let (world, leader) = busy(2).await;
-        let replica = |node: u64| world.nodes[&node].replica(GROUP).expect("it runs");
+        let (cluster, leader) = busy(2).await;
+        let replica = |node: u64| cluster.nodes[&node].replica(GROUP).expect("it runs");
         let (raft, heir) = (replica(leader).raft(), replica(1 + leader % NODES).id());
         // So that it does not learn of its successor.
-        world.fabric.freeze(&name(leader));
-        assert!(answers(&world, leader).await);
+        cluster.fabric.freeze(&name(leader));
+        assert!(answers(&cluster, leader).await);
         let handed = raft.trigger().transfer_leader(heir.0).await;
         handed.expect("it runs");
-        assert!(!answers(&world, leader).await);
+        assert!(!answers(&cluster, leader).await);
     });
 }
 
@@ -68,28 +68,28 @@ fn a_leadership_transfer_ends_the_read_lease() {
 #[test]
 fn granting_a_vote_ends_the_read_lease() {
     once(async || {
-        let (world, leader) = busy(3).await;
-        let replica = |node: u64| world.nodes[&node].replica(GROUP).expect("it runs");
+        let (cluster, leader) = busy(3).await;
+        let replica = |node: u64| cluster.nodes[&node].replica(GROUP).expect("it runs");
         let (raft, heir) = (replica(leader).raft(), replica(1 + leader % NODES).id());
         let changed = raft.change_membership(BTreeSet::from([heir.0]), true).await;
         changed.expect("all are there");
-        world.fabric.freeze(&name(leader));
+        cluster.fabric.freeze(&name(leader));
         assert!(replica(leader).is_leader(), "nothing to show");
-        assert!(!answers(&world, leader).await, "its heir may lead");
+        assert!(!answers(&cluster, leader).await, "its heir may lead");
     });
 }
 
 #[test]
 fn a_late_transfer_to_a_learner_does_not_stop_reads() {
     once(async || {
-        let (world, leader) = busy(4).await;
-        let replica = |node: u64| world.nodes[&node].replica(GROUP).expect("it runs");
+        let (cluster, leader) = busy(4).await;
+        let replica = |node: u64| cluster.nodes[&node].replica(GROUP).expect("it runs");
         let (raft, own) = (replica(leader).raft(), replica(leader).id());
         let changed = raft.change_membership(BTreeSet::from([own.0]), true).await;
         changed.expect("all are there");
         let (group, to) = (GROUP, replica(1 + leader % NODES).id());
-        world.nodes[&leader].obey(vec![Directive::TransferLeader { group, to }]);
+        cluster.nodes[&leader].obey(vec![Directive::TransferLeader { group, to }]);
         time::sleep(Duration::from_secs(1)).await;
-        assert!(answers(&world, leader).await, "it answers no more");
+        assert!(answers(&cluster, leader).await, "it answers no more");
     });
 }

@@ -22,9 +22,8 @@ use polyfs_server::offline::salvage::{Salvage, Sink};
 use polyfs_server::offline::{Image, held_shards, rebuild, resealed_layouts};
 use polyfs_store::disk::Dir as _;
 
-use crate::support::cluster::Cluster;
-use crate::support::world::{name, store_config};
-use crate::support::{data_dir, each, once, restarted, seeds, time};
+use crate::nodes::support::cluster::{Cluster, name, store_config};
+use crate::nodes::support::{data_dir, each, once, restarted, seeds, time};
 
 type Files = BTreeMap<String, Vec<u8>>;
 

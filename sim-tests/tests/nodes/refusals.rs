@@ -12,8 +12,8 @@ use polyfs_net::wire::{
 use polyfs_schema::ids::{BootNumber, NodeId, ReplicaId, StoreId};
 use polyfs_schema::level::Levels;
 
-use crate::support::world::*;
-use crate::support::{once, time};
+use crate::nodes::support::masterless::*;
+use crate::nodes::support::{once, time};
 
 fn vote_call(to: u64) -> Call {
     let ends = Ends {
@@ -35,9 +35,9 @@ fn vote_call(to: u64) -> Call {
 #[test]
 fn a_replica_refuses_frames_addressed_to_another() {
     once(async || {
-        let world = World::new(40).await;
-        world.put(1, 1, Bytes::new()).await;
-        let conn = world.nodes[&2]
+        let cluster = Cluster::masterless(40).await;
+        cluster.put(1, 1, Bytes::new()).await;
+        let conn = cluster.nodes[&2]
             .links()
             .reach(NodeId(1))
             .await
@@ -54,7 +54,7 @@ fn a_replica_refuses_frames_addressed_to_another() {
             "a replica of before answers (P1)"
         );
         // Node 3 does not hold replica 12, and may not send frames on its behalf.
-        let conn = world.nodes[&3]
+        let conn = cluster.nodes[&3]
             .links()
             .reach(NodeId(1))
             .await
@@ -67,17 +67,17 @@ fn a_replica_refuses_frames_addressed_to_another() {
 #[test]
 fn a_node_that_just_started_grants_no_vote_for_a_lease() {
     once(async || {
-        let mut world = World::new(41).await;
-        world.put(1, 1, Bytes::new()).await;
-        world.kill(1).await;
-        world.start(1).await;
+        let mut cluster = Cluster::masterless(41).await;
+        cluster.put(1, 1, Bytes::new()).await;
+        cluster.kill(1).await;
+        cluster.start(1).await;
         // Node 2 backs off if it has dialled while node 1 was down.
         for _ in 0..50 {
-            if world.nodes[&2].links().reach(NodeId(1)).await.is_none() {
+            if cluster.nodes[&2].links().reach(NodeId(1)).await.is_none() {
                 time::sleep(Duration::from_millis(10)).await;
             }
         }
-        let conn = world.nodes[&2]
+        let conn = cluster.nodes[&2]
             .links()
             .reach(NodeId(1))
             .await
@@ -89,7 +89,7 @@ fn a_node_that_just_started_grants_no_vote_for_a_lease() {
             "it may have promised otherwise (P2)"
         );
         time::sleep(Duration::from_secs(2)).await;
-        let conn = world.nodes[&2]
+        let conn = cluster.nodes[&2]
             .links()
             .reach(NodeId(1))
             .await
@@ -105,18 +105,18 @@ fn a_node_that_just_started_grants_no_vote_for_a_lease() {
 #[test]
 fn a_copy_of_a_store_is_refused() {
     once(async || {
-        let world = World::new(42).await;
-        world.put(1, 1, Bytes::new()).await;
-        world.nodes[&2]
+        let cluster = Cluster::masterless(42).await;
+        cluster.put(1, 1, Bytes::new()).await;
+        cluster.nodes[&2]
             .links()
             .reach(NodeId(1))
             .await
             .expect("node 1 knows node 2 now");
-        let real = world.nodes[&2].identity();
+        let real = cluster.nodes[&2].identity();
         let reached = async |identity: NodeIdentity| {
-            let links = Links::new(world.fabric.host("copy"), identity, Levels::BUILD);
+            let links = Links::new(cluster.fabric.host("copy"), identity, Levels::BUILD);
             links.set_incoming(std::sync::Arc::new(Deaf));
-            links.set_address(NodeId(1), &world.nodes[&1].address());
+            links.set_address(NodeId(1), &cluster.nodes[&1].address());
             links.reach(NodeId(1)).await.is_some()
         };
         assert!(
@@ -143,9 +143,9 @@ fn a_copy_of_a_store_is_refused() {
 #[test]
 fn a_late_end_makes_no_part_of_a_snapshot_current() {
     once(async || {
-        let world = World::new(43).await;
-        world.put(1, 1, Bytes::new()).await;
-        let links = world.nodes[&2].links();
+        let cluster = Cluster::masterless(43).await;
+        cluster.put(1, 1, Bytes::new()).await;
+        let links = cluster.nodes[&2].links();
         let conn = links.reach(NodeId(1)).await.expect("it is there");
         let ends = Ends {
             group: GROUP,
@@ -181,7 +181,7 @@ fn a_late_end_makes_no_part_of_a_snapshot_current() {
             pieces,
         };
         assert_eq!(ask(end(2)).await, Reply::Refused(Refused::NoReplica));
-        let staged = || world.nodes[&1].unused_lineages().expect("it is readable");
+        let staged = || cluster.nodes[&1].unused_lineages().expect("it is readable");
         assert_eq!(staged().len(), 1);
         // A complete snapshot reaches openraft, which decides whether its sender still leads.
         let told = ask(end(1)).await;
@@ -194,7 +194,9 @@ fn a_late_end_makes_no_part_of_a_snapshot_current() {
         // A replica that is destroyed during a transfer leaves nothing behind either.
         assert_eq!(ask(begin).await, at(0));
         assert_eq!(ask(RaftCall::SnapshotPiece(piece)).await, at(1));
-        let destroyed = world.nodes[&1].destroy_replica(GROUP, ReplicaId(11)).await;
+        let destroyed = cluster.nodes[&1]
+            .destroy_replica(GROUP, ReplicaId(11))
+            .await;
         destroyed.expect("the disk works");
         time::sleep(Duration::from_secs(1)).await;
         assert_eq!(staged().len(), 0, "of a replica that is gone");
@@ -205,12 +207,12 @@ fn a_late_end_makes_no_part_of_a_snapshot_current() {
 #[test]
 fn closing_a_connection_notifies_its_frame_handler() {
     once(async || {
-        let world = World::new(44).await;
+        let cluster = Cluster::masterless(44).await;
         let counted = std::sync::Arc::new(Counted::default());
-        let cluster = world.nodes[&1].identity().cluster;
-        let links = Links::outside(world.fabric.host("tool"), cluster, Levels::BUILD);
+        let id = cluster.nodes[&1].identity().cluster;
+        let links = Links::outside(cluster.fabric.host("tool"), id, Levels::BUILD);
         links.set_incoming(counted.clone());
-        links.set_address(NodeId(1), &world.nodes[&1].address());
+        links.set_address(NodeId(1), &cluster.nodes[&1].address());
         let conn = links.reach(NodeId(1)).await.expect("it is there");
         conn.close();
         time::sleep(Duration::from_millis(100)).await;
@@ -222,11 +224,11 @@ fn closing_a_connection_notifies_its_frame_handler() {
 #[test]
 fn the_callback_of_a_closed_connection_may_reconnect_at_once() {
     once(async || {
-        let world = World::new(45).await;
-        let links = world.nodes[&1].links().clone();
-        let outside = Links::outside(world.fabric.host("tool"), links.cluster(), Levels::BUILD);
+        let cluster = Cluster::masterless(45).await;
+        let links = cluster.nodes[&1].links().clone();
+        let outside = Links::outside(cluster.fabric.host("tool"), links.cluster(), Levels::BUILD);
         outside.set_incoming(std::sync::Arc::new(Deaf));
-        outside.set_address(NodeId(1), &world.nodes[&1].address());
+        outside.set_address(NodeId(1), &cluster.nodes[&1].address());
         let conn = outside.reach(NodeId(1)).await.expect("it is there");
         let (asker, told) = (outside.clone(), std::sync::Arc::new(AtomicU64::new(0)));
         let tell = std::sync::Arc::clone(&told);

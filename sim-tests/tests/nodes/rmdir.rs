@@ -5,9 +5,9 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, RenameMode, Reply};
 
-use crate::support::handmade::*;
-use crate::support::once;
-use crate::support::world::*;
+use crate::nodes::support::handmade::*;
+use crate::nodes::support::masterless::*;
+use crate::nodes::support::once;
 
 fn remove(dir: Ino, name: &str, victim: Option<Ino>) -> Call {
     Call::RemoveDir {
@@ -31,10 +31,10 @@ fn rename(dir: Ino, name: &str, to_name: &str, victim: Option<Ino>) -> Call {
 #[test]
 fn a_directory_is_removed_only_if_it_is_the_expected_one() {
     once(async || {
-        let world = World::new(95).await;
-        bootstrap_cluster(&world).await;
-        let here = Mount::outside(&world, "here").await;
-        let there = Mount::outside(&world, "there").await;
+        let cluster = Cluster::masterless(95).await;
+        bootstrap_cluster(&cluster).await;
+        let here = Mount::outside(&cluster, "here").await;
+        let there = Mount::outside(&cluster, "there").await;
         let root = here.root;
         let meant = here.make(root, "d", FileKind::Directory).await;
         let moved = there.call(rename(root, "d", "elsewhere", None)).await;

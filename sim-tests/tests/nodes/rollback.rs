@@ -13,10 +13,9 @@ use polyfs_store::memory::MemoryDir;
 use polyfs_store::state::StateDb;
 use polyfs_store::wal;
 
-use crate::digests::{compare, operator};
-use crate::support::cluster::Cluster;
-use crate::support::world::store_config;
-use crate::support::{data_dir, disk, each, once, time};
+use crate::nodes::digests::{compare, operator};
+use crate::nodes::support::cluster::{Cluster, store_config};
+use crate::nodes::support::{data_dir, disk, each, once, time};
 
 pub(crate) async fn wait(seconds: u64) {
     time::sleep(Duration::from_secs(seconds)).await;

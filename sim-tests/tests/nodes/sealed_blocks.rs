@@ -14,10 +14,10 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::vfs::Call;
 
-use crate::support::cluster::{Cluster, Mount};
-use crate::support::once;
-use crate::support::time::sleep;
-use crate::support::world::leave_free;
+use crate::nodes::support::cluster::{Cluster, leave_free};
+use crate::nodes::support::mount::Mount;
+use crate::nodes::support::once;
+use crate::nodes::support::time::sleep;
 
 const FILES: u8 = 8;
 const FILE_BYTES: usize = 1_000_000;

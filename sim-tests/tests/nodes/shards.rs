@@ -17,10 +17,11 @@ use polyfs_schema::request::ChunkState;
 use polyfs_schema::shard::{ShardCounts, ShardError};
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply};
 
-use crate::support::cluster::{Cluster, Mount};
-use crate::support::time::{Instant, sleep};
-use crate::support::world::{chunk, name};
-use crate::support::{each, once};
+use crate::nodes::support::cluster::{Cluster, name};
+use crate::nodes::support::masterless::chunk;
+use crate::nodes::support::mount::Mount;
+use crate::nodes::support::time::{Instant, sleep};
+use crate::nodes::support::{each, once};
 
 const SECOND: Duration = Duration::from_secs(1);
 const NODE: NodeId = NodeId(1);

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use polyfs_schema::ids::GroupId;
 
-use crate::support::cluster::Cluster;
-use crate::support::world::name;
-use crate::support::{each, time};
+use crate::nodes::support::cluster::{Cluster, name};
+use crate::nodes::support::{each, time};
 
 /// The master, the router, the server and a mount all refer back to their node.
 #[test]

@@ -8,9 +8,9 @@ use polyfs_schema::ids::GroupId;
 use polyfs_schema::limits::BACKLOG_WAIT_MAX;
 use polyfs_schema::vfs::Call;
 
-use crate::support::cluster::Cluster;
-use crate::support::world::{GROUP, NODES, World, leave_free};
-use crate::support::{each, once, time};
+use crate::nodes::support::cluster::{Cluster, leave_free};
+use crate::nodes::support::masterless::{GROUP, NODES};
+use crate::nodes::support::{each, once, time};
 
 const FILES: usize = 40;
 const FILE_BYTES: usize = 2 << 20;
@@ -61,11 +61,13 @@ fn every_node_reclaims_the_space_of_removed_files() {
 }
 
 /// Writes the same chunks each time, and leaves nothing in the leader's log.
-async fn write_over(world: &World, fill: u8) {
+async fn write_over(cluster: &Cluster, fill: u8) {
     for key in 0..CHUNKS {
-        world.put(key, key, Bytes::from(vec![fill; 1 << 20])).await;
+        cluster
+            .put(key, key, Bytes::from(vec![fill; 1 << 20]))
+            .await;
     }
-    let leader = &world.nodes[&world.leader().expect("it took the writes")];
+    let leader = &cluster.nodes[&cluster.leader(GROUP).expect("it took the writes")];
     leader.checkpoint().await.expect("the disk works");
     let replica = leader.replica(GROUP).expect("it leads");
     let applied = replica.metrics().borrow_watched().last_applied;
@@ -81,22 +83,22 @@ async fn write_over(world: &World, fill: u8) {
 #[test]
 fn a_snapshot_for_a_full_disk_keeps_no_space_at_its_sender() {
     once(async || {
-        let mut world = World::new(61).await;
-        world.put(0, 0, Bytes::new()).await;
-        world.converge().await;
-        let leader = world.leader().expect("it took a write");
+        let mut cluster = Cluster::masterless(61).await;
+        cluster.put(0, 0, Bytes::new()).await;
+        cluster.converge().await;
+        let leader = cluster.leader(GROUP).expect("it took a write");
         let full = 1 + leader % NODES;
-        world.kill(full).await;
-        write_over(&world, 1).await;
-        world.start(full).await;
-        leave_free(&world.dirs[&full], 0);
+        cluster.kill(full).await;
+        write_over(&cluster, 1).await;
+        cluster.start(full).await;
+        leave_free(&cluster.dirs[&full], 0);
         time::sleep(Duration::from_secs(5)).await;
-        write_over(&world, 2).await;
+        write_over(&cluster, 2).await;
         time::sleep(Duration::from_secs(90)).await;
-        let behind = world.nodes[&full].replica(GROUP).expect("it runs");
+        let behind = cluster.nodes[&full].replica(GROUP).expect("it runs");
         let applied = behind.metrics().borrow_watched().last_applied;
         assert!(applied.is_some_and(|id| id.index() < CHUNKS), "it had room");
-        let room = world.nodes[&leader].room();
+        let room = cluster.nodes[&leader].room();
         let used = (room.total - room.free) >> 20;
         assert!(used < CHUNKS * 3 / 2, "{used} MiB are kept");
     });

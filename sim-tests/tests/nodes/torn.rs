@@ -6,8 +6,8 @@ use bytes::Bytes;
 use polyfs_store::memory::MemoryDir;
 use polyfs_store::wal;
 
-use crate::support::world::*;
-use crate::support::{data_dir, each, once, time};
+use crate::nodes::support::masterless::{GROUP, *};
+use crate::nodes::support::{data_dir, each, once, time};
 
 const BLOCK: usize = 4096;
 
@@ -78,32 +78,32 @@ fn last_entry(dir: &MemoryDir) -> Option<u64> {
     Some(report.groups.get(&GROUP)?.entries?.last)
 }
 
-async fn torn_world(seed: u64, victim: u64) -> World {
-    let mut world = World::new(seed).await;
+async fn torn_cluster(seed: u64, victim: u64) -> Cluster {
+    let mut cluster = Cluster::masterless(seed).await;
     for key in 0..20 {
-        world.put(key, key * 3, Bytes::from(vec![7; 1000])).await;
+        cluster.put(key, key * 3, Bytes::from(vec![7; 1000])).await;
     }
-    world.kill(victim).await;
-    tear(&world.dirs[&victim]);
-    world
+    cluster.kill(victim).await;
+    tear(&cluster.dirs[&victim]);
+    cluster
 }
 
 #[test]
 fn an_isolated_torn_replica_abstains_for_five_seconds() {
     once(async || {
-        let mut world = torn_world(1, 3).await;
+        let mut cluster = torn_cluster(1, 3).await;
         for other in [1, 2] {
-            world.fabric.cut(&name(3), &name(other), true);
+            cluster.fabric.cut(&name(3), &name(other), true);
         }
-        world.start(3).await;
+        cluster.start(3).await;
         for _ in 0..48 {
-            assert!(world.refuses_votes(3).await, "it may have voted for more");
-            assert!(world.nodes[&3].replica(GROUP).unwrap().is_held_back());
+            assert!(cluster.refuses_votes(3).await, "it may have voted for more");
+            assert!(cluster.nodes[&3].replica(GROUP).unwrap().is_held_back());
             time::sleep(Duration::from_millis(100)).await;
         }
         time::sleep(Duration::from_millis(400)).await;
         assert!(
-            !world.refuses_votes(3).await,
+            !cluster.refuses_votes(3).await,
             "nothing is waited for longer"
         );
     });
@@ -113,34 +113,35 @@ fn an_isolated_torn_replica_abstains_for_five_seconds() {
 #[test]
 fn a_torn_replica_still_abstains_after_a_second_restart() {
     once(async || {
-        let mut world = torn_world(1, 3).await;
+        let mut cluster = torn_cluster(1, 3).await;
         for other in [1, 2] {
-            world.fabric.cut(&name(3), &name(other), true);
+            cluster.fabric.cut(&name(3), &name(other), true);
         }
-        let held_back = |world: &World| world.nodes[&3].replica(GROUP).unwrap().is_held_back();
+        let held_back =
+            |cluster: &Cluster| cluster.nodes[&3].replica(GROUP).unwrap().is_held_back();
         for _ in 0..3 {
-            world.start(3).await;
-            assert!(held_back(&world));
+            cluster.start(3).await;
+            assert!(held_back(&cluster));
             time::sleep(Duration::from_millis(4_500)).await;
-            assert!(held_back(&world));
-            world.kill(3).await;
+            assert!(held_back(&cluster));
+            cluster.kill(3).await;
         }
-        world.start(3).await;
+        cluster.start(3).await;
         time::sleep(Duration::from_millis(5_500)).await;
-        world.kill(3).await;
-        world.start(3).await;
-        assert!(!held_back(&world), "that was all");
+        cluster.kill(3).await;
+        cluster.start(3).await;
+        assert!(!held_back(&cluster), "that was all");
     });
 }
 
 #[test]
 fn a_torn_replica_votes_again_once_it_has_caught_up() {
     each(2..6, async |seed| {
-        let mut world = torn_world(seed, 1 + seed % 3).await;
-        world.put(99, 1, Bytes::new()).await;
+        let mut cluster = torn_cluster(seed, 1 + seed % 3).await;
+        cluster.put(99, 1, Bytes::new()).await;
         let victim = 1 + seed % 3;
-        world.start(victim).await;
-        let replica = world.nodes[&victim].replica(GROUP).expect("it runs");
+        cluster.start(victim).await;
+        let replica = cluster.nodes[&victim].replica(GROUP).expect("it runs");
         assert!(replica.is_held_back(), "seed {seed}");
         let mut waited = 0;
         while replica.is_held_back() {
@@ -149,7 +150,7 @@ fn a_torn_replica_votes_again_once_it_has_caught_up() {
         }
         assert!(waited < 30, "seed {seed}: {waited}");
         assert!(!replica.is_held_back());
-        world.converge().await;
+        cluster.converge().await;
     });
 }
 
@@ -158,15 +159,15 @@ fn a_torn_replica_votes_again_once_it_has_caught_up() {
 #[test]
 fn a_replica_that_lost_acknowledged_entries_is_retired() {
     each(1..7, async |seed| {
-        let mut world = World::new(seed).await;
+        let mut cluster = Cluster::masterless(seed).await;
         for key in 0..20 {
-            world.put(key, key * 3, Bytes::from(vec![7; 1000])).await;
+            cluster.put(key, key * 3, Bytes::from(vec![7; 1000])).await;
         }
-        world.converge().await;
-        let victim = 1 + world.leader().expect("somebody leads") % NODES;
-        let id = world.nodes[&victim].replica(GROUP).expect("it runs").id();
-        world.kill(victim).await;
-        let dir = &world.dirs[&victim];
+        cluster.converge().await;
+        let victim = 1 + cluster.leader(GROUP).expect("somebody leads") % NODES;
+        let id = cluster.nodes[&victim].replica(GROUP).expect("it runs").id();
+        cluster.kill(victim).await;
+        let dir = &cluster.dirs[&victim];
         let acknowledged = last_entry(dir);
         for _ in 0..3 {
             forget(dir);
@@ -178,20 +179,20 @@ fn a_replica_that_lost_acknowledged_entries_is_retired() {
         while seed > 3 && last_batch(dir).is_some_and(|last| last.sequence > 1) {
             forget(dir);
         }
-        world.start(victim).await;
-        let node = world.nodes[&victim].clone();
+        cluster.start(victim).await;
+        let node = cluster.nodes[&victim].clone();
         let mut waited = 0;
         while node.replica(GROUP).is_some() {
             time::sleep(Duration::from_millis(100)).await;
             waited += 1;
             assert!(waited < 30, "seed {seed}: it still speaks");
         }
-        world.kill(victim).await;
-        world.start(victim).await;
-        let lost = world.nodes[&victim].lost();
+        cluster.kill(victim).await;
+        cluster.start(victim).await;
+        let lost = cluster.nodes[&victim].lost();
         let why = &lost[&(GROUP, id)];
         assert!(why.contains("acknowledged entry"), "seed {seed}: {why}");
-        world.put(99, 1, Bytes::new()).await;
-        assert_eq!(world.get(7).await, Some(21));
+        cluster.put(99, 1, Bytes::new()).await;
+        assert_eq!(cluster.get(7).await, Some(21));
     });
 }

@@ -11,8 +11,8 @@ use polyfs_schema::ids::ClusterId;
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::waypoint::{Answer, Request};
 
-use crate::support::world::*;
-use crate::support::{Fabric, once};
+use crate::nodes::support::masterless::*;
+use crate::nodes::support::{Fabric, once};
 
 const NEWER: u16 = WIRE_VERSION + 1;
 const OLDER: u16 = WIRE_VERSION - 1;
@@ -60,10 +60,10 @@ fn question(version: u16, levels: Levels) -> Message {
 #[test]
 fn a_node_refuses_other_versions_and_keeps_serving() {
     once(async || {
-        let world = World::new(90).await;
-        world.put(1, 1, Bytes::new()).await;
-        let host = world.fabric.host("newer");
-        for node in world.nodes.values() {
+        let cluster = Cluster::masterless(90).await;
+        cluster.put(1, 1, Bytes::new()).await;
+        let host = cluster.fabric.host("newer");
+        for node in cluster.nodes.values() {
             let (address, cluster) = (node.address(), node.identity().cluster);
             for version in [NEWER, OLDER, u16::MAX] {
                 // The version is checked before any other field.
@@ -85,8 +85,8 @@ fn a_node_refuses_other_versions_and_keeps_serving() {
             }
             assert_eq!(cluster_at(&host, &address).await, Ok(cluster));
         }
-        world.put(1, 2, Bytes::new()).await;
-        assert_eq!(world.get(1).await, Some(2));
+        cluster.put(1, 2, Bytes::new()).await;
+        assert_eq!(cluster.get(1).await, Some(2));
     });
 }
 

@@ -18,8 +18,9 @@ use polyfs_schema::limits::RAFT_ELECTION_MIN;
 use polyfs_store::state::StateDb;
 use polyfs_store::wal;
 
-use crate::support::world::{GROUP, World, name, store_config};
-use crate::support::{Fabric, data_dir, disk, each, once, time};
+use crate::nodes::support::cluster::{Cluster, name, store_config};
+use crate::nodes::support::masterless::GROUP;
+use crate::nodes::support::{Fabric, data_dir, disk, each, once, time};
 
 /// openraft treats a durable vote as the completion of all earlier appends, and acknowledges them. An append whose
 /// payload is still being written to an extent must therefore finish first.
@@ -59,17 +60,17 @@ fn a_vote_never_overtakes_an_append() {
 #[test]
 fn a_graceful_shutdown_transfers_leadership() {
     once(async || {
-        let mut world = World::new(8).await;
+        let mut cluster = Cluster::masterless(8).await;
         for value in 1..=3 {
-            world.put(1, value, Bytes::new()).await;
-            let leader = world.leader().expect("it has answered");
+            cluster.put(1, value, Bytes::new()).await;
+            let leader = cluster.leader(GROUP).expect("it has answered");
             let began = time::Instant::now();
-            world.nodes[&leader].hand_over().await;
-            world.kill(leader).await;
-            world.put(2, value, Bytes::new()).await;
+            cluster.nodes[&leader].hand_over().await;
+            cluster.kill(leader).await;
+            cluster.put(2, value, Bytes::new()).await;
             assert!(began.elapsed() < RAFT_ELECTION_MIN / 2, "round {value}");
-            world.start(leader).await;
-            world.converge().await;
+            cluster.start(leader).await;
+            cluster.converge().await;
         }
     });
 }
@@ -78,15 +79,15 @@ fn a_graceful_shutdown_transfers_leadership() {
 #[test]
 fn a_replica_that_granted_a_pre_vote_delays_its_campaign() {
     once(async || {
-        let mut world = World::new(8).await;
-        world.put(1, 1, Bytes::new()).await;
-        let leader = world.leader().expect("it has answered");
-        world.fabric.freeze(&name(leader));
-        let _frozen = world.nodes.remove(&leader);
+        let mut cluster = Cluster::masterless(8).await;
+        cluster.put(1, 1, Bytes::new()).await;
+        let leader = cluster.leader(GROUP).expect("it has answered");
+        cluster.fabric.freeze(&name(leader));
+        let _frozen = cluster.nodes.remove(&leader);
         // The leader's lease has expired, and no follower campaigns yet.
         time::sleep(RAFT_ELECTION_MIN + Duration::from_millis(10)).await;
-        let others: Vec<u64> = world.nodes.keys().copied().collect();
-        let replica = |node: u64| world.nodes[&node].replica(GROUP).expect("it runs");
+        let others: Vec<u64> = cluster.nodes.keys().copied().collect();
+        let replica = |node: u64| cluster.nodes[&node].replica(GROUP).expect("it runs");
         let term = |node: u64| replica(node).metrics().borrow_watched().current_term;
         let before = term(others[0]);
         let ask = VoteAsk {
@@ -115,19 +116,19 @@ fn a_replica_that_granted_a_pre_vote_delays_its_campaign() {
 #[test]
 fn one_of_two_simultaneous_candidates_is_elected() {
     each(0..8, async |seed| {
-        let mut world = World::new(seed).await;
-        world.put(1, 1, Bytes::new()).await;
-        world.converge().await;
-        let leader = world.leader().expect("it has answered");
-        world.fabric.freeze(&name(leader));
-        let _frozen = world.nodes.remove(&leader);
+        let mut cluster = Cluster::masterless(seed).await;
+        cluster.put(1, 1, Bytes::new()).await;
+        cluster.converge().await;
+        let leader = cluster.leader(GROUP).expect("it has answered");
+        cluster.fabric.freeze(&name(leader));
+        let _frozen = cluster.nodes.remove(&leader);
         time::sleep(RAFT_ELECTION_MIN + Duration::from_millis(10)).await;
-        for node in world.nodes.values() {
+        for node in cluster.nodes.values() {
             let raft = node.replica(GROUP).expect("it runs").raft();
             raft.trigger().elect(true).await.expect("it runs");
         }
         time::sleep(Duration::from_millis(300)).await;
-        assert!(world.leader().is_some(), "seed {seed}");
+        assert!(cluster.leader(GROUP).is_some(), "seed {seed}");
     });
 }
 
@@ -135,20 +136,20 @@ fn one_of_two_simultaneous_candidates_is_elected() {
 #[test]
 fn a_node_that_just_started_delays_its_campaign() {
     once(async || {
-        let mut world = World::new(9).await;
-        world.put(1, 1, Bytes::new()).await;
-        world.converge().await;
-        let leader = world.leader().expect("it has answered");
-        world.fabric.freeze(&name(leader));
+        let mut cluster = Cluster::masterless(9).await;
+        cluster.put(1, 1, Bytes::new()).await;
+        cluster.converge().await;
+        let leader = cluster.leader(GROUP).expect("it has answered");
+        cluster.fabric.freeze(&name(leader));
         time::sleep(RAFT_ELECTION_MIN * 3 / 4).await;
-        world.kill(leader).await;
-        world.fabric.thaw(&name(leader));
-        world.start(leader).await;
+        cluster.kill(leader).await;
+        cluster.fabric.thaw(&name(leader));
+        cluster.start(leader).await;
         // Its lease has expired, and the others do not campaign yet.
         time::sleep(RAFT_ELECTION_MIN / 4 + Duration::from_millis(10)).await;
-        let replica = world.nodes[&leader].replica(GROUP).expect("it runs");
+        let replica = cluster.nodes[&leader].replica(GROUP).expect("it runs");
         replica.raft().trigger().elect(true).await.expect("it runs");
         time::sleep(Duration::from_millis(300)).await;
-        assert_ne!(world.leader(), Some(leader), "it leads again");
+        assert_ne!(cluster.leader(GROUP), Some(leader), "it leads again");
     });
 }

@@ -8,8 +8,8 @@ use polyfs_schema::request::Space;
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply};
 
 use super::*;
-use crate::support::cluster::Mount;
-use crate::support::handmade::FLAGS;
+use crate::nodes::support::handmade::FLAGS;
+use crate::nodes::support::mount::Mount;
 
 const SIZE: u32 = 9000;
 

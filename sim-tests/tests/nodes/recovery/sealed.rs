@@ -19,8 +19,8 @@ use polyfs_schema::shard_health::ErasureStatus;
 
 use super::lost_chunks::File;
 use super::{dirs, grown, kill_all, pause, plan, recover, salvage, set};
-use crate::support::cluster::Cluster;
-use crate::support::{once, time};
+use crate::nodes::support::cluster::Cluster;
+use crate::nodes::support::{once, time};
 
 const AFTER: Option<Duration> = Some(Duration::from_secs(1));
 
@@ -277,7 +277,8 @@ fn a_block_that_was_resealed_narrower_survives_with_a_stale_replica() {
         pause(30).await;
         // This copy of node 5 has replicas of all regions, with the 3+2 layout.
         cluster.kill(5).await;
-        let [stale, running] = [0; 2].map(|it| crate::support::restarted(&cluster.dirs[&5], it));
+        let [stale, running] =
+            [0; 2].map(|it| crate::nodes::support::restarted(&cluster.dirs[&5], it));
         cluster.dirs.insert(5, running);
         cluster.start(5).await;
         set(&cluster, "replicas", "3").await;

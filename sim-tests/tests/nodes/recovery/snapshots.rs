@@ -11,10 +11,10 @@ use polyfs_schema::request::Space;
 use polyfs_server::offline::{Image, rebuild};
 
 use super::{dirs, kill_all, pause, restart, set};
-use crate::fsck::lines;
-use crate::support::cluster::{Cluster, Mount};
-use crate::support::once;
-use crate::support::world::store_config;
+use crate::nodes::fsck::lines;
+use crate::nodes::support::cluster::{Cluster, store_config};
+use crate::nodes::support::mount::Mount;
+use crate::nodes::support::once;
 
 const FILES: usize = 120;
 

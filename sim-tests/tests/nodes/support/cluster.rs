@@ -1,37 +1,34 @@
-//! A bootstrapped cluster that nodes join, for tests of growth and failures.
+//! The nodes of a scripted test, which starts, kills and calls them directly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::channel::oneshot;
 use openraft::ServerState;
 use openraft_rt::watch::WatchReceiver;
 use polyfs_client::ClientConfig;
-use polyfs_driver::{self as client, ClientHandle};
+use polyfs_driver as client;
 use polyfs_master::controller::health::Verdict;
 use polyfs_master::entry::{Entry, Reply as Applied};
 use polyfs_master::state::MasterState;
 use polyfs_master::status::ClusterStatus;
-use polyfs_raft::store::Store;
+use polyfs_net::runtime::{Net as _, Runtime as _};
+use polyfs_raft::store::{Store, StoreConfig};
 use polyfs_raft::types::{GroupApplied, GroupCommand};
 use polyfs_raft::{identity, machines};
 use polyfs_runtime_sim::{SimDir, SimRuntime};
-use polyfs_schema::attr::{FileKind, NewInode};
 use polyfs_schema::codec;
-use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{ClusterId, GroupId, NodeId};
 use polyfs_schema::level::Levels;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::node::Peers;
-use polyfs_schema::place::Ino;
-use polyfs_schema::vfs::{AllocateMode, Call, Handle, OpenFlags, Outcome, Reply};
 use polyfs_server::bootstrap::{self, Bootstrap};
-use polyfs_server::node::{Node, NodeError, ReplicaStatus};
+use polyfs_server::node::{Machines, Node, NodeError, ReplicaStatus};
 use polyfs_store::memory::MemoryDir;
+use polyfs_store::wal::LogConfig;
 
-use super::world::{address, name, start_node, store_config};
+use super::mount::Mount;
 use super::{Fabric, data_dir, disk, restarted, time};
 
 /// Growth settles within this.
@@ -46,10 +43,29 @@ pub(crate) struct Cluster {
     pub(crate) nodes: BTreeMap<u64, Node<SimRuntime>>,
     /// The feature levels of the nodes that start from now on.
     pub(crate) levels: Levels,
-    starts: u64,
+    pub(super) log: LogConfig,
+    pub(super) machines: Machines,
+    /// Without a master, the fixture distributes the addresses of nodes.
+    pub(super) has_master: bool,
+    pub(super) starts: u64,
 }
 
 impl Cluster {
+    pub(super) fn empty(seed: u64) -> Self {
+        Self {
+            fabric: Fabric::default(),
+            seed,
+            dirs: BTreeMap::new(),
+            open_dirs: BTreeMap::new(),
+            nodes: BTreeMap::new(),
+            levels: Levels::BUILD,
+            log: store_config().log,
+            machines: Arc::new(machines::of_group),
+            has_master: true,
+            starts: 0,
+        }
+    }
+
     /// A cluster of one node.
     pub(crate) async fn bootstrap(seed: u64) -> Self {
         Self::bootstrap_with_levels(seed, Levels::BUILD).await
@@ -57,13 +73,9 @@ impl Cluster {
 
     pub(crate) async fn bootstrap_with_levels(seed: u64, levels: Levels) -> Self {
         let mut cluster = Self {
-            fabric: Fabric::default(),
-            seed,
             dirs: BTreeMap::from([(1, disk(seed))]),
-            open_dirs: BTreeMap::new(),
-            nodes: BTreeMap::new(),
             levels,
-            starts: 0,
+            ..Self::empty(seed)
         };
         cluster.start(1).await;
         let options = Bootstrap {
@@ -91,7 +103,11 @@ impl Cluster {
         let dir = self.dirs.entry(node).or_insert_with(|| disk(seed));
         let dir = data_dir(dir);
         self.open_dirs.insert(node, Arc::downgrade(&dir));
-        let mut store = Store::open(&host, Arc::clone(&dir), store_config())
+        let config = StoreConfig {
+            log: self.log.clone(),
+            ..store_config()
+        };
+        let mut store = Store::open(&host, Arc::clone(&dir), config)
             .await
             .expect("opens");
         store.levels = self.levels;
@@ -104,15 +120,28 @@ impl Cluster {
     }
 
     pub(crate) async fn try_start(&mut self, node: u64) -> Result<(), NodeError> {
+        let started = self.launch(node).await?;
+        self.nodes.insert(node, started);
+        if !self.has_master {
+            let addresses = self.nodes.keys().map(|id| (NodeId(*id), address(*id)));
+            let peers = Peers {
+                addresses: addresses.collect(),
+                ..Peers::default()
+            };
+            for node in self.nodes.values() {
+                node.learn(&peers).await.expect("the disk works");
+            }
+        }
+        Ok(())
+    }
+
+    async fn launch(&mut self, node: u64) -> Result<Node<SimRuntime>, NodeError> {
         let (host, dir, mut store) = self.open(node).await;
         if store.identity.member.is_none() {
             store.identity.member = Some((ClusterId(1), NodeId(node)));
             identity::write(&*dir, &store.identity).expect("the disk works");
         }
-        let machines = Arc::new(machines::of_group);
-        let started = start_node(host, store, node, machines).await;
-        self.nodes.insert(node, started?);
-        Ok(())
+        start_node(host, store, node, Arc::clone(&self.machines)).await
     }
 
     /// A new node, registered with the master; it knows only the address of one other.
@@ -132,12 +161,7 @@ impl Cluster {
             panic!("a new store joins")
         };
         assert_eq!(id, NodeId(next), "ids rise");
-        let (host, dir, mut store) = self.open(next).await;
-        store.identity.member = Some((ClusterId(1), id));
-        identity::write(&*dir, &store.identity).expect("the disk works");
-        let machines = Arc::new(machines::of_group);
-        let started = start_node(host, store, next, machines).await;
-        let started = started.expect("starts");
+        let started = self.launch(next).await.expect("starts");
         let known = *self.nodes.keys().next_back().expect("some node runs");
         let addresses = BTreeMap::from([(NodeId(known), address(known))]);
         let peers = Peers {
@@ -292,253 +316,45 @@ impl Cluster {
     }
 }
 
-/// A mount, and calls to it.
-pub(crate) struct Mount {
-    pub(crate) client: ClientHandle,
-    pub(crate) root: Ino,
+pub(crate) fn name(node: u64) -> String {
+    format!("m{node}")
 }
 
-fn read_write() -> OpenFlags {
-    OpenFlags {
-        read: true,
-        write: true,
-        ..OpenFlags::default()
-    }
+pub(crate) fn address(node: u64) -> String {
+    format!("{}:7000", name(node))
 }
 
-fn file() -> NewInode {
-    NewInode {
-        kind: FileKind::Regular,
-        mode: 0o644,
-        uid: 0,
-        gid: 0,
-        rdev: 0,
-        target: Bytes::new(),
-    }
+/// Starts a node that advertises its host name.
+pub(crate) async fn start_node(
+    host: SimRuntime,
+    store: Store<SimRuntime>,
+    node: u64,
+    machines: Machines,
+) -> Result<Node<SimRuntime>, NodeError> {
+    let listener = host.net().listen(&address(node)).await?;
+    Node::start_on(host, store, (listener, address(node)), machines).await
 }
 
-impl Mount {
-    pub(crate) async fn call(&self, call: Call) -> Outcome {
-        let (done, wait) = oneshot::channel();
-        let told = move |outcome| drop(done.send(outcome));
-        let (begin, what) = (time::Instant::now(), format!("{call:.60?}"));
-        self.client.call(call, Box::new(told));
-        let outcome = wait.await.expect("a call has an outcome");
-        if begin.elapsed() > Duration::from_secs(1) {
-            let what: String = what.chars().take(100).collect();
-            println!("{:?} for {what}", begin.elapsed());
-        }
-        outcome
-    }
+pub(crate) fn store_config() -> StoreConfig {
+    let mut config = StoreConfig {
+        log: LogConfig {
+            segment_bytes: 4 << 20,
+            segments_initial: 2,
+            batch_bytes_max: 1 << 20,
+            cache_bytes_max: 1 << 20,
+            ..LogConfig::default()
+        },
+        ..StoreConfig::default()
+    };
+    config.state.data.file_bytes = 64 << 20;
+    config.state.data.step_bytes = 4 << 20;
+    config.state.reserve.bytes_min = 1 << 20;
+    config.state.reserve.part = 1 << 40;
+    config
+}
 
-    pub(crate) async fn make_dir(&self, name: &str) -> Ino {
-        let new = NewInode {
-            kind: FileKind::Directory,
-            mode: 0o755,
-            ..file()
-        };
-        let (dir, name) = (self.root, name.into());
-        match self.call(Call::Make { dir, name, new }).await {
-            Ok(Reply::Attr(attr)) => attr.ino,
-            other => panic!("mkdir: {other:?}"),
-        }
-    }
-
-    /// Creates, writes, syncs and closes.
-    pub(crate) async fn write(&self, dir: Ino, name: &str, content: &[u8]) {
-        let wrote = self.try_write(dir, name, content).await;
-        wrote.unwrap_or_else(|error| panic!("{name}: {error:?}"));
-    }
-
-    pub(crate) async fn try_write(
-        &self,
-        dir: Ino,
-        name: &str,
-        content: &[u8],
-    ) -> Result<(), FsError> {
-        let call = Call::Create {
-            dir,
-            name: name.into(),
-            new: file(),
-            flags: read_write(),
-        };
-        let Reply::Created(attr, handle) = self.call(call).await? else {
-            panic!("create answers otherwise")
-        };
-        let ino = attr.ino;
-        let data = Bytes::copy_from_slice(content);
-        let wrote = self
-            .call(Call::Write {
-                ino,
-                handle,
-                offset: Some(0),
-                data,
-                mapped: false,
-            })
-            .await;
-        let synced = self
-            .call(Call::Sync {
-                ino,
-                handle: Some(handle),
-                data_only: false,
-            })
-            .await;
-        self.release(ino, handle).await;
-        wrote.and(synced).map(drop)
-    }
-
-    /// Makes the first bytes of a file a hole.
-    pub(crate) async fn punch(&self, dir: Ino, name: &str, len: u64) {
-        let name = name.into();
-        let found = self.call(Call::Lookup { dir, name }).await;
-        let Ok(Reply::Attr(attr)) = found else {
-            panic!("lookup: {found:?}")
-        };
-        let (ino, flags) = (attr.ino, read_write());
-        let opened = self.call(Call::Open { ino, flags }).await;
-        let Ok(Reply::Opened(handle)) = opened else {
-            panic!("open: {opened:?}")
-        };
-        let punch = Call::Allocate {
-            ino,
-            handle,
-            offset: 0,
-            len,
-            mode: AllocateMode::Punch,
-        };
-        assert_eq!(self.call(punch).await, Ok(Reply::Done));
-        self.release(ino, handle).await;
-    }
-
-    async fn release(&self, ino: Ino, handle: Handle) {
-        let owner = None;
-        let released = self.call(Call::Release { ino, handle, owner }).await;
-        assert_eq!(released, Ok(Reply::Done));
-    }
-
-    pub(crate) async fn read(&self, dir: Ino, name: &str) -> Bytes {
-        self.read_with(dir, name, read_write()).await
-    }
-
-    pub(crate) async fn read_only(&self, dir: Ino, name: &str) -> Bytes {
-        let flags = OpenFlags {
-            write: false,
-            ..read_write()
-        };
-        self.read_with(dir, name, flags).await
-    }
-
-    async fn read_with(&self, dir: Ino, name: &str, flags: OpenFlags) -> Bytes {
-        let found = self
-            .call(Call::Lookup {
-                dir,
-                name: name.into(),
-            })
-            .await;
-        let Ok(Reply::Attr(attr)) = found else {
-            panic!("{name}: {found:?}")
-        };
-        let ino = attr.ino;
-        let opened = self.call(Call::Open { ino, flags }).await;
-        let Ok(Reply::Opened(handle)) = opened else {
-            panic!("{name}: {opened:?}")
-        };
-        let (mut all, size) = (Vec::new(), 1 << 20);
-        loop {
-            let offset = all.len() as u64;
-            let read = self
-                .call(Call::Read {
-                    ino,
-                    handle,
-                    offset,
-                    size,
-                })
-                .await;
-            let Ok(Reply::Data(bytes)) = read else {
-                panic!("{name} at {offset}: {read:?}")
-            };
-            if bytes.is_empty() {
-                break;
-            }
-            all.extend_from_slice(&bytes);
-        }
-        self.release(ino, handle).await;
-        all.into()
-    }
-
-    /// Opens a file that others write too, appends, syncs and closes.
-    pub(crate) async fn append_shared(&self, dir: Ino, name: &str, content: &[u8]) {
-        let found = self
-            .call(Call::Lookup {
-                dir,
-                name: name.into(),
-            })
-            .await;
-        let Ok(Reply::Attr(attr)) = found else {
-            panic!("{name}: {found:?}")
-        };
-        let ino = attr.ino;
-        let flags = OpenFlags {
-            append: true,
-            ..read_write()
-        };
-        let opened = self.call(Call::Open { ino, flags }).await;
-        let Ok(Reply::Opened(handle)) = opened else {
-            panic!("{name}: {opened:?}")
-        };
-        let data = Bytes::copy_from_slice(content);
-        let wrote = self
-            .call(Call::Write {
-                ino,
-                handle,
-                offset: None,
-                data,
-                mapped: false,
-            })
-            .await;
-        assert!(wrote.is_ok(), "{name}: {wrote:?}");
-        let sync = Call::Sync {
-            ino,
-            handle: Some(handle),
-            data_only: false,
-        };
-        let synced = self.call(sync).await;
-        assert_eq!(synced, Ok(Reply::Done), "{name}");
-        self.release(ino, handle).await;
-    }
-
-    /// How many names a directory has.
-    pub(crate) async fn names(&self, ino: Ino) -> usize {
-        self.try_names(ino).await.expect("it is listed")
-    }
-
-    pub(crate) async fn try_names(&self, ino: Ino) -> Result<usize, FsError> {
-        let opened = self.call(Call::OpenDir { ino }).await?;
-        let Reply::Opened(handle) = opened else {
-            panic!("opendir: {opened:?}")
-        };
-        let (mut count, mut cookie) = (0, polyfs_schema::place::Cookie(0));
-        loop {
-            let read = self
-                .call(Call::ReadDir {
-                    ino,
-                    handle,
-                    cookie,
-                    limit: 100,
-                    plus: false,
-                })
-                .await?;
-            let Reply::Entries(entries) = read else {
-                panic!("readdir: {read:?}")
-            };
-            let Some(last) = entries.last() else { break };
-            cookie = last.cookie;
-            let real = |name: &[u8]| name != b"." && name != b"..";
-            count += entries.iter().filter(|entry| real(&entry.name)).count();
-        }
-        self.call(Call::ReleaseDir { handle })
-            .await
-            .expect("closes");
-        Ok(count)
-    }
+/// Limits a disk to this much free space.
+pub(crate) fn leave_free(dir: &MemoryDir, bytes: u64) {
+    let space = polyfs_store::disk::Dir::space(dir).expect("it runs");
+    dir.set_capacity(space.total - space.free + bytes);
 }

@@ -1,4 +1,4 @@
-//! A cluster that is bootstrapped by hand on the three nodes of a world, and mounts of it.
+//! Bootstraps a masterless cluster by hand, and mounts it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,18 +23,19 @@ use polyfs_schema::place::{Ino, Salt};
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::{Call, Handle, LockOwner, OpenFlags, Outcome, Reply};
 
+use super::cluster::Cluster;
+use super::masterless::{NODES, ROOT};
 use super::time;
-use super::world::{NODES, ROOT, World};
 
 /// The state of a cluster whose every group is on all three nodes.
-fn state(world: &World) -> MasterState {
-    let identity = |node: u64| world.nodes[&node].identity();
+fn state(cluster: &Cluster) -> MasterState {
+    let identity = |node: u64| cluster.nodes[&node].identity();
     let first = identity(1);
     let founder = Founder {
         store: first.store,
         boot: first.boot,
         process: 1,
-        address: world.nodes[&1].address(),
+        address: cluster.nodes[&1].address(),
         zone: String::new(),
         capacity: 1 << 30,
     };
@@ -44,7 +45,7 @@ fn state(world: &World) -> MasterState {
             store: identity(node).store,
             boot: identity(node).boot,
             process: node.into(),
-            address: world.nodes[&node].address(),
+            address: cluster.nodes[&node].address(),
             zone: String::new(),
             capacity: 1 << 30,
         });
@@ -67,8 +68,8 @@ fn state(world: &World) -> MasterState {
 }
 
 /// Bootstraps the cluster. Every group starts with an election among all three nodes.
-pub(crate) async fn bootstrap_cluster(world: &World) {
-    let state = state(world);
+pub(crate) async fn bootstrap_cluster(cluster: &Cluster) {
+    let state = state(cluster);
     let mut peers = Peers::default();
     for (group, known) in &state.groups {
         for (replica, placed) in &known.replicas {
@@ -84,7 +85,7 @@ pub(crate) async fn bootstrap_cluster(world: &World) {
         volume: VolumeId(1),
         time: Timestamp::default(),
     };
-    for (number, node) in &world.nodes {
+    for (number, node) in &cluster.nodes {
         node.learn(&peers).await.expect("the disk works");
         for (group, known) in &state.groups {
             let placed =
@@ -108,7 +109,7 @@ pub(crate) async fn bootstrap_cluster(world: &World) {
     for (number, (group, known)) in state.groups.iter().enumerate() {
         let members: BTreeMap<u64, ()> = known.replicas.keys().map(|id| (id.0, ())).collect();
         let first = 1 + u64::try_from(number).expect("few") % NODES;
-        let replica = world.nodes[&first].replica(*group).expect("it was made");
+        let replica = cluster.nodes[&first].replica(*group).expect("it was made");
         replica.raft().initialize(members).await.expect("it is new");
     }
 }
@@ -139,8 +140,8 @@ pub(crate) const FLAGS: OpenFlags = OpenFlags {
 
 impl Mount {
     /// On a machine of its own.
-    pub(crate) async fn outside(world: &World, machine: &str) -> Self {
-        let access = outside(world, machine).await;
+    pub(crate) async fn outside(cluster: &Cluster, machine: &str) -> Self {
+        let access = outside(cluster, machine).await;
         let opened = client::open_through(access, config());
         let opened = time::timeout(Duration::from_secs(10), opened).await;
         let (client, root) = opened.expect("a master answers").expect("it has a volume");
@@ -148,8 +149,8 @@ impl Mount {
     }
 
     /// On a node's machine.
-    pub(crate) async fn inside(world: &World, node: u64) -> Self {
-        let opened = client::open(world.nodes[&node].clone(), config());
+    pub(crate) async fn inside(cluster: &Cluster, node: u64) -> Self {
+        let opened = client::open(cluster.nodes[&node].clone(), config());
         let opened = time::timeout(Duration::from_secs(10), opened).await;
         let (client, root) = opened.expect("a master answers").expect("it has a volume");
         Self { client, root }
@@ -277,9 +278,9 @@ fn new(kind: FileKind) -> NewInode {
 }
 
 /// A tool's access to the cluster from a separate machine.
-pub(crate) async fn outside(world: &World, machine: &str) -> Access<SimRuntime> {
-    let host = world.fabric.host(machine);
-    let addresses = world.nodes.values().map(|node| node.address()).collect();
+pub(crate) async fn outside(cluster: &Cluster, machine: &str) -> Access<SimRuntime> {
+    let host = cluster.fabric.host(machine);
+    let addresses = cluster.nodes.values().map(|node| node.address()).collect();
     let finder = Finder::nodes(host.clone(), addresses);
     let access = Access::outside(host, finder).await;
     access.expect("the cluster is there")

@@ -8,8 +8,9 @@
 pub(crate) mod cluster;
 mod fabric;
 pub(crate) mod handmade;
+pub(crate) mod masterless;
+pub(crate) mod mount;
 pub(crate) mod time;
-pub(crate) mod world;
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use polyfs_runtime_sim::{SimDir, World};
 use polyfs_store::memory::MemoryDir;
 
 pub(crate) use fabric::Fabric;
-pub(crate) use polyfs_seeds::wanted as seeds;
+pub(crate) use polyfs_seeds::{sample, wanted as seeds};
 
 /// Runs a test with each case, in a simulation of its own. A case is its own seed, unless [`seeds`] were requested and do
 /// not include it.
@@ -49,32 +50,22 @@ fn run(seed: u64, test: Box<dyn FnOnce() -> LocalBoxFuture<'static, ()> + Send>)
         WORLD.set(Some(world.clone()));
         world.machine("test").run(test).await;
         WORLD.take();
-        for disk in DISKS.take() {
-            disk.scrap();
-        }
     });
 }
 
 thread_local! {
     /// The simulation that runs on this thread.
     static WORLD: RefCell<Option<World>> = const { RefCell::new(None) };
-    /// The disks of its test, which are freed at the end even if a node that was never stopped refers to them.
-    static DISKS: RefCell<Vec<MemoryDir>> = const { RefCell::new(Vec::new()) };
 }
 
-fn registered(disk: MemoryDir) -> MemoryDir {
-    DISKS.with_borrow_mut(|disks| disks.push(disk.clone()));
-    disk
-}
-
-/// An empty disk, until the test ends.
+/// An empty disk.
 pub(crate) fn disk(seed: u64) -> MemoryDir {
-    registered(MemoryDir::new(seed))
+    MemoryDir::new(seed)
 }
 
 /// Cuts the power of a disk, and returns what the next start finds.
 pub(crate) fn restarted(disk: &MemoryDir, seed: u64) -> MemoryDir {
-    registered(disk.restart(seed))
+    disk.restart(seed)
 }
 
 /// A disk as the data directory of a node or an offline tool.

@@ -1,9 +1,6 @@
 //! Scripted tests of whole nodes in the simulator, one module for each subject.
 //!
 //! [`support`] has their fixtures: machines, three nodes with hand-made groups, and clusters that bootstrap and grow.
-//! The tests are in this package so that they reuse its library's instantiation of the node.
-
-#![allow(clippy::print_stdout, reason = "tests print their measurements")]
 
 mod support;
 

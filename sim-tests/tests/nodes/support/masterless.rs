@@ -1,28 +1,21 @@
-//! Three nodes with hand-made groups and no master.
+//! A [`Cluster`] of three nodes with hand-made groups and no master.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::{ReadPolicy, ServerState};
-use openraft_rt::watch::WatchReceiver;
+use openraft::ReadPolicy;
 use polyfs_net::replica::{Vote, log_id};
-use polyfs_net::runtime::{Net as _, Runtime as _};
 use polyfs_net::wire::{RaftCall, RaftReply, Refused, Reply, VoteAsk};
-use polyfs_raft::identity;
 use polyfs_raft::leading::Leading;
 use polyfs_raft::machines;
 use polyfs_raft::state::Machine;
-use polyfs_raft::store::{Store, StoreConfig};
 use polyfs_raft::types::{GroupApplied, GroupCommand};
 use polyfs_region::leader::port::{Asker, Input, Output, Token};
 use polyfs_region::{Root, found};
-use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::command::{Applied, Command, CommandBody, Descriptor};
-use polyfs_schema::ids::{
-    ClusterId, Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, VolumeId,
-};
+use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, VolumeId};
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::node::Peers;
@@ -32,12 +25,12 @@ use polyfs_schema::request::{
     RequestBody, SlotUse, Space,
 };
 use polyfs_schema::time::{Instant, Now, Timestamp};
-use polyfs_server::node::{Machines, Node, NodeError};
-use polyfs_store::memory::MemoryDir;
+use polyfs_server::node::Node;
 use polyfs_store::wal::LogConfig;
 use serde::{Deserialize, Serialize};
 
-use super::{Fabric, data_dir, disk, restarted, time};
+use super::cluster::{Cluster, store_config};
+use super::time;
 
 pub(crate) const GROUP: GroupId = GroupId(7);
 pub(crate) const NODES: u64 = 3;
@@ -224,24 +217,6 @@ pub(crate) fn request(epoch: u64, body: RequestBody) -> Request {
     Request { header, body }
 }
 
-pub(crate) fn store_config() -> StoreConfig {
-    let mut config = StoreConfig {
-        log: LogConfig {
-            segment_bytes: 4 << 20,
-            segments_initial: 2,
-            batch_bytes_max: 1 << 20,
-            cache_bytes_max: 1 << 20,
-            ..LogConfig::default()
-        },
-        ..StoreConfig::default()
-    };
-    config.state.data.file_bytes = 64 << 20;
-    config.state.data.step_bytes = 4 << 20;
-    config.state.reserve.bytes_min = 1 << 20;
-    config.state.reserve.part = 1 << 40;
-    config
-}
-
 /// The bytes of a chunk without its zero pages, which are most of it in these tests.
 #[derive(PartialEq, Eq)]
 pub(crate) struct SparseChunk {
@@ -261,52 +236,26 @@ impl SparseChunk {
     }
 }
 
-pub(crate) struct World {
-    pub(crate) fabric: Fabric,
-    pub(crate) seed: u64,
-    pub(crate) dirs: BTreeMap<u64, MemoryDir>,
-    pub(crate) nodes: BTreeMap<u64, Node<SimRuntime>>,
-    starts: u64,
-    log: LogConfig,
-}
-
-pub(crate) fn name(node: u64) -> String {
-    format!("m{node}")
-}
-
-pub(crate) fn address(node: u64) -> String {
-    format!("{}:7000", name(node))
-}
-
-/// Starts a node that advertises its host name.
-pub(crate) async fn start_node(
-    host: SimRuntime,
-    store: Store<SimRuntime>,
-    node: u64,
-    machines: Machines,
-) -> Result<Node<SimRuntime>, NodeError> {
-    let listener = host.net().listen(&address(node)).await?;
-    Node::start_on(host, store, (listener, address(node)), machines).await
-}
-
-impl World {
-    pub(crate) async fn new(seed: u64) -> Self {
-        Self::with_log(seed, store_config().log).await
+impl Cluster {
+    /// Three nodes that replicate [`GROUP`].
+    pub(crate) async fn masterless(seed: u64) -> Self {
+        Self::masterless_with_log(seed, store_config().log).await
     }
 
     /// The same with another log configuration.
-    pub(crate) async fn with_log(seed: u64, log: LogConfig) -> Self {
-        let dirs = (1..=NODES).map(|node| (node, disk(seed + node))).collect();
-        let mut world = Self {
-            fabric: Fabric::default(),
-            seed,
-            dirs,
-            nodes: BTreeMap::new(),
-            starts: 0,
+    pub(crate) async fn masterless_with_log(seed: u64, log: LogConfig) -> Self {
+        let machines = Arc::new(|group: GroupId| match group {
+            GROUP => Arc::new(Puts) as Arc<dyn Machine>,
+            group => machines::of_group(group),
+        });
+        let mut cluster = Self {
             log,
+            machines,
+            has_master: false,
+            ..Self::empty(seed)
         };
         for node in 1..=NODES {
-            world.start(node).await;
+            cluster.start(node).await;
         }
         let replicas = (1..=NODES).map(|node| ((GROUP, ReplicaId(10 + node)), NodeId(node)));
         let replicas: BTreeMap<_, _> = replicas.collect();
@@ -315,56 +264,17 @@ impl World {
                 replicas: replicas.clone(),
                 ..Peers::default()
             };
-            world.nodes[&node]
+            cluster.nodes[&node]
                 .learn(&peers)
                 .await
                 .expect("the disk works");
-            let made = world.nodes[&node].create_replica(GROUP, ReplicaId(10 + node), |_| Ok(()));
+            let made = cluster.nodes[&node].create_replica(GROUP, ReplicaId(10 + node), |_| Ok(()));
             made.await.expect("a replica is made");
         }
-        let first = world.nodes[&1].replica(GROUP).expect("it was made");
+        let first = cluster.nodes[&1].replica(GROUP).expect("it was made");
         let members: BTreeMap<u64, ()> = (11..=10 + NODES).map(|id| (id, ())).collect();
         first.raft().initialize(members).await.expect("it is new");
-        world
-    }
-
-    pub(crate) async fn start(&mut self, node: u64) {
-        self.starts += 1;
-        let host = self.fabric.host(&name(node));
-        let dir = data_dir(&self.dirs[&node]);
-        let config = StoreConfig {
-            log: self.log.clone(),
-            ..store_config()
-        };
-        let mut store = Store::open(&host, Arc::clone(&dir), config)
-            .await
-            .expect("opens");
-        if store.identity.member.is_none() {
-            store.identity.member = Some((ClusterId(1), NodeId(node)));
-            identity::write(&*dir, &store.identity).expect("the disk works");
-        }
-        let machines = Arc::new(|group: GroupId| match group {
-            GROUP => Arc::new(Puts) as Arc<dyn Machine>,
-            group => machines::of_group(group),
-        });
-        // The address is constant, because there is no master to learn a new one.
-        let started = start_node(host, store, node, machines)
-            .await
-            .expect("starts");
-        let mut addresses: BTreeMap<_, _> = self
-            .nodes
-            .iter()
-            .map(|(id, node)| (NodeId(*id), node.address()))
-            .collect();
-        addresses.insert(NodeId(node), started.address());
-        self.nodes.insert(node, started);
-        for known in self.nodes.values() {
-            let peers = Peers {
-                addresses: addresses.clone(),
-                ..Peers::default()
-            };
-            known.learn(&peers).await.expect("the disk works");
-        }
+        cluster
     }
 
     /// Creates a region on all nodes.
@@ -436,34 +346,10 @@ impl World {
         panic!("seed {}: nobody takes {command:?}", self.seed);
     }
 
-    pub(crate) async fn kill(&mut self, node: u64) {
-        self.starts += 1;
-        let after = restarted(&self.dirs[&node], self.seed + self.starts);
-        let before = self.dirs.insert(node, after);
-        before.expect("it has a disk").scrap();
-        self.fabric.kill(&name(node));
-        let killed = self.nodes.remove(&node).expect("it runs");
-        killed.stop().await;
-    }
-
-    pub(crate) fn leader(&self) -> Option<u64> {
-        let leads = |node: &Node<SimRuntime>| {
-            let replica = node.replica(GROUP)?;
-            let metrics = replica.metrics();
-            let metrics = metrics.borrow_watched();
-            (metrics.state == ServerState::Leader).then_some(metrics.current_term)
-        };
-        let leaders = self
-            .nodes
-            .iter()
-            .filter_map(|(id, node)| Some((leads(node)?, *id)));
-        leaders.max().map(|(_, id)| id)
-    }
-
     /// Writes through the leader, and retries until the write is acknowledged.
     pub(crate) async fn put(&self, key: u64, value: u64, payload: Bytes) {
         for _ in 0..2000 {
-            if let Some(leader) = self.leader() {
+            if let Some(leader) = self.leader(GROUP) {
                 let replica = self.nodes[&leader].replica(GROUP).expect("it leads");
                 let command = GroupCommand::new(&Put { key, value }, payload.clone());
                 let raft = replica.raft();
@@ -484,7 +370,7 @@ impl World {
     /// Reads a key through a read index.
     pub(crate) async fn get(&self, key: u64) -> Option<u64> {
         for _ in 0..2000 {
-            if let Some(leader) = self.leader() {
+            if let Some(leader) = self.leader(GROUP) {
                 let replica = self.nodes[&leader].replica(GROUP).expect("it leads");
                 let raft = replica.raft();
                 let index = raft.get_read_linearizer(ReadPolicy::ReadIndex);
@@ -571,10 +457,4 @@ impl World {
         }
         groups.values().all(|reached| reached.len() == 1)
     }
-}
-
-/// Limits a disk to this much free space.
-pub(crate) fn leave_free(dir: &MemoryDir, bytes: u64) {
-    let space = polyfs_store::disk::Dir::space(dir).expect("it runs");
-    dir.set_capacity(space.total - space.free + bytes);
 }
