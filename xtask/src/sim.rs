@@ -152,7 +152,7 @@ impl Floor {
     fn seeds_per_process(self) -> u64 {
         match self {
             Self::Machine | Self::Controller | Self::Node | Self::Cluster | Self::Features => 1,
-            // What a node that lost its power had in memory stays there.
+            // Each process first lists all sequences.
             Self::Sequence => 250,
         }
     }
@@ -175,10 +175,10 @@ fn tests_of(floor: Floor, weather: Option<Weather>) -> Vec<String> {
         (Floor::Machine, Some(weather)) => vec![format!("seeds_in_{}", weather.name())],
         (Floor::Machine, None) => vec!["seeds_in_".into()],
         (Floor::Controller, _) => vec!["regions_split_and_move_safely".into()],
-        (Floor::Node, _) => vec!["seeds".into(), "--exact".into()],
-        (Floor::Cluster, _) => vec!["clusters::seeds_".into()],
-        (Floor::Features, _) => vec!["features::seeds".into(), "--exact".into()],
-        (Floor::Sequence, _) => vec!["sequences::seeds_".into()],
+        (Floor::Node, _) => vec!["single_node::seeds".into()],
+        (Floor::Cluster, _) => vec!["clusters::seeds".into()],
+        (Floor::Features, _) => vec!["features::seeds".into()],
+        (Floor::Sequence, _) => vec!["sequences::seeds".into()],
     }
 }
 
@@ -532,11 +532,14 @@ mod tests {
             let name = &tests_of(Floor::Machine, Some(*weather))[0];
             assert!(machine.contains(&format!("\nfn {name}")), "{name}");
         }
-        for floor in ["sim.rs", "features/mod.rs"] {
-            assert!(source("polyfs-sim-tests", floor).contains("\nfn seeds()"));
-        }
-        for floor in ["clusters/mod.rs", "sequences/mod.rs"] {
-            assert!(source("polyfs-sim-tests", floor).contains("\nfn seeds_0()"));
+        for floor in [
+            Floor::Node,
+            Floor::Cluster,
+            Floor::Features,
+            Floor::Sequence,
+        ] {
+            let file = tests_of(floor, None)[0].replace("::seeds", "/mod.rs");
+            assert!(source("polyfs-sim-tests", &file).contains("\nfn seeds()"));
         }
     }
 

@@ -1,4 +1,4 @@
-//! One cluster simulation with every feature. POLYFS_SEED=N runs one seed, POLYFS_SEEDS=A..B several (B excluded).
+//! One cluster simulation with every feature.
 //!
 //! Each seed draws a subset of the [features](feature::Feature), whose [actions](actions::ACTIONS) then work on the same
 //! few volumes while faults strike. Half of the seeds end in a lost quorum and `recover`.
@@ -30,60 +30,43 @@ mod scripted;
 mod walk;
 mod workload;
 
-use std::ops::Range;
-
 use polyfs_model::marks::Marks;
 
 use crate::support;
 
-/// The seeds that run when none are asked for.
-const DEFAULT: Range<u64> = 1..11;
 /// From this many seeds on, every mark must occur.
 const COVERAGE_SEEDS: u64 = 200;
 
 #[test]
 fn seeds() {
-    let seeds = support::wanted(DEFAULT);
-    let (mut marks, mut failed) = (Marks::of(feature::MARKS), Vec::new());
-    for seed in seeds.clone() {
+    let mut marks = Marks::of(feature::MARKS);
+    support::sweep(1..11, 2).run(|seed| {
         let outcome = run::run(seed, false);
         marks.add(&outcome.marks);
         if !outcome.violations.is_empty() || std::env::var_os("POLYFS_LOG").is_some() {
             print!("{}", outcome.log);
         }
         println!("seed {seed}: {}", outcome.summary);
-        for violation in &outcome.violations {
-            println!("seed {seed} failed: {violation}");
-        }
-        if !outcome.violations.is_empty() {
-            let forced = std::env::var("POLYFS_FEATURES");
-            let forced = forced.map_or(String::new(), |it| format!("POLYFS_FEATURES={it} "));
-            println!("replay: {forced}cargo xtask sim --floor features --seed {seed}");
-            failed.push(seed);
-        }
-        if failed.len() >= support::failures_max() {
-            break;
-        }
-    }
+        let forced = std::env::var("POLYFS_FEATURES");
+        let forced = forced.map_or(String::new(), |it| format!("POLYFS_FEATURES={it} "));
+        assert!(
+            outcome.violations.is_empty(),
+            "{}\nreplay: {forced}cargo xtask sim --floor features --seed {seed}",
+            outcome.violations.join("\n")
+        );
+    });
     println!("{marks}");
-    assert!(failed.is_empty(), "seeds {failed:?} failed");
-    if seeds.end - seeds.start >= COVERAGE_SEEDS {
-        let all = feature::MARKS.iter().flat_map(|(_, marks)| *marks);
-        let missing: Vec<_> = all.filter(|mark| marks.times(mark) == 0).collect();
+    if polyfs_seeds::requested().is_some_and(|it| it.end - it.start >= COVERAGE_SEEDS) {
+        let missing = support::missing(&marks, &support::all_marks(feature::MARKS));
         assert!(missing.is_empty(), "never happened: {missing:?}");
-    }
-}
-
-/// In a child process this runs a seed; in the parent it does nothing.
-#[test]
-fn child() {
-    if let Some(seed) = support::of_child() {
-        support::tell(&run::run(seed, true).trace);
     }
 }
 
 #[test]
 fn same_seed_same_trace() {
-    let seed = support::wanted(DEFAULT).start;
-    support::assert_same_traces(seed..seed + 1, "features::child");
+    // Seed 2 is much shorter than seed 1.
+    let seed = support::wanted(if polyfs_seeds::runs_all() { 1..2 } else { 2..3 }).start;
+    support::assert_deterministic("features::same_seed_same_trace", seed..seed + 1, |seed| {
+        run::run(seed, true).trace
+    });
 }

@@ -10,7 +10,7 @@ use polyfs_schema::limits::{BACKLOG_WAIT_MAX, RAFT_HEARTBEAT};
 use crate::nodes::support::cluster::{Cluster, name};
 use crate::nodes::support::masterless::{GROUP, NODES};
 use crate::nodes::support::time::{Instant, sleep};
-use crate::nodes::support::{each, once, seeds};
+use crate::nodes::support::{each, once, sample};
 
 const CHUNKS: u64 = 8;
 /// Enough for a round of messages and syncs.
@@ -83,7 +83,7 @@ fn a_burst_continues_when_the_preferred_follower_is_paused() {
 
 #[test]
 fn the_next_leader_has_the_entries_that_were_held_back() {
-    each(seeds(3..6), async |seed| {
+    each(sample(3..6, 1), async |seed| {
         let (mut cluster, leader) = level(seed).await;
         // Only the logs hold overwritten data, which triggers their compaction.
         for fill in 1..=5 {

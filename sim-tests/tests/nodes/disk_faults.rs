@@ -23,8 +23,9 @@ use polyfs_server::node::{Node, NodeError, ReplicaStatus};
 use polyfs_store::memory::{Dice, MemoryDir};
 use polyfs_store::wal::LogConfig;
 
-use crate::nodes::support::masterless::{GROUP, *};
-use crate::nodes::support::{Fabric, data_dir, disk, each, once, restarted, time};
+use crate::nodes::support::cluster::{Cluster, leave_free, name, store_config};
+use crate::nodes::support::masterless::*;
+use crate::nodes::support::{Fabric, data_dir, disk, each, once, restarted, sample, time};
 
 const REPLICA: ReplicaId = ReplicaId(11);
 
@@ -340,7 +341,7 @@ fn a_replica_is_not_recreated_while_it_is_being_retired() {
 
 #[test]
 fn a_failed_sync_poisons_a_single_node_and_the_next_start_verifies() {
-    each(20..40, async |seed| {
+    each(sample(20..40, 7), async |seed| {
         let (dir, node) = alone(seed).await;
         time::sleep(Duration::from_secs(2)).await;
         dir.fail_sync_after(1 + seed % 7);

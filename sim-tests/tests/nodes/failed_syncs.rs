@@ -10,8 +10,9 @@ use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_store::disk::Dir;
 
 use crate::nodes::support::cluster::Cluster;
-use crate::nodes::support::masterless::{GROUP, *};
-use crate::nodes::support::{each, once, seeds, time};
+use crate::nodes::support::cluster::name;
+use crate::nodes::support::masterless::*;
+use crate::nodes::support::{each, once, sample, seeds, time};
 use crate::nodes::torn::forget;
 
 /// Fails a node's next sync during writes, which stops the node.
@@ -114,7 +115,7 @@ fn an_isolated_suspect_replica_neither_votes_nor_campaigns_for_a_minute() {
 /// minute.
 #[test]
 fn a_suspect_quorum_elects_at_once_with_all_votes() {
-    each(11..17, async |seed| {
+    each(sample(11..17, 3), async |seed| {
         let mut cluster = Cluster::masterless(seed).await;
         cluster.put(0, 1, Bytes::new()).await;
         let sound = 1 + seed % NODES;
@@ -157,7 +158,7 @@ fn a_suspect_quorum_elects_at_once_with_all_votes() {
 /// One has lost an acknowledged entry and another never had it. They are a quorum, but wait for the third.
 #[test]
 fn a_quorum_with_a_suspect_replica_does_not_elect_without_the_third() {
-    each(21..25, async |seed| {
+    each(sample(21..25, 1), async |seed| {
         let mut cluster = Cluster::masterless(seed).await;
         cluster.put(0, 1, Bytes::new()).await;
         cluster.converge().await;

@@ -14,7 +14,7 @@ use polyfs_schema::place::Ino;
 use crate::nodes::support::cluster::{Cluster, name};
 use crate::nodes::support::mount::Mount;
 use crate::nodes::support::time::Instant;
-use crate::nodes::support::{each, once, seeds, time};
+use crate::nodes::support::{each, once, sample, time};
 
 /// A fault in a minority shows as latency of at most this: an election, and a round in which mounts re-assert what they
 /// hold (P8).
@@ -105,7 +105,7 @@ async fn short_pause(what: &str, seed: u64, disturb: impl AsyncFnOnce(&mut Clust
 
 #[test]
 fn a_killed_leader_is_a_short_pause() {
-    each(seeds(1..4), async |seed| {
+    each(sample(1..4, 1), async |seed| {
         let disturb = async |cluster: &mut Cluster| cluster.kill(1).await;
         short_pause("killed", seed, disturb).await;
     });
@@ -113,7 +113,7 @@ fn a_killed_leader_is_a_short_pause() {
 
 #[test]
 fn a_leader_killed_and_restarted_at_once_is_a_short_pause() {
-    each(seeds(10..13), async |seed| {
+    each(sample(10..13, 1), async |seed| {
         let disturb = async |cluster: &mut Cluster| {
             cluster.kill(1).await;
             time::sleep(Duration::from_millis(200)).await;
@@ -126,7 +126,7 @@ fn a_leader_killed_and_restarted_at_once_is_a_short_pause() {
 
 #[test]
 fn a_paused_leader_is_a_short_pause() {
-    each(seeds(20..23), async |seed| {
+    each(sample(20..23, 1), async |seed| {
         let disturb = async |cluster: &mut Cluster| {
             cluster.fabric.freeze(&name(1));
             time::sleep(Duration::from_secs(10)).await;
@@ -157,7 +157,7 @@ async fn with_a_stalled_disk(seed: u64) {
 /// P2: its group commits without its disk, so nothing else would end its leadership.
 #[test]
 fn a_leader_with_a_stalled_disk_is_replaced() {
-    each(seeds(50..53), with_a_stalled_disk);
+    each(sample(50..53, 1), with_a_stalled_disk);
 }
 
 #[test]

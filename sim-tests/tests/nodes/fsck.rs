@@ -22,9 +22,9 @@ use polyfs_schema::request::{
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::{Call, RenameMode};
 
+use crate::nodes::support::cluster::Cluster;
 use crate::nodes::support::handmade::*;
-use crate::nodes::support::masterless::*;
-use crate::nodes::support::{each, once, seeds, time};
+use crate::nodes::support::{each, once, sample, time};
 
 async fn audit(access: &Access<SimRuntime>) -> Report {
     let report = fsck::run(access.clone(), &|_| {}).await;
@@ -91,7 +91,7 @@ async fn churn(mount: Mount, name: &'static str, stop: Arc<AtomicBool>) -> u32 {
 
 #[test]
 fn a_running_cluster_has_no_findings() {
-    each(seeds(90..92), async |seed| {
+    each(sample(90..92, 1), async |seed| {
         let cluster = Cluster::masterless(seed).await;
         bootstrap_cluster(&cluster).await;
         let stop = Arc::new(AtomicBool::new(false));

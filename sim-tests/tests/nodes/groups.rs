@@ -20,8 +20,9 @@ use polyfs_schema::request::{
 };
 use polyfs_store::memory::Dice;
 
-use crate::nodes::support::masterless::{GROUP, *};
-use crate::nodes::support::{each, once, time};
+use crate::nodes::support::cluster::{Cluster, leave_free, name};
+use crate::nodes::support::masterless::*;
+use crate::nodes::support::{each, once, sample, time};
 
 fn payload(dice: &mut Dice) -> Bytes {
     let bytes = match dice.below(4) {
@@ -63,7 +64,7 @@ fn large_payloads_arrive_everywhere() {
 
 #[test]
 fn a_replica_that_lost_power_comes_back_from_its_store() {
-    each(10..16, async |seed| {
+    each(sample(10..16, 1), async |seed| {
         let mut cluster = Cluster::masterless(seed).await;
         let mut dice = Dice::new(seed);
         let mut model = BTreeMap::new();
@@ -230,7 +231,7 @@ async fn purge(cluster: &Cluster) {
 
 #[test]
 fn a_replica_that_missed_purged_entries_gets_a_snapshot() {
-    each(20..24, async |seed| {
+    each(sample(20..24, 1), async |seed| {
         let mut cluster = Cluster::masterless(seed).await;
         let mut dice = Dice::new(seed);
         for key in 0..40 {
@@ -270,7 +271,7 @@ fn a_replica_that_missed_purged_entries_gets_a_snapshot() {
 
 #[test]
 fn regions_keep_names_and_data_across_power_cuts() {
-    each(30..33, async |seed| {
+    each(sample(30..33, 1), async |seed| {
         let mut cluster = Cluster::masterless(seed).await;
         cluster.create_region(META, Space::Meta).await;
         cluster.create_region(DATA, Space::Data).await;

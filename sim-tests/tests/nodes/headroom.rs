@@ -13,7 +13,7 @@ use polyfs_store::disk::Dir as _;
 
 use crate::nodes::support::cluster::{Cluster, leave_free};
 use crate::nodes::support::mount::Mount;
-use crate::nodes::support::{once, time};
+use crate::nodes::support::{once_serially, time};
 
 const MIB: u64 = 1 << 20;
 const HEADROOM: u64 = 16 * MIB;
@@ -103,28 +103,28 @@ async fn fill_follower_and_delete(headroom: u64, count: usize, bytes: usize) {
 
 #[test]
 fn deletes_bring_back_a_follower_that_large_writes_took_to_its_headroom() {
-    once(async || fill_follower_and_delete(HEADROOM, 48, LARGE_FILE).await);
+    once_serially(async || fill_follower_and_delete(HEADROOM, 48, LARGE_FILE).await);
 }
 
 #[test]
 fn deletes_bring_back_a_follower_that_small_writes_took_to_its_headroom() {
-    once(async || fill_follower_and_delete(HEADROOM, 500, SMALL_FILE).await);
+    once_serially(async || fill_follower_and_delete(HEADROOM, 500, SMALL_FILE).await);
 }
 
 #[test]
 fn deletes_bring_back_a_follower_that_large_writes_filled() {
-    once(async || fill_follower_and_delete(0, 48, LARGE_FILE).await);
+    once_serially(async || fill_follower_and_delete(0, 48, LARGE_FILE).await);
 }
 
 #[test]
 fn deletes_bring_back_a_follower_that_small_writes_filled() {
-    once(async || fill_follower_and_delete(0, 500, SMALL_FILE).await);
+    once_serially(async || fill_follower_and_delete(0, 500, SMALL_FILE).await);
 }
 
 /// The state fits on the disk once, but not beside its older version.
 #[test]
 fn a_follower_without_space_for_a_snapshot_is_rebuilt() {
-    once(async || {
+    once_serially(async || {
         let (mut cluster, mount) = three_nodes(75).await;
         write_files(&mount, "old", 32, LARGE_FILE).await;
         time::sleep(Duration::from_secs(10)).await;
@@ -160,7 +160,7 @@ fn a_follower_without_space_for_a_snapshot_is_rebuilt() {
 /// Another program takes the space, and returns it later.
 #[test]
 fn a_node_that_starts_inside_its_headroom_stops_nothing_and_catches_up() {
-    once(async || {
+    once_serially(async || {
         let (mut cluster, mount) = three_nodes(76).await;
         cluster.kill(SMALL).await;
         leave_free(&cluster.dirs[&SMALL], HEADROOM / 2);
@@ -180,7 +180,7 @@ fn a_node_that_starts_inside_its_headroom_stops_nothing_and_catches_up() {
 
 #[test]
 fn the_log_that_a_full_follower_lacks_does_not_fill_its_leader() {
-    once(async || {
+    once_serially(async || {
         let (cluster, mount) = three_nodes(77).await;
         // It never has space for a new replica either.
         leave_free(&cluster.dirs[&SMALL], 4 * MIB);

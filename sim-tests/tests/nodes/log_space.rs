@@ -10,8 +10,9 @@ use polyfs_schema::request::Space;
 use polyfs_store::disk::Dir as _;
 use polyfs_store::wal::LogConfig;
 
-use crate::nodes::support::masterless::{GROUP, *};
-use crate::nodes::support::{each, once, seeds, time};
+use crate::nodes::support::cluster::{Cluster, name};
+use crate::nodes::support::masterless::*;
+use crate::nodes::support::{each, once, sample, time};
 
 /// Sixteen segments of 256 KiB, which fill quickly.
 fn small() -> LogConfig {
@@ -39,7 +40,7 @@ fn all_run(cluster: &Cluster) {
 fn a_full_log_delays_a_busy_group_and_stops_no_replica() {
     // Covers a restart from a log whose commit index is beyond its entries, and a follower that must apply more than
     // its log can hold.
-    each(seeds(2..5).chain([15]), async |seed| {
+    each(sample(2..5, 1).chain([15]), async |seed| {
         let mut cluster = Cluster::masterless_with_log(seed, small()).await;
         // Six groups that are written once, into what will be the oldest segment, and then rarely.
         for quiet in 20..26 {
@@ -109,7 +110,7 @@ fn batches_do_not_wait_for_segment_creation() {
 /// Its leader needs log space, and offers it a snapshot of entries that it was already sent.
 #[test]
 fn a_follower_that_was_sent_more_than_its_log_holds_catches_up() {
-    each(seeds(1..4), async |seed| {
+    each(sample(1..4, 1), async |seed| {
         let cluster = Cluster::masterless_with_log(seed, small()).await;
         cluster.put(0, 0, Bytes::new()).await;
         cluster.converge().await;

@@ -7,9 +7,10 @@ use polyfs_net::find::{FindError, Finder};
 use polyfs_net::links::cluster_at;
 use polyfs_schema::ids::NodeId;
 
+use crate::nodes::support::cluster::{Cluster, name};
 use crate::nodes::support::handmade::*;
 use crate::nodes::support::masterless::*;
-use crate::nodes::support::{each, once, seeds, time};
+use crate::nodes::support::{each, once, sample, time};
 
 #[test]
 fn two_mounts_outside_share_files_and_recall_each_other() {
@@ -33,7 +34,7 @@ fn two_mounts_outside_share_files_and_recall_each_other() {
 
 #[test]
 fn a_mount_outside_outlives_any_node() {
-    each(seeds(60..63), async |seed| {
+    each(sample(60..63, 1), async |seed| {
         let mut cluster = Cluster::masterless(seed).await;
         bootstrap_cluster(&cluster).await;
         let mount = Mount::outside(&cluster, "c1").await;

@@ -12,7 +12,8 @@ use polyfs_schema::limits::CONFIRMED_FOR;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Answer, MetaQuery, RequestBody};
 
-use crate::nodes::support::masterless::{GROUP, *};
+use crate::nodes::support::cluster::{Cluster, name};
+use crate::nodes::support::masterless::*;
 use crate::nodes::support::{once, time};
 
 /// Whether a node serves a local read.

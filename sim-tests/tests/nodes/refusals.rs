@@ -12,6 +12,7 @@ use polyfs_net::wire::{
 use polyfs_schema::ids::{BootNumber, NodeId, ReplicaId, StoreId};
 use polyfs_schema::level::Levels;
 
+use crate::nodes::support::cluster::Cluster;
 use crate::nodes::support::masterless::*;
 use crate::nodes::support::{once, time};
 

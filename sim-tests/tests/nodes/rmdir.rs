@@ -5,8 +5,8 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, RenameMode, Reply};
 
+use crate::nodes::support::cluster::Cluster;
 use crate::nodes::support::handmade::*;
-use crate::nodes::support::masterless::*;
 use crate::nodes::support::once;
 
 fn remove(dir: Ino, name: &str, victim: Option<Ino>) -> Call {

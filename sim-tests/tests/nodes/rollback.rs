@@ -15,7 +15,7 @@ use polyfs_store::wal;
 
 use crate::nodes::digests::{compare, operator};
 use crate::nodes::support::cluster::{Cluster, store_config};
-use crate::nodes::support::{data_dir, disk, each, once, time};
+use crate::nodes::support::{data_dir, disk, each, once, sample, time};
 
 pub(crate) async fn wait(seconds: u64) {
     time::sleep(Duration::from_secs(seconds)).await;
@@ -352,7 +352,7 @@ fn failed_starts_do_not_hide_a_rollback() {
 
 #[test]
 fn nothing_is_lost_when_all_nodes_start_together() {
-    each(0..3, async |seed| {
+    each(sample(0..3, 1), async |seed| {
         let mut cluster = three_nodes(seed, Levels::BUILD).await;
         cluster.kill(3).await;
         let image = snapshot(&cluster.dirs[&2]);

@@ -10,7 +10,7 @@ use polyfs_schema::vfs::Call;
 
 use crate::nodes::support::cluster::{Cluster, leave_free};
 use crate::nodes::support::masterless::{GROUP, NODES};
-use crate::nodes::support::{each, once, time};
+use crate::nodes::support::{each, once_serially, time};
 
 const FILES: usize = 40;
 const FILE_BYTES: usize = 2 << 20;
@@ -30,7 +30,7 @@ fn used(cluster: &Cluster) -> Vec<u64> {
 
 #[test]
 fn every_node_reclaims_the_space_of_removed_files() {
-    once(async || {
+    once_serially(async || {
         let mut cluster = Cluster::bootstrap(60).await;
         cluster.join().await;
         cluster.join().await;
@@ -82,7 +82,7 @@ async fn write_over(cluster: &Cluster, fill: u8) {
 /// A snapshot is read from a view, which pins everything that is freed after it.
 #[test]
 fn a_snapshot_for_a_full_disk_keeps_no_space_at_its_sender() {
-    once(async || {
+    once_serially(async || {
         let mut cluster = Cluster::masterless(61).await;
         cluster.put(0, 0, Bytes::new()).await;
         cluster.converge().await;

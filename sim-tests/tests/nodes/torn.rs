@@ -6,7 +6,8 @@ use bytes::Bytes;
 use polyfs_store::memory::MemoryDir;
 use polyfs_store::wal;
 
-use crate::nodes::support::masterless::{GROUP, *};
+use crate::nodes::support::cluster::{Cluster, name, store_config};
+use crate::nodes::support::masterless::*;
 use crate::nodes::support::{data_dir, each, once, time};
 
 const BLOCK: usize = 4096;

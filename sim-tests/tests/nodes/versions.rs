@@ -11,7 +11,7 @@ use polyfs_schema::ids::ClusterId;
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::waypoint::{Answer, Request};
 
-use crate::nodes::support::masterless::*;
+use crate::nodes::support::cluster::Cluster;
 use crate::nodes::support::{Fabric, once};
 
 const NEWER: u16 = WIRE_VERSION + 1;

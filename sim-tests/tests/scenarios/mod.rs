@@ -2,29 +2,20 @@
 
 use std::ops::Range;
 
-use polyfs_model::failure::said;
 use polyfs_sim_tests::cluster::{self, Fault, Plan};
 
 use crate::support;
 
-/// Each seed holds, and has come to what it is about.
-fn holds(plan: &Plan, seeds: Range<u64>, mark: &str) {
-    support::show_log();
-    for seed in support::wanted(seeds) {
-        let run = std::panic::catch_unwind(|| cluster::scenario(seed, plan.clone()));
-        let run =
-            run.unwrap_or_else(|panic| panic!("seed {seed} failed: {}", said(panic.as_ref())));
-        if let Err(wrong) = run.judge() {
-            panic!("{}seed {seed} failed: {wrong}", run.story);
-        }
-        assert!(run.marks.times(mark) > 0, "never happened: {mark}");
-    }
+/// Each seed must pass and reach the mark.
+fn check(plan: &Plan, seeds: Range<u64>, mark: &str) {
+    support::sweep(seeds, 1)
+        .run(|seed| support::check(&cluster::scenario(seed, plan.clone()), &[mark]));
 }
 
 /// Seeds 26 and 64: the one that started second took itself for the master, asked nobody else, and went on.
 #[test]
 fn of_the_master_and_its_copy_one_ends() {
-    holds(
+    check(
         &Plan::of(Fault::Copied),
         0..4,
         "copy of a data directory refused",
@@ -37,12 +28,12 @@ fn buffered_writes_outlast_long_outages() {
         rounds: 4,
         ..Plan::of(Fault::LongOutage)
     };
-    holds(&plan, 0..1, "writes saved after a takeover");
+    check(&plan, 0..1, "writes saved after a takeover");
 }
 
 #[test]
 fn a_live_snapshot_rollback_that_a_peer_can_detect_loses_nothing() {
-    holds(
+    check(
         &Plan::of(Fault::LiveRollback),
         0..2,
         "rollback detected by a peer",
@@ -56,7 +47,7 @@ fn full_disks_are_emptied() {
         bulk: true,
         ..Plan::of(Fault::Full)
     };
-    holds(&plan, 0..1, "deleted when full");
+    check(&plan, 0..1, "deleted when full");
 }
 
 /// Seed 87: a node with replicas of two regions was full before the others. Their snapshots for it never ended, and kept all that
@@ -69,7 +60,7 @@ fn a_snapshot_for_a_full_disk_keeps_no_space() {
         bulk: true,
         ..Plan::of(Fault::Waypoint)
     };
-    holds(&plan, 0..1, "deleted when full");
+    check(&plan, 0..1, "deleted when full");
 }
 
 #[test]
@@ -78,7 +69,7 @@ fn calls_go_on_soon_when_the_leaders_disk_stands_still() {
         rounds: 3,
         ..Plan::of(Fault::Stall)
     };
-    holds(&plan, 0..1, "gap under the fault of one node judged");
+    check(&plan, 0..1, "gap under the fault of one node judged");
 }
 
 /// The next leader waited a whole lease term for that mount, after its election.
@@ -89,7 +80,7 @@ fn calls_go_on_soon_when_a_leader_dies_with_its_mount() {
             mount_inside: Some(node),
             ..Plan::of(Fault::LeaderCrash)
         };
-        holds(&plan, 0..1, "gap under the fault of one node judged");
+        check(&plan, 0..1, "gap under the fault of one node judged");
     }
 }
 
@@ -104,7 +95,7 @@ fn splitting(fault: Fault) -> Plan {
 
 #[test]
 fn who_was_born_of_a_split_outlives_a_power_cut() {
-    holds(
+    check(
         &splitting(Fault::BirthCut),
         0..1,
         "power cut during a split",
@@ -117,7 +108,7 @@ fn who_has_missed_a_split_gets_all_its_pieces() {
         rounds: 3,
         ..splitting(Fault::SplitMissed)
     };
-    holds(&plan, 0..1, "split passed over");
+    check(&plan, 0..1, "split passed over");
 }
 
 #[test]
@@ -126,7 +117,7 @@ fn quiet_groups_elect_when_their_leader_is_gone() {
         rounds: 6,
         ..splitting(Fault::LeaderCrash)
     };
-    holds(&plan, 1..2, "quiet group forsaken");
+    check(&plan, 1..2, "quiet group forsaken");
 }
 
 #[test]
@@ -135,7 +126,7 @@ fn shelved_groups_go_on_under_their_leader() {
         rounds: 8,
         ..splitting(Fault::Handover)
     };
-    holds(&plan, 0..1, "shelved leader went on");
+    check(&plan, 0..1, "shelved leader went on");
 }
 
 #[test]
@@ -144,23 +135,17 @@ fn a_late_birth_overwrites_nothing() {
         rounds: 5,
         ..splitting(Fault::SplitLagged)
     };
-    holds(&plan, 1..2, "split while a node lagged");
+    check(&plan, 1..2, "split while a node lagged");
 }
 
 #[test]
 fn regions_keep_a_dead_voter_that_no_node_can_replace() {
-    support::show_log();
-    for seed in support::wanted(0..1) {
-        let run = cluster::replacement::lose_one_of_five_voters(seed);
-        assert_eq!(run.judge(), Ok(()), "seed {seed}\n{}", run.story);
-    }
+    support::sweep(0..1, 1)
+        .run(|seed| support::check(&cluster::replacement::lose_one_of_five_voters(seed), &[]));
 }
 
 #[test]
 fn the_advice_of_the_status_ends_the_wait_for_a_replacement() {
-    support::show_log();
-    for seed in support::wanted(0..1) {
-        let run = cluster::replacement::lose_the_fifth_node(seed);
-        assert_eq!(run.judge(), Ok(()), "seed {seed}\n{}", run.story);
-    }
+    support::sweep(0..1, 1)
+        .run(|seed| support::check(&cluster::replacement::lose_the_fifth_node(seed), &[]));
 }

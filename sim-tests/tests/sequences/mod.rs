@@ -1,107 +1,39 @@
-//! Every sequence of up to two operations with a power cut at every write and sync; POLYFS_DEPTH=3 makes it three. A
-//! sequence's number stands where others have a seed: POLYFS_SEED=N tries one, POLYFS_SEEDS=A..B several (B excluded).
-
-use std::sync::atomic::{AtomicBool, Ordering};
+//! Every sequence of up to two operations, with a power cut at every write and sync. `POLYFS_DEPTH=3` allows three. A
+//! sequence's number serves as its seed.
 
 use polyfs_sim_tests::sequences::{Effort, Sequences};
 
 use crate::support;
 
-/// The sequences are shared by so many tests, which run side by side.
-const PARTS: u64 = 8;
+/// The distance between the sampled sequences. It is prime, so that both operations vary.
+const STRIDE: u64 = 89;
 
 fn depth() -> usize {
     let asked = std::env::var("POLYFS_DEPTH").ok();
     asked.map_or(2, |depth| depth.parse().expect("POLYFS_DEPTH is a number"))
 }
 
-fn part(part: u64) {
-    static IS_TAKEN: AtomicBool = AtomicBool::new(false);
-    support::show_log();
-    let requested = support::requested();
-    // The first test takes all requested sequences: listing them in every test costs more than running a few.
-    if requested.is_some() && IS_TAKEN.swap(true, Ordering::Relaxed) {
-        return;
-    }
+#[test]
+fn seeds() {
     let mut sequences = Sequences::new(depth());
-    let own = match requested {
-        Some(numbers) => Vec::from_iter(
-            sequences
-                .part(0, 1)
-                .into_iter()
-                .filter(|it| numbers.contains(it)),
-        ),
-        None => sequences.part(part, PARTS),
-    };
     let count = sequences.count();
-    // `cargo xtask sim` matches this text.
+    let existing = 1..=count as u64;
+    let is_selected = |number: &u64| polyfs_seeds::runs_all() || number % STRIDE == 1;
+    let (mut ran, mut total) = (0, Effort::default());
+    support::sweep(existing.clone().filter(is_selected), count).run(|number| {
+        if existing.contains(&number) {
+            let effort = sequences
+                .run(number)
+                .unwrap_or_else(|error| panic!("{error}"));
+            ran += 1;
+            total.cuts += effort.cuts;
+            total.starts += effort.starts;
+        }
+    });
+    // `cargo xtask sim` matches both texts.
     assert!(
-        !own.is_empty(),
+        ran > 0,
         "no such sequence: at this POLYFS_DEPTH they have the numbers 1 to {count}"
     );
-    let (mut failed, mut all) = (Vec::new(), Effort::default());
-    for number in &own {
-        if failed.len() >= support::failures_max() {
-            break;
-        }
-        match sequences.run(*number) {
-            Ok(Effort { cuts, starts }) => {
-                all.cuts += cuts;
-                all.starts += starts;
-            }
-            Err(wrong) => {
-                println!("seed {number} failed: {wrong}");
-                failed.push(*number);
-            }
-        }
-    }
-    println!("{} of {count} sequences: {all:?}", own.len());
-    assert!(failed.is_empty(), "sequences {failed:?} failed");
-}
-
-#[test]
-fn seeds_0() {
-    part(0);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_1() {
-    part(1);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_2() {
-    part(2);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_3() {
-    part(3);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_4() {
-    part(4);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_5() {
-    part(5);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_6() {
-    part(6);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_7() {
-    part(7);
+    println!("{ran} of {count} sequences: {total:?}");
 }

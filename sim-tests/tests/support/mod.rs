@@ -1,43 +1,70 @@
-//! What both swarms need: which seeds are wanted, and a seed in a process of its own.
+//! Runs and checks seeds, and compares the runs of a seed in two processes.
 
 use std::ops::Range;
 use std::process::Command;
 
-pub(crate) use polyfs_seeds::{requested, wanted};
+use polyfs_model::marks::{Marks, Table};
+use polyfs_seeds::Sweep;
+pub(crate) use polyfs_seeds::wanted;
+use polyfs_sim_tests::cluster::Run;
 pub(crate) use polyfs_sim_tests::logging::show_log;
 
-/// Set in a child: the seed it runs.
-pub(crate) const CHILD: &str = "POLYFS_SIM_CHILD";
-/// How the lines of a child begin that are its trace.
+/// In a child process, the seed to run.
+const CHILD: &str = "POLYFS_SIM_CHILD";
+/// The prefix of the lines that hold a child's trace.
 const EVENT: &str = "event ";
-/// So many of the wanted seeds are run twice.
-const SAMPLE: usize = 3;
+/// The most seeds whose traces one test compares.
+const COMPARED_MAX: usize = 3;
 /// A run has at least so many events.
 const EVENTS_MIN: usize = 10_000;
 
-/// After so many failed seeds a test gives up: POLYFS_FAILURES, else never.
-pub(crate) fn failures_max() -> usize {
-    let asked = std::env::var("POLYFS_FAILURES").ok();
-    asked.map_or(usize::MAX, |number| {
-        number.parse().expect("POLYFS_FAILURES is a number")
-    })
+/// A [`Sweep`] that prints the log which `POLYFS_LOG` selects.
+pub(crate) fn sweep(all: impl IntoIterator<Item = u64>, sample: usize) -> Sweep {
+    show_log();
+    Sweep::new(all, sample)
 }
 
-/// The seed a child is to run.
-pub(crate) fn of_child() -> Option<u64> {
-    let seed = std::env::var(CHILD).ok()?;
-    Some(seed.parse().expect("a seed is a number"))
+/// The names of all marks in a table.
+pub(crate) fn all_marks(table: &Table) -> Vec<&'static str> {
+    table
+        .iter()
+        .flat_map(|(_, marks)| *marks)
+        .copied()
+        .collect()
 }
 
-/// In a child: tells what the parent compares.
-pub(crate) fn tell(trace: &[String]) {
-    println!("\n{EVENT}{}", trace.join(&format!("\n{EVENT}")));
+/// The `required` marks that have not occurred.
+pub(crate) fn missing<'a>(marks: &Marks, required: &[&'a str]) -> Vec<&'a str> {
+    required
+        .iter()
+        .copied()
+        .filter(|mark| marks.times(mark) == 0)
+        .collect()
 }
 
-/// Runs the first few seeds in two processes each, and compares every event.
-pub(crate) fn assert_same_traces(seeds: Range<u64>, child: &str) {
-    for seed in seeds.take(SAMPLE) {
-        let (one, other) = (in_child(seed, child), in_child(seed, child));
+/// Panics unless the run passes its checkers and has reached the `required` marks.
+pub(crate) fn check(run: &Run, required: &[&str]) {
+    println!(
+        "{} nodes, {:?}, {:?} simulated",
+        run.plan.nodes, run.struck, run.took
+    );
+    if let Err(error) = run.judge() {
+        panic!("{error}\n{}", run.story);
+    }
+    let missing = missing(&run.marks, required);
+    assert!(missing.is_empty(), "never happened: {missing:?}");
+}
+
+/// Compares every event of a seed in two child processes. They run `test`, which must be the calling test.
+pub(crate) fn assert_deterministic(test: &str, seeds: Range<u64>, trace: fn(u64) -> Vec<String>) {
+    if let Ok(seed) = std::env::var(CHILD) {
+        let trace = trace(seed.parse().expect("a seed is a number"));
+        // With one write: the standard output flushes each line.
+        let text = trace.join(&format!("\n{EVENT}"));
+        return println!("\n{EVENT}{text}");
+    }
+    for seed in seeds.take(COMPARED_MAX) {
+        let (one, other) = (in_child(seed, test), in_child(seed, test));
         assert!(one.len() >= EVENTS_MIN, "only {} events", one.len());
         if let Some(difference) = first_difference(&one, &other) {
             panic!("seed {seed} in two processes: {difference}");
@@ -54,10 +81,10 @@ fn first_difference(one: &[String], other: &[String]) -> Option<String> {
     ))
 }
 
-fn in_child(seed: u64, child: &str) -> Vec<String> {
+fn in_child(seed: u64, test: &str) -> Vec<String> {
     let program = std::env::current_exe().expect("a test knows its program");
     let output = Command::new(program)
-        .args(["--exact", child, "--nocapture"])
+        .args(["--exact", test, "--nocapture"])
         .env(CHILD, seed.to_string())
         .output()
         .expect("a test can run itself");

@@ -1,4 +1,4 @@
-//! Volume tokens. POLYFS_SEEDS=A..B runs other seeds.
+//! Volume tokens.
 
 use polyfs_sim_tests::cluster::{Fault, Plan, tokens};
 
@@ -6,13 +6,11 @@ use crate::support;
 
 #[test]
 fn nodes_confine_a_token_to_its_rights() {
-    support::show_log();
-    support::wanted(0..2).for_each(tokens::check_isolation);
+    support::sweep(0..2, 1).run(tokens::check_isolation);
 }
 
 #[test]
 fn token_mounts_are_linearizable_under_faults() {
-    support::show_log();
     let plan = Plan {
         mounts_outside: 3,
         rounds: 3,
@@ -24,10 +22,5 @@ fn token_mounts_are_linearizable_under_faults() {
         ],
         ..Plan::of(Fault::LeaderCrash)
     };
-    for seed in support::wanted(0..2) {
-        let run = tokens::scenario(seed, plan.clone());
-        if let Err(wrong) = run.judge() {
-            panic!("{}seed {seed} failed: {wrong}", run.story);
-        }
-    }
+    support::sweep(0..2, 1).run(|seed| support::check(&tokens::scenario(seed, plan.clone()), &[]));
 }

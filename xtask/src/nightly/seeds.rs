@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn the_count_of_sequences_follows_the_name_of_the_test() {
-        let text = "test sequences::seeds_0 ... 250 of 39000 sequences: Effort { cuts: 9 }\nok";
+        let text = "test sequences::seeds ... 250 of 39000 sequences: Effort { cuts: 9 }\nok";
         assert_eq!(sequence_counts(text), Some((250, 39_000)));
         assert_eq!(sequence_counts("running 8 tests"), None);
     }

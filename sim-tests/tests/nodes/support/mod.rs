@@ -16,6 +16,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
+use parking_lot::Mutex;
 use polyfs_runtime_sim::{SimDir, World};
 use polyfs_store::memory::MemoryDir;
 
@@ -42,6 +43,13 @@ pub(crate) fn each(
 pub(crate) fn once(test: impl AsyncFnOnce() + Send + 'static) {
     let seed = seeds(0..1).start;
     run(seed, Box::new(move || Box::pin(test())));
+}
+
+/// As [`once`], for a test that takes up to 1 GB. Only one of those runs at a time.
+pub(crate) fn once_serially(test: impl AsyncFnOnce() + Send + 'static) {
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock();
+    once(test);
 }
 
 fn run(seed: u64, test: Box<dyn FnOnce() -> LocalBoxFuture<'static, ()> + Send>) {

@@ -41,11 +41,11 @@ impl Mount {
     pub(crate) async fn call(&self, call: Call) -> Outcome {
         let (done, wait) = oneshot::channel();
         let told = move |outcome| drop(done.send(outcome));
-        let (begin, what) = (time::Instant::now(), format!("{call:.60?}"));
-        self.client.call(call, Box::new(told));
+        let begin = time::Instant::now();
+        self.client.call(call.clone(), Box::new(told));
         let outcome = wait.await.expect("a call has an outcome");
         if begin.elapsed() > Duration::from_secs(1) {
-            let what: String = what.chars().take(100).collect();
+            let what: String = format!("{call:?}").chars().take(100).collect();
             println!("{:?} for {what}", begin.elapsed());
         }
         outcome
