@@ -7,12 +7,8 @@
 )]
 
 mod barriers;
-mod batches;
-mod cached_queries;
-mod clones;
 mod cluster;
 mod content;
-mod copy;
 mod deadlines;
 mod denied;
 mod exclusive;
@@ -23,20 +19,12 @@ mod interrupts;
 mod locks;
 mod lost_leases;
 mod lost_locks;
-mod mkdir;
 mod names;
 mod open_prediction;
 mod outages;
 mod own_writes;
 mod pages;
-mod posix;
-mod prefetch;
-mod real;
 mod reclaim;
-mod replica_reads;
-mod replicated;
 mod slow_links;
-mod splits;
-mod tails;
 mod times;
 mod truncation;

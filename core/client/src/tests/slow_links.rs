@@ -7,13 +7,12 @@ use bytes::Bytes;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::limits::{CALL_DEADLINE, PROGRESS_ROUND, WRITE_BACK_BYTES_MAX};
 use polyfs_schema::place::Ino;
-use polyfs_schema::request::{Answer, Refusal, Space};
+use polyfs_schema::request::Space;
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Call, Handle, Reply};
 
 use super::content::{create, start_sync};
 use super::harness::Net;
-use super::real::Real;
 use crate::LinkSample;
 use crate::port::{CallId, Input};
 
@@ -233,32 +232,4 @@ fn a_slow_unmount_reports_progress_to_a_recall_and_saves_everything() {
     assert_eq!(net.cluster.flushed, [PROGRESS_ROUND; 2]);
     assert!(net.run_until(100 * SECOND, |net| net.gone == [0]));
     assert_eq!(net.cluster.inodes[&file.0].attr.size, 16 * MIB);
-}
-
-#[test]
-fn a_call_waits_for_as_long_as_the_lease_holder_makes_progress() {
-    let mut real = Real::new();
-    real.held_back = Some(vec![]);
-    let call = real.start(Call::GetAttr {
-        ino: super::real::ROOT,
-    });
-    for second in 1..=100_u8 {
-        for response in real.held_back.replace(vec![]).unwrap() {
-            if let Input::Answer { message, .. } = response {
-                let (answer, payload) =
-                    (Answer::Refused(Refusal::Busy), vec![second.min(60)].into());
-                real.input(Input::Answer {
-                    message,
-                    answer,
-                    payload,
-                });
-            }
-        }
-        assert_eq!(
-            real.client.parts.env.deadlines.of(call).is_some(),
-            second < 90,
-            "at {second} s"
-        );
-        real.pass(SECOND);
-    }
 }

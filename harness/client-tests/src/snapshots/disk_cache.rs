@@ -1,9 +1,7 @@
-//! Each component of the disk cache's key, and damaged or stalled lookups. These tests need a world with many mounts.
+//! Each component of the disk cache's key, and damaged or stalled lookups. These tests need a cluster with many mounts.
 
-use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
-use alloc::{format, vec};
-use core::time::Duration;
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_client::disk_cache::{CacheRequest, EntryKey, LookupId};
@@ -13,11 +11,11 @@ use polyfs_schema::ids::ClusterId;
 use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::request::{MetaOp, MetaQuery, RequestBody};
 use polyfs_schema::vfs::{Call, OpenFlags, Reply};
-use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
-use super::world::World;
-use super::{ROOT, make, open};
+use super::{make, open, two_regions};
+use crate::calls;
+use crate::cluster::{Cluster, ROOT};
+use crate::rng::Rng;
 
 const FILE_BYTES: usize = 10_000;
 const WRITER: usize = 0;
@@ -25,7 +23,7 @@ const READER: usize = 1;
 
 /// One file, and a cache that all mounts share.
 struct Fixture {
-    world: World,
+    cluster: Cluster,
     ino: Ino,
     entries: BTreeMap<EntryKey, Vec<u8>>,
     /// While this is set, lookups wait here.
@@ -33,14 +31,14 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn new(cluster: u128) -> Self {
-        let mut world = World::new();
-        for client in &mut world.clients {
-            client.use_disk_cache(ClusterId(cluster));
+    fn new(cluster_id: u128) -> Self {
+        let mut cluster = two_regions();
+        for client in &mut cluster.clients {
+            client.use_disk_cache(ClusterId(cluster_id));
         }
-        let ino = make(&mut world, WRITER, ROOT, "f", FileKind::Regular);
+        let ino = make(&mut cluster, WRITER, ROOT, "f", FileKind::Regular);
         Self {
-            world,
+            cluster,
             ino,
             entries: BTreeMap::new(),
             stalled: None,
@@ -59,21 +57,21 @@ impl Fixture {
     }
 
     fn mount(&mut self, snapshot: Option<&str>) -> usize {
-        let mount = self.world.mount(snapshot);
-        self.world.clients[mount].use_disk_cache(ClusterId(1));
+        let mount = self.cluster.mount(snapshot);
+        self.cluster.clients[mount].use_disk_cache(ClusterId(1));
         mount
     }
 
     fn call(&mut self, mount: usize, call: Call) -> Reply {
-        let id = self.world.start(mount, call);
+        let id = self.cluster.start_on(mount, call);
         loop {
-            while let Some(request) = self.world.clients[mount].poll_cache_request() {
+            while let Some(request) = self.cluster.clients[mount].poll_cache_request() {
                 self.serve(mount, request);
             }
-            if let Some(outcome) = self.world.outcomes.remove(&id) {
+            if let Some(outcome) = self.cluster.take_outcome(id) {
                 return outcome.unwrap();
             }
-            self.world.pass(1);
+            self.cluster.pass_millis(1);
         }
     }
 
@@ -100,25 +98,16 @@ impl Fixture {
     }
 
     fn respond(&mut self, mount: usize, id: LookupId, data: Option<Bytes>) {
-        self.world.clients[mount].on_cache_lookup(self.world.now, id, data);
-        self.world.feed(mount, Input::Tick);
+        self.cluster.clients[mount].on_cache_lookup(self.cluster.now, id, data);
+        self.cluster.input_on(mount, Input::Tick);
     }
 
     /// Writes the whole file and calls fdatasync. Returns the call that closes it.
     fn write(&mut self, mount: usize, byte: u8) -> Call {
         let (ino, flags) = (self.ino, OpenFlags::READ_WRITE);
-        let handle = open(&mut self.world, mount, Call::Open { ino, flags });
+        let handle = open(&mut self.cluster, mount, Call::Open { ino, flags });
         let data = vec![byte; FILE_BYTES].into();
-        self.call(
-            mount,
-            Call::Write {
-                ino,
-                handle,
-                offset: Some(0),
-                data,
-                mapped: false,
-            },
-        );
+        self.call(mount, calls::write((ino, handle), Some(0), data));
         self.call(
             mount,
             Call::Sync {
@@ -127,11 +116,7 @@ impl Fixture {
                 data_only: true,
             },
         );
-        Call::Release {
-            ino,
-            handle,
-            owner: None,
-        }
+        calls::release((ino, handle))
     }
 
     fn fill(&mut self, mount: usize, byte: u8) {
@@ -147,13 +132,17 @@ impl Fixture {
                 RequestBody::MetaOp(MetaOp::TrackedContent { .. } | MetaOp::Batch(_))
             )
         };
-        self.world.sent.clear();
+        self.cluster.trace.sent.clear();
         self.write(WRITER, byte);
         assert_eq!(self.sent(commits), 0);
     }
 
     fn sent(&self, matches: impl Fn(&RequestBody) -> bool) -> usize {
-        self.world.sent.iter().filter(|body| matches(body)).count()
+        self.cluster
+            .trace
+            .requests()
+            .filter(|body| matches(body))
+            .count()
     }
 
     fn network_reads(&self) -> usize {
@@ -168,26 +157,11 @@ impl Fixture {
                 ..OpenFlags::default()
             },
         );
-        let handle = open(&mut self.world, mount, Call::Open { ino, flags });
-        let Reply::Data(data) = self.call(
-            mount,
-            Call::Read {
-                ino,
-                handle,
-                offset,
-                size,
-            },
-        ) else {
+        let handle = open(&mut self.cluster, mount, Call::Open { ino, flags });
+        let Reply::Data(data) = self.call(mount, calls::read((ino, handle), offset, size)) else {
             panic!("a read returns data")
         };
-        self.call(
-            mount,
-            Call::Release {
-                ino,
-                handle,
-                owner: None,
-            },
-        );
+        self.call(mount, calls::release((ino, handle)));
         data
     }
 
@@ -207,7 +181,7 @@ impl Fixture {
 #[test]
 fn a_remount_reads_from_the_cache_until_the_file_changes() {
     let mut fixture = Fixture::warm();
-    fixture.world.feed(READER, Input::Unmount);
+    fixture.cluster.input_on(READER, Input::Unmount);
     let mount = fixture.mount(None);
     assert_eq!(fixture.expect(mount, 1), 0);
     fixture.overwrite_without_commit(2);
@@ -225,7 +199,7 @@ fn a_writer_reads_its_own_overwrite() {
 fn the_overwrite_of_a_crashed_mount_is_seen() {
     let mut fixture = Fixture::warm();
     fixture.overwrite_without_commit(2);
-    fixture.world.crashed.insert(WRITER);
+    fixture.cluster.faults.crashed.insert(WRITER);
     fixture.expect(READER, 2);
 }
 
@@ -233,29 +207,32 @@ fn the_overwrite_of_a_crashed_mount_is_seen() {
 fn an_overwrite_is_seen_after_an_unmount_that_could_not_commit_its_mtime() {
     let mut fixture = Fixture::warm();
     fixture.overwrite_without_commit(2);
-    fixture.world.delays = |packet| {
+    fixture.cluster.network.hold(|packet| {
         matches!(
             packet.body(),
             Some(RequestBody::MetaOp(
                 MetaOp::TrackedContent { .. } | MetaOp::Batch(_)
             ))
         )
-    };
-    fixture.world.clients[WRITER].set_timeout(Some(Duration::from_secs(1)));
-    fixture.world.feed(WRITER, Input::Unmount);
-    fixture.world.pass(3000);
+    });
+    fixture.cluster.clients[WRITER].set_timeout(Some(Duration::from_secs(1)));
+    fixture.cluster.input_on(WRITER, Input::Unmount);
+    fixture.cluster.pass_millis(3000);
     fixture.expect(READER, 2);
 }
 
 #[test]
 fn a_snapshot_holds_an_overwrite_that_its_inode_does_not_show() {
     let mut fixture = Fixture::warm();
-    fixture.world.delays = |packet| packet.is_hold_for(WRITER);
-    fixture.world.begin_snapshot("s");
-    fixture.world.pass(20);
+    fixture
+        .cluster
+        .network
+        .hold(|packet| packet.is_hold_for(WRITER));
+    fixture.cluster.begin_snapshot("s");
+    fixture.cluster.pass_millis(20);
     fixture.overwrite_without_commit(2);
-    fixture.world.delays = |_| false;
-    fixture.world.await_snapshot().unwrap();
+    fixture.cluster.release_held();
+    fixture.cluster.await_snapshot().unwrap();
     fixture.fill(WRITER, 3);
     let mount = fixture.mount(Some("s"));
     fixture.expect(mount, 2);
@@ -271,7 +248,7 @@ fn a_recreated_or_rolled_back_cluster_misses() {
             entries: Fixture::warm().entries,
             ..Fixture::new(cluster)
         };
-        fixture.world.now.wall.seconds += later_seconds;
+        fixture.cluster.now.wall.seconds += later_seconds;
         fixture.fill(WRITER, 2);
         fixture.expect(READER, 2);
     }
@@ -280,7 +257,7 @@ fn a_recreated_or_rolled_back_cluster_misses() {
 #[test]
 fn a_stalled_cache_is_bypassed_until_it_responds() {
     let mut fixture = Fixture::warm();
-    fixture.world.clients[READER].set_timeout(Some(Duration::from_secs(1)));
+    fixture.cluster.clients[READER].set_timeout(Some(Duration::from_secs(1)));
     fixture.stalled = Some(Vec::new());
     assert_eq!(
         [fixture.expect(READER, 1), fixture.expect(READER, 1)],
@@ -297,7 +274,7 @@ fn prefetches_fill_and_use_the_cache() {
     let mut fixture = Fixture::warm();
     for number in 0..20 {
         fixture.ino = make(
-            &mut fixture.world,
+            &mut fixture.cluster,
             WRITER,
             ROOT,
             &format!("{number}"),
@@ -305,10 +282,10 @@ fn prefetches_fill_and_use_the_cache() {
         );
         fixture.fill(WRITER, 1);
     }
-    fixture.world.feed(WRITER, Input::Unmount);
+    fixture.cluster.input_on(WRITER, Input::Unmount);
     for network_reads in [20, 0] {
         let (mount, ino) = (fixture.mount(None), ROOT);
-        let handle = open(&mut fixture.world, mount, Call::OpenDir { ino });
+        let handle = open(&mut fixture.cluster, mount, Call::OpenDir { ino });
         let Reply::Entries(entries) = fixture.call(
             mount,
             Call::ReadDir {
@@ -321,7 +298,7 @@ fn prefetches_fill_and_use_the_cache() {
         ) else {
             panic!("a listing returns entries")
         };
-        fixture.world.sent.clear();
+        fixture.cluster.trace.sent.clear();
         for entry in &entries[2..] {
             fixture.ino = entry.ino;
             fixture.expect(mount, 1);
@@ -339,8 +316,8 @@ fn prefetches_fill_and_use_the_cache() {
 #[test]
 fn random_writes_crashes_and_damage_change_no_read() {
     for seed in polyfs_seeds::wanted(0..10) {
-        let (mut fixture, mut rng) = (Fixture::warm(), SplitMix64::seed_from_u64(seed));
-        let mut below = |bound: u64| rng.next_u64() % bound;
+        let (mut fixture, mut rng) = (Fixture::warm(), Rng::new(seed));
+        let mut below = |bound: u64| rng.below(bound as usize) as u64;
         let (mut mounts, mut byte) = ([WRITER, READER], 1);
         for _ in 0..100 {
             let mount = &mut mounts[below(2) as usize];
@@ -348,7 +325,7 @@ fn random_writes_crashes_and_damage_change_no_read() {
                 0 => {
                     byte += 1;
                     fixture.write(*mount, byte);
-                    fixture.world.crashed.insert(*mount);
+                    fixture.cluster.faults.crashed.insert(*mount);
                     *mount = fixture.mount(None);
                 }
                 1..4 => {

@@ -1,0 +1,309 @@
+//! The fixture: real clients and region leaders, a scripted master, and a network in simulated time.
+//!
+//! One node leads every region, and commits each proposal at once. Methods without a mount act on mount 0.
+
+mod master;
+mod mounts;
+mod network;
+mod regions;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use polyfs_client::Client;
+use polyfs_client::port::{CallId, Input};
+use polyfs_region::leader::port as leader;
+use polyfs_schema::command::CommandBody;
+use polyfs_schema::error::FsError;
+use polyfs_schema::ids::{GroupId, NodeId, SessionId, VolumeId};
+use polyfs_schema::level::Level;
+use polyfs_schema::place::{Bucket, Ino, Place, Salt};
+use polyfs_schema::request::{RecallKind, RequestBody};
+use polyfs_schema::security::Rights;
+use polyfs_schema::snapshot::{SnapshotError, VolumeEra};
+use polyfs_schema::time::{Instant, Now, Timestamp};
+use polyfs_schema::vfs::Outcome;
+use polyfs_schema::volume::VolumeSettings;
+
+use self::master::Master;
+use self::network::Network;
+pub(crate) use self::network::Packet;
+pub(crate) use self::regions::Follower;
+use self::regions::{Region, Requester};
+
+pub(crate) const VOLUME: VolumeId = VolumeId::DEFAULT;
+/// The volume's root directory, and its salt.
+pub(crate) const ROOT: Ino = Ino::new(Place::new(Bucket(1), 0), 1);
+pub(crate) const SALT: Salt = Salt(7);
+pub(crate) const LEADER: NodeId = NodeId(1);
+pub(crate) const FOLLOWER: NodeId = NodeId(2);
+/// The first metadata region. The children of splits get the next numbers.
+pub(crate) const META: GroupId = GroupId(1);
+const DATA: GroupId = GroupId(100);
+pub(crate) const MILLISECOND: Duration = Duration::from_millis(1);
+/// A test that waits longer than this hangs.
+const WAIT_MAX: Duration = Duration::from_secs(100);
+
+#[derive(Clone, Copy)]
+pub(crate) struct Config {
+    pub level: Level,
+    pub mounts: usize,
+    pub settings: VolumeSettings,
+    pub write_back_bytes_max: usize,
+    /// The latency towards a region.
+    pub request_latency: Duration,
+    /// The latency towards a mount.
+    pub response_latency: Duration,
+    /// Each region has a second replica that serves reads, and the transport reports every lost message.
+    pub has_follower: bool,
+}
+
+impl Config {
+    /// One mount, and no latency.
+    pub(crate) fn at(level: Level) -> Self {
+        Self {
+            level,
+            mounts: 1,
+            settings: VolumeSettings::default(),
+            write_back_bytes_max: 1 << 20,
+            request_latency: Duration::ZERO,
+            response_latency: Duration::ZERO,
+            has_follower: false,
+        }
+    }
+
+    /// Two mounts, and a round trip of a millisecond.
+    pub(crate) fn two_mounts(level: Level) -> Self {
+        Self {
+            mounts: 2,
+            write_back_bytes_max: 8 << 20,
+            request_latency: MILLISECOND,
+            ..Self::at(level)
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Faults {
+    /// The requests of mount 0 that match are lost.
+    pub drops: Option<fn(&RequestBody) -> bool>,
+    /// Recalls of this kind are lost.
+    pub lost_recalls: Option<RecallKind>,
+    /// No lease frame reaches this region.
+    pub lost_frames: Option<GroupId>,
+    /// The response to every data operation, although it is applied.
+    pub write_error: Option<FsError>,
+    /// Copies cannot read chunks with this number.
+    pub unreadable_chunk: Option<u64>,
+    /// These mounts receive no input.
+    pub crashed: BTreeSet<usize>,
+    pub follower: Follower,
+}
+
+/// A request of a mount.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Sent {
+    pub mount: usize,
+    pub node: NodeId,
+    pub body: RequestBody,
+}
+
+/// What has happened since a test last cleared it.
+#[derive(Default)]
+pub(crate) struct Trace {
+    pub sent: Vec<Sent>,
+    /// The log entries of all regions.
+    pub entries: Vec<CommandBody>,
+    /// The leaders' recalls and notices, lost ones included.
+    pub recalls: Vec<RecallKind>,
+    /// The number of calls that did not return at once.
+    pub waits: usize,
+    /// The file data that mounts have sent and received.
+    pub payload_bytes: usize,
+    /// The regions that the last lease frame named.
+    pub frame_regions: BTreeSet<GroupId>,
+    /// The volumes that could not be mounted.
+    pub refused: Vec<Vec<u8>>,
+    pub has_unmounted: bool,
+}
+
+impl Trace {
+    pub(crate) fn requests(&self) -> impl Iterator<Item = &RequestBody> {
+        self.sent.iter().map(|it| &it.body)
+    }
+
+    /// The number of metadata queries.
+    pub(crate) fn queries(&self) -> usize {
+        self.requests()
+            .filter(|it| matches!(it, RequestBody::MetaQuery(_)))
+            .count()
+    }
+
+    pub(crate) fn clear(&mut self) {
+        *self = Self::default();
+    }
+}
+
+pub(crate) struct Cluster {
+    pub now: Now,
+    pub clients: Vec<Client>,
+    pub master: Master,
+    pub network: Network,
+    pub faults: Faults,
+    pub trace: Trace,
+    /// The rights of the mounts' token, if they have one.
+    pub rights: Option<Rights>,
+    config: Config,
+    regions: BTreeMap<GroupId, Region>,
+    /// Indexed by the ID under which a leader knows a request.
+    requesters: Vec<Requester>,
+    outcomes: BTreeMap<CallId, Outcome>,
+    calls: u64,
+}
+
+/// What can be due. Simultaneous events happen in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Event {
+    Delivery,
+    LeaderTimer(GroupId),
+    MountTimer(usize),
+    MasterTimer,
+}
+
+impl Cluster {
+    pub(crate) fn at(level: Level) -> Self {
+        Self::new(Config::at(level))
+    }
+
+    pub(crate) fn new(config: Config) -> Self {
+        let now = Now {
+            mono: Instant(5_000_000_000),
+            wall: Timestamp {
+                seconds: 1000,
+                nanos: 0,
+            },
+        };
+        let mut cluster = Self {
+            now,
+            clients: Vec::new(),
+            master: Master::default(),
+            network: Network::new(config.request_latency, config.response_latency),
+            faults: Faults::default(),
+            trace: Trace::default(),
+            rights: None,
+            config,
+            regions: regions::bootstrap(config.level, now),
+            requesters: Vec::new(),
+            outcomes: BTreeMap::new(),
+            calls: 0,
+        };
+        cluster.publish_map();
+        for _ in 0..config.mounts {
+            cluster.mount(None);
+        }
+        cluster
+    }
+
+    pub(crate) fn pass(&mut self, span: Duration) {
+        let end = self.now.mono + span;
+        while self.step(end) {}
+        self.advance_to(end);
+    }
+
+    pub(crate) fn pass_millis(&mut self, millis: u64) {
+        self.pass(Duration::from_millis(millis));
+    }
+
+    /// Lets time pass until `poll` has a result.
+    #[track_caller]
+    pub(crate) fn until<T>(&mut self, mut poll: impl FnMut(&mut Self) -> Option<T>) -> T {
+        let end = self.now.mono + WAIT_MAX;
+        loop {
+            if let Some(result) = poll(self) {
+                return result;
+            }
+            assert!(self.step(end), "no result after {WAIT_MAX:?}");
+        }
+    }
+
+    /// Delivers the held packets, and holds no more.
+    pub(crate) fn release_held(&mut self) {
+        self.network.release(self.now.mono);
+        self.deliver_due();
+    }
+
+    pub(crate) fn begin_snapshot(&mut self, name: &str) {
+        self.master.begin_snapshot(name, self.now.mono);
+    }
+
+    pub(crate) fn await_snapshot(&mut self) -> Result<VolumeEra, SnapshotError> {
+        self.until(|it| it.master.snapshot_result.take())
+    }
+
+    pub(crate) fn snapshot(&mut self, name: &str) -> VolumeEra {
+        self.begin_snapshot(name);
+        self.await_snapshot().unwrap()
+    }
+
+    /// Ends the first session of mount 0, and waits until it has another. No requests are lost after that.
+    pub(crate) fn expire_session(&mut self) {
+        let session = SessionId(1);
+        self.master.ended.insert(session);
+        for _ in 0..4 {
+            self.drive_leader(META, leader::Input::SessionOver { session });
+            self.pass_millis(1000);
+        }
+        self.faults.drops = None;
+    }
+
+    /// Handles the next event, unless it is after `end`.
+    fn step(&mut self, end: Instant) -> bool {
+        let leaders = self.regions.iter().filter_map(|(group, region)| {
+            Some((region.leader.poll_timeout()?.0, Event::LeaderTimer(*group)))
+        });
+        let mounts = (0..self.clients.len())
+            .filter(|mount| !self.faults.crashed.contains(mount))
+            .filter_map(|it| Some((self.clients[it].poll_timeout()?.0, Event::MountTimer(it))));
+        let delivery = self.network.next_due().map(|at| (at, Event::Delivery));
+        let master = self.master.timeout().map(|at| (at, Event::MasterTimer));
+        let next = leaders.chain(mounts).chain(delivery).chain(master).min();
+        let Some((at, event)) = next.filter(|(at, _)| *at <= end) else {
+            return false;
+        };
+        self.advance_to(at.max(self.now.mono));
+        match event {
+            Event::Delivery => {}
+            Event::LeaderTimer(group) => self.drive_leader(group, leader::Input::Tick),
+            Event::MountTimer(mount) => self.drive_client(mount, Input::Tick),
+            Event::MasterTimer => {
+                for (session, notice) in self.master.tick(self.now) {
+                    self.notify(session, Input::Era { session, notice });
+                }
+            }
+        }
+        self.deliver_due();
+        true
+    }
+
+    fn advance_to(&mut self, mono: Instant) {
+        let wall = self.now.wall + mono.since(self.now.mono);
+        self.now = Now { mono, wall };
+    }
+
+    fn deliver_due(&mut self) {
+        while let Some(packet) = self.network.pop_due(self.now.mono) {
+            match packet {
+                Packet::ToMount(mount, input) => self.drive_client(mount, input),
+                Packet::ToLeader(group, input) => self.drive_leader(group, input),
+            }
+        }
+    }
+
+    fn send(&mut self, packet: Packet) {
+        self.network.send(self.now.mono, packet);
+    }
+
+    fn notify(&mut self, session: SessionId, input: Input) {
+        self.send(Packet::ToMount(self.master.mount_of(session), input));
+    }
+}

@@ -1,0 +1,171 @@
+//! Drives the clients: their calls, their outputs and their handovers.
+
+use std::time::Duration;
+
+use polyfs_client::port::{CallId, Input, Output};
+use polyfs_client::{Client, ClientConfig};
+use polyfs_schema::vfs::{Call, CallContext, Outcome};
+
+use super::{Cluster, MILLISECOND, Packet, Sent};
+
+impl Cluster {
+    /// Mounts the volume or one of its snapshots, and returns the mount's number.
+    pub(crate) fn mount(&mut self, snapshot: Option<&str>) -> usize {
+        let mount = self.clients.len();
+        let (config, seed) = (self.client_config(), mount as u64 + 1);
+        let mut client = match snapshot {
+            Some(name) => Client::at_snapshot(config, name, seed, self.now),
+            None => Client::new(config, seed, self.now),
+        };
+        client.set_level(self.config.level);
+        client.set_volume_settings(self.config.settings);
+        if self.config.has_follower {
+            client.use_reliable_transport();
+        }
+        self.clients.push(client);
+        self.input_on(mount, Input::Tick);
+        self.pass(self.config.response_latency * 5);
+        mount
+    }
+
+    fn client_config(&self) -> ClientConfig {
+        ClientConfig {
+            volume: "v".into(),
+            read_only: false,
+            write_back_bytes_max: self.config.write_back_bytes_max,
+        }
+    }
+
+    /// Hands a mount over to a new client.
+    pub(crate) fn reload(&mut self, mount: usize) {
+        let limit = Duration::from_secs(1);
+        self.clients[mount].suspend(self.now, limit).unwrap();
+        self.input_on(mount, Input::Tick);
+        let record = self.until(|it| it.clients[mount].poll_suspended());
+        self.resume(mount, Some(&record.unwrap()));
+    }
+
+    /// Resumes a suspended mount, or a successor with its record.
+    pub(crate) fn resume(&mut self, mount: usize, record: Option<&[u8]>) {
+        if let Some(record) = record {
+            let (mut successor, _) =
+                Client::import(self.client_config(), 9, self.now, record).unwrap();
+            successor.set_volume_settings(self.clients[mount].volume_settings());
+            self.clients[mount] = successor;
+        }
+        self.clients[mount].resume(self.now);
+        self.input_on(mount, Input::Tick);
+    }
+
+    #[track_caller]
+    pub(crate) fn call(&mut self, call: Call) -> Outcome {
+        self.call_on(0, call)
+    }
+
+    /// Runs a call to its end. On a network without latency, it must not wait for a timer either.
+    #[track_caller]
+    pub(crate) fn call_on(&mut self, mount: usize, call: Call) -> Outcome {
+        let is_instant = (self.config.request_latency + self.config.response_latency).is_zero();
+        if is_instant {
+            // Each call gets a timestamp of its own.
+            self.now.wall = self.now.wall + MILLISECOND;
+        }
+        let id = self.start_on(mount, call);
+        assert!(!is_instant || self.has_finished(id), "the call waits");
+        self.finish(id)
+    }
+
+    /// Describes the process behind the next call.
+    pub(crate) fn with_context(&mut self, context: CallContext) -> &mut Self {
+        self.clients[0].set_context(CallId(self.calls + 1), context);
+        self
+    }
+
+    pub(crate) fn start(&mut self, call: Call) -> CallId {
+        self.start_on(0, call)
+    }
+
+    pub(crate) fn start_on(&mut self, mount: usize, call: Call) -> CallId {
+        self.calls += 1;
+        let id = CallId(self.calls);
+        self.input_on(mount, Input::Call { id, call });
+        id
+    }
+
+    pub(crate) fn has_finished(&self, id: CallId) -> bool {
+        self.outcomes.contains_key(&id)
+    }
+
+    pub(crate) fn take_outcome(&mut self, id: CallId) -> Option<Outcome> {
+        self.outcomes.remove(&id)
+    }
+
+    #[track_caller]
+    pub(crate) fn finish(&mut self, id: CallId) -> Outcome {
+        self.trace.waits += usize::from(!self.has_finished(id));
+        self.until(|it| it.take_outcome(id))
+    }
+
+    pub(crate) fn input(&mut self, input: Input) {
+        self.input_on(0, input);
+    }
+
+    /// Gives a client an input, and delivers every packet that takes no time.
+    pub(crate) fn input_on(&mut self, mount: usize, input: Input) {
+        self.drive_client(mount, input);
+        self.deliver_due();
+    }
+
+    pub(super) fn drive_client(&mut self, mount: usize, input: Input) {
+        if self.faults.crashed.contains(&mount) {
+            return;
+        }
+        self.clients[mount].handle_input(self.now, input);
+        while let Some(output) = self.clients[mount].poll_output() {
+            if let Some(response) = self.on_client_output(mount, output) {
+                self.send(Packet::ToMount(mount, response));
+            }
+        }
+    }
+
+    /// Returns the response, if it is known at once.
+    fn on_client_output(&mut self, mount: usize, output: Output) -> Option<Input> {
+        match output {
+            Output::Invalidate { ino } => return Some(Input::Invalidated { ino }),
+            Output::SendMaster { message, request } => {
+                let reply = self.master.respond(mount, request);
+                return Some(Input::MasterAnswer { message, reply });
+            }
+            Output::RenewLeases {
+                message,
+                node,
+                frame,
+            } => {
+                let by = self.renew_leases(node, &frame)?;
+                self.trace.frame_regions = frame.regions;
+                return Some(Input::LeasesRenewed { message, node, by });
+            }
+            Output::Send {
+                message,
+                node,
+                request,
+                payload,
+            } => {
+                let body = request.body.clone();
+                if mount != 0 || self.faults.drops.is_none_or(|drops| !drops(&body)) {
+                    self.trace.sent.push(Sent { mount, node, body });
+                    self.trace.payload_bytes += payload.len();
+                    return self.route((mount, message), node, request, payload);
+                }
+            }
+            Output::Reply { id, outcome } => {
+                assert!(id.0 <= self.calls, "a reply without a call");
+                assert!(self.outcomes.insert(id, outcome).is_none(), "two replies");
+            }
+            Output::Refused { volume } => self.trace.refused.push(volume),
+            Output::Gone => self.trace.has_unmounted = true,
+            _ => {}
+        }
+        None
+    }
+}

@@ -1,0 +1,30 @@
+//! When a call that waits for another mount times out.
+
+use polyfs_client::port::Input;
+use polyfs_schema::level::Level;
+use polyfs_schema::request::{Answer, Refusal};
+use polyfs_schema::vfs::Call;
+
+use crate::cluster::{Cluster, Packet, ROOT};
+
+#[test]
+fn a_call_waits_for_as_long_as_the_lease_holder_makes_progress() {
+    let mut cluster = Cluster::at(Level::FIRST);
+    cluster.network.hold(Packet::is_response);
+    let call = cluster.start(Call::GetAttr { ino: ROOT });
+    for second in 1..=100_u8 {
+        let responses = cluster.network.take_held();
+        cluster.network.hold(Packet::is_response);
+        for response in responses {
+            if let Input::Answer { message, .. } = response {
+                cluster.input(Input::Answer {
+                    message,
+                    answer: Answer::Refused(Refusal::Busy),
+                    payload: vec![second.min(60)].into(),
+                });
+            }
+        }
+        assert_eq!(cluster.has_finished(call), second >= 90, "at {second} s");
+        cluster.pass_millis(1000);
+    }
+}

@@ -1,0 +1,86 @@
+//! Reads from a follower on the mount's machine.
+
+use std::time::Duration;
+
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::CLIENT_RETRY;
+
+use super::{
+    Descriptor, READER, ROUND_TRIP, WRITER, create, open, read, sent_by_reader, start, write,
+};
+use crate::cluster::{Cluster, FOLLOWER, Follower, LEADER, ROOT};
+
+/// The reader has read a file once.
+fn after_first_read(level: Level) -> (Cluster, Descriptor) {
+    let mut cluster = start(level);
+    cluster.clients[READER].set_local_nodes(vec![FOLLOWER]);
+    let ino = create(&mut cluster, ROOT, "f", &[b'a'; 9000]);
+    let file = open(&mut cluster, READER, ino, true);
+    assert_eq!(reads(&mut cluster, file, 1, "a"), [1, 0]);
+    (cluster, file)
+}
+
+/// The requests that so many reads send to the leader and to the follower.
+fn reads(cluster: &mut Cluster, file: Descriptor, count: usize, expected: &str) -> [usize; 2] {
+    cluster.trace.sent.clear();
+    for _ in 0..count {
+        assert_eq!(read(cluster, file, 1), expected);
+    }
+    cluster
+        .trace
+        .sent
+        .retain(|it| it.body.chunk_read().is_some());
+    [LEADER, FOLLOWER].map(|node| sent_by_reader(cluster).filter(|it| it.node == node).count())
+}
+
+#[test]
+fn only_the_first_read_under_a_lease_leaves_the_machine() {
+    let (mut cluster, file) = after_first_read(Level::BATCHES);
+    assert_eq!(reads(&mut cluster, file, 50, "a"), [0, 50]);
+    write(&mut cluster, file, b"b");
+    assert_eq!(
+        sent_by_reader(&cluster)
+            .filter(|it| it.node == FOLLOWER)
+            .count(),
+        50
+    );
+    assert_eq!(reads(&mut cluster, file, 50, "b"), [0, 50]);
+    cluster.clients[READER].set_local_nodes(vec![FOLLOWER, LEADER]);
+    assert_eq!(reads(&mut cluster, file, 5, "b"), [5, 0]);
+}
+
+#[test]
+fn older_levels_read_from_the_leader() {
+    let (mut cluster, file) = after_first_read(Level::VOLUMES);
+    assert_eq!(reads(&mut cluster, file, 5, "a"), [5, 0]);
+}
+
+#[test]
+fn a_follower_that_lacks_a_write_refuses_and_is_rarely_retried() {
+    for mount in [READER, WRITER] {
+        let (mut cluster, file) = after_first_read(Level::BATCHES);
+        cluster.stall_follower();
+        let written = open(&mut cluster, mount, file.1.0, true);
+        write(&mut cluster, written, b"b");
+        let start = cluster.now.mono;
+        assert_eq!(reads(&mut cluster, file, 1000, "b"), [1000, 6]);
+        assert!(cluster.now.mono.since(start) < ROUND_TRIP * 1020);
+        cluster.faults.follower = Follower::Current;
+        cluster.pass(Duration::from_secs(1));
+        assert_eq!(reads(&mut cluster, file, 5, "b"), [0, 5]);
+    }
+}
+
+#[test]
+fn a_failed_local_node_costs_at_most_one_timeout() {
+    for (follower, tries, lost) in [
+        (Follower::Hung, 1, CLIENT_RETRY),
+        (Follower::Down, 6, Duration::ZERO),
+    ] {
+        let (mut cluster, file) = after_first_read(Level::BATCHES);
+        cluster.faults.follower = follower;
+        let start = cluster.now.mono;
+        assert_eq!(reads(&mut cluster, file, 1000, "a"), [1000, tries]);
+        assert!(cluster.now.mono.since(start) < ROUND_TRIP * 1020 + lost);
+    }
+}
