@@ -15,7 +15,9 @@ fn head(pass: &Pass<'_>, side: Side, item: &Item) -> Option<Vec<u8>> {
         pass.trees[side].remote.read(&item.path, &entry, 0).ok()?,
         Vec::new(),
     );
-    reader.take(HEAD_BYTES).read_to_end(&mut bytes).ok()?;
+    // A growing file is not followed beyond its scanned size.
+    let length = entry.size.min(HEAD_BYTES);
+    reader.take(length).read_to_end(&mut bytes).ok()?;
     Some(bytes)
 }
 
