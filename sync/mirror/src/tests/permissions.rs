@@ -1,6 +1,7 @@
 //! Modes, ACLs, extended attributes, links and holes, on real directories.
 
 use std::{
+    env,
     fs::{self, File, Permissions},
     os::unix::fs::{FileExt, MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
@@ -8,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use rustix::fs::{XattrFlags, setxattr};
 use tempfile::TempDir;
 
 use super::path;
@@ -27,7 +29,7 @@ struct Site {
 
 impl Site {
     fn new(memory: Option<Arc<Memory>>) -> Self {
-        let top = TempDir::new().unwrap();
+        let top = dir_with_xattrs();
         fs::create_dir(top.path().join("left")).unwrap();
         let directory = Arc::new(Directory::new(top.path().join("right")));
         Self {
@@ -105,6 +107,21 @@ impl Site {
         );
         first
     }
+}
+
+/// A temporary directory with ACLs and user attributes. tmpfs has the latter only from Linux 6.6.
+fn dir_with_xattrs() -> TempDir {
+    let supports_them = |parent: &PathBuf| {
+        TempDir::new_in(parent).is_ok_and(|probe| {
+            let acl = with_user(0o770, 0, 7);
+            let set = |name| setxattr(probe.path(), name, &acl, XattrFlags::empty()).is_ok();
+            set(ACCESS) && set(b"user.probe")
+        })
+    };
+    let build_dir = env::current_exe().unwrap().with_file_name("");
+    let parents = [env::temp_dir(), "/var/tmp".into(), build_dir];
+    let parent = parents.into_iter().find(supports_them);
+    TempDir::new_in(parent.expect("set TMPDIR to a filesystem with ACLs and user xattrs")).unwrap()
 }
 
 fn chmod(path: &Path, mode: u32) {
