@@ -32,6 +32,17 @@ pub struct Package {
     pub manifest_path: PathBuf,
     /// What its Cargo.toml names, of every kind.
     pub dependencies: Vec<Dependency>,
+    /// Its library, binaries, tests and examples.
+    pub targets: Vec<Target>,
+}
+
+/// One target of a member.
+#[derive(Deserialize)]
+pub struct Target {
+    /// Its root module.
+    pub src_path: PathBuf,
+    /// Whether `cargo test` runs its tests.
+    pub test: bool,
 }
 
 /// One dependency as a manifest names it.

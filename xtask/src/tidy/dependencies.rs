@@ -257,6 +257,7 @@ mod tests {
 
     fn package(name: &str, dependencies: &[(&str, Option<&str>)]) -> Package {
         Package {
+            targets: Vec::new(),
             name: name.to_owned(),
             manifest_path: "/none/Cargo.toml".into(),
             dependencies: dependencies

@@ -11,6 +11,7 @@ mod exceptions;
 mod names;
 mod schema;
 mod source;
+mod targets;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -107,6 +108,7 @@ pub(crate) fn check(workspace: &Workspace) -> Result<()> {
     for source in &sources {
         schema::check(source, &mut findings);
         names::check(source, &mut findings);
+        targets::check(workspace, source, &mut findings);
         source::check(source, &mut exceptions, &mut findings);
     }
     exceptions.report_unused(&mut findings);
