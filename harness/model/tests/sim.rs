@@ -8,6 +8,7 @@ mod deferred;
 mod disk_cache;
 mod explain;
 mod feed;
+mod shrink;
 mod snapshots;
 
 use std::ops::Range;
@@ -19,21 +20,17 @@ use polyfs_model::failure::said;
 use polyfs_model::generate::Mix;
 use polyfs_model::history::{Event, History, Kind};
 use polyfs_model::linearize::{self, Verdict};
-use polyfs_model::marks::Marks;
+use polyfs_model::marks::{Marks, Table};
 use polyfs_model::toy::{Config, MARKS, Tell, World};
 use polyfs_schema::vfs::Call;
-use polyfs_seeds::SeedQueue;
+use polyfs_seeds::Sweep;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
-/// The default seeds.
-const SEEDS: Range<u64> = 0..2000;
-/// The default seeds of the rough and stormy fault profiles.
-const ROUGH_SEEDS: Range<u64> = 300..1500;
-/// The default seeds of the profiles with splits.
-const REGROWN_SEEDS: Range<u64> = 300..700;
-/// The number of tests that share the seeds.
-const PARTS: u64 = 4;
+/// `cargo test` runs at least this many seeds of each fault profile.
+const SAMPLE: usize = 4;
+/// The fault profiles in which the variants of the workload run.
+const VARIANT_PROFILES: [Weather; 3] = [Weather::Crowded, Weather::Stormy, Weather::Regrown];
 /// Files are open for so few calls here that the first lock call must request the delegation.
 const DELEGATE_LOCKS_FROM: u32 = 1;
 /// The number of calls per seed.
@@ -47,17 +44,12 @@ const CALL_MAX_MOVING: Duration = Duration::from_secs(10);
 /// The longest that a call waits without progress, under any faults: its deadline plus a mount's pause.
 const CALL_MAX_ROUGH: Duration = Duration::from_secs(37);
 
-fn seeds(weather: Weather) -> Range<u64> {
-    polyfs_seeds::wanted(match weather {
-        Weather::Rough | Weather::Stormy => ROUGH_SEEDS,
-        Weather::Regrown | Weather::Growing => REGROWN_SEEDS,
-        Weather::Calm | Weather::Crowded => SEEDS,
-    })
-}
-
-/// Whether a single seed was requested, which need not reach every mark.
-fn is_replay() -> bool {
-    polyfs_seeds::requested().is_some_and(|it| it.end - it.start == 1)
+const fn seeds(weather: Weather) -> Range<u64> {
+    match weather {
+        Weather::Rough | Weather::Stormy => 300..1500,
+        Weather::Regrown | Weather::Growing => 300..700,
+        Weather::Calm | Weather::Crowded => 0..2000,
+    }
 }
 
 /// A fault profile, as selected by `--weather`.
@@ -246,7 +238,7 @@ fn tell(world: &World) {
     }
 }
 
-/// The marks that each part of the default range must reach.
+/// The marks that every fault profile must reach.
 const CALM_MARKS: [&str; 18] = [
     "locks delegated",
     "locked without asking",
@@ -305,8 +297,7 @@ const ROUGH_MARKS: [&str; 13] = [
     "refused: no lease",
 ];
 
-/// The marks that need delayed requests. The rough profile reaches them in about one seed of seventy, so a part may
-/// have none.
+/// The marks that need delayed requests. The rough profile reaches them in about one seed of seventy.
 const STORMY_MARKS: [&str; 1] = ["refused: fenced"];
 
 /// The required marks when regions are split.
@@ -326,12 +317,7 @@ const REGROWN_MARKS: [&str; 13] = [
     "set in all fragments",
 ];
 
-/// Checks the required marks: a range that never exercises a rule does not test it.
-fn all_marked(marks: &Marks, weather: Weather) {
-    if *marks != Marks::of(MARKS) {
-        eprintln!("{marks}");
-    }
-    let usual = polyfs_seeds::requested().is_none();
+fn required_marks(weather: Weather) -> Vec<&'static str> {
     let mut required = CALM_MARKS.to_vec();
     // The regrown profile has too few seeds to reach all the marks of the others.
     match weather {
@@ -345,15 +331,28 @@ fn all_marked(marks: &Marks, weather: Weather) {
         }
         Weather::Regrown | Weather::Growing => required.extend(REGROWN_MARKS),
     }
-    required.retain(|mark| marks.times(mark) == 0);
-    assert!(
-        !usual || required.is_empty(),
-        "never happened: {required:?}"
-    );
+    required
 }
 
-fn run(seed: u64, weather: Weather, marks: &mut Marks) -> Result<(), String> {
-    let mut world = World::new(config(seed, weather), seed);
+/// Runs a sweep that must reach the `required` marks, and prints all marks for `cargo xtask sim`.
+fn cover(
+    sweep: Sweep,
+    table: &Table,
+    required: &[&str],
+    simulate: impl FnMut(u64, &mut Marks) -> Result<(), String>,
+) {
+    let mut marks = Marks::of(table);
+    sweep.cover(&mut marks, simulate, |marks| {
+        Vec::from_iter(required.iter().filter(|mark| marks.times(mark) == 0))
+    });
+    eprintln!("{marks}");
+}
+
+fn world(seed: u64, weather: Weather) -> World {
+    World::new(config(seed, weather), seed)
+}
+
+fn run(mut world: World, weather: Weather, marks: &mut Marks) -> Result<(), String> {
     let judged = judge(&mut world, weather);
     marks.add(world.marks());
     judged.map_err(|failure| {
@@ -408,156 +407,109 @@ fn stopped_at(history: &History, longest: usize, stuck: Vec<(usize, String)>) ->
     }
 }
 
-/// The number of failed seeds after which a test stops; `POLYFS_FAILURES` overrides it.
-fn failures_max() -> usize {
-    let asked = std::env::var("POLYFS_FAILURES").ok();
-    asked.map_or(5, |number| {
-        number.parse().expect("POLYFS_FAILURES is a number")
-    })
-}
-
-/// Runs one of `PARTS` parts of the seeds, so that the parts run in parallel.
-fn part_passes(part: u64, weather: Weather) {
-    /// One for each fault profile.
-    static REQUESTED: [SeedQueue; 6] = [const { SeedQueue::new() }; 6];
-    let mut failed = Vec::new();
-    let mut marks = Marks::of(MARKS);
-    let usual = seeds(weather).filter(move |seed| seed % PARTS == part);
-    for seed in REQUESTED[weather as usize].or(usual) {
-        let result = std::panic::catch_unwind(AssertUnwindSafe(|| run(seed, weather, &mut marks)));
-        let error = match result {
-            Ok(Ok(())) => continue,
-            Ok(Err(error)) => error,
-            Err(panic) => said(panic.as_ref()),
-        };
-        if let Some(file) = std::env::var_os("POLYFS_EXPLAIN") {
+/// Runs the plain workload in one fault profile.
+fn profile_passes(weather: Weather) {
+    let sweep = Sweep::new(seeds(weather), SAMPLE);
+    cover(sweep, MARKS, &required_marks(weather), |seed, marks| {
+        let simulate = AssertUnwindSafe(|| run(world(seed, weather), weather, marks));
+        let result = std::panic::catch_unwind(simulate).unwrap_or_else(|it| Err(said(it.as_ref())));
+        if let (Err(_), Some(file)) = (&result, std::env::var_os("POLYFS_EXPLAIN")) {
             explain::explain(seed, weather, Path::new(&file));
         }
-        eprintln!("seed {seed} failed: {error}");
-        failed.push(seed);
-        if failed.len() >= failures_max() {
-            break;
+        result
+    });
+}
+
+/// Runs a variant of the workload on the first `count` seeds of each of [`VARIANT_PROFILES`], which together must reach
+/// the `required` marks. A requested seed runs in all three.
+fn variant_passes(count: u64, required: &[&str], build: fn(u64, Weather) -> World) {
+    let offsets = |offset| VARIANT_PROFILES.map(|it| seeds(it).start + offset);
+    let mut all = Vec::from_iter((0..count).flat_map(offsets));
+    all.dedup();
+    cover(Sweep::new(all, 4), MARKS, required, |seed, marks| {
+        for weather in VARIANT_PROFILES {
+            let first = seeds(weather).start;
+            if polyfs_seeds::requested().is_some() || (first..first + count).contains(&seed) {
+                eprintln!("{} seed {seed}", weather.name());
+                run(build(seed, weather), weather, marks)?;
+            }
         }
-    }
-    assert!(
-        failed.is_empty(),
-        "failed: {failed:?}; replay: POLYFS_SEED={} cargo test -p polyfs-model --test sim seeds_in_{} -- --nocapture",
-        failed[0],
-        weather.name()
-    );
-    all_marked(&marks, weather);
+        Ok(())
+    });
 }
 
 /// A call takes 42 s: its file's data is saved between two outages, of 22 s and 17 s.
 #[test]
 fn a_call_outlasts_its_timeout_while_it_makes_progress() {
-    run(1437, Weather::Rough, &mut Marks::of(MARKS)).unwrap();
+    let weather = Weather::Rough;
+    run(world(1437, weather), weather, &mut Marks::of(MARKS)).unwrap();
 }
 
 #[test]
 fn acls_temporary_files_and_whiteouts_are_linearizable() {
-    let is_chosen = polyfs_seeds::requested().is_some();
-    for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
-        for seed in if is_chosen { seeds(weather) } else { 0..25 } {
-            let mut world = World::new(config(seed, weather), seed);
+    for weather in VARIANT_PROFILES {
+        let sweep = Sweep::new(0..25, 3).named(weather.name());
+        cover(sweep, MARKS, &[], |seed, marks| {
+            let mut world = world(seed, weather);
             world.uses_extensions = true;
-            if let Err(failure) = judge(&mut world, weather) {
-                tell(&world);
-                panic!("seed {seed} ({}) failed: {}", weather.name(), failure.text);
-            }
-        }
+            run(world, weather, marks)
+        });
     }
 }
 
 /// On a fast network, where changes complete while a name is cached.
 #[test]
 fn names_that_the_kernel_caches_are_linearizable() {
-    let count = polyfs_seeds::requested().map_or(12, |_| usize::MAX);
-    let mut marks = Marks::of(MARKS);
-    for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
-        for seed in seeds(weather).take(count) {
-            let config = Config {
-                mix: Mix::Directories,
-                delay_max: Duration::from_micros(300),
-                ..config(seed, weather)
-            };
-            let mut world = World::new(config, seed);
-            world.repeats_paths = true;
-            if let Err(failure) = judge(&mut world, weather) {
-                tell(&world);
-                panic!("{} seed {seed} failed: {}", weather.name(), failure.text);
-            }
-            marks.add(world.marks());
-        }
-    }
-    eprintln!("{marks}");
-    for mark in [
+    let required = [
         "cached name found stale",
         "cached name verified",
         "name resolved by the kernel",
-    ] {
-        assert!(is_replay() || marks.times(mark) > 0, "not reached: {mark}");
-    }
+    ];
+    variant_passes(12, &required, |seed, weather| {
+        let config = Config {
+            mix: Mix::Directories,
+            delay_max: Duration::from_micros(300),
+            ..config(seed, weather)
+        };
+        let mut world = World::new(config, seed);
+        world.repeats_paths = true;
+        world
+    });
 }
 
 #[test]
 fn batches_and_reserved_chunks_are_linearizable() {
-    let count = polyfs_seeds::requested().map_or(10, |_| usize::MAX);
-    let mut unreached = vec![
+    let required = [
         "batch with a create",
         "batch with attributes",
         "reserved chunk claimed",
     ];
-    for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
-        for seed in seeds(weather).take(count) {
-            let mut world = World::new(config(seed, weather), seed);
-            world.unpacks = true;
-            if let Err(failure) = judge(&mut world, weather) {
-                tell(&world);
-                panic!("{} seed {seed} failed: {}", weather.name(), failure.text);
-            }
-            unreached.retain(|mark| world.marks().times(mark) == 0);
-        }
-    }
-    assert!(
-        is_replay() || unreached.is_empty(),
-        "not reached: {unreached:?}"
-    );
+    variant_passes(10, &required, |seed, weather| {
+        let mut world = world(seed, weather);
+        world.unpacks = true;
+        world
+    });
 }
 
 #[test]
 fn prefetches_and_follower_reads_are_linearizable() {
-    let count = polyfs_seeds::requested().map_or(8, |_| usize::MAX);
-    let mut marks = Marks::of(MARKS);
-    for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
-        for seed in seeds(weather).take(count) {
-            let config = Config {
-                nodes: 3,
-                clients: 3,
-                file_bytes_max: 20_000,
-                ..config(seed, weather)
-            };
-            let mut world = World::new(config, seed);
-            world.walks_trees = true;
-            if let Err(failure) = judge(&mut world, weather) {
-                tell(&world);
-                panic!("{} seed {seed} failed: {}", weather.name(), failure.text);
-            }
-            marks.add(world.marks());
-        }
-    }
-    for mark in [
+    let required = [
         "prefetched leases",
         "prefetched listing",
         "read position refused",
         "read served by a follower",
-    ] {
-        eprintln!("{mark}: {}", marks.times(mark));
-        assert!(
-            is_replay() || marks.times(mark) > 0,
-            "never happened: {mark}"
-        );
-    }
+    ];
+    variant_passes(8, &required, |seed, weather| {
+        let config = Config {
+            nodes: 3,
+            clients: 3,
+            file_bytes_max: 20_000,
+            ..config(seed, weather)
+        };
+        let mut world = World::new(config, seed);
+        world.walks_trees = true;
+        world
+    });
 }
 
 /// Seed 3691: a rename returned EINVAL for a target that had changed and changed back. Seed 1499: a false alarm of the
@@ -565,163 +517,49 @@ fn prefetches_and_follower_reads_are_linearizable() {
 #[test]
 fn past_failures_beyond_the_default_ranges_stay_fixed() {
     for (seed, weather) in [(3691, Weather::Stormy), (1499, Weather::Regrown)] {
-        assert_eq!(run(seed, weather, &mut Marks::of(MARKS)), Ok(()), "{seed}");
+        let result = run(world(seed, weather), weather, &mut Marks::of(MARKS));
+        assert_eq!(result, Ok(()), "{seed}");
     }
 }
 
 #[test]
 fn mounts_that_are_upgraded_under_load_stay_linearizable() {
-    let count = polyfs_seeds::requested().map_or(8, |_| usize::MAX);
-    for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
-        let mut upgrades = 0;
-        for seed in seeds(weather).take(count) {
-            let mut world = World::new(config(seed, weather), seed);
+    for weather in VARIANT_PROFILES {
+        let sweep = Sweep::new(seeds(weather).take(8), 2).named(weather.name());
+        cover(sweep, MARKS, &["mount upgraded"], |seed, marks| {
+            let mut world = world(seed, weather);
             world.upgrade_mounts_every(5 + seed % 20);
-            if let Err(failure) = judge(&mut world, weather) {
-                tell(&world);
-                panic!("{} seed {seed} failed: {}", weather.name(), failure.text);
-            }
-            upgrades += world.marks().times("mount upgraded");
-        }
-        eprintln!("{}: {upgrades} upgrades", weather.name());
-        assert!(is_replay() || upgrades > 0);
+            run(world, weather, marks)
+        });
     }
 }
 
 #[test]
-fn seeds_in_calm_weather_0() {
-    part_passes(0, Weather::Calm);
+fn seeds_in_calm_weather() {
+    profile_passes(Weather::Calm);
 }
 
 #[test]
-#[ignore = "nightly"]
-fn seeds_in_calm_weather_1() {
-    part_passes(1, Weather::Calm);
+fn seeds_in_crowded_weather() {
+    profile_passes(Weather::Crowded);
 }
 
 #[test]
-#[ignore = "nightly"]
-fn seeds_in_calm_weather_2() {
-    part_passes(2, Weather::Calm);
+fn seeds_in_rough_weather() {
+    profile_passes(Weather::Rough);
 }
 
 #[test]
-#[ignore = "nightly"]
-fn seeds_in_calm_weather_3() {
-    part_passes(3, Weather::Calm);
+fn seeds_in_stormy_weather() {
+    profile_passes(Weather::Stormy);
 }
 
 #[test]
-fn seeds_in_crowded_weather_0() {
-    part_passes(0, Weather::Crowded);
+fn seeds_in_regrown_regions() {
+    profile_passes(Weather::Regrown);
 }
 
 #[test]
-#[ignore = "nightly"]
-fn seeds_in_crowded_weather_1() {
-    part_passes(1, Weather::Crowded);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_in_crowded_weather_2() {
-    part_passes(2, Weather::Crowded);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_in_crowded_weather_3() {
-    part_passes(3, Weather::Crowded);
-}
-
-#[test]
-fn seeds_in_rough_weather_0() {
-    part_passes(0, Weather::Rough);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_in_rough_weather_1() {
-    part_passes(1, Weather::Rough);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_in_rough_weather_2() {
-    part_passes(2, Weather::Rough);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_in_rough_weather_3() {
-    part_passes(3, Weather::Rough);
-}
-
-#[test]
-fn seeds_in_stormy_weather_0() {
-    part_passes(0, Weather::Stormy);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_in_stormy_weather_1() {
-    part_passes(1, Weather::Stormy);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_in_stormy_weather_2() {
-    part_passes(2, Weather::Stormy);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_in_stormy_weather_3() {
-    part_passes(3, Weather::Stormy);
-}
-
-#[test]
-fn seeds_in_regrown_regions_0() {
-    part_passes(0, Weather::Regrown);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_in_regrown_regions_1() {
-    part_passes(1, Weather::Regrown);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_in_regrown_regions_2() {
-    part_passes(2, Weather::Regrown);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_in_regrown_regions_3() {
-    part_passes(3, Weather::Regrown);
-}
-
-#[test]
-fn seeds_in_growing_regions_0() {
-    part_passes(0, Weather::Growing);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_in_growing_regions_1() {
-    part_passes(1, Weather::Growing);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_in_growing_regions_2() {
-    part_passes(2, Weather::Growing);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn seeds_in_growing_regions_3() {
-    part_passes(3, Weather::Growing);
+fn seeds_in_growing_regions() {
+    profile_passes(Weather::Growing);
 }

@@ -48,15 +48,3 @@ fn checkpoint(db: &StateDb<MemoryDir>) {
         .commit(|_| u64::MAX)
         .unwrap();
 }
-
-/// The requested seeds, or else the first `default`. Here `POLYFS_SEEDS` may also be a count, starting at `POLYFS_SEED`.
-fn seeds(default: u64) -> std::ops::Range<u64> {
-    let read = |name| std::env::var(name).ok();
-    match read("POLYFS_SEEDS").and_then(|it| it.parse::<u64>().ok()) {
-        Some(count @ 1..) => {
-            let first = read("POLYFS_SEED").map_or(0, |_| polyfs_seeds::wanted(0..1).start);
-            first..first + count
-        }
-        _ => polyfs_seeds::wanted(0..default),
-    }
-}

@@ -1,4 +1,5 @@
-//! The parts that run the tests which `cargo test` ignores, each in a process of its own.
+//! The parts that run what `cargo test` omits: the ignored tests, and all seeds of the others. Each test has a process
+//! of its own.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,6 +15,8 @@ use crate::test_binaries::{TestBinaries, TestBinary};
 const SCALE_TESTS: &str = "sim_tests::large::scale::";
 /// Ignored for another reason than their length. One generates test data, and the other needs a server.
 const NOT_LONG: [&str; 2] = ["::write_a_sample", "::a_real_server_conforms_and_restores"];
+/// Makes `polyfs-seeds` select all seeds of a test.
+const ALL_SEEDS: &str = "POLYFS_ALL_SEEDS";
 const TEST_LIMIT: Duration = Duration::from_secs(2 * 3600);
 const LIST_LIMIT: Duration = Duration::from_secs(120);
 
@@ -36,7 +39,7 @@ fn open(setup: Setup<'_>, is_wanted: fn(&str) -> bool, echo: Echo) -> Result<Sui
     let mut tests = BTreeMap::new();
     for binary in TestBinaries::build(&mut cargo, &[])?.all(workspace) {
         let mut list = binary.command();
-        list.args(["--list", "--ignored", "--format", "terse"]);
+        list.args(["--list", "--format", "terse"]);
         let listed = process::check("listing the tests", &mut list, LIST_LIMIT)?;
         let names = listed.lines().filter_map(|it| it.strip_suffix(": test"));
         for test in names.filter(|test| is_wanted(test)) {
@@ -45,7 +48,8 @@ fn open(setup: Setup<'_>, is_wanted: fn(&str) -> bool, echo: Echo) -> Result<Sui
         }
     }
     let items = Vec::from_iter(tests.keys().cloned());
-    let replay = |item: &str| format!("cargo test {item} -- --ignored --exact");
+    let replay =
+        |item: &str| format!("{ALL_SEEDS}=1 cargo test {item} -- --include-ignored --exact");
     let runner = move |item: &str, left| {
         let (binary, test) = tests.get(item).context("no such test")?;
         run(binary, test, left, echo)
@@ -55,7 +59,8 @@ fn open(setup: Setup<'_>, is_wanted: fn(&str) -> bool, echo: Echo) -> Result<Sui
 
 fn run(binary: &TestBinary, test: &str, left: Duration, echo: Echo) -> Result<Outcome> {
     let mut command = binary.command();
-    command.args([test, "--ignored", "--exact"]);
+    command.args([test, "--include-ignored", "--exact"]);
+    command.env(ALL_SEEDS, "1");
     command.args((echo == Echo::Show).then_some("--nocapture"));
     command.env_remove("POLYFS_SEED").env_remove("POLYFS_SEEDS");
     let finished = process::run(&mut command, left.min(TEST_LIMIT), echo)?;

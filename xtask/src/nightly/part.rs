@@ -21,7 +21,7 @@ const FUZZ_SECONDS: u64 = 60;
 pub(super) enum Part {
     /// The public Rust API, compared with each release
     Api,
-    /// The tests that `cargo test` ignores because they are long
+    /// Every test with all its seeds, and the long tests that `cargo test` ignores
     Tests,
     /// 4,000 seeds of core's machines in each of six fault profiles
     Machines,

@@ -24,6 +24,7 @@ use std::string::{String, ToString};
 use std::vec;
 
 use polyfs_schema::ids::{BootNumber, StoreId};
+use polyfs_seeds::Sweep;
 
 use self::world::{END, FAULTS_END, World};
 use super::*;
@@ -45,20 +46,10 @@ fn run(seed: u64) -> Result<usize, String> {
 
 #[test]
 fn every_group_grows_and_repairs_itself_safely() {
-    let (mut failed, mut grew) = (Vec::new(), false);
-    for seed in polyfs_seeds::wanted(0..150) {
-        match run(seed) {
-            Ok(nodes) => grew |= nodes == 7,
-            Err(broken) => {
-                std::eprintln!("seed {seed} failed: {broken}");
-                failed.push(seed);
-            }
-        }
-    }
-    assert!(failed.is_empty(), "seeds {failed:?} failed");
-    assert!(
-        grew || polyfs_seeds::requested().is_some(),
-        "some worlds grow"
+    Sweep::new(0..150, 10).cover(
+        &mut false,
+        |seed, grew| run(seed).map(|nodes| *grew |= nodes == 7),
+        |grew| Vec::from_iter((!grew).then_some("seven nodes")),
     );
 }
 

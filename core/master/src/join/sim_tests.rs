@@ -8,13 +8,15 @@ use core::ops::Range;
 use std::format;
 use std::vec;
 
+use polyfs_seeds::Sweep;
+
 use super::*;
 use crate::waypoint as wp;
 
 const STEP: Duration = Duration::from_millis(100);
 const FAULTS_END: u64 = 900;
 const END: u64 = 5000;
-/// The default seeds; `POLYFS_SEEDS=a..b` overrides them.
+/// The seeds of a nightly run.
 const SEEDS: Range<u64> = 0..2000;
 /// The longest pause of a machine or delay of a message, in steps. It exceeds a claim's lifetime.
 const PAUSE_MAX: u64 = 300;
@@ -512,12 +514,5 @@ fn run(seed: u64) -> Result<(), String> {
 
 #[test]
 fn one_cluster_at_most_and_one_in_the_end() {
-    let failed: Vec<u64> = polyfs_seeds::wanted(SEEDS)
-        .filter(|seed| {
-            let run = run(*seed);
-            run.inspect_err(|broken| std::eprintln!("seed {seed} failed: {broken}"))
-                .is_err()
-        })
-        .collect();
-    assert!(failed.is_empty(), "seeds {failed:?} failed");
+    Sweep::new(SEEDS, 100).run(|seed| run(seed).unwrap());
 }

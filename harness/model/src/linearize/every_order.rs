@@ -277,8 +277,7 @@ fn has_order(history: &History) -> bool {
 
 #[test]
 fn pruning_agrees_with_an_exhaustive_search() {
-    let (mut right, mut wrong) = (0, 0);
-    for seed in 0..HISTORIES {
+    let simulate = |seed, verdicts: &mut [u32; 2]| {
         let history = draw(&mut ChaCha8Rng::seed_from_u64(seed));
         let found = check(&Tree::new(ROOT, 0o755, 0, 0), &history);
         let expected = has_order(&history);
@@ -288,10 +287,15 @@ fn pruning_agrees_with_an_exhaustive_search() {
             "seed {seed}: {found:?} of {:#?}",
             history.in_order().events()
         );
-        match expected {
-            true => right += 1,
-            false => wrong += 1,
-        }
-    }
-    assert!(right > 500 && wrong > 500, "{right} right, {wrong} wrong");
+        verdicts[usize::from(expected)] += 1;
+        Ok(())
+    };
+    polyfs_seeds::Sweep::new(0..HISTORIES, 1000).cover(&mut [0; 2], simulate, |verdicts| {
+        Vec::from_iter(
+            verdicts
+                .iter()
+                .any(|it| *it <= 500)
+                .then_some("both verdicts over 500 times"),
+        )
+    });
 }

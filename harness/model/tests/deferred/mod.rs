@@ -1,20 +1,18 @@
 //! Seeds on a volume with deferred metadata. Even seeds run bursts, and odd seeds the usual random calls.
 
-use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use polyfs_model::deferred;
-use polyfs_model::failure::said;
 use polyfs_model::linearize::Verdict;
 use polyfs_model::marks::Marks;
 use polyfs_model::toy::{DEFERRED_MARKS, Programs, World};
+use polyfs_seeds::Sweep;
 
 use super::{
-    Failure, Weather, config, failures_max, nothing_hangs, nothing_hurt, seeds, stopped_at, tell,
+    Failure, VARIANT_PROFILES, Weather, cover, nothing_hangs, nothing_hurt, seeds, stopped_at,
+    tell, world,
 };
 
-/// Seeds of each weather when none are asked for.
-const SEEDS: u64 = 24;
 const LIMIT: Duration = Duration::from_secs(3600);
 
 pub(crate) fn judge(world: &mut World, weather: Weather, marks: &mut Marks) -> Result<(), Failure> {
@@ -49,11 +47,18 @@ pub(crate) fn judge(world: &mut World, weather: Weather, marks: &mut Marks) -> R
     Ok(())
 }
 
+fn run(world: &mut World, weather: Weather, marks: &mut Marks) -> Result<(), String> {
+    judge(world, weather, marks).map_err(|failure| {
+        tell(world);
+        failure.text
+    })
+}
+
 fn passes(weather: Weather, required: &[&str]) {
-    let is_chosen = polyfs_seeds::requested().is_some();
-    let mut marks = Marks::of(DEFERRED_MARKS);
-    let fails = |seed: &u64| {
-        let mut world = World::new(config(*seed, weather), *seed);
+    // Seeds 4 to 7 have both kinds of program, upgrades and extensions.
+    let sweep = Sweep::new((4..24).chain(0..4), 4).named(weather.name());
+    cover(sweep, DEFERRED_MARKS, required, |seed, marks| {
+        let mut world = world(seed, weather);
         world.defer_metadata(if seed.is_multiple_of(2) {
             Programs::Bursts
         } else {
@@ -63,52 +68,23 @@ fn passes(weather: Weather, required: &[&str]) {
         if seed % 5 == 4 {
             world.upgrade_mounts_every(40 + seed % 20);
         }
-        let error = match std::panic::catch_unwind(AssertUnwindSafe(|| {
-            judge(&mut world, weather, &mut marks)
-        })) {
-            Ok(Ok(())) => return false,
-            Ok(Err(failure)) => failure.text,
-            Err(panic) => said(panic.as_ref()),
-        };
-        tell(&world);
-        eprintln!("{} seed {seed} failed: {error}", weather.name());
-        true
-    };
-    let seeds = if is_chosen { seeds(weather) } else { 0..SEEDS };
-    let failed: Vec<u64> = seeds.filter(fails).take(failures_max()).collect();
-    eprintln!("{marks}");
-    assert!(
-        failed.is_empty(),
-        "failed: {failed:?}; replay: cargo xtask sim --metadata deferred --weather {} --seed {}",
-        weather.name(),
-        failed[0]
-    );
-    for mark in required {
-        assert!(is_chosen || marks.times(mark) > 0, "never happened: {mark}");
-    }
+        run(&mut world, weather, marks)
+    });
 }
 
 #[test]
 fn leases_and_listings_ahead_of_a_walk_are_linearizable() {
-    let count = polyfs_seeds::requested().map_or(6, |_| usize::MAX);
-    for weather in [Weather::Crowded, Weather::Stormy, Weather::Regrown] {
-        let (mut marks, mut listings) = (Marks::of(DEFERRED_MARKS), 0);
-        for seed in seeds(weather).take(count) {
-            let mut world = World::new(config(seed, weather), seed);
+    let required = ["leases granted ahead", "prefetched listing"];
+    for weather in VARIANT_PROFILES {
+        let sweep = Sweep::new(seeds(weather).take(6), 1).named(weather.name());
+        cover(sweep, DEFERRED_MARKS, &required, |seed, marks| {
+            let mut world = world(seed, weather);
             world.defer_metadata(Programs::Bursts);
             world.walks_trees = true;
-            if let Err(failure) = judge(&mut world, weather, &mut marks) {
-                tell(&world);
-                panic!("{} seed {seed}: {}", weather.name(), failure.text);
-            }
-            listings += world.marks().times("prefetched listing");
-        }
-        let ahead = marks.times("leases granted ahead");
-        eprintln!(
-            "{}: leases ahead {ahead}, listings {listings}",
-            weather.name()
-        );
-        assert!(super::is_replay() || (ahead > 0 && listings > 0));
+            run(&mut world, weather, marks)?;
+            marks.add(world.marks());
+            Ok(())
+        });
     }
 }
 

@@ -1,18 +1,14 @@
 //! Seeds whose mounts share a disk cache, with tree walks, upgrades, deferred metadata, snapshots and clones.
 
-use std::ops::Range;
-
-use polyfs_model::failure::said;
 use polyfs_model::generate::Mix;
 use polyfs_model::marks::Marks;
 use polyfs_model::snapshots::Plan;
 use polyfs_model::toy::{
     Config, DEFERRED_MARKS, Programs, World, disk_cache_hits, enable_disk_cache, run_snapshots,
 };
+use polyfs_seeds::Sweep;
 
-use super::{Weather, config, deferred, failures_max, judge, seeds};
-
-const SEEDS: Range<u64> = 0..12;
+use super::{Weather, config, deferred, judge};
 
 /// Returns the number of hits.
 fn run(seed: u64, weather: Weather) -> Result<u64, String> {
@@ -50,41 +46,15 @@ fn run(seed: u64, weather: Weather) -> Result<u64, String> {
         .map_err(|failure| failure.text)
 }
 
-fn passes(usual: Range<u64>) {
-    let is_chosen = polyfs_seeds::requested().is_some();
-    for weather in [Weather::Stormy, Weather::Regrown] {
-        let mut hits = 0;
-        let fails = |seed: &u64| {
-            let result = std::panic::catch_unwind(|| run(*seed, weather))
-                .unwrap_or_else(|panic| Err(said(panic.as_ref())));
-            match &result {
-                Ok(count) => hits += count,
-                Err(error) => eprintln!("{} seed {seed} failed: {error}", weather.name()),
-            }
-            result.is_err()
-        };
-        let seeds = if is_chosen {
-            seeds(weather)
-        } else {
-            usual.clone()
-        };
-        let failed: Vec<u64> = seeds.filter(fails).take(failures_max()).collect();
-        eprintln!("{}: {hits} hits", weather.name());
-        assert!(
-            failed.is_empty(),
-            "failed: {failed:?}; replay with POLYFS_SEED"
-        );
-        assert!(is_chosen || hits > 0, "no read came from the cache");
-    }
-}
-
 #[test]
 fn cached_reads_are_linearizable() {
-    passes(SEEDS);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn many_more() {
-    passes(SEEDS.end..600);
+    for weather in [Weather::Stormy, Weather::Regrown] {
+        // Seeds 3 to 5 have every variant.
+        let sweep = Sweep::new((3..600).chain(0..3), 3).named(weather.name());
+        sweep.cover(
+            &mut 0,
+            |seed, hits| run(seed, weather).map(|count| *hits += count),
+            |hits| Vec::from_iter((*hits == 0).then_some("a read from the cache")),
+        );
+    }
 }

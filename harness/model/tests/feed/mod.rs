@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use polyfs_model::marks::Marks;
 use polyfs_model::toy::{FEED_MARKS, Programs, World, audit_feed, start_watcher};
+use polyfs_seeds::Sweep;
 
-use super::{Weather, config, judge, seeds, tell};
-
-/// Seeds of each weather when none are requested.
-const SEEDS: u64 = 24;
+use super::{Weather, config, cover, judge, tell};
 
 fn findings(seed: u64, weather: Weather, marks: &mut Marks) -> Vec<String> {
     let mut config = config(seed, weather);
@@ -38,20 +36,13 @@ fn findings(seed: u64, weather: Weather, marks: &mut Marks) -> Vec<String> {
 }
 
 fn passes(weather: Weather, required: &[&str]) {
-    let is_chosen = polyfs_seeds::requested().is_some();
-    let mut marks = Marks::of(FEED_MARKS);
-    for seed in if is_chosen { seeds(weather) } else { 0..SEEDS } {
-        let findings = findings(seed, weather, &mut marks);
-        assert!(
-            findings.is_empty(),
-            "{} seed {seed} failed: {findings:#?}",
-            weather.name()
-        );
-    }
-    eprintln!("{marks}");
-    for mark in required {
-        assert!(is_chosen || marks.times(mark) > 0, "never happened: {mark}");
-    }
+    let sweep = Sweep::new(0..24, 4).named(weather.name());
+    cover(sweep, FEED_MARKS, required, |seed, marks| {
+        match &findings(seed, weather, marks)[..] {
+            [] => Ok(()),
+            findings => Err(format!("{findings:#?}")),
+        }
+    });
 }
 
 #[test]

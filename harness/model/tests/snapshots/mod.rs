@@ -1,16 +1,13 @@
 //! Seeds with snapshots and clones. Odd seeds defer metadata.
 
-use std::ops::Range;
 use std::time::Duration;
 
-use polyfs_model::failure::said;
 use polyfs_model::marks::Marks;
 use polyfs_model::snapshots::{MARKS, Plan};
 use polyfs_model::toy::{DEFERRED_MARKS, Programs, World, run_snapshots};
+use polyfs_seeds::Sweep;
 
-use super::{Weather, config, deferred, failures_max, judge, seeds};
-
-const SEEDS: Range<u64> = 0..8;
+use super::{Weather, config, cover, deferred, judge};
 
 fn run(seed: u64, weather: Weather) -> Result<Marks, String> {
     let mut config = config(seed, weather);
@@ -44,39 +41,19 @@ fn run(seed: u64, weather: Weather) -> Result<Marks, String> {
     judged.map(|()| marks).map_err(|failure| failure.text)
 }
 
-fn passes(weather: Weather, usual: Range<u64>) {
-    let is_chosen = polyfs_seeds::requested().is_some();
-    let mut marks = Marks::of(MARKS);
-    let fails = |seed: &u64| {
-        let result = std::panic::catch_unwind(|| run(*seed, weather))
-            .unwrap_or_else(|panic| Err(said(panic.as_ref())));
-        match &result {
-            Ok(met) => marks.add(met),
-            Err(error) => eprintln!("{} seed {seed} failed: {error}", weather.name()),
-        }
-        result.is_err()
-    };
-    let failed: Vec<u64> = if is_chosen { seeds(weather) } else { usual }
-        .filter(fails)
-        .take(failures_max())
-        .collect();
-    eprintln!("{marks}");
-    assert!(
-        failed.is_empty(),
-        "failed: {failed:?}; replay with POLYFS_SEED"
-    );
-    for mark in MARKS[0]
-        .1
-        .iter()
-        .filter(|it| weather.is_rough() || **it != "writer crashed")
-    {
-        assert!(is_chosen || marks.times(mark) > 0, "never happened: {mark}");
-    }
+fn passes(weather: Weather, sample: usize) {
+    let mut required = MARKS[0].1.to_vec();
+    required.retain(|mark| weather.is_rough() || *mark != "writer crashed");
+    // Seeds 4 to 7 have every variant.
+    let sweep = Sweep::new((4..200).chain(0..4), sample).named(weather.name());
+    cover(sweep, MARKS, &required, |seed, marks| {
+        run(seed, weather).map(|reached| marks.add(&reached))
+    });
 }
 
 #[test]
 fn with_splits() {
-    passes(Weather::Growing, SEEDS);
+    passes(Weather::Growing, 4);
 }
 
 /// A mount closes just before three quick splits.
@@ -87,18 +64,10 @@ fn waits_for_a_closed_mount_do_not_add_up() {
 
 #[test]
 fn with_faults() {
-    passes(Weather::Stormy, SEEDS);
+    passes(Weather::Stormy, 2);
 }
 
 #[test]
 fn with_both() {
-    passes(Weather::Regrown, SEEDS);
-}
-
-#[test]
-#[ignore = "nightly"]
-fn many_more() {
-    for weather in [Weather::Growing, Weather::Stormy, Weather::Regrown] {
-        passes(weather, SEEDS.end..200);
-    }
+    passes(Weather::Regrown, 2);
 }

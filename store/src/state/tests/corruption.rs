@@ -308,6 +308,9 @@ fn a_database_block_that_was_written_elsewhere_is_noticed() {
         let lost = range(written[rng.below_len(written.len())]);
         replace(&dir, lost.start, &before[lost]);
         noticed += u32::from(is_noticed(&db));
+        if noticed > 5 && !polyfs_seeds::runs_all() {
+            break;
+        }
     }
     assert!(noticed > 5, "{noticed}");
 }
@@ -329,6 +332,9 @@ fn a_database_block_that_was_written_over_is_noticed() {
         let (from, to) = (block(), block());
         replace(&dir, to, &image[from..from + 4096]);
         noticed += u32::from(is_noticed(&opened.db));
+        if noticed > 5 && !polyfs_seeds::runs_all() {
+            break;
+        }
     }
     assert!(noticed > 5, "{noticed}");
 }

@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 
 use polyfs_schema::ids::{GroupId, Lineage};
 use polyfs_schema::old_pages::PageMask;
+use polyfs_seeds::Sweep;
 
+use super::open;
 use super::toy_log::{Op, ToyLog};
-use super::{open, seeds};
 use crate::disk::DiskError;
 use crate::extents::LogPins;
 use crate::memory::{MemoryDir, Rng};
@@ -584,19 +585,14 @@ fn run(seed: u64) -> World {
 #[test]
 fn durable_state_survives_power_cuts_at_any_boundary() {
     let (mut crashes, mut replayed, mut aligned) = (0, 0, 0);
-    let seeds = seeds(150);
-    let count = seeds.end - seeds.start;
-    for seed in seeds {
-        let done = std::panic::catch_unwind(|| run(seed));
-        let world = done.unwrap_or_else(|cause| {
-            let text = cause.downcast_ref::<String>().cloned().unwrap_or_default();
-            eprintln!("seed {seed} failed: {text}");
-            panic!("POLYFS_SEED={seed} POLYFS_SEEDS=1: {text}")
-        });
+    let mut count = 0;
+    Sweep::new(0..150, 15).run(|seed| {
+        let world = run(seed);
+        count += 1;
         crashes += world.crashes;
         replayed += world.replayed;
         aligned += world.aligned;
-    }
+    });
     assert!(
         crashes > count && replayed > count && aligned > count,
         "the test does its work"

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use polyfs_schema::ids::{GroupId, Lineage};
+use polyfs_seeds::Sweep;
 
-use super::{open, seeds};
+use super::open;
 use crate::memory::{MemoryDir, Rng};
 use crate::state::{CheckpointPlan, LineageState, RegionKv, StateDb, StateView, StoreError};
 
@@ -265,37 +266,31 @@ impl Life {
 
 #[test]
 fn batches_and_views_agree_with_a_plain_map_over_checkpoints() {
-    let (mut checkpoints, mut thawed) = (0, 0);
-    for seed in seeds(60) {
-        let run = || {
-            let mut rng = Rng::new(seed);
-            let dir = MemoryDir::new(seed);
-            let db = open(&dir, &[]).unwrap().db;
-            let mut life = Life {
-                dir,
-                db,
-                model: Model::default(),
-                views: vec![],
-                plan: None,
-                durable: Model::default(),
-                checkpoints: 0,
-                thawed: 0,
-            };
-            for _ in 0..250 {
-                life.step(&mut rng);
-            }
-            let counts = (life.checkpoints, life.thawed);
-            life.end(&mut rng);
-            counts
+    let simulate = |seed, (checkpoints, thawed): &mut (u32, u32)| {
+        let mut rng = Rng::new(seed);
+        let dir = MemoryDir::new(seed);
+        let db = open(&dir, &[]).unwrap().db;
+        let mut life = Life {
+            dir,
+            db,
+            model: Model::default(),
+            views: vec![],
+            plan: None,
+            durable: Model::default(),
+            checkpoints: 0,
+            thawed: 0,
         };
-        let done = std::panic::catch_unwind(run);
-        let counts = done.unwrap_or_else(|cause| {
-            let text = cause.downcast_ref::<String>().cloned().unwrap_or_default();
-            eprintln!("seed {seed} failed: {text}");
-            panic!("POLYFS_SEED={seed} POLYFS_SEEDS=1: {text}")
-        });
-        checkpoints += counts.0;
-        thawed += counts.1;
-    }
-    assert!(checkpoints > 20 && thawed > 20, "the test does its work");
+        for _ in 0..250 {
+            life.step(&mut rng);
+        }
+        *checkpoints += life.checkpoints;
+        *thawed += life.thawed;
+        life.end(&mut rng);
+        Ok(())
+    };
+    Sweep::new(0..60, 6).cover(&mut (0, 0), simulate, |&(checkpoints, thawed)| {
+        Vec::from_iter(
+            (checkpoints <= 20 || thawed <= 20).then_some("enough checkpoints and thaws"),
+        )
+    });
 }

@@ -1,5 +1,7 @@
 //! Power cuts at any write or sync, many seeds, against the model.
 
+use polyfs_seeds::Sweep;
+
 use super::*;
 use crate::wal::Verdict;
 
@@ -73,28 +75,20 @@ fn life(
 
 #[test]
 fn acknowledged_records_survive_any_power_cut() {
-    let mut counts = [0; 4];
-    for seed in seeds(1500) {
-        let one = std::panic::catch_unwind(|| run(seed));
-        let one = one.unwrap_or_else(|cause| {
-            // Shown so that one seed can be run again alone.
-            let text = cause.downcast_ref::<String>().cloned().unwrap_or_default();
-            eprintln!("seed {seed} failed: {text}");
-            panic!("POLYFS_SEEDS={seed}..{}: {text}", seed + 1)
-        });
-        counts
-            .iter_mut()
-            .zip(one)
-            .for_each(|(sum, one)| *sum += one);
-    }
-    let [clean, torn, extra, carried] = counts;
-    if seeds(1500).count() < 1500 {
-        return;
-    }
-    assert!(
-        clean > 100 && torn > 100 && extra > 100 && carried > 100,
-        "all outcomes occur: {counts:?}"
-    );
+    let simulate = |seed, counts: &mut [u64; 4]| {
+        for (sum, count) in counts.iter_mut().zip(run(seed)) {
+            *sum += count;
+        }
+        Ok(())
+    };
+    let limit = if polyfs_seeds::runs_all() { 100 } else { 5 };
+    Sweep::new(0..1500, 60).cover(&mut [0; 4], simulate, |counts| {
+        too_rare(
+            ["clean", "torn", "unacknowledged", "carried"],
+            *counts,
+            limit,
+        )
+    });
 }
 
 #[test]

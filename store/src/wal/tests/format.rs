@@ -1,6 +1,7 @@
 //! The format on disk: it does not drift, and no bytes make the decoder panic.
 
 use crc_fast::crc32_iscsi;
+use polyfs_seeds::Sweep;
 
 use super::*;
 use crate::aligned::AlignedBuffer;
@@ -186,8 +187,7 @@ fn fix_batch(image: &mut [u8], place: &Place) {
 #[test]
 fn mutated_logs_are_errors_or_verdicts_never_panics() {
     let places = batches(&dir_of(GOLDEN));
-    let (mut errors, mut corrupt, mut others) = (0, 0, 0);
-    for seed in 0..10_000 {
+    let simulate = |seed, [errors, corrupt, others]: &mut [u64; 3]| {
         let mut rng = Rng::new(seed);
         let mut image = GOLDEN.to_vec();
         let place = places[rng.below_len(places.len())];
@@ -209,15 +209,19 @@ fn mutated_logs_are_errors_or_verdicts_never_panics() {
             fix_batch(&mut image, &place);
         }
         match recover(&dir_of(&image), &golden_config()) {
-            Err(_) => errors += 1,
+            Err(_) => *errors += 1,
             Ok(found) => match found.expect("the file is there").report.verdict {
-                Verdict::Corrupt { .. } => corrupt += 1,
-                Verdict::Clean | Verdict::TornTail => others += 1,
+                Verdict::Corrupt { .. } => *corrupt += 1,
+                Verdict::Clean | Verdict::TornTail => *others += 1,
             },
         }
-    }
-    assert!(
-        errors > 10 && corrupt > 1000 && others > 10,
-        "{errors} {corrupt} {others}"
-    );
+        Ok(())
+    };
+    Sweep::new(0..10_000, 1000).cover(&mut [0; 3], simulate, |&[errors, corrupt, others]| {
+        [
+            too_rare(["error", "accepted"], [errors, others], 10),
+            too_rare(["corrupt"], [corrupt], 1000),
+        ]
+        .concat()
+    });
 }

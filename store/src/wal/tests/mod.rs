@@ -21,9 +21,10 @@ use crate::memory::{MemoryDir, Rng};
 
 const LIFE: u64 = 0x1234_5678_9abc_def0;
 
-/// The requested seeds, or else the first `default`.
-fn seeds(default: u64) -> std::ops::Range<u64> {
-    polyfs_seeds::wanted(0..default)
+/// The outcomes that have occurred at most `limit` times.
+fn too_rare<const N: usize>(outcomes: [&str; N], counts: [u64; N], limit: u64) -> Vec<(&str, u64)> {
+    let all = outcomes.into_iter().zip(counts);
+    all.filter(|(_, count)| *count <= limit).collect()
 }
 
 fn small() -> LogConfig {

@@ -1,5 +1,7 @@
 //! Bits that flip in what was acknowledged.
 
+use polyfs_seeds::Sweep;
+
 use super::*;
 use crate::disk::Dir as _;
 use crate::wal::scan::{Place, scan};
@@ -42,8 +44,7 @@ fn flip_in(dir: &MemoryDir, place: &Place, rng: &mut Rng) -> usize {
 /// An unreadable block without live records is no loss. Any other costs its groups, but not the node.
 #[test]
 fn an_unreadable_block_does_not_end_the_log() {
-    let (mut harmless, mut harmful) = (0, 0);
-    for seed in seeds(300) {
+    let simulate = |seed, [harmless, harmful]: &mut [u64; 2]| {
         let (dir, config, batches) = grown(seed);
         let sound = recovered_model(&find(&dir, &config));
         let mut rng = Rng::new(seed);
@@ -55,12 +56,15 @@ fn an_unreadable_block_does_not_end_the_log() {
         match recovery.report.verdict {
             Verdict::Clean | Verdict::TornTail => {
                 assert_eq!(recovered_model(&recovery), sound, "seed {seed}");
-                harmless += 1;
+                *harmless += 1;
             }
-            Verdict::Corrupt { .. } => harmful += 1,
+            Verdict::Corrupt { .. } => *harmful += 1,
         }
-    }
-    assert!(harmless > 10 && harmful > 10, "{harmless} {harmful}");
+        Ok(())
+    };
+    Sweep::new(0..300, 30).cover(&mut [0; 2], simulate, |counts| {
+        too_rare(["harmless", "harmful"], *counts, 10)
+    });
 }
 
 #[test]
@@ -89,8 +93,7 @@ fn an_unavailable_log_is_not_reported_as_damaged() {
 
 #[test]
 fn a_flipped_bit_below_the_mark_is_corruption_never_a_torn_tail() {
-    let (mut all, mut some) = (0, 0);
-    for seed in seeds(1500) {
+    let simulate = |seed, [all, some]: &mut [u64; 2]| {
         let (dir, config, batches) = grown(seed);
         let sound = recovered_model(&find(&dir, &config));
         let mut rng = Rng::new(seed);
@@ -104,7 +107,7 @@ fn a_flipped_bit_below_the_mark_is_corruption_never_a_torn_tail() {
                 sound,
                 "seed {seed}: a flip went unseen"
             );
-            continue;
+            return Ok(());
         }
         let Verdict::Corrupt { affected, sequence } = recovery.report.verdict else {
             panic!(
@@ -115,22 +118,22 @@ fn a_flipped_bit_below_the_mark_is_corruption_never_a_torn_tail() {
         assert_eq!(sequence, place.header.sequence, "seed {seed}");
         match affected {
             Affected::All => {
-                all += 1;
+                *all += 1;
                 assert!(matches!(
                     find(&dir, &config).start(&dir, 99),
                     Err(LogError::Corrupt)
                 ));
             }
             Affected::Groups(groups) => {
-                some += 1;
+                *some += 1;
                 go_on_without(&dir, &config, &groups, sound, seed);
             }
         }
-    }
-    assert!(
-        seeds(1500).count() < 1500 || (all > 50 && some > 50),
-        "both occur: {all} {some}"
-    );
+        Ok(())
+    };
+    Sweep::new(0..1500, 100).cover(&mut [0; 2], simulate, |counts| {
+        too_rare(["all groups", "some groups"], *counts, 50)
+    });
 }
 
 /// The unaffected groups are whole, and once the affected ones are destroyed the damage no longer counts.

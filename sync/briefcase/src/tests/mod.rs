@@ -23,8 +23,9 @@ const MIB: usize = 1 << 20;
 
 type Files = BTreeMap<String, Vec<u8>>;
 
+/// `cargo test` runs a quarter of them.
 fn seeds(count: u64) -> impl Iterator<Item = StdRng> {
-    polyfs_seeds::wanted(0..count)
+    polyfs_seeds::sample(0..count, count.div_ceil(4))
         .inspect(|seed| println!("seed {seed}"))
         .map(StdRng::seed_from_u64)
 }

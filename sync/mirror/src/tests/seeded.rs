@@ -355,7 +355,7 @@ fn run(seed: u64, two_way: bool) {
 }
 
 fn seeds() -> Range<u64> {
-    polyfs_seeds::wanted(0..200)
+    polyfs_seeds::sample(0..200, 12)
 }
 
 #[test]

@@ -12,6 +12,7 @@ use std::vec;
 
 use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::place::Place;
+use polyfs_seeds::Sweep;
 
 use super::super::*;
 use super::world::{END, FAULTS_END, Group, STEP, World};
@@ -25,7 +26,7 @@ const CAPACITY: u64 = 1 << 30;
 /// The steps that each further replica to copy adds to convergence, with several nodes copying in parallel.
 const STEPS_PER_TURN: u64 = 10;
 /// This many seeds cover every expected situation.
-const USUAL_SEEDS: u64 = 40;
+const SEEDS: u64 = 40;
 
 /// The data of a group.
 #[derive(Clone)]
@@ -444,26 +445,17 @@ fn run(seed: u64) -> Result<BTreeSet<&'static str>, String> {
 
 #[test]
 fn regions_split_and_move_safely() {
-    let (mut failed, mut seen) = (Vec::new(), BTreeSet::new());
-    let seeds = polyfs_seeds::wanted(0..USUAL_SEEDS);
-    for seed in seeds.clone() {
-        match run(seed) {
-            Ok(more) => seen.extend(more),
-            Err(broken) => {
-                std::eprintln!("seed {seed} failed: {broken}");
-                failed.push(seed);
-            }
-        }
-    }
-    assert!(failed.is_empty(), "seeds {failed:?} failed");
     let whys = [Why::Repair, Why::Drain, Why::Zone, Why::Full, Why::Balance].map(Why::in_words);
-    let others = ["called off", "unborn", "unborn, and needed"];
-    for wanted in whys.iter().chain(&others) {
-        let is_met = seen.contains(wanted);
+    let marks = [&whys[..], &["called off", "unborn", "unborn, and needed"]].concat();
+    let mut seen = BTreeSet::new();
+    Sweep::new(0..SEEDS, 2).cover(
+        &mut seen,
+        |seed, seen| run(seed).map(|more| seen.extend(more)),
+        |seen| Vec::from_iter(marks.iter().filter(|it| !seen.contains(*it))),
+    );
+    for mark in marks {
         // `cargo xtask sim` sums these marks and checks the totals.
-        std::println!("\nmark {} {wanted}", u8::from(is_met));
-        let are_few = seeds.end - seeds.start < USUAL_SEEDS;
-        assert!(is_met || are_few, "in no world: {wanted}");
+        std::println!("\nmark {} {mark}", u8::from(seen.contains(mark)));
     }
 }
 
