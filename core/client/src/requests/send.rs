@@ -169,17 +169,7 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
     pending.retry.messages.push(message);
     pending.retry.wake = now + wait;
     cx.env.timers.set(now + wait, Wake::Request(id));
-    debug_assert_eq!(
-        pending.slot.is_some(),
-        pending.slotted,
-        "an operation is sent under a slot, and a query without (P6)"
-    );
-    debug_assert!(
-        pending
-            .slot
-            .is_none_or(|it| cx.requests.slots.is_outstanding(it)),
-        "no operation is sent after its slot was freed (P6)"
-    );
+    cx.requests.slots.check_sent(pending.slot, pending.slotted);
     let header = Header {
         group: line.group,
         epoch: line.epoch,

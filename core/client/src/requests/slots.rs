@@ -65,9 +65,19 @@ impl Slots {
         }
     }
 
-    /// Whether the slot is taken, and this is its latest sequence number.
-    pub(super) fn is_outstanding(&self, used: SlotUse) -> bool {
-        self.reached.get(&used.slot) == Some(&used.sequence) && !self.free.contains(&used.slot)
+    /// Checks the slot of a request that is about to be sent.
+    pub(super) fn check_sent(&self, slot: Option<SlotUse>, is_operation: bool) {
+        debug_assert_eq!(
+            slot.is_some(),
+            is_operation,
+            "an operation is sent under a slot, and a query without (P6)"
+        );
+        if let Some(SlotUse { slot, sequence }) = slot {
+            debug_assert!(
+                self.reached.get(&slot) == Some(&sequence) && !self.free.contains(&slot),
+                "no operation is sent after its slot was freed (P6)"
+            );
+        }
     }
 
     /// Frees a slot, and returns the region that used it.
