@@ -30,8 +30,10 @@ fn at_each_write(
     command: &dyn Fn(&Arc<Memory>) -> Source,
     check: &dyn Fn(&Arc<Memory>, Source),
 ) {
+    // The sample still has each of the three kinds of power loss.
+    let stride = if polyfs_seeds::runs_all() { 1 } else { 4 };
     for is_atomic in [false, true] {
-        for point in 0.. {
+        for point in (0..).step_by(stride) {
             let target = copy_of(original, is_atomic);
             let is_killed = kill_at(&target, point);
             let source = command(&target);
