@@ -28,6 +28,7 @@ use crate::handlers::copy::RangeCopy;
 use crate::handlers::export::HandleLookup;
 use crate::handlers::writes::Write;
 use crate::handlers::{attributes, directories, lookup, names, opens, reads, xattrs};
+use crate::notify::barrier::Barrier;
 use crate::process::caller::Caller;
 use crate::process::privileges;
 use crate::protocol::capabilities;
@@ -69,7 +70,6 @@ impl Filesystem for Adapter {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        self.cx.pages.note_request_thread();
         if name.len() > NAME_BYTES_MAX {
             return reply.error(Errno::ENAMETOOLONG);
         }
@@ -92,7 +92,6 @@ impl Filesystem for Adapter {
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        self.cx.pages.note_request_thread();
         attributes::get(&self.cx, request.into(), ino, fh.map(handle), reply);
     }
 
@@ -345,7 +344,6 @@ impl Filesystem for Adapter {
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        self.cx.pages.note_request_thread();
         let write = Write {
             caller: match write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
                 // A store through a mapping clears no bits.
@@ -458,6 +456,9 @@ impl Filesystem for Adapter {
     }
 
     fn opendir(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        if self.cx.pages.barrier.is_opener(request.pid()) {
+            return self.cx.pages.barrier.open(reply);
+        }
         opens::open_dir(&self.cx, request, self.cx.numbers.ino(ino), flags.0, reply);
     }
 
@@ -491,6 +492,9 @@ impl Filesystem for Adapter {
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
+        if Barrier::owns(fh) {
+            return self.cx.pages.barrier.release(fh, reply);
+        }
         self.cx.listings.closed(fh);
         let dir = self.cx.numbers.ino(ino);
         self.cx.dirs.listings.table.lock().close(dir, handle(fh));

@@ -9,10 +9,8 @@ use std::time::Duration;
 use fuser::{Errno, InitFlags, KernelConfig, ReplyStatfs};
 use parking_lot::{Condvar, Mutex};
 
+use crate::protocol::capabilities::READER_THREADS;
 use crate::saved::record::Protocol;
-
-/// Threads that read requests from the kernel.
-pub(crate) const THREADS: usize = 2;
 
 #[derive(Debug, Default)]
 struct Parking {
@@ -79,9 +77,12 @@ impl Readers {
     /// Whether all readers parked within `limit`.
     pub(crate) fn wait_until_parked(&self, limit: Duration) -> bool {
         let mut parking = self.parking.lock();
-        self.changed
-            .wait_while_for(&mut parking, |parking| parking.parked < THREADS, limit);
-        parking.parked == THREADS
+        self.changed.wait_while_for(
+            &mut parking,
+            |parking| parking.parked < READER_THREADS,
+            limit,
+        );
+        parking.parked == READER_THREADS
     }
 
     pub(crate) fn unpark(&self) {

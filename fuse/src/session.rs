@@ -17,7 +17,8 @@ use crate::mount::flags::MountFlags;
 use crate::mount::mountpoint::{self, MountError};
 use crate::notify::notifier::Notifier;
 use crate::notify::refresh::OwnMount;
-use crate::readers::{Readers, THREADS};
+use crate::protocol::capabilities::READER_THREADS;
+use crate::readers::Readers;
 
 /// The kernel reads this far ahead of a sequential reader; more than its own offer of 128 KiB.
 const READ_AHEAD_KIB: u32 = 4096;
@@ -227,7 +228,7 @@ pub(crate) fn config(options: &MountFlags, acl: SessionACL) -> Config {
     let mut config = Config::default();
     config.mount_options = options.to_options(is_root());
     config.acl = acl;
-    config.n_threads = Some(THREADS);
+    config.n_threads = Some(READER_THREADS);
     // The threads share one descriptor: a worker hands over only one, and some emulators cannot clone it.
     config.clone_fd = false;
     config

@@ -10,7 +10,7 @@ use core::time::Duration;
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
-use crate::port::{Access, Caller, JobId, Mask, RequestId};
+use crate::port::{Access, Caller, JobId, RequestId};
 use crate::ranges::overlap;
 use crate::size::Bounds;
 
@@ -68,8 +68,6 @@ pub(crate) struct Entry {
     pub(crate) size: u64,
     /// The running invalidation of the pages that it makes stale.
     pub(crate) repair: Option<JobId>,
-    /// For a write-back: the masks of invalidations that ended while it was queued.
-    pub(crate) masks: Vec<Mask>,
 }
 
 impl Entry {
@@ -121,6 +119,10 @@ impl<T> Accesses<T> {
 
     pub(crate) fn is_filling(&self) -> bool {
         self.running().any(|it| matches!(it, Access::Fill(_)))
+    }
+
+    pub(crate) fn is_truncating(&self) -> bool {
+        self.running().any(|it| matches!(it, Access::Truncate(_)))
     }
 
     pub(crate) fn is_writing_back(&self, bytes: &Range<u64>) -> bool {
@@ -220,15 +222,6 @@ impl<T> Accesses<T> {
     pub(crate) fn finish(&mut self, id: RequestId) -> Entry {
         let index = self.running.iter().position(|entry| entry.id == id);
         self.running.remove(index.expect("the access is running"))
-    }
-
-    /// A queued write-back has a copy of its pages, which outlives their invalidation.
-    pub(crate) fn keep_masks(&mut self, masks: impl Fn() -> Vec<Mask>) {
-        for (entry, _) in &mut self.queued {
-            if matches!(entry.access, Access::WriteBack(_)) {
-                entry.masks.extend(masks());
-            }
-        }
     }
 
     pub(crate) fn on_repaired(&mut self, job: JobId) {

@@ -9,16 +9,17 @@ use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::Handle;
 
 use crate::accesses::{Accesses, Entry};
+use crate::mask::Mask;
 use crate::pages::{Job, Pages};
 use crate::port::{
-    Access, Action, Caller, Config, Content, Event, JobId, Mask, OpenMode, Outcome, Permit, Report,
+    Access, Action, Caller, Config, Content, Event, JobId, OpenMode, Outcome, Permit, Report,
     RequestId, Rollback,
 };
 use crate::purge::{Progress, Purge, SLOT_TIME, Step};
 use crate::ranges::{ALL, Ranges, overlap};
 use crate::rollback::FailedWrites;
 use crate::size::{Bounds, Effect, KernelSize};
-use crate::stale::{exactly, stale_bytes};
+use crate::stale::stale_bytes;
 use crate::waiter::{Needs, Then, Waiter};
 
 /// A busy writer makes the kernel ignore each refresh, so a reply waits for this many at most.
@@ -120,7 +121,12 @@ impl<T> Inode<T> {
         self.has_stores
     }
 
-    pub(crate) fn can_dirty(&self) -> bool {
+    /// Whether a page may be written back after it has been dropped.
+    fn may_have_copies(&self, cx: &Context<'_, T>) -> bool {
+        !cx.config.awaits_write_back && self.can_dirty()
+    }
+
+    fn can_dirty(&self) -> bool {
         self.handles.values().any(|mode| mode.can_dirty)
     }
 
@@ -178,7 +184,7 @@ impl<T> Inode<T> {
                 if !keeps_pages && !self.is_open() {
                     self.pages.remove(&ALL);
                 } else if !self.is_open() && content.is_none_or(|it| !it.is_leased) {
-                    self.drop_cached(cx, &ALL);
+                    self.drop_all(cx);
                 }
                 self.handles.insert(handle, mode);
             }
@@ -201,8 +207,7 @@ impl<T> Inode<T> {
             Event::PurgeAcknowledged => self.purge.acknowledge(),
             Event::Stalled(job) => self.on_repaired(job, false),
             Event::Dropped(job) => {
-                self.accesses.keep_masks(|| self.pages.masks());
-                self.pages.finish(job);
+                self.pages.finish(job, self.may_have_copies(cx));
                 self.purge.on_dropped(job);
                 self.on_repaired(job, true);
             }
@@ -243,7 +248,7 @@ impl<T> Inode<T> {
                 self.accesses.on_shrunk(before.size);
             }
             if is_stale {
-                self.drop_cached(cx, &ALL);
+                self.drop_all(cx);
             }
         }
         self.content = Some(content);
@@ -260,12 +265,12 @@ impl<T> Inode<T> {
         }
     }
 
-    fn drop_cached(&mut self, cx: &mut Context<'_, T>, pages: &Range<u64>) -> Option<JobId> {
+    fn drop_all(&mut self, cx: &mut Context<'_, T>) {
         let job = Job {
-            ranges: self.pages.cached(pages),
+            ranges: self.pages.cached(&ALL),
             ..Job::default()
         };
-        self.start_repair(cx, job)
+        self.start_repair(cx, job);
     }
 
     fn start_repair(&mut self, cx: &mut Context<'_, T>, mut job: Job) -> Option<JobId> {
@@ -354,7 +359,6 @@ impl<T> Inode<T> {
             arrived: cx.now,
             size: self.file_size(),
             repair: None,
-            masks: Vec::new(),
         };
         self.accesses.enqueue(entry, token);
     }
@@ -397,8 +401,13 @@ impl<T> Inode<T> {
                     && cx.may_delay_write
                     && self.may_be_dirty(range) =>
             {
+                let job = Job {
+                    ranges: self.pages.cached(&self.pages.covering(range)),
+                    drains: true,
+                    ..Job::default()
+                };
                 let needs = Needs {
-                    jobs: Vec::from_iter(self.drop_cached(cx, &self.pages.covering(range))),
+                    jobs: Vec::from_iter(self.start_repair(cx, job)),
                     written: range.clone(),
                     ..Needs::default()
                 };
@@ -406,14 +415,13 @@ impl<T> Inode<T> {
                 return self.accesses.start(entry);
             }
             Access::Fill(_) | Access::DirectRead(_) => {}
-            Access::WriteBack(_) => {
+            Access::WriteBack(range) => {
                 self.has_stores = true;
-                permit.masks = self.pages.masks();
-                permit.masks.append(&mut entry.masks);
+                permit.masks = self.pages.masks(range);
                 // The kernel's size may be too large, and a mapping never extends a file.
                 let end = self
                     .is_leased()
-                    .then(|| exactly(self.file_size()..u64::MAX));
+                    .then(|| Mask::always(self.file_size()..u64::MAX));
                 permit.masks.extend(end);
             }
             change @ (Access::Write { .. } | Access::Allocate { .. } | Access::Truncate(_)) => {
@@ -460,14 +468,18 @@ impl<T> Inode<T> {
                 self.accesses.start(entry);
                 Then::Fill(id, bytes)
             }
-            Access::DirectRead(_) | Access::WriteBack(_) => Then::Nothing,
+            Access::DirectRead(_) => Then::Nothing,
+            Access::WriteBack(_) => {
+                self.purge.on_written_back(cx.now);
+                Then::Nothing
+            }
             Access::Write {
                 range,
                 is_append,
                 is_direct: false,
             } => {
                 if bytes.is_none() || (*is_append && range.end != size) {
-                    let stale = alloc::vec![exactly(range.clone())];
+                    let stale = alloc::vec![Mask::always(range.clone())];
                     needs.jobs.extend(self.repair(cx, &entry.access, stale));
                 }
                 let end = bytes.map_or(0, |bytes| range.start + bytes);
@@ -600,9 +612,7 @@ impl<T> Inode<T> {
 
     /// Whether only a refresh can lower the kernel's size to the file's.
     fn is_too_large(&self) -> bool {
-        let mut running = self.accesses.running();
-        self.size.settled().high > self.file_size()
-            && !running.any(|it| matches!(it, Access::Truncate(_)))
+        self.size.settled().high > self.file_size() && !self.accesses.is_truncating()
     }
 
     fn wait(&mut self, caller: Caller, needs: Needs, then: Then, token: T) {
@@ -692,6 +702,7 @@ impl<T> Inode<T> {
                 self.failed_writes
                     .on_succeeded(now, caller, self.size.visible());
                 self.size.apply(now, caller.thread, effect, size);
+                permit.size = effect.sets().then_some(size);
             }
             (Then::Fill(id, bytes), _) => {
                 if let (Access::Fill(range), Some(bytes)) = (self.accesses.finish(id).access, bytes)
@@ -750,23 +761,34 @@ impl<T> Inode<T> {
             is_leased: self.is_leased(),
             is_filling: self.accesses.is_filling(),
             is_writing_back: self.accesses.is_writing_back(&ALL),
+            is_truncating: self.accesses.is_truncating(),
+            may_have_copies: self.may_have_copies(cx),
             is_empty: ranges.is_empty(),
         };
-        match self.purge.step(cx.now, progress) {
+        let step = self.purge.step(cx.now, progress);
+        let generation = self.content.map_or(0, |content| content.generation);
+        let drop = |dropped| Job {
+            ranges: dropped,
+            masks: Mask::after(generation, &ranges),
+            awaits_readers: self.is_last_page_locked(),
+            ..Job::default()
+        };
+        let mut job = match step {
             Step::Wait => return,
             Step::Finish(requests) => {
                 let is_empty = progress.is_empty && !progress.is_filling;
                 return cx.out.push(Action::Purged { requests, is_empty });
             }
-            Step::DropAll => ranges = unlocked,
-            Step::DropAdded => {}
-        }
-        let job = Job {
-            ranges: ranges.clone(),
-            is_purge: true,
-            awaits_readers: self.is_last_page_locked(),
-            ..Job::default()
+            Step::DropAll => drop(unlocked),
+            Step::DropAdded => drop(ranges.clone()),
+            Step::Drain => Job {
+                threads: self.size.setters(),
+                drains: true,
+                ..Job::default()
+            },
         };
+        job.is_purge = true;
+        let ranges = job.ranges.clone();
         let job = self.pages.start(job, self.file_size(), &mut cx.out);
         self.purge.on_started(cx.now, job, ranges);
     }

@@ -14,6 +14,7 @@ extern crate alloc;
 
 mod accesses;
 mod inode;
+mod mask;
 mod pages;
 mod port;
 mod purge;

@@ -3,14 +3,17 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use crate::port::{Action, Caller, JobId, Mask};
-use crate::ranges::{ALL, Ranges, intersection, overlap};
+use crate::mask::{Mask, unmask};
+use crate::port::{Action, Caller, JobId};
+use crate::ranges::{Ranges, intersection, overlap};
 
 /// Beyond this many ranges, the gaps between them count as cached.
 const RANGES_MAX: usize = 16;
 /// A thread counts as a reader for this many invalidations after its last request: it may get its page during the first.
 const READER_LIFETIME: u8 = 3;
 const READERS_MAX: usize = 64;
+/// Beyond this many masks of dropped pages, the oldest are forgotten.
+const COPIES_MAX: usize = 1024;
 
 /// A running invalidation.
 #[derive(Debug, Default)]
@@ -26,6 +29,21 @@ pub(crate) struct Job {
     pub(crate) threads: Vec<u32>,
     /// The last page is being read again, and a reader may still hold its predecessor.
     pub(crate) awaits_readers: bool,
+    /// See [`Action::DropPages`].
+    pub(crate) drains: bool,
+}
+
+impl Job {
+    /// Its masks, within the pages that it drops.
+    fn masks(&self) -> impl Iterator<Item = Mask> {
+        self.ranges.iter().chain(&self.tail).flat_map(|pages| {
+            let masks = self.masks.iter().filter(|mask| overlap(&mask.range, pages));
+            masks.map(|mask| Mask {
+                range: intersection(&mask.range, pages),
+                condition: mask.condition,
+            })
+        })
+    }
 }
 
 /// One file's pages.
@@ -41,6 +59,9 @@ pub(crate) struct Pages {
     /// Threads that may be inside read(2), with their remaining lifetimes.
     readers: Vec<(u32, u8)>,
     jobs: Vec<(JobId, Job)>,
+    /// The masks of dropped pages, of which an older kernel may still write back a copy. It waits for that before it
+    /// reads or writes the page again (`fuse_wait_on_page_writeback`).
+    copies: Vec<Mask>,
     last_job: JobId,
 }
 
@@ -53,6 +74,7 @@ impl Pages {
             recent_thread: 0,
             readers: Vec::new(),
             jobs: Vec::new(),
+            copies: Vec::new(),
             last_job: JobId::default(),
         }
     }
@@ -96,24 +118,31 @@ impl Pages {
         self.cached.remove(pages);
     }
 
-    /// The pages in `within` that may be cached.
-    pub(crate) fn cached(&self, within: &Range<u64>) -> Ranges {
+    /// The pages that may be cached. The ranges can overlap.
+    fn ranges(&self) -> impl Iterator<Item = &Range<u64>> {
         let jobs = self.jobs.iter();
         let dropping = jobs.flat_map(|(_, job)| job.ranges.iter().chain(&job.tail));
+        self.cached.iter().chain(dropping)
+    }
+
+    /// The pages in `within` that may be cached.
+    pub(crate) fn cached(&self, within: &Range<u64>) -> Ranges {
         let mut found = Ranges::default();
-        for range in self.cached.iter().chain(dropping) {
+        for range in self.ranges() {
             found.insert(intersection(range, within));
         }
         found
     }
 
     pub(crate) fn may_cache(&self, bytes: &Range<u64>) -> bool {
-        !self.cached(&self.covering(bytes)).is_empty()
+        let pages = self.covering(bytes);
+        self.ranges().any(|range| overlap(range, &pages))
     }
 
     /// The kernel has requested these pages, so it has no earlier copy of them.
     pub(crate) fn on_fill_requested(&mut self, pages: &Range<u64>) {
         self.cached.remove(pages);
+        self.on_written_back(pages);
         for (_, job) in &mut self.jobs {
             job.ranges.remove(pages);
             job.tail.take_if(|tail| overlap(tail, pages));
@@ -138,13 +167,9 @@ impl Pages {
                 .any(|read| self.may_cache(&intersection(read, bytes)));
         // These bytes are current again, so an earlier invalidation must not hide later stores to them.
         for (_, job) in &mut self.jobs {
-            for Mask { range, only_zeros } in core::mem::take(&mut job.masks) {
-                let mut rest = Ranges::of(range);
-                rest.remove(bytes);
-                job.masks
-                    .extend(rest.iter().cloned().map(|range| Mask { range, only_zeros }));
-            }
+            unmask(&mut job.masks, bytes);
         }
+        self.on_written_back(&self.covering(bytes));
         // A page that is partly written does not become valid.
         self.add(self.round_up(bytes.start)..self.round_down(bytes.end));
         has_raced
@@ -181,13 +206,29 @@ impl Pages {
             ranges: job.ranges.iter().cloned().collect(),
             tail: job.tail.clone(),
             readers,
+            drains: job.drains,
         });
         self.jobs.push((self.last_job, job));
         self.last_job
     }
 
-    pub(crate) fn finish(&mut self, id: JobId) {
-        self.jobs.retain(|(own, _)| *own != id);
+    /// A job has ended. If it `leaves_copies`, its pages may still be written back.
+    pub(crate) fn finish(&mut self, id: JobId, leaves_copies: bool) {
+        for (_, job) in self.jobs.extract_if(.., |(own, _)| *own == id) {
+            self.copies.extend(job.masks().filter(|_| leaves_copies));
+        }
+        self.limit_copies();
+    }
+
+    /// The kernel has waited for the write-back of these pages.
+    fn on_written_back(&mut self, pages: &Range<u64>) {
+        unmask(&mut self.copies, pages);
+        self.limit_copies();
+    }
+
+    fn limit_copies(&mut self) {
+        self.copies
+            .drain(..self.copies.len().saturating_sub(COPIES_MAX));
     }
 
     pub(crate) const fn is_idle(&self) -> bool {
@@ -195,7 +236,7 @@ impl Pages {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.cached(&ALL).is_empty()
+        self.ranges().all(Range::is_empty)
     }
 
     /// The running invalidations of stale pages.
@@ -211,18 +252,12 @@ impl Pages {
             .any(|(_, job)| !job.is_purge && job.threads.is_empty())
     }
 
-    /// The bytes that a write-back must omit now.
-    pub(crate) fn masks(&self) -> Vec<Mask> {
-        let mut all = Vec::new();
-        for (_, job) in &self.jobs {
-            for pages in job.ranges.iter().chain(&job.tail) {
-                let masks = job.masks.iter().filter(|mask| overlap(&mask.range, pages));
-                all.extend(masks.map(|mask| Mask {
-                    range: intersection(&mask.range, pages),
-                    only_zeros: mask.only_zeros,
-                }));
-            }
-        }
-        all
+    /// The masks for a write-back of these bytes.
+    pub(crate) fn masks(&self, bytes: &Range<u64>) -> Vec<Mask> {
+        let running = self.jobs.iter().filter(|(_, job)| !job.is_purge);
+        let all = running
+            .flat_map(|(_, job)| job.masks())
+            .chain(self.copies.iter().cloned());
+        all.filter(|mask| overlap(&mask.range, bytes)).collect()
     }
 }

@@ -6,6 +6,7 @@ use core::ops::Range;
 use polyfs_schema::planted;
 use polyfs_schema::vfs::Handle;
 
+use crate::mask::{Condition, Mask};
 use crate::ranges::Ranges;
 
 /// The properties of the kernel.
@@ -17,6 +18,8 @@ pub struct Config {
     pub request_bytes: u64,
     /// The kernel writes dirty pages back before a direct read (Linux 6.6).
     pub flushes_before_direct_io: bool,
+    /// An invalidation waits for write-back that is under way. Older kernels write from a copy of the page.
+    pub awaits_write_back: bool,
     /// How many direct reads and writes may wait for invalidations. Asynchronous ones use the kernel's background slots, which the
     /// write-back and read-ahead that an invalidation waits for also need.
     pub waiting_writes_max: usize,
@@ -210,6 +213,8 @@ pub enum Action<T> {
         tail: Option<Range<u64>>,
         /// Threads that may hold a dropped page inside read(2), or a reply with an outdated size. The job ends once each has run.
         readers: Vec<u32>,
+        /// Finally, wait until the write-backs that the kernel has queued have begun.
+        drains: bool,
     },
     /// Raise the kernel's size to at least this many bytes.
     RaiseSize(u64),
@@ -226,18 +231,11 @@ pub enum Action<T> {
     },
 }
 
-/// Bytes that a write-back must omit.
-#[derive(Clone, Debug)]
-pub(crate) struct Mask {
-    pub(crate) range: Range<u64>,
-    /// It applies only if the kernel has zeroed the range.
-    pub(crate) only_zeros: bool,
-}
-
 /// The conditions under which a request proceeds.
 #[derive(Clone, Debug, Default)]
 pub struct Permit {
-    /// The size that the reply must have, in place of its own.
+    /// The size that the reply must have, in place of its own. Such a reply must be sent before a later
+    /// [`Action::DropPages`] waits for its threads.
     pub size: Option<u64>,
     /// The kernel must not store the reply, so its attributes are to be invalidated first.
     pub is_outdated: bool,
@@ -247,6 +245,18 @@ pub struct Permit {
 }
 
 impl Permit {
+    /// For a write-back that has outlived a purge: it must fail unless the file, once leased, has this generation.
+    #[must_use]
+    pub fn generation(&self) -> Option<u64> {
+        let generations = self.masks.iter().filter_map(|mask| match mask.condition {
+            Condition::ChangedSince(generation) => Some(generation),
+            Condition::Always | Condition::Zeroed => None,
+        });
+        generations
+            .min()
+            .filter(|_| !planted!("late_write_back_accepted"))
+    }
+
     /// The parts of a write-back at `offset` that are to be written, as ranges of `data`.
     #[must_use]
     pub fn parts(&self, offset: u64, data: &[u8]) -> Vec<Range<usize>> {
@@ -259,7 +269,12 @@ impl Permit {
             .iter()
             .filter(|_| !planted!("write_back_unmasked"))
         {
-            if !mask.only_zeros || data[indices(&mask.range)].iter().all(|byte| *byte == 0) {
+            let applies = match mask.condition {
+                Condition::Always => true,
+                Condition::Zeroed => data[indices(&mask.range)].iter().all(|byte| *byte == 0),
+                Condition::ChangedSince(_) => false,
+            };
+            if applies {
                 parts.remove(&mask.range);
             }
         }

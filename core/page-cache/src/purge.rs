@@ -2,6 +2,8 @@
 //!
 //! Requests that would add pages are held. A held request may have locked a page that an invalidation needs: it is then
 //! served, and another *pass* drops just the pages that it added.
+//!
+//! Older kernels write back a copy of a page, and drop the page without waiting. A *drain* makes those writes arrive.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -18,7 +20,11 @@ const COPY_TIME: Duration = Duration::from_millis(1);
 const LOCK_TIME: Duration = Duration::from_millis(2);
 /// After this time, it may wait for the background slots that the others use.
 pub(crate) const SLOT_TIME: Duration = Duration::from_millis(200);
+/// A thread in fsync(2) holds further write-back until it has woken up from the previous one.
+const WAKE_TIME: Duration = Duration::from_millis(5);
 const PASSES_MAX: u32 = 100;
+/// A thread that keeps truncating the file delays a purge by this many drains.
+const DRAINS_MAX: u32 = 3;
 
 #[derive(Debug)]
 struct Pass {
@@ -35,6 +41,8 @@ pub(crate) enum Step {
     DropAll,
     /// Start a pass over the pages that were added since.
     DropAdded,
+    /// Wait for the write-backs that the kernel has queued.
+    Drain,
     /// Answer this many requests.
     Finish(u32),
 }
@@ -45,6 +53,8 @@ pub(crate) struct Progress {
     pub(crate) is_leased: bool,
     pub(crate) is_filling: bool,
     pub(crate) is_writing_back: bool,
+    pub(crate) is_truncating: bool,
+    pub(crate) may_have_copies: bool,
     pub(crate) is_empty: bool,
 }
 
@@ -55,9 +65,14 @@ pub(crate) struct Purge {
     /// Passes that started after the latest request.
     passes: u32,
     pass: Option<Pass>,
+    /// The remaining drains for the pages that have been dropped.
+    drains: u32,
+    /// Since the latest drain began, no request that can hold write-back in the kernel has run (`fuse_set_nowrite`).
+    is_drained: bool,
     /// The client has yet to receive the result.
     is_finishing: bool,
     last_fill: Instant,
+    last_write_back: Instant,
 }
 
 impl Purge {
@@ -75,6 +90,10 @@ impl Purge {
 
     pub(crate) const fn on_filled(&mut self, now: Instant) {
         self.last_fill = now;
+    }
+
+    pub(crate) const fn on_written_back(&mut self, now: Instant) {
+        self.last_write_back = now;
     }
 
     pub(crate) fn on_started(&mut self, started: Instant, job: JobId, ranges: Ranges) {
@@ -100,27 +119,40 @@ impl Purge {
     }
 
     pub(crate) fn step(&mut self, now: Instant, file: Progress) -> Step {
+        self.is_drained &= !file.is_writing_back && !file.is_truncating;
         if self.requests == 0 || self.is_finishing || self.pass.is_some() {
             return Step::Wait;
         }
         // Without a lease, reads can take any time, and no recall waits for the result.
         let gives_up = !file.is_leased || self.passes >= PASSES_MAX;
+        let is_dropped = self.passes > 0 && (gives_up || (file.is_empty && !file.is_filling));
+        let must_drain = file.is_leased && self.drains > 0 && !self.is_drained;
         if self.passes > 0
             && file.is_leased
-            && file.is_writing_back
+            && (file.is_writing_back || (is_dropped && must_drain && file.is_truncating))
             && !planted!("purge_before_write_back")
         {
-            // Kernels that write a copy of a page drop the page without waiting for that write.
             Step::Wait
-        } else if self.passes > 0 && (gives_up || (file.is_empty && !file.is_filling)) {
-            self.is_finishing = true;
+        } else if is_dropped && must_drain && !planted!("purge_without_drain") {
+            if now < self.last_write_back + WAKE_TIME {
+                return Step::Wait;
+            }
+            (self.drains, self.is_drained) = (self.drains - 1, true);
+            Step::Drain
+        } else if is_dropped {
+            (self.drains, self.is_finishing) = (0, true);
             Step::Finish(core::mem::take(&mut self.requests))
         } else if file.is_leased && (file.is_filling || now < self.last_fill + COPY_TIME) {
             Step::Wait
-        } else if self.passes == 0 {
-            Step::DropAll
         } else {
-            Step::DropAdded
+            if file.may_have_copies {
+                (self.drains, self.is_drained) = (DRAINS_MAX, false);
+            }
+            if self.passes == 0 {
+                Step::DropAll
+            } else {
+                Step::DropAdded
+            }
         }
     }
 
@@ -132,8 +164,9 @@ impl Purge {
                 pass.started + LOCK_TIME,
                 pass.started.max(self.last_fill) + SLOT_TIME,
             ],
-            None => [self.last_fill + COPY_TIME, now + SLOT_TIME],
+            None => [self.last_fill + COPY_TIME, self.last_write_back + WAKE_TIME],
         };
-        times.into_iter().find(|at| *at > now)
+        let recheck = self.pass.is_none().then_some(now + SLOT_TIME);
+        times.into_iter().filter(|at| *at > now).min().or(recheck)
     }
 }

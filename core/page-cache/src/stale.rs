@@ -1,10 +1,10 @@
 //! Which cached bytes a local change makes stale.
 
 use alloc::vec::Vec;
-use core::ops::Range;
 
+use crate::mask::{Condition, Mask};
 use crate::pages::Pages;
-use crate::port::{Access, Caller, Mask};
+use crate::port::{Access, Caller};
 
 /// The bytes that may be wrong in cached pages once a change is applied to a file of `size` bytes.
 pub(crate) fn stale_bytes(
@@ -22,7 +22,7 @@ pub(crate) fn stale_bytes(
             is_direct,
         } => {
             if *is_append && (*is_direct || range.start != size) {
-                stale.push(exactly(size..u64::MAX));
+                stale.push(Mask::always(size..u64::MAX));
             }
             let differs = match is_direct {
                 true => !is_append,
@@ -30,10 +30,10 @@ pub(crate) fn stale_bytes(
                     pages.on_buffered_write(caller, range) || (*is_append && range.start != size)
                 }
             };
-            stale.extend(differs.then(|| exactly(range.clone())));
+            stale.extend(differs.then(|| Mask::always(range.clone())));
             stale.extend(outdated_end.take().map(|end| Mask {
                 range: end..range.start.min(pages.round_up(end)),
-                only_zeros: true,
+                condition: Condition::Zeroed,
             }));
             range.start
         }
@@ -42,7 +42,7 @@ pub(crate) fn stale_bytes(
             overwrites,
             extends,
         } => {
-            stale.extend(overwrites.then(|| exactly(range.clone())));
+            stale.extend(overwrites.then(|| Mask::always(range.clone())));
             if *extends { range.end } else { 0 }
         }
         Access::Truncate(new) => *new,
@@ -50,13 +50,6 @@ pub(crate) fn stale_bytes(
     };
     // A mapping may have stored bytes beyond the end, which must not appear in the new hole.
     let hole = size..hole_end.min(pages.round_up(size));
-    stale.extend(pages.may_cache(&hole).then(|| exactly(hole)));
+    stale.extend(pages.may_cache(&hole).then(|| Mask::always(hole)));
     stale
-}
-
-pub(crate) const fn exactly(range: Range<u64>) -> Mask {
-    Mask {
-        range,
-        only_zeros: false,
-    }
 }

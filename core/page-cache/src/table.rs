@@ -61,9 +61,9 @@ impl<T> PageCache<T> {
         }
     }
 
-    /// Sets [`Config::flushes_before_direct_io`], which is known only after INIT.
-    pub const fn set_flushes_before_direct_io(&mut self, flushes: bool) {
-        self.config.flushes_before_direct_io = flushes;
+    /// The kernel's properties, some of which are known only after INIT.
+    pub const fn config_mut(&mut self) -> &mut Config {
+        &mut self.config
     }
 
     /// Handles an event. `content` must return the client's current knowledge, so that events see it in their own order.
@@ -217,12 +217,6 @@ impl<T> PageCache<T> {
     #[must_use]
     pub fn is_open(&self, ino: Ino) -> bool {
         self.inode(ino).is_some_and(Inode::is_open)
-    }
-
-    /// Whether the file has a handle that can be mapped for writing.
-    #[must_use]
-    pub fn can_dirty(&self, ino: Ino) -> bool {
-        self.inode(ino).is_some_and(Inode::can_dirty)
     }
 
     /// How a handle was opened.

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use polyfs_driver::ClientHandle;
 use polyfs_page_cache::{
     Access, Action, Caller, Config, Content, Event, OpenMode, Outcome, Permit, Report, RequestId,
@@ -18,6 +18,7 @@ use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Call, Handle};
 
 use crate::calls::requests::Requests;
+use crate::notify::barrier::Barrier;
 use crate::notify::invalidator::Invalidator;
 use crate::notify::notifier::Notifier;
 use crate::notify::refresh::OwnMount;
@@ -31,7 +32,6 @@ const REFRESH_LIMIT: Duration = Duration::from_secs(5);
 const NESTING_MAX: u32 = 6;
 
 thread_local! {
-    static IS_LISTED: Cell<bool> = const { Cell::new(false) };
     static NESTING: Cell<u32> = const { Cell::new(0) };
 }
 
@@ -55,8 +55,9 @@ pub(crate) struct PageCache {
     mount: OnceLock<Arc<OwnMount>>,
     /// The threads that are refreshing a file.
     refreshers: Arc<Mutex<Vec<u32>>>,
-    /// The threads that read requests, if an invalidation can end while one has yet to report a write-back.
-    request_threads: OnceLock<Mutex<Vec<u32>>>,
+    /// Held shared from the decision on a reply's size until that reply is sent.
+    sending_size: RwLock<()>,
+    pub(crate) barrier: Arc<Barrier>,
 }
 
 /// An access that has begun. It blocks others until it is finished.
@@ -86,6 +87,7 @@ impl PageCache {
             page_bytes: procfs::page_size(),
             request_bytes: u64::from(WRITE_BYTES_MAX) / 2,
             flushes_before_direct_io: false,
+            awaits_write_back: false,
             waiting_writes_max: usize::from(BACKGROUND_MAX) * 3 / 4,
         });
         Arc::new(Self {
@@ -100,7 +102,8 @@ impl PageCache {
             timer: OnceLock::new(),
             mount: OnceLock::new(),
             refreshers: Arc::default(),
-            request_threads: OnceLock::new(),
+            sending_size: RwLock::default(),
+            barrier: Arc::default(),
         })
     }
 
@@ -119,32 +122,10 @@ impl PageCache {
     }
 
     pub(crate) fn set_features(&self, features: Features) {
-        if !features.awaits_write_back {
-            self.request_threads.get_or_init(Mutex::default);
-        }
-        let machine = &mut self.state.lock().machine;
-        machine.set_flushes_before_direct_io(features.maps_direct_files);
-    }
-
-    /// The calling thread reads the kernel's requests.
-    pub(crate) fn note_request_thread(&self) {
-        if let Some(threads) = self.request_threads.get()
-            && !IS_LISTED.replace(true)
-        {
-            threads
-                .lock()
-                .push(nix::unistd::gettid().as_raw().cast_unsigned());
-        }
-    }
-
-    /// Lets the write-backs that the kernel has already sent reach the state machine.
-    fn await_write_backs(&self, ino: Ino) {
-        if let Some(threads) = self.request_threads.get()
-            && self.state.lock().machine.can_dirty(ino)
-        {
-            let threads = threads.lock().clone();
-            preempted::wait_for(&threads);
-        }
+        let mut state = self.state.lock();
+        let config = state.machine.config_mut();
+        config.flushes_before_direct_io = features.maps_direct_files;
+        config.awaits_write_back = features.awaits_write_back;
     }
 
     pub(crate) fn is_open(&self, ino: Ino) -> bool {
@@ -242,7 +223,7 @@ impl PageCache {
             })
         };
         let mut state = self.state.lock();
-        let actions = state.machine.handle(self.client.now(), ino, content, event);
+        let mut actions = state.machine.handle(self.client.now(), ino, content, event);
         if let Some((due, _)) = state.machine.poll_timeout()
             && state.armed.is_none_or(|armed| due < armed)
             && let Some(timer) = self.timer.get()
@@ -250,7 +231,17 @@ impl PageCache {
             state.armed = Some(due);
             timer.unpark();
         }
+        let has_size =
+            |action: &Action<_>| matches!(action, Action::Resume(_, Permit { size: Some(_), .. }));
+        let sending = actions
+            .iter()
+            .any(has_size)
+            .then(|| self.sending_size.read_recursive());
         drop(state);
+        for action in actions.extract_if(.., |action| has_size(action)) {
+            self.perform(ino, action);
+        }
+        drop(sending);
         for action in actions {
             self.perform(ino, action);
         }
@@ -263,7 +254,7 @@ impl PageCache {
                 if permit.is_outdated {
                     self.invalidator.notifier().drop_attributes(number);
                 }
-                if NESTING.get() >= NESTING_MAX {
+                if NESTING.get() >= NESTING_MAX && permit.size.is_none() {
                     return self.invalidator.run(move |_| then(permit));
                 }
                 NESTING.set(NESTING.get() + 1);
@@ -274,7 +265,7 @@ impl PageCache {
                 job,
                 ranges,
                 tail,
-                readers,
+readers, drains,
             } => self.invalidator.run(move |kernel| {
                 for range in ranges {
                     kernel.drop_pages(number, range);
@@ -285,8 +276,12 @@ impl PageCache {
                         this.handle(ino, Event::Stalled(job));
                     });
                 }
-                preempted::wait_for(&readers);
-                this.await_write_backs(ino);
+// A thread that still waits for its reply would count as having run.
+drop(this.sending_size.write());
+preempted::wait_for(&readers);
+if drains && let Err(error) = this.barrier.pass(kernel, &this.mount.wait().path) {
+tracing::debug!(?ino, %error, "cannot wait for the kernel's queued write-backs");
+}
                 this.handle(ino, Event::Dropped(job));
             }),
             Action::RaiseSize(size) => self.invalidator.run(move |kernel| {

@@ -13,7 +13,7 @@ use polyfs_schema::vfs::{Call, Handle, Reply};
 use crate::context::Context;
 use crate::handlers::export;
 use crate::process::caller::Caller;
-use crate::process::{privileges, signals};
+use crate::process::{privileges, proc_files, signals};
 use crate::protocol::convert::UNCACHED;
 use crate::protocol::errno::failure;
 
@@ -127,7 +127,11 @@ pub(crate) fn set(
 fn is_rollback(cx: &Context, ino: Ino, caller: cache::Caller, size: u64) -> bool {
     match cx.pages.rollback(ino, caller, size) {
         Rollback::No => false,
-        Rollback::Possible => signals::waits_in(caller.thread, WRITES),
+        // io_uring can both write and truncate, so only the stack tells.
+        Rollback::Possible => {
+            signals::waits_in(caller.thread, WRITES)
+                || proc_files::is_inside(caller.thread, "fuse_direct_IO")
+        }
         Rollback::Likely => !signals::waits_in(caller.thread, &[libc::SYS_ftruncate]),
     }
 }

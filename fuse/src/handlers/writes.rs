@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fuser::{ReplyWrite, WriteFlags};
+use fuser::{Errno, ReplyWrite, WriteFlags};
 use polyfs_page_cache::{self as cache, Access};
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
@@ -63,7 +63,34 @@ impl Write {
         let file = (self.ino, Some(self.handle));
         Arc::clone(&self.cx.pages).begin(self.caller, file, access, move |running, permit| {
             let parts = permit.parts(self.offset, &self.data);
-            self.apply(running, parts);
+            match permit.generation() {
+                Some(generation) => self.apply_if_current(running, parts, generation),
+                None => self.apply(running, parts),
+            }
+        });
+    }
+
+    /// Refuses a late write-back, which would replace another mount's bytes. The kernel reports that at msync and close.
+    fn apply_if_current(self, running: Running, parts: Vec<Range<usize>>, generation: u64) {
+        // This takes the lease, whose recall then waits for the write-back.
+        let read = Call::Read {
+            ino: self.ino,
+            handle: self.handle,
+            offset: self.offset,
+            size: 1,
+        };
+        Arc::clone(&self.cx.requests).call(self.caller, read, move |outcome| {
+            let version = self.cx.client.file_version(self.ino);
+            if outcome.is_err() {
+                self.finish(running, outcome);
+            } else if version.is_some_and(|version| version.generation == generation) {
+                self.apply(running, parts);
+            } else {
+                let path = self.cx.client.last_path(self.ino);
+                let path = String::from_utf8_lossy(&path);
+                tracing::warn!(?path, "discarded stores to a mapping: another mount changed the file before the kernel sent them");
+                running.finish(cache::Outcome::Failed, |_| self.reply.error(Errno::EIO));
+            }
         });
     }
 

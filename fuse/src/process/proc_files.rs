@@ -12,11 +12,20 @@ static PROC_IS_OURS: LazyLock<bool> = LazyLock::new(|| {
 
 /// Parses `/proc/TID/FILE`. Returns `None` if the thread is gone or not visible.
 pub(crate) fn read<T: FromRead>(tid: u32, file: &str) -> Option<T> {
+    T::from_read(text(tid, file)?.as_bytes()).ok()
+}
+
+fn text(tid: u32, file: &str) -> Option<String> {
     let bytes = PROC_IS_OURS
         .then(|| std::fs::read(format!("/proc/{tid}/{file}")))?
         .ok()?;
     // A thread's name need not be UTF-8, which the parsers require.
-    T::from_read(String::from_utf8_lossy(&bytes).as_bytes()).ok()
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Whether a sleeping thread is known to be inside this kernel function. Needs CAP_SYS_ADMIN.
+pub(crate) fn is_inside(tid: u32, function: &str) -> bool {
+    text(tid, "stack").is_some_and(|stack| stack.contains(function))
 }
 
 /// A thread's state, as one letter. Reads `status`, because `stat` takes a lock that execve(2) holds during file I/O.

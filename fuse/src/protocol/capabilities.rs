@@ -6,6 +6,8 @@ use fuser::{InitFlags, KernelConfig};
 pub(crate) const WRITE_BYTES_MAX: u32 = 1 << 20;
 /// Requests the kernel may have in the background (read-ahead, asynchronous I/O).
 pub(crate) const BACKGROUND_MAX: u16 = 64;
+/// Threads that read requests from the kernel.
+pub(crate) const READER_THREADS: usize = 2;
 
 /// What differs between kernels.
 #[derive(Clone, Copy, Debug)]

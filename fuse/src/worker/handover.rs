@@ -18,7 +18,8 @@ use crate::adapter::Adapter;
 use crate::context::Context;
 use crate::mount::mountpoint;
 use crate::notify::notifier::{Notifier, spawn_isolated};
-use crate::readers::{Readers, THREADS};
+use crate::protocol::capabilities::READER_THREADS;
+use crate::readers::Readers;
 use crate::saved::record::{CachedHandle, MountInfo, Record};
 
 /// For the reader threads to work through the kernel's queue.
@@ -211,7 +212,7 @@ impl Handover {
         spawn_isolated(None, move || {
             let _ = sender.send(nix::unistd::gettid().as_raw().cast_unsigned());
             let _ = started.recv();
-            for _ in 0..THREADS {
+            for _ in 0..READER_THREADS {
                 let _ = nix::sys::statfs::statfs(&path);
             }
         })?;

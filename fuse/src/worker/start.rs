@@ -28,7 +28,7 @@ use crate::context::Context;
 use crate::mount::flags::MountFlags;
 use crate::mount::mountpoint::{self, MountError};
 use crate::notify::notifier::{Notifier, Redirect, spawn_isolated};
-use crate::readers::THREADS;
+use crate::protocol::capabilities::READER_THREADS;
 use crate::saved::journal;
 use crate::saved::open_files::OpenFiles;
 use crate::saved::record::{MountInfo, Record};
@@ -267,7 +267,7 @@ fn replay(kernel: &UnixDatagram, state: &AdapterState, record: Option<&Record>) 
     for wait in record.iter().flat_map(|record| &record.locks.waits) {
         kernel.send(&wire::lock_wait(wait))?;
     }
-    for _ in 0..THREADS {
+    for _ in 0..READER_THREADS {
         kernel.send(&wire::statfs(NO_THREAD))?;
     }
     if state.readers.wait_until_parked(PARK_LIMIT) {

@@ -32,6 +32,9 @@ MS_SYNC = 4
 SYS_OPEN_TREE, SYS_MOUNT_SETATTR = 428, 442
 AT_FDCWD, AT_EMPTY_PATH, OPEN_TREE_CLONE, MOUNT_ATTR_IDMAP = -100, 0x1000, 1, 0x100000
 IOCB_CMD_PWRITE = 1
+SYNC_FILE_RANGE_WRITE = 2
+SYS_IO_URING_SETUP, SYS_IO_URING_ENTER = 425, 426
+IORING_OP_WRITE, IORING_OP_FTRUNCATE, IORING_ENTER_GETEVENTS, IORING_OFF_SQES = 23, 55, 1, 0x10000000
 
 LIBC = ctypes.CDLL(None, use_errno=True)
 LIBC.mmap.restype = ctypes.c_void_p
@@ -69,6 +72,22 @@ def aio_write(fd: int, data: bytes, offset: int) -> int:
     syscall(wait, context, 1, 1, event, None)
     syscall(destroy, context)
     return int(event[2])
+
+
+def io_uring(opcode: int, fd: int, offset: int, address: int = 0, length: int = 0) -> int:
+    """Runs one operation. Returns its result, or the negated error number."""
+    parameters = (ctypes.c_uint32 * 30)()
+    try:
+        ring = syscall(SYS_IO_URING_SETUP, 1, parameters)
+    except OSError as error:
+        raise unittest.SkipTest(f"io_uring: {error}") from error
+    submission_tail, completions = parameters[11], parameters[25]
+    with mmap.mmap(ring, PAGE) as queues, mmap.mmap(ring, PAGE, offset=IORING_OFF_SQES) as entries:
+        struct.pack_into("B3xiQQI", entries, 0, opcode, fd, offset, address, length)
+        struct.pack_into("I", queues, submission_tail, 1)
+        syscall(SYS_IO_URING_ENTER, ring, 1, 1, IORING_ENTER_GETEVENTS, None, 0)
+        os.close(ring)
+        return int(struct.unpack_from("8xi", queues, completions)[0])
 
 
 def shared_counters(count: int) -> memoryview:
@@ -160,6 +179,43 @@ def refused_aio_write_changes_nothing(a: Path, b: Path) -> None:
     finally:
         set_quota("none")
     assert b.read_bytes()[: len(data)] == data, f"{b.stat().st_size} bytes are left"
+
+
+def faulting_io_uring_write_changes_nothing(a: Path, b: Path) -> None:
+    """The write fails before it reaches the mount, and the kernel then truncates the file to its outdated size."""
+    here, there = os.open(a, os.O_WRONLY | os.O_CREAT | os.O_DIRECT), os.open(b, os.O_WRONLY | os.O_APPEND)
+    for count in range(1, 21):
+        os.write(there, b"b" * PAGE)
+        # A mount that cannot read kernel stacks needs the lock.
+        with locked(here) if os.geteuid() or count % 2 else contextlib.nullcontext():
+            assert io_uring(IORING_OP_WRITE, here, MIB, address=PAGE, length=PAGE) == -errno.EFAULT
+        assert b.read_bytes() == b"b" * PAGE * count
+
+
+def io_uring_truncates_to_an_outdated_size(a: Path, b: Path) -> None:
+    require_linux(6, 9)
+    here, there = os.open(a, os.O_WRONLY | os.O_CREAT | os.O_DIRECT), os.open(b, os.O_WRONLY | os.O_APPEND)
+    for _ in range(10):
+        os.write(there, b"b")
+        assert io_uring(IORING_OP_FTRUNCATE, here, 0) == 0
+        assert not b.read_bytes()
+
+
+def queued_write_back_precedes_remote_write(a: Path, b: Path) -> None:
+    """A page's write-back waits in the kernel behind another file's. Older kernels drop the page nevertheless."""
+    files = [os.open(path, os.O_RDWR | os.O_CREAT) for path in (a.with_suffix(".busy"), a)]
+    for fd in files:
+        os.ftruncate(fd, 8 * MIB)
+    (busy, mapping), there = (mmap.mmap(fd, 0) for fd in files), os.open(b, os.O_RDWR)
+    for value in range(1, 9):
+        for offset in range(0, len(busy), 2 * PAGE):
+            busy[offset] = value
+        mapping[0] = value
+        for fd in files:
+            assert LIBC.sync_file_range(fd, ctypes.c_long(0), ctypes.c_long(0), SYNC_FILE_RANGE_WRITE) == 0
+        os.pwrite(there, bytes([value]), 1)
+        mapping.flush()
+        assert list(os.pread(there, 2, 0)) == [value, value]
 
 
 def read_write_append_lands_at_the_end(a: Path, b: Path) -> None:
@@ -360,7 +416,7 @@ def direct_reads_during_truncation(a: Path, b: Path) -> None:
 
 
 def closed_file_keeps_its_pages(a: Path, _b: Path) -> None:
-    pages, control = 256, a.with_suffix(".open")
+    pages = 256
 
     def cached_pages(path: Path) -> int:
         flags = ctypes.create_string_buffer(pages)
@@ -368,17 +424,18 @@ def closed_file_keeps_its_pages(a: Path, _b: Path) -> None:
             assert LIBC.mincore(ctypes.c_void_p(address_of(mapping)), ctypes.c_size_t(len(mapping)), flags) == 0
         return sum(flag & 1 for flag in flags.raw)
 
-    for path in a, control:
-        with path.open("wb", buffering=0) as file:
-            file.write(b"x" * pages * PAGE)
-            os.fsync(file)
-        path.read_bytes()
-        path.read_bytes()
-        assert cached_pages(path) == pages
-    with control.open("rb"):
-        time.sleep(IDLE_SECONDS)
-        if cached_pages(control) < pages:
-            raise unittest.SkipTest("the kernel also evicted an open file")
+    with a.open("wb", buffering=0) as file:
+        file.write(b"x" * pages * PAGE)
+        os.fsync(file)
+    a.read_bytes()
+    # The pipe's references protect the pages from memory reclaim, but not from an invalidation.
+    _, pipe = os.pipe()
+    fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, pages * PAGE)
+    with a.open("rb") as source:
+        source.read()
+        assert os.splice(source.fileno(), pipe, pages * PAGE, offset_src=0) == pages * PAGE
+    assert cached_pages(a) == pages
+    time.sleep(IDLE_SECONDS)
     assert cached_pages(a) == pages
 
 
@@ -435,6 +492,9 @@ TESTS = [
     growth_reaches_an_idle_file,
     locked_appends_through_the_cache,
     store_after_opening_under_a_shared_lease,
+    queued_write_back_precedes_remote_write,
+    faulting_io_uring_write_changes_nothing,
+    io_uring_truncates_to_an_outdated_size,
     mapping_shows_own_write,
     reads_during_remote_appends,
     reads_while_both_append,

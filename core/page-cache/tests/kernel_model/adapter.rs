@@ -1,7 +1,7 @@
 //! Connects the kernel's requests, the state machine and the client. Each hop takes a random time.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use polyfs_page_cache::{
@@ -28,6 +28,8 @@ pub(crate) const NO_CALLER: Caller = Caller {
 
 pub(crate) struct Adapter {
     machine: RefCell<PageCache<u64>>,
+    /// The replies with a size that have yet to be sent.
+    unsent: RefCell<BTreeSet<u64>>,
     permits: RefCell<BTreeMap<u64, Permit>>,
 }
 
@@ -37,10 +39,12 @@ impl Adapter {
             page_bytes: PAGE_BYTES,
             request_bytes: REQUEST_BYTES,
             flushes_before_direct_io: linux > Linux::V6_1,
+            awaits_write_back: linux >= Linux::V7_3,
             waiting_writes_max: usize::MAX,
         };
         Self {
             machine: RefCell::new(PageCache::new(config)),
+            unsent: RefCell::default(),
             permits: RefCell::default(),
         }
     }
@@ -57,6 +61,9 @@ impl World {
             .handle(now, INO, content, event);
         for action in actions {
             self.trace(format_args!("    -> {action:?}"));
+            if let Action::Resume(token, Permit { size: Some(_), .. }) = action {
+                self.adapter.unsent.borrow_mut().insert(token);
+            }
             self.spawn("action", async |world| world.perform(action).await);
         }
     }
@@ -82,8 +89,12 @@ impl World {
                 ranges,
                 tail,
                 readers,
+                drains,
             } => {
-                self.drop_pages(job, ranges.clone(), tail.clone()).await;
+                self.drop_pages(job, ranges, tail).await;
+                self.tasks
+                    .until(|| self.adapter.unsent.borrow().is_empty())
+                    .await;
                 for thread in readers {
                     self.mark_if(self.mapping.is_copying(thread), Mark::ReaderAwaited);
                     self.tasks
@@ -92,13 +103,10 @@ impl World {
                         })
                         .await;
                 }
-                self.tasks.pause().await;
-                if self.linux < Linux::V7_3 {
-                    let mut dropped = ranges.into_iter().chain(tail);
-                    let is_missed = dropped.any(|it| self.mapping.has_unseen_write_back(it));
-                    self.exclude_if(is_missed, Race::UnseenWriteBack);
+                if drains {
+                    self.drain_write_backs().await;
                 }
-                return self.dispatch(Event::Dropped(job));
+                Event::Dropped(job)
             }
             Action::RaiseSize(size) => {
                 self.notify_store(size);
@@ -148,6 +156,7 @@ impl World {
         self.tasks
             .until(|| permits.borrow().contains_key(&token))
             .await;
+        self.adapter.unsent.borrow_mut().remove(&token);
         permits.borrow_mut().remove(&token).expect("it has arrived")
     }
 
@@ -186,9 +195,15 @@ impl World {
         data
     }
 
-    pub(crate) async fn serve_write_back(&self, offset: u64, data: &[u8]) {
+    pub(crate) async fn serve_write_back(&self, offset: u64, data: &[u8], is_drainable: bool) {
         let bytes = data.len() as u64;
         let write = |permit: Permit| {
+            let generation = self.client.borrow().known.generation;
+            if permit.generation().is_some_and(|it| it != generation) {
+                self.check(!is_drainable, format_args!("a write-back was refused"));
+                self.exclude_if(true, Race::UndrainedWriteBack);
+                return Outcome::Failed;
+            }
             for part in permit.parts(offset, data) {
                 self.mark_if(part.len() < data.len(), Mark::WriteBackMasked);
                 self.change(&Change::Write(

@@ -210,7 +210,7 @@ impl File {
                     let Some(page) = world.fault(caller, at, false).await else {
                         break;
                     };
-                    data.push(world.load(&page, at));
+                    data.push(world.load(caller, &page, at));
                 }
                 data
             }

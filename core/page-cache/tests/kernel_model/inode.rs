@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use polyfs_page_cache::{Caller, Report};
 
-use crate::marks::{Mark, Race};
+use crate::marks::Mark;
 use crate::pages::ALL;
 use crate::world::World;
 
@@ -108,10 +108,6 @@ impl World {
             self.inode.is_unstable.set(true);
         }
         let new = self.serve_setattr(caller, size, is_rollback).await;
-        self.exclude_if(
-            new != self.client.borrow().known.size,
-            Race::OvertakenSetattr,
-        );
         self.inode.woken.set(caller.thread);
         self.tasks.pause().await;
         self.inode.woken.set(0);

@@ -31,7 +31,7 @@ fn run(workload: Workload, rare: &[Mark]) {
     let mut marks = BTreeSet::from_iter(rare.iter().copied());
     let (mut races, mut failures) = (BTreeMap::<_, u64>::new(), Vec::new());
     for seed in seeds {
-        let world = World::new(seed, count == 1);
+        let world = World::new(seed, workload == Workload::Locked, count == 1);
         world.spawn("main", async move |world| {
             Programs::run(world, workload).await
         });
@@ -53,7 +53,7 @@ fn run(workload: Workload, rare: &[Mark]) {
         let missed = Vec::from_iter(MARKS.iter().filter(|it| !marks.contains(it)));
         assert!(missed.is_empty(), "no seed reached {missed:?}");
         assert!(
-            races.values().sum::<u64>() < count / 10,
+            races.values().sum::<u64>() < count / 20,
             "too many seeds are excluded"
         );
     }
@@ -85,6 +85,7 @@ fn followers_read_what_was_appended() {
             Mark::RefreshIgnored,
             Mark::PageLaundered,
             Mark::WriteBackMasked,
+            Mark::WriteBackDrained,
             Mark::WriteBackHeldByTruncation,
         ],
     );

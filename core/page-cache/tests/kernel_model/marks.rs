@@ -19,6 +19,7 @@ marks! {
     PageLaundered,
     WriteBackMasked,
     WriteBackHeldByTruncation,
+    WriteBackDrained,
     TailLocked,
     ReaderAwaited,
     AppendMisplaced,
@@ -26,23 +27,26 @@ marks! {
     FillDuringRecall,
 }
 
-/// A race that no request reveals to the mount in time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Race {
+/// A race inside the kernel that spoils one unlocked read of a growing file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ReadRace {
     /// A thread takes a cached page without any request, and reads the size after the page is dropped and the file has grown.
     UnannouncedReader,
     /// A buffered write extends the file within a page that was dropped, and that a reader still holds.
     ExtensionOfHeldPage,
-    /// An invalidation ends while the write-back of a copy of its page has yet to reach the mount.
-    UnseenWriteBack,
-    /// The size changes before the mount has sent a SETATTR reply that it has already decided on.
-    OvertakenSetattr,
+    /// A buffered append copies its bytes to an outdated end before it sends a request, and another thread reads them there.
+    MisplacedAppend,
+}
+
+/// A race inside the kernel after which the content is unknown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Race {
+    /// A write-back arrives after another mount's change, because no drain could reach it. It fails with EIO.
+    UndrainedWriteBack,
     /// Another mount writes into the range of a fallocate(2), which is read before the kernel zeroes its cache of that range.
     OvertakenFallocate,
     /// A buffered write reads an outdated size. Before it discards the cache from there on, a mapping dirties a page in it.
     StoreInOutdatedHole,
     /// A mapping stores beyond the end while another thread's write extends the file there.
     StoreDuringExtension,
-    /// A buffered append copies its bytes to an outdated end before it sends a request, and another thread reads them there.
-    ReadOfMisplacedAppend,
 }

@@ -4,12 +4,13 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
+use std::time::Duration;
 
 use polyfs_page_cache::{Access, Caller};
 
 use crate::index;
 use crate::inode::Linux;
-use crate::marks::{Mark, Race};
+use crate::marks::{Mark, ReadRace};
 use crate::world::World;
 
 pub(crate) const PAGE_BYTES: u64 = 4;
@@ -61,13 +62,22 @@ pub(crate) struct Mapping {
     is_write_back_blocked: Cell<bool>,
     /// The threads that have taken a page, and have yet to read the size.
     copying: RefCell<BTreeMap<u32, Rc<Page>>>,
-    /// The write-backs that have yet to reach the mount.
+    /// The write-backs that are sent, and have yet to reach the mount.
     unseen: RefCell<BTreeSet<u64>>,
+    /// The mount can reach its own mount point.
+    can_drain: bool,
     /// The origins of the running read-aheads, which keep their handles open.
     pub(crate) reading_ahead: RefCell<BTreeMap<u64, Caller>>,
 }
 
 impl Mapping {
+    pub(crate) fn new(can_drain: bool) -> Self {
+        Self {
+            can_drain,
+            ..Self::default()
+        }
+    }
+
     fn find(&self, offset: u64) -> Option<Rc<Page>> {
         self.pages.borrow().get(&page_start(offset)).cloned()
     }
@@ -117,14 +127,6 @@ impl Mapping {
     pub(crate) fn is_locked_for_write(&self, offset: u64) -> bool {
         self.find(offset)
             .is_some_and(|page| page.is_locked_for_write.get())
-    }
-
-    /// Whether a write-back of a dropped page has yet to reach the mount.
-    pub(crate) fn has_unseen_write_back(&self, range: Range<u64>) -> bool {
-        self.unseen
-            .borrow()
-            .range(range)
-            .any(|start| self.find(*start).is_none_or(|page| !page.is_mapped.get()))
     }
 
     pub(crate) fn unblock_write_back(&self) {
@@ -222,18 +224,23 @@ impl World {
             self.mapping.copying.borrow_mut().remove(&caller.thread);
             let end = range.end.min(page.range().end).min(self.inode.size.get());
             let exposes_padding = page.is_dropped.get() && end > size;
-            self.exclude_if(exposes_padding && !is_announced, Race::UnannouncedReader);
-            self.exclude_if(
-                exposes_padding && page.has_missed_write.get(),
-                Race::ExtensionOfHeldPage,
+            self.excuse_read_if(
+                exposes_padding && !is_announced,
+                caller.thread,
+                ReadRace::UnannouncedReader,
             );
-            data.extend((range.start..end).map(|at| self.load(&page, at)));
+            self.excuse_read_if(
+                exposes_padding && page.has_missed_write.get(),
+                caller.thread,
+                ReadRace::ExtensionOfHeldPage,
+            );
+            data.extend((range.start..end).map(|at| self.load(caller, &page, at)));
             range.start = range.start.max(end);
         }
         data
     }
 
-    pub(crate) fn load(&self, page: &Page, offset: u64) -> u8 {
+    pub(crate) fn load(&self, caller: Caller, page: &Page, offset: u64) -> u8 {
         let byte = page.byte(offset).get();
         let is_appended = page.appended_at.get().is_some_and(|at| at <= offset);
         let differs = self
@@ -242,7 +249,11 @@ impl World {
             .file
             .get(index(offset))
             .is_some_and(|it| *it != byte);
-        self.exclude_if(is_appended && differs, Race::ReadOfMisplacedAppend);
+        self.excuse_read_if(
+            is_appended && differs,
+            caller.thread,
+            ReadRace::MisplacedAppend,
+        );
         byte
     }
 
@@ -283,8 +294,8 @@ impl World {
         let (start, mut data) = (page.start, Vec::from_iter(page.bytes.iter().map(Cell::get)));
         self.trace(format_args!("writing back {data:?} at {start}"));
         self.mapping.writing.borrow_mut().insert(start);
-        self.mapping.unseen.borrow_mut().insert(start);
-        let send = |world: &Self| {
+        let send = move |world: &Self| {
+            world.mapping.unseen.borrow_mut().insert(start);
             world.mapping.sent_writes.update(|it| it + 1);
             world.inode.size.get()
         };
@@ -300,14 +311,38 @@ impl World {
                 sent.unwrap_or_else(|| send(&world)).saturating_sub(start),
             ));
             world.tasks.pause().await;
+            // Other files use all background slots.
+            if world.tasks.one_in(4) {
+                world
+                    .tasks
+                    .sleep(Duration::from_millis(world.tasks.draw(1..30)))
+                    .await;
+            }
             mapping.unseen.borrow_mut().remove(&start);
             if !data.is_empty() {
-                world.serve_write_back(start, &data).await;
+                let is_drainable = mapping.can_drain && sent.is_some();
+                world.serve_write_back(start, &data, is_drainable).await;
             }
             mapping.sent_writes.update(|it| it - 1);
             mapping.writing.borrow_mut().remove(&start);
         });
         true
+    }
+
+    /// Follows a RELEASEDIR through the queue of background requests.
+    pub(crate) async fn drain_write_backs(&self) {
+        let mapping = &self.mapping;
+        if mapping.can_drain {
+            self.mark_if(!mapping.unseen.borrow().is_empty(), Mark::WriteBackDrained);
+            // Unblocking sends the held ones at once.
+            let are_sent = || {
+                mapping.is_write_back_blocked.get()
+                    || mapping.writing.borrow().len() == mapping.sent_writes.get() as usize
+            };
+            self.tasks
+                .until(|| are_sent() && mapping.unseen.borrow().is_empty())
+                .await;
+        }
     }
 
     /// `fuse_set_nowrite`, under the inode's lock.

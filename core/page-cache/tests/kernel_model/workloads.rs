@@ -212,7 +212,7 @@ impl Programs {
             for _ in 0..tasks.draw(1..if thread < WRITERS { 6 } else { 16 }) {
                 tasks.pause().await;
                 match self.workload {
-                    _ if thread >= WRITERS => self.stand_by(&file).await,
+                    _ if thread >= WRITERS => self.stand_by(&file, thread).await,
                     Workload::Locked | Workload::Conflicts => {
                         self.use_whole_file(&file, thread).await
                     }
@@ -230,7 +230,7 @@ impl Programs {
             .pick(&[ReadCall::Read, ReadCall::Splice, ReadCall::Load])
     }
 
-    async fn stand_by(&self, file: &File) {
+    async fn stand_by(&self, file: &File, thread: u32) {
         let (world, call, mut range) = (&self.world, self.read_call(), self.range());
         let mut size = 0;
         match self.choose(16) {
@@ -252,9 +252,10 @@ impl Programs {
                 read.end
             ),
         );
+        let race = world.racing_readers.borrow_mut().remove(&thread);
         let log = &world.client.borrow().file;
         world.check(
-            self.workload != Workload::Log || found == log[within(log, &read)],
+            self.workload != Workload::Log || race.is_some() || found == log[within(log, &read)],
             format_args!("a follower read wrong bytes: {call:?} {read:?} is {found:?} in {log:?}"),
         );
     }

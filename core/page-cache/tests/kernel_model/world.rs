@@ -1,7 +1,7 @@
 //! The state of one run, which all of its tasks share.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Deref;
 use std::rc::Rc;
@@ -9,7 +9,7 @@ use std::rc::Rc;
 use crate::adapter::Adapter;
 use crate::client::Client;
 use crate::inode::{Inode, Linux};
-use crate::marks::{Mark, Race};
+use crate::marks::{Mark, Race, ReadRace};
 use crate::pages::Mapping;
 use crate::scheduler::Scheduler;
 
@@ -25,6 +25,10 @@ pub(crate) struct State {
     pub(crate) race: Cell<Option<Race>>,
     /// The first broken rule.
     pub(crate) violation: RefCell<Option<String>>,
+    /// The threads whose latest read may have returned wrong bytes, by a race that no request reveals.
+    pub(crate) racing_readers: RefCell<BTreeMap<u32, ReadRace>>,
+    /// The writers lock the file, which must prevent the races between them.
+    has_locks: bool,
     last_id: Cell<u64>,
     is_traced: bool,
 }
@@ -41,19 +45,21 @@ impl Deref for World {
 }
 
 impl World {
-    pub(crate) fn new(seed: u64, is_traced: bool) -> Self {
+    pub(crate) fn new(seed: u64, has_locks: bool, is_traced: bool) -> Self {
         let tasks = Scheduler::new(seed);
         let linux = tasks.pick(&[Linux::V6_1, Linux::V6_12, Linux::V7_3]);
         Self(Rc::new(State {
             linux,
             inode: Inode::default(),
-            mapping: Mapping::default(),
+            mapping: Mapping::new(!tasks.one_in(4)),
             adapter: Adapter::new(linux),
             client: RefCell::new(Client::new(tasks.one_in(2))),
             marks: RefCell::default(),
             race: Cell::new(None),
             violation: RefCell::default(),
             last_id: Cell::new(0),
+            has_locks,
+            racing_readers: RefCell::default(),
             is_traced,
             tasks,
         }))
@@ -81,10 +87,19 @@ impl World {
     }
 
     pub(crate) fn exclude_if(&self, has_happened: bool, race: Race) {
-        if has_happened && self.race.get().is_none() {
+        if has_happened
+            && (!self.has_locks || race == Race::UndrainedWriteBack)
+            && self.race.get().is_none()
+        {
             self.trace(format_args!("excluded: {race:?}"));
             self.race.set(Some(race));
         }
+    }
+
+    pub(crate) fn excuse_read_if(&self, has_happened: bool, thread: u32, race: ReadRace) {
+        self.racing_readers
+            .borrow_mut()
+            .extend(has_happened.then_some((thread, race)));
     }
 
     pub(crate) fn check(&self, holds: bool, violation: fmt::Arguments<'_>) {
