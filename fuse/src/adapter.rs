@@ -95,6 +95,20 @@ impl Filesystem for Adapter {
         attributes::get(&self.cx, request.into(), ino, fh.map(handle), reply);
     }
 
+    /// io_uring polls regular files. After this, the kernel treats them as always ready.
+    fn poll(
+        &self,
+        _request: &Request,
+        _ino: INodeNo,
+        _fh: FileHandle,
+        _notifier: fuser::PollNotifier,
+        _events: fuser::PollEvents,
+        _flags: fuser::PollFlags,
+        reply: fuser::ReplyPoll,
+    ) {
+        reply.error(Errno::ENOSYS);
+    }
+
     /// The kernel then uses GETATTR. fuser's default does the same, but logs a warning.
     fn statx(
         &self,

@@ -265,7 +265,8 @@ impl PageCache {
                 job,
                 ranges,
                 tail,
-readers, drains,
+                readers,
+                drains,
             } => self.invalidator.run(move |kernel| {
                 for range in ranges {
                     kernel.drop_pages(number, range);
@@ -276,12 +277,12 @@ readers, drains,
                         this.handle(ino, Event::Stalled(job));
                     });
                 }
-// A thread that still waits for its reply would count as having run.
-drop(this.sending_size.write());
-preempted::wait_for(&readers);
-if drains && let Err(error) = this.barrier.pass(kernel, &this.mount.wait().path) {
-tracing::debug!(?ino, %error, "cannot wait for the kernel's queued write-backs");
-}
+                // A thread that still waits for its reply would count as having run.
+                drop(this.sending_size.write());
+                preempted::wait_for(&readers);
+                if drains && let Err(error) = this.barrier.pass(kernel, &this.mount.wait().path) {
+                    tracing::info!(?ino, %error, "cannot drain the kernel's queue");
+                }
                 this.handle(ino, Event::Dropped(job));
             }),
             Action::RaiseSize(size) => self.invalidator.run(move |kernel| {

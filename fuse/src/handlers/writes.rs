@@ -86,6 +86,7 @@ impl Write {
             } else if version.is_some_and(|version| version.generation == generation) {
                 self.apply(running, parts);
             } else {
+                self.cx.client.mark_lost(&[self.ino]);
                 let path = self.cx.client.last_path(self.ino);
                 let path = String::from_utf8_lossy(&path);
                 tracing::warn!(?path, "discarded stores to a mapping: another mount changed the file before the kernel sent them");

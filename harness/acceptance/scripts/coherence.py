@@ -18,6 +18,8 @@ import resource
 import struct
 import subprocess
 import sys
+import tempfile
+import threading
 import time
 import unittest
 from collections.abc import Callable, Iterator
@@ -29,6 +31,7 @@ WINDOW = 1 << 15
 # Longer than a mount keeps the state of a closed file.
 IDLE_SECONDS = 13
 MS_SYNC = 4
+MNT_DETACH = 2
 SYS_OPEN_TREE, SYS_MOUNT_SETATTR = 428, 442
 AT_FDCWD, AT_EMPTY_PATH, OPEN_TREE_CLONE, MOUNT_ATTR_IDMAP = -100, 0x1000, 1, 0x100000
 IOCB_CMD_PWRITE = 1
@@ -201,21 +204,49 @@ def io_uring_truncates_to_an_outdated_size(a: Path, b: Path) -> None:
         assert not b.read_bytes()
 
 
+@contextlib.contextmanager
+def mounted(kind: bytes, path: Path) -> Iterator[None]:
+    if LIBC.mount(kind, bytes(path), kind, ctypes.c_ulong(0), None):
+        raise unittest.SkipTest("needs root")
+    try:
+        yield
+    finally:
+        assert LIBC.umount2(bytes(path), MNT_DETACH) == 0
+
+
+def write_beside_queued_write_back(a: Path, b: Path, condition: contextlib.AbstractContextManager[None]) -> mmap.mmap:
+    """Stores to the first byte on `a`, and writes the second on `b` while that page waits for a background slot."""
+    a.write_bytes(b"..")
+    here, there, directory = os.open(a, os.O_RDWR), os.open(b, os.O_RDWR), os.open(a.parent, os.O_RDONLY)
+    mapping = mmap.mmap(here, 0)
+    with tempfile.TemporaryDirectory() as control, mounted(b"fusectl", Path(control)), condition:
+        slots = Path(control, str(os.minor(os.fstat(here).st_dev)), "max_background")
+        usual = slots.read_bytes()
+        mapping[:1] = b"a"
+        slots.write_bytes(b"0")
+        try:
+            assert LIBC.sync_file_range(here, ctypes.c_long(0), ctypes.c_long(0), SYNC_FILE_RANGE_WRITE) == 0
+            writer = threading.Thread(target=os.pwrite, args=[there, b"b", 1])
+            writer.start()
+            writer.join(0.5)
+        finally:
+            slots.write_bytes(usual)
+            # The next background request restarts the queue.
+            os.close(directory)
+        writer.join()
+    return mapping
+
+
 def queued_write_back_precedes_remote_write(a: Path, b: Path) -> None:
-    """A page's write-back waits in the kernel behind another file's. Older kernels drop the page nevertheless."""
-    files = [os.open(path, os.O_RDWR | os.O_CREAT) for path in (a.with_suffix(".busy"), a)]
-    for fd in files:
-        os.ftruncate(fd, 8 * MIB)
-    (busy, mapping), there = (mmap.mmap(fd, 0) for fd in files), os.open(b, os.O_RDWR)
-    for value in range(1, 9):
-        for offset in range(0, len(busy), 2 * PAGE):
-            busy[offset] = value
-        mapping[0] = value
-        for fd in files:
-            assert LIBC.sync_file_range(fd, ctypes.c_long(0), ctypes.c_long(0), SYNC_FILE_RANGE_WRITE) == 0
-        os.pwrite(there, bytes([value]), 1)
-        mapping.flush()
-        assert list(os.pread(there, 2, 0)) == [value, value]
+    write_beside_queued_write_back(a, b, contextlib.nullcontext()).flush()
+    assert b.read_bytes() == b"ab"
+
+
+def late_write_back_is_saved_or_reported(a: Path, b: Path) -> None:
+    """A hidden mount cannot wait for the queue."""
+    mapping = write_beside_queued_write_back(a, b, mounted(b"tmpfs", a.parent))
+    is_saved = LIBC.msync(ctypes.c_void_p(address_of(mapping)), ctypes.c_size_t(PAGE), MS_SYNC) == 0
+    assert b.read_bytes() == (b"ab" if is_saved else b".b")
 
 
 def read_write_append_lands_at_the_end(a: Path, b: Path) -> None:
@@ -493,6 +524,7 @@ TESTS = [
     locked_appends_through_the_cache,
     store_after_opening_under_a_shared_lease,
     queued_write_back_precedes_remote_write,
+    late_write_back_is_saved_or_reported,
     faulting_io_uring_write_changes_nothing,
     io_uring_truncates_to_an_outdated_size,
     mapping_shows_own_write,
