@@ -22,7 +22,7 @@ use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode, Space};
 use crate::errno::disk_error;
 use crate::filesystem::{Limitations, is_unsupported};
 use crate::headroom::{Headroom, is_own_filesystem};
-use crate::precedence::{self, Precedence};
+use crate::write_pacer::{self, WritePacer};
 
 /// What O_DIRECT asks of offsets, lengths and buffers, in bytes.
 const DIRECT_ALIGNMENT: usize = 4096;
@@ -43,7 +43,7 @@ pub struct TokioDir {
 struct Inner {
     path: PathBuf,
     handle: File,
-    precedence: Arc<Precedence>,
+    pacer: Arc<WritePacer>,
 }
 
 /// One open file of the host.
@@ -52,7 +52,7 @@ pub struct FileDisk {
     file: File,
     name: String,
     direct: AtomicBool,
-    precedence: Arc<Precedence>,
+    pacer: Arc<WritePacer>,
 }
 
 impl TokioDir {
@@ -72,7 +72,7 @@ impl TokioDir {
             inner: Arc::new(Inner {
                 path,
                 handle,
-                precedence: Arc::default(),
+                pacer: Arc::default(),
             }),
         })
     }
@@ -148,7 +148,7 @@ impl Dir for TokioDir {
             file: file.map_err(|error| disk_error(&error, name, 0))?,
             name: name.to_owned(),
             direct: AtomicBool::new(direct),
-            precedence: Arc::clone(&self.inner.precedence),
+            pacer: Arc::clone(&self.inner.pacer),
         })
     }
 
@@ -315,17 +315,17 @@ impl Disk for FileDisk {
 
     fn write_synced(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let memory = (bytes.as_ptr(), bytes.len());
-        self.precedence.awaited(Instant::now(), bytes.len());
+        self.pacer.on_commit(Instant::now(), bytes.len());
         self.transfer(offset, memory, |file| write_through(file, offset, bytes))
     }
 
     fn write_behind(&self, mut offset: u64, mut bytes: &[u8]) -> Result<(), DiskError> {
         while !bytes.is_empty() {
-            let turn = self.precedence.turn(Instant::now(), bytes.len());
-            if turn.pauses {
-                std::thread::sleep(precedence::PAUSE);
+            let grant = self.pacer.grant(Instant::now(), bytes.len());
+            if grant.pauses {
+                std::thread::sleep(write_pacer::PAUSE);
             }
-            let (piece, rest) = bytes.split_at(turn.bytes);
+            let (piece, rest) = bytes.split_at(grant.bytes);
             self.write_at(offset, piece)?;
             (offset, bytes) = (offset + piece.len() as u64, rest);
         }

@@ -1,8 +1,7 @@
-//! tokio for openraft, with ticks that come together.
+//! Creates the process's executor, and adapts it for openraft.
 //!
-//! Owns how the process's executor is made, and which waits of openraft's are ticks: those end on the [`grid`] that all
-//! groups of the process share. They tick each at a phase of its own, which would wake an idle process once for each of
-//! them. Everything else is tokio's.
+//! Each Raft group ticks at its own phase, which would wake an idle process once per group. So ticks are aligned by
+//! [`timer_coalescing`].
 
 use std::future::Future;
 use std::io;
@@ -11,11 +10,11 @@ use std::time::Duration;
 use openraft_rt::{AsyncRuntime, Instant as _, OptionalSend};
 use openraft_rt_tokio::{TokioInstant, TokioRuntime as Tokio};
 
-use crate::{grid, heap};
+use crate::{heap, timer_coalescing};
 
 /// Ticks come at multiples of this: openraft's own period is 40 ms (13/64 of a heartbeat). A heartbeat is due every second
 /// one, and an election begins at most this much after its time-out (docs/design/replication.md).
-const TICK: Duration = grid::SLOT.saturating_mul(2);
+const TICK: Duration = timer_coalescing::SLOT.saturating_mul(2);
 
 /// openraft's executor.
 #[derive(Debug)]
@@ -26,7 +25,7 @@ pub struct Executor(Tokio);
 /// # Errors
 /// When the host refuses what it needs to wait for events.
 pub fn executor() -> io::Result<tokio::runtime::Runtime> {
-    grid::begin();
+    timer_coalescing::begin();
     let executor = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -50,7 +49,7 @@ fn end_of_wait(now: TokioInstant, deadline: TokioInstant) -> TokioInstant {
     if deadline <= now + SHORT {
         return deadline;
     }
-    grid::next(deadline, TICK)
+    timer_coalescing::next(deadline, TICK)
 }
 
 impl AsyncRuntime for Executor {

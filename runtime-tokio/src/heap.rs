@@ -28,7 +28,7 @@ mod gnu {
     use openraft_rt::{AsyncRuntime as _, Instant as _};
     use openraft_rt_tokio::{TokioInstant, TokioRuntime as Tokio};
 
-    use crate::grid;
+    use crate::timer_coalescing;
 
     /// A process that uses less than a tenth of this, in this, is idle.
     const LOOK: Duration = Duration::from_secs(1);
@@ -88,7 +88,11 @@ mod gnu {
             } else {
                 LOOKS_MERGED
             };
-            Tokio::sleep_until(grid::next(TokioInstant::now() + LOOK * looks, grid::SLOT)).await;
+            Tokio::sleep_until(timer_coalescing::next(
+                TokioInstant::now() + LOOK * looks,
+                timer_coalescing::SLOT,
+            ))
+            .await;
             let before = std::mem::replace(&mut used, cpu_time());
             if used.saturating_sub(before) >= LOOK * looks / 10 {
                 if std::mem::take(&mut idle_looks) >= IDLE_LOOKS {

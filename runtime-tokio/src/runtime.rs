@@ -15,9 +15,9 @@ use tokio::sync::oneshot;
 use crate::clock;
 use crate::disk::TokioDir;
 use crate::executor::Executor;
-use crate::grid;
 use crate::lanes::Lanes;
 use crate::net::SocketNet;
+use crate::timer_coalescing;
 
 /// From an append to its sending there are openraft's core, its replication and the connection's sender.
 const TURNS: u32 = 3;
@@ -112,7 +112,10 @@ impl Runtime for TokioRuntime {
     }
 
     fn rest(&self, span: Duration) -> impl Future<Output = ()> + Send {
-        Tokio::sleep_until(grid::next(TokioInstant::now() + span, grid::SLOT))
+        Tokio::sleep_until(timer_coalescing::next(
+            TokioInstant::now() + span,
+            timer_coalescing::SLOT,
+        ))
     }
 
     fn give_way(&self) -> impl Future<Output = ()> + Send {

@@ -1,8 +1,7 @@
-//! When long waits end: together, so that an idle process seldom wakes.
+//! Aligns long timeouts, so that an idle process seldom wakes.
 //!
-//! Owns the instants at which they do. tokio sorts its timers into wheels of 64 slots, of 1 ms, of 64 ms, of 4 s: the process
-//! wakes when a slot of the second wheel begins, only to put what is in it into the first, unless it ends at that very
-//! moment. So waits end when such a slot begins. Deliberately knows nobody who waits.
+//! tokio's timer wheels have slots of 1 ms, 64 ms and 4 s. It wakes at the start of a 64 ms slot to move that slot's timers to
+//! the first wheel. A timer that expires exactly then needs no second wake-up.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -15,13 +14,12 @@ pub(crate) const SLOT: Duration = Duration::from_millis(64);
 
 static ORIGIN: OnceLock<TokioInstant> = OnceLock::new();
 
-/// To be called right before the process makes its executor: tokio's wheels begin to turn then, and count whole
-/// milliseconds, rounded up. Without it long waits still end together.
+/// Call this right before the executor is created, which is the origin of its wheels.
 pub(crate) fn begin() {
     ORIGIN.get_or_init(TokioInstant::now);
 }
 
-/// The first instant, not before `deadline`, that is a multiple of `step` after the beginning.
+/// The first instant, not before `deadline`, that is a multiple of `step` after the origin.
 pub(crate) fn next(deadline: TokioInstant, step: Duration) -> TokioInstant {
     let origin = *ORIGIN.get_or_init(TokioInstant::now);
     let steps = (deadline - origin).as_nanos().div_ceil(step.as_nanos());
