@@ -14,8 +14,11 @@
 mod absences;
 mod admin;
 mod decide;
+pub(crate) mod domains;
 mod formation;
+mod free_space;
 pub mod health;
+mod lag;
 mod leaders;
 mod level;
 mod members;
@@ -92,6 +95,8 @@ pub enum Input {
     SlowUplink(NodeId, u64),
     /// A node's replicas wait for disk space. Repeated with each heartbeat, after its vitals.
     Shortage(NodeId, SpaceShortage),
+    /// The boot ID of a node's kernel. Repeated with each heartbeat.
+    BootId(NodeId, u128),
 }
 
 /// An output of the controller. It may be lost, and is repeated while it is needed.
@@ -113,6 +118,8 @@ pub struct Controller {
     /// The nodes without a heartbeat so far, and when this master first knew of them.
     unreported: SortedMap<NodeId, Instant>,
     vitals: BTreeMap<NodeId, Vitals>,
+    boot_ids: BTreeMap<NodeId, u128>,
+    lag: lag::Lag,
     /// The groups that each node led in its last heartbeat.
     claims: BTreeSet<(GroupId, NodeId)>,
     /// The highest term in which each group has reported a leader.
@@ -144,6 +151,8 @@ pub struct Controller {
     dead_after: Duration,
     /// The nodes that are marked dead or removed, as of the last pass.
     dead_or_removed: BTreeSet<NodeId>,
+    /// The unreachable nodes whose address a newer, live node has, with that node. As of the last pass.
+    replaced: BTreeMap<NodeId, NodeId>,
     outputs: VecDeque<Output>,
 }
 
@@ -163,7 +172,7 @@ pub enum Liveness {
     Alive,
     /// It has sent no heartbeat recently, or none to this master.
     Silent,
-    /// It has been unreachable for `dead_after`, or was removed. Its replicas are replaced if other nodes can take them.
+    /// It has been unreachable for `dead_after`, or was removed or wiped. Its replicas are replaced if other nodes can take them.
     Dead,
 }
 
@@ -178,6 +187,9 @@ impl Controller {
             heartbeats: SortedMap::new(),
             unreported: SortedMap::new(),
             vitals: BTreeMap::new(),
+            boot_ids: BTreeMap::new(),
+            lag: lag::Lag::NONE,
+            replaced: BTreeMap::new(),
             claims: BTreeSet::new(),
             terms: SortedMap::new(),
             replica_terms: SortedMap::new(),
@@ -209,6 +221,7 @@ impl Controller {
             Input::Vitals(node, vitals) => self.record_vitals(now, node, vitals),
             Input::SlowUplink(node, rate) => self.uplinks.record(now.mono, node, rate),
             Input::Shortage(node, shortage) => self.shortages.record(node, shortage),
+            Input::BootId(node, id) => drop(self.boot_ids.insert(node, id)),
             Input::Terms(node, terms) => drop(self.replica_terms.insert(node, terms)),
             Input::Mount(session, info) => self.mounts.record(now.mono, session, info),
             Input::Unmounted(session) => self.mounts.unmounted(session),
@@ -315,6 +328,9 @@ impl Controller {
         self.vitals.retain(|node, _| state.nodes.contains_key(node));
         self.replica_terms
             .retain(|node, _| state.nodes.contains_key(node));
+        self.boot_ids
+            .retain(|node, _| state.nodes.contains_key(node));
+        self.replaced = self.find_replaced(now, state);
         self.transfers.expire(now);
         self.uplinks.expire(now);
         self.mounts.refresh(now, state);
@@ -328,6 +344,7 @@ impl Controller {
         // These come first, because the plan's last entries raise the versions of groups.
         let (mut outputs, rebuilds) = self.shortages.plan(&survey);
         outputs.extend(planned);
+        self.lag = self.lag.next(&survey);
         self.shortages.commit(rebuilds);
         (self.faults, self.receiving, self.outputs) = (faults, receiving, outputs.into());
         for (group, target) in transferred {
@@ -363,11 +380,46 @@ impl Controller {
         let silence = self.silence(now, node);
         if silence < ALIVE_WITHIN && self.heartbeats.contains_key(&node) {
             Liveness::Alive
-        } else if silence >= self.dead_after || self.dead_or_removed.contains(&node) {
+        } else if self.has_timed_out(now, node) || self.replaced.contains_key(&node) {
             Liveness::Dead
         } else {
             Liveness::Silent
         }
+    }
+
+    fn has_timed_out(&self, now: Instant, node: NodeId) -> bool {
+        self.silence(now, node) >= self.dead_after || self.dead_or_removed.contains(&node)
+    }
+
+    /// A wiped host rejoins as a new node at its old address. A node that has restarted may just have moved there.
+    fn find_replaced(&self, now: Instant, state: &MasterState) -> BTreeMap<NodeId, NodeId> {
+        let (mut newer, mut replaced) = (BTreeMap::new(), BTreeMap::new());
+        for (id, node) in state.nodes.iter().rev() {
+            if self.liveness(now, *id) == Liveness::Alive {
+                newer.insert(&node.address, (*id, node.boot));
+            } else if let Some((successor, boot)) = newer.get(&node.address)
+                && (boot.0 <= 1 || self.replaced.get(id) == Some(successor))
+            {
+                replaced.insert(*id, *successor);
+            }
+        }
+        replaced
+    }
+
+    pub(crate) fn domains(&self, state: &MasterState) -> domains::Domains {
+        domains::Domains::new(state, &self.boot_ids)
+    }
+
+    /// How many bytes of replicated data the live nodes can still take.
+    #[must_use]
+    pub fn writable_bytes(&self, now: Instant, state: &MasterState) -> u64 {
+        let live = self
+            .vitals
+            .iter()
+            .filter(|(node, _)| self.liveness(now, **node) == Liveness::Alive);
+        let free = Vec::from_iter(live.map(|(node, vitals)| (*node, vitals.free_bytes())));
+        let copies = survey::target_replica_count(state.chosen().replicas, state.nodes.len());
+        free_space::writable_bytes(&free, &self.domains(state), copies)
     }
 
     /// The time since a node's last heartbeat, or since this master first knew of it.

@@ -25,6 +25,7 @@ pub mod shards;
 pub mod snapshot;
 pub mod state;
 pub mod status;
+pub mod tolerance;
 pub mod volume;
 pub mod waypoint;
 

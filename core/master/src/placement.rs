@@ -1,4 +1,4 @@
-//! Replica placement by zone, free space, utilisation and copyset.
+//! Replica placement by machine, zone, free space, utilisation and copyset.
 //!
 //! This module chooses the node for a new replica, and `balance` chooses replicas to move. Nodes and groups are plain
 //! indexes here: placement sees sizes and locations, but no replica IDs, reports or Raft state.
@@ -10,6 +10,7 @@
 mod balance;
 mod sampling;
 
+use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -27,7 +28,8 @@ pub const fn scatter_width_max(replicas: usize) -> usize {
 /// A node, as placement sees it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct NodeInfo {
-    pub(super) zone: usize,
+    pub(super) zone: u64,
+    pub(super) machine: u64,
     /// The capacity in bytes; 1 if it is zero or unknown.
     pub(super) capacity: u64,
     /// The bytes that must stay free.
@@ -82,10 +84,19 @@ pub(super) struct Rules {
     pub(super) difference_min: u64,
     /// The number of live zones.
     pub(super) zones: usize,
+    /// The number of live machines.
+    pub(super) machines: usize,
     /// Only the initial regions exist. They are distributed by count, without throttling.
     pub(super) is_young: bool,
     /// Changes with each pass, so that each samples different nodes and groups.
     pub(super) turn: usize,
+}
+
+/// How many other replicas of a group share a node's failure domains. The machine matters more.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Crowding {
+    machine: usize,
+    zone: usize,
 }
 
 /// The replicas that stay on a node.
@@ -188,10 +199,21 @@ impl Layout {
         holders.filter(move |node| Some(*node) != from)
     }
 
-    /// The number of a group's holders, except `from`, in the zone of `node`.
-    fn same_zone(&self, group: usize, from: Option<usize>, node: usize) -> usize {
-        let is_near = |other: &usize| self.nodes[*other].zone == self.nodes[node].zone;
-        self.others(group, from).filter(is_near).count()
+    /// The number of a group's holders, except `from`, in the failure domains of `node`.
+    fn crowding(&self, group: usize, from: Option<usize>, node: usize) -> Crowding {
+        let (own, mut crowding) = (&self.nodes[node], Crowding::default());
+        for other in self.others(group, from).map(|other| &self.nodes[other]) {
+            crowding.machine += usize::from(other.machine == own.machine);
+            crowding.zone += usize::from(other.zone == own.zone);
+        }
+        crowding
+    }
+
+    /// Replicas share a machine or a zone only if there are too few.
+    fn allows(&self, group: usize, crowding: Crowding) -> bool {
+        let copies = self.groups[group].copies;
+        (crowding.machine == 0 || self.rules.machines < copies)
+            && (crowding.zone == 0 || self.rules.zones < copies)
     }
 
     /// The number of a group's holders that would be new partners of `to`, and the largest scatter width among them.
@@ -233,10 +255,9 @@ impl Layout {
         if is_paced && self.is_at_send_limit(group) {
             return None;
         }
-        let keeps_apart = self.rules.zones >= self.groups[group].copies;
         let rank = |node: usize| {
-            let same_zone = self.same_zone(group, from, node);
-            if keeps_apart && same_zone > 0 {
+            let crowding = self.crowding(group, from, node);
+            if !self.allows(group, crowding) {
                 return None;
             }
             let (count, fill) = (self.assignments[node].groups.len(), self.fill(node));
@@ -248,7 +269,7 @@ impl Layout {
             // Waiting for a busy node is better than any of these drawbacks.
             let major = (
                 self.nodes[node].is_doubtful,
-                same_zone,
+                crowding,
                 self.nodes[node].is_often_away,
                 self.is_too_wide(node, new_partners),
             );
@@ -264,11 +285,10 @@ impl Layout {
         (!is_busy).then_some(node)
     }
 
-    /// The candidates in a zone where a group's replica may go.
+    /// The candidates in a failure domain where a group's replica may go.
     fn candidates_by_zone(&self, group: usize, from: Option<usize>) -> Vec<usize> {
-        let keeps_apart = self.rules.zones >= self.groups[group].copies;
         let mut nodes = self.candidates(group);
-        nodes.retain(|node| !keeps_apart || self.same_zone(group, from, *node) == 0);
+        nodes.retain(|node| self.allows(group, self.crowding(group, from, *node)));
         nodes
     }
 
@@ -291,21 +311,34 @@ impl Layout {
         nodes
     }
 
-    /// Plans a move of one of two replicas in the same zone to a zone that has none.
+    /// Plans a move of a replica to a machine or zone that has at least two fewer.
     pub(super) fn part_neighbours(&self, group: usize) -> Option<PlannedMove> {
         let known = &self.groups[group];
-        let is_crowded = |node: &usize| self.same_zone(group, Some(*node), *node) > 0;
-        let crowded = self.others(group, None).filter(is_crowded);
-        let from =
-            crowded.max_by_key(|node| (Some(*node) != known.sender, self.fill(*node).to_bits()))?;
-        let mut zones: Vec<usize> = known.holders.iter().map(|s| self.nodes[*s].zone).collect();
-        zones.sort_unstable();
-        zones.dedup();
-        if !known.is_movable || zones.len() >= self.rules.zones {
+        let crowding = |node: usize| self.crowding(group, Some(node), node);
+        let rank = |node: &usize| {
+            (
+                crowding(*node),
+                Some(*node) != known.sender,
+                self.fill(*node).to_bits(),
+            )
+        };
+        let from = self.others(group, None).max_by_key(rank)?;
+        // If all domains had this many, there would be more replicas.
+        let is_uneven = |others: usize, domains: usize| others * domains >= known.holders.len();
+        let now = crowding(from);
+        let zones = BTreeSet::from_iter(
+            self.others(group, None)
+                .filter(|_| now.zone > 0)
+                .map(|it| self.nodes[it].zone),
+        );
+        let may_improve = is_uneven(now.machine, self.rules.machines)
+            || is_uneven(now.zone, self.rules.zones)
+            || (1..self.rules.zones).contains(&zones.len());
+        if !known.is_movable || !may_improve {
             return None;
         }
         let to = self.pick(group, Some(from))?;
-        (self.same_zone(group, None, to) == 0).then_some(PlannedMove { group, from, to })
+        (self.crowding(group, Some(from), to) < now).then_some(PlannedMove { group, from, to })
     }
 
     /// Records a new replica of a group on a node.

@@ -87,7 +87,7 @@ pub struct MasterState {
     /// Recent events, by sequence number.
     pub events: BTreeMap<u64, Event>,
     /// What nodes and agents have reported about their hosts.
-    hosts: hosts::HostTable,
+    pub(crate) hosts: hosts::HostTable,
     /// The time of the entries that are being applied, if they have one; `None` between two applies.
     applying_at: Option<Timestamp>,
 }

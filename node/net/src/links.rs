@@ -221,6 +221,15 @@ impl<R: Runtime> Links<R> {
             .collect()
     }
 
+    /// The [machine ID](Net::machine_id) in a node's latest handshake.
+    #[must_use]
+    pub fn machine_of(&self, node: NodeId) -> Option<u128> {
+        match self.is_me(node) {
+            true => self.inner.runtime.net().machine_id(),
+            false => self.inner.peers.lock().get(&node)?.machine,
+        }
+    }
+
     fn is_me(&self, node: NodeId) -> bool {
         self.inner.me.is_some_and(|me| me.node == node)
     }

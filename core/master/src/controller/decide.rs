@@ -77,7 +77,9 @@ impl<'s, 'a> Plan<'s, 'a> {
             .iter()
             .filter(|info| state.nodes.contains_key(&info.id))
         {
-            let (node, dead) = (info.id, info.liveness == Liveness::Dead);
+            let (node, controller) = (info.id, self.survey.controller);
+            let dead =
+                info.liveness == Liveness::Dead && controller.has_timed_out(self.survey.now, node);
             if dead != state.dead.contains(&node) {
                 self.propose(Entry::SetDead { node, dead });
             }

@@ -3,7 +3,7 @@
 //! A group is unavailable if it has no reachable leader or no quorum. It is under-replicated if it has fewer live voters than
 //! its target, which is at least the setting `replicas` however few nodes there are: a single node is always degraded. An
 //! unreachable node degrades the cluster until it is dead and holds no replica. A replica that its node does not report is not
-//! live. One that is suspect or waits for disk space counts towards the quorum, but not towards redundancy.
+//! live. One that is suspect, lags or waits for disk space counts towards the quorum, but not towards redundancy.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -132,7 +132,8 @@ impl Survey<'_> {
             };
             let is_suspect = |held: &&ReplicaSurvey<'_>| held.fault == Some(ReplicaFault::Suspect);
             suspect += live().filter(is_suspect).count();
-            let unhealthy = live().filter(|held| is_suspect(held) || held.is_blocked);
+            let unhealthy =
+                live().filter(|held| is_suspect(held) || held.is_blocked || self.is_lagging(held));
             let (live, unhealthy) = (live().count(), unhealthy.count());
             let all = leader.voter_count();
             unavailable += usize::from(live * 2 <= all);
@@ -153,6 +154,7 @@ impl Survey<'_> {
                 count: under_replicated,
             });
         }
+        reasons.extend(super::lag::reasons(self));
         if suspect > 0 {
             reasons.push(HealthReason::SuspectReplicas { count: suspect });
         }
@@ -164,6 +166,10 @@ impl Survey<'_> {
             reasons.push(HealthReason::NoReplacement { groups, nodes });
         }
         reasons.extend(self.awaited_space());
+        for (node, successor) in self.controller.replaced.iter().take(NAMED_MAX) {
+            let (node, successor) = (*node, *successor);
+            reasons.push(HealthReason::NodeReplaced { node, successor });
+        }
         let mut all_reachable = true;
         for info in &self.nodes {
             let is_past = info.liveness == Liveness::Dead && info.placed == 0;

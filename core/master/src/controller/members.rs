@@ -114,7 +114,7 @@ impl Plan<'_, '_> {
     }
 
     /// The target voters: live, caught-up replicas that stay, or [`partly_replaced`] if there are too few. It prefers replicas
-    /// that are reachable and not suspect, then the leader, then current voters, then new zones.
+    /// that are reachable and not suspect, then the leader, then current voters, then new machines and zones.
     fn wanted_voters(&self, info: &GroupSurvey<'_>, leader: Leader<'_>) -> BTreeSet<ReplicaId> {
         let (current, target_voters) = (leader.report.voters(), info.target_voters);
         let is_suspect = |held: &ReplicaSurvey<'_>| held.fault == Some(ReplicaFault::Suspect);
@@ -140,19 +140,23 @@ impl Plan<'_, '_> {
                 && (!may_end || planted!("only_vote_for_who_goes"))
         };
         let mut fit: Vec<&ReplicaSurvey<'_>> = info.replicas.iter().filter(is_fit).collect();
-        let zone = |held: &ReplicaSurvey<'_>| self.survey.nodes[held.site].zone;
+        let domain = |held: &ReplicaSurvey<'_>| self.survey.nodes[held.site].domain;
         let mut chosen: Vec<&ReplicaSurvey<'_>> = Vec::new();
         while chosen.len() < target_voters {
             let best = fit.iter().enumerate().min_by_key(|(_, held)| {
                 let (follows, unhealthy) = (held.replica != leader.replica, !is_healthy(held));
-                let is_known = chosen.iter().any(|other| zone(other) == zone(held));
+                let others = chosen.iter().map(|other| domain(other));
+                let crowding = (
+                    others.clone().any(|it| it == domain(held)),
+                    others.filter(|it| it.zone == domain(held).zone).count(),
+                );
                 let doubtful = is_suspect(held) || unhealthy;
                 (
                     doubtful,
                     follows,
                     unhealthy,
                     !held.votes(),
-                    is_known,
+                    crowding,
                     held.replica,
                 )
             });

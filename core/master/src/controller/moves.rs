@@ -32,7 +32,8 @@ impl NodeSurvey<'_> {
             .iter()
             .any(|held| held.suspect);
         NodeInfo {
-            zone: self.zone,
+            zone: self.domain.zone.0,
+            machine: self.domain.machine.0,
             capacity: of(|vitals| vitals.capacity_bytes).max(1),
             headroom,
             spare_bytes: free.saturating_sub(headroom),
@@ -108,6 +109,11 @@ impl Survey<'_> {
             pace: self.settings.moves_per_node,
             width_max: scatter_width_max(self.settings.replicas),
             difference_min: self.settings.region_size / LEVEL_PART,
+            machines: live
+                .clone()
+                .map(|site| site.machine)
+                .collect::<BTreeSet<_>>()
+                .len(),
             zones: live.map(|site| site.zone).collect::<BTreeSet<_>>().len(),
             is_young: self.has_only_initial_regions(),
             turn: self.controller.passes,
@@ -131,17 +137,7 @@ impl Survey<'_> {
             true => 0,
             false => info.bytes().saturating_sub(held.received_bytes()),
         };
-        let rate = self
-            .controller
-            .receiving
-            .get(&held.replica)
-            .and_then(|(since, had)| {
-                let received = held.received_bytes().saturating_sub(*had);
-                received.checked_div(self.now.since(*since).as_secs())
-            });
-        let rate = rate
-            .filter(|rate| *rate > 0)
-            .unwrap_or(self.settings.move_rate);
+        let rate = self.receive_rate(held).unwrap_or(self.settings.move_rate);
         let (why, from) = info.why();
         MoveLine {
             group: info.id,

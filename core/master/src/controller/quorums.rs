@@ -16,6 +16,8 @@ impl Controller {
         let is_healthy = |held: &ReplicaSurvey<'_>| {
             held.is_alive()
                 && held.is_caught_up
+                && !held.is_blocked
+                && !survey.is_lagging(held)
                 && held.fault.is_none()
                 && !survey.nodes[held.site].is_stalled()
         };
@@ -34,6 +36,24 @@ impl Controller {
                 needed,
             }
         };
-        survey.groups.iter().map(quorum).collect()
+        // A learner can be promoted at any moment.
+        let after_promotion = |info: &GroupSurvey<'_>| {
+            let staying = || info.replicas.iter().filter(|held| held.stays);
+            let is_changing = info.staying() == info.target_voters
+                && staying().any(|held| !held.votes() && is_healthy(held));
+            is_changing.then(|| Quorum {
+                voters: staying()
+                    .filter(|held| !held.votes() || is_healthy(held))
+                    .map(|held| held.node)
+                    .collect(),
+                needed: info.target_voters / 2 + 1,
+            })
+        };
+        let groups = survey.groups.iter();
+        groups
+            .clone()
+            .map(quorum)
+            .chain(groups.filter_map(after_promotion))
+            .collect()
     }
 }

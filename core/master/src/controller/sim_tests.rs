@@ -11,6 +11,7 @@
 )]
 
 mod admin;
+mod domains;
 mod elastic;
 mod home_nodes;
 mod large;
@@ -88,7 +89,7 @@ fn join(world: &mut World, node: u64) {
         store: StoreId(u128::from(node)),
         boot: BootNumber(1),
         process: 0,
-        address: "x".to_string(),
+        address: node.to_string(),
         zone: String::new(),
         capacity: 1,
     });

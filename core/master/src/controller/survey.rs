@@ -13,6 +13,7 @@ use polyfs_schema::planted;
 use polyfs_schema::status::Vitals;
 use polyfs_schema::time::Instant;
 
+use super::domains::{Domain, separable_voters};
 use super::{
     ALIVE_WITHIN, Controller, LeaderReport, Liveness, MemberReport, ReplicaFault, ReplicaReport,
     Weight, of_group,
@@ -54,8 +55,7 @@ pub(super) struct NodeSurvey<'a> {
     /// Neither removed nor draining: only an admin command changes this, never a failure.
     pub(super) is_enrolled: bool,
     pub(super) is_often_away: bool,
-    /// The same number for all nodes of a zone.
-    pub(super) zone: usize,
+    pub(super) domain: Domain,
     pub(super) vitals: Option<&'a Vitals>,
     /// The replicas in its last heartbeat, if it has sent one.
     pub(super) reports: Option<&'a [ReplicaReport]>,
@@ -216,6 +216,7 @@ pub(super) struct Survey<'a> {
     present: usize,
     /// How many are neither removed nor draining.
     pub(super) enrolled: usize,
+    master_goal: usize,
 }
 
 impl<'a> Survey<'a> {
@@ -226,21 +227,19 @@ impl<'a> Survey<'a> {
         state: &'a MasterState,
         without: Option<NodeId>,
     ) -> Self {
-        let mut zones = SortedMap::new();
+        let domains = controller.domains(state);
         let ids = state.nodes.keys().chain(state.removed.keys());
-        let survey_group = |(index, id): (usize, &NodeId)| {
+        let survey_node = |id: &NodeId| {
             let known = state.nodes.get(id);
             let liveness = known.map_or(Liveness::Dead, |_| controller.liveness(now, *id));
             let is_draining = known.is_some_and(|node| node.draining) || without == Some(*id);
-            // A node without a named zone is a zone of its own.
-            let zone = known.map(|node| &node.zone).filter(|zone| !zone.is_empty());
             NodeSurvey {
                 id: *id,
                 liveness,
                 is_usable: liveness != Liveness::Dead && !is_draining,
                 is_enrolled: known.is_some() && !is_draining,
                 is_often_away: state.is_often_away(*id),
-                zone: zone.map_or(index, |zone| *zones.entry(zone).or_insert(index)),
+                domain: domains.of(*id),
                 vitals: controller.vitals.get(id),
                 reports: controller
                     .heartbeats
@@ -251,13 +250,22 @@ impl<'a> Survey<'a> {
                 leads: 0,
             }
         };
-        let mut nodes: Vec<NodeSurvey<'a>> = ids.enumerate().map(survey_group).collect();
+        let mut nodes: Vec<NodeSurvey<'a>> = ids.map(survey_node).collect();
         nodes.compact_sort_by_key(|node| node.id);
+        let settings = state.chosen();
+        let enrolled = nodes
+            .iter()
+            .filter(|node| node.is_enrolled)
+            .map(|node| node.domain);
+        // The master group is never less replicated than the regions for this reason.
+        let master_goal = separable_voters(settings.master_replicas, enrolled)
+            .max(settings.replicas.min(settings.master_replicas));
         let mut survey = Self {
             controller,
             now,
             state,
-            settings: state.chosen(),
+            settings,
+            master_goal,
             usable: nodes.iter().filter(|node| node.is_usable).count(),
             present: nodes
                 .iter()
@@ -397,10 +405,10 @@ impl<'a> Survey<'a> {
         self.nodes.binary_search_by_key(&node, |info| info.id).ok()
     }
 
-    /// The configured number of voters of a group.
+    /// The configured number of voters of a group. The master group has fewer if more would share a failure domain.
     pub(super) fn goal(&self, group: GroupId) -> usize {
         match group == GroupId::MASTER {
-            true => self.settings.master_replicas,
+            true => self.master_goal,
             false => self.settings.replicas,
         }
     }
@@ -420,6 +428,20 @@ impl<'a> Survey<'a> {
         let known = self.controller.faults.get(&held.replica);
         let same = known.filter(|(fault, _)| Some(*fault) == held.fault && held.is_alive());
         same.map_or(Duration::ZERO, |(_, since)| self.now.since(*since))
+    }
+
+    /// See [`super::lag`].
+    pub(super) fn is_lagging(&self, held: &ReplicaSurvey<'_>) -> bool {
+        self.controller.lag.is_lagging(self, held)
+    }
+
+    /// The measured rate of a replica's incoming snapshot, in bytes per second.
+    pub(super) fn receive_rate(&self, held: &ReplicaSurvey<'_>) -> Option<u64> {
+        let (since, had) = self.controller.receiving.get(&held.replica)?;
+        let received = held.received_bytes().saturating_sub(*had);
+        received
+            .checked_div(self.now.since(*since).as_secs())
+            .filter(|rate| *rate > 0)
     }
 
     /// The faulty replicas and the start of each fault, for the next pass.

@@ -229,14 +229,14 @@ impl Layout {
     /// the next to need relief.
     fn cost(&self, PlannedMove { group, from, to }: PlannedMove) -> Option<Cost> {
         let target = &self.nodes[to];
+        let crowding = |node| self.crowding(group, Some(from), node);
         let is_allowed = self.is_worth_moving(group, from)
             && self.can_take(group, to)
             && !target.is_doubtful
             && (!target.is_often_away || self.nodes[from].is_often_away || self.is_full(from))
             && target.spare_bytes - self.groups[group].bytes >= target.headroom
-            && self.same_zone(group, Some(from), to) <= self.same_zone(group, Some(from), from)
-            && (self.rules.zones < self.groups[group].copies
-                || self.same_zone(group, Some(from), to) == 0);
+            && crowding(to) <= crowding(from)
+            && self.allows(group, crowding(to));
         if !is_allowed {
             return None;
         }

@@ -1,6 +1,7 @@
 //! Builds the [`SealPlan`] of each node. Its size does not grow with the cluster.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -23,6 +24,17 @@ pub type Holders = BTreeMap<NodeId, (Holder, bool)>;
 #[must_use]
 pub fn holders(now: Instant, state: &MasterState, controller: &Controller) -> Holders {
     let mut all = Holders::new();
+    let domains = controller.domains(state);
+    let others = state
+        .nodes
+        .keys()
+        .filter(|id| domains.of(**id).machine != **id);
+    let shared = BTreeSet::from_iter(others.map(|id| domains.of(*id).machine));
+    // Regions know only zones, so a machine with several nodes and no zone becomes one.
+    let zone_name = |first: NodeId| match &state.nodes[&first].zone {
+        name if name.is_empty() && shared.contains(&first) => format!("machine of {first}"),
+        name => name.clone(),
+    };
     for (id, node) in &state.nodes {
         let (liveness, vitals) = (controller.liveness(now, *id), controller.vitals().get(id));
         let is_full =
@@ -33,7 +45,7 @@ pub fn holders(now: Instant, state: &MasterState, controller: &Controller) -> Ho
                 .checked_div(it.capacity_bytes)
         });
         let holder = Holder {
-            zone: node.zone.clone(),
+            zone: zone_name(domains.of(*id).zone),
             state: match liveness {
                 Liveness::Dead => HolderState::Gone,
                 _ if node.draining => HolderState::Draining,

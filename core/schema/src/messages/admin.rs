@@ -52,6 +52,12 @@ messages! {
         LegacyClusterChanged = "cluster_changed",
             "the cluster has changed meanwhile: look at it again"
             => "the cluster changed during the command; check polyfs status and retry";
+        StopLosesQuorum = "stop_loses_quorum",
+            "too few running replicas or shards that are caught up would remain";
+        StateUnknown = "state_unknown",
+            "the cluster is unavailable, or the master does not know the state of all replicas and shards";
+        LastWaypoint { address: String } = "last_waypoint",
+            "the last reachable waypoint, {address}, is on that host: start another, and add it to --waypoint of every node and mount";
     }
 }
 

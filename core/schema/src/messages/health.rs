@@ -73,5 +73,9 @@ messages! {
             "the drain or repair of {count} sealed blocks waits, because no reachable node is free to take a shard: restart the missing nodes, or add a node";
         BlocksDependOnZone { count: u64 } = "blocks_depend_on_zone",
             "{count} sealed blocks have over two shards in one zone, and would be unreadable without it; they are spread out once the other zones have nodes with free space";
+        NodeLagging { node: NodeId, count: usize, mebibytes: u64, seconds: u64 } = "node_lagging",
+            "node {node} is catching up in {count} groups, with up to {mebibytes} MiB and about {seconds} s left: stop no other node until then";
+        NodeReplaced { successor: NodeId, node: NodeId } = "node_replaced",
+            "node {successor} started with an empty data directory at the address of {node}, and replaces it: if the old disk is gone, run `polyfs node remove {node}`";
     }
 }

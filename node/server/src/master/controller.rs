@@ -80,6 +80,7 @@ impl<R: Runtime> ControllerDriver<R> {
         let state = self.leader.state()?;
         let me = self.context.identity().node;
         let node = heartbeat.report.node;
+        let boot_id = self.context.links().machine_of(node);
         let peers = self.leader.with_term(|term_state, now| {
             let peers = term_state
                 .peers
@@ -87,6 +88,11 @@ impl<R: Runtime> ControllerDriver<R> {
             if let Some(rate) = extras.slow_uplink {
                 let input = Input::SlowUplink(node, rate);
                 term_state.controller.handle_input(now, &state, input);
+            }
+            if let Some(id) = boot_id {
+                term_state
+                    .controller
+                    .handle_input(now, &state, Input::BootId(node, id));
             }
             let vitals = Input::Vitals(node, heartbeat.vitals);
             term_state.controller.handle_input(now, &state, vitals);

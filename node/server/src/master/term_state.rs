@@ -76,7 +76,7 @@ impl TermState {
         live_vitals.map(|(_, vitals)| vitals)
     }
 
-    /// The space for file data: that of all live nodes, divided by the number of replicas.
+    /// The space for file data: what the live nodes hold, divided by the number of replicas, and what still fits.
     pub(super) fn stats(&self, now: Now, state: &MasterState) -> Option<FsStats> {
         let (mut total, mut used, mut inodes) = (0, 0, 0);
         for vitals in self.live_vitals(now) {
@@ -87,12 +87,14 @@ impl TermState {
         let copies = u64::try_from(state.chosen().replicas.min(state.nodes.len())).ok()?;
         // A sealed block counts with its length, whatever its shards take. New data is replicated.
         let (sealed, stored) = self.shards.bytes(state);
+        let bytes_free = self.controller.writable_bytes(now.mono, state);
         (total > 0).then(|| FsStats {
             // Nodes report file data plus free space, which leaves out what metadata occupies.
-            bytes_total: ((total - stored.min(used)) / copies.max(1))
+            bytes_total: (used.saturating_sub(stored) / copies.max(1))
+                .saturating_add(bytes_free)
                 .saturating_add(sealed)
                 .saturating_add(self.controller.metadata_bytes(state)),
-            bytes_free: (total - used) / copies.max(1),
+            bytes_free,
             inodes_used: inodes,
         })
     }

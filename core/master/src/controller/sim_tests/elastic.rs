@@ -15,6 +15,7 @@ use polyfs_schema::place::Place;
 use polyfs_seeds::Sweep;
 
 use super::super::*;
+use super::domains::check_separation;
 use super::world::{END, FAULTS_END, Group, STEP, World};
 use super::{join, stable};
 use crate::entry::{Reply, Why};
@@ -196,20 +197,16 @@ impl World {
     }
 
     /// The nodes of the replicas that are not being moved away.
-    fn staying(&self, group: GroupId) -> Vec<NodeId> {
+    pub(super) fn staying(&self, group: GroupId) -> Vec<NodeId> {
         let leaving = self.state.moves.get(&group).map(|moving| moving.from);
         let placed = self.state.groups[&group].replicas.iter();
         let placed = placed.filter(|(replica, _)| Some(**replica) != leaving);
         placed.map(|(_, placed)| placed.node).collect()
     }
 
-    fn zone(&self, node: NodeId) -> String {
-        match self
-            .state
-            .nodes
-            .get(&node)
-            .filter(|known| !known.zone.is_empty())
-        {
+    pub(super) fn zone(&self, node: NodeId) -> String {
+        match self.state.nodes.get(&node) {
+            Some(known) if known.zone.is_empty() => domains::host_of(&known.address).into(),
             Some(known) => known.zone.clone(),
             None => node.to_string(),
         }
@@ -379,6 +376,7 @@ impl World {
                 return Err(format!("{id} is in {apart:?} of {zones:?}"));
             }
         }
+        check_separation(self)?;
         match self.state.moves.is_empty() {
             true => Ok(()),
             false => Err(format!("moves: {:?}", self.state.moves)),

@@ -8,6 +8,7 @@ use polyfs_schema::place::Ino;
 
 use super::super::survey::{target_replica_count, target_voter_count};
 use super::super::*;
+use super::domains::can_separate;
 use super::elastic::{Content, Elastic};
 use crate::join::Rng;
 use crate::state::BootstrapNode;
@@ -65,6 +66,8 @@ pub(super) struct World {
     pub(super) numbers: u64,
     pub(super) broken: Option<String>,
     pub(super) elastic: Elastic,
+    /// From the fifth on, new nodes are second disks of existing machines.
+    shares_machines: bool,
 }
 
 impl World {
@@ -109,6 +112,7 @@ impl World {
             late: BTreeMap::new(),
             numbers: 0,
             broken: None,
+            shares_machines: seed % 4 == 3,
             elastic: Elastic::default(),
         }
     }
@@ -152,12 +156,17 @@ impl World {
         let pick = NodeId(1 + self.rng.below(nodes));
         match self.rng.below(300) {
             0..=2 if nodes < 7 => {
-                let zone = format!("z{}", self.rng.below(3));
+                let mut zone = format!("z{}", self.rng.below(3));
+                let mut address = (nodes + 1).to_string();
+                if self.shares_machines && nodes >= 4 {
+                    let host = &self.state.nodes[&NodeId(nodes - 2)];
+                    (address, zone) = (format!("{}:2", host.address), host.zone.clone());
+                }
                 self.state.apply(Entry::Join {
                     store: StoreId(u128::from(nodes) + 1),
                     boot: BootNumber(1),
                     process: 0,
-                    address: "x".to_string(),
+                    address,
                     zone,
                     capacity: 1,
                 });
@@ -222,11 +231,30 @@ impl World {
         }
     }
 
+    /// The zone and machine of each node.
+    pub(super) fn locations(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<(String, &str)> {
+        let location = |id| {
+            (
+                self.zone(id),
+                domains::host_of(&self.state.nodes[&id].address),
+            )
+        };
+        nodes.into_iter().map(location).collect()
+    }
+
     fn goal(&self, group: GroupId) -> usize {
-        match group == GroupId::MASTER {
-            true => self.state.chosen().master_replicas,
-            false => self.state.chosen().replicas,
+        let settings = self.state.chosen();
+        if group != GroupId::MASTER {
+            return settings.replicas;
         }
+        let enrolled = self.state.nodes.iter().filter(|(_, node)| !node.draining);
+        let nodes = self.locations(enrolled.map(|(id, _)| *id));
+        let most = [7, 5, 3]
+            .into_iter()
+            .find(|it| *it <= settings.master_replicas && can_separate(&nodes, *it));
+        most.unwrap_or(7)
+            .max(settings.replicas)
+            .min(settings.master_replicas)
     }
 
     /// Whether the settings, drains and removals leave room for so many voters. Failures play no part.

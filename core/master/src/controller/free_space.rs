@@ -1,0 +1,76 @@
+//! Computes how much new data fits on unequal disks.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use polyfs_schema::ids::NodeId;
+use polyfs_schema::planted;
+
+use super::domains::{Domain, Domains};
+
+/// The bytes that can be written with `copies` replicas, given each node's free bytes.
+pub(super) fn writable_bytes(nodes: &[(NodeId, u64)], domains: &Domains, copies: usize) -> u64 {
+    let sums = |key: fn(NodeId, Domain) -> NodeId| {
+        let mut sums = BTreeMap::<_, u64>::new();
+        for (node, free) in nodes {
+            let sum = sums.entry(key(*node, domains.of(*node))).or_default();
+            *sum = sum.saturating_add(*free);
+        }
+        Vec::from_iter(sums.into_values())
+    };
+    // As in placement, replicas are in distinct domains of the widest kind that has enough.
+    let mut separate = [sums(|_, it| it.zone), sums(|_, it| it.machine)].into_iter();
+    let free = separate.find(|free| free.len() >= copies);
+    fit(free.unwrap_or_else(|| sums(|node, _| node)), copies)
+}
+
+/// The same for domains that each take at most one replica.
+fn fit(mut free: Vec<u64>, copies: usize) -> u64 {
+    free.sort_unstable_by(|a, b| b.cmp(a));
+    // Without the `skipped` largest domains, the others must hold the remaining replicas.
+    let bound = |skipped: usize| {
+        let rest = free[skipped..].iter().copied().fold(0, u64::saturating_add);
+        rest / (copies - skipped) as u64
+    };
+    if planted!("free_space_averaged") {
+        return bound(0);
+    }
+    let replicated = (0..copies.min(free.len() + 1)).map(bound).min();
+    // Beyond that the cluster is degraded, and writes succeed until a quorum lacks space.
+    let degraded = free.get(copies / 2).or(free.last()).copied();
+    replicated.max(degraded).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use super::*;
+
+    #[test]
+    fn a_large_disk_does_not_make_up_for_a_quorum_of_small_ones() {
+        assert_eq!(fit(vec![640, 8192, 640], 3), 640);
+        assert_eq!(fit(vec![0, 8192, 4096], 3), 4096);
+        assert_eq!(fit(vec![0, 8192, 4096, 100], 3), 4096);
+        assert_eq!(fit(vec![8192, 4096], 3), 4096);
+        assert_eq!(fit(vec![7], 1), 7);
+        assert_eq!(fit(vec![], 3), 0);
+    }
+
+    #[test]
+    fn the_result_is_what_filling_the_emptiest_domains_stores() {
+        for number in 0..6_u64.pow(5) {
+            let mut free =
+                Vec::from_iter((0..5).map(|digit| (number / 6_u64.pow(digit) % 6).pow(2)));
+            let (offered, mut stored) = (fit(free.clone(), 3), 0);
+            free.sort_unstable();
+            let on_a_quorum = free[3];
+            while free[2] > 0 {
+                free[2..].iter_mut().for_each(|it| *it -= 1);
+                free.sort_unstable();
+                stored += 1;
+            }
+            assert_eq!(offered, on_a_quorum.max(stored), "case {number}");
+        }
+    }
+}

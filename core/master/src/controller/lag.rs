@@ -1,0 +1,112 @@
+//! Finds the voters that lag behind their leaders.
+//!
+//! Lag is a time, because a count of entries says nothing about their size or the link. Each voter that is behind gets a
+//! target: the leader's last index at that moment. It lags from missing one target until it reaches another in time.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use polyfs_schema::ids::{NodeId, ReplicaId};
+use polyfs_schema::messages::HealthReason;
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
+
+use super::NAMED_MAX;
+use super::survey::{ReplicaSurvey, Survey};
+
+/// Well above the delay of batching plus the interval of heartbeats.
+const LAG_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug)]
+struct Target {
+    index: u64,
+    since: Instant,
+    /// The previous target was reached late.
+    is_late: bool,
+}
+
+impl Target {
+    fn is_missed(&self, now: Instant) -> bool {
+        now.since(self.since) > LAG_MAX
+    }
+}
+
+/// The targets of the voters that are behind.
+pub(super) struct Lag(BTreeMap<ReplicaId, Target>);
+
+impl Lag {
+    pub(super) const NONE: Self = Self(BTreeMap::new());
+
+    /// The targets for the next pass.
+    pub(super) fn next(&self, survey: &Survey<'_>) -> Self {
+        let mut targets = BTreeMap::new();
+        for info in &survey.groups {
+            for held in &info.replicas {
+                let old = self.0.get(&held.replica).copied();
+                let target = match info.leader.zip(held.member) {
+                    None => old,
+                    Some((leader, member))
+                        if !held.votes() || member.matched >= leader.report.last_log =>
+                    {
+                        None
+                    }
+                    Some((_, member)) if old.is_some_and(|it| member.matched < it.index) => old,
+                    Some((leader, _)) => Some(Target {
+                        index: leader.report.last_log,
+                        since: survey.now,
+                        is_late: old.map_or_else(
+                            || has_unknown_lag(survey, held),
+                            |it| it.is_missed(survey.now),
+                        ),
+                    }),
+                };
+                targets.extend(target.map(|target| (held.replica, target)));
+            }
+        }
+        Self(targets)
+    }
+
+    /// Whether a voter would delay commits if its group had to rely on it.
+    pub(super) fn is_lagging(&self, survey: &Survey<'_>, held: &ReplicaSurvey<'_>) -> bool {
+        let is_late = match self.0.get(&held.replica) {
+            Some(target) => target.is_late || target.is_missed(survey.now),
+            None => has_unknown_lag(survey, held),
+        };
+        held.votes() && held.serves() && is_late && !planted!("lag_ignored")
+    }
+}
+
+/// A new master does not know since when a voter is far behind.
+fn has_unknown_lag(survey: &Survey<'_>, held: &ReplicaSurvey<'_>) -> bool {
+    !held.is_caught_up && (!survey.has_all_heartbeats() || held.received_bytes() > 0)
+}
+
+/// Names the nodes with lagging voters. The size of a log's backlog is not reported, so whole regions are counted.
+pub(super) fn reasons(survey: &Survey<'_>) -> Vec<HealthReason> {
+    let mut nodes: BTreeMap<NodeId, (usize, u64, u64)> = BTreeMap::new();
+    for info in &survey.groups {
+        for held in info
+            .replicas
+            .iter()
+            .filter(|held| survey.is_lagging(held) && !held.is_blocked)
+        {
+            let (count, bytes, rate) = nodes.entry(held.node).or_default();
+            *count += 1;
+            *bytes += info.bytes().saturating_sub(held.received_bytes());
+            *rate += survey.receive_rate(held).unwrap_or(0);
+        }
+    }
+    let reason =
+        |(node, (count, bytes, rate)): (NodeId, (usize, u64, u64))| HealthReason::NodeLagging {
+            node,
+            count,
+            mebibytes: bytes.div_ceil(1 << 20),
+            seconds: bytes.div_ceil(if rate > 0 {
+                rate
+            } else {
+                survey.settings.move_rate
+            }),
+        };
+    nodes.into_iter().take(NAMED_MAX).map(reason).collect()
+}
