@@ -90,7 +90,7 @@ pub fn before_operands(typed: &[OsString]) -> impl Iterator<Item = &OsString> {
 
 fn find_flag(command: &clap::Command, key: &str) -> Option<Arg> {
     // In a file, `wait` is the duration of `polyfs mount`.
-    if (command.get_name(), key) == ("drain", "wait") {
+    if matches!((command.get_name(), key), ("drain" | "ok-to-stop", "wait")) {
         return None;
     }
     let mut arguments = command.get_arguments();

@@ -72,7 +72,7 @@ pub struct Invocation {
 pub enum Command {
     /// Run a complete filesystem in this process and mount it.
     Up(Up),
-    /// Run a storage node, or drain, undrain or remove one.
+    /// Run a storage node, or check, drain or remove one.
     Node(Node),
     /// Run the service by which nodes and mounts find a cluster.
     Waypoint(WaypointOptions),
@@ -264,6 +264,22 @@ pub enum NodeCommand {
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
     },
+    /// Exit with 0 if all data stays available while these nodes are stopped, and otherwise with 1.
+    OkToStop(OkToStop),
+}
+
+/// `polyfs node ok-to-stop`.
+#[derive(Args, Debug)]
+#[non_exhaustive]
+pub struct OkToStop {
+    /// The node IDs from `polyfs status`, such as n3 or 3. Name all nodes of a machine that is to stop.
+    #[arg(value_name = "NODE", required = true, value_delimiter = ',', value_parser = values::node)]
+    pub nodes: Vec<NodeId>,
+    /// Wait until they may stop.
+    #[arg(long)]
+    pub wait: bool,
+    #[command(flatten)]
+    pub common: CommonOptions,
 }
 
 /// The target of an admin command about a node.

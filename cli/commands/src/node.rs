@@ -29,6 +29,7 @@ pub(crate) fn run(options: &NodeOptions) -> anyhow::Result<()> {
         path_checks::check(&options.data, mountpoint)?;
     }
     path_checks::check_data(&options.data)?;
+    crate::data_disk::check(&options.data)?;
     cluster::block_on(serve(options))
 }
 

@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::prompt::{Confirmation, confirm};
-use crate::{cluster, drain, setting_change};
+use crate::{cluster, drain, setting_change, stop_check};
 
 const OTHER_ANSWER: &str = "unexpected response from the master";
 
@@ -42,6 +42,7 @@ pub(crate) fn node(command: &NodeCommand) -> anyhow::Result<()> {
             );
             order(&of.common, Order::Drain { node, force }, &done)
         }
+        NodeCommand::OkToStop(options) => cluster::block_on(stop_check::ok_to_stop(options)),
         NodeCommand::Release(options) => crate::rollback::release(options),
         NodeCommand::AcceptLogLoss { data } => crate::rollback::accept_log_loss(data),
         NodeCommand::Undrain(of) => {
@@ -50,6 +51,15 @@ pub(crate) fn node(command: &NodeCommand) -> anyhow::Result<()> {
         }
         NodeCommand::Remove(Forcible { of, force }) => {
             let (node, force) = (of.id, *force);
+            if !force
+                && let Some(reason) =
+                    cluster::block_on(stop_check::check_removal(&of.common.cluster, node))?
+            {
+                return refuse(
+                    &of.common,
+                    &AdminRefusal(vec![reason, RefusalReason::ForceRequired]),
+                );
+            }
             let done = format!("{node} is removed; if it is still running, it will exit");
             order(&of.common, Order::Remove { node, force }, &done)
         }
@@ -144,20 +154,20 @@ fn submit(options: &CommonOptions, order: Order) -> anyhow::Result<(Value, Strin
             let json = json!({ "done": true, "losses": losses, "codes": codes(&warnings) });
             Ok((json, text.collect()))
         }
-        Answer::Refused(why) => {
-            let refusal = AdminRefusal::decode(&why);
-            if options.json {
-                let codes = codes(&refusal.0);
-                let json =
-                    json!({ "done": false, "why": why, "code": codes.first(), "codes": codes });
-                output::print(&format!("{json:#}"))?;
-            }
-            bail!("refused: {refusal}")
-        }
+        Answer::Refused(why) => refuse(options, &AdminRefusal::decode(&why)),
         _ => {
             bail!(OTHER_ANSWER)
         }
     }
+}
+
+fn refuse<T>(options: &CommonOptions, refusal: &AdminRefusal) -> anyhow::Result<T> {
+    if options.json {
+        let (why, codes) = (refusal.released_text(), codes(&refusal.0));
+        let json = json!({ "done": false, "why": why, "code": codes.first(), "codes": codes });
+        output::print(&format!("{json:#}"))?;
+    }
+    bail!("refused: {refusal}")
 }
 
 fn codes(reasons: &[RefusalReason]) -> Vec<&'static str> {

@@ -39,6 +39,7 @@ pub(crate) fn run(options: &Up) -> anyhow::Result<()> {
     let data = data_dir(options.data.as_deref())?;
     path_checks::check(&data, &options.mountpoint)?;
     path_checks::check_data(&data)?;
+    crate::data_disk::check(&data)?;
     // Raft, the peer connections and the client share one thread, which is faster than two.
     cluster::block_on(up(options, &addresses, &data))
 }

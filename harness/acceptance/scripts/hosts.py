@@ -294,6 +294,43 @@ def unit() -> None:
     passed("no boot target waits for the mount")
 
 
+def maintenance() -> None:
+    sh("mkdir lib 3; mount --bind lib /var/lib; ip address add 10.9.0.1/24 dev lo")
+    sh("truncate -s 2G disk; mkfs.ext4 -q disk; mount -o loop disk 3")
+    os.environ["POLYFS_WAYPOINT"] = waypoint = "10.9.0.9"
+    start(f"waypoint --listen {waypoint}")
+    addresses = {1: "10.9.0.1", 2: "10.9.0.2", 3: "10.9.0.3", 4: "10.9.0.1:7792"}
+    words = {n: f"node --data {n}/data --listen {at}" for n, at in addresses.items()}
+    words[2] += f" --serve-waypoint --waypoint {waypoint},10.9.0.2"
+    nodes = {number: start(words[number]) for number in words}
+    start("mount m")
+    for number, machine in enumerate([[1, 4], [2], [3]]):
+        run(f"node ok-to-stop --wait {' '.join(map(str, machine))}")
+        for node in machine:
+            stop(nodes[node])
+        other = 3 if machine == [2] else 2
+        assert not json.loads(run(f"node ok-to-stop n{other} --json", 1).stdout)["ok_to_stop"]
+        assert store(number)
+        nodes |= {node: start(words[node]) for node in machine}
+    assert "n9" in run("node ok-to-stop n9 --wait", 1).stderr
+    passed("each machine restarts once it may stop")
+
+    run("node ok-to-stop n3 --wait")
+    stop(nodes[3])
+    sh("umount 3")
+    assert "/3 is not mounted" in run(words[3], 1).stderr and not os.listdir("3")
+    passed("an unmounted disk is refused")
+    sh("mount -o loop disk 3; rm -r 3/data")
+    start(words[3])
+    until("a wiped host is refilled", lambda: status(waypoint)["codes"] == ["node_replaced"])
+    run("node remove n3")
+    run("node ok-to-stop n2 --wait")
+    refusal = json.loads(run("node remove n2 --json --waypoint 10.9.0.2", 1).stdout)
+    assert refusal["code"] == "last_waypoint", refusal
+    assert all(map(is_intact, range(3)))
+    passed("the last waypoint stays")
+
+
 def main() -> None:
     assert os.getpid() == 1, "run this in namespaces of its own"
     os.environ.pop("POLYFS_WAYPOINT", None)
@@ -301,7 +338,7 @@ def main() -> None:
     sh(
         "umount -alci -t fuse.polyfs,fuse || true; ip link set lo up; mkdir m; touch log"
     )
-    cases = values, names, btrfs, fallocate, mountpoint, unit
+    cases = values, names, btrfs, fallocate, mountpoint, unit, maintenance
     try:
         {case.__name__: case for case in cases}[CASE]()
     finally:

@@ -8,6 +8,8 @@ use polyfs_master::status::{ClusterStatus, NodeState};
 use polyfs_schema::diagnosis::{Diagnosis, Quorum};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::messages::HealthReason;
+use polyfs_schema::status::Verdict;
 
 use super::network::Links;
 use crate::backup_status::Backups;
@@ -76,6 +78,23 @@ impl Node {
 }
 
 impl Facts {
+    /// The nodes that have just responded, with their addresses. The master takes seconds to notice a failure.
+    pub(crate) fn running(&self) -> impl Iterator<Item = (NodeId, &str)> {
+        let running = self.nodes.iter().filter(|it| it.response.is_some());
+        running.map(|it| (it.id, it.address.as_str()))
+    }
+
+    pub(super) fn is_available(&self) -> bool {
+        self.status.health != Verdict::Unavailable && !self.quorums.is_empty()
+    }
+
+    /// The quorums, if the cluster is available and its master knows which voters are caught up.
+    pub(crate) fn exact_quorums(&self) -> Option<&BTreeSet<Quorum>> {
+        let is_unreported = |it: &HealthReason| matches!(it, HealthReason::BlocksUnreported { .. });
+        let is_exact = !self.is_estimate && !self.known.reasons().iter().any(is_unreported);
+        (self.is_available() && is_exact).then_some(&self.quorums)
+    }
+
     /// Measures the links if at most `probed_nodes_max` nodes respond.
     pub(crate) async fn gather(access: &ClusterAccess, probed_nodes_max: usize) -> Self {
         let (known, volumes) = status::look_with_volumes(access).await;

@@ -98,6 +98,14 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
             "Find the damaged replicas, and check their disks.",
             "polyfs scrub",
         )),
+        HealthReason::NodeLagging { .. } => warning((
+            "Wait for it. If it makes no progress, check its link and its disk.",
+            "polyfs status --watch",
+        )),
+        HealthReason::NodeReplaced { node, .. } => warning((
+            "If its data is gone, remove the old node.",
+            &format!("polyfs node remove {node}"),
+        )),
         HealthReason::OldMounts { .. } => warn(Remedy::UpgradeMounts),
         _ => warn(redundancy_fix(facts, reason)),
     })

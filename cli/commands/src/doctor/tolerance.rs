@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use polyfs_master::tolerance::broken_quorums;
 use polyfs_schema::diagnosis::Quorum;
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::status::Verdict;
 use serde_json::{Value, json};
 
 use super::facts::{Facts, Node};
@@ -36,7 +36,7 @@ impl Tolerance {
             .filter(|it| it.response.is_some())
             .collect();
         let ids: Vec<NodeId> = running.iter().map(|it| it.id).collect();
-        let is_available = facts.status.health != Verdict::Unavailable && !facts.quorums.is_empty();
+        let is_available = facts.is_available();
         let survives = |quorum: &Quorum, lost: usize| {
             is_available && votes(quorum, &ids) >= quorum.needed + lost
         };
@@ -48,10 +48,9 @@ impl Tolerance {
             }
             let domain = |(name, nodes): (String, Vec<NodeId>)| Domain {
                 may_fail: is_available
-                    && facts
-                        .quorums
-                        .iter()
-                        .all(|it| survives(it, votes(it, &nodes))),
+                    && broken_quorums(&facts.quorums, &ids, &nodes)
+                        .next()
+                        .is_none(),
                 name,
                 nodes,
             };

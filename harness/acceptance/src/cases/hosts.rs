@@ -41,6 +41,13 @@ pub(super) const FALLOCATE: TestCase = TestCase {
     ..VALUES
 };
 
+pub(super) const MAINTENANCE: TestCase = TestCase {
+    id: "host-maintenance",
+    title: "a second disk, a rolling restart by ok-to-stop, an unmounted disk, a wiped host and the last waypoint",
+    run: |context| case(context, "maintenance"),
+    ..FALLOCATE
+};
+
 pub(super) const MOUNTPOINT: TestCase = TestCase {
     id: "host-mountpoint",
     title: "writes under a mount that has ended are rejected or explained",

@@ -153,6 +153,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &hosts::FALLOCATE,
     &hosts::MOUNTPOINT,
     &hosts::UNIT,
+    &hosts::MAINTENANCE,
     &hosts::PROCESS_GROUP,
     &doctor::HOST,
     &doctor::CLUSTER,
