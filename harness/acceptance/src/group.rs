@@ -36,11 +36,10 @@ impl Group {
 
 /// Each rolling upgrade: the release that it starts from, and its test.
 pub fn upgrades() -> Vec<(&'static str, &'static str)> {
-    let releases = released::EARLIER.iter().chain([&released::LATEST]);
-    let basic = releases.map(|it| (*it, upgrade::ROLLING.id));
-    basic
-        .chain([(released::LATEST, upgrade::VOLUMES.id)])
-        .collect()
+    let basic = released::all().map(|it| (it, upgrade::ROLLING.id));
+    // The first release has no volumes.
+    let volumes = released::all().skip(1).map(|it| (it, upgrade::VOLUMES.id));
+    basic.chain(volumes).collect()
 }
 
 /// How a test ended.

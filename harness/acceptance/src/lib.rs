@@ -79,7 +79,12 @@ pub fn open_fixtures(binary: PathBuf) -> Result<()> {
         ..Options::default()
     };
     all_pass(
-        &[&format::OLD, &format::RELEASED, &fixture::RELEASED_VOLUMES],
+        &[
+            &format::OLD,
+            &format::RELEASED,
+            &fixture::RELEASED_VOLUMES,
+            &fixture::RELEASED_BACKUPS,
+        ],
         &options,
     )
 }

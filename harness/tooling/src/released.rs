@@ -11,11 +11,16 @@ use crate::install;
 use crate::workspace::Workspace;
 
 /// The commit of the latest release.
-pub const LATEST: &str = "893bb70";
+pub const LATEST: &str = "67875bb";
 /// The commits of the other releases, oldest first.
-pub const EARLIER: &[&str] = &["b6a809c"];
+const EARLIER: &[&str] = &["b6a809c", "893bb70"];
 const BUILD_LIMIT: Duration = Duration::from_secs(60 * 60);
 const VERSION_LIMIT: Duration = Duration::from_secs(60);
+
+/// The commits of all releases, oldest first.
+pub fn all() -> impl Iterator<Item = &'static str> {
+    EARLIER.iter().copied().chain([LATEST])
+}
 
 /// Replaces the directory `source` with a checkout of `commit`.
 pub fn check_out(workspace: &Workspace, commit: &str, source: &Path) -> Result<()> {
@@ -44,8 +49,7 @@ pub fn identify(binary: &Path) -> Result<&'static str> {
 }
 
 fn release_in(version: &str) -> Option<&'static str> {
-    let mut releases = EARLIER.iter().copied().chain([LATEST]);
-    releases.find(|commit| version.contains(&format!("({commit}")))
+    all().find(|commit| version.contains(&format!("({commit}")))
 }
 
 /// A release's binary, from the cache if it was built before.
@@ -83,7 +87,8 @@ mod tests {
 
     #[test]
     fn only_the_commit_of_a_release_identifies_it() {
-        assert_eq!(release_in("polyfs 0.1.0 (893bb7092b2c)"), Some(LATEST));
+        assert_eq!(release_in("polyfs 0.1.0 (893bb7092b2c)"), Some("893bb70"));
+        assert_eq!(release_in("polyfs 0.2.0 (67875bb9)"), Some(LATEST));
         assert_eq!(release_in("polyfs 0.1.0 (1e6ed893bb70)"), None);
         assert_eq!(release_in("polyfs 0.1.0 (unknown)"), None);
     }

@@ -21,35 +21,51 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, Result, ensure};
 
 use self::compare::compare;
+use self::index::Api;
 use self::rustdoc::Rustdoc;
 use self::verdict::{POLICY_FILE, Policy, Verdict};
 use crate::released;
 use crate::workspace::Workspace;
 
-/// Compares the working tree with every release.
-pub(crate) fn run() -> Result<()> {
-    let workspace = Workspace::load()?;
-    let policy = std::fs::read_to_string(workspace.root.join(POLICY_FILE)).context(POLICY_FILE)?;
-    let policy: Policy = toml::from_str(&policy).context(POLICY_FILE)?;
-    let rustdoc = Rustdoc::open()?;
-    let current = rustdoc.working_tree(&workspace)?;
-    let latest = rustdoc.release(&workspace, released::LATEST)?;
-    let mut verdicts = Vec::new();
-    for commit in released::EARLIER {
-        let old = rustdoc.release(&workspace, commit)?;
-        let verdict = policy.judge(commit, compare(&old, &current), &compare(&old, &latest));
-        verdicts.push((*commit, old.paths.len(), verdict));
-    }
-    let differences = compare(&latest, &current);
-    let verdict = policy.judge(released::LATEST, differences, &BTreeSet::new());
-    verdicts.push((released::LATEST, latest.paths.len(), verdict));
+/// Compares the working tree with releases.
+pub(crate) struct Checker<'a> {
+    workspace: &'a Workspace,
+    policy: Policy,
+    rustdoc: Rustdoc,
+    current: Api,
+    latest: Api,
+}
 
-    for (commit, _, verdict) in &verdicts {
-        print_accepted(&policy, commit, verdict);
+impl<'a> Checker<'a> {
+    /// Documents the working tree and the latest release.
+    pub(crate) fn new(workspace: &'a Workspace) -> Result<Self> {
+        let policy =
+            std::fs::read_to_string(workspace.root.join(POLICY_FILE)).context(POLICY_FILE)?;
+        let rustdoc = Rustdoc::open()?;
+        Ok(Self {
+            workspace,
+            policy: toml::from_str(&policy).context(POLICY_FILE)?,
+            current: rustdoc.working_tree(workspace)?,
+            latest: rustdoc.release(workspace, released::LATEST)?,
+            rustdoc,
+        })
     }
-    for (commit, paths, verdict) in &verdicts {
+
+    /// Prints the differences from the release `commit`, and fails unless the policy accepts them all.
+    pub(crate) fn check(&self, commit: &str) -> Result<()> {
+        let earlier;
+        let (old, released) = if commit == released::LATEST {
+            (&self.latest, BTreeSet::new())
+        } else {
+            earlier = self.rustdoc.release(self.workspace, commit)?;
+            (&earlier, compare(&earlier, &self.latest))
+        };
+        let differences = compare(old, &self.current);
+        let verdict = self.policy.judge(commit, differences, &released);
+        print_accepted(&self.policy, commit, &verdict);
         println!(
-            "\n{commit}: {paths} public paths; {} variants appended, {} differences already released, {} failures",
+            "\n{commit}: {} public paths; {} variants appended, {} differences already released, {} failures",
+            old.paths.len(),
             verdict.appended.len(),
             verdict.released.values().map(Vec::len).sum::<usize>(),
             verdict.failures.len(),
@@ -57,12 +73,12 @@ pub(crate) fn run() -> Result<()> {
         for failure in &verdict.failures {
             println!("  {failure}");
         }
+        ensure!(
+            verdict.failures.is_empty(),
+            "the public API is not compatible with release {commit}"
+        );
+        Ok(())
     }
-    ensure!(
-        verdicts.iter().all(|it| it.2.failures.is_empty()),
-        "the public API is not compatible with the releases"
-    );
-    Ok(())
 }
 
 fn print_accepted(policy: &Policy, commit: &str, verdict: &Verdict) {

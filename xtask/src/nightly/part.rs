@@ -12,7 +12,7 @@ use super::{acceptance, exerciser, fault_matrix, ignored_tests, seeds, soak};
 use crate::accept::Group;
 use crate::fuzz::Fuzzer;
 use crate::sim::Floor;
-use crate::{api, arm64, fuzz, kernels, planted};
+use crate::{api, arm64, fuzz, kernels, planted, released};
 
 const FUZZ_SECONDS: u64 = 60;
 
@@ -91,9 +91,7 @@ impl Part {
 
     pub(super) fn definition(self) -> Definition {
         match self {
-            Self::Api => minutes(10, |_| {
-                Ok(Suite::single("cargo xtask nightly api".into(), api::run))
-            }),
+            Self::Api => minutes(10, public_api),
             Self::Tests => minutes(25, ignored_tests::long),
             Self::Machines => minutes(15, |it| seeds::open(it, Floor::Machine, Durable, 4_000)),
             Self::Controller => minutes(5, |it| seeds::open(it, Floor::Controller, Durable, 5_000)),
@@ -179,6 +177,14 @@ fn guests<'a>(
 
 fn guest_of(item: &str) -> &str {
     item.split_once(' ').map_or(item, |(guest, _)| guest)
+}
+
+fn public_api(setup: Setup<'_>) -> Result<Suite<'_>> {
+    let replay = |commit: &str| format!("cargo xtask nightly api --only {commit}");
+    Ok(Suite::new("releases", released::all(), replay, move || {
+        let checker = api::Checker::new(setup.workspace)?;
+        Ok(move |commit: &str, _| Ok(checker.check(commit).into()))
+    }))
 }
 
 fn old_kernels(setup: Setup<'_>) -> Result<Suite<'_>> {

@@ -101,12 +101,6 @@ impl<'a> Suite<'a> {
         }
     }
 
-    /// A part that cannot be divided.
-    pub(super) fn single(replay: String, run: impl Fn() -> Result<()> + Sync + 'a) -> Self {
-        let runner = move |_: &str, _| Ok(run().into());
-        Self::new("runs", ["all"], move |_| replay.clone(), || Ok(runner))
-    }
-
     /// Runs so many items at a time.
     pub(super) const fn jobs(mut self, jobs: usize) -> Self {
         self.jobs = jobs;

@@ -166,6 +166,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &format::OLD,
     &format::RELEASED,
     &fixture::RELEASED_VOLUMES,
+    &fixture::RELEASED_BACKUPS,
     &packages::DEB,
     &packages::TARBALL,
     &idle::IDLE,

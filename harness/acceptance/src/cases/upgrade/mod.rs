@@ -1,6 +1,6 @@
 //! A rolling upgrade from a release, under load through an old and a new mount.
 //!
-//! This file uses only what every release has. [`volumes`] adds the features of the latest one.
+//! This file uses only what every release has. [`volumes`] adds the features of the later ones.
 
 mod traffic;
 mod volumes;
@@ -22,6 +22,8 @@ use super::{Context, Measurement, Requires, TestCase};
 
 const NODES: usize = 3;
 const PARTS: [&str; 2] = ["settled", "more"];
+/// The feature level that every upgrade must reach. A release may have it already.
+const NEW_LEVEL: u16 = 8;
 const BULK_BYTES: u64 = 24 << 20;
 
 /// Run by `cargo xtask nightly upgrade`, which supplies the old binary.
@@ -150,7 +152,7 @@ fn rolling(context: &Context) -> Result<Measurement> {
     let traffic = Traffic::start(context, "rising", &new.point, &second.point)?;
     traffic.run_stage()?;
     old.stop()?;
-    let new_level = cluster.await_level_above(old_level)?;
+    let new_level = cluster.await_level_above(NEW_LEVEL - 1)?;
     let risen = traffic.run_stage();
     finish(vec![traffic], risen, &mut totals)?;
     new.stop()?;

@@ -1,4 +1,4 @@
-//! A rolling upgrade from the latest release, with its volumes, snapshots, clones, tokens and sealed blocks in use.
+//! A rolling upgrade from a release of level 7 or later, with its volumes, snapshots, clones, tokens and sealed blocks in use.
 //!
 //! Each volume has a twin on the local disk, which gets the same changes and is the expected content.
 
@@ -13,7 +13,7 @@ use polyfs_processes::{self as process, Echo};
 use serde_json::Value;
 
 use super::traffic::{Totals, Traffic, finish};
-use super::{split, with_logs, with_open_files};
+use super::{NEW_LEVEL, split, with_logs, with_open_files};
 use crate::cases::cluster::{Cluster, Options, Status};
 use crate::cases::mount::Mount;
 use crate::cases::tree::content;
@@ -32,6 +32,8 @@ pub(crate) const VOLUMES: TestCase = TestCase {
 /// The smallest cluster that seals.
 const NODES: usize = 4;
 const LIMIT: Duration = Duration::from_secs(180);
+/// The feature level that exclusive volumes need.
+const EXCLUSIVE_LEVEL: u16 = 8;
 const CHUNK: u64 = 1 << 20;
 /// The length of the file `data/large` in each volume.
 const LARGE_CHUNKS: u64 = 3;
@@ -263,6 +265,9 @@ impl<'a> Upgrade<'a> {
         let is_old = |status: &Status| status.level() == Some(self.old_level);
         let what = format!("the level is held back by {holder}");
         self.cluster.stays(&what, is_old)?;
+        if self.old_level >= EXCLUSIVE_LEVEL {
+            return Ok(());
+        }
         self.expect_refusal(&["volume", "create", "db", "--exclusive"], "level")
     }
 
@@ -319,7 +324,7 @@ impl<'a> Upgrade<'a> {
         self.expect_old_level(flag[0])?;
         self.cluster.set_arguments(0, &[]);
         self.restart(0)?;
-        let new_level = self.cluster.await_level_above(self.old_level)?;
+        let new_level = self.cluster.await_level_above(NEW_LEVEL - 1)?;
         self.change_all(&old.volumes)?;
         traffic.iter().try_for_each(Traffic::run_stage)?;
         Ok(new_level)
@@ -359,8 +364,13 @@ impl<'a> Upgrade<'a> {
         self.cluster.fsck()?;
         let (_, scrub) = self.cluster.scrub()?;
         ensure!(scrub.clean, "the replicas differ or are damaged: {scrub:?}");
+        let level = self.cluster.status()?.level();
         self.cluster.set_binary(self.released);
-        let old_mount = self.expect_no_mount(&["--volume", "app", "--wait", "5s"], "level");
+        let old_mount = if level == Some(self.old_level) {
+            self.compare_fresh("app")
+        } else {
+            self.expect_no_mount(&["--volume", "app", "--wait", "5s"], "level")
+        };
         old_mount.context("the release's mount at the new level")
     }
 }
