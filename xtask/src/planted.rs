@@ -299,6 +299,7 @@ mod tests {
                 "grep",
                 "-ho",
                 "planted!(\"[a-z_0-9]*\")",
+                "--",
                 "core",
                 "store",
                 "node",
