@@ -402,8 +402,8 @@ fn live(nodes: u64, pace: &str) -> Effort {
 }
 
 #[test]
-fn a_hundred_nodes_stay_balanced_across_zones() {
-    live(100, "16");
+fn dozens_of_nodes_stay_balanced_across_zones() {
+    live(if polyfs_seeds::runs_all() { 100 } else { 50 }, "16");
 }
 
 /// The acceptance test `controller-large` reads the last line of the output.
