@@ -71,7 +71,7 @@ type Open = for<'a> fn(Setup<'a>) -> Result<Suite<'a>>;
 
 /// How a part runs.
 pub(super) struct Definition {
-    /// Its share of the ten hours.
+    /// Its share of the eleven hours.
     pub(super) budget: Duration,
     pub(super) open: Open,
 }
@@ -92,7 +92,7 @@ impl Part {
     pub(super) fn definition(self) -> Definition {
         match self {
             Self::Api => minutes(10, public_api),
-            Self::Tests => minutes(25, ignored_tests::long),
+            Self::Tests => minutes(75, ignored_tests::long),
             Self::Machines => minutes(15, |it| seeds::open(it, Floor::Machine, Durable, 4_000)),
             Self::Controller => minutes(5, |it| seeds::open(it, Floor::Controller, Durable, 5_000)),
             Self::Scale => minutes(5, ignored_tests::scale),
@@ -107,7 +107,7 @@ impl Part {
             Self::Exerciser => minutes(30, |it| Ok(exerciser::open(it))),
             Self::Kernels => minutes(25, old_kernels),
             Self::Arm64 => minutes(15, emulated_arm64),
-            Self::Upgrade => minutes(5, acceptance::upgrade),
+            Self::Upgrade => minutes(15, acceptance::upgrade),
             Self::Accept => minutes(100, |it| acceptance::open(it, Group::Long)),
             Self::Docker28 => minutes(15, |it| acceptance::open(it, Group::Docker28)),
             Self::DeferredMachines => {
