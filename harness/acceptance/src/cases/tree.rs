@@ -25,9 +25,14 @@ pub(super) const COPY: TestCase = TestCase {
 /// Bytes that depend on `seed` alone.
 pub(super) fn content(seed: u64, length: u64) -> Vec<u8> {
     let mut rng = SplitMix64::seed_from_u64(seed);
-    let words = std::iter::repeat_with(|| rng.next_u64().to_le_bytes());
     let length = usize::try_from(length).unwrap_or(usize::MAX);
-    words.flatten().take(length).collect()
+    // Whole words, because this crate is not optimised.
+    let mut bytes = Vec::with_capacity(length.next_multiple_of(8));
+    while bytes.len() < length {
+        bytes.extend_from_slice(&rng.next_u64().to_le_bytes());
+    }
+    bytes.truncate(length);
+    bytes
 }
 
 /// Makes a tree of `FILES` files below `root`: mostly small, some of several chunks, modes, links, names of all kinds.
