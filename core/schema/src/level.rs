@@ -29,6 +29,8 @@ impl Level {
     pub const ERASURE: Self = Self(7);
     /// Records of data that a recovery lost, exclusive volumes, and incremental backups.
     pub const INTEGRITY: Self = Self(8);
+    /// Reports of space and replication lag, limits of snapshots' space, and recovery from a wrong clock.
+    pub const OPERATIONS: Self = Self(9);
 }
 
 impl fmt::Display for Level {
@@ -50,7 +52,7 @@ impl Levels {
     /// The levels that this build supports.
     pub const BUILD: Self = Self {
         oldest: Level::FIRST,
-        newest: Level::INTEGRITY,
+        newest: Level::OPERATIONS,
     };
 
     /// Caps the range at `newest`, keeping at least the oldest level.
