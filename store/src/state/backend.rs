@@ -6,24 +6,46 @@
 
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::{Mutex, MutexGuard};
 use polyfs_schema::planted;
 use redb::StorageBackend;
 
 use super::block_sums::BlockSums;
 use super::error::StoreError;
+use super::holes::Holes;
 use super::reserve::{Reserve, Share};
+use super::trim::KEPT_BLOCKS_MIN;
+use crate::aligned::BLOCK_BYTES;
 use crate::disk::{Dir, Disk, DiskError};
 use crate::extents::DataFiles;
 
+const BLOCK: u64 = BLOCK_BYTES as u64;
+
+/// Clones share the file.
 pub(super) struct Backend<D: Dir> {
-    disk: D::Disk,
+    disk: Arc<D::Disk>,
+    holes: Arc<Mutex<Holes>>,
     data: Arc<DataFiles<D>>,
     reserve: Arc<Reserve<D>>,
     sealed: Arc<AtomicBool>,
     sums: BlockSums,
+}
+
+impl<D: Dir> Clone for Backend<D> {
+    fn clone(&self) -> Self {
+        Self {
+            disk: Arc::clone(&self.disk),
+            holes: Arc::clone(&self.holes),
+            data: Arc::clone(&self.data),
+            reserve: Arc::clone(&self.reserve),
+            sealed: Arc::clone(&self.sealed),
+            sums: self.sums.clone(),
+        }
+    }
 }
 
 impl<D: Dir> Backend<D> {
@@ -35,12 +57,31 @@ impl<D: Dir> Backend<D> {
         sums: BlockSums,
     ) -> Self {
         Self {
-            disk,
+            disk: Arc::new(disk),
+            holes: Arc::default(),
             data,
             reserve,
             sealed,
             sums,
         }
+    }
+
+    pub(super) fn holes(&self) -> MutexGuard<'_, Holes> {
+        self.holes.lock()
+    }
+
+    /// Deallocates blocks that the last commit lists as free, unless redb has written to them since.
+    pub(super) fn punch(&self, blocks: &Range<u64>) -> Result<(), DiskError> {
+        // Locked throughout, because a reader may write buffered pages at any time.
+        let mut holes = self.holes();
+        if !holes.is_written_since_commit(blocks) {
+            let (offset, bytes) = (blocks.start * BLOCK, (blocks.end - blocks.start) * BLOCK);
+            let len = usize::try_from(bytes).expect("a punch is short");
+            self.sums.lock().forget(offset, len);
+            self.disk.punch(offset, bytes)?;
+            holes.set(blocks, true);
+        }
+        Ok(())
     }
 
     fn writable(&self) -> io::Result<()> {
@@ -88,17 +129,25 @@ impl<D: Dir> StorageBackend for Backend<D> {
         let old = self.disk.len().map_err(host)?;
         if len <= old {
             self.sums.lock().truncate(len);
+            self.holes().set(&(len / BLOCK..old / BLOCK), false);
             return self.disk.set_len(len).map_err(host);
         }
-        // Allocated if there is space, so that no later write into it can fail with ENOSPC.
-        match self.disk.allocate(old, len - old) {
-            Err(DiskError::Full) => {}
-            allocated => return allocated.map_err(host),
+        // Allocated if there is space, so that no later write into it can fail with ENOSPC. Unused pages must not
+        // fill the disk, though.
+        let growth = len - old;
+        if growth <= KEPT_BLOCKS_MIN * BLOCK
+            || growth <= self.reserve.free_beyond().map_err(host)? / 2
+        {
+            match self.disk.allocate(old, growth) {
+                Err(DiskError::Full) => {}
+                allocated => return allocated.map_err(host),
+            }
         }
         // redb doubles its file, by up to 4 GiB, when it needs one page. That may exceed both the free space and the
         // reserve. The file is then extended with holes, and each write into them draws on the reserve. First release
         // what the failed attempt allocated.
         self.disk.set_len(old).map_err(host)?;
+        self.holes().set(&(old / BLOCK..len / BLOCK), true);
         self.disk.set_len(len).map_err(host)
     }
 
@@ -114,6 +163,7 @@ impl<D: Dir> StorageBackend for Backend<D> {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.writable()?;
+        self.holes().note_write(offset, data);
         self.sums.lock().forget(offset, data.len());
         self.reserve
             .growing(Share::Database, || self.disk.write_at(offset, data))

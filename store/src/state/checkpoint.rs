@@ -126,6 +126,7 @@ impl<D: Dir> CheckpointPlan<D> {
 impl<D: Dir> Inner<D> {
     /// Writes the frozen generation in one durable commit; returns the tables with it.
     fn write_frozen(&self) -> Result<Base, StoreError> {
+        let _turn = self.committing.take();
         let frozen = self.stack().frozen();
         let txn = self.guarded(|| self.database.begin_write())?;
         let mut txn = Guarded::new(txn, &self.poison);

@@ -91,10 +91,13 @@ pub(super) struct Inner<D: Dir> {
     pub(super) writing: Turns,
     /// One checkpoint at a time.
     pub(super) checkpointing: Turns,
+    /// Excludes trims while redb allocates pages.
+    pub(super) committing: Turns,
+    pub(super) backend: Backend<D>,
     pub(super) database: Guarded<Database>,
     sealed: Arc<AtomicBool>,
     pub(super) data: Arc<DataFiles<D>>,
-    reserve: Arc<Reserve<D>>,
+    pub(super) reserve: Arc<Reserve<D>>,
     pub(super) poison: Poison,
     pub(super) fragmentation: Fragmentation,
 }
@@ -181,7 +184,7 @@ impl<D: Dir> StateDb<D> {
         );
         let mut builder = redb::Builder::new();
         builder.set_cache_size(config.cache_bytes);
-        let database = poison.guarded(|| builder.create_with_backend(backend))?;
+        let database = poison.guarded(|| builder.create_with_backend(backend.clone()))?;
         let database = Guarded::new(database, &poison);
         if new {
             poison.guarded(|| make_tables(&database))?;
@@ -192,6 +195,8 @@ impl<D: Dir> StateDb<D> {
             stack: Mutex::new(LayerStack::new(Base::open(&database, &poison)?)),
             writing: Turns::default(),
             checkpointing: Turns::default(),
+            committing: Turns::default(),
+            backend,
             database,
             sealed,
             data,

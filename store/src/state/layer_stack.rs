@@ -115,6 +115,10 @@ impl LayerStack {
         }
     }
 
+    pub(super) fn has_views(&self) -> bool {
+        !self.viewed.is_empty()
+    }
+
     /// Makes a batch visible.
     pub(super) fn commit(&mut self, batch: Tables) {
         self.now.at += 1;

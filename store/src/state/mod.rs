@@ -17,6 +17,8 @@ mod checkpoint;
 mod db;
 mod defrag;
 mod error;
+mod free_list;
+mod holes;
 mod kv;
 mod layer_stack;
 mod layers;
@@ -25,6 +27,7 @@ mod panic_guard;
 mod pending;
 mod record;
 mod reserve;
+mod trim;
 mod verify;
 mod view;
 
@@ -39,6 +42,7 @@ pub use panic_guard::panic_is_caught;
 pub use record::GroupRecord;
 pub(crate) use reserve::Share;
 pub use reserve::{Reserve, ReserveConfig, SpaceLevel};
+pub use trim::Trim;
 pub use verify::{cache_is_true, check_database};
 pub use view::StateView;
 

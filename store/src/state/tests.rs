@@ -10,6 +10,7 @@ mod moved_pages;
 mod streaming;
 mod threads;
 mod toy_log;
+mod trim;
 
 use std::sync::Arc;
 
