@@ -13,6 +13,7 @@ services:
       - POLYFS_DIR=${POLYFS_DIR:-/var/lib}
       # - POLYFS_CAPACITY=500GB     # disk space to offer on each host
       # - POLYFS_HEADROOM=20GB      # disk space to leave free on each host
+      # - POLYFS_MEMORY=512MB       # memory for storage on each host
       # - POLYFS_HTTP=0.0.0.0:7780  # serve the web console and metrics on each host
       # - POLYFS_TIMEOUT=5min       # how long system calls wait during an outage
       # - POLYFS_CACHE_SIZE=20GB    # a disk cache for reads on each host

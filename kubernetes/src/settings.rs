@@ -5,13 +5,14 @@ use crate::events;
 use crate::objects::Data;
 
 const CONFIG_MAP: &str = "polyfs-settings";
-const KEYS: [&str; 8] = [
+const KEYS: [&str; 9] = [
     "POLYFS_CACHE_SIZE",
     "POLYFS_CAPACITY",
     "POLYFS_FAILOVER",
     "POLYFS_HEADROOM",
     "POLYFS_HTTP",
     "POLYFS_LOG",
+    "POLYFS_MEMORY",
     "POLYFS_TIMEOUT",
     "POLYFS_WAYPOINT",
 ];

@@ -10,6 +10,15 @@ pub fn prepare_heap() {
     gnu::prepare();
 }
 
+/// With a small memory budget, makes all threads share one arena, since each arena keeps its own peak. It has no effect
+/// once a second thread has allocated.
+pub fn fit_heap(budget_bytes: u64) {
+    if budget_bytes < 768 << 20 {
+        #[cfg(target_env = "gnu")]
+        gnu::use_one_arena();
+    }
+}
+
 /// Gives back what the heap does not use whenever the process has been idle for a while; for as long as it runs.
 pub(crate) async fn shrink_when_idle() {
     #[cfg(target_env = "gnu")]
@@ -71,6 +80,11 @@ mod gnu {
         };
         KEPT.get_or_init(|| (start.addr(), end.addr().saturating_sub(start.addr())));
         advise(libc::MADV_HUGEPAGE);
+    }
+
+    pub(super) fn use_one_arena() {
+        // SAFETY: plain integers.
+        unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
     }
 
     fn advise(huge_or_not: libc::c_int) {

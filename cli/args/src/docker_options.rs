@@ -7,6 +7,7 @@ use super::{mount_options, values};
 #[derive(clap::Subcommand, Debug)]
 pub enum DockerCommand {
     /// Install the volume plugin on this host and keep it configured. Runs in a container of the PolyFS image.
+    #[command(arg = crate::memory_options::memory_flag())]
     Agent(Agent),
     /// Run the volume plugin. Only Docker starts this command.
     Plugin,

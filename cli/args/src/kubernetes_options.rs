@@ -9,6 +9,7 @@ use crate::{mount_options, values};
 #[derive(clap::Subcommand, Debug)]
 pub enum KubernetesCommand {
     /// Install this release on the node, serve CSI, and provision volumes. Runs in the DaemonSet polyfs-agent.
+    #[command(arg = crate::memory_options::memory_flag())]
     Agent(Agent),
     /// Run the node's waypoint, storage node and mounts. Runs in the DaemonSet polyfs-host.
     Host,

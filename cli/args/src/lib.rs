@@ -9,6 +9,7 @@ pub mod configuration;
 pub mod docker_options;
 pub mod help;
 pub mod kubernetes_options;
+pub mod memory_options;
 pub mod mirror_options;
 pub mod mount_options;
 pub mod output_format;
@@ -61,6 +62,8 @@ pub struct Invocation {
     pub log: Option<String>,
     #[command(flatten)]
     pub credentials: CredentialOptions,
+    #[command(flatten)]
+    pub memory: memory_options::MemoryOption,
     // Must precede `command`, whose parser consumes the matches.
     #[command(flatten)]
     pub format: OutputFormat,
@@ -71,8 +74,10 @@ pub struct Invocation {
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// Run a complete filesystem in this process and mount it.
+    #[command(arg = memory_options::memory_flag())]
     Up(Up),
     /// Run a storage node, or check, drain or remove one.
+    #[command(arg = memory_options::memory_flag())]
     Node(Node),
     /// Run the service by which nodes and mounts find a cluster.
     Waypoint(WaypointOptions),

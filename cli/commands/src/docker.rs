@@ -80,6 +80,7 @@ fn config(options: Agent, credentials: &CredentialOptions) -> agent::Config {
     config.secret_file = credentials.secret_file.clone();
     config.waypoints = options.waypoint;
     config.node_flags = node_flags(options.capacity, options.headroom, options.http);
+    config.node_flags.extend(crate::memory::node_flag());
     config.mount_flags = mount_flags(options.timeout, options.cache_size, plugin::HOST_DIR);
     config
 }

@@ -122,7 +122,10 @@ impl Documents {
         }
         Ok(match resource {
             Resource::Health if self.node.is_log_stalled() => {
-                return Err("the node's disk is stalled, or too full for its log");
+                return Err(match self.node.sample().is_log_stalled {
+                    true => "the node's disk is stalled",
+                    false => "the node's disk is too full for its log",
+                });
             }
             Resource::Health => "ok\n".into(),
             Resource::Metrics {

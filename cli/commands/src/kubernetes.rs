@@ -45,6 +45,7 @@ fn config(options: Agent) -> agent::Config {
     config.waypoints = options.waypoint;
     config.fails_over = options.failover;
     config.node_flags = node_flags(options.capacity, options.headroom, options.http);
+    config.node_flags.extend(crate::memory::node_flag());
     config.mount_flags = mount_flags(options.timeout, options.cache_size, HOST_DIR);
     config
 }

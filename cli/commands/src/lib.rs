@@ -27,6 +27,7 @@ mod kubernetes;
 mod listen;
 mod logging;
 mod man_pages;
+mod memory;
 mod metrics;
 mod mirror;
 mod mirror_status;
@@ -119,6 +120,7 @@ fn exit_with_usage(mut error: clap::Error) -> ! {
 }
 
 fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
+    memory::install(invocation.memory);
     credentials::install(&invocation)?;
     let format = invocation.format;
     match invocation.command {

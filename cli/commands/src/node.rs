@@ -34,6 +34,7 @@ pub(crate) fn run(options: &NodeOptions) -> anyhow::Result<()> {
 }
 
 async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
+    let memory_bytes = crate::memory::per_node(1)?;
     maintenance::until_started().await;
     warn_if_open(&options.listen);
     let runtime = TokioRuntime::new();
@@ -41,12 +42,13 @@ async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
         runtime.keep_log_apart();
     }
     let advertise = advertised_address(options)?;
-    let mut opened = node::open(
+    let mut opened = node::open_within(
         &runtime,
         &options.data,
         headroom(options.headroom),
         &options.listen,
         advertise.as_deref(),
+        Some(memory_bytes),
     )
     .await?;
     let http = Http::listen(options.http.as_deref()).await?;

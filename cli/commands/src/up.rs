@@ -45,6 +45,7 @@ pub(crate) fn run(options: &Up) -> anyhow::Result<()> {
 }
 
 async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<()> {
+    let memory_bytes = crate::memory::per_node(options.nodes)?;
     check_node_count(data, options.nodes)?;
     let runtime = TokioRuntime::new();
     if options.listen.is_some() {
@@ -55,7 +56,7 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
     let mut nodes = tokio::select! {
         biased;
         () = end.wait() => return Ok(()),
-        nodes = start_nodes(&runtime, options, addresses, data) => nodes?,
+        nodes = start_nodes(&runtime, options, addresses, data, memory_bytes) => nodes?,
     };
     http.attach(&nodes);
     let _reports: Vec<_> = nodes.iter().map(|it| NodeReport::send(&**it)).collect();
@@ -133,6 +134,7 @@ async fn start_nodes(
     options: &Up,
     addresses: &Addresses,
     data: &Path,
+    memory_bytes: u64,
 ) -> anyhow::Result<Vec<Box<dyn RunningNode>>> {
     let (mut opened, headroom) = (Vec::new(), crate::node::headroom(options.headroom));
     for number in 0..options.nodes {
@@ -140,7 +142,8 @@ async fn start_nodes(
             0 => data.to_path_buf(),
             _ => data.join(node_directory(number)),
         };
-        opened.push(node::open(runtime, &data, headroom, &addresses.node(number)?, None).await?);
+        let (listen, memory) = (addresses.node(number)?, Some(memory_bytes));
+        opened.push(node::open_within(runtime, &data, headroom, &listen, None, memory).await?);
     }
     let is_new = !opened.iter().any(|node| node.is_member());
     // Without `--listen` no other machine can be bootstrapping, so the waypoint's start-up delay can be skipped.

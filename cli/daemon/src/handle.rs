@@ -57,7 +57,7 @@ pub struct NodeSample {
     pub leaders: usize,
     /// The number of replicas that were ever retired as damaged.
     pub damaged_replicas: usize,
-    /// Whether log writes are stalled.
+    /// Whether log writes are stalled although the disk has space.
     pub is_log_stalled: bool,
     /// The time to write and sync a batch of the log.
     pub sync_times: Histogram,
@@ -106,7 +106,7 @@ impl NodeHandle for Handle {
             replicas: replicas.len(),
             leaders: replicas.filter(|it| it.leader == Some(it.replica)).count(),
             damaged_replicas: status.lost.len(),
-            is_log_stalled: status.log_stalled,
+            is_log_stalled: status.log_stalled && !self.0.is_full(),
             sync_times: sync_times(&self.0),
             counters: self.0.metrics().counters(),
         }

@@ -9,6 +9,7 @@ use anyhow::{Context as _, anyhow, bail};
 use futures::future::LocalBoxFuture;
 use polyfs_net::Runtime as _;
 use polyfs_net::runtime::{Listener as _, Net};
+use polyfs_raft::memory::MemoryBudget;
 use polyfs_raft::store::Store;
 use polyfs_raft::{identity, machines};
 use polyfs_runtime_tokio::{Headroom, Lock, TokioDir, TokioRuntime, lock_data_dir};
@@ -71,8 +72,22 @@ pub fn open<'a>(
     listen: &'a str,
     advertise: Option<&'a str>,
 ) -> LocalBoxFuture<'a, anyhow::Result<Box<dyn OpenedNode>>> {
+    open_within(runtime, data, headroom, listen, advertise, None)
+}
+
+/// As [`open`], with a memory budget.
+#[inline(never)]
+pub fn open_within<'a>(
+    runtime: &'a TokioRuntime,
+    data: &'a Path,
+    headroom: Headroom,
+    listen: &'a str,
+    advertise: Option<&'a str>,
+    memory_bytes: Option<u64>,
+) -> LocalBoxFuture<'a, anyhow::Result<Box<dyn OpenedNode>>> {
+    let memory = memory_bytes.map(MemoryBudget::new).unwrap_or_default();
     Box::pin(async move {
-        let opened = Opened::new(runtime, data, headroom, listen, advertise).await?;
+        let opened = Opened::new(runtime, data, headroom, listen, advertise, memory).await?;
         Ok(Box::new(opened) as Box<dyn OpenedNode>)
     })
 }
@@ -95,6 +110,7 @@ impl Opened {
         headroom: Headroom,
         listen: &str,
         advertise: Option<&str>,
+        memory: MemoryBudget,
     ) -> anyhow::Result<Self> {
         // Local users must not bypass the filesystem's permissions by reading the data files.
         let mut builder = std::fs::DirBuilder::new();
@@ -124,11 +140,13 @@ impl Opened {
         };
         let context = || format!("the data directory {}", data.display());
         let dir = sizing::open_data_dir(data, headroom).with_context(context)?;
-        let config = sizing::store_config(dir.space().with_context(context)?.total);
+        let mut config = sizing::store_config(dir.space().with_context(context)?.total);
+        memory.fit(&mut config);
         let dir = Arc::new(dir);
-        let store = Store::open(runtime, Arc::clone(&dir), config)
+        let mut store = Store::open(runtime, Arc::clone(&dir), config)
             .await
             .with_context(|| describe(data))?;
+        store.memory = memory;
         credentials::persist_mode(|marker| data.join(marker))?;
         Ok(Self {
             runtime: runtime.clone(),

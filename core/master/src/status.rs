@@ -20,10 +20,15 @@ use super::state::MasterState;
 /// The most moves that a status lists.
 pub const MOVES_SHOWN_MAX: usize = 4096;
 
+/// Whether the log waits for a disk that has space. A node that waits for space reports none as free.
+fn is_stalled(vitals: &Vitals) -> bool {
+    vitals.log_stalled && (vitals.free_bytes() > 0 || vitals.capacity_bytes == 0)
+}
+
 /// The problems of a node's disk.
 fn disk_faults(node: NodeId, address: &str, vitals: &Vitals) -> Vec<HealthReason> {
     let mut faults = Vec::new();
-    if vitals.log_stalled {
+    if is_stalled(vitals) {
         let address = address.into();
         faults.push(HealthReason::DiskStalled { node, address });
     }
@@ -95,7 +100,7 @@ impl StatusSource for Controller {
                     Liveness::Dead => NodeState::Dead,
                     Liveness::Silent => NodeState::Silent,
                     Liveness::Alive if node.draining => NodeState::Draining,
-                    Liveness::Alive if heartbeats.log_stalled => NodeState::Stalled,
+                    Liveness::Alive if is_stalled(&heartbeats) => NodeState::Stalled,
                     Liveness::Alive => NodeState::Alive,
                 },
                 version: heartbeats.version,
@@ -212,6 +217,16 @@ mod tests {
             capacity_bytes,
             ..Vitals::default()
         };
+        let waiting = Vitals {
+            log_stalled: true,
+            ..of(300 << 20, 300 << 20)
+        };
+        let waiting = status(waiting, true);
+        assert_eq!(
+            (says(&waiting, "is full"), says(&waiting, "log waiting")),
+            (1, 0)
+        );
+        assert_eq!(waiting.nodes[0].state, NodeState::Alive);
         let full = status(of(296 << 20, 300 << 20), true);
         assert!(full.health >= Verdict::Degraded);
         assert_eq!(says(&full, "node n1 at a:1 is full"), 1);

@@ -48,9 +48,8 @@ use self::mark_timer::MarkTimer;
 use self::stalls::SpaceFor;
 use crate::alarm::Alarm;
 use crate::health::{Health, NodeFailure};
+use crate::memory::MemoryBudget;
 
-/// Payloads of extents kept in memory for replication and apply, in bytes.
-const BULK_BYTES_MAX: usize = 64 << 20;
 /// How long a full log waits before it tries again.
 const FULL_PAUSE: Duration = Duration::from_millis(50);
 /// The retry interval on a full disk, where each attempt may write much.
@@ -104,6 +103,7 @@ pub(super) struct LogState<R: Runtime> {
     bulk: BTreeMap<(GroupId, u64), Bulk>,
     bulk_order: VecDeque<(GroupId, u64)>,
     bulk_bytes: usize,
+    memory: MemoryBudget,
     pins: BTreeMap<ExtentRef, Pin>,
     /// Commit indexes and log IDs that wait for the next batch, or for their entries.
     committed: BTreeMap<GroupId, (u64, Bytes)>,
@@ -201,6 +201,7 @@ impl<R: Runtime> SharedLog<R> {
             bulk: BTreeMap::new(),
             bulk_order: VecDeque::new(),
             bulk_bytes: 0,
+            memory: MemoryBudget::default(),
             pins: pins.into_iter().map(|pin| (pin.extent(), pin)).collect(),
             committed: BTreeMap::new(),
             last_ticket: Ticket(0),

@@ -181,7 +181,7 @@ pub struct Network<R: Runtime> {
 }
 
 /// The error of a leader whose disk is stalled.
-const DISK_STALLED: &str = "disk stalled; giving up leadership";
+const DISK_STALLED: &str = "disk stalled or full; giving up leadership";
 
 /// Whether a leader must stop sending (P2). Any message renews its followers' leases, and the group can commit without
 /// its disk, so a leader with a stalled disk would never be replaced otherwise.

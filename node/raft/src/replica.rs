@@ -42,6 +42,7 @@ use super::leader_contact::LeaderContact;
 use super::log::GroupLog;
 use super::log_driver::SharedLog;
 use super::network::{Backlogs, Networks, append_request};
+use super::overload::until_overloaded;
 use super::quiescence::{Quiescent, QuiescentGroups};
 use super::rate_limit::RateLimiter;
 use super::snapshot::{ALL_PIECES, Snapshot, SnapshotOf, SnapshotReceiver};
@@ -50,7 +51,7 @@ use super::types::{LogId, SnapshotMeta, TypeConfig, Vote};
 use super::vote_observer::{Granted, VoteObserver};
 
 /// An append, and how far the leader knows this follower to have acknowledged.
-type Append<R> = (AppendEntriesRequest<TypeConfig<R>>, Option<LogId>);
+pub(crate) type Append<R> = (AppendEntriesRequest<TypeConfig<R>>, Option<LogId>);
 /// The sending end of a stream of appends.
 pub type AppendSender<R> = mpsc::UnboundedSender<Append<R>>;
 
@@ -648,6 +649,7 @@ impl<R: Runtime> Replica<R> {
         let promised = Arc::new(Mutex::new(None));
         let latest = Arc::clone(&promised);
         let (log, group, follower) = (self.state.log.clone(), self.group, self.clone());
+        let (requests, is_overloaded) = until_overloaded(requests, log.clone(), group);
         let requests = requests.map(move |(mut request, acknowledged): Append<R>| {
             follower.wake(RAFT_ELECTION_MIN);
             leader_contact.heard_from(request.vote.leader_id.term, log.runtime().now().mono);
@@ -671,7 +673,13 @@ impl<R: Runtime> Replica<R> {
                 let result = match select(&mut closing, results.next()).await {
                     Either::Left(_) => Err(Fatal::Stopped),
                     Either::Right((Some(result), _)) => result,
-                    Either::Right((None, _)) => break,
+                    Either::Right((None, _)) => {
+                        if is_overloaded.load(Ordering::Acquire) {
+                            let result = Err(AppendStop::Refused(Refused::Overloaded));
+                            let _ = conn.send(&Message::Appended { stream, result }, vec![]);
+                        }
+                        break;
+                    }
                 };
                 let mut result = match result {
                     Ok(Ok(matching)) if may_acknowledge(&replica.state, matching).await => {

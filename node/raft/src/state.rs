@@ -16,6 +16,7 @@ mod reads;
 mod replay;
 mod set_aside;
 mod sweep;
+mod trim;
 
 use std::io;
 use std::sync::Arc;
@@ -48,6 +49,7 @@ use super::snapshot::Snapshot;
 use super::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig, entry_bytes};
 use crate::layout::DiskSpace;
 pub use crate::machine::Machine;
+use crate::memory::MemoryBudget;
 pub use check::Checked;
 pub use checkpoint::CheckpointError;
 pub use children::PendingChild;
@@ -58,15 +60,14 @@ pub use holes::Spare;
 pub use reads::ChunkPart;
 pub use replay::{replay, unused_lineage};
 pub use set_aside::SetAside;
+pub use trim::TrimPacer;
 
 /// The most entries in one commit.
 const BATCH_ENTRIES_MAX: usize = 256;
 /// The bytes of entries at which a commit is full.
 const BATCH_BYTES_MAX: usize = 8 << 20;
-/// This much state in memory triggers a checkpoint at once.
-const PENDING_BYTES_ASK: usize = 32 << 20;
-/// With this much, commits pause for the checkpoint.
-const PENDING_BYTES_MAX: usize = 4 * PENDING_BYTES_ASK;
+/// Commits pause for a checkpoint at this multiple of the state that triggers one.
+const PENDING_FACTOR_MAX: usize = 4;
 const PENDING_PAUSE: Duration = Duration::from_millis(10);
 /// The most pauses of one commit: the checkpoint may itself be waiting for a commit.
 const PENDING_PAUSES: u32 = 100;
@@ -81,6 +82,8 @@ struct Inner<R: Runtime> {
     db: StateDb<R::Dir>,
     /// Serialises commits with each other and with the start of a checkpoint, without blocking a thread.
     turn: futures::lock::Mutex<()>,
+    /// This much state in memory triggers a checkpoint at once.
+    checkpoint_bytes: usize,
     /// Notified when much state is only in memory.
     crowded: Notify,
     /// A task waits for `crowded` and makes checkpoints.
@@ -118,6 +121,18 @@ impl<R: Runtime> SharedState<R> {
     /// # Errors
     /// If a group's record cannot be read.
     pub fn new(runtime: R, db: StateDb<R::Dir>) -> Result<Self, StoreError> {
+        Self::within(runtime, db, MemoryBudget::default())
+    }
+
+    /// As [`Self::new`], with a memory budget.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn within(
+        runtime: R,
+        db: StateDb<R::Dir>,
+        memory: MemoryBudget,
+    ) -> Result<Self, StoreError> {
         let mut durable = SortedMap::new();
         for (group, record) in db.view()?.groups()? {
             durable.insert(group, ReplicaRecord::decode(&record)?);
@@ -126,6 +141,7 @@ impl<R: Runtime> SharedState<R> {
             runtime,
             db,
             turn: futures::lock::Mutex::new(()),
+            checkpoint_bytes: memory.pending_bytes(),
             crowded: Notify::default(),
             relieved: AtomicBool::new(false),
             checkpointing: futures::lock::Mutex::new(()),
@@ -157,7 +173,7 @@ impl<R: Runtime> SharedState<R> {
     pub fn mark_changed(&self) {
         self.inner.changed.store(true, Ordering::Release);
         let db = &self.inner.db;
-        if db.pending_bytes() > PENDING_BYTES_ASK || db.pages_crowd() {
+        if db.pending_bytes() > self.inner.checkpoint_bytes || db.pages_crowd() {
             self.inner.crowded.notify();
         }
     }
@@ -173,7 +189,9 @@ impl<R: Runtime> SharedState<R> {
     pub async fn turn(&self) -> futures::lock::MutexGuard<'_, ()> {
         for _ in 0..PENDING_PAUSES {
             let relieved = self.inner.relieved.load(Ordering::Acquire);
-            if !relieved || self.inner.db.pending_bytes() <= PENDING_BYTES_MAX {
+            if !relieved
+                || self.inner.db.pending_bytes() <= PENDING_FACTOR_MAX * self.inner.checkpoint_bytes
+            {
                 break;
             }
             self.inner.crowded.notify();

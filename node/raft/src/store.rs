@@ -25,6 +25,7 @@ use thiserror::Error;
 use crate::identity::{self, IdentityError, StoreIdentity};
 use crate::layout::LOG_SEGMENTS;
 pub use crate::layout::{DiskSpace, SHARD_LINEAGE};
+use crate::memory::MemoryBudget;
 use crate::retired::{self, MarkError, Marked};
 use crate::sealed_file::with_reserve;
 use crate::state::ReplicaRecord;
@@ -55,6 +56,8 @@ pub struct Store<R: Runtime> {
     /// The feature levels that its node supports: those of this build, unless they are lowered before it joins or
     /// starts.
     pub levels: Levels,
+    /// The budget for the queues of its node.
+    pub memory: MemoryBudget,
     /// The data directory.
     pub dir: Arc<R::Dir>,
     /// The recovered log.
@@ -285,6 +288,7 @@ impl<R: Runtime> Store<R> {
         Ok(Self {
             identity,
             levels: Levels::BUILD,
+            memory: MemoryBudget::default(),
             watermark: log.writer.keep_watermark(&*dir),
             recovered,
             dir,

@@ -1,6 +1,7 @@
 //! A PolyFS node: its replicas, the master service and the background work, generic over the runtime.
 #![warn(missing_docs)]
 
+mod admission;
 pub mod bootstrap;
 mod compare;
 mod context;

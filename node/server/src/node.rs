@@ -94,11 +94,13 @@ impl<R: Runtime> Node<R> {
             data,
             store.pins,
         );
-        let state = SharedState::new(runtime.clone(), store.db).inspect_err(|_| log.stop())?;
+        log.set_memory(store.memory);
+        let state = SharedState::within(runtime.clone(), store.db, store.memory)
+            .inspect_err(|_| log.stop())?;
         let links = Links::new(runtime.clone(), me, store.levels);
         let full_nodes = Arc::default();
         let replicas = ReplicaContext {
-            backlogs: Backlogs::new(Arc::clone(&full_nodes)),
+            backlogs: Backlogs::new(Arc::clone(&full_nodes)).within(store.memory),
             runtime: runtime.clone(),
             log,
             state,
@@ -244,6 +246,12 @@ impl<R: Runtime> Node<R> {
     #[must_use]
     pub fn health(&self) -> &Health {
         self.parts.context.health()
+    }
+
+    /// Whether the node refuses writes that need space, or has long been waiting for space.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.parts.context.is_full()
     }
 
     /// Whether a write to the log is overdue.

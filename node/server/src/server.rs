@@ -20,8 +20,10 @@ use polyfs_raft::replica::{AppendSender, Replica};
 use polyfs_replication::forwarding::PAYLOAD_BYTES_MIN;
 use polyfs_schema::master_rpc::{Joiner, MasterRequest};
 use polyfs_schema::planted;
+use polyfs_schema::request::Request;
 use polyfs_schema::security::{Principal, PublicKey};
 
+use crate::admission::Admission;
 use crate::compare;
 use crate::gateway::{Gateway, TokenCall};
 use crate::heartbeat::Heartbeat;
@@ -36,6 +38,7 @@ type AppendStream<R> = (AppendSender<R>, Replica<R>, Option<Fetcher<R>>);
 pub struct Server<R: Runtime> {
     node: Node<R>,
     gateway: Arc<Gateway<R>>,
+    admission: Admission<R>,
     /// Open append streams, by connection and stream.
     streams: Mutex<BTreeMap<(u64, u64), AppendStream<R>>>,
 }
@@ -44,8 +47,10 @@ impl<R: Runtime> Server<R> {
     /// The server of `node`.
     #[must_use]
     pub fn new(node: Node<R>) -> Self {
+        let limit = node.parts.context.log().memory().request_bytes();
         Self {
             gateway: node.parts.gateway(),
+            admission: Admission::new(node.runtime().clone(), limit),
             node,
             streams: Mutex::default(),
         }
@@ -160,7 +165,29 @@ impl<R: Runtime> Server<R> {
             .spawn(async move { to.reply(id, reply.await, Bytes::new()) });
     }
 
+    fn request(&self, from: &Arc<Conn>, id: u64, request: Request, payload: Bytes) {
+        let route = Route::Conn(Arc::clone(from));
+        self.node.sessions().heard(request.header.session, &route);
+        let node = self.node.clone();
+        let serve =
+            move |_: &Arc<Conn>, request, payload, answer| node.request(request, payload, answer);
+        self.admission.submit(from, id, request, payload, serve);
+    }
+
     fn token_call(&self, token: PublicKey, from: &Arc<Conn>, id: u64, body: Call, payload: Bytes) {
+        if let Call::Request(request) = body {
+            let gateway = Arc::clone(&self.gateway);
+            let serve = move |from: &Arc<Conn>, request, payload, answer| {
+                let call = TokenCall {
+                    from: Arc::clone(from),
+                    body: Call::Request(request),
+                    payload,
+                    answer,
+                };
+                gateway.call(token, call);
+            };
+            return self.admission.submit(from, id, request, payload, serve);
+        }
         let (from, conn) = (Arc::clone(from), Arc::clone(from));
         let answer = Box::new(move |reply, payload| conn.reply(id, reply, payload));
         let call = TokenCall {
@@ -183,15 +210,7 @@ impl<R: Runtime> Server<R> {
                 }
                 Err(refused) => from.reply(id, Reply::Refused(refused), Bytes::new()),
             },
-            Call::Request(request) => {
-                let session = request.header.session;
-                self.node
-                    .sessions()
-                    .heard(session, &Route::Conn(Arc::clone(from)));
-                let from = Arc::clone(from);
-                let answer = move |reply, payload| from.reply(id, reply, payload);
-                self.node.request(request, payload, Box::new(answer));
-            }
+            Call::Request(request) => self.request(from, id, request, payload),
             Call::RenewLeases(frame) => {
                 self.node
                     .sessions()

@@ -102,7 +102,7 @@ messages! {
             => "its replica is suspect, and the leader supplies snapshots";
         LeaderStalled = "leader_stalled",
             "the disk of its node keeps the log waiting"
-            => "the disk of its node is stalled";
+            => "the disk of its node is stalled or full";
         LeaderSlowDisk = "leader_slow_disk",
             "the disk of its node is much slower than that of another copy"
             => "the disk of its node is much slower than that of another replica";

@@ -35,6 +35,7 @@ mod links;
 mod live;
 mod load;
 mod locks;
+mod memory;
 mod metrics;
 mod mirrors;
 mod operate;
@@ -141,6 +142,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &bad_input::DATA,
     &bad_input::FULL,
     &space::HEADROOM,
+    &space::SMALL_FILES,
     &bad_usage::FLAGS,
     &bad_usage::MOUNTS,
     &bad_usage::LOSSES,
@@ -226,6 +228,7 @@ pub(crate) const LONG: &[&TestCase] = &[
     &elastic::LARGE,
     &scale::REGIONS,
     &scale::MILLION,
+    &memory::BUDGET,
     &mirrors::LARGE,
     &mirrors::S3_CLEANUP,
     &mirrors::BENCHMARK,

@@ -42,6 +42,28 @@ pub(super) const HEADROOM: TestCase = TestCase {
     run: headroom,
 };
 
+pub(super) const SMALL_FILES: TestCase = TestCase {
+    id: "small-files-space",
+    title: "a disk that small files have filled takes large files once they are deleted",
+    run: small_files,
+    ..HEADROOM
+};
+
+fn small_files(context: &Context) -> Result<Measurement> {
+    std::fs::write(
+        context.scratch.join("small_files.sh"),
+        include_str!("../../scripts/small_files.sh"),
+    )?;
+    let script = r#"unshare --mount --net bash small_files.sh "$1""#;
+    let limit = Duration::from_secs(540);
+    let output = context.bash("small files", script, &[&context.binary], limit)?;
+    Ok(Measurement::count(
+        output.trim().parse()?,
+        "MiB",
+        "stay in the database",
+    ))
+}
+
 fn headroom(context: &Context) -> Result<Measurement> {
     std::fs::write(
         context.scratch.join("headroom.sh"),

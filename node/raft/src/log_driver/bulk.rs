@@ -17,12 +17,33 @@ use polyfs_store::extents::DataFiles;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::{LogError, PayloadRef};
 
-use super::{BULK_BYTES_MAX, Bulk, LogState, Pins, SharedLog, Staged};
+use super::{Bulk, LogState, Pins, SharedLog, Staged};
+use crate::memory::MemoryBudget;
 
 /// At least this many bytes of payloads share a sync, if that many wait.
 const ROUND_BYTES_MIN: usize = 4 << 20;
 
 impl<R: Runtime> SharedLog<R> {
+    /// Sets the node's memory budget.
+    pub fn set_memory(&self, memory: MemoryBudget) {
+        self.log_state().memory = memory;
+    }
+
+    /// The node's memory budget.
+    #[must_use]
+    pub fn memory(&self) -> MemoryBudget {
+        self.log_state().memory
+    }
+
+    /// Whether the budget allows another payload of a group to wait for the disk. Its first one always may.
+    pub(crate) fn may_stage(&self, group: GroupId) -> bool {
+        let log_state = self.log_state();
+        let staged = log_state.staged_entries.values().flat_map(|it| it.values());
+        !log_state.staged_entries.contains_key(&group)
+            || staged.map(|entry| entry.payload.len()).sum::<usize>()
+                < log_state.memory.staged_bytes()
+    }
+
     /// Evicts a group's durable entries and payloads from memory.
     pub(in super::super) fn uncache(&self, group: GroupId) {
         let mut log_state = self.log_state();
@@ -181,7 +202,8 @@ impl<R: Runtime> LogState<R> {
         } else {
             self.bulk_order.push_back((group, index));
         }
-        while self.bulk_bytes > BULK_BYTES_MAX {
+        let bytes_max = self.memory.payload_cache_bytes();
+        while self.bulk_bytes > bytes_max {
             let Some(oldest) = self.bulk_order.pop_front() else {
                 break;
             };
@@ -194,9 +216,6 @@ impl<R: Runtime> LogState<R> {
             self.bulk_order.len(),
             "every cached payload is in the eviction order once"
         );
-        assert!(
-            self.bulk_bytes <= BULK_BYTES_MAX,
-            "the payload cache is bounded"
-        );
+        assert!(self.bulk_bytes <= bytes_max, "the payload cache is bounded");
     }
 }

@@ -9,11 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use polyfs_schema::limits::{BACKLOG_BYTES_MAX, BACKLOG_WAIT_MAX, CHUNK_BYTES, RAFT_HEARTBEAT};
+use polyfs_schema::limits::{BACKLOG_WAIT_MAX, CHUNK_BYTES, RAFT_HEARTBEAT};
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use crate::full::FullNodes;
+use crate::memory::MemoryBudget;
 use crate::types::{Entry, LogId, entry_bytes};
 
 /// A backlog waits this long for each chunk's worth of bytes, so that a trickle is hardly delayed.
@@ -30,6 +31,7 @@ const JOINED_BYTES_MAX: usize = 256 << 10;
 #[derive(Clone, Debug, Default)]
 pub struct Backlogs {
     bytes: Arc<AtomicUsize>,
+    memory: MemoryBudget,
     /// No backlog waits while a node is full: that node keeps no log for others, and may be the next leader.
     full_nodes: Arc<FullNodes>,
 }
@@ -39,8 +41,15 @@ impl Backlogs {
     pub fn new(full_nodes: Arc<FullNodes>) -> Self {
         Self {
             bytes: Arc::default(),
+            memory: MemoryBudget::default(),
             full_nodes,
         }
+    }
+
+    /// Limits them to their share of a budget.
+    #[must_use]
+    pub fn within(self, memory: MemoryBudget) -> Self {
+        Self { memory, ..self }
     }
 }
 
@@ -94,7 +103,7 @@ impl Backlog {
 
     pub(super) fn has_room(&self) -> bool {
         (self.entries as u64) < ENTRIES_MAX
-            && self.all.bytes.load(Ordering::Relaxed) < BACKLOG_BYTES_MAX
+            && self.all.bytes.load(Ordering::Relaxed) < self.all.memory.backlog_bytes()
     }
 
     pub(super) fn push(&mut self, now: Instant, mut append: Append) {

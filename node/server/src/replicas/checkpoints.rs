@@ -8,7 +8,7 @@ use std::time::Duration;
 use openraft_rt::AsyncRuntime as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::health::NodeFailure;
-use polyfs_raft::state::{CheckpointError, DefragPacer, Spare};
+use polyfs_raft::state::{CheckpointError, DefragPacer, Spare, TrimPacer};
 
 use crate::context::Context;
 use crate::error::NodeError;
@@ -36,6 +36,7 @@ impl<R: Runtime> Checkpointer<R> {
     pub(crate) async fn run(self, mut compactor: LogCompactor<R>) {
         let mut spare = Spare::default();
         let mut defrag = DefragPacer::default();
+        let mut trim = TrimPacer::default();
         while !self.context.is_stopped() {
             // P10: every second, or sooner when the log or memory is short of space.
             if self
@@ -51,6 +52,9 @@ impl<R: Runtime> Checkpointer<R> {
                 Ok(()) => {
                     compactor.compact().await;
                     if let Err(error) = replicas.state.give_back_spare(&mut spare).await {
+                        self.context.health().node_failed(&error);
+                    }
+                    if let Err(error) = trim.run(&replicas.state).await {
                         self.context.health().node_failed(&error);
                     }
                     if let Err(error) = defrag.run(&replicas.state).await {

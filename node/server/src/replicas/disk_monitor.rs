@@ -72,6 +72,8 @@ impl<R: Runtime> DiskMonitor<R> {
             if changed {
                 if beat {
                     tracing::warn!(group = %who.0, "disk recovered; resuming heartbeats");
+                } else if self.context.is_full() {
+                    tracing::warn!(name: LogEvent::DiskStalled.name(), group = %who.0, "disk is full; suspending heartbeats");
                 } else {
                     tracing::warn!(name: LogEvent::DiskStalled.name(), group = %who.0, "disk stalled; suspending heartbeats");
                 }

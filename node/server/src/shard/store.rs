@@ -21,8 +21,6 @@ use polyfs_store::state::{LineageState, RegionKv as _, StateView, StoreError};
 
 use super::table;
 
-/// The payload bytes that may wait for the disk. Further puts are refused.
-const PUT_BYTES_MAX: usize = 64 << 20;
 /// The reads that may wait for the disk.
 const READS_MAX: usize = 1024;
 /// Smaller reads of cached data cost less than a change of threads.
@@ -171,8 +169,12 @@ impl<R: Runtime> ShardStore<R> {
         if len == 0 || !bytes.len().is_multiple_of(PAGE_BYTES) || !ChunkName::has_room_for(0, len) {
             return Err(ShardError::Invalid);
         }
-        let _permit = Permit::take(&self.put_bytes, bytes.len(), PUT_BYTES_MAX)
-            .ok_or(ShardError::Unavailable)?;
+        let _permit = Permit::take(
+            &self.put_bytes,
+            bytes.len(),
+            self.log.memory().shard_bytes(),
+        )
+        .ok_or(ShardError::Unavailable)?;
         // The reserve is for entries that are already in a log.
         let is_full = self.state.reserve_only()
             || self.state.room().free < self.put_bytes.load(Ordering::Acquire) as u64;

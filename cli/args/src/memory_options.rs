@@ -1,0 +1,73 @@
+//! `--memory`, for the commands that run nodes. Their released option types cannot get a field for it.
+
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+
+use crate::units;
+
+const ID: &str = "memory";
+/// The smallest budget of a node.
+pub const NODE_BYTES_MIN: u64 = 128_000_000;
+
+/// The value of `--memory` in bytes, if it was given.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryOption(pub Option<u64>);
+
+pub(crate) fn memory_flag() -> Arg {
+    Arg::new(ID)
+        .long(ID)
+        .value_name("SIZE")
+        .env("POLYFS_MEMORY")
+        .allow_hyphen_values(true)
+        .value_parser(parse)
+        .help("The memory that storage nodes may use together, such as 256MB, without mounts [default: a quarter of the machine's, at most half of a container's limit]")
+}
+
+fn parse(text: &str) -> Result<u64, String> {
+    match units::size(text)? {
+        ..NODE_BYTES_MIN => Err("a node needs at least 128MB".into()),
+        bytes => Ok(bytes),
+    }
+}
+
+impl FromArgMatches for MemoryOption {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        match matches.subcommand() {
+            Some((_, inner)) => Self::from_arg_matches(inner),
+            None => Ok(Self(matches.try_get_one(ID).ok().flatten().copied())),
+        }
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|memory| *self = memory)
+    }
+}
+
+// Each command declares the flag itself.
+impl Args for MemoryOption {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_commands_that_run_nodes_accept_a_memory_budget() {
+        for command in [
+            "up /mnt",
+            "node --data /d --listen a",
+            "docker agent",
+            "kubernetes agent --node-name a --node-ip 10.0.0.1",
+        ] {
+            let parse = |size| crate::parse_line(&format!("polyfs {command} --memory {size}"));
+            assert_eq!(parse("256MB").unwrap().memory.0, Some(256_000_000));
+            for bad in ["0", "256", "127MB", "-1G", "lots"] {
+                assert!(parse(bad).unwrap_err().to_string().contains("--memory"));
+            }
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Ends a follower's append stream when too many payloads wait for its disk.
+//!
+//! A leader limits only each stream, and a quorum does not wait for the slowest disk. The accepted appends are still
+//! acknowledged before the refusal, so the leader resumes after them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures::channel::mpsc::UnboundedReceiver;
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, future, stream};
+use polyfs_net::runtime::Runtime;
+use polyfs_schema::ids::GroupId;
+use polyfs_schema::limits::EXTENT_PAYLOAD_BYTES_MIN;
+
+use crate::log_driver::SharedLog;
+use crate::replica::Append;
+use crate::types::entry_bytes;
+
+/// The appends before the first one that does not fit, and a flag that is set if there was one.
+pub(crate) fn until_overloaded<R: Runtime>(
+    appends: UnboundedReceiver<Append<R>>,
+    log: SharedLog<R>,
+    group: GroupId,
+) -> (BoxStream<'static, Append<R>>, Arc<AtomicBool>) {
+    let is_overloaded = Arc::new(AtomicBool::new(false));
+    let state = (appends, log, Arc::clone(&is_overloaded));
+    let accepted = stream::unfold(state, move |(mut appends, log, is_overloaded)| async move {
+        let append = appends.next().await?;
+        let bytes: usize = append.0.entries.iter().map(entry_bytes).sum();
+        if bytes < EXTENT_PAYLOAD_BYTES_MIN || log.may_stage(group) {
+            return Some((append, (appends, log, is_overloaded)));
+        }
+        tracing::info!(%group, "too much data waits for the disk; refusing appends");
+        is_overloaded.store(true, Ordering::Release);
+        // With a closed channel, the next append's refusal would overtake the acknowledgements.
+        log.runtime().spawn(appends.for_each(|_| future::ready(())));
+        None
+    });
+    (accepted.boxed(), is_overloaded)
+}
