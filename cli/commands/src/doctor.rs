@@ -10,11 +10,12 @@ pub(crate) mod setup;
 mod supervisor;
 #[cfg(test)]
 mod tests;
-pub(crate) mod tolerance;
 
 use std::process::ExitCode;
 
+use polyfs_access::tolerance::Depth;
 use polyfs_args::{Cluster, Doctor};
+use polyfs_master::tolerance::Tolerance;
 use polyfs_net::find::FindError;
 use polyfs_schema::escape::escaped;
 use polyfs_supervisor::local_host::LocalHost;
@@ -23,9 +24,9 @@ use serde_json::{Value, json};
 use self::facts::Facts;
 use self::finding::{Check, Finding, Severity};
 use self::problem::Problem;
-use self::tolerance::Tolerance;
 use crate::advice::{Advisor, Remedy};
 use crate::data_dir::data_dir;
+use crate::tolerance::{self, ToleranceReport};
 use crate::{cluster, operator};
 
 #[derive(Default)]
@@ -79,15 +80,14 @@ async fn examine(named: &Cluster) -> Report {
             return report;
         }
     };
-    let facts = Facts::gather(&access, usize::MAX).await;
-    let tolerance = Tolerance::of(&facts);
+    let facts = Facts::gather(&access, &named.waypoint, Depth::Full).await;
     report.findings = health::check(&facts);
-    report.findings.extend(setup::check(&facts, &tolerance));
+    report.findings.extend(setup::check(&facts));
     report.findings.extend(setup::local_clock(&facts));
     report
         .findings
         .extend(network::waypoints(&named.waypoint).await);
-    (report.tolerance, report.links) = (Some(tolerance), facts.links.to_json());
+    (report.tolerance, report.links) = (Some(facts.tolerance), facts.links.to_json());
     report.advisor = facts.hosts.advisor;
     report
 }
@@ -125,7 +125,7 @@ impl Report {
         json!({
             "status": self.worst().name(),
             "checks": self.findings.iter().map(|it| it.to_json(&self.advisor)).collect::<Value>(),
-            "tolerance": self.tolerance.as_ref().map(Tolerance::to_json),
+            "tolerance": self.tolerance.as_ref().map(ToleranceReport::new),
             "links": self.links,
         })
     }
@@ -137,7 +137,7 @@ impl Report {
             .map(|it| it.to_text(&self.advisor))
             .collect();
         if let Some(tolerance) = &self.tolerance {
-            text += &format!("\n{}", escaped(&tolerance.summary()));
+            text += &format!("\n{}", escaped(&tolerance::summary(tolerance)));
         }
         let [errors, warnings] = [Severity::Error, Severity::Warning].map(|severity| {
             let count = self

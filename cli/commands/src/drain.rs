@@ -10,14 +10,19 @@ use polyfs_cli_support::format;
 use polyfs_cli_support::{output, progress};
 use polyfs_master::status::NodeState;
 use polyfs_schema::ids::NodeId;
+use polyfs_schema::messages::RefusalReason;
 
-use crate::cluster;
+use crate::{cluster, stop_check};
 
 const POLL: Duration = Duration::from_millis(500);
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
 /// Returns when the node holds no replica and no shard. Outlasts failovers and outages.
-pub(crate) async fn wait(options: &CommonOptions, node: NodeId) -> anyhow::Result<()> {
+/// The result is the reason why it must keep running even so.
+pub(crate) async fn wait(
+    options: &CommonOptions,
+    node: NodeId,
+) -> anyhow::Result<Option<RefusalReason>> {
     let bar = progress::start("draining", "{pos}/{len} replicas {elapsed}", options.json);
     let access = cluster::reach(&options.cluster).await?;
     let (mut total, mut last, mut changed) = (0, (0, 0, 0), Instant::now());
@@ -53,7 +58,7 @@ pub(crate) async fn wait(options: &CommonOptions, node: NodeId) -> anyhow::Resul
                 ));
                 if replicas == 0 && has_no_shards {
                     bar.force_draw();
-                    return Ok(());
+                    return Ok(stop_check::check_drained(&access, &options.cluster, node).await);
                 }
                 if last != (replicas, bytes, shards) {
                     (last, changed) = ((replicas, bytes, shards), Instant::now());

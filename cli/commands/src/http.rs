@@ -61,12 +61,13 @@ impl Http {
     }
 
     /// Starts to report on `nodes`.
-    pub(crate) fn attach(&self, nodes: &[Box<dyn RunningNode>]) {
+    pub(crate) fn attach(&self, nodes: &[Box<dyn RunningNode>], waypoints: &[String]) {
         if let (Some(bridge), Some(first)) = (&self.0, nodes.first()) {
             *bridge.documents.lock() = Ok(Arc::new(Documents {
                 node: first.handle(),
                 access: first.handle().access(),
-                exporter: Exporter::new(nodes.iter().map(|it| it.handle()).collect()),
+                exporter: Exporter::new(nodes.iter().map(|it| it.handle()).collect(), waypoints),
+                waypoints: waypoints.into(),
                 overview: tokio::sync::Mutex::default(),
             }));
         }
@@ -112,6 +113,7 @@ struct Documents {
     node: Arc<dyn NodeHandle>,
     access: ClusterAccess,
     exporter: Exporter,
+    waypoints: Vec<String>,
     overview: tokio::sync::Mutex<Overview>,
 }
 
@@ -140,7 +142,7 @@ impl Documents {
                 .overview
                 .lock()
                 .await
-                .refresh(&self.access)
+                .refresh(&self.access, &self.waypoints)
                 .await
                 .to_string(),
             Resource::Load => self.exporter.live().await.to_string(),

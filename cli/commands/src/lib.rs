@@ -51,6 +51,7 @@ mod status;
 mod stop_check;
 mod stopped_nodes;
 mod token;
+mod tolerance;
 mod top;
 mod transfer;
 mod up;

@@ -11,6 +11,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use polyfs_access::metrics::HISTORY_STEPS;
+use polyfs_access::status::Known;
+use polyfs_access::tolerance::Depth;
 use polyfs_access::{mirrors, volume};
 use polyfs_connect::metrics::{clock, request};
 use polyfs_daemon::handle::NodeHandle;
@@ -26,6 +28,8 @@ use tokio::time::timeout;
 
 use self::exposition::Exposition;
 use crate::cluster::ClusterAccess;
+use crate::hosts::Hosts;
+use crate::tolerance;
 
 /// The media type of [`Exporter::text`].
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -84,6 +88,7 @@ impl Collected {
 pub(crate) struct Exporter {
     nodes: Vec<Arc<dyn NodeHandle>>,
     access: ClusterAccess,
+    waypoints: Vec<String>,
     /// With and without the cluster's series.
     texts: [Mutex<(Instant, String)>; 2],
     live: Mutex<(Instant, Value)>,
@@ -91,13 +96,14 @@ pub(crate) struct Exporter {
 
 impl Exporter {
     /// `nodes` are those of this process, at least one.
-    pub(crate) fn new(nodes: Vec<Arc<dyn NodeHandle>>) -> Self {
+    pub(crate) fn new(nodes: Vec<Arc<dyn NodeHandle>>, waypoints: &[String]) -> Self {
         for node in &nodes {
             node.measure_requests(clock);
         }
         let expired = Instant::now();
         Self {
             access: nodes[0].access(),
+            waypoints: waypoints.into(),
             nodes,
             texts: [(); 2].map(|()| Mutex::new((expired, String::new()))),
             live: Mutex::new((expired, Value::Null)),
@@ -176,6 +182,11 @@ impl Exporter {
             {
                 series::backups(out, &all);
             }
+            let known = Known::Cluster(status);
+            let hosts = Hosts::fetch(access, &known).await;
+            let assessment =
+                tolerance::assess(access, (&known, &hosts), &self.waypoints, Depth::Quick);
+            series::tolerance(out, &assessment.await.tolerance);
         };
         let _ = timeout(MASTER_TIMEOUT, requests).await;
         out.with(&[]).flag(

@@ -68,7 +68,7 @@ async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
         reason = maintenance::until_stopped() => return Err(reason),
         running = opened.serve(config) => running.map_err(classify)?,
     };
-    http.attach(std::slice::from_ref(&running));
+    http.attach(std::slice::from_ref(&running), &options.waypoint);
     let _report = NodeReport::send(&*running);
     signals::announce("ready", &running.handle().address())?;
     let result = run_until_stopped(&mut *running, options, &mut end).await;

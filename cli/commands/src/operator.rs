@@ -30,12 +30,11 @@ pub(crate) fn node(command: &NodeCommand) -> anyhow::Result<()> {
                 if !warnings.is_empty() {
                     output::notice(warnings.trim_start());
                 }
-                cluster::block_on(drain::wait(&of.common, node))?;
-                return print(
-                    &of.common,
-                    &json,
-                    &format!("{node} is drained; it can be stopped or removed"),
-                );
+                let text = match cluster::block_on(drain::wait(&of.common, node))? {
+                    None => format!("{node} is drained; it can be stopped or removed"),
+                    Some(reason) => format!("{node} is drained, but must not stop yet: {reason}"),
+                };
+                return print(&of.common, &json, &escaped(&text).to_string());
             }
             let done = format!(
                 "{node} is being drained; when polyfs status shows no replicas or shards on it, it can be stopped or removed"

@@ -1,6 +1,7 @@
 //! The console's data: the status, with what may fail now, problems and their fixes, and events.
 
 use polyfs_access::status::Known;
+use polyfs_access::tolerance::Depth;
 use polyfs_master::events::Event;
 use polyfs_master::operator::{Answer, Request};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
@@ -10,13 +11,9 @@ use serde_json::{Value, json};
 use crate::cluster::ClusterAccess;
 use crate::doctor::facts::Facts;
 use crate::doctor::finding::Severity;
-use crate::doctor::tolerance::Tolerance;
 use crate::doctor::{health, setup};
 use crate::operator::EventRow;
 use crate::status::report::{NodeRow, StatusReport};
-
-/// Pings grow with the square of the nodes, so larger clusters leave them to `polyfs doctor`.
-const PROBED_NODES_MAX: usize = 9;
 
 /// The console's status resource.
 #[derive(Serialize)]
@@ -26,7 +23,6 @@ struct Document {
     headline: &'static str,
     /// Whether the nodes' details and the events are from before the master became unreachable.
     stale: bool,
-    tolerance: Value,
     problems: Vec<Value>,
     events: Vec<EventRow>,
 }
@@ -40,8 +36,8 @@ pub(crate) struct Overview {
 
 impl Overview {
     /// Commits one entry in the master group. Without a quorum it takes several seconds.
-    pub(crate) async fn refresh(&mut self, access: &ClusterAccess) -> Value {
-        let facts = Facts::gather(access, PROBED_NODES_MAX).await;
+    pub(crate) async fn refresh(&mut self, access: &ClusterAccess, waypoints: &[String]) -> Value {
+        let facts = Facts::gather(access, waypoints, Depth::Normal).await;
         if matches!(facts.known, Known::Cluster(_))
             && let Some(MasterReply::Operator(Answer::Events(events))) = access
                 .ask_master(MasterRequest::Operator(Request::Events))
@@ -53,7 +49,7 @@ impl Overview {
     }
 
     pub(crate) fn present(&mut self, facts: &Facts) -> Value {
-        let (mut status, tolerance) = (facts.status.clone(), Tolerance::of(facts));
+        let mut status = facts.status.clone();
         let is_stale = matches!(facts.known, Known::Headless(_));
         if is_stale {
             for node in &mut status.nodes {
@@ -65,7 +61,7 @@ impl Overview {
             self.nodes.clone_from(&status.nodes);
         }
         let mut problems = health::check(facts);
-        problems.extend(setup::check(facts, &tolerance));
+        problems.extend(setup::check(facts));
         problems.retain(|it| it.severity >= Severity::Warning);
         problems.sort_by_key(|it| std::cmp::Reverse(it.severity));
         let advisor = &facts.hosts.advisor;
@@ -73,7 +69,6 @@ impl Overview {
             status,
             headline: health::headline(facts),
             stale: is_stale,
-            tolerance: tolerance.to_json(),
             problems: problems.iter().map(|it| it.to_json(advisor)).collect(),
             events: self.events.iter().rev().map(EventRow::reworded).collect(),
         };

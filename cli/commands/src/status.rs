@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use comfy_table::{Cell, CellAlignment};
 use polyfs_access::status::{Headless, Known, look};
+use polyfs_access::tolerance::Depth;
 use polyfs_args::{CommonOptions, Status};
 use polyfs_cli_support::format::{bytes, table};
 use polyfs_cli_support::output;
@@ -15,6 +16,7 @@ use polyfs_master::controller::health::Verdict;
 use polyfs_master::status::{
     ClusterStatus, LevelStatus, MoveLine, NodeLine, NodeState, RegionCounts,
 };
+use polyfs_master::tolerance::Tolerance;
 use polyfs_net::find::FindError;
 use polyfs_schema::escape::escaped;
 use polyfs_schema::ids::ClusterId;
@@ -31,6 +33,7 @@ use crate::erasure::SealedBlocks;
 use crate::hosts::Hosts;
 use crate::mirror_status::Mirrors;
 use crate::secure::Survey;
+use crate::tolerance::{self, ToleranceReport};
 use crate::{cluster, volume};
 
 /// The refresh interval of `--watch`.
@@ -55,7 +58,7 @@ async fn watch(options: &CommonOptions) -> anyhow::Result<()> {
         access => access?,
     };
     loop {
-        let observed = Observation::fetch(&access).await;
+        let observed = Observation::fetch(&access, &options.cluster.waypoint).await;
         let is_read = match (options.json, std::io::stdout().is_terminal()) {
             (true, _) => output::print_to_reader(&json!(observed.report()).to_string()),
             (false, true) => output::redraw(&observed.to_text()),
@@ -71,7 +74,7 @@ async fn watch(options: &CommonOptions) -> anyhow::Result<()> {
 fn once(options: &CommonOptions) -> anyhow::Result<ExitCode> {
     let observed = cluster::block_on(async {
         match cluster::reach(&options.cluster).await {
-            Ok(access) => Ok(Observation::fetch(&access).await),
+            Ok(access) => Ok(Observation::fetch(&access, &options.cluster.waypoint).await),
             // The waypoints know the cluster, so it has a status.
             Err(FindError::NoMember { cluster, addresses }) => {
                 Ok(Observation::unreachable(cluster, addresses, Hosts::local()))
@@ -112,6 +115,7 @@ pub(crate) async fn look_with_volumes(
 /// Everything that was fetched for one status.
 pub(crate) struct Observation {
     pub(crate) known: Known,
+    pub(crate) tolerance: Tolerance,
     pub(crate) volumes: Option<volume::Listing>,
     pub(crate) security: Survey,
     pub(crate) blocks: SealedBlocks,
@@ -124,6 +128,7 @@ impl Observation {
     pub(crate) fn new(known: Known, hosts: Hosts) -> Self {
         Self {
             known,
+            tolerance: Tolerance::default(),
             volumes: None,
             security: Survey::default(),
             blocks: SealedBlocks::default(),
@@ -145,13 +150,19 @@ impl Observation {
         Self::new(Known::Headless(left), hosts)
     }
 
-    async fn fetch(access: &cluster::ClusterAccess) -> Self {
+    async fn fetch(access: &cluster::ClusterAccess, waypoints: &[String]) -> Self {
         let (known, volumes) = look_with_volumes(access).await;
+        let hosts = Hosts::fetch(access, &known).await;
+        let (assessment, security) = tokio::join!(
+            tolerance::assess(access, (&known, &hosts), waypoints, Depth::Quick),
+            Survey::of(access, &known)
+        );
         Self {
-            security: Survey::of(access, &known).await,
+            tolerance: assessment.tolerance,
+            security,
             blocks: SealedBlocks::fetch(access, &known).await,
             mirrors: Mirrors::fetch(access, &known).await,
-            hosts: Hosts::fetch(access, &known).await,
+            hosts,
             backups: Backups::fetch(access, &known).await,
             known,
             volumes,
@@ -173,7 +184,9 @@ impl Observation {
         let (security, hosts) = (self.security.warnings(), self.hosts.warnings());
         let security = security.iter().map(|it| (it.to_string(), it.code()));
         let hosts = hosts.iter().map(|it| (it.to_string(), it.code()));
-        let (warnings, warning_codes) = security.chain(hosts).unzip();
+        let machines = tolerance::shared_machines(&self.tolerance).into_iter();
+        let machines = machines.map(|it| (it, "quorum_on_one_machine"));
+        let (warnings, warning_codes) = security.chain(hosts).chain(machines).unzip();
         StatusReport {
             cluster_id: Some(cluster.to_string()),
             health: status.map_or(Verdict::Unavailable, |it| it.health),
@@ -189,6 +202,7 @@ impl Observation {
             nodes: self.node_rows(),
             moves: status.map_or_else(Vec::new, |it| it.moves.iter().map(MoveRow::new).collect()),
             regions,
+            tolerance: ToleranceReport::new(&self.tolerance),
             erasure: self.blocks.summary(),
             security: self.security.summary(),
             warnings,
@@ -217,6 +231,7 @@ impl Observation {
         let volumes = listing.map_or_else(Vec::new, volume::Listing::rows);
         [
             nodes_text(&self.known, &self.hosts),
+            tolerance_text(&self.tolerance),
             volume::status_text(listing.map_or(&[], |it| &it.volumes)),
             self.blocks.to_text(),
             self.security.to_text(),
@@ -264,6 +279,14 @@ fn nodes_text(known: &Known, hosts: &Hosts) -> String {
             format!("cluster {}: unavailable\n{why}\n{table}", left.cluster)
         }
     }
+}
+
+fn tolerance_text(tolerance: &Tolerance) -> String {
+    let mut text = format!("\n{}", escaped(&tolerance::summary(tolerance)));
+    for warning in tolerance::shared_machines(tolerance) {
+        text += &format!("\nwarning: {}", escaped(&warning));
+    }
+    text
 }
 
 fn cluster_text(status: &ClusterStatus, hosts: &Hosts) -> String {

@@ -57,7 +57,7 @@ async fn up(options: &Up, addresses: &Addresses, data: &Path) -> anyhow::Result<
         () = end.wait() => return Ok(()),
         nodes = start_nodes(&runtime, options, addresses, data) => nodes?,
     };
-    http.attach(&nodes);
+    http.attach(&nodes, &[]);
     let _reports: Vec<_> = nodes.iter().map(|it| NodeReport::send(&**it)).collect();
     let first = nodes.first_mut().context("there is at least one node")?;
     let access = first.handle().access();

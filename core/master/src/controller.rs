@@ -29,6 +29,7 @@ mod shortages;
 #[cfg(test)]
 mod sim_tests;
 mod splits;
+mod stalls;
 mod survey;
 mod transfers;
 mod uplinks;
@@ -120,6 +121,7 @@ pub struct Controller {
     vitals: BTreeMap<NodeId, Vitals>,
     boot_ids: BTreeMap<NodeId, u128>,
     lag: lag::Lag,
+    stalls: stalls::Stalls,
     /// The groups that each node led in its last heartbeat.
     claims: BTreeSet<(GroupId, NodeId)>,
     /// The highest term in which each group has reported a leader.
@@ -189,6 +191,7 @@ impl Controller {
             vitals: BTreeMap::new(),
             boot_ids: BTreeMap::new(),
             lag: lag::Lag::NONE,
+            stalls: stalls::Stalls::NONE,
             replaced: BTreeMap::new(),
             claims: BTreeSet::new(),
             terms: SortedMap::new(),
@@ -344,7 +347,7 @@ impl Controller {
         // These come first, because the plan's last entries raise the versions of groups.
         let (mut outputs, rebuilds) = self.shortages.plan(&survey);
         outputs.extend(planned);
-        self.lag = self.lag.next(&survey);
+        (self.lag, self.stalls) = (self.lag.next(&survey), self.stalls.next(&survey));
         self.shortages.commit(rebuilds);
         (self.faults, self.receiving, self.outputs) = (faults, receiving, outputs.into());
         for (group, target) in transferred {

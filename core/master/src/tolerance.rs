@@ -1,18 +1,282 @@
-//! Decides which nodes may stop now.
+//! Decides which nodes, machines and zones may stop now.
+//!
+//! Everything that must stay available is a [`Quorum`]: each Raft group, each stripe of sealed blocks, and the waypoints.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::{String, ToString as _};
+use alloc::vec::Vec;
 
-use polyfs_schema::diagnosis::Quorum;
+use polyfs_schema::diagnosis::{Diagnosis, Quorum};
 use polyfs_schema::ids::NodeId;
+use polyfs_schema::messages::RefusalReason;
 
-/// The quorums, of groups or of sealed blocks, that the `running` nodes do not meet without the `stopping` ones.
-pub fn broken_quorums<'a>(
-    quorums: &'a BTreeSet<Quorum>,
-    running: &'a [NodeId],
-    stopping: &'a [NodeId],
-) -> impl Iterator<Item = &'a Quorum> {
-    let remains = |node: &&NodeId| running.contains(node) && !stopping.contains(node);
-    quorums
-        .iter()
-        .filter(move |it| it.voters.iter().filter(remains).count() < it.needed)
+use crate::controller::domains::host_of;
+
+/// A node that has just responded. The master's view is not enough, since it takes seconds to notice a failure.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RunningNode {
+    /// Its ID.
+    pub id: NodeId,
+    /// Its advertised address.
+    pub address: String,
+    zone: String,
+    boot_id: Option<u128>,
+    host_name: Option<String>,
+}
+
+impl RunningNode {
+    /// A node below feature level 6 has no diagnosis.
+    #[must_use]
+    pub fn new(id: NodeId, address: &str, zone: &str, diagnosis: Option<&Diagnosis>) -> Self {
+        Self {
+            id,
+            address: address.into(),
+            zone: zone.into(),
+            boot_id: diagnosis.and_then(|it| it.machine),
+            host_name: diagnosis.and_then(|it| it.host.clone()),
+        }
+    }
+}
+
+/// Running nodes that fail together.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct FailureDomain {
+    /// The node's ID, the machine's host name, or the zone.
+    pub name: String,
+    /// Its nodes; at least one.
+    pub nodes: Vec<NodeId>,
+    /// Whether it may stop while all others keep running.
+    pub may_fail: bool,
+}
+
+/// What a cluster depends on at one moment. By default nothing is known, and nothing may stop.
+#[derive(Clone, Debug, Default)]
+pub struct Tolerance {
+    running: Vec<RunningNode>,
+    /// With only the running nodes as voters.
+    quorums: Vec<Quorum>,
+    /// The address of one waypoint, and the nodes on the hosts of all.
+    waypoints: Option<(String, Quorum)>,
+    is_estimate: bool,
+}
+
+impl Tolerance {
+    /// `quorums` are empty if the cluster is unavailable. They are an estimate if they may include lagging voters.
+    #[must_use]
+    pub fn new(running: Vec<RunningNode>, mut quorums: Vec<Quorum>, is_estimate: bool) -> Self {
+        let ids = BTreeSet::from_iter(running.iter().map(|it| it.id));
+        for quorum in &mut quorums {
+            quorum.voters.retain(|it| ids.contains(it));
+        }
+        Self {
+            running,
+            quorums,
+            waypoints: None,
+            is_estimate,
+        }
+    }
+
+    /// Records that two nodes cannot reach each other, so that only one of them counts towards a quorum.
+    pub fn cut_link(&mut self, one: NodeId, other: NodeId) {
+        for quorum in &mut self.quorums {
+            if quorum.voters.contains(&one) {
+                quorum.voters.remove(&other);
+            }
+        }
+    }
+
+    /// Records the waypoints that respond, each with the nodes on its host. It is assumed to stop with the last of them.
+    pub fn set_waypoints(&mut self, waypoints: &[(String, Vec<NodeId>)]) {
+        let are_beside_nodes = waypoints.iter().all(|(_, nodes)| !nodes.is_empty());
+        let voters = waypoints.iter().flat_map(|it| &it.1).copied().collect();
+        let last = waypoints.last().filter(|_| are_beside_nodes);
+        self.waypoints = last.map(|it| (it.0.clone(), Quorum { voters, needed: 1 }));
+    }
+
+    /// The nodes that have responded.
+    #[must_use]
+    pub fn running(&self) -> &[RunningNode] {
+        &self.running
+    }
+
+    /// Whether the master is too old to say which voters are caught up.
+    #[must_use]
+    pub const fn is_estimate(&self) -> bool {
+        self.is_estimate
+    }
+
+    /// Checks that these nodes may stop together.
+    ///
+    /// # Errors
+    /// The first obstacle. An estimate never suffices.
+    pub fn check(&self, stopping: &[NodeId]) -> Result<(), RefusalReason> {
+        if self.is_estimate || !self.keeps_quorums(&[]) {
+            Err(RefusalReason::StateUnknown)
+        } else if !self.keeps_quorums(stopping) {
+            Err(RefusalReason::StopLosesQuorum)
+        } else {
+            self.check_waypoints(stopping)
+        }
+    }
+
+    /// The part of [`Self::check`] that concerns the waypoints.
+    ///
+    /// # Errors
+    /// If none would remain.
+    pub fn check_waypoints(&self, stopping: &[NodeId]) -> Result<(), RefusalReason> {
+        match &self.waypoints {
+            Some((address, quorum)) if !survives(quorum, votes(quorum, stopping)) => {
+                let address = address.clone();
+                Err(RefusalReason::LastWaypoint { address })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether all groups and sealed blocks stay available without these nodes.
+    #[must_use]
+    pub fn keeps_quorums(&self, stopping: &[NodeId]) -> bool {
+        let is_kept = |quorum| survives(quorum, votes(quorum, stopping));
+        !self.quorums.is_empty() && self.quorums.iter().all(is_kept)
+    }
+
+    /// Whether data depends on the domain, although it depends on none of its nodes.
+    #[must_use]
+    pub fn is_concentrated(&self, domain: &FailureDomain) -> bool {
+        let mut nodes = domain.nodes.iter();
+        !self.keeps_quorums(&domain.nodes) && nodes.all(|it| self.keeps_quorums(&[*it]))
+    }
+
+    /// How many machines may fail at once, whichever they are.
+    #[must_use]
+    pub fn failures(&self) -> usize {
+        let machines = self.machines();
+        let spare = |quorum: &Quorum| {
+            let mut shares = Vec::from_iter(machines.iter().map(|it| votes(quorum, &it.nodes)));
+            shares.sort_unstable();
+            let worst_loss = |count| shares.iter().rev().take(count).sum();
+            (1..=shares.len())
+                .take_while(|count| survives(quorum, worst_loss(*count)))
+                .count()
+        };
+        let of_data = self.quorums.iter().map(spare).min().unwrap_or(0);
+        (self.waypoints.as_ref()).map_or(of_data, |it| of_data.min(spare(&it.1)))
+    }
+
+    /// Each running node.
+    #[must_use]
+    pub fn nodes(&self) -> Vec<FailureDomain> {
+        self.domains(&|node| (node.id.to_string(), node.id.to_string()))
+    }
+
+    /// The machines of the running nodes. A node without a boot ID has that of another node at its host address.
+    #[must_use]
+    pub fn machines(&self) -> Vec<FailureDomain> {
+        self.domains(&|node| {
+            let host = host_of(&node.address);
+            let reported = |node: &RunningNode| {
+                let name = node.host_name.as_deref().unwrap_or(host);
+                Some((node.boot_id?.to_string(), name.to_string()))
+            };
+            let mut neighbours = (self.running.iter()).filter(|it| host_of(&it.address) == host);
+            let found = reported(node).or_else(|| neighbours.find_map(reported));
+            found.unwrap_or_else(|| (host.into(), host.into()))
+        })
+    }
+
+    /// The named zones of the running nodes.
+    #[must_use]
+    pub fn zones(&self) -> Vec<FailureDomain> {
+        let mut zones = self.domains(&|node| (node.zone.clone(), node.zone.clone()));
+        zones.retain(|zone| !zone.name.is_empty());
+        zones
+    }
+
+    fn domains(
+        &self,
+        key_and_name: &dyn Fn(&RunningNode) -> (String, String),
+    ) -> Vec<FailureDomain> {
+        let (mut indexes, mut all) = (BTreeMap::new(), Vec::new());
+        for node in &self.running {
+            let (key, name) = key_and_name(node);
+            let index = *indexes.entry(key).or_insert(all.len());
+            if index == all.len() {
+                all.push((name, Vec::new()));
+            }
+            all[index].1.push(node.id);
+        }
+        let domain = |(name, nodes): (String, Vec<NodeId>)| FailureDomain {
+            may_fail: self.keeps_quorums(&nodes) && self.check_waypoints(&nodes).is_ok(),
+            name,
+            nodes,
+        };
+        all.into_iter().map(domain).collect()
+    }
+}
+
+fn votes(quorum: &Quorum, nodes: &[NodeId]) -> usize {
+    quorum.voters.iter().filter(|it| nodes.contains(it)).count()
+}
+
+fn survives(quorum: &Quorum, lost_votes: usize) -> bool {
+    quorum.voters.len() >= quorum.needed + lost_votes
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::{format, vec};
+
+    use super::*;
+
+    fn three_machines() -> Tolerance {
+        let ids = [1, 2, 3].map(NodeId);
+        let running = ids.map(|id| RunningNode::new(id, &format!("{id}:1"), "", None));
+        let (voters, needed) = (ids.into(), 2);
+        Tolerance::new(running.into(), vec![Quorum { voters, needed }], false)
+    }
+
+    fn may_fail(tolerance: &Tolerance) -> Vec<bool> {
+        let machines = tolerance.machines();
+        for machine in &machines {
+            assert_eq!(machine.may_fail, tolerance.check(&machine.nodes).is_ok());
+        }
+        assert_eq!(
+            tolerance.failures() > 0,
+            machines.iter().all(|it| it.may_fail)
+        );
+        machines.iter().map(|it| it.may_fail).collect()
+    }
+
+    #[test]
+    fn the_host_of_the_last_waypoint_must_stay() {
+        let mut tolerance = three_machines();
+        let beside = |nodes: &[u64]| (String::new(), nodes.iter().copied().map(NodeId).collect());
+        tolerance.set_waypoints(&[beside(&[2])]);
+        assert_eq!(may_fail(&tolerance), [true, false, true]);
+        for second in [beside(&[3]), beside(&[])] {
+            tolerance.set_waypoints(&[beside(&[2]), second]);
+            assert_eq!(may_fail(&tolerance), [true; 3]);
+        }
+    }
+
+    #[test]
+    fn the_node_between_the_ends_of_a_broken_link_must_stay() {
+        let mut tolerance = three_machines();
+        tolerance.cut_link(NodeId(2), NodeId(3));
+        assert!(!may_fail(&tolerance)[0]);
+    }
+
+    #[test]
+    fn nothing_may_stop_without_exact_quorums() {
+        let mut estimate = three_machines();
+        estimate.is_estimate = true;
+        for tolerance in [estimate, Tolerance::default()] {
+            assert_eq!(
+                tolerance.check(&[NodeId(1)]),
+                Err(RefusalReason::StateUnknown)
+            );
+        }
+    }
 }

@@ -35,7 +35,16 @@ pub async fn survey<R: Runtime>(
     nodes: &[NodeId],
     probe: &[NodeId],
 ) -> BTreeMap<NodeId, Response> {
-    let timeout = access.links().deadline(TIMEOUT) * if probe.is_empty() { 1 } else { 3 };
+    survey_within(access, nodes, probe, TIMEOUT).await
+}
+
+pub(crate) async fn survey_within<R: Runtime>(
+    access: &Access<R>,
+    nodes: &[NodeId],
+    probe: &[NodeId],
+    timeout: Duration,
+) -> BTreeMap<NodeId, Response> {
+    let timeout = access.links().deadline(timeout) * if probe.is_empty() { 1 } else { 3 };
     let mut requests = Vec::new();
     for node in nodes.iter().copied() {
         requests.push(async move {

@@ -19,6 +19,7 @@ pub mod shard;
 pub mod shard_health;
 pub mod snapshot;
 pub mod status;
+pub mod tolerance;
 pub mod volume;
 
 pub use access::Access;

@@ -16,7 +16,10 @@ use super::feature::Feature;
 use super::model::{CHUNK, Edit};
 use super::mount::{Mode, Mount};
 use super::workload::{SEALABLE, SMALL, WIDE_QUOTA, Workload};
-use super::{appends, backup, default_metadata, dormancy, exclusive, import, locks, outage, walk};
+use super::{
+    appends, backup, default_metadata, dormancy, exclusive, import, locks, maintenance, outage,
+    walk,
+};
 
 /// These bound the cost of a run.
 pub(super) const VOLUMES_MAX: usize = 4;
@@ -75,6 +78,8 @@ pub(super) const ACTIONS: &[Action] = actions![
     forward,               Some(Feature::Forwarding),  1, 0, false;
     split,                 Some(Feature::Splits),      1, 1, true;
     roll_back,             Some(Feature::Rollbacks),   1, 0, false;
+    maintenance::roll,     Some(Feature::Maintenance), 1, 0, false;
+    maintenance::stop_beside_slow_link, Some(Feature::SlowLinks), 1, 0, false;
     exclusive::take_over,  Some(Feature::Exclusive),   2, 1, false;
     import::interrupt,     Some(Feature::Imports),     1, 0, false;
     backup::increment,     Some(Feature::Backups),     2, 0, true;

@@ -4,10 +4,12 @@ use std::cell::RefCell;
 use std::fmt::Debug;
 use std::time::Duration;
 
+use polyfs_access::tolerance::{Depth, assess};
 use polyfs_access::volume::clones::{self, CloneError};
 use polyfs_access::volume::{self, erasure, staging};
 use polyfs_access::{Access, fsck, security, snapshot, status};
 use polyfs_master::operator::{Answer, Order, Request};
+use polyfs_master::tolerance::Tolerance;
 use polyfs_net::wire::Reply;
 use polyfs_region::audit::Finding;
 use polyfs_runtime_sim::{SimRuntime, World};
@@ -79,6 +81,17 @@ impl Admin {
         let answer = self.retry("order", order.clone(), send).await;
         tracing::info!("{order:?}: {answer:?}");
         answer
+    }
+
+    /// What `polyfs status` shows.
+    pub(super) async fn status(&self) -> (status::ClusterView, Tolerance) {
+        let process = self.process.borrow().clone();
+        let fetch = |access| async move {
+            let view = status::look(&access).await;
+            let tolerance = assess(&access, &view, Depth::Quick).await.tolerance;
+            (view, tolerance)
+        };
+        process.run(fetch).await
     }
 
     pub(super) async fn set(&self, name: &str, value: impl ToString) {

@@ -33,6 +33,10 @@ pub(super) enum Feature {
     Walks,
     DefaultMetadata,
     Appends,
+    Maintenance,
+    SharedMachines,
+    SlowLinks,
+    UnequalDisks,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
@@ -64,6 +68,10 @@ const MORE_ODDS: &[(Feature, u64)] = &[
     (Feature::Walks, 35),
     (Feature::DefaultMetadata, 20),
     (Feature::Appends, 60),
+    (Feature::Maintenance, 35),
+    (Feature::SharedMachines, 30),
+    (Feature::SlowLinks, 15),
+    (Feature::UnequalDisks, 20),
 ];
 
 /// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.
@@ -142,6 +150,17 @@ pub(super) const MARKS: &Table = &[
         &[
             "read from the disk cache",
             "snapshot read from the disk cache",
+        ],
+    ),
+    (
+        "status",
+        &[
+            "machines restarted in turn",
+            "machines replaced in turn",
+            "machine with several nodes stopped",
+            "stop delayed by a lagging node",
+            "EIO reported as unavailable",
+            "unequal disks filled",
         ],
     ),
     ("forwarding", &["payload forwarded"]),

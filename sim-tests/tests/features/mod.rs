@@ -20,13 +20,16 @@ mod feature;
 mod import;
 mod journal;
 mod locks;
+mod maintenance;
 mod model;
 mod mount;
 mod offline;
 mod outage;
 mod recovery;
 mod run;
+mod scratch;
 mod scripted;
+mod unequal_disks;
 mod walk;
 mod workload;
 

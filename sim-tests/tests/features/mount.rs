@@ -187,6 +187,14 @@ impl Mount {
         }
     }
 
+    /// What `df` offers.
+    pub(super) async fn free_bytes(&self) -> u64 {
+        match self.call(Call::StatFs).await {
+            Ok(Reply::Stats(stats)) => stats.bytes_free,
+            other => panic!("expected statistics: {other:?}"),
+        }
+    }
+
     async fn handle(&self, call: Call) -> Result<Handle, FsError> {
         match self.call(call).await? {
             Reply::Opened(handle) => Ok(handle),

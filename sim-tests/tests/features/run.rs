@@ -28,11 +28,11 @@ use super::journal::Journal;
 use super::model::{CHUNK, Edit};
 use super::mount::{Mode, Mount};
 use super::workload::{INLINE, SEALABLE, SMALL, Workload};
-use super::{actions, recovery};
+use super::{actions, maintenance, recovery, unequal_disks};
 
 /// For the commands, a long-lived mount of each volume, and two more mounts.
 const GUESTS: usize = 11;
-const LIMIT: Duration = Duration::from_secs(600);
+const LIMIT: Duration = Duration::from_secs(900);
 /// The faults that destroy no disk. Actions and `recover` add those.
 const FAULTS: [Fault; 18] = [
     Fault::NodeCrash,
@@ -105,6 +105,9 @@ pub(super) fn run_script(
         let bed = Testbed::form(world.clone(), plan, GUESTS).await;
         let mut workload = Workload::new(Rc::new(Cluster::new(bed, features, theirs)));
         let phases = Box::pin(async {
+            if workload.cluster.has(Feature::SharedMachines) {
+                maintenance::share_machines(&workload.cluster).await;
+            }
             script(&mut workload).await;
             run_checkers(&workload.cluster).await;
         });
@@ -144,6 +147,9 @@ async fn phases(workload: &mut Workload) {
     work(workload).await;
     let is_recovered = cluster.has(Feature::Recover) && recovery::lose_quorum(workload).await;
     if !is_recovered {
+        if cluster.has(Feature::UnequalDisks) {
+            unequal_disks::fill(workload).await;
+        }
         restart_and_verify(workload).await;
     }
     if cluster.one_in(2) {

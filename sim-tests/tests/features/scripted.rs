@@ -37,7 +37,12 @@ pub(super) fn check(features: &'static [Feature], nodes: usize, script: Script) 
 }
 
 /// As [`check`], and every run must reach these marks.
-fn check_reaching(features: &'static [Feature], nodes: usize, marks: &[&str], script: Script) {
+pub(super) fn check_reaching(
+    features: &'static [Feature],
+    nodes: usize,
+    marks: &[&str],
+    script: Script,
+) {
     for seed in support::wanted(1..2) {
         let outcome = run::run_script(seed, false, Some((features, nodes)), script);
         let (log, violations) = (outcome.log, outcome.violations);

@@ -1,15 +1,12 @@
 //! Everything that the checks of a cluster read. Gathering it works without a quorum, and with nodes of any release.
 
-use std::collections::BTreeSet;
-
-use polyfs_access::diagnosis::{self, Response};
+use polyfs_access::diagnosis::Response;
 use polyfs_access::status::Known;
-use polyfs_master::status::{ClusterStatus, NodeState};
-use polyfs_schema::diagnosis::{Diagnosis, Quorum};
+use polyfs_access::tolerance::Depth;
+use polyfs_master::status::NodeState;
+use polyfs_master::tolerance::Tolerance;
+use polyfs_schema::diagnosis::Diagnosis;
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
-use polyfs_schema::messages::HealthReason;
-use polyfs_schema::status::Verdict;
 
 use super::network::Links;
 use crate::backup_status::Backups;
@@ -20,6 +17,7 @@ use crate::mirror_status::Mirrors;
 use crate::secure::{SecurityWarning, Survey};
 use crate::status::report::StatusReport;
 use crate::status::{self, Observation};
+use crate::tolerance;
 
 pub(crate) struct Facts {
     pub(crate) known: Known,
@@ -28,10 +26,7 @@ pub(crate) struct Facts {
     pub(crate) hosts: Hosts,
     pub(super) nodes: Vec<Node>,
     pub(super) links: Links,
-    /// Empty if they are unknown.
-    pub(super) quorums: BTreeSet<Quorum>,
-    /// Whether the quorums are derived from the region map, which lacks the state of replicas.
-    pub(super) is_estimate: bool,
+    pub(super) tolerance: Tolerance,
 }
 
 pub(super) struct Node {
@@ -78,57 +73,23 @@ impl Node {
 }
 
 impl Facts {
-    /// The nodes that have just responded, with their addresses. The master takes seconds to notice a failure.
-    pub(crate) fn running(&self) -> impl Iterator<Item = (NodeId, &str)> {
-        let running = self.nodes.iter().filter(|it| it.response.is_some());
-        running.map(|it| (it.id, it.address.as_str()))
-    }
-
-    pub(super) fn is_available(&self) -> bool {
-        self.status.health != Verdict::Unavailable && !self.quorums.is_empty()
-    }
-
-    /// The quorums, if the cluster is available and its master knows which voters are caught up.
-    pub(crate) fn exact_quorums(&self) -> Option<&BTreeSet<Quorum>> {
-        let is_unreported = |it: &HealthReason| matches!(it, HealthReason::BlocksUnreported { .. });
-        let is_exact = !self.is_estimate && !self.known.reasons().iter().any(is_unreported);
-        (self.is_available() && is_exact).then_some(&self.quorums)
-    }
-
-    /// Measures the links if at most `probed_nodes_max` nodes respond.
-    pub(crate) async fn gather(access: &ClusterAccess, probed_nodes_max: usize) -> Self {
+    pub(crate) async fn gather(access: &ClusterAccess, waypoints: &[String], depth: Depth) -> Self {
         let (known, volumes) = status::look_with_volumes(access).await;
         let mut nodes = Node::all(&known);
-        let up: Vec<_> = nodes.iter().filter(|it| it.is_up).map(|it| it.id).collect();
-        let (mut responses, security, blocks, mirrors, hosts, backups) = tokio::join!(
-            diagnosis::survey(access, &up, &[]),
+        let (security, blocks, mirrors, hosts, backups) = tokio::join!(
             Survey::of(access, &known),
             SealedBlocks::fetch(access, &known),
             Mirrors::fetch(access, &known),
             Hosts::fetch(access, &known),
             Backups::fetch(access, &known)
         );
-        let (mut quorums, mut is_estimate) = (BTreeSet::new(), false);
-        if let Known::Cluster(status) = &known {
-            match responses
-                .get(&status.master)
-                .and_then(|it| it.diagnosis.as_ref())
-            {
-                Some(master) => quorums.clone_from(&master.quorums),
-                None => (quorums, is_estimate) = (estimate(access, status).await, true),
-            }
-        }
-        let running: Vec<_> = responses.keys().copied().collect();
-        let links = match running.len() <= probed_nodes_max {
-            true => Links::new(&diagnosis::survey(access, &running, &running).await),
-            false => Links::default(),
-        };
-        let quorums = quorums.into_iter().map(|it| links.connected(it)).collect();
+        let mut assessment = tolerance::assess(access, (&known, &hosts), waypoints, depth).await;
         for node in &mut nodes {
-            node.response = responses.remove(&node.id);
+            node.response = assessment.responses.remove(&node.id);
         }
         let observed = Observation {
             known,
+            tolerance: assessment.tolerance,
             volumes,
             security,
             blocks,
@@ -142,29 +103,8 @@ impl Facts {
             security_warnings: observed.security.warnings(),
             hosts: observed.hosts,
             nodes,
-            links,
-            quorums,
-            is_estimate,
+            links: Links(assessment.round_trips),
+            tolerance: observed.tolerance,
         }
     }
-}
-
-/// Takes every replica for a voter, unless it is the destination of a move.
-async fn estimate(access: &ClusterAccess, status: &ClusterStatus) -> BTreeSet<Quorum> {
-    let Some(MasterReply::Map { lines, .. }) = access.ask_master(MasterRequest::Map).await else {
-        return BTreeSet::new();
-    };
-    let majority = |voters: BTreeSet<NodeId>| Quorum {
-        needed: voters.len() / 2 + 1,
-        voters,
-    };
-    let mut quorums = BTreeSet::from([majority(status.mrg.members.iter().copied().collect())]);
-    for line in lines {
-        let mut voters: BTreeSet<_> = line.replicas.iter().map(|it| it.node).collect();
-        for moving in status.moves.iter().filter(|it| it.group == line.group) {
-            voters.remove(&moving.to);
-        }
-        quorums.insert(majority(voters));
-    }
-    quorums
 }

@@ -68,6 +68,7 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
         ),
         HealthReason::MasterUnreachable { .. }
         | HealthReason::NoQuorum { .. }
+        | HealthReason::CommitsStalled { .. }
         | HealthReason::RolledBack { .. }
         | HealthReason::BlocksLost { .. } => fail(Remedy::StartNodes),
         HealthReason::MasterCannotCommit => fail(Remedy::ReadLogs(
@@ -85,6 +86,10 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
         }
         HealthReason::NoNodeForShards { .. } => warn(Remedy::AddNode(
             "Start the unreachable nodes, or add a node.",
+        )),
+        HealthReason::VotersShareMachine { .. } => warning((
+            "If the count does not fall, start or add a machine with free space.",
+            "polyfs status --watch",
         )),
         HealthReason::BlocksDependOnZone { .. } => warning((
             "If the count does not fall, start or add nodes with free space in the smaller zones.",

@@ -1,13 +1,10 @@
 //! Checks the links between nodes, as the nodes measure them, and those to the waypoints.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use polyfs_access::diagnosis::Response;
+use polyfs_access::tolerance::RoundTrips;
 use polyfs_net::waypoint;
 use polyfs_runtime_tokio::TokioRuntime;
-use polyfs_schema::diagnosis::Quorum;
-use polyfs_schema::ids::NodeId;
 use serde_json::{Value, json};
 
 use super::facts::Facts;
@@ -18,34 +15,10 @@ use crate::advice::Remedy;
 
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(50);
 
-/// The best round trip of each pair, with the lower ID first; `None` if neither reached the other.
 #[derive(Default)]
-pub(super) struct Links(BTreeMap<(NodeId, NodeId), Option<Duration>>);
+pub(super) struct Links(pub(super) RoundTrips);
 
 impl Links {
-    pub(super) fn new(responses: &BTreeMap<NodeId, Response>) -> Self {
-        let mut links = BTreeMap::new();
-        for (node, response) in responses {
-            for (peer, time) in response.diagnosis.iter().flat_map(|it| &it.round_trips) {
-                let best = links
-                    .entry((*node.min(peer), *node.max(peer)))
-                    .or_insert(*time);
-                *best = best.iter().chain(time).min().copied();
-            }
-        }
-        Self(links)
-    }
-
-    /// Leaves out one end of each broken link, so that the other voters can all reach each other.
-    pub(super) fn connected(&self, mut quorum: Quorum) -> Quorum {
-        for ((a, b), time) in &self.0 {
-            if time.is_none() && quorum.voters.contains(a) {
-                quorum.voters.remove(b);
-            }
-        }
-        quorum
-    }
-
     pub(super) fn check(&self, facts: &Facts) -> Vec<Finding> {
         let (mut found, mut unmeasured) = (Vec::new(), 0);
         let running = || facts.nodes.iter().filter(|it| it.response.is_some());

@@ -13,17 +13,17 @@ use super::facts::{Facts, Node};
 use super::finding::{Check, Finding, list};
 use super::host;
 use super::problem::Problem;
-use super::tolerance::Tolerance;
 use crate::advice::Remedy;
 use crate::secure::SecurityWarning;
+use crate::tolerance::shared_machines;
 
 const SKEW_MAX_SECONDS: f64 = 1.0;
 
-pub(crate) fn check(facts: &Facts, tolerance: &Tolerance) -> Vec<Finding> {
+pub(crate) fn check(facts: &Facts) -> Vec<Finding> {
     let mut found = disks_and_clocks(facts);
     match &facts.known {
         Known::Cluster(status) => {
-            zones(facts, tolerance, &mut found);
+            zones(facts, &mut found);
             versions(facts, status, &mut found);
         }
         Known::Headless(_) => {
@@ -121,15 +121,18 @@ pub(super) fn local_clock(facts: &Facts) -> Option<Finding> {
     Offset::default().skew("this machine", cluster_clock(facts)?)
 }
 
-fn zones(facts: &Facts, tolerance: &Tolerance, found: &mut Vec<Finding>) {
+fn zones(facts: &Facts, found: &mut Vec<Finding>) {
     let mut warn = |problem: Problem<'_>, text, fix: Remedy| found.push(problem.warning(text, fix));
     let mut zones = BTreeMap::<&str, Vec<NodeId>>::new();
     for node in &facts.nodes {
         zones.entry(&node.zone).or_default().push(node.id);
     }
     let unnamed = zones.remove("").unwrap_or_default();
-    for zone in &tolerance.zones {
-        let is_crowded = zones.len() + unnamed.len() < 3 && zone.nodes.len() > 1 && !zone.may_fail;
+    let tolerance = &facts.tolerance;
+    for zone in &tolerance.zones() {
+        let is_crowded = zones.len() + unnamed.len() < 3
+            && zone.nodes.len() > 1
+            && !tolerance.keeps_quorums(&zone.nodes);
         if is_crowded || tolerance.is_concentrated(zone) {
             warn(
                 Problem::QuorumInOneZone,
@@ -142,20 +145,8 @@ fn zones(facts: &Facts, tolerance: &Tolerance, found: &mut Vec<Finding>) {
             );
         }
     }
-    for machine in tolerance
-        .machines
-        .iter()
-        .filter(|it| tolerance.is_concentrated(it))
-    {
-        warn(
-            Problem::QuorumOnOneMachine,
-            format!(
-                "{} share the machine {}, whose failure would make data unavailable",
-                list(&machine.nodes),
-                machine.name
-            ),
-            Remedy::AddMachine,
-        );
+    for text in shared_machines(tolerance) {
+        warn(Problem::QuorumOnOneMachine, text, Remedy::AddMachine);
     }
     if !zones.is_empty() && !unnamed.is_empty() {
         warn(

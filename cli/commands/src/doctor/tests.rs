@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use polyfs_access::diagnosis::Response;
 use polyfs_access::status::{Headless, Known};
+use polyfs_master::tolerance::{RunningNode, Tolerance};
 use polyfs_schema::diagnosis::{Diagnosis, Quorum};
 use polyfs_schema::host::{HostProblem, Reporter};
 use polyfs_schema::ids::{ClusterId, NodeId};
@@ -14,7 +15,6 @@ use serde_json::json;
 use super::facts::{Facts, Node};
 use super::finding::{Severity, shell_word};
 use super::host;
-use super::tolerance::Tolerance;
 use crate::advice::Advisor;
 use crate::backup_status::{BackupRow, BackupState};
 use crate::hosts::Hosts;
@@ -23,7 +23,18 @@ use crate::mirror_status::{MirrorRow, MirrorState};
 use crate::overview::Overview;
 use crate::secure::SecurityWarning;
 use crate::status::Observation;
+use crate::tolerance::summary;
 use crate::volume::VolumeRow;
+
+fn tolerance(nodes: &[Node], groups: &[&[u64]]) -> Tolerance {
+    let running = nodes.iter().filter(|it| it.response.is_some());
+    let running = running.map(|it| RunningNode::new(it.id, &it.address, &it.zone, it.diagnosis()));
+    let quorums = groups.iter().map(|ids| Quorum {
+        voters: ids.iter().copied().map(NodeId).collect(),
+        needed: ids.len() / 2 + 1,
+    });
+    Tolerance::new(running.collect(), quorums.collect(), false)
+}
 
 fn facts(known: Known, groups: &[&[u64]]) -> Facts {
     let mut nodes = Node::all(&known);
@@ -33,11 +44,8 @@ fn facts(known: Known, groups: &[&[u64]]) -> Facts {
             ..Response::default()
         });
     }
-    let quorums = groups.iter().map(|ids| Quorum {
-        voters: ids.iter().copied().map(NodeId).collect(),
-        needed: ids.len() / 2 + 1,
-    });
-    let observed = Observation::new(known, Hosts::default());
+    let mut observed = Observation::new(known, Hosts::default());
+    observed.tolerance = tolerance(&nodes, groups);
     Facts {
         status: observed.report(),
         known: observed.known,
@@ -45,8 +53,7 @@ fn facts(known: Known, groups: &[&[u64]]) -> Facts {
         hosts: Hosts::default(),
         nodes,
         links: Default::default(),
-        quorums: quorums.collect(),
-        is_estimate: false,
+        tolerance: observed.tolerance,
     }
 }
 
@@ -125,7 +132,7 @@ fn tolerance_follows_the_weakest_group_and_shared_machines() {
             .iter_mut()
             .for_each(|it| it.response = None);
         assert_eq!(
-            Tolerance::of(&facts).summary(),
+            summary(&tolerance(&facts.nodes, groups)),
             expected,
             "{hosts} {groups:?}"
         );

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use polyfs_daemon::handle::{NodeHandle, REQUESTS};
+use polyfs_master::tolerance::Tolerance;
 use polyfs_schema::metrics::{MountReport, OPERATIONS};
 use polyfs_schema::mirror::MirrorInfo;
 use polyfs_schema::shard_health::ErasureStatus;
@@ -155,6 +156,25 @@ pub(super) fn cluster(out: &mut Exposition, status: &ClusterStatus) {
             "The node's space for file data.",
             node.capacity_bytes as f64,
         );
+    }
+}
+
+pub(super) fn tolerance(out: &mut Exposition, tolerance: &Tolerance) {
+    out.with(&[]);
+    out.gauge(
+        "cluster_spare_machines",
+        "How many machines may stop at once, whichever they are.",
+        tolerance.failures() as f64,
+    );
+    for machine in tolerance.machines() {
+        for node in machine.nodes {
+            out.with(&[("node", &node.to_string())]);
+            out.flag(
+                "cluster_machine_may_stop",
+                "Whether the machine of this running node may stop now.",
+                machine.may_fail,
+            );
+        }
     }
 }
 

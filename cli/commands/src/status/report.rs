@@ -13,6 +13,7 @@ use crate::erasure::ErasureSummary;
 use crate::hosts::HostProblemRow;
 use crate::mirror_status::MirrorRow;
 use crate::secure::SecuritySummary;
+use crate::tolerance::ToleranceReport;
 use crate::volume::VolumeRow;
 
 /// A value that could not be fetched is `None`.
@@ -32,6 +33,7 @@ pub(crate) struct StatusReport {
     pub(crate) nodes: Vec<NodeRow>,
     pub(super) moves: Vec<MoveRow>,
     pub(super) regions: RegionCounts,
+    pub(super) tolerance: ToleranceReport,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) erasure: Option<ErasureSummary>,
     pub(crate) security: SecuritySummary,

@@ -1,6 +1,6 @@
 //! Computes the cluster's health from a survey.
 //!
-//! A group is unavailable if it has no reachable leader or no quorum. It is under-replicated if it has fewer live voters than
+//! A group is unavailable if it has no leader or no quorum, or if it stalls. It is under-replicated if it has fewer live voters than
 //! its target, which is at least the setting `replicas` however few nodes there are: a single node is always degraded. An
 //! unreachable node degrades the cluster until it is dead and holds no replica. A replica that its node does not report is not
 //! live. One that is suspect, lags or waits for disk space counts towards the quorum, but not towards redundancy.
@@ -15,7 +15,7 @@ use polyfs_schema::status::MoveLine;
 pub use polyfs_schema::status::{Health, Verdict};
 use polyfs_schema::time::Instant;
 
-use super::survey::{ReplicaSurvey, Survey};
+use super::survey::{GroupSurvey, ReplicaSurvey, Survey};
 use super::{Controller, Liveness, MasterState, NAMED_MAX, ReplicaFault, abridged};
 use crate::entry::Role;
 
@@ -117,9 +117,19 @@ impl Survey<'_> {
         })
     }
 
+    /// Whether one machine has several of a group's voters, and the others are no quorum.
+    fn depends_on_one_machine(&self, info: &GroupSurvey<'_>) -> bool {
+        let voters = info.replicas.iter().filter(|held| held.votes());
+        let machines = voters.map(|held| self.nodes[held.site].domain.machine);
+        let share = |machine| machines.clone().filter(|it| *it == machine).count();
+        let most = machines.clone().map(share).max().unwrap_or(0);
+        most > 1 && most * 2 >= machines.count()
+    }
+
     pub(super) fn health(&self) -> Health {
         let state = self.state;
         let (mut under_replicated, mut unavailable, mut single_vote, mut suspect) = (0, 0, 0, 0);
+        let (mut stalled, mut crowded) = (0, 0);
         for info in &self.groups {
             let Some(leader) = info.leader else {
                 unavailable += 1;
@@ -137,6 +147,9 @@ impl Survey<'_> {
             let (live, unhealthy) = (live().count(), unhealthy.count());
             let all = leader.voter_count();
             unavailable += usize::from(live * 2 <= all);
+            stalled +=
+                usize::from(live * 2 > all && self.controller.stalls.is_stalled(info, self.now));
+            crowded += usize::from(self.depends_on_one_machine(info));
             let should = info
                 .target_voters
                 .max(self.goal(info.id).min(self.settings.replicas));
@@ -146,6 +159,12 @@ impl Survey<'_> {
         let mut reasons = Vec::new();
         if unavailable > 0 {
             reasons.push(HealthReason::NoQuorum { count: unavailable });
+        }
+        if stalled > 0 {
+            reasons.push(HealthReason::CommitsStalled { count: stalled });
+        }
+        if crowded > 0 {
+            reasons.push(HealthReason::VotersShareMachine { count: crowded });
         }
         if under_replicated > 0 && state.nodes.len() == 1 {
             reasons.push(HealthReason::SingleNode);
@@ -184,7 +203,9 @@ impl Survey<'_> {
         let verdict = if unavailable > 0 {
             reasons.push(HealthReason::RecoveryHint);
             Verdict::Unavailable
-        } else if under_replicated > 0 || !all_reachable {
+        } else if stalled > 0 {
+            Verdict::Unavailable
+        } else if under_replicated > 0 || crowded > 0 || !all_reachable {
             Verdict::Degraded
         } else {
             Verdict::Ok
@@ -193,7 +214,7 @@ impl Survey<'_> {
             verdict,
             why: reasons.iter().map(HealthReason::released_text).collect(),
             under_replicated,
-            unavailable,
+            unavailable: unavailable + stalled,
         }
     }
 }

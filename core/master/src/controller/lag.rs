@@ -24,6 +24,8 @@ struct Target {
     since: Instant,
     /// The previous target was reached late.
     is_late: bool,
+    /// There was a previous target.
+    follows_another: bool,
 }
 
 impl Target {
@@ -55,6 +57,7 @@ impl Lag {
                     Some((leader, _)) => Some(Target {
                         index: leader.report.last_log,
                         since: survey.now,
+                        follows_another: old.is_some(),
                         is_late: old.map_or_else(
                             || has_unknown_lag(survey, held),
                             |it| it.is_missed(survey.now),
@@ -73,7 +76,23 @@ impl Lag {
             Some(target) => target.is_late || target.is_missed(survey.now),
             None => has_unknown_lag(survey, held),
         };
-        held.votes() && held.serves() && is_late && !planted!("lag_ignored")
+        let is_behind = is_late || held.received_bytes() > 0 && !held.is_caught_up;
+        held.votes() && held.serves() && is_behind && !planted!("lag_ignored")
+    }
+
+    /// Whether a replica is known to keep up. That takes more evidence than not lagging does.
+    pub(super) fn keeps_up(
+        &self,
+        survey: &Survey<'_>,
+        held: &ReplicaSurvey<'_>,
+        last_log: u64,
+    ) -> bool {
+        let matched = held.member.map_or(0, |it| it.matched);
+        let target = self.0.get(&held.replica);
+        let has_met_target =
+            matched > 0 && target.is_some_and(|it| it.follows_another || matched >= it.index);
+        let is_near = held.is_caught_up && (matched >= last_log || survey.has_all_heartbeats());
+        (has_met_target || is_near) && !self.is_lagging(survey, held)
     }
 }
 

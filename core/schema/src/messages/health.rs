@@ -75,6 +75,10 @@ messages! {
             "{count} sealed blocks have over two shards in one zone, and would be unreadable without it; they are spread out once the other zones have nodes with free space";
         NodeLagging { node: NodeId, count: usize, mebibytes: u64, seconds: u64 } = "node_lagging",
             "node {node} is catching up in {count} groups, with up to {mebibytes} MiB and about {seconds} s left: stop no other node until then";
+        CommitsStalled { count: usize } = "commits_stalled",
+            "{count} groups cannot commit, because each needs a node that is far behind or whose disk is full or stalled: start the stopped nodes, or wait";
+        VotersShareMachine { count: usize } = "voters_share_machine",
+            "{count} groups have most of their voters on one machine: keep it running until they have moved, which needs three machines with free space";
         NodeReplaced { successor: NodeId, node: NodeId } = "node_replaced",
             "node {successor} started with an empty data directory at the address of {node}, and replaces it: if the old disk is gone, run `polyfs node remove {node}`";
     }

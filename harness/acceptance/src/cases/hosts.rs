@@ -8,6 +8,7 @@ use super::{Context, Measurement, Requires, TestCase};
 use polyfs_processes as process;
 
 const LIMIT: Duration = Duration::from_secs(400);
+const ROLLING_LIMIT: Duration = Duration::from_secs(1200);
 
 pub(super) const VALUES: TestCase = TestCase {
     id: "host-values",
@@ -48,6 +49,17 @@ pub(super) const MAINTENANCE: TestCase = TestCase {
     ..FALLOCATE
 };
 
+pub(super) const ROLLING: TestCase = TestCase {
+    id: "rolling-postgres",
+    title: "PostgreSQL works while each machine is restarted and then replaced, one of them behind a slow link",
+    packages: &["iproute2", "postgresql", "python3"],
+    limit: ROLLING_LIMIT,
+    run: |context| {
+        script_output(context, "rolling.py", "rolling", ROLLING_LIMIT).map(|it| count_checks(&it))
+    },
+    ..VALUES
+};
+
 pub(super) const MOUNTPOINT: TestCase = TestCase {
     id: "host-mountpoint",
     title: "writes under a mount that has ended are rejected or explained",
@@ -76,9 +88,12 @@ fn case(context: &Context, name: &str) -> Result<Measurement> {
 
 /// Runs one case of a script in new namespaces, and counts its checks.
 pub(super) fn script_case(context: &Context, script: &str, name: &str) -> Result<Measurement> {
-    let output = script_output(context, script, name, LIMIT)?;
+    script_output(context, script, name, LIMIT).map(|it| count_checks(&it))
+}
+
+fn count_checks(output: &str) -> Measurement {
     let checks = output.lines().filter(|line| line.starts_with("ok "));
-    Ok(Measurement::count(checks.count(), "checks", ""))
+    Measurement::count(checks.count(), "checks", "")
 }
 
 /// Runs one case of a script in new namespaces, and returns its output.

@@ -187,6 +187,7 @@ pub(crate) const LONG: &[&TestCase] = &[
     &powercut::KILL,
     &live::SQLITE,
     &keeper::POSTGRES,
+    &hosts::ROLLING,
     &keeper::IDLE,
     &disk_cache::LARGE,
     &damage::THREE,
