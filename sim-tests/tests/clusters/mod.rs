@@ -62,8 +62,8 @@ fn check(seed: u64, marks: &mut Marks) -> Result<(), String> {
 #[test]
 fn seeds() {
     let mut all = Vec::from_iter(PLAIN.chain(ELASTIC).chain(REGRESSIONS));
-    // After the first seed the two kinds alternate, so that a short sample has both.
-    all.sort_by_key(|seed| (*seed != FIRST, seed % ELASTIC.start));
+    // The sample has one seed of each kind, and then the kinds alternate.
+    all.sort_by_key(|seed| (*seed != FIRST, *seed != PLAIN.start, seed % ELASTIC.start));
     let simulate = |seed, marks: &mut Marks| {
         check(seed, marks).inspect_err(|_| {
             if let Some(file) = std::env::var_os("POLYFS_EXPLAIN") {
@@ -73,7 +73,7 @@ fn seeds() {
         })
     };
     let mut marks = Marks::of(MARKS);
-    support::sweep(all, 1).cover(&mut marks, simulate, |marks| {
+    support::sweep(all, 2).cover(&mut marks, simulate, |marks| {
         support::missing(marks, &REQUIRED)
     });
     println!("{marks}");

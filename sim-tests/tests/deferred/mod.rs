@@ -14,7 +14,7 @@ fn crash_seeds_of_clusters() {
         Ok(())
     };
     let mut marks = Marks::of(deferred::MARKS);
-    support::sweep(1..4, 1).cover(&mut marks, simulate, |marks| {
+    support::sweep(1..4, 2).cover(&mut marks, simulate, |marks| {
         support::missing(marks, &["tail lost"])
     });
     println!("{marks}");

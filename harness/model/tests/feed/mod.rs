@@ -36,7 +36,8 @@ fn findings(seed: u64, weather: Weather, marks: &mut Marks) -> Vec<String> {
 }
 
 fn passes(weather: Weather, required: &[&str]) {
-    let sweep = Sweep::new(0..24, 4).named(weather.name());
+    // Seeds 3 and 7 have the two deferred workloads.
+    let sweep = Sweep::new([7].into_iter().chain(0..7).chain(8..24), 5).named(weather.name());
     cover(sweep, FEED_MARKS, required, |seed, marks| {
         match &findings(seed, weather, marks)[..] {
             [] => Ok(()),

@@ -25,7 +25,7 @@ fn longest_chain(target: &Arc<Memory>, id: &str) -> usize {
 #[test]
 fn every_backup_equals_its_snapshot_through_random_changes_and_prunes() {
     const NAMES: [&str; 4] = ["a", "b", "d/c", "d/e"];
-    for seed in polyfs_seeds::sample(0..4, 1) {
+    for seed in polyfs_seeds::sample(0..4, 2) {
         eprintln!("POLYFS_SEED={seed}");
         let (mut rng, target) = (StdRng::seed_from_u64(seed), new_target(seed % 2 == 0));
         let (mut source, mut expected) = (Source::new(), BTreeMap::new());
