@@ -52,6 +52,7 @@ mod status;
 mod stop_check;
 mod stopped_nodes;
 mod token;
+mod tolerance;
 mod top;
 mod transfer;
 mod up;
