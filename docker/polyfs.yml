@@ -11,8 +11,9 @@ services:
     environment:
       - POLYFS_SECRET_FILE=/run/secrets/polyfs
       - POLYFS_DIR=${POLYFS_DIR:-/var/lib}
-      # - POLYFS_CAPACITY=500GB     # disk space to offer on each host
-      # - POLYFS_HEADROOM=20GB      # disk space to leave free on each host
+      # - POLYFS_DATA=/mnt/a,/mnt/b # the data disks of each host
+      # - POLYFS_CAPACITY=500GB     # space to offer on each disk
+      # - POLYFS_HEADROOM=20GB      # space to leave free on each disk
       # - POLYFS_HTTP=0.0.0.0:7780  # serve the web console and metrics on each host
       # - POLYFS_TIMEOUT=5min       # how long system calls wait during an outage
       # - POLYFS_CACHE_SIZE=20GB    # a disk cache for reads on each host

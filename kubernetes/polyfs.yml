@@ -80,6 +80,35 @@ metadata: {name: polyfs-agent, namespace: kube-system}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: polyfs-agent}
 subjects: [{kind: ServiceAccount, name: polyfs-agent, namespace: polyfs}]
 ---
+# `kubectl drain` skips DaemonSets, so each agent keeps an idle guard pod here for its storage node.
+apiVersion: v1
+kind: Namespace
+metadata:
+  name: polyfs-guards
+  labels: {pod-security.kubernetes.io/enforce: restricted}
+---
+# The agents raise this to 1 while `polyfs node ok-to-stop` agrees for the cordoned nodes.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: polyfs, namespace: polyfs-guards}
+spec:
+  maxUnavailable: 0
+  selector:
+    matchLabels: {app.kubernetes.io/name: polyfs, app.kubernetes.io/component: guard}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: polyfs-agent, namespace: polyfs-guards}
+rules:
+  - {apiGroups: [apps], resources: [deployments], verbs: [get, create, patch, delete]}
+  - {apiGroups: [policy], resources: [poddisruptionbudgets], resourceNames: [polyfs], verbs: [get, patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: polyfs-agent, namespace: polyfs-guards}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: polyfs-agent}
+subjects: [{kind: ServiceAccount, name: polyfs-agent, namespace: polyfs}]
+---
 # Installs the release, serves CSI and provisions volumes. Replacing it does not affect mounted volumes.
 apiVersion: apps/v1
 kind: DaemonSet
@@ -143,7 +172,7 @@ spec:
       automountServiceAccountToken: false
       priorityClassName: system-node-critical
       hostNetwork: true
-      # A mount inspects its callers in /proc.
+      # A mount inspects its callers in /proc, and the storage nodes reach the host's disks through /proc/1/root.
       hostPID: true
       enableServiceLinks: false
       terminationGracePeriodSeconds: 120

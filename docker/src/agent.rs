@@ -19,7 +19,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use bollard::Docker;
 use bollard::models::SystemInfo;
-use polyfs_supervisor::{agent, install, secret};
+use polyfs_supervisor::stop_gate::RestartGate;
+use polyfs_supervisor::{agent, host_disks, install, secret};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -33,6 +34,8 @@ use report::HostReporter;
 /// Where the agent's container mounts [`Config::host_path`].
 const HOST_MOUNT: &str = "/host";
 const ZONE_LABEL: &str = "polyfs.zone=";
+/// Overrides [`Config::disks`].
+const DISKS_LABEL: &str = "polyfs.data=";
 const STARTING_INTERVAL: Duration = Duration::from_secs(2);
 const SECRET_INTERVAL: Duration = Duration::from_secs(60);
 const RELAY_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,6 +52,8 @@ pub struct Config {
     pub secret_file: Option<PathBuf>,
     /// Waypoints of an existing cluster. With these, the host only mounts.
     pub waypoints: Vec<String>,
+    /// A directory on each of the host's data disks. If there are none, the host directory holds the data.
+    pub disks: Vec<PathBuf>,
     /// Additional flags for `polyfs node`.
     pub node_flags: Vec<String>,
     /// Additional flags for `polyfs mount`.
@@ -106,6 +111,7 @@ struct Agent<'a> {
     docker: Docker,
     dir: HostDir,
     release: String,
+    gate: RestartGate,
     discovery: Discovery,
     /// Whether the host keeps its own secret instead of the deployed one.
     has_stale_secret: watch::Sender<bool>,
@@ -136,6 +142,7 @@ impl<'a> Agent<'a> {
         }
         Ok(Self {
             config,
+            gate: RestartGate::default(),
             release: install::runtime(Path::new("/"), &dir)?,
             discovery: Discovery::new(docker.clone(), dir.clone())?,
             has_stale_secret: watch::Sender::new(has_stale_secret),
@@ -158,20 +165,27 @@ impl<'a> Agent<'a> {
         let mut settings = Settings {
             release: self.release.clone(),
             waypoints: self.config.waypoints.clone(),
-            node_flags: [self.config.node_flags.clone(), vec![zone_flag(&info)]].concat(),
+            node_flags: [
+                self.config.node_flags.clone(),
+                vec![agent::zone_flag(label(&info, ZONE_LABEL))],
+            ]
+            .concat(),
             mount_flags: self.config.mount_flags.clone(),
             ..Settings::default()
         };
+        let disks = host_disks::flag(&self.dir, label(&info, DISKS_LABEL), &self.config.disks)?;
+        settings.node_flags.extend(disks);
         if settings.waypoints.is_empty() {
             self.discovery.fill(&info, &mut settings).await?;
         }
-        settings.save(&self.dir)?;
+        let saved = self.gate.save(&self.dir, &settings).await;
         install::wrapper(&self.dir, &settings.waypoints)?;
         registration::ensure(
             &self.docker,
             &self.config.host_path.join(crate::HOST_DIR_NAME),
         )
         .await?;
+        saved?;
         ensure!(
             !self.dir.is_stopped(),
             "this host's node is stopped for maintenance; `polyfs docker start` starts it"
@@ -199,7 +213,7 @@ fn save_engine_root(info: &SystemInfo, dir: &HostDir) -> Result<()> {
     root.map_or(Ok(()), |root| dir.write(Entry::EngineRoot, root))
 }
 
-fn zone_flag(info: &SystemInfo) -> String {
+fn label<'a>(info: &'a SystemInfo, prefix: &str) -> Option<&'a str> {
     let mut labels = info.labels.iter().flatten();
-    agent::zone_flag(labels.find_map(|label| label.strip_prefix(ZONE_LABEL)))
+    labels.find_map(|label| label.strip_prefix(prefix))
 }

@@ -14,14 +14,15 @@ use anyhow::{Context as _, Result, bail, ensure};
 use polyfs_csi::{Controller, NAME, Services, grpc};
 use polyfs_supervisor::host_dir::{self, HostDir};
 use polyfs_supervisor::settings::Settings;
-use polyfs_supervisor::{agent, install, mount_service, secret, socket};
+use polyfs_supervisor::stop_gate::RestartGate;
+use polyfs_supervisor::{agent, host_disks, install, mount_service, secret, socket};
 use tokio::sync::Notify;
 
 use crate::api::{Api, Kind};
 use crate::discovery::Discovery;
 use crate::objects::Node;
 use crate::pods::LocalPods;
-use crate::{HOST_DIR, dead_mounts, defaults, leader, registration, report, settings};
+use crate::{HOST_DIR, dead_mounts, defaults, guard, leader, registration, report, settings};
 
 /// A copy of the Secret, which commands can try against the other nodes.
 const SECRET_FILE: &str = "/run/polyfs-secret";
@@ -29,6 +30,8 @@ const SECRET_INTERVAL: Duration = Duration::from_secs(60);
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// With the value `false`, a node only mounts.
 const STORAGE_LABEL: &str = "polyfs/storage";
+/// Overrides [`Config::disks`].
+const DISKS_ANNOTATION: &str = "polyfs/data";
 const STARTING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The agent's command line.
@@ -44,6 +47,8 @@ pub struct Config {
     pub host_path: PathBuf,
     /// Waypoints of an existing cluster. With these, the node only mounts.
     pub waypoints: Vec<String>,
+    /// A directory on each of the host's data disks. If there are none, the host directory holds the data.
+    pub disks: Vec<PathBuf>,
     /// Additional flags for `polyfs node`.
     pub node_flags: Vec<String>,
     /// Additional flags for `polyfs mount`.
@@ -95,6 +100,7 @@ async fn serve(config: &Config, dir: &HostDir, registration: &Path) -> Result<()
         config,
         api,
         dir,
+        gate: RestartGate::default(),
         release: install::runtime(Path::new("/"), dir)?,
         discovery,
         role: None,
@@ -132,6 +138,7 @@ async fn serve(config: &Config, dir: &HostDir, registration: &Path) -> Result<()
             () = registration::serve(kubelet, &endpoint) => {}
             () = dead_mounts::watch(&pods, dir) => {}
             () = report::run(dir) => {}
+            () = guard::run(api, dir, config) => {}
             () = lead => {}
         }
         Ok(())
@@ -146,7 +153,7 @@ async fn serve(config: &Config, dir: &HostDir, registration: &Path) -> Result<()
 struct Role {
     /// `None` if the node only mounts.
     address: Option<IpAddr>,
-    zone_flag: String,
+    node_flags: Vec<String>,
 }
 
 struct Agent<'a> {
@@ -154,6 +161,7 @@ struct Agent<'a> {
     api: &'a Api,
     dir: &'a HostDir,
     release: String,
+    gate: RestartGate,
     discovery: Discovery<'a>,
     /// Read once, with the secret, so that a change reaches one node at a time, by a rolling restart.
     role: Option<Role>,
@@ -184,7 +192,7 @@ impl Agent<'_> {
         let mut settings = Settings {
             release: self.release.clone(),
             waypoints: config.waypoints.clone(),
-            node_flags: [config.node_flags.clone(), vec![role.zone_flag.clone()]].concat(),
+            node_flags: [config.node_flags.clone(), role.node_flags.clone()].concat(),
             mount_flags: config.mount_flags.clone(),
             ..Settings::default()
         };
@@ -192,7 +200,7 @@ impl Agent<'_> {
             self.discovery.fill(role.address, &mut settings).await?;
         }
         install::wrapper(self.dir, &settings.waypoints)?;
-        settings.save(self.dir)?;
+        self.gate.save(self.dir, &settings).await?;
         configured.notify_one();
         ensure!(
             !self.dir.is_stopped(),
@@ -233,10 +241,10 @@ impl Agent<'_> {
     async fn read_role(&self) -> Result<Role> {
         let name = &self.config.node_name;
         let node = self.api.get::<Node>(Kind::NODE, "", name).await?;
-        let labels = node
+        let metadata = node
             .with_context(|| format!("there is no node {name}"))?
-            .metadata
-            .labels;
+            .metadata;
+        let labels = &metadata.labels;
         let is_excluded = labels.get(STORAGE_LABEL).is_some_and(|it| it == "false");
         if is_excluded && self.dir.has_joined() {
             tracing::warn!(
@@ -244,12 +252,15 @@ impl Agent<'_> {
             );
         }
         let zone = labels.get(ZONE_LABEL).filter(|zone| !zone.is_empty());
+        let mut node_flags = vec![agent::zone_flag(zone.map(String::as_str))];
+        let disks = metadata.annotation(DISKS_ANNOTATION);
+        node_flags.extend(host_disks::flag(self.dir, disks, &self.config.disks)?);
         Ok(Role {
             address: self
                 .config
                 .node_ip
                 .filter(|_| !is_excluded || self.dir.has_joined()),
-            zone_flag: agent::zone_flag(zone.map(String::as_str)),
+            node_flags,
         })
     }
 }

@@ -29,9 +29,12 @@ pub(crate) struct Kind {
 }
 
 impl Kind {
+    pub(crate) const BUDGET: Self =
+        Self::new("policy/v1", "PodDisruptionBudget", "poddisruptionbudgets");
     pub(crate) const CLAIM: Self =
         Self::new("v1", "PersistentVolumeClaim", "persistentvolumeclaims");
     pub(crate) const CONFIG_MAP: Self = Self::new("v1", "ConfigMap", "configmaps");
+    pub(crate) const DEPLOYMENT: Self = Self::new("apps/v1", "Deployment", "deployments");
     pub(crate) const EVENT: Self = Self::new("v1", "Event", "events");
     pub(crate) const LEASE: Self = Self::new("coordination.k8s.io/v1", "Lease", "leases");
     pub(crate) const NAMESPACE: Self = Self::new("v1", "Namespace", "namespaces");
@@ -130,9 +133,18 @@ impl Api {
         kind: Kind,
         fields: &str,
     ) -> Result<List<T>> {
+        self.list_in(kind, "", fields).await
+    }
+
+    pub(crate) async fn list_in<T: DeserializeOwned>(
+        &self,
+        kind: Kind,
+        namespace: &str,
+        fields: &str,
+    ) -> Result<List<T>> {
         let path = format!(
             "{}?fieldSelector={}",
-            kind.collection(""),
+            kind.collection(namespace),
             fields.replace('=', "%3D")
         );
         let response = succeed(self.request(Method::GET, &path)?).await?;

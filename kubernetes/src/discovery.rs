@@ -37,7 +37,7 @@ const WAYPOINTS_MAX: usize = 7;
 const HEAD_START: Duration = Duration::from_secs(5);
 /// How long an empty node waits for the other agents to start. Their nodes may be down for good.
 const AGENTS_WAIT: Duration = Duration::from_secs(120);
-const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
+pub(crate) const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
 /// A Secret that is missing for less than this may be in the middle of being replaced.
 const SECRET_GRACE: Duration = Duration::from_secs(8);
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);

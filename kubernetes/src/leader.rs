@@ -13,7 +13,7 @@ use crate::cache::Cache;
 use crate::failover::Failover;
 use crate::lease::Election;
 use crate::objects::{Claim, Node, Volume};
-use crate::{discovery, provisioner};
+use crate::{budget, discovery, provisioner};
 
 /// How often the leader checks that it can reach the storage cluster. It resigns for as long if it cannot.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -49,6 +49,7 @@ pub(crate) async fn run(api: &Api, dir: &HostDir, config: &Config, controller: &
             () = caches.volumes.run(api) => {}
             () = caches.nodes.run(api) => {}
             () = provisioner::run(api, &caches, controller) => {}
+            () = budget::run(api, dir, &caches.nodes) => {}
             () = failover.run() => {}
             () = discovery::prune_waypoints(api) => {}
         }

@@ -6,12 +6,14 @@
 
 pub mod agent;
 mod api;
+mod budget;
 mod cache;
 mod dead_mounts;
 mod defaults;
 mod discovery;
 mod events;
 mod failover;
+mod guard;
 pub mod host;
 mod leader;
 mod lease;

@@ -17,10 +17,12 @@ pub(crate) struct Object<Spec, Status> {
     pub(crate) status: Status,
 }
 
+pub(crate) type Budget = Object<serde_json::Value, IgnoredAny>;
 pub(crate) type Claim = Object<ClaimSpec, ClaimStatus>;
+pub(crate) type Deployment = Object<IgnoredAny, IgnoredAny>;
 pub(crate) type Lease = Object<LeaseSpec, IgnoredAny>;
 pub(crate) type Namespace = Object<IgnoredAny, IgnoredAny>;
-pub(crate) type Node = Object<IgnoredAny, NodeStatus>;
+pub(crate) type Node = Object<NodeSpec, NodeStatus>;
 pub(crate) type Pod = Object<PodSpec, PodStatus>;
 pub(crate) type Volume = Object<VolumeSpec, VolumeStatus>;
 
@@ -165,6 +167,18 @@ pub(crate) struct LeaseSpec {
 
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
+pub(crate) struct NodeSpec {
+    pub(crate) unschedulable: bool,
+    pub(crate) taints: Vec<Taint>,
+}
+
+#[derive(Clone, Deserialize)]
+pub(crate) struct Taint {
+    pub(crate) key: String,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub(crate) struct NodeStatus {
     pub(crate) conditions: Vec<Condition>,
 }
@@ -226,6 +240,17 @@ impl Metadata {
 }
 
 impl Node {
+    /// Autoscalers taint a node instead of cordoning it.
+    pub(crate) fn is_cordoned(&self) -> bool {
+        let keys = ["ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted"];
+        self.spec.unschedulable
+            || self
+                .spec
+                .taints
+                .iter()
+                .any(|it| keys.contains(&it.key.as_str()))
+    }
+
     /// `True`, `False`, or `Unknown` while its kubelet is unreachable.
     pub(crate) fn readiness(&self) -> Option<&str> {
         let mut conditions = self.status.conditions.iter();

@@ -5,9 +5,10 @@ use crate::events;
 use crate::objects::Data;
 
 const CONFIG_MAP: &str = "polyfs-settings";
-const KEYS: [&str; 8] = [
+const KEYS: &[&str] = &[
     "POLYFS_CACHE_SIZE",
     "POLYFS_CAPACITY",
+    "POLYFS_DATA",
     "POLYFS_FAILOVER",
     "POLYFS_HEADROOM",
     "POLYFS_HTTP",

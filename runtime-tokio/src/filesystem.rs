@@ -99,12 +99,15 @@ pub fn filesystem_flaws(scratch: &File) -> Vec<FilesystemFlaw> {
 pub(crate) fn mount_of(file: &File) -> Option<MountInfo> {
     let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
     let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?;
-    let table = fs::read("/proc/self/mountinfo").ok()?;
-    let table = String::from_utf8_lossy(&table);
-    let line = table
-        .lines()
-        .find(|line| line.split(' ').next() == Some(id.trim()))?;
-    MountInfo::from_line(line).ok()
+    // A node in a container reaches its host's disks through the first process. Mount IDs are unique across namespaces.
+    ["self", "1"].into_iter().find_map(|process| {
+        let table = fs::read(format!("/proc/{process}/mountinfo")).ok()?;
+        let table = String::from_utf8_lossy(&table);
+        let line = table
+            .lines()
+            .find(|line| line.split(' ').next() == Some(id.trim()))?;
+        MountInfo::from_line(line).ok()
+    })
 }
 
 fn flaws(mount: Option<MountInfo>, copy_on_write: bool, no_fallocate: bool) -> Vec<FilesystemFlaw> {

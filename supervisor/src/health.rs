@@ -1,21 +1,34 @@
 //! Decides from `polyfs status` when a rolling upgrade may restart this host's node, and when it may move on.
 
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use polyfs_schema::level::Level;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use crate::command;
 use crate::host_dir::HostDir;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-#[derive(Deserialize)]
-pub(crate) struct Status {
+/// The part of `polyfs status --json` that these decisions need.
+#[derive(Default, Deserialize)]
+pub struct Status {
     health: String,
     why: Vec<String>,
     nodes: Vec<Node>,
     regions: Regions,
+    #[serde(default)]
+    moves: Vec<IgnoredAny>,
+    feature_level: Option<FeatureLevel>,
+}
+
+#[derive(Deserialize)]
+struct FeatureLevel {
+    current: Level,
 }
 
 #[derive(Default, Deserialize)]
@@ -29,16 +42,24 @@ struct Node {
     address: String,
     state: String,
     replicas: u64,
+    #[serde(default)]
+    shards: u64,
 }
 
 impl Node {
+    fn is_on(&self, host: IpAddr) -> bool {
+        self.address
+            .parse::<SocketAddr>()
+            .is_ok_and(|it| it.ip() == host)
+    }
+
     fn is_up(&self) -> bool {
         matches!(self.state.as_str(), "alive" | "draining")
     }
 }
 
 impl Status {
-    pub(crate) async fn fetch(dir: &HostDir) -> Result<Self> {
+    pub async fn fetch(dir: &HostDir) -> Result<Self> {
         let output = command::output(dir, &["status", "--json"], TIMEOUT).await?;
         // An unavailable cluster has a status too, although the command fails.
         serde_json::from_slice(&output.stdout).or_else(|error| {
@@ -51,8 +72,40 @@ impl Status {
         self.health != "unavailable"
     }
 
-    /// Fails if stopping a running node could cost a group its quorum.
-    pub(crate) fn allows_restart(&self) -> Result<()> {
+    /// Whether the cluster has nothing left to repair or move.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.health == "ok" && self.moves.is_empty()
+    }
+
+    /// Whether `polyfs node ok-to-stop` can ever agree for every host.
+    pub(crate) fn can_spare_a_host(&self) -> bool {
+        let hosts = self
+            .nodes
+            .iter()
+            .filter_map(|it| Some(it.address.rsplit_once(':')?.0));
+        BTreeSet::from_iter(hosts).len() >= 3
+            && self
+                .feature_level
+                .as_ref()
+                .is_none_or(|it| it.current >= Level::SNAPSHOTS)
+    }
+
+    pub(crate) fn ids_on(&self, host: IpAddr) -> impl Iterator<Item = u64> {
+        self.nodes
+            .iter()
+            .filter(move |it| it.is_on(host))
+            .filter_map(|it| it.id)
+    }
+
+    /// Whether `host` has no data, and gets none.
+    pub fn is_vacated(&self, host: IpAddr) -> bool {
+        let mut own = self.nodes.iter().filter(|it| it.is_on(host));
+        self.is_available() && own.all(|it| it.state != "alive" && it.replicas + it.shards == 0)
+    }
+
+    /// Fails while a repair should finish before `host` restarts. Its own failed disks are no reason: the restart may be their fix.
+    pub(crate) fn allows_restart(&self, host: IpAddr) -> Result<()> {
+        let is_missed = |node: &Node| !node.is_up() && node.replicas > 0;
         ensure!(
             self.is_available(),
             "the cluster is unavailable; postponing this node's restart"
@@ -60,7 +113,7 @@ impl Status {
         match self
             .nodes
             .iter()
-            .find(|node| !node.is_up() && node.replicas > 0)
+            .find(|node| is_missed(node) && !node.is_on(host))
         {
             Some(node) => bail!(
                 "node n{} at {} is down; start or remove it, so that this host's node can restart",
@@ -69,6 +122,7 @@ impl Status {
             ),
             // Fewer than three nodes are always under-replicated.
             None if self.regions.under_replicated > 0
+                && !self.nodes.iter().any(is_missed)
                 && self.nodes.iter().filter(|node| node.is_up()).count() >= 3 =>
             {
                 bail!(
@@ -80,20 +134,20 @@ impl Status {
         }
     }
 
-    /// Fails unless every region is served and the node at `address`, if any, sends heartbeats.
-    pub(crate) fn is_serving(&self, address: Option<&str>) -> Result<()> {
+    /// Fails unless every region is served and a node of `host`, if any, sends heartbeats.
+    pub(crate) fn is_serving(&self, host: Option<IpAddr>) -> Result<()> {
         ensure!(
             self.is_available(),
             "the cluster is unavailable: {}",
             self.why.join("; ")
         );
-        let is_up = |address| {
+        let is_up = |host| {
             self.nodes
                 .iter()
-                .any(|node| node.address == address && node.is_up())
+                .any(|node| node.is_on(host) && node.is_up())
         };
         ensure!(
-            address.is_none_or(is_up),
+            host.is_none_or(is_up),
             "the master has no heartbeat from this host's node"
         );
         Ok(())
@@ -104,18 +158,21 @@ impl Status {
 mod tests {
     use super::*;
 
+    const A: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
+    const B: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 2));
+
     fn status(health: &str, state: &str, replicas: u64) -> Status {
         let node = Node {
             id: Some(2),
-            address: "b".into(),
+            address: "10.0.0.2:7792".into(),
             state: state.into(),
             replicas,
+            shards: 0,
         };
         Status {
             health: health.into(),
-            why: Vec::new(),
             nodes: vec![node; 3],
-            regions: Regions::default(),
+            ..Status::default()
         }
     }
 
@@ -123,33 +180,30 @@ mod tests {
     fn a_restart_waits_for_repairs_that_can_finish() {
         let mut status = status("degraded", "alive", 3);
         status.regions.under_replicated = 1;
-        assert!(status.allows_restart().is_err());
+        assert!(status.allows_restart(A).is_err());
         status.nodes.pop();
-        assert!(status.allows_restart().is_ok());
+        assert!(status.allows_restart(A).is_ok());
     }
 
     #[test]
     fn a_restart_waits_for_every_node_that_holds_replicas() {
-        assert!(status("ok", "alive", 3).allows_restart().is_ok());
-        assert!(status("ok", "dead", 0).allows_restart().is_ok());
+        assert!(status("ok", "alive", 3).allows_restart(A).is_ok());
+        assert!(status("ok", "dead", 0).allows_restart(A).is_ok());
         for state in ["silent", "dead", "stalled"] {
-            assert!(status("degraded", state, 3).allows_restart().is_err());
+            assert!(status("degraded", state, 3).allows_restart(A).is_err());
+            assert!(status("degraded", state, 3).allows_restart(B).is_ok());
         }
     }
 
     #[test]
     fn a_host_is_ready_when_its_own_node_serves() {
-        assert!(status("degraded", "alive", 3).is_serving(Some("b")).is_ok());
+        assert!(status("degraded", "alive", 3).is_serving(Some(B)).is_ok());
         assert!(status("degraded", "silent", 3).is_serving(None).is_ok());
-        assert!(
-            status("degraded", "silent", 3)
-                .is_serving(Some("b"))
-                .is_err()
-        );
-        assert!(status("ok", "alive", 3).is_serving(Some("a")).is_err());
+        assert!(status("degraded", "silent", 3).is_serving(Some(B)).is_err());
+        assert!(status("ok", "alive", 3).is_serving(Some(A)).is_err());
         assert!(
             status("unavailable", "alive", 3)
-                .is_serving(Some("b"))
+                .is_serving(Some(B))
                 .is_err()
         );
     }

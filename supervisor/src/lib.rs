@@ -6,8 +6,9 @@
 
 pub mod agent;
 pub mod command;
-mod health;
+pub mod health;
 pub mod host_dir;
+pub mod host_disks;
 pub mod install;
 pub mod local_host;
 pub mod mount_service;
@@ -17,9 +18,10 @@ pub mod options;
 mod process;
 pub mod reconciler;
 pub mod secret;
-mod service;
+pub mod service;
 pub mod settings;
 pub mod socket;
+pub mod stop_gate;
 mod users;
 pub mod volumes;
 

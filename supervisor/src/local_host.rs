@@ -4,17 +4,25 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use polyfs_schema::host::{HostReport, Installation, Reporter};
 
 use crate::host_dir::{self, Entry, HostDir};
-use crate::mount_service;
-use crate::settings::Settings;
+use crate::settings::{NODE_PORT, Settings};
+use crate::{host_disks, mount_service};
 
 /// The host directory that this process runs from.
 #[derive(Clone)]
 pub struct LocalHost {
     dir: HostDir,
+}
+
+/// One of the host's nodes.
+#[non_exhaustive]
+pub struct Disk {
+    pub data: PathBuf,
+    /// The address that it advertises.
+    pub address: String,
 }
 
 impl LocalHost {
@@ -102,7 +110,29 @@ impl LocalHost {
         })
     }
 
-    /// The node's data directory.
+    /// The host's nodes, for commands that the operator runs.
+    ///
+    /// # Errors
+    /// If the host only mounts, or this process cannot reach its disks.
+    pub fn disks(&self) -> Result<Vec<Disk>> {
+        let mut address: std::net::SocketAddr = self.node_address()?.parse()?;
+        let listed = host_disks::listed(&Settings::load(&self.dir)?);
+        ensure!(
+            listed.is_empty() || host_disks::are_visible(),
+            "the agent's container cannot reach this host's data disks; run this command on the host"
+        );
+        let all = host_disks::directories(&self.dir, &listed).into_iter();
+        let disks = all.zip(NODE_PORT..).map(|(data, port)| {
+            address.set_port(port);
+            Disk {
+                data: host_disks::host_path(&data).unwrap_or(data),
+                address: address.to_string(),
+            }
+        });
+        Ok(disks.collect())
+    }
+
+    /// The node's data directory, unless the host lists its disks.
     #[must_use]
     pub fn node_data(&self) -> PathBuf {
         self.dir.path(Entry::NodeData)
@@ -195,12 +225,19 @@ impl Maintenance {
     /// # Errors
     /// If the directory does not exist, or cannot be renamed.
     pub fn set_data_aside(&self) -> Result<PathBuf> {
-        let data = self.dir.path(Entry::NodeData);
+        self.set_aside(&self.dir.path(Entry::NodeData))
+    }
+
+    /// Like [`Self::set_data_aside`], for any of the host's data directories.
+    ///
+    /// # Errors
+    /// If the directory does not exist, or cannot be renamed.
+    pub fn set_aside(&self, data: &Path) -> Result<PathBuf> {
         let mut names = (1..u32::MAX).map(|number| data.with_extension(format!("old-{number}")));
         let aside = names.find(|path| !path.exists());
         let aside = aside.context("every name for the old data is taken")?;
-        fs::rename(&data, &aside)
-            .and_then(|()| File::open(&self.dir.0)?.sync_all())
+        fs::rename(data, &aside)
+            .and_then(|()| File::open(aside.join(".."))?.sync_all())
             .with_context(|| format!("cannot rename {}", data.display()))?;
         Ok(aside)
     }

@@ -22,6 +22,7 @@ const DRAIN: Duration = Duration::from_millis(200);
 struct State {
     /// Lines on standard output. The first is `ready` or `mounted`.
     lines: usize,
+    first_line: String,
     last_line: String,
     /// A mount has printed `fenced`.
     is_fenced: bool,
@@ -48,6 +49,9 @@ impl Process {
         let stdout = child.stdout.take().expect("stdout is piped");
         let stderr = child.stderr.take().expect("stderr is piped");
         tokio::spawn(relay(name.into(), stdout, sender.clone(), |state, line| {
+            if state.lines == 0 {
+                state.first_line = line.into();
+            }
             state.lines += 1;
             state.last_line = line.into();
             state.is_fenced |= line.starts_with("fenced ");
@@ -73,6 +77,10 @@ impl Process {
     /// The number of status lines so far.
     pub(crate) fn lines(&self) -> usize {
         self.state.borrow().lines
+    }
+
+    pub(crate) fn first_line(&self) -> String {
+        self.state.borrow().first_line.clone()
     }
 
     pub(crate) fn last_line(&self) -> String {

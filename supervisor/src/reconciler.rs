@@ -15,6 +15,7 @@ use crate::host_dir::{Entry, HostDir};
 use crate::mounts::Mounts;
 use crate::service::{Failed, Service};
 use crate::settings::{NODE_PORT, Settings, WAYPOINT_PORT, listen_ip};
+use crate::stop_gate::RestartGate;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A stopped node counts as alive for 5 s, so an earlier status may describe the previous process.
@@ -57,6 +58,7 @@ pub struct Reconciler {
     has_served: bool,
     /// Since when a pending restart has found the cluster unavailable.
     outage_since: Option<Instant>,
+    gate: RestartGate,
 }
 
 impl Reconciler {
@@ -69,6 +71,7 @@ impl Reconciler {
             applied: Settings::default(),
             has_served: false,
             outage_since: None,
+            gate: RestartGate::default(),
         }
     }
 
@@ -104,7 +107,7 @@ impl Reconciler {
         applied.and(running)?;
         if !self.has_served {
             let status = Status::fetch(&self.dir).await?;
-            status.is_serving(wanted.node_address().as_deref())?;
+            status.is_serving(wanted.address)?;
             self.has_served = true;
         }
         Ok(())
@@ -115,8 +118,8 @@ impl Reconciler {
         let has_moved = wanted.address != self.applied.address;
         let is_member = self.node.uptime().is_ok();
         if needs_restart(&self.applied, wanted, is_member) {
-            if is_member && !has_moved {
-                self.check_restart(upgraded).await?;
+            if let Some(host) = wanted.address.filter(|_| is_member && !has_moved) {
+                self.check_restart(host, upgraded).await?;
                 tracing::info!(release = wanted.release, "restarting the node");
             }
             self.node.stop().await;
@@ -131,7 +134,7 @@ impl Reconciler {
         Ok(())
     }
 
-    async fn check_restart(&mut self, mounts_upgraded: bool) -> Result<()> {
+    async fn check_restart(&mut self, host: IpAddr, mounts_upgraded: bool) -> Result<()> {
         let status = Status::fetch(&self.dir).await;
         if status.as_ref().is_ok_and(Status::is_available) {
             self.outage_since = None;
@@ -142,7 +145,7 @@ impl Reconciler {
             }
         }
         ensure!(mounts_upgraded, "upgrading the mounts");
-        status?.allows_restart()
+        self.gate.check(&self.dir, &status?, host).await
     }
 
     async fn supervise(&mut self) -> Result<()> {

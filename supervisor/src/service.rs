@@ -23,8 +23,9 @@ impl std::fmt::Display for Failed {
 
 impl std::error::Error for Failed {}
 
-pub(crate) struct Service {
-    name: &'static str,
+/// A child process that prints a line when it is ready.
+pub struct Service {
+    name: String,
     process: Option<Process>,
     ready_since: Option<Instant>,
     backoff: Duration,
@@ -33,9 +34,9 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    pub(crate) fn new(name: &'static str) -> Self {
+    pub fn new(name: impl Into<String>) -> Self {
         Self {
-            name,
+            name: name.into(),
             process: None,
             ready_since: None,
             backoff: BACKOFF_MIN,
@@ -44,7 +45,7 @@ impl Service {
     }
 
     /// Starts `command` if no process is running and the backoff has passed.
-    pub(crate) async fn poll(&mut self, mut command: Command) -> Result<()> {
+    pub async fn poll(&mut self, mut command: Command) -> Result<()> {
         if let Some(process) = self.process.take_if(|process| !process.is_running()) {
             let reason = process.exited().await;
             tracing::error!(service = self.name, reason, "process exited; restarting it");
@@ -59,7 +60,7 @@ impl Service {
             .as_ref()
             .is_none_or(|(at, _)| at.elapsed() >= self.backoff);
         match &self.process {
-            None if is_due => self.process = Some(Process::spawn(self.name, &mut command)?),
+            None if is_due => self.process = Some(Process::spawn(&self.name, &mut command)?),
             Some(process) if process.lines() > 0 => {
                 self.ready_since.get_or_insert_with(Instant::now);
                 self.failure = None;
@@ -70,7 +71,7 @@ impl Service {
     }
 
     /// How long the process has been ready, or why it is not.
-    pub(crate) fn uptime(&self) -> Result<Duration> {
+    pub fn uptime(&self) -> Result<Duration> {
         match (self.ready_since, &self.failure) {
             (Some(since), _) => Ok(since.elapsed()),
             (None, Some((_, reason))) => {
@@ -80,17 +81,35 @@ impl Service {
         }
     }
 
+    /// Whether the last poll left a process running.
+    pub const fn is_running(&self) -> bool {
+        self.process.is_some()
+    }
+
+    /// Whether it has neither become ready nor failed.
+    pub const fn is_starting(&self) -> bool {
+        self.ready_since.is_none() && self.failure.is_none()
+    }
+
+    /// The first and the last line that the running process has printed.
+    pub fn status_lines(&self) -> Vec<String> {
+        let ready = self.process.iter().filter(|it| it.lines() > 0);
+        ready
+            .flat_map(|it| [it.first_line(), it.last_line()])
+            .collect()
+    }
+
     /// Forgets why the last process exited. If none is running, the next poll starts one at once.
     pub(crate) fn forget_failure(&mut self) {
         (self.failure, self.backoff) = (None, BACKOFF_MIN);
     }
 
     /// Stops the process. The next poll starts one at once.
-    pub(crate) async fn stop(&mut self) {
+    pub async fn stop(&mut self) {
         if let Some(process) = &self.process {
             process.stop(STOP_GRACE).await;
         }
-        *self = Self::new(self.name);
+        *self = Self::new(&self.name);
     }
 }
 

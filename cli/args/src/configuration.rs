@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 use anyhow::{Context as _, bail};
 use clap::Arg;
 
-use crate::output_format;
+use crate::{data_options, output_format};
 
 /// Far above any real configuration. It bounds the read of an endless file such as `/dev/zero`.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -59,10 +59,31 @@ pub fn flags_of_text(
             ),
         };
         let wrong = || format!("{} has an invalid value for {key}", file.display());
-        let generated = flag(&argument, key, value).with_context(wrong)?;
+        let values = match value {
+            toml::Value::Array(items) if key == "data" && !items.is_empty() => items.as_slice(),
+            _ => std::slice::from_ref(value),
+        };
+        let generated = values
+            .iter()
+            .filter_map(|value| flag(&argument, key, value).transpose());
+        let generated = generated
+            .collect::<anyhow::Result<Vec<_>>>()
+            .with_context(wrong)?;
+        // `polyfs doctor` checks one directory, and must accept a node's file.
+        let limit = if selected.get_name() == "doctor" {
+            1
+        } else {
+            usize::MAX
+        };
+        let is_overridden = match key.as_str() {
+            "data" | data_options::LIST => {
+                is_typed(typed, "data") || is_typed(typed, data_options::LIST)
+            }
+            _ => is_typed(typed, key),
+        };
         // One file may serve several commands: flags of the others are not for this one.
-        if here.is_some() && !is_typed(typed, key) {
-            flags.extend(generated);
+        if here.is_some() && !is_overridden {
+            flags.extend(generated.into_iter().take(limit));
         }
     }
     Ok(flags)
@@ -204,7 +225,9 @@ mod tests {
             ("data = false", "data"),
             ("data = true", "data"),
             ("data = 1.5", "data"),
-            ("data = [\"a\"]", "data"),
+            ("data = []", "data"),
+            ("data = [true]", "data"),
+            ("zone = [\"a\"]", "zone"),
             ("join-only = \"yes\"", "join-only"),
             ("join-only = 1", "join-only"),
             ("waypoint = [1]", "waypoint"),
@@ -230,6 +253,14 @@ mod tests {
             "--waypoint=a:1,b:2",
         ];
         assert_eq!(generated, wanted.map(OsString::from));
+    }
+
+    #[test]
+    fn a_list_of_data_directories_yields_to_the_command_line() {
+        let generated = |typed: &[&str]| flags(b"data = ['a,b', 'c']", typed).unwrap();
+        assert_eq!(generated(&["polyfs", "node"]), ["--data=a,b", "--data=c"]);
+        assert_eq!(generated(&["polyfs", "doctor"]), ["--data=a,b"]);
+        assert!(generated(&["polyfs", "node", "--data-list=d"]).is_empty());
     }
 
     #[test]

@@ -7,6 +7,7 @@ use super::{mount_options, values};
 #[derive(clap::Subcommand, Debug)]
 pub enum DockerCommand {
     /// Install the volume plugin on this host and keep it configured. Runs in a container of the PolyFS image.
+    #[command(arg = crate::data_options::list_flag())]
     Agent(Agent),
     /// Run the volume plugin. Only Docker starts this command.
     Plugin,
@@ -76,7 +77,7 @@ pub struct Agent {
     /// Mount the existing cluster with these waypoints, and store nothing on this host.
     #[arg(long, value_name = "ADDR", env = "POLYFS_WAYPOINT", value_delimiter = ',', value_parser = values::waypoint_address)]
     pub waypoint: Vec<String>,
-    /// Disk space to offer on this host, such as 500GB [default: the whole disk, less the headroom].
+    /// Space to offer on each data disk, such as 500GB [default: the whole disk, less the headroom].
     #[arg(long, value_name = "SIZE", env = "POLYFS_CAPACITY", value_parser = values::capacity)]
     pub capacity: Option<u64>,
     /// Free space to leave on this host's disk, such as 20GB, 15% or 0 [default: 10%, at most 5GiB].

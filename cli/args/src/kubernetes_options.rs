@@ -9,6 +9,7 @@ use crate::{mount_options, values};
 #[derive(clap::Subcommand, Debug)]
 pub enum KubernetesCommand {
     /// Install this release on the node, serve CSI, and provision volumes. Runs in the DaemonSet polyfs-agent.
+    #[command(arg = crate::data_options::list_flag())]
     Agent(Agent),
     /// Run the node's waypoint, storage node and mounts. Runs in the DaemonSet polyfs-host.
     Host,
@@ -49,7 +50,7 @@ pub struct Agent {
     /// Mount the existing cluster with these waypoints, and store nothing on this node.
     #[arg(long, value_name = "ADDR", env = "POLYFS_WAYPOINT", value_delimiter = ',', value_parser = values::waypoint_address)]
     pub waypoint: Vec<String>,
-    /// Disk space to offer on this node, such as 500GB [default: the whole disk, less the headroom].
+    /// Space to offer on each data disk, such as 500GB [default: the whole disk, less the headroom].
     #[arg(long, value_name = "SIZE", env = "POLYFS_CAPACITY", value_parser = values::capacity)]
     pub capacity: Option<u64>,
     /// Free space to leave on this node's disk, such as 20GB, 15% or 0 [default: 10%, at most 5GiB].

@@ -6,6 +6,7 @@
 pub mod backup_options;
 pub mod briefcase_options;
 pub mod configuration;
+pub mod data_options;
 pub mod docker_options;
 pub mod help;
 pub mod kubernetes_options;
@@ -64,6 +65,8 @@ pub struct Invocation {
     // Must precede `command`, whose parser consumes the matches.
     #[command(flatten)]
     pub format: OutputFormat,
+    #[command(flatten)]
+    pub data: data_options::DataOptions,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -225,9 +228,11 @@ pub enum Node {
 
 impl Args for Node {
     fn augment_args(command: clap::Command) -> clap::Command {
-        NodeCommand::augment_subcommands(NodeOptions::augment_args(command))
-            .args_conflicts_with_subcommands(true)
-            .subcommand_negates_reqs(true)
+        NodeCommand::augment_subcommands(data_options::allow_several(NodeOptions::augment_args(
+            command,
+        )))
+        .args_conflicts_with_subcommands(true)
+        .subcommand_negates_reqs(true)
     }
 
     fn augment_args_for_update(command: clap::Command) -> clap::Command {
@@ -239,7 +244,10 @@ impl FromArgMatches for Node {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         match matches.subcommand() {
             Some(_) => NodeCommand::from_arg_matches(matches).map(Self::Admin),
-            None => NodeOptions::from_arg_matches(matches).map(Self::Run),
+            None => Ok(Self::Run(NodeOptions {
+                data: data_options::first(matches)?,
+                ..NodeOptions::from_arg_matches(matches)?
+            })),
         }
     }
 
@@ -355,7 +363,7 @@ pub enum SettingsCommand {
 /// `polyfs node` without a subcommand.
 #[derive(Args, Debug)]
 pub struct NodeOptions {
-    /// Where to keep data: a directory on a local disk.
+    /// Where to keep data: a directory on a local disk. Repeat it for more disks: each gets a node, at the next port.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
     /// Where to listen: HOST or HOST:PORT [default port: 7791].

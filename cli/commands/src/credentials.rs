@@ -44,6 +44,13 @@ pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
         (Command::Mount(_), _, Some(token)) => {
             Credentials::from_token_file(kept_secret::resolve(token))?
         }
+        // The nodes of the disks cannot read a pipe again.
+        (Command::Node(_), Some(secret), _)
+            if invocation.data.all().len() > 1 && !crate::disks::is_child() =>
+        {
+            kept_secret::keep(secret);
+            Credentials::from_secret_file(kept_secret::resolve(secret))?
+        }
         (_, Some(secret), _) => Credentials::from_secret_file(kept_secret::resolve(secret))?,
         (_, None, Some(_)) => {
             return Err(usage(

@@ -6,37 +6,77 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use polyfs_cli_support::paths::real;
-use procfs::process::Process;
+use polyfs_schema::host::Installation;
+use polyfs_supervisor::host_disks::{HOST_ROOT, below, host_path, resolve};
+use polyfs_supervisor::local_host::LocalHost;
+use procfs::process::MountInfo;
 
 use crate::data_dir::data_dir;
 
 const FSTAB: &str = "/etc/fstab";
+const HOST_MOUNTS: &str = "/proc/1/mountinfo";
 /// Every node's data directory has this file.
 const DATABASE: &str = "state.redb";
 
-/// Checks the disk of a data directory, and records it.
+/// Checks the disk of a data directory, and records it. For Docker and Kubernetes, it uses the host's files.
 pub(crate) fn check(data: &Path) -> anyhow::Result<()> {
-    let Ok(mounts) = Process::myself().and_then(|it| it.mountinfo()) else {
+    let (root, is_empty) = (Path::new(HOST_ROOT), !data.join(DATABASE).exists());
+    if let Some(path) = host_path(data) {
+        check_mounted(root, HOST_MOUNTS, &path, is_empty)?;
+        let disk = path.parent().unwrap_or(&path);
+        ensure!(
+            below(root, disk).is_dir(),
+            "this host has no directory {}; mount that disk, or remove it from the host's list",
+            disk.display()
+        );
+        return Ok(());
+    }
+    let host = LocalHost::detect().filter(|host| host.node_data() == data);
+    let dir = match host.map(|it| it.installation()).unwrap_or_default() {
+        Installation::Native => {
+            return check_mounted(
+                Path::new("/"),
+                "/proc/self/mountinfo",
+                &real(data),
+                is_empty,
+            );
+        }
+        Installation::Docker { dir }
+        | Installation::Swarm { dir, .. }
+        | Installation::Kubernetes { dir, .. } => resolve(root, dir.as_ref()),
+    };
+    let path = dir.join(data.file_name().unwrap_or_default());
+    check_mounted(root, HOST_MOUNTS, &resolve(root, &path), is_empty)?;
+    // A container keeps the directory that a later mount has covered.
+    let inode = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    ensure!(
+        !is_empty
+            || inode(&below(root, &dir)).is_none_or(|it| data.parent().and_then(inode) == Some(it)),
+        "the disk of {} was mounted after PolyFS had started, which still sees the empty directory below it; reboot this host",
+        dir.display()
+    );
+    Ok(())
+}
+
+/// `data` is a path without symbolic links in the tree at `root`, whose mounts are in the file `table`.
+fn check_mounted(root: &Path, table: &str, data: &Path, is_empty: bool) -> anyhow::Result<()> {
+    let read = |path: &Path| {
+        String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
+    };
+    let Some((mounted, kind)) = disk_of(&read(table.as_ref()), data) else {
         return Ok(());
     };
-    let data = real(data);
-    let mounts = mounts
-        .iter()
-        .map(|it| (unescape(&it.mount_point.to_string_lossy()), &it.fs_type));
-    let above = mounts.filter(|(point, _)| data.starts_with(point));
-    let Some((mounted, kind)) = above.max_by_key(|(point, _)| point.components().count()) else {
-        return Ok(());
-    };
-    let record = record_path(&data);
-    if !data.join(DATABASE).exists() {
-        let fstab = std::fs::read(FSTAB).unwrap_or_default();
-        let listed = mount_points(&String::from_utf8_lossy(&fstab)).into_iter();
-        let listed = listed.map(|point| (real_parent(&point), format!("its line in {FSTAB}")));
+    let record = record_path(data);
+    let reach = |path: &Path| below(root, &real_parent(root, path));
+    if is_empty {
+        let listed = mount_points(&read(&below(root, &resolve(root, FSTAB.as_ref())))).into_iter();
+        let listed =
+            listed.map(|point| (real_parent(root, &point), format!("its line in {FSTAB}")));
         let recorded = record
             .as_ref()
-            .and_then(|it| Some((it.read_link().ok()?, it.display().to_string())));
+            .and_then(|it| Some((reach(it).read_link().ok()?, it.display().to_string())));
         let is_missing = |point: &Path| data.starts_with(point) && !mounted.starts_with(point);
         if let Some((point, source)) = listed.chain(recorded).find(|(point, _)| is_missing(point)) {
             bail!(
@@ -47,38 +87,50 @@ pub(crate) fn check(data: &Path) -> anyhow::Result<()> {
         }
     }
     if let Some(record) = record.filter(|_| !["tmpfs", "ramfs", "overlay"].contains(&kind.as_str()))
-        && let Err(error) = save(&record, &mounted)
+        && let Err(error) = save(root, &reach(&record), &mounted)
     {
         tracing::debug!(%error, "cannot record the data directory's mount point");
     }
     Ok(())
 }
 
+/// The mount point and filesystem type of `data`. A directory that is bound to itself, as by systemd's `ReadWritePaths`, is no disk.
+fn disk_of(table: &str, data: &Path) -> Option<(PathBuf, String)> {
+    let above = table
+        .lines()
+        .flat_map(MountInfo::from_line)
+        .filter_map(|mount| {
+            let point = unescape(&mount.mount_point.to_string_lossy());
+            let inside = unescape(&mount.root).join(data.strip_prefix(&point).ok()?);
+            Some((point, mount.fs_type, (mount.majmin, inside)))
+        });
+    let mut above = Vec::from_iter(above);
+    above.sort_by_key(|(point, ..)| point.components().count());
+    above.dedup_by(|inner, outer| inner.2 == outer.2);
+    above.pop().map(|(point, kind, _)| (point, kind))
+}
+
 /// Resolves symbolic links above a mount point. The mount itself may be a network filesystem that hangs.
-fn real_parent(point: &Path) -> PathBuf {
+fn real_parent(root: &Path, point: &Path) -> PathBuf {
     match point.parent().zip(point.file_name()) {
-        Some((parent, name)) if point.is_absolute() => real(parent).join(name),
+        Some((parent, name)) if point.is_absolute() => resolve(root, parent).join(name),
         _ => point.into(),
     }
 }
 
 fn record_path(data: &Path) -> Option<PathBuf> {
     let records = data_dir(None).ok()?.with_file_name("polyfs-disks");
-    Some(
-        records
-            .join(data.strip_prefix("/").ok()?)
-            .join("mount-point"),
-    )
+    Some(below(&records, data).join("mount-point"))
 }
 
-fn save(record: &Path, mounted: &Path) -> std::io::Result<()> {
+fn save(root: &Path, record: &Path, mounted: &Path) -> std::io::Result<()> {
     match record.read_link() {
         Ok(old) if old == mounted => return Ok(()),
         Ok(_) => std::fs::remove_file(record)?,
         Err(_) => {}
     }
     let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
-    if record.ancestors().find_map(device) == device(mounted) {
+    if record.ancestors().find_map(device) == device(&below(root, mounted)) {
         return Ok(());
     }
     std::fs::create_dir_all(record.with_file_name(""))?;
@@ -89,9 +141,10 @@ fn mount_points(fstab: &str) -> Vec<PathBuf> {
     let lines = fstab
         .lines()
         .filter(|line| !line.trim_start().starts_with('#'));
-    lines
-        .filter_map(|line| line.split_whitespace().nth(1))
-        .map(unescape)
+    let fields = lines.map(|line| line.split_whitespace().map(unescape));
+    fields
+        .filter_map(|mut it| it.next().zip(it.next()))
+        .filter_map(|(source, point)| (source != point).then_some(point))
         .collect()
 }
 
@@ -112,6 +165,21 @@ fn unescape(field: &str) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_directory_that_is_bound_to_itself_is_no_disk() {
+        for (source, point) in [
+            ("8:1 /mnt/a", "/"),
+            ("8:1 /srv", "/mnt/a"),
+            ("8:2 /", "/mnt/a"),
+        ] {
+            let table = format!("2 1 8:1 / / ro - ext4 a rw\n3 2 {source} /mnt/a rw - ext4 b rw");
+            assert_eq!(
+                disk_of(&table, Path::new("/mnt/a/data")).unwrap().0,
+                Path::new(point)
+            );
+        }
+    }
 
     #[test]
     fn fstab_has_comments_tabs_and_escapes() {

@@ -6,6 +6,7 @@ pub(crate) mod recover;
 mod survivors;
 
 use anyhow::{Context as _, bail};
+use polyfs_args::data_options::DataOptions;
 use polyfs_args::docker_options::{Agent, DockerCommand};
 use polyfs_args::security_options::CredentialOptions;
 use polyfs_cli_support::output;
@@ -18,9 +19,13 @@ use polyfs_supervisor::local_host::LocalHost;
 
 use crate::cluster::block_on;
 
-pub(crate) fn run(command: DockerCommand, credentials: &CredentialOptions) -> anyhow::Result<()> {
+pub(crate) fn run(
+    command: DockerCommand,
+    credentials: &CredentialOptions,
+    data: DataOptions,
+) -> anyhow::Result<()> {
     match command {
-        DockerCommand::Agent(options) => agent::run(&config(options, credentials)),
+        DockerCommand::Agent(options) => agent::run(&config(data, options, credentials)),
         DockerCommand::Plugin => plugin::run(),
         DockerCommand::Uninstall(engine) => match uninstall(&engine.docker_socket)? {
             Some(dir) => output::print(&format!("removed the plugin; its data remains in {dir}")),
@@ -73,11 +78,12 @@ pub(crate) async fn report(host: &LocalHost) -> anyhow::Result<()> {
     }
 }
 
-fn config(options: Agent, credentials: &CredentialOptions) -> agent::Config {
+fn config(data: DataOptions, options: Agent, credentials: &CredentialOptions) -> agent::Config {
     let mut config = agent::Config::default();
     config.socket = options.engine.docker_socket;
     config.host_path = options.host_dir;
     config.secret_file = credentials.secret_file.clone();
+    config.disks = data.listed;
     config.waypoints = options.waypoint;
     config.node_flags = node_flags(options.capacity, options.headroom, options.http);
     config.mount_flags = mount_flags(options.timeout, options.cache_size, plugin::HOST_DIR);

@@ -1,6 +1,7 @@
 //! `polyfs kubernetes`: the processes of the two DaemonSets, and the commands that maintain a host.
 
 use anyhow::Context as _;
+use polyfs_args::data_options::DataOptions;
 use polyfs_args::kubernetes_options::{Agent, KubernetesCommand};
 use polyfs_cli_support::output;
 use polyfs_kubernetes::{HOST_DIR, agent, host};
@@ -10,9 +11,9 @@ use polyfs_supervisor::local_host::LocalHost;
 use crate::cluster::block_on;
 use crate::docker::{maintenance, recover, report};
 
-pub(crate) fn run(command: KubernetesCommand) -> anyhow::Result<()> {
+pub(crate) fn run(command: KubernetesCommand, data: DataOptions) -> anyhow::Result<()> {
     match command {
-        KubernetesCommand::Agent(options) => agent::run(&config(options)),
+        KubernetesCommand::Agent(options) => agent::run(&config(data, options)),
         KubernetesCommand::Host => host::run(),
         KubernetesCommand::Stop => {
             let host = local_host()?;
@@ -36,12 +37,13 @@ fn local_host() -> anyhow::Result<LocalHost> {
     )
 }
 
-fn config(options: Agent) -> agent::Config {
+fn config(data: DataOptions, options: Agent) -> agent::Config {
     let mut config = agent::Config::default();
     config.node_name = options.node_name;
     config.node_ip = Some(options.node_ip);
     config.kubelet_dir = options.kubelet_dir;
     config.host_path = options.host_dir;
+    config.disks = data.listed;
     config.waypoints = options.waypoint;
     config.fails_over = options.failover;
     config.node_flags = node_flags(options.capacity, options.headroom, options.http);

@@ -16,6 +16,7 @@ mod console;
 mod credentials;
 mod data_dir;
 mod data_disk;
+mod disks;
 mod docker;
 mod doctor;
 mod drain;
@@ -123,7 +124,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
     let format = invocation.format;
     match invocation.command {
         Command::Up(options) => up::run(&options)?,
-        Command::Node(Node::Run(options)) => node::run(&options)?,
+        Command::Node(Node::Run(options)) => disks::run(options, &invocation.data, node::run)?,
         Command::Node(Node::Admin(command)) => operator::node(&command)?,
         Command::Volume(command) => volume::run(&command)?,
         Command::Snapshot(command) => snapshot::run(&command)?,
@@ -152,8 +153,8 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Recover(options) => Reporter::run(format, |it| recover::run(&options, it))?,
         Command::Salvage(options) => Reporter::run(format, |it| salvage::run(&options, it))?,
         Command::ManPages { directory } => man_pages::write(&directory)?,
-        Command::Docker(command) => docker::run(command, &invocation.credentials)?,
-        Command::Kubernetes(command) => kubernetes::run(command)?,
+        Command::Docker(command) => docker::run(command, &invocation.credentials, invocation.data)?,
+        Command::Kubernetes(command) => kubernetes::run(command, invocation.data)?,
         Command::Completions { shell } => {
             output::print(polyfs_args::completions(shell).trim_end())?
         }

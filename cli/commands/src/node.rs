@@ -17,12 +17,7 @@ use crate::{cluster, mount, path_checks, waypoint};
 
 /// Runs until a signal arrives or the node fails.
 pub(crate) fn run(options: &NodeOptions) -> anyhow::Result<()> {
-    if is_unspecified(&options.listen) && options.advertise.is_none() {
-        return Err(usage(format!(
-            "peers cannot connect to --listen {}; add --advertise HOST:PORT with this machine's address",
-            options.listen
-        )));
-    }
+    check_address(options)?;
     if let Some(mountpoint) = &options.mount {
         // Report a bad mount point before starting the node.
         polyfs_fuse::check(mountpoint)?;
@@ -85,8 +80,18 @@ pub(crate) const fn headroom(flag: Option<values::Headroom>) -> Headroom {
     }
 }
 
+pub(crate) fn check_address(options: &NodeOptions) -> anyhow::Result<()> {
+    if is_unspecified(&options.listen) && options.advertise.is_none() {
+        return Err(usage(format!(
+            "peers cannot connect to --listen {}; add --advertise HOST:PORT with this machine's address",
+            options.listen
+        )));
+    }
+    Ok(())
+}
+
 /// `--advertise`, with the port of `--listen` if it has none.
-fn advertised_address(options: &NodeOptions) -> anyhow::Result<Option<String>> {
+pub(crate) fn advertised_address(options: &NodeOptions) -> anyhow::Result<Option<String>> {
     let Some(address) = &options.advertise else {
         return Ok(None);
     };

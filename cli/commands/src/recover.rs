@@ -135,13 +135,16 @@ fn inventories(paths: &BTreeSet<PathBuf>, reporter: &Reporter) -> anyhow::Result
     Ok((all, shards))
 }
 
-/// The inventory of the one stopped node in `paths`, and the content of its report file.
+/// The inventory of one stopped node in `paths`, with the addresses that any of them knows, and their report file.
 pub(crate) fn own_report(paths: &BTreeSet<PathBuf>) -> anyhow::Result<(Inventory, Vec<u8>)> {
     let locks = paths.iter().map(|path| stopped_nodes::lock(path));
     let _locks = locks.collect::<Result<Vec<_>, _>>()?;
     let mut report = inventories(paths, &Reporter::text())?;
     let bytes = encode(&report);
-    Ok((report.0.pop().context("there is no node")?, bytes))
+    let mut own = report.0.pop().context("there is no node")?;
+    own.addresses
+        .extend(report.0.into_iter().flat_map(|it| it.addresses));
+    Ok((own, bytes))
 }
 
 fn encode(report: &Report) -> Vec<u8> {

@@ -19,6 +19,9 @@ use polyfs_schema::waypoint::{Answer, Request};
 use crate::cluster;
 use crate::listen::warn_if_open;
 
+/// The state of `--serve-waypoint`, in a data directory.
+pub(crate) const NODE_STATE_FILE: &str = "waypoint/clusters";
+
 /// Serves until a signal arrives, or runs `forget`.
 pub(crate) fn run(options: &WaypointOptions) -> anyhow::Result<()> {
     match (&options.command, &options.listen) {
@@ -43,7 +46,7 @@ async fn run_at(listen: &str, state: Option<&Path>) -> anyhow::Result<()> {
 
 /// Starts the waypoint of `polyfs node --serve-waypoint`, if there is one. Returns the waypoints that the node uses.
 ///
-/// The caller holds the lock of the data directory, which covers the waypoint's state.
+/// A node holds the lock of the data directory, which covers the waypoint's state.
 pub(crate) async fn for_node(
     runtime: &TokioRuntime,
     options: &NodeOptions,
@@ -53,7 +56,7 @@ pub(crate) async fn for_node(
         return Ok(options.waypoint.clone());
     };
     let listen = listen.unwrap_or_else(|| at_port(&options.listen, WAYPOINT_PORT));
-    let (state, _lock) = state_file(&options.data.join("waypoint/clusters"))?;
+    let (state, _lock) = state_file(&options.data.join(NODE_STATE_FILE))?;
     // The new subdirectory must survive a power failure.
     std::fs::File::open(&options.data)?.sync_all()?;
     let bound: SocketAddr = serve(runtime, &listen, Some(state))
@@ -78,7 +81,7 @@ pub(crate) async fn for_node(
 }
 
 /// `HOST:PORT` with another port.
-fn at_port(address: &str, port: u16) -> String {
+pub(crate) fn at_port(address: &str, port: u16) -> String {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     format!("{host}:{port}")
 }

@@ -38,6 +38,13 @@ impl NodeImage {
     }
 }
 
+/// Whether the node in the directory at `path` has joined a cluster. This needs no lock.
+#[inline(never)]
+pub fn is_member(path: &Path) -> anyhow::Result<bool> {
+    let identity = polyfs_raft::identity::read(&ReadOnlyDir::new(path))?;
+    Ok(identity.is_some_and(|it| it.member.is_some()))
+}
+
 /// The layouts of the blocks that were sealed again since a replica in `images` stopped.
 #[inline(never)]
 pub fn resealed_layouts(images: Vec<NodeImage>) -> Result<ResealedLayouts, OfflineError> {

@@ -36,7 +36,8 @@ fn copy_to_memory(path: &Path) -> io::Result<File> {
     Ok(copy)
 }
 
-pub(crate) fn offer(worker: &mut Command) {
+/// Lets a child process find the copy.
+pub fn offer(worker: &mut Command) {
     if let Some((original, copy)) = KEPT.get() {
         let copy = format!("/proc/{}/fd/{}", std::process::id(), copy.as_raw_fd());
         worker.env(ORIGINAL, original).env(COPY, copy);
@@ -45,6 +46,12 @@ pub(crate) fn offer(worker: &mut Command) {
 
 /// The file to read in place of `path`.
 pub fn resolve(path: &Path) -> PathBuf {
+    if let Some((_, copy)) = KEPT
+        .get()
+        .filter(|(original, _)| original == path && !path.is_file())
+    {
+        return format!("/proc/self/fd/{}", copy.as_raw_fd()).into();
+    }
     match (std::env::var_os(ORIGINAL), std::env::var_os(COPY)) {
         (Some(original), Some(copy)) if original == path.as_os_str() && !path.is_file() => {
             copy.into()

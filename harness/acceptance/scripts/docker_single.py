@@ -1,4 +1,4 @@
-"""Tests the plugin on one engine without Swarm: docker_single.py basics|faults."""
+"""Tests the plugin on one engine without Swarm: docker_single.py basics|faults|disks."""
 
 import http.client
 import json
@@ -206,9 +206,34 @@ def boots(host: Host) -> None:
     host.sh("docker volume rm many1")
 
 
+def disks(host: Host) -> None:
+    def alive() -> list[int]:
+        nodes = host.status().get("nodes", [])
+        return [it["id"] for it in nodes if it["state"] == "alive"]
+
+    host.sh(f"""on_host mkdir /var/lib/{{a,b}}; on_host ln -s /var/lib/b /var/lib/link
+        {COMPOSE} down
+        docker run -d --name agent --network host -v /var/lib:/host -v /var/run/docker.sock:/var/run/docker.sock \
+            -e POLYFS_DATA=/var/lib/a,/var/lib/link,/var/lib/absent polyfs docker agent""")
+    until("a running plugin gets two more disks", lambda: alive() == [1, 2, 3])
+    assert (host.home / "lib/b/polyfs-node/state.redb").exists() and has_data(host)
+    assert "no directory /var/lib/absent" in (host.state / "plugin.log").read_text()
+
+    host.sh("polyfs node ok-to-stop n3 --wait")
+    host.sh("polyfs node drain n3 --force --wait; polyfs node remove n3")
+    until("its node has exited", lambda: len(host.processes("polyfs", "node")) == 3)
+    assert host.sh("polyfs docker rejoin").count("polyfs-node.old-1") == 1
+    until("only the removed disk has rejoined", lambda: alive() == [1, 2, 4])
+
+    host.sh("polyfs node ok-to-stop n1 --wait; polyfs docker stop")
+    host.sh(f"rm -r '{host.state}/node'; polyfs docker recover --yes")
+    until("two disks recover the cluster", lambda: alive() == [2, 4] and has_data(host))
+    assert not (host.state / "node").exists()
+
+
 if __name__ == "__main__":
     FAULTS = [stale_use_counts, crashes, failed_restart, outage, boots]
-    CASES = {"basics": [basics], "faults": FAULTS}
+    CASES = {"basics": [basics], "faults": FAULTS, "disks": [disks]}
     with network(1, "--bridge none --iptables=false") as (only,):
         for step in [install, *CASES[sys.argv[1]]]:
             step(only)

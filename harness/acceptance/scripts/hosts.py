@@ -6,6 +6,7 @@ namespaces, so its processes and mounts end with it. Prints a line per check.
 
 import contextlib
 import errno
+import fcntl
 import json
 import os
 import pty
@@ -309,7 +310,9 @@ def maintenance() -> None:
         for node in machine:
             stop(nodes[node])
         other = 3 if machine == [2] else 2
-        assert not json.loads(run(f"node ok-to-stop n{other} --json", 1).stdout)["ok_to_stop"]
+        assert not json.loads(run(f"node ok-to-stop n{other} --json", 1).stdout)[
+            "ok_to_stop"
+        ]
         assert store(number)
         nodes |= {node: start(words[node]) for node in machine}
     assert "n9" in run("node ok-to-stop n9 --wait", 1).stderr
@@ -322,13 +325,73 @@ def maintenance() -> None:
     passed("an unmounted disk is refused")
     sh("mount -o loop disk 3; rm -r 3/data")
     start(words[3])
-    until("a wiped host is refilled", lambda: status(waypoint)["codes"] == ["node_replaced"])
+    until(
+        "a wiped host is refilled",
+        lambda: status(waypoint)["codes"] == ["node_replaced"],
+    )
     run("node remove n3")
     run("node ok-to-stop n2 --wait")
     refusal = json.loads(run("node remove n2 --json --waypoint 10.9.0.2", 1).stdout)
     assert refusal["code"] == "last_waypoint", refusal
     assert all(map(is_intact, range(3)))
     passed("the last waypoint stays")
+
+
+def disks() -> None:
+    sh("mkdir lib a; mount --bind lib /var/lib; ln -s a link")
+    sh("truncate -s 2G disk; mkfs.ext4 -q disk; mount -o loop disk a")
+    words = "node --listen 127.0.0.1 --serve-waypoint"
+    for flags, text in (
+        ("--data a --data link", "the same data directory"),
+        ("--data a --data b --http 127.0.0.1:7789", "that of --serve-waypoint"),
+        ("--data a --data b --advertise h:65535", "exceed 65535"),
+    ):
+        assert text in run(f"{words} {flags}", 2).stderr
+    passed("duplicates and overlapping ports are refused")
+
+    def alive() -> dict[int, int]:
+        lines = [it for it in status("127.0.0.1")["nodes"] if it["state"] == "alive"]
+        return {int(it["address"][-4:]): it["id"] for it in lines}
+
+    host = start(f"{words} --data a")
+    cluster = status("127.0.0.1")["cluster_id"]
+    stop(host)
+    Path("node.toml").write_text("data = ['b', 'c', 'a']")
+    host = start(f"{words} --config node.toml --mount m")
+    until("new disks join the old one", lambda: len(alive()) == 3)
+    before = alive()
+    assert before[7793] == 1 and status("127.0.0.1")["cluster_id"] == cluster
+    assert host.stdout and host.stdout.readline().startswith("mounted") and store(0)
+    run("node ok-to-stop n1 --wait")
+    stop(host)
+
+    sh("umount a")
+    os.environ["POLYFS_DATA"] = "a,b,c"
+    host = start(words)
+    others = {7792: before[7791], 7793: before[7792]}
+    until("reordered disks start without the first", lambda: alive() == others)
+    assert "/a is not mounted" in log() and not os.listdir("a")
+    start("mount m")
+    sh("mount -o loop disk a")
+    until("a late disk starts", lambda: alive() == others | {7791: 1})
+    run("node ok-to-stop n1 --wait")
+    shutdown, no_log_flush = 0x8004587D, struct.pack("I", 2)
+    descriptor = os.open("a", os.O_RDONLY)
+    assert os.fstat(descriptor).st_dev != os.stat(".").st_dev
+    fcntl.ioctl(descriptor, shutdown, no_log_flush)
+    os.close(descriptor)
+    assert store(1) and is_intact(0)
+    until("a failed disk stops only its node", lambda: alive() == others)
+    run("umount m")
+    host.kill()
+    until("the nodes end with their parent", lambda: not sh("ss -Htln"))
+
+    with Process([BINARY, *words.split(), "--data-list=a,new"], text=True) as lone:
+        time.sleep(8)
+        found = status("127.0.0.1")["cluster_id"]
+        stop(lone)
+    assert found is None
+    passed("an empty disk beside a failed one starts no cluster")
 
 
 def main() -> None:
@@ -338,7 +401,7 @@ def main() -> None:
     sh(
         "umount -alci -t fuse.polyfs,fuse || true; ip link set lo up; mkdir m; touch log"
     )
-    cases = values, names, btrfs, fallocate, mountpoint, unit, maintenance
+    cases = values, names, btrfs, fallocate, mountpoint, unit, maintenance, disks
     try:
         {case.__name__: case for case in cases}[CASE]()
     finally:

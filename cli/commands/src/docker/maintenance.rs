@@ -4,7 +4,7 @@ use std::fs::TryLockError;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use futures::future::select_ok;
+use futures::future::{join_all, select_ok};
 use polyfs_access::status::{Known, look};
 use polyfs_cli_support::output;
 use polyfs_connect::cluster::{ClusterAddress, reach};
@@ -12,9 +12,11 @@ use polyfs_master::controller::health::Verdict;
 use polyfs_master::status::{ClusterStatus, NodeState};
 use polyfs_net::links::cluster_at;
 use polyfs_net::runtime::Net as _;
-use polyfs_runtime_tokio::{SocketNet, TokioRuntime, lock_data_dir, lock_data_dir_shared};
+use polyfs_runtime_tokio::{
+    LockError, SocketNet, TokioRuntime, lock_data_dir, lock_data_dir_shared,
+};
 use polyfs_schema::host::Installation;
-use polyfs_supervisor::local_host::{LocalHost, Maintenance};
+use polyfs_supervisor::local_host::{Disk, LocalHost, Maintenance};
 use tokio::time::sleep;
 
 use super::exchange;
@@ -38,7 +40,9 @@ pub(crate) async fn until_started() {
             host.tool()
         );
         while host.is_stopped() {
-            stand_in(&host).await;
+            if !crate::disks::is_child() {
+                stand_in(&host).await;
+            }
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -72,21 +76,26 @@ pub(crate) async fn until_stopped() -> anyhow::Error {
     anyhow::anyhow!(STOPPED)
 }
 
-/// Returns when the node has released its data directory.
+/// Returns when the nodes have released their data directories.
 pub(crate) async fn stop(host: &LocalHost, maintenance: &Maintenance) -> anyhow::Result<()> {
+    let disks = host.disks()?;
     maintenance.stop_node()?;
     let deadline = Instant::now() + STOP_TIMEOUT;
     loop {
         // A node that is just starting takes the lock in the meantime.
         sleep(POLL_INTERVAL).await;
-        match lock_data_dir_shared(&host.node_data()) {
-            Ok(_) => return Ok(()),
-            Err(TryLockError::WouldBlock) => ensure!(
+        let mut errors = disks
+            .iter()
+            .filter_map(|it| lock_data_dir_shared(&it.data).err());
+        // One failed disk must not prevent the maintenance of the others.
+        match errors.find(|it| disks.len() == 1 || matches!(it, TryLockError::WouldBlock)) {
+            None => return Ok(()),
+            Some(TryLockError::WouldBlock) => ensure!(
                 Instant::now() < deadline,
                 "the node has not stopped within {STOP_TIMEOUT:?}; it may be hung, or still run an earlier release. Restart {} on this host, and run this command again",
                 supervisor(host)
             ),
-            Err(TryLockError::Error(error)) => return Err(error).context("cannot lock the data"),
+            Some(TryLockError::Error(error)) => return Err(error).context("cannot lock the data"),
         }
     }
 }
@@ -101,17 +110,19 @@ fn supervisor(host: &LocalHost) -> &'static str {
 
 /// Returns when the node serves.
 pub(crate) async fn start(host: &LocalHost, maintenance: &Maintenance) -> anyhow::Result<()> {
+    let disks = host.disks()?;
     maintenance.start_node()?;
-    await_node(host, String::new()).await
+    await_node(host, &disks, String::new()).await
 }
 
-/// Shows why the node does not serve yet, except for the reason `shown`.
-async fn await_node(host: &LocalHost, mut shown: String) -> anyhow::Result<()> {
-    let (runtime, address) = (TokioRuntime::new(), host.node_address()?);
+/// Waits for the node of one of `disks`. Shows why none serves yet, except for the reason `shown`.
+async fn await_node(host: &LocalHost, disks: &[Disk], mut shown: String) -> anyhow::Result<()> {
+    let runtime = TokioRuntime::new();
     let (started, mut responses) = (Instant::now(), 0);
     let mut plugin_seen = started;
     loop {
-        if cluster_at(&runtime, &address).await.is_ok() {
+        let probes = disks.iter().map(|it| cluster_at(&runtime, &it.address));
+        if join_all(probes).await.iter().any(Result::is_ok) {
             responses += 1;
             if responses == RESPONSES_MIN {
                 return Ok(());
@@ -147,31 +158,41 @@ async fn await_node(host: &LocalHost, mut shown: String) -> anyhow::Result<()> {
     }
 }
 
-/// Replaces the node with a new one. Only a cluster that serves all data without the old one can fill it.
+/// Replaces the host's nodes that are down with new ones. Only a cluster that serves all data without them can fill those.
 pub(crate) async fn rejoin(host: &LocalHost) -> anyhow::Result<()> {
-    let (maintenance, address) = (host.maintain()?, host.node_address()?);
+    let (maintenance, mut disks) = (host.maintain()?, host.disks()?);
     let Some(status) = available_status(host).await? else {
         bail!(
             "nothing was changed: the cluster is unavailable, and may need this host's data; see `polyfs status`"
         );
     };
-    let old: Vec<_> = status
+    let own = status
         .nodes
         .iter()
-        .filter(|node| node.address == address)
-        .collect();
+        .filter(|node| disks.iter().any(|it| it.address == node.address));
     let is_down = |state| matches!(state, NodeState::Silent | NodeState::Dead);
-    if let Some(node) = old.iter().find(|node| !is_down(node.state)) {
+    let (old, running): (Vec<_>, Vec<_>) = own.partition(|node| is_down(node.state));
+    disks.retain(|disk| running.iter().all(|node| node.address != disk.address));
+    if let Some(node) = running.first().filter(|_| disks.is_empty()) {
         bail!(
             "nothing was changed: this host is a running member, as node {}. To replace it anyway, run `polyfs {} stop` and wait 10 s",
             node.id,
             host.tool()
         );
     }
-    stop(host, &maintenance).await?;
-    if host.node_data().exists() {
-        let _lock = lock_data_dir(&host.node_data())?;
-        let aside = maintenance.set_data_aside()?;
+    if running.is_empty() {
+        stop(host, &maintenance).await?;
+    }
+    for disk in disks.iter().filter(|it| it.data.exists()) {
+        // A failing node takes the lock for a moment at each retry.
+        let deadline = Instant::now() + PLUGIN_TIMEOUT;
+        let _lock = loop {
+            match lock_data_dir(&disk.data) {
+                Err(LockError::InUse(_)) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                result => break result?,
+            }
+        };
+        let aside = maintenance.set_aside(&disk.data)?;
         output::print(&format!(
             "the old data is in {}; delete it when `polyfs status` reports ok, unless you want to salvage from it",
             aside.display()
@@ -180,7 +201,7 @@ pub(crate) async fn rejoin(host: &LocalHost) -> anyhow::Result<()> {
     // The plugin repeats the old node's failure until the new one is ready.
     let outdated = host.pending().await.ok().flatten().unwrap_or_default();
     maintenance.start_node()?;
-    await_node(host, outdated).await?;
+    await_node(host, &disks, outdated).await?;
     output::print("this host has joined as a new node")?;
     for node in old {
         let id = node.id;

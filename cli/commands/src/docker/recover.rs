@@ -48,7 +48,20 @@ struct Agreement {
 
 pub(crate) fn run(host: &LocalHost, options: &docker_options::Recover) -> anyhow::Result<()> {
     let (maintenance, tool) = (host.maintain()?, host.tool());
-    let paths = stopped_nodes::directories(&[host.node_data()])
+    let all = host.disks()?.into_iter().map(|it| it.data);
+    let (mut readable, lost): (Vec<_>, Vec<_>) =
+        all.partition(|it| offline::is_member(it).unwrap_or(false));
+    if readable.is_empty() {
+        readable = lost;
+    } else {
+        for path in lost {
+            output::notice(&format!(
+                "leaving out {}, which is empty or unreadable",
+                path.display()
+            ));
+        }
+    }
+    let paths = stopped_nodes::directories(&readable)
         .with_context(|| format!("this host has no data to recover; run `polyfs {tool} rejoin` after the others have recovered"))?;
     let was_stopped = host.is_stopped();
     if !host.recovery_dir().exists() {
@@ -114,7 +127,7 @@ fn rebuild(
         None => cluster::block_on(agree(host, maintenance, paths))?,
     };
     let options = recovery_options::Recover {
-        data: vec![host.node_data()],
+        data: paths.iter().cloned().collect(),
         export: None,
         reports: agreement.reports,
         dry_run: false,
@@ -166,10 +179,11 @@ async fn search(
     let (end, mut shown) = (Instant::now() + SEARCH_TIME, String::new());
     let others = own.addresses.iter().filter(|(node, _)| **node != own.node);
     let mut candidates: Members = others.map(|(_, address)| address.clone()).collect();
+    candidates.extend(Vec::from_iter(candidates.iter().map(|it| survivor_of(it))));
     let own_address = host.node_address()?;
     loop {
         candidates.extend(shared.lock().iter().flat_map(|it| it.members().clone()));
-        candidates.remove(&own_address);
+        candidates.retain(|it| survivor_of(it) != own_address);
         let is_last_search = Instant::now() >= end || candidates.is_empty();
         let contacts = candidates.iter().map(|at| exchange::contact(at, shared));
         let contacts = join_all(contacts).await;
@@ -182,7 +196,7 @@ async fn search(
                         return follow(host, address, other);
                     }
                     Contact::Node(other) if other != own.cluster => {}
-                    Contact::Node(_) | Contact::Preparing => survivors.add(address),
+                    Contact::Node(_) | Contact::Preparing => survivors.add(&survivor_of(address)),
                     Contact::Other => {}
                 }
             }
@@ -207,6 +221,11 @@ async fn search(
         }
         tokio::time::sleep(ROUND_INTERVAL).await;
     }
+}
+
+/// A host takes part for all its disks, at the first one's port.
+fn survivor_of(node_address: &str) -> String {
+    crate::waypoint::at_port(node_address, polyfs_supervisor::settings::NODE_PORT)
 }
 
 fn commit(maintenance: &Maintenance, survivors: &mut Survivors) -> anyhow::Result<()> {

@@ -38,6 +38,13 @@ pub(super) const FAULTS: TestCase = TestCase {
     ..SINGLE
 };
 
+pub(super) const DISKS: TestCase = TestCase {
+    id: "docker-disks",
+    title: "one engine: a running plugin gets a list of disks, one rejoins, and two recover the cluster",
+    run: |context| script(context, "docker_single.py", "disks"),
+    ..FAULTS
+};
+
 pub(super) const SWARM: TestCase = TestCase {
     id: "swarm",
     title: "three engines and one stack file: PostgreSQL fails over, a host joins, all reboot, and an update fails no call",

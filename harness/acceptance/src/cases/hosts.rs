@@ -48,6 +48,13 @@ pub(super) const MAINTENANCE: TestCase = TestCase {
     ..FALLOCATE
 };
 
+pub(super) const DISKS: TestCase = TestCase {
+    id: "host-disks",
+    title: "one command runs three disks, which are added, reordered, unmounted and fail one by one",
+    run: |context| case(context, "disks"),
+    ..FALLOCATE
+};
+
 pub(super) const MOUNTPOINT: TestCase = TestCase {
     id: "host-mountpoint",
     title: "writes under a mount that has ended are rejected or explained",

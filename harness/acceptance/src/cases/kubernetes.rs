@@ -89,6 +89,13 @@ pub(super) const BACKUP: TestCase = TestCase {
     ..CLAIMS
 };
 
+pub(super) const DRAIN: TestCase = TestCase {
+    id: "kubernetes-drain",
+    title: "three nodes: an unmounted disk is refused, and a drain waits until a wiped node's two disks are refilled",
+    run: |context| script(context, "kubernetes_drain.py", "drain"),
+    ..CLAIMS
+};
+
 pub(super) const MANUAL: TestCase = TestCase {
     id: "kubernetes-manual",
     title: "three nodes: the manual's commands install, rotate the secret, remove a node and replace a host pod",

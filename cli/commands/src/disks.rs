@@ -1,0 +1,185 @@
+//! `polyfs node` with several data directories: runs one child process for each, so that a disk fails alone.
+//!
+//! This process serves the waypoint and restarts the children. It exits when all of them have failed.
+
+mod assignment;
+mod probe;
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use futures::future::join_all;
+use polyfs_args::NodeOptions;
+use polyfs_args::data_options::DataOptions;
+use polyfs_cli_support::output::usage;
+use polyfs_cli_support::signals;
+use polyfs_daemon::node::JoinError;
+use polyfs_runtime_tokio::TokioRuntime;
+use polyfs_supervisor::host_disks;
+use polyfs_supervisor::local_host::LocalHost;
+use polyfs_supervisor::service::Service;
+
+use crate::docker::maintenance;
+use crate::{cluster, node, path_checks, waypoint};
+use assignment::Assignment;
+use probe::Content;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long after the first node the others may delay the `ready` line. A disk may hang.
+const READY_WAIT: Duration = Duration::from_secs(10);
+
+/// Whether another `polyfs node` started this process for one of its disks.
+pub(crate) fn is_child() -> bool {
+    Assignment::inherited().is_some()
+}
+
+/// The number of nodes that share this command's resources.
+pub(crate) fn count() -> u16 {
+    Assignment::inherited().map_or(1, |it| it.count)
+}
+
+/// Calls `run_one` if this process has one directory, and otherwise supervises the children.
+pub(crate) fn run(
+    mut options: NodeOptions,
+    data: &DataOptions,
+    run_one: impl FnOnce(&NodeOptions) -> Result<()>,
+) -> Result<()> {
+    if let Some(assignment) = Assignment::inherited() {
+        assignment.enter(&mut options)?;
+    } else if data.all().len() > 1 {
+        node::check_address(&options)?;
+        return cluster::block_on(serve(options, data));
+    }
+    run_one(&options)
+}
+
+async fn serve(mut options: NodeOptions, data: &DataOptions) -> Result<()> {
+    maintenance::until_started().await;
+    let directories = match LocalHost::detect() {
+        Some(host) if data.repeated == [host.node_data()] => {
+            host_disks::directories(host.dir(), &data.listed)
+        }
+        _ => data.all(),
+    };
+    let mut end = signals::listen()?;
+    let runtime = TokioRuntime::new();
+    let assignments = tokio::select! {
+        () = end.wait() => return Ok(()),
+        assignments = prepare(&runtime, &mut options, &directories) => assignments?,
+    };
+    let child = |assignment: Assignment| Child {
+        service: Service::new(format!("node in {}", assignment.data.display())),
+        assignment,
+    };
+    let mut children = Vec::from_iter(assignments.into_iter().map(child));
+    let result = tokio::select! {
+        biased;
+        () = end.wait() => Ok(()),
+        reason = maintenance::until_stopped() => Err(reason),
+        result = supervise(&mut children, options.mount.is_some()) => result,
+    };
+    // The mount may need the other nodes to save its writes.
+    for mounts in [true, false] {
+        let due = children
+            .iter_mut()
+            .filter(|it| it.assignment.mounts == mounts);
+        join_all(due.map(|it| it.service.stop())).await;
+    }
+    result
+}
+
+/// Checks the directories and ports, and starts the waypoint.
+async fn prepare(
+    runtime: &TokioRuntime,
+    options: &mut NodeOptions,
+    directories: &[PathBuf],
+) -> Result<Vec<Assignment>> {
+    let count = assignment::check_ports(options, directories.len())?;
+    let disks = probe::all(directories).await?;
+    let is_usable = |index: &usize| disks[*index].content.is_usable();
+    let mut usable = Vec::from_iter((0..disks.len()).filter(is_usable));
+    if let Some(mountpoint) = &options.mount {
+        polyfs_fuse::check(mountpoint)?;
+        for index in &usable {
+            path_checks::check(&directories[*index], mountpoint)?;
+        }
+    }
+    let has = |content| disks.iter().any(|it| it.content == content);
+    let may_have_cluster = has(Content::Member) || has(Content::Unknown);
+    if !may_have_cluster && options.waypoint.is_empty() && options.serve_waypoint.is_none() {
+        return Err(usage(JoinError::NoWaypoint.to_string()));
+    }
+    if may_have_cluster && !has(Content::Member) && !options.join_only {
+        tracing::warn!(
+            "a disk cannot be read and may belong to a cluster, so the others only join an existing one"
+        );
+    }
+    usable.sort_by_key(|index| !disks[*index].has_waypoint_state);
+    let main = usable.first().copied().unwrap_or_default();
+    options.data.clone_from(&directories[main]);
+    if usable.is_empty() && options.serve_waypoint.is_some() {
+        crate::data_disk::check(&options.data)?;
+    }
+    let advertised = node::advertised_address(options)?;
+    let advertised = advertised.as_ref().unwrap_or(&options.listen);
+    let waypoints = waypoint::for_node(runtime, options, advertised).await?;
+    let assign = |(index, data): (u16, &PathBuf)| Assignment {
+        data: data.into(),
+        index,
+        count,
+        parent: std::process::id(),
+        waypoints: waypoints.clone(),
+        join_only: may_have_cluster,
+        mounts: options.mount.is_some() && usize::from(index) == main,
+    };
+    Ok((0..count).zip(directories).map(assign).collect())
+}
+
+struct Child {
+    assignment: Assignment,
+    service: Service,
+}
+
+/// Returns only with an error.
+async fn supervise(children: &mut [Child], has_mount: bool) -> Result<()> {
+    let (mut first_ready, mut announced) = (None::<Instant>, Vec::new());
+    loop {
+        for Child {
+            assignment,
+            service,
+        } in &mut *children
+        {
+            assignment.join_only |= first_ready.is_some();
+            let mut command = assignment.command()?;
+            if has_mount {
+                // Ctrl-C must not reach all children at once.
+                command.process_group(0);
+            }
+            if let Err(error) = service.poll(command).await {
+                tracing::error!("{error:#}");
+            }
+        }
+        let services = || children.iter().map(|it| &it.service);
+        let failures = services().filter_map(|it| Some(it.uptime().err()?.to_string()));
+        ensure!(
+            services().any(Service::is_running),
+            "{}",
+            Vec::from_iter(failures).join("; ")
+        );
+        let lines = Vec::from_iter(services().flat_map(Service::status_lines));
+        if !lines.is_empty()
+            && (first_ready.get_or_insert_with(Instant::now).elapsed() > READY_WAIT
+                || !services().any(Service::is_starting))
+        {
+            // Scripts expect one `ready` and one `mounted`, as from a single node.
+            for (word, what) in lines.iter().filter_map(|line| line.split_once(' ')) {
+                if !announced.iter().any(|it| it == word) {
+                    announced.push(word.to_owned());
+                    signals::announce(word, what)?;
+                }
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

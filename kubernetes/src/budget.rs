@@ -1,0 +1,225 @@
+//! Opens the PodDisruptionBudget of the [guards](crate::guard) while the cordoned nodes may stop.
+//!
+//! It is otherwise closed, so a drain waits if no leader runs. An open budget permits one eviction, and Kubernetes admits only
+//! one of several concurrent drains. The leader cannot tell which, so each cordoned node must be able to stop.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use polyfs_supervisor::health::Status;
+use polyfs_supervisor::host_dir::HostDir;
+use polyfs_supervisor::stop_gate::check_host;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use crate::api::{Api, Kind};
+use crate::cache::Cache;
+use crate::objects::{Budget, Deployment, Node, Pod};
+use crate::{events, guard};
+
+const NAME: &str = "polyfs";
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Between rounds while no node is cordoned, and between events.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+const CONCURRENT_CHECKS: usize = 8;
+
+#[derive(PartialEq, Eq)]
+struct Guard {
+    address: IpAddr,
+    is_running: bool,
+    is_cordoned: bool,
+    is_node_ready: bool,
+}
+
+/// By the name of their node.
+type Guards = BTreeMap<String, Guard>;
+
+/// Never returns.
+pub(crate) async fn run(api: &Api, dir: &HostDir, nodes: &Cache<Node>) {
+    let namespace = guard::namespace(api);
+    let keeper = BudgetKeeper {
+        api,
+        dir,
+        nodes,
+        namespace,
+    };
+    loop {
+        if let Err(error) = keeper.round().await {
+            tracing::info!("cannot maintain the PodDisruptionBudget: {error:#}");
+            let _retried_next_round = keeper.set_open(false).await;
+            sleep(RETRY_INTERVAL).await;
+            keeper.until_cordoned().await;
+        }
+    }
+}
+
+struct BudgetKeeper<'a> {
+    api: &'a Api,
+    dir: &'a HostDir,
+    nodes: &'a Cache<Node>,
+    namespace: String,
+}
+
+impl BudgetKeeper<'_> {
+    /// Closes the budget, and then decides for as long as the guards stay as they are.
+    async fn round(&self) -> Result<()> {
+        self.set_open(false).await?;
+        let guards = self.guards().await?;
+        self.prune(&guards).await?;
+        if !guards.values().any(Guard::awaits_eviction) {
+            sleep(RETRY_INTERVAL).await;
+            self.until_cordoned().await;
+            return Ok(());
+        }
+        let until_changed = async {
+            while self.guards().await? == guards {
+                sleep(POLL_INTERVAL).await;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            result = until_changed => result,
+            result = self.decide(&guards) => result,
+        }
+    }
+
+    /// Waits until some node is cordoned, for at most [`IDLE_INTERVAL`].
+    async fn until_cordoned(&self) {
+        let end = Instant::now() + IDLE_INTERVAL;
+        while Instant::now() < end && self.nodes.filter(Node::is_cordoned).is_empty() {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns only with an error.
+    async fn decide(&self, guards: &Guards) -> Result<()> {
+        let mut next_event = Instant::now();
+        loop {
+            let result = self.check(guards).await;
+            let budget = self.set_open(result.is_ok()).await?;
+            if let Err(reason) = result {
+                if Instant::now() >= next_event {
+                    next_event = Instant::now() + IDLE_INTERVAL;
+                    let message = format!("{reason:#}");
+                    events::warning(
+                        self.api,
+                        Kind::BUDGET,
+                        &budget.metadata,
+                        "DrainBlocked",
+                        &message,
+                    )
+                    .await;
+                }
+                self.prune(guards).await?;
+                sleep(RETRY_INTERVAL).await;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn check(&self, guards: &Guards) -> Result<()> {
+        // A drained node still serves, but may stop at any moment.
+        if let Some((name, _)) = guards.iter().find(|(_, it)| !it.is_running) {
+            bail!(
+                "the guard of {name} is not running; if that node was drained, uncordon or delete it first"
+            );
+        }
+        let status = Status::fetch(self.dir).await?;
+        let waiting = stream::iter(guards.values().filter(|it| it.awaits_eviction()));
+        let checks = waiting.map(|it| check_host(self.dir, &status, it.address));
+        checks
+            .buffer_unordered(CONCURRENT_CHECKS)
+            .try_collect()
+            .await
+    }
+
+    async fn set_open(&self, is_open: bool) -> Result<Budget> {
+        let wanted = json!(u8::from(is_open));
+        loop {
+            let Some(budget) = self
+                .api
+                .get::<Budget>(Kind::BUDGET, &self.namespace, NAME)
+                .await?
+            else {
+                bail!("it does not exist; apply this release's manifest");
+            };
+            let patch = json!({"spec": {"maxUnavailable": wanted}});
+            if budget.spec["maxUnavailable"] == wanted
+                || self
+                    .api
+                    .patch(Kind::BUDGET, &budget.metadata, patch)
+                    .await?
+            {
+                return Ok(budget);
+            }
+        }
+    }
+
+    async fn guards(&self) -> Result<Guards> {
+        let pods = self
+            .api
+            .list_in::<Pod>(Kind::POD, &self.namespace, "")
+            .await?;
+        let mut guards = Guards::new();
+        for pod in pods.items.iter().filter(|it| !it.metadata.is_deleted()) {
+            let address = pod
+                .metadata
+                .annotation(guard::ADDRESS_KEY)
+                .and_then(|it| it.parse().ok());
+            let Some((name, address)) = pod.metadata.annotation(guard::NODE_KEY).zip(address)
+            else {
+                continue;
+            };
+            let node = self.nodes.get("", name).unwrap_or_default();
+            let guard = Guard {
+                address,
+                is_running: pod.status.phase == "Running",
+                is_cordoned: node.is_cordoned(),
+                is_node_ready: node.readiness() == Some("True"),
+            };
+            if guard.is_running || !guards.contains_key(name) {
+                guards.insert(name.into(), guard);
+            }
+        }
+        Ok(guards)
+    }
+
+    /// Deletes the guards of deleted nodes, and of cordoned or failed ones without data. That frees their share of the budget,
+    /// which must therefore be closed.
+    async fn prune(&self, guards: &Guards) -> Result<()> {
+        let (api, mut status) = (self.api, None);
+        for (name, guard) in guards
+            .iter()
+            .filter(|(_, it)| it.is_cordoned || !it.is_node_ready)
+        {
+            if api.get::<Node>(Kind::NODE, "", name).await?.is_some() {
+                if status.is_none() {
+                    status = Status::fetch(self.dir).await.ok();
+                }
+                if !status
+                    .as_ref()
+                    .is_some_and(|it| it.is_vacated(guard.address))
+                {
+                    continue;
+                }
+            }
+            if let Some(found) = api
+                .get::<Deployment>(Kind::DEPLOYMENT, &self.namespace, name)
+                .await?
+            {
+                api.delete(Kind::DEPLOYMENT, &found.metadata, None).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Guard {
+    const fn awaits_eviction(&self) -> bool {
+        self.is_cordoned && self.is_running
+    }
+}

@@ -1,0 +1,136 @@
+//! Keeps an idle *guard* pod on this storage node, because `kubectl drain` skips the pods of DaemonSets.
+//!
+//! The [budget](crate::budget) decides when a guard may be evicted. Its successor is pending until the node is uncordoned.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use polyfs_supervisor::host_dir::HostDir;
+use serde::de::IgnoredAny;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::agent::Config;
+use crate::api::{Api, Kind};
+use crate::discovery::COMPONENT_LABEL;
+use crate::objects::Node;
+
+/// Annotations of a guard: the names of its node and Deployment, and that node's address.
+pub(crate) const NODE_KEY: &str = "polyfs/node";
+pub(crate) const ADDRESS_KEY: &str = "polyfs/address";
+const JOIN_INTERVAL: Duration = Duration::from_secs(1);
+const INTERVAL: Duration = Duration::from_secs(20);
+/// Kubernetes sets and clears these taints with a node's conditions.
+const CONDITION_PREFIX: &str = "node.kubernetes.io/";
+const PRESSURES: [&str; 3] = ["disk-pressure", "memory-pressure", "pid-pressure"];
+
+/// Guards have their own, so that the right to create them gives no access to Secrets or privileged pods.
+pub(crate) fn namespace(api: &Api) -> String {
+    format!("{}-guards", api.namespace)
+}
+
+/// Never returns.
+pub(crate) async fn run(api: &Api, dir: &HostDir, config: &Config) {
+    while !dir.has_joined() {
+        sleep(JOIN_INTERVAL).await;
+    }
+    let (mut guard, mut has_failed) = (Guard::default(), false);
+    loop {
+        let result = guard.reconcile(api, config).await;
+        if let (Err(error), false) = (&result, has_failed) {
+            tracing::warn!(
+                "cannot guard this node against `kubectl drain`; apply this release's manifest: {error:#}"
+            );
+        }
+        has_failed = result.is_err();
+        sleep(INTERVAL).await;
+    }
+}
+
+#[derive(Default)]
+struct Guard {
+    image: Value,
+    applied: Value,
+}
+
+impl Guard {
+    async fn reconcile(&mut self, api: &Api, config: &Config) -> Result<()> {
+        let (name, namespace) = (&config.node_name, &namespace(api));
+        let node = api.get::<Node>(Kind::NODE, "", name).await?;
+        let node = node.filter(|it| !it.is_cordoned() && it.readiness() == Some("True"));
+        let Some((node, address)) = node.zip(config.node_ip) else {
+            return Ok(());
+        };
+        if self.image.is_null() {
+            self.image = own_image(api, name).await?;
+        }
+        let wanted = deployment(&node, address, &self.image);
+        let found = api
+            .get::<IgnoredAny>(Kind::DEPLOYMENT, namespace, name)
+            .await?;
+        if found.is_none() || wanted != self.applied {
+            api.apply(Kind::DEPLOYMENT, namespace, name, wanted.clone())
+                .await?;
+            self.applied = wanted;
+        }
+        Ok(())
+    }
+}
+
+/// The node already has that image.
+async fn own_image(api: &Api, node: &str) -> Result<Value> {
+    let selector = format!("metadata.namespace={},spec.nodeName={node}", api.namespace);
+    let pods = api.list::<Value>(Kind::POD, &selector).await?.items;
+    let agent = pods
+        .iter()
+        .find(|pod| pod["metadata"]["labels"][COMPONENT_LABEL] == "agent");
+    let containers = &agent.context("this node has no agent pod")?["spec"]["containers"];
+    let container = containers
+        .as_array()
+        .into_iter()
+        .flatten()
+        .find(|it| it["name"] == "agent");
+    Ok(container.context("the pod has no container named agent")?["image"].clone())
+}
+
+fn deployment(node: &Node, address: IpAddr, image: &Value) -> Value {
+    let name = &node.metadata.name;
+    // A node's name may be too long for a label.
+    let hash = name.bytes().fold(0_u64, |sum, byte| {
+        sum.wrapping_mul(257).wrapping_add(byte.into())
+    });
+    let labels = json!({"app.kubernetes.io/name": "polyfs", COMPONENT_LABEL: "guard", "polyfs/guard": format!("{hash:x}")});
+    // No toleration means "all taints except a cordon".
+    let taints = node.spec.taints.iter().map(|it| it.key.clone());
+    let tolerations = taints
+        .filter(|key| !key.starts_with(CONDITION_PREFIX))
+        .chain(PRESSURES.map(|it| format!("{CONDITION_PREFIX}{it}")))
+        .map(|key| json!({"operator": "Exists", "key": key}))
+        .chain([json!({"operator": "Exists", "effect": "NoExecute"})]);
+    let term =
+        json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [name]}]});
+    let container = json!({
+        "name": "guard",
+        "image": image,
+        "imagePullPolicy": "IfNotPresent",
+        // The image has no sleep(1).
+        "command": ["/bin/sh", "-c", "trap exit TERM; read -r line"],
+        "stdin": true,
+        "resources": {"requests": {"memory": "4Mi"}},
+        "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
+    });
+    let pod = json!({
+        "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}},
+        "automountServiceAccountToken": false,
+        "containers": [container],
+        "enableServiceLinks": false,
+        "priorityClassName": "system-node-critical",
+        "securityContext": {"runAsNonRoot": true, "runAsUser": 65534, "seccompProfile": {"type": "RuntimeDefault"}},
+        // The drain of a dead node must not wait for its kubelet.
+        "terminationGracePeriodSeconds": 0,
+        "tolerations": Vec::from_iter(tolerations),
+    });
+    let metadata = json!({"labels": labels, "annotations": {NODE_KEY: name, ADDRESS_KEY: address}});
+    json!({"spec": {"revisionHistoryLimit": 0, "selector": {"matchLabels": labels}, "template": {"metadata": metadata, "spec": pod}}})
+}
