@@ -49,6 +49,13 @@ pub(super) const MAINTENANCE: TestCase = TestCase {
     ..FALLOCATE
 };
 
+pub(super) const DISKS: TestCase = TestCase {
+    id: "host-disks",
+    title: "one command runs three disks, which are added, reordered, unmounted and fail one by one",
+    run: |context| case(context, "disks"),
+    ..FALLOCATE
+};
+
 pub(super) const ROLLING: TestCase = TestCase {
     id: "rolling-postgres",
     title: "PostgreSQL works while each machine is restarted and then replaced, one of them behind a slow link",
