@@ -110,6 +110,7 @@ impl Handover {
             .delegations
             .continue_after(record.last_delegation);
         parts.metadata.views.set_generation(record.view_generation);
+        parts.metadata.hints.set_clock(parts.env.now.wall);
         parts.metadata.hints.observe_time(record.latest_time);
         parts.metadata.hints.paths.root = Some(root);
         snapshot::import(&mut parts.content_context(), root, record.content);

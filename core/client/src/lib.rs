@@ -249,6 +249,7 @@ impl Client {
     /// Handles one input.
     pub fn handle_input(&mut self, now: Now, input: Input) {
         self.parts.env.now = now;
+        self.parts.metadata.hints.set_clock(now.wall);
         self.handover.handle(&mut self.parts, input);
     }
 

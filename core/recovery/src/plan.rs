@@ -277,7 +277,8 @@ impl<'a> Regions<'a> {
             for source in &chosen.sources {
                 let time = offline::last_entry_time(source.extract)?;
                 let node = nodes.entry(source.on.node).or_default();
-                node.is_behind |= time < *freshest.get_or_insert(time);
+                let stamp = offline::last_entry_stamp(source.extract)?;
+                node.is_behind |= stamp < *freshest.get_or_insert(stamp);
                 node.node_time = node.node_time.max(time);
             }
         }

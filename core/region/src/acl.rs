@@ -84,7 +84,7 @@ pub(super) fn set(
         }
         (AclKind::Default, _) => return answer(Err(FsError::Access)),
     }
-    inode.touch(cx.time);
+    cx.touch(state, &mut inode)?;
     inode::put(state, ino, &inode)?;
     answer(Ok(MetaReply::Done))
 }

@@ -21,7 +21,7 @@ use polyfs_schema::request::{
 use polyfs_schema::txn::TxnReply;
 use polyfs_schema::volume::{VolumeAction, VolumeOp};
 
-use super::clock::EntryContext;
+use super::clock::{self, EntryContext};
 use super::plan::{Plan, plan};
 use super::record;
 use super::session::Status;
@@ -92,6 +92,7 @@ fn execute(
     if let Some(lease) = dir_lease::blocking(state, command)? {
         return Ok(Applied::Leased(lease.dir, lease.holder));
     }
+    clock::correct(state, command)?;
     match &command.body {
         CommandBody::Meta(MetaOp::Volume(VolumeOp {
             action: VolumeAction::RaiseEra(to),
@@ -106,7 +107,7 @@ fn execute(
         CommandBody::Data(op) => once(state, command, |state| {
             // A recovery compares this time with those of the files (P15).
             if record::level(state)? >= Level::INTEGRITY {
-                super::clock::stamp(state, command.time)?;
+                clock::stamp(state, command.time)?;
             }
             data::apply(state, command.time, op, payload)
         }),
@@ -330,7 +331,14 @@ fn operation(
         }
         MetaOp::Reclaimed { chunks } => garbage::remove(state, chunks).and(done(MetaReply::Done)),
         MetaOp::Deferred(op) => deferred::apply(state, places, command.session, op),
-        MetaOp::Volume(op) => lifecycle::apply(state, cx, &op.action).map(Applied::Answer),
+        MetaOp::Volume(op) => {
+            // No mount has set the clock back yet, and a new root follows no earlier change.
+            let time = match clock::is_misdated(state, cx.time, command.time)? {
+                true => command.time,
+                false => cx.time,
+            };
+            lifecycle::apply(state, EntryContext { places, time }, &op.action).map(Applied::Answer)
+        }
         MetaOp::Feed(op) => feed::apply(state, command.time, op).and(done(MetaReply::Done)),
         MetaOp::Takeover { ino, .. } => content::take_over(state, *ino).and(done(MetaReply::Done)),
         MetaOp::RecoverTail { ino, tail, end } => {

@@ -12,7 +12,7 @@ use polyfs_schema::request::{Answer, MetaReply};
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::txn::Step;
 
-use super::clock::EntryContext;
+use super::clock::{self, EntryContext};
 use super::entry::{self, Fragment};
 use super::inode::{self, Inode};
 use super::xattr;
@@ -38,12 +38,15 @@ pub(super) fn set(
     if set.uid.is_some() || set.gid.is_some() {
         xattr::drop_capability(state, ino)?;
     }
-    inode.touch(cx.time);
+    cx.touch(state, &mut inode)?;
     inode::put(state, ino, &inode)?;
     if inode.kind == FileKind::Directory
         && let Some(mut fragment) = entry::fragment(state, cx.places, ino)?
     {
         fragment.inherit(&inode);
+        if clock::is_misdated(state, fragment.ctime, cx.time)? {
+            fragment.ctime = cx.time;
+        }
         // The new time must be visible even if the fragment's own times are later.
         if let Some(mtime) = set.mtime {
             fragment.mtime = at(mtime, cx.time);

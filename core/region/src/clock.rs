@@ -1,18 +1,94 @@
 //! The region's clock, which stamps each entry (P9).
 //!
-//! Timestamps rise strictly from entry to entry, whatever the clocks of the leaders say.
+//! A *stamp* is a time with a generation in the high bits of its seconds. Stamps rise strictly, and order change records,
+//! writing marks and replicas. Files get only the time. When that is far ahead, a new generation sets it back.
 
+use polyfs_schema::command::{Command, CommandBody};
+use polyfs_schema::ids::SessionId;
 use polyfs_schema::key;
-use polyfs_schema::kv::{Kv, KvError};
+use polyfs_schema::kv::{Kv, KvError, KvRead};
+use polyfs_schema::level::Level;
 use polyfs_schema::place::Places;
+use polyfs_schema::planted;
+use polyfs_schema::records::Inode;
 use polyfs_schema::time::Timestamp;
+use polyfs_schema::txn::Decision;
 
 use super::record;
 
-/// Returns and records the timestamp of an entry that was accepted at `time`.
+/// One generation spans the years 1970 to 2514. Linux's clock ends in 2262.
+const GENERATION_SECONDS: i64 = 1 << 34;
+
+/// The time in a stamp.
+pub(crate) const fn time_of(stamp: Timestamp) -> Timestamp {
+    let seconds = stamp.seconds % GENERATION_SECONDS;
+    Timestamp { seconds, ..stamp }
+}
+
+/// How often the clock had been set back before a stamp.
+pub(crate) const fn generation_of(stamp: Timestamp) -> i64 {
+    stamp.seconds / GENERATION_SECONDS
+}
+
+/// The stamp of a time in a generation.
+pub(crate) const fn in_generation(generation: i64, time: Timestamp) -> Timestamp {
+    let start = generation.saturating_mul(GENERATION_SECONDS);
+    let seconds = start.saturating_add(time.seconds);
+    Timestamp { seconds, ..time }
+}
+
+pub(crate) fn last_stamp(state: &dyn KvRead) -> Result<Option<Timestamp>, KvError> {
+    record::read(state, "clock", &key::clock())
+}
+
+/// Whether a stored time is far ahead of `now`, and the region's level allows correcting it.
+pub(crate) fn is_misdated(
+    state: &dyn KvRead,
+    time: Timestamp,
+    now: Timestamp,
+) -> Result<bool, KvError> {
+    Ok(time.is_far_after(now) && record::level(state)? >= Level::OPERATIONS)
+}
+
+/// Whether the region's clock is far ahead of `now`, and may be set back.
+pub(crate) fn is_ahead(state: &dyn KvRead, now: Timestamp) -> Result<bool, KvError> {
+    is_misdated(state, time_of(last_stamp(state)?.unwrap_or_default()), now)
+}
+
+/// Sets the clock back if two other clocks are far behind it. One is not enough, since that may be the wrong one.
+pub(super) fn correct(state: &mut dyn Kv, command: &Command) -> Result<(), KvError> {
+    let now = match command.body {
+        CommandBody::Finish {
+            decision: Decision::Commit(decided),
+            ..
+        } => command.time.max(decided),
+        // The leader has compared its clock with the mount's.
+        CommandBody::Meta(_) | CommandBody::Data(_) | CommandBody::Begin { .. }
+            if command.session != SessionId::CLUSTER =>
+        {
+            command.time
+        }
+        CommandBody::Meta(_)
+        | CommandBody::Data(_)
+        | CommandBody::Begin { .. }
+        | CommandBody::Prepare { .. }
+        | CommandBody::Decide { .. }
+        | CommandBody::Finish { .. }
+        | CommandBody::Forget { .. }
+        | CommandBody::Unleased { .. } => return Ok(()),
+    };
+    if now.seconds <= 0 || !is_ahead(state, now)? || planted!("region_clock_stays_ahead") {
+        return Ok(());
+    }
+    let generation = generation_of(last_stamp(state)?.unwrap_or_default());
+    let next = generation + i64::from(!planted!("stamps_set_back"));
+    record::write(state, &key::clock(), &in_generation(next, now))
+}
+
+/// Returns and records the stamp of an entry that was accepted at `time`.
 pub(super) fn stamp(state: &mut dyn Kv, time: Timestamp) -> Result<Timestamp, KvError> {
-    let last: Timestamp = record::read(state, "clock", &key::clock())?.unwrap_or_default();
-    let stamp = if time > last { time } else { last.next() };
+    let last = last_stamp(state)?.unwrap_or_default();
+    let stamp = in_generation(generation_of(last), time).max(last.next());
     record::write(state, &key::clock(), &stamp)?;
     Ok(stamp)
 }
@@ -22,7 +98,7 @@ pub(super) fn stamp(state: &mut dyn Kv, time: Timestamp) -> Result<Timestamp, Kv
 pub(super) struct EntryContext {
     /// The region's range.
     pub(super) places: Places,
-    /// The entry's timestamp.
+    /// The entry's time.
     pub(super) time: Timestamp,
 }
 
@@ -31,7 +107,16 @@ impl EntryContext {
     pub(super) fn at(state: &mut dyn Kv, places: Places, time: Timestamp) -> Result<Self, KvError> {
         Ok(Self {
             places,
-            time: stamp(state, time)?,
+            time: time_of(stamp(state, time)?),
         })
+    }
+
+    /// Records a change of an inode. Its ctime rises, unless it was far ahead.
+    pub(super) fn touch(self, state: &dyn KvRead, inode: &mut Inode) -> Result<(), KvError> {
+        inode.touch(self.time);
+        if is_misdated(state, inode.ctime, self.time)? {
+            inode.ctime = self.time;
+        }
+        Ok(())
     }
 }

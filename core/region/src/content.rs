@@ -20,7 +20,7 @@ use polyfs_schema::request::{Answer, ContentEffects, ContentOp, MetaReply, Refus
 use polyfs_schema::time::Timestamp;
 
 use super::blocks;
-use super::clock::EntryContext;
+use super::clock::{self, EntryContext};
 use super::fences;
 use super::garbage;
 use super::inode::{self, Inode};
@@ -79,7 +79,12 @@ pub(super) fn change_with(
         ContentOp::Times { mtime }
         | ContentOp::Commit { mtime, .. }
         | ContentOp::CloseTail { mtime, .. }
-        | ContentOp::WriteInline { mtime, .. } => inode.overwritten(*mtime),
+        | ContentOp::WriteInline { mtime, .. } => {
+            if clock::is_misdated(state, inode.ctime, cx.time.max(*mtime))? {
+                (inode.mtime, inode.ctime) = (*mtime, *mtime);
+            }
+            inode.overwritten(*mtime);
+        }
         // Intermediate steps, with no visible effect.
         ContentOp::Allocate { size: None, .. }
         | ContentOp::ToChunks
@@ -89,7 +94,7 @@ pub(super) fn change_with(
         | ContentOp::OpenTail => inode.change += 1,
         ContentOp::Allocate { size: Some(_), .. }
         | ContentOp::Truncate { .. }
-        | ContentOp::Free { .. } => inode.touch(cx.time),
+        | ContentOp::Free { .. } => cx.touch(state, &mut inode)?,
     }
     let reported = match execute(state, cx, ino, &mut inode, change)? {
         Ok(reported) => reported,

@@ -22,7 +22,7 @@ use polyfs_schema::stored::Stored;
 use polyfs_schema::time::Timestamp;
 
 use super::sealed::changes::{Admission, Fill};
-use super::{era, lost, old_pages, open_tail, record, sealed, tail_clears};
+use super::{clock, era, lost, old_pages, open_tail, record, sealed, tail_clears};
 
 /// Each deletion examines this many old tombstones per new one, plus a fixed number, so that removal keeps pace with any
 /// batch size.
@@ -282,6 +282,9 @@ fn drop_old_tombstones(state: &mut dyn Kv, now: Timestamp, limit: usize) -> Resu
         let since = Timestamp::from_stored(&value)?;
         if since + tombstone_life() < now {
             state.delete(&key)?;
+        } else if clock::is_misdated(state, since, now)? {
+            // It would hide the tombstones behind it until that time.
+            record::write(state, &key, &now)?;
         }
     }
     Ok(())
@@ -397,5 +400,29 @@ mod tests {
             "{} are kept",
             state.pairs().len()
         );
+    }
+
+    #[test]
+    fn a_tombstone_from_a_wrong_clock_lasts_one_more_life() {
+        let mut state = MemKv::default();
+        let descriptor = polyfs_schema::command::Descriptor {
+            space: polyfs_schema::request::Space::Data,
+            places: Places::ALL,
+            epoch: polyfs_schema::ids::Epoch(1),
+        };
+        crate::bootstrap(&mut state, &descriptor, None).unwrap();
+        crate::raise_level(&mut state, Level::OPERATIONS).unwrap();
+        let at = |lives| Timestamp::default() + tombstone_life() * lives;
+        let name = ChunkName {
+            ino: Ino(7),
+            version: 1,
+            number: 0,
+        };
+        delete(&mut state, at(1_000_000), &[name]).unwrap();
+        for (lives, is_kept) in [(1, true), (2, true), (3, false)] {
+            delete(&mut state, at(lives), &[]).unwrap();
+            let tombstone = key::chunk(Kind::Tombstone, &name);
+            assert_eq!(state.pairs().contains_key(&tombstone), is_kept);
+        }
     }
 }

@@ -311,7 +311,7 @@ pub(super) fn put(
     )
 }
 
-/// Transactions that began before `time` and have intents here, at most `limit`.
+/// Transactions that began before `time`, or by a wrong clock far after it, and have intents here, at most `limit`.
 ///
 /// # Errors
 /// If the state cannot be accessed or is corrupt.
@@ -325,7 +325,7 @@ pub(super) fn older_than(
     let old = intents
         .into_iter()
         .map(|(_, intent)| intent.txn)
-        .filter(|txn| txn.began < time);
+        .filter(|txn| txn.began < time || txn.began.is_far_after(time));
     Ok(old.collect())
 }
 

@@ -16,6 +16,8 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
+use polyfs_schema::level::Level;
+use polyfs_schema::limits::LOCKS_CONTENDED;
 use polyfs_schema::locks::{Delegation, HeldLock};
 use polyfs_schema::place::Ino;
 pub(crate) use polyfs_schema::records::{LockRecord as Record, Owner};
@@ -24,7 +26,7 @@ use polyfs_schema::stored::Stored;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::{LockOwner, LockRange};
 
-use super::inode;
+use super::{inode, record};
 pub(crate) use polyfs_schema::records::LockOutcome as Outcome;
 
 /// An inode's locks.
@@ -109,7 +111,11 @@ pub(super) fn set(
     if inode::get(state, ino)?.is_none() {
         return Ok(Outcome::Replied(Err(FsError::NotFound)));
     }
+    let corrects_times = record::level(state)? >= Level::OPERATIONS;
     change(state, ino, |record| {
+        record
+            .contended
+            .take_if(|until| corrects_times && until.is_far_after(now + LOCKS_CONTENDED));
         record.set(owner, wanted, delegate, now)
     })
 }

@@ -42,7 +42,7 @@ pub(super) fn link(state: &mut dyn Kv, cx: EntryContext, ino: Ino) -> Result<(),
         state.delete(&key::of_inode(Kind::Orphan, ino))?;
     }
     inode.nlink += 1;
-    inode.touch(cx.time);
+    cx.touch(state, &mut inode)?;
     inode::put(state, ino, &inode)
 }
 

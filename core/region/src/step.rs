@@ -13,6 +13,7 @@ use polyfs_schema::txn::Step;
 
 use super::acl;
 use super::attributes;
+use super::clock;
 pub(super) use super::clock::EntryContext;
 use super::entry::{self, Entry, Fragment};
 use super::inode::{self, Inode};
@@ -233,7 +234,7 @@ fn change(
 ) -> Result<(), KvError> {
     let mut inode = inode::expect(state, ino)?;
     change(&mut inode);
-    inode.touch(cx.time);
+    cx.touch(state, &mut inode)?;
     inode::put(state, ino, &inode)
 }
 
@@ -250,6 +251,14 @@ fn changed_names(
             "directory {dir:?} has lost its fragment"
         )));
     };
+    // A directory shows the later of its inode's ctime and its fragment's.
+    if clock::is_misdated(state, fragment.ctime, cx.time)?
+        && cx.places.contains(dir.place())
+        && let Some(mut inode) = inode::get(state, dir)?
+    {
+        inode.ctime = inode.ctime.capped_at(cx.time);
+        inode::put(state, dir, &inode)?;
+    }
     change(&mut fragment);
     (fragment.mtime, fragment.ctime) = (cx.time, cx.time);
     entry::put_fragment(state, cx.places, dir, &fragment)

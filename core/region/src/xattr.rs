@@ -112,7 +112,7 @@ pub(super) fn drop_capability(state: &mut dyn Kv, ino: Ino) -> Result<(), KvErro
 
 fn touch(state: &mut dyn Kv, cx: EntryContext, ino: Ino) -> Result<Answer, KvError> {
     let mut inode = inode::expect(state, ino)?;
-    inode.touch(cx.time);
+    cx.touch(state, &mut inode)?;
     inode::put(state, ino, &inode)?;
     Ok(Answer::Meta(Ok(MetaReply::Done)))
 }

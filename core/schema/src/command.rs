@@ -33,7 +33,7 @@ pub struct Command {
     /// The slot that deduplicates retries.
     pub slot: Option<SlotUse>,
     /// The leader's wall clock when it proposed this, or the highest time the mount had seen if that is later and at
-    /// most a second ahead (P9).
+    /// most a second ahead, or if the leader's clock is far behind both that and the region's (P9).
     pub time: Timestamp,
     /// For a namespace operation: the inodes whose views were recalled from all other clients (P8). The command has no
     /// effect if it would change any other inode.

@@ -31,6 +31,7 @@ pub struct Header {
     /// Deduplicates retries of an operation. Queries have no slot.
     pub slot: Option<SlotUse>,
     /// The highest file time this mount has seen, so that times never run backwards along one program's actions (P9).
+    /// It stays within a minute of the mount's clock, so that the leader can check its own.
     pub seen: Timestamp,
     /// The state of the sender's view cache.
     pub aside: Aside,

@@ -58,6 +58,21 @@ pub struct Timestamp {
 }
 
 impl Timestamp {
+    /// Clocks that differ by up to this much are skewed, and times stay in order. Beyond it, one of them is wrong.
+    pub const SKEW_MAX: Duration = Duration::from_secs(60);
+
+    /// Whether `self` is later than `other` by more than [`Self::SKEW_MAX`].
+    #[must_use]
+    pub fn is_far_after(self, other: Self) -> bool {
+        self > other && self > other + Self::SKEW_MAX
+    }
+
+    /// The time of a past event, or `now` if a wrong clock has dated it in the future.
+    #[must_use]
+    pub fn capped_at(self, now: Self) -> Self {
+        if self.is_far_after(now) { now } else { self }
+    }
+
     /// The timestamp for a change: the local time, or `seen` if that is at most 1 s ahead (P9). This keeps the times that
     /// one program observes monotonic.
     pub fn or_seen(self, seen: Self) -> Self {
@@ -78,7 +93,7 @@ impl Timestamp {
 impl Add<Duration> for Timestamp {
     type Output = Self;
     fn add(self, span: Duration) -> Self {
-        let nanos = self.nanos + span.subsec_nanos();
+        let nanos = self.nanos.saturating_add(span.subsec_nanos());
         let seconds = i64::try_from(span.as_secs()).unwrap_or(i64::MAX);
         Self {
             seconds: self

@@ -8,6 +8,7 @@
 mod batches;
 mod cached_queries;
 mod calls;
+mod clocks;
 mod clones;
 mod cluster;
 mod copy;

@@ -91,6 +91,8 @@ pub(crate) struct ContentCache {
     pub(super) by_ino: SortedMap<Ino, Box<FileState>>,
     /// The content number and fence of files whose state was dropped, and whose pages the kernel may still have.
     pub(super) idle_pages: SortedMap<Ino, (u64, Fence)>,
+    /// Until then, writes leave future times as they are, because a region did not set them back.
+    pub(super) redate_after: Instant,
     pub(super) handles: SortedMap<Handle, OpenHandle>,
     pub(super) reads: SortedMap<u64, PendingRead>,
     pub(super) leaders: Leaders,

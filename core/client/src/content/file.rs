@@ -115,6 +115,8 @@ pub(super) struct FileState {
     pub(super) uses_locks: bool,
     /// Every process behind the uncommitted changes may keep the set-id bits.
     pub(super) keeps_set_id: bool,
+    /// A write waits for the commit that sets the file's times back to the present.
+    pub(super) is_redating: bool,
 }
 
 impl FileState {

@@ -150,6 +150,13 @@ impl Content {
         self.mtime = wall.max(self.mtime.next());
     }
 
+    /// Whether [`Self::touched`] would give a time far after `wall`.
+    pub(super) fn is_dated_ahead(&self, wall: Timestamp) -> bool {
+        let is_set = self.attr.as_ref().is_some_and(|it| it.mtime > it.ctime);
+        self.latest().is_some_and(|it| it.ctime.is_far_after(wall))
+            || !is_set && self.mtime.is_far_after(wall)
+    }
+
     /// Discards a future mtime set by utimensat(2), which the next change replaces.
     fn forget_set_time(&mut self) {
         if let Some(attr) = &mut self.attr

@@ -42,6 +42,7 @@ pub(super) mod queue;
 mod queued;
 mod read;
 pub(super) mod recall;
+mod redate;
 pub(super) mod renewal;
 pub(super) mod replies;
 pub(super) mod snapshot;

@@ -20,7 +20,7 @@ use super::lease_state::RecallStage;
 use super::queued::ContentCall;
 use super::write::Started;
 use super::{
-    borrowed, commit, copy, follow_up, lease, pages, plan, read, replies, timeouts, write,
+    borrowed, commit, copy, follow_up, lease, pages, plan, read, redate, replies, timeouts, write,
 };
 use crate::port::CallId;
 use crate::routing::Route;
@@ -121,6 +121,10 @@ fn try_start(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) -> Start
     if changing || file.lacks_bases() && !matches!(call, ContentCall::Write { .. }) {
         return Started::Waits;
     }
+    if redate::holds_up(cx, ino, call) {
+        return Started::Waits;
+    }
+    let file = cx.files.file(ino);
     match call {
         ContentCall::Read { .. } if file.back.after_reads => return Started::Waits,
         ContentCall::Read { .. } if file.content.head.is_in_flight() => return Started::Waits,

@@ -85,7 +85,7 @@ impl Inode {
 
     pub(super) fn touch(&mut self, time: Timestamp) {
         self.attr.change += 1;
-        self.attr.ctime = time.max(self.attr.ctime.next());
+        self.attr.ctime = time.max(self.attr.ctime.next()).capped_at(time);
     }
 
     pub(super) fn set_attr(&mut self, set: &SetAttr, time: Timestamp) {

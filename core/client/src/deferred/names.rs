@@ -120,7 +120,7 @@ fn set_entry(
     }
     if let Some(Inode { attr, .. }) = layer.inodes.get_mut(dir) {
         attr.size = (attr.size + u64::from(new.is_some())).saturating_sub(u64::from(old.is_some()));
-        (attr.mtime, attr.ctime) = (time, attr.ctime.max(time));
+        (attr.mtime, attr.ctime) = (time, attr.ctime.max(time).capped_at(time));
     }
 }
 

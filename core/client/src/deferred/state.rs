@@ -109,7 +109,7 @@ impl Deferral {
     pub(super) fn stamp(&mut self, cx: &mut ContentContext<'_>) -> Timestamp {
         let wall = cx.env.now.wall;
         let seen = wall.or_seen(cx.metadata.hints.latest_time());
-        self.last_time = seen.max(self.last_time).next();
+        self.last_time = seen.max(self.last_time.capped_at(wall)).next();
         cx.metadata.hints.observe_time(self.last_time);
         self.last_time
     }

@@ -36,8 +36,10 @@ pub(crate) struct Hints {
     pub(crate) reserved_dirs: Vec<Ino>,
     /// Every new directory goes to a random region, not only those at the top level.
     pub(crate) scatters_dirs: bool,
-    /// The highest file time this mount has seen.
+    /// The highest file time this mount has seen, if that is near `wall`.
     seen: Timestamp,
+    /// The mount's clock.
+    wall: Timestamp,
 }
 
 impl Hints {
@@ -49,7 +51,8 @@ impl Hints {
         }
         bound(&mut self.kinds);
         self.kinds.insert(attr.ino, attr.kind);
-        self.seen = self.seen.max(attr.ctime).max(attr.btime);
+        self.observe_time(attr.ctime);
+        self.observe_time(attr.btime);
     }
 
     /// Learns from a response.
@@ -65,7 +68,7 @@ impl Hints {
                 }
             }
             MetaReply::Granted(grant) => self.learn(&grant.attr),
-            MetaReply::Part(part) => self.seen = self.seen.max(part.ctime),
+            MetaReply::Part(part) => self.observe_time(part.ctime),
             MetaReply::Elsewhere { seen } => {
                 bound(&mut self.kinds);
                 self.kinds.insert(seen.ino, seen.kind);
@@ -132,7 +135,17 @@ impl Hints {
     }
 
     pub(crate) fn observe_time(&mut self, time: Timestamp) {
-        self.seen = self.seen.max(time);
+        if time > self.seen && !time.is_far_after(self.wall) {
+            self.seen = time;
+        }
+    }
+
+    /// Keeps [`Self::latest_time`] near the mount's clock, so that a leader can check its own against it.
+    pub(crate) fn set_clock(&mut self, wall: Timestamp) {
+        self.wall = wall;
+        if self.seen.is_far_after(wall) || self.seen + Timestamp::SKEW_MAX / 2 < wall {
+            self.seen = wall;
+        }
     }
 }
 

@@ -62,7 +62,10 @@ pub struct Consumer {
     delivered: Cursor,
     /// The position after them.
     read: SortedMap<Place, Timestamp>,
-    changes: Vec<(Timestamp, LoggedChange)>,
+    /// Each with its sort key and its time.
+    changes: Vec<(Timestamp, Timestamp, LoggedChange)>,
+    /// Each log's last sort key in `changes`. A key is the record's time, unless that would reorder its log.
+    last_keys: SortedMap<Place, Timestamp>,
     held_rounds: u32,
     index: Index,
 }
@@ -93,6 +96,7 @@ impl Consumer {
                 positions,
             },
             changes: Vec::new(),
+            last_keys: SortedMap::new(),
             held_rounds: 0,
             index: Index::default(),
         }
@@ -156,15 +160,19 @@ impl Consumer {
                 self.stage = next.map_or_else(|| self.new_round(), Stage::Indexing);
             }
             (Stage::Following(regions), FeedReply::Changes { changes, is_last }) => {
-                for (time, change) in &changes {
-                    self.read.insert(request.place, *time);
-                    if let LoggedChange::Split(children) = change {
-                        self.read
-                            .extend(children.iter().map(|child| (*child, *time)));
+                for (stamp, change) in changes {
+                    let time = crate::clock::time_of(stamp);
+                    let last = self.last_keys.get(&request.place);
+                    let key = last.map_or(time, |it| it.next().max(time));
+                    self.read.insert(request.place, stamp);
+                    self.last_keys.insert(request.place, key);
+                    if let LoggedChange::Split(children) = &change {
+                        self.read.extend(children.iter().map(|it| (*it, stamp)));
+                        self.last_keys.extend(children.iter().map(|it| (*it, key)));
                         regions.extend(children);
                     }
+                    self.changes.push((key, time, change));
                 }
-                self.changes.extend(changes);
                 if is_last || self.changes.len() >= CHANGES_MAX {
                     regions.remove(&request.place);
                 }
@@ -183,7 +191,7 @@ impl Consumer {
 
     fn finish_round(&mut self) -> Option<Batch> {
         self.stage = self.new_round();
-        self.changes.compact_sort_by_key(|(time, _)| *time);
+        self.changes.compact_sort_by_key(|(key, ..)| *key);
         let Some(replayed) = self.index.replay(&self.changes) else {
             self.restart(Rescan::Expired);
             return None;
@@ -194,6 +202,7 @@ impl Consumer {
             return Some(self.batch(Vec::new(), false));
         }
         (self.changes, self.held_rounds) = (Vec::new(), 0);
+        self.last_keys.clear();
         self.delivered.positions = self.read.clone();
         Some(self.batch(replayed.events, is_current))
     }
@@ -355,5 +364,22 @@ mod tests {
         assert_eq!(start(&mut recovered).rescan, Some(Rescan::Replaced));
         consumer.set_volume(VolumeId(2));
         assert_eq!(start(&mut consumer).rescan, Some(Rescan::Replaced));
+    }
+
+    #[test]
+    fn events_keep_their_order_and_get_real_times_after_a_wrong_clock() {
+        let at = |seconds| Timestamp { seconds, nanos: 0 };
+        let changes = vec![
+            (at(9000), Unlinked(link(1, "old", 10))),
+            (
+                crate::clock::in_generation(1, at(100)),
+                Linked(link(1, "new", 11)),
+            ),
+        ];
+        let mut consumer = indexed(vec![link(1, "new", 11)]);
+        let is_last = true;
+        let batch = reply(&mut consumer, FeedReply::Changes { changes, is_last });
+        let times = Vec::from_iter(batch.unwrap().events.iter().map(|it| it.time));
+        assert_eq!(times, [at(9000), at(100)]);
     }
 }

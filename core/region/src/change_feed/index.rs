@@ -74,12 +74,15 @@ impl Index {
     }
 
     /// Applies changes, whether or not the index reflects them already. `None` if one has too many paths.
-    pub(super) fn replay(&mut self, changes: &[(Timestamp, LoggedChange)]) -> Option<Replayed> {
+    pub(super) fn replay(
+        &mut self,
+        changes: &[(Timestamp, Timestamp, LoggedChange)],
+    ) -> Option<Replayed> {
         if self.former.len() > FORMER_MAX {
             self.former.clear();
         }
         // Undoing them first gives each change the path that it had at the time.
-        for (_, change) in changes
+        for (.., change) in changes
             .iter()
             .rev()
             .filter(|_| !planted!("feed_index_not_rewound"))
@@ -87,7 +90,7 @@ impl Index {
             self.apply(change, false);
         }
         let (mut replayed, mut reported) = (Replayed::default(), SortedSet::new());
-        for (time, change) in changes {
+        for (_, time, change) in changes {
             self.apply(change, true);
             let (kind, ino, file_kind, link) = match change {
                 LoggedChange::Linked(it) => {

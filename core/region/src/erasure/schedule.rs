@@ -72,8 +72,17 @@ impl Schedule {
     /// Whether a scan could find anything new. `index` is the region's last applied entry.
     #[must_use]
     pub fn is_scan_due(&self, now: Now, roster: &Roster, index: u64) -> bool {
-        let has_changed =
-            self.index != Some(index) || self.cold_at.is_some_and(|at| at <= now.wall);
+        // No scan yields so late a time, unless the clock has been set back since.
+        let is_stale = |at: Timestamp| {
+            roster
+                .policies()
+                .values()
+                .all(|it| at.is_far_after(now.wall + *it + *it))
+        };
+        let has_changed = self.index != Some(index)
+            || self
+                .cold_at
+                .is_some_and(|at| at <= now.wall || is_stale(at));
         self.revision != Some(roster.revision()) || has_changed && now.mono >= self.scan_at
     }
 

@@ -213,10 +213,13 @@ impl Surveyor {
                 policies.contains_key(&it)
             })?;
             for it in found {
-                match it
-                    .idle_since
-                    .map(|since| since + policies[&it.chunk.volume()])
-                {
+                let after = policies[&it.chunk.volume()];
+                // A mark from a wrong clock has an unknown age. Sealing too early costs only an unseal.
+                let cold_at = |since: Timestamp| match since.is_far_after(self.now + after) {
+                    true if !planted!("future_idle_mark_awaited") => self.now,
+                    _ => since + after,
+                };
+                match it.idle_since.map(cold_at) {
                     None => unmarked.push(it.chunk),
                     Some(at) if at <= self.now || planted!("warm_chunk_sealed") => {
                         cold.push(it.chunk)

@@ -135,11 +135,32 @@ pub(crate) fn needs_trim(
     volume: VolumeId,
     now: Timestamp,
 ) -> Result<bool, KvError> {
+    let Some(head) = active(state, volume)? else {
+        return Ok(true);
+    };
     let oldest = scan(state, volume, Timestamp::default(), 1)?.pop();
-    Ok(
-        active(state, volume)?.is_none_or(|head| head.renewed + RETENTION < now)
-            || oldest.is_some_and(|(time, _)| time + RETENTION + RETENTION / 7 < now),
-    )
+    let set_back = set_back_by(state, volume, &head)?;
+    Ok(head.renewed + RETENTION < now
+        || oldest
+            .is_some_and(|(stamp, _)| logged_at(stamp, set_back) + RETENTION + RETENTION / 7 < now))
+}
+
+/// The stamp of the first record after the clock was last set back.
+fn set_back_by(
+    state: &dyn KvRead,
+    volume: VolumeId,
+    head: &LogHead,
+) -> Result<Option<Timestamp>, KvError> {
+    let start = match clock::generation_of(head.last) {
+        0 => return Ok(None),
+        generation => clock::in_generation(generation, Timestamp::default()),
+    };
+    Ok(scan(state, volume, start, 1)?.pop().map(|(stamp, _)| stamp))
+}
+
+/// The time from which a record ages. One from before the clock was set back ages from then.
+fn logged_at(stamp: Timestamp, set_back: Option<Timestamp>) -> Timestamp {
+    clock::time_of(stamp.max(set_back.unwrap_or_default()))
 }
 
 pub(super) fn trim(state: &mut dyn Kv, volume: VolumeId, now: Timestamp) -> Result<(), KvError> {
@@ -148,8 +169,9 @@ pub(super) fn trim(state: &mut dyn Kv, volume: VolumeId, now: Timestamp) -> Resu
     };
     head.is_on &= now <= head.renewed + RETENTION;
     let oldest = scan(state, volume, Timestamp::default(), TRIM_BATCH)?;
+    let set_back = set_back_by(state, volume, &head)?;
     for (time, _) in &oldest {
-        if !head.is_on || *time + RETENTION < now {
+        if !head.is_on || logged_at(*time, set_back) + RETENTION < now {
             delete(state, volume, &mut head, *time)?;
             head.since = head.since.max(*time);
         }

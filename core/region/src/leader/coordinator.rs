@@ -347,7 +347,7 @@ impl Coordinator {
         };
         let failure = running.failure.clone();
         let decision = match &failure {
-            None => Decision::Commit(env.now.wall.or_seen(running.header.seen)),
+            None => Decision::Commit(env.time_for(&running.header)),
             Some(_) => Decision::Abort,
         };
         running.decision = Some(decision);

@@ -8,19 +8,22 @@ use bytes::Bytes;
 use polyfs_collections::SortedMap;
 use polyfs_schema::command::{Command, CommandBody, Descriptor};
 use polyfs_schema::ids::{GroupId, Renewal, SessionId};
+use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::{Place, Places};
+use polyfs_schema::planted;
 use polyfs_schema::request::{
     Answer, DataQuery, Header, Leadership, LogPosition, MetaQuery, Refusal,
 };
 use polyfs_schema::snapshot::Era;
-use polyfs_schema::time::Now;
+use polyfs_schema::time::{Now, Timestamp};
 use polyfs_schema::txn::TxnRequest;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
 use super::pending::{Job, Query};
 use super::port::{Asker, Output, Token};
+use crate::clock;
 
 /// The refusal of a leader that may have been deposed and does not know its successor.
 pub(super) const NOT_LEADER: Refusal = Refusal::NotLeader { leader: None };
@@ -53,6 +56,8 @@ pub(super) struct Env {
     /// The longest round trip to another replica.
     pub(super) round_trip: Duration,
     pub(super) is_disk_full: bool,
+    /// At the last request of a mount whose clock was far ahead of this leader's, the region's clock was too.
+    is_clock_behind: bool,
     jobs: SortedMap<Token, Job>,
     last_token: Token,
     outputs: VecDeque<Output>,
@@ -79,6 +84,7 @@ impl Env {
             position: None,
             round_trip: Duration::ZERO,
             is_disk_full: false,
+            is_clock_behind: false,
             jobs: SortedMap::new(),
             last_token: Token(0),
             outputs: VecDeque::new(),
@@ -129,6 +135,27 @@ impl Env {
         self.jobs.len() >= self.config.requests_max
     }
 
+    /// If a mount's clock is far ahead of this leader's, the region's clock decides which of them is right.
+    pub(super) fn compare_clocks(
+        &mut self,
+        state: &dyn KvRead,
+        header: &Header,
+    ) -> Result<(), KvError> {
+        if header.seen.is_far_after(self.now.wall) && !planted!("late_leader_sets_clock_back") {
+            self.is_clock_behind = clock::is_ahead(state, self.now.wall)?;
+        }
+        Ok(())
+    }
+
+    /// The time of a change that a request with this header makes (P9).
+    pub(super) fn time_for(&self, header: &Header) -> Timestamp {
+        let is_valid = clock::generation_of(header.seen) == 0;
+        match self.is_clock_behind && is_valid && header.seen.is_far_after(self.now.wall) {
+            true => header.seen,
+            false => self.now.wall.or_seen(header.seen),
+        }
+    }
+
     /// The command for a request with this header.
     pub(super) fn command(&self, header: &Header, body: CommandBody) -> Command {
         Command {
@@ -136,7 +163,7 @@ impl Env {
             session: header.session,
             renewal: header.renewal,
             slot: header.slot,
-            time: self.now.wall.or_seen(header.seen),
+            time: self.time_for(header),
             unseen: Vec::new(),
             body,
         }

@@ -55,9 +55,15 @@ fn prerequisite(cx: &LeaseContext<'_>, request: &FeedQuery) -> Result<Option<Fee
 }
 
 /// Periodic work: trims logs, and retires the marks of leases that have ended.
-pub(super) fn review(cx: &mut LeaseContext<'_>) -> Result<(), KvError> {
+pub(super) fn review(cx: &mut LeaseContext<'_>, is_clock_steady: bool) -> Result<(), KvError> {
     for volume in log::volumes(cx.state, usize::MAX)? {
-        if log::needs_trim(cx.state, volume, cx.env.now.wall)? {
+        let head = log::active(cx.state, volume)?;
+        if head.is_some() && !is_clock_steady && !planted!("feed_expires_at_clock_jump") {
+            continue;
+        }
+        if head.is_some_and(|it| it.renewed.is_far_after(cx.env.now.wall)) {
+            marks::propose(cx.env, FeedOp::Start(volume), None);
+        } else if log::needs_trim(cx.state, volume, cx.env.now.wall)? {
             marks::propose(cx.env, FeedOp::Trim(volume), None);
         }
     }

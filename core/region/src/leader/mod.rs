@@ -46,6 +46,7 @@ mod restricted;
 mod sessions;
 mod snapshot_reads;
 mod spanning;
+mod steady_clock;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -147,6 +148,9 @@ impl Leader {
         input: Input,
     ) -> Result<(), KvError> {
         self.env.now = now;
+        if let Input::Request { request, .. } = &input {
+            self.env.compare_clocks(state, &request.header)?;
+        }
         let mut cx = self.leases.context(&mut self.env, state);
         events::handle(&mut self.reclaim, &mut self.parts, &mut cx, input)
     }

@@ -22,6 +22,7 @@ use super::leases::context::LeaseContext;
 use super::parts::Parts;
 use super::pending::Job;
 use super::port::Output;
+use super::steady_clock::SteadyClock;
 use super::{feed, intents, transaction};
 use crate::{garbage, intent, orphan};
 
@@ -42,6 +43,7 @@ pub(super) struct Reclaim {
     garbage_cursor: Option<ChunkName>,
     /// The last orphan that was checked. Files that stay open for long must not hold up the others.
     orphan_cursor: Option<Ino>,
+    clock: SteadyClock,
 }
 
 impl Reclaim {
@@ -52,6 +54,7 @@ impl Reclaim {
             eras: Vec::new(),
             garbage_cursor: None,
             orphan_cursor: None,
+            clock: SteadyClock::default(),
         }
     }
 
@@ -80,7 +83,8 @@ impl Reclaim {
             self.delete_garbage(cx.env, cx.state)?;
         }
         parts.directories.review(cx, &parts.quota)?;
-        feed::review(cx)?;
+        let is_clock_steady = self.clock.observe(cx.env.now);
+        feed::review(cx, is_clock_steady)?;
         parts.coordinator.recover(cx.env, cx.state)?;
         resolve_old_intents(parts, cx)?;
         self.check_orphans(cx.env, cx.state)

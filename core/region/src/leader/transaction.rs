@@ -147,14 +147,15 @@ pub(super) fn is_lock(step: &Step) -> bool {
     matches!(step, Step::RenameLock { .. })
 }
 
+/// Whether to ask for a transaction's outcome. One from the future has an unknown age, and must not hold its keys until then.
 pub(super) fn is_old(now: Now, txn: &TxnId) -> bool {
-    now.wall > txn.began + INTENT_LIFE
+    now.wall > txn.began + INTENT_LIFE || txn.began.is_far_after(now.wall)
 }
 
 /// Whether the coordinator may abort a transaction that it still runs. Each step takes a request and a commit, and moving
 /// a directory takes a step for each ancestor.
 pub(super) fn is_overdue(now: Now, txn: &TxnId, round_trip: core::time::Duration) -> bool {
-    now.wall > txn.began + (INTENT_LIFE + round_trip * 32)
+    now.wall > txn.began + (INTENT_LIFE + round_trip * 32) || txn.began.is_far_after(now.wall)
 }
 
 /// The directories that an operation moves, each with its destination. A directory must not move below itself.

@@ -25,7 +25,7 @@ use super::{Patch, all, decode, has_chunk, ino_in, last_entry_time};
 use crate::inode::Inode;
 use crate::lost::{self, MissedRanges};
 use crate::sealed::changes::{Fill, before_write};
-use crate::{blocks, data, open_tail, runs};
+use crate::{blocks, clock, data, open_tail, runs};
 
 /// A mount's clock may be this far ahead of a leader's.
 const CLOCK_SKEW: Duration = Duration::from_secs(1);
@@ -129,6 +129,7 @@ fn for_each_file(
 ) -> Result<(), KvError> {
     for Draft { region, state } in meta {
         let clock = last_entry_time(state)?;
+        let was_set_back = clock::last_stamp(state)?.is_some_and(|it| clock::generation_of(it) > 0);
         for (key, value) in all(state, Kind::Inode, region.places)? {
             let (ino, inode) = (ino_in(&key)?, decode::<Inode>(&value)?);
             if inode.mapped == 0 {
@@ -148,8 +149,13 @@ fn for_each_file(
                     chunks.extend((run.first..end.min(run.first + run.count)).map(name));
                 }
             }
+            // A time from before the clock was set back is later than every entry, and so proves no missed write.
+            let is_misdated = was_set_back
+                && clock.is_some_and(|it| inode.ctime.is_far_after(it))
+                && !planted!("recovery_trusts_future_times");
             // The region stamps a truncation or a preallocation with its own clock, and a mount stamps a write.
             let was_written_last = !is_preallocated
+                && !is_misdated
                 && inode.content == inode.change
                 && inode.cut.is_none()
                 && Some(inode.mtime) != clock;

@@ -138,7 +138,15 @@ pub fn has_chunk(state: &dyn KvRead, chunk: &ChunkName) -> Result<bool, KvError>
 /// # Errors
 /// If the state cannot be accessed or is corrupt.
 pub fn last_entry_time(state: &dyn KvRead) -> Result<Option<Timestamp>, KvError> {
-    record::read(state, "clock", &key::clock())
+    Ok(last_entry_stamp(state)?.map(crate::clock::time_of))
+}
+
+/// The stamp of that entry. Unlike its time, it orders the replicas of a region even if the clock was set back.
+///
+/// # Errors
+/// If the state cannot be accessed or is corrupt.
+pub fn last_entry_stamp(state: &dyn KvRead) -> Result<Option<Timestamp>, KvError> {
+    crate::clock::last_stamp(state)
 }
 
 /// The decided transactions that `places` coordinate.

@@ -9,7 +9,7 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::erasure::{Block, Layout, SealCounters, Shard, ShardId};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::key::{self, Kind};
-use polyfs_schema::kv::KvError;
+use polyfs_schema::kv::{KvError, KvRead as _};
 use polyfs_schema::planted;
 use polyfs_schema::recovery::HeldShards;
 use polyfs_schema::request::ChunkName;
@@ -22,6 +22,8 @@ use crate::record;
 pub struct SurvivingShards {
     /// By owner and index.
     listed: SortedMap<(ChunkName, u8), Vec<Shard>>,
+    /// The listed shard with the highest attempt.
+    newest: Option<Shard>,
     /// Survivors without a list are taken to hold what the layouts say.
     unlisted: BTreeSet<NodeId>,
     /// `None` unless the content of all survivors' shards was examined.
@@ -59,6 +61,8 @@ impl SurvivingShards {
                     .push(shard);
             }
         }
+        let listed = shards.listed.values().flatten();
+        shards.newest = listed.max_by_key(|it| it.attempt).copied();
         shards
     }
 
@@ -90,6 +94,13 @@ impl SurvivingShards {
     /// # Errors
     /// If the state cannot be accessed or is corrupt.
     pub fn reconcile(&mut self, draft: &mut Draft<'_>, is_rebuilt: bool) -> Result<(), KvError> {
+        // The time no longer keeps attempts unique once a wrong clock has put the counter ahead of it.
+        if is_rebuilt
+            && let Some(newest) = self.newest
+            && draft.state.get(&key::seal_counters())?.is_some()
+        {
+            retire_attempts(draft, &[newest])?;
+        }
         for (key, value) in all(&draft.state, Kind::Block, draft.region.places)? {
             self.has_blocks = true;
             let mut block: Block = decode(&value)?;
@@ -120,7 +131,7 @@ impl SurvivingShards {
                 }
             }
             if block.layout.as_ref() != Some(&layout) {
-                retire_attempts(draft, &layout)?;
+                retire_attempts(draft, &layout.shards)?;
                 (block.layout, block.pending) = (Some(layout), None);
                 record::write(&mut draft.state, &key, &block)?;
             }
@@ -192,11 +203,11 @@ impl SurvivingShards {
 }
 
 /// Keeps a stale region from assigning the attempts of these shards again.
-fn retire_attempts(draft: &mut Draft<'_>, layout: &Layout) -> Result<(), KvError> {
+fn retire_attempts(draft: &mut Draft<'_>, shards: &[Shard]) -> Result<(), KvError> {
     let key = key::seal_counters();
     let mut counters: SealCounters =
         record::read(&draft.state, "seal counters", &key)?.unwrap_or_default();
-    let attempts = layout.shards.iter().map(|it| it.attempt);
+    let attempts = shards.iter().map(|it| it.attempt);
     counters.attempt = attempts.fold(counters.attempt, Ord::max);
     record::write(&mut draft.state, &key, &counters)
 }
@@ -369,5 +380,35 @@ mod tests {
             let is_owned = |it: &(_, _, _)| after.owned(chunk).any(|owned| owned == (it.1, it.0));
             assert_eq!(found.iter().all(is_owned), is_examined);
         }
+    }
+
+    #[test]
+    fn a_stale_region_does_not_repeat_the_attempt_of_a_surviving_shard() {
+        let region = Descriptor {
+            space: Space::Data,
+            places: Places::ALL,
+            epoch: Epoch(1),
+        };
+        let (mut stale, key) = (crate::mem::MemKv::default(), key::seal_counters());
+        record::write(&mut stale, &key, &SealCounters::default()).unwrap();
+        let chunk = ChunkName {
+            ino: Ino(7),
+            version: 1,
+            number: 0,
+        };
+        let id = ShardId {
+            chunk,
+            attempt: AttemptId(9),
+            index: 0,
+        };
+        let held = [(NodeId(1), alloc::vec![(id, ContentHash([0; 32]))])].into();
+        let mut shards = SurvivingShards::new([NodeId(1)].into_iter(), &held);
+        let mut draft = Draft {
+            region,
+            state: super::super::Patch::new(&stale),
+        };
+        shards.reconcile(&mut draft, true).unwrap();
+        let counters = record::read::<SealCounters>(&draft.state, "seal counters", &key);
+        assert_eq!(counters.unwrap().unwrap().attempt, id.attempt);
     }
 }

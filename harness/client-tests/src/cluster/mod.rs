@@ -98,6 +98,8 @@ pub(crate) struct Faults {
     /// These mounts receive no input.
     pub crashed: BTreeSet<usize>,
     pub follower: Follower,
+    /// How many seconds the wall clocks of the leaders, and of the mounts, are ahead.
+    pub clock_offsets: (i64, i64),
 }
 
 /// A request of a mount.
@@ -283,6 +285,12 @@ impl Cluster {
         }
         self.deliver_due();
         true
+    }
+
+    fn now_offset_by(&self, seconds: i64) -> Now {
+        let mut now = self.now;
+        now.wall.seconds += seconds;
+        now
     }
 
     fn advance_to(&mut self, mono: Instant) {

@@ -120,7 +120,8 @@ impl Cluster {
         if self.faults.crashed.contains(&mount) {
             return;
         }
-        self.clients[mount].handle_input(self.now, input);
+        let now = self.now_offset_by(self.faults.clock_offsets.1);
+        self.clients[mount].handle_input(now, input);
         while let Some(output) = self.clients[mount].poll_output() {
             if let Some(response) = self.on_client_output(mount, output) {
                 self.send(Packet::ToMount(mount, response));

@@ -342,12 +342,13 @@ impl Cluster {
     }
 
     pub(super) fn drive_leader(&mut self, group: GroupId, input: Input) {
+        let now = self.now_offset_by(self.faults.clock_offsets.0);
         let region = self.regions.get_mut(&group).unwrap();
         let leader = &mut region.leader;
         if self.config.has_follower {
             leader.set_applied(TERM, region.applied);
         }
-        leader.handle_input(self.now, &region.state, input).unwrap();
+        leader.handle_input(now, &region.state, input).unwrap();
         if let Some((token, query)) = leader.poll_source_read() {
             let bytes = self.read_source(query);
             self.drive_leader(group, Input::SourceRead { token, bytes });

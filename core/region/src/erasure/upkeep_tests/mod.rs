@@ -298,3 +298,15 @@ fn batches_follow_the_speed_of_the_link() {
         assert_eq!(pacer.batch(), expected);
     }
 }
+
+#[test]
+fn chunks_marked_by_a_wrong_clock_are_sealed() {
+    let mut world = World::new(4);
+    let real = world.now.wall;
+    world.now.wall = real + Duration::from_secs(365 * 86_400);
+    world.run(5);
+    assert_eq!(world.health(), []);
+    world.now.wall = real;
+    world.run(30);
+    assert_eq!(world.health().len(), 3, "sealing waits for a year");
+}

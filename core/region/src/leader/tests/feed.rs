@@ -335,3 +335,34 @@ fn pages_list_each_entry_of_the_volume_once() {
     }
     assert_eq!(expected, BTreeSet::new());
 }
+
+#[test]
+fn a_log_outlasts_a_wrong_clock_and_then_expires_in_time() {
+    let mut region = Watched::started();
+    crate::raise_level(&mut region.state, Level::OPERATIONS).unwrap();
+    let chmod = |region: &mut Watched, mode| {
+        let set = polyfs_schema::attr::SetAttr {
+            mode: Some(mode),
+            ..Default::default()
+        };
+        region.request(
+            WRITER,
+            RequestBody::MetaOp(MetaOp::SetAttr { ino: FILE, set }),
+        );
+        region.wait(100);
+        region.read().map(|it| it.len())
+    };
+    region.wait(7200);
+    let real = region.now.wall;
+    region.now.wall = real + RETENTION * 52;
+    assert_eq!(chmod(&mut region, 0o600), Some(1), "the log has expired");
+    region.now.wall = real;
+    assert_eq!(chmod(&mut region, 0o640), Some(1), "a change was missed");
+    for kept in [2, 2, 0] {
+        region.wait(RETENTION.as_secs() / 2);
+        assert!(region.read().is_some());
+        assert_eq!(region.count(Kind::Change), kept);
+    }
+    region.wait(RETENTION.as_secs() + 10);
+    assert_eq!(region.count(Kind::LogHead), 0);
+}

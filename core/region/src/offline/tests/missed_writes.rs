@@ -242,3 +242,15 @@ fn a_chunk_with_missed_bytes_is_not_sealed_until_it_is_repaired_or_deleted() {
     data::apply(&mut deleted, time(LAST), &op, &Bytes::new()).unwrap();
     assert_eq!(lost_in(&deleted, None), []);
 }
+
+#[test]
+fn a_file_dated_by_a_wrong_clock_keeps_its_final_zeros() {
+    for (modified, lost) in [(LAST * 1000, vec![]), (LAST + 5, vec![(5000, 5100)])] {
+        let mut regions = with_file(5100, 5000..5100, modified);
+        for region in [0, DATA] {
+            clock::stamp(&mut regions[region], clock::in_generation(1, time(LAST))).unwrap();
+        }
+        let found = outcome(&regions, &without_quorum(false));
+        assert_eq!(found, (lost, true), "the wrong bytes are lost");
+    }
+}
