@@ -17,6 +17,7 @@ use polyfs_connect::open_files;
 use polyfs_mirror::{Remote, TreePath};
 use polyfs_net::runtime::Runtime as _;
 use polyfs_schema::ids::VolumeId;
+use polyfs_schema::mirror::{MirrorKey, MirrorReply, MirrorRequest};
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Instant;
 use tokio::runtime::Handle;
@@ -113,6 +114,22 @@ impl Connection {
     /// The boot-time clock, which keeps running while the machine sleeps.
     pub(crate) fn now(&self) -> Instant {
         self.access.runtime().now().mono
+    }
+
+    /// Reads the master's clock at the last report of a running mirror, as the time since the Unix epoch.
+    pub(crate) fn master_clock(
+        &self,
+        key: MirrorKey,
+    ) -> Box<dyn Fn() -> Option<Duration> + Send + Sync> {
+        let (executor, access) = (self.executor.clone(), self.access.clone());
+        Box::new(move || {
+            let request = polyfs_access::mirrors::request(&access, MirrorRequest::List);
+            let MirrorReply::Mirrors(all) = executor.block_on(request)? else {
+                return None;
+            };
+            let reported = all.iter().find(|it| it.key == key)?.record.reported;
+            Some(Duration::from_secs(reported.seconds.try_into().ok()?))
+        })
     }
 
     pub(crate) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {

@@ -110,7 +110,8 @@ pub fn run(options: &MirrorConfig) -> anyhow::Result<ExitCode> {
         state.clear()?;
     }
     let (journal, base) = state.open_journal()?;
-    let engine = engine(connection.remote(), base, Box::new(journal))?;
+    let mut engine = engine(connection.remote(), base, Box::new(journal))?;
+    engine.set_second_clock(connection.master_clock(key.clone()));
     let mut rounds = Rounds::new(&connection, &lock, engine, labels(options));
     let failed = || format!("cannot synchronise volume {} with {target}", options.volume);
     if !options.once && !options.restore {

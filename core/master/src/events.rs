@@ -6,6 +6,7 @@ use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 pub use polyfs_schema::admin::{Event, Topic};
+use polyfs_schema::level::Level;
 
 /// The number of events that are kept.
 pub const EVENTS_MAX: usize = 200;
@@ -13,9 +14,10 @@ pub const EVENTS_MAX: usize = 200;
 const COALESCE_WINDOW: Duration = Duration::from_secs(60);
 
 /// Appends an event to the ring, which is keyed by sequence number.
-pub(super) fn record(ring: &mut BTreeMap<u64, Event>, event: Event) {
+pub(super) fn record(ring: &mut BTreeMap<u64, Event>, level: Level, event: Event) {
     let is_frequent = !matches!(event.topic, Topic::Node | Topic::Operator);
-    let latest = ring.values_mut().rev();
+    let is_misdated = |old: &Event| level >= Level::OPERATIONS && old.at.is_far_after(event.at);
+    let latest = ring.values_mut().rev().take_while(|old| !is_misdated(old));
     let mut recent = latest.take_while(|old| is_frequent && event.at < old.at + COALESCE_WINDOW);
     if let Some(like) = recent.find(|old| old.topic == event.topic && old.why == event.why) {
         like.more = like.more.saturating_add(event.more).saturating_add(1);
@@ -42,10 +44,12 @@ mod tests {
             why: "so".into(),
             more: 0,
         };
-        let mut ring = BTreeMap::new();
-        (0..90).for_each(|second| record(&mut ring, event(second, Topic::Move)));
-        assert!(ring.values().map(|event| event.more).eq([59, 29]));
-        (0..EVENTS_MAX).for_each(|_| record(&mut ring, event(90, Topic::Operator)));
+        let (mut ring, level) = (BTreeMap::new(), Level::OPERATIONS);
+        // An event from a wrong clock absorbs none.
+        record(&mut ring, level, event(9000, Topic::Move));
+        (0..90).for_each(|second| record(&mut ring, level, event(second, Topic::Move)));
+        assert!(ring.values().map(|event| event.more).eq([0, 59, 29]));
+        (0..EVENTS_MAX).for_each(|_| record(&mut ring, level, event(90, Topic::Operator)));
         assert_eq!(ring.len(), EVENTS_MAX);
         assert!(ring.values().all(|event| event.topic == Topic::Operator));
     }

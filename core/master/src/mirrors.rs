@@ -233,6 +233,8 @@ impl MirrorLocks {
         let is_punctual = latest.is_some() && silence < 3 * RENEWAL_INTERVAL;
         let as_of = if is_punctual {
             record.reported
+        } else if record.reported.is_far_after(now.wall) {
+            record.reported + silence
         } else {
             now.wall
         };

@@ -10,7 +10,7 @@ mod level;
 mod nodes;
 mod snapshots;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub mod tokens;
 pub mod writers;
 
@@ -269,7 +269,7 @@ impl MasterState {
             why,
             more: 0,
         };
-        events::record(&mut self.events, event);
+        events::record(&mut self.events, self.level, event);
     }
 
     fn apply_entry(&mut self, entry: Entry) -> Reply {

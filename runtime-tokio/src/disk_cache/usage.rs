@@ -129,6 +129,7 @@ impl<'a> Usage<'a> {
     /// Corrects a bucket's counter. Returns its least recently used entries with their sizes, oldest first.
     fn scan(&mut self, bucket: usize) -> io::Result<Vec<(SystemTime, EntryName, u64)>> {
         let (mut oldest, mut total) = (BinaryHeap::new(), 0);
+        let latest = SystemTime::now() + polyfs_schema::time::Timestamp::SKEW_MAX;
         let path = bucket_path(self.root, bucket);
         let listing = path.is_dir().then(|| fs::read_dir(&path)).transpose()?;
         for entry in listing.into_iter().flatten() {
@@ -139,7 +140,9 @@ impl<'a> Usage<'a> {
             {
                 let bytes = allocated_bytes(&metadata).max(TABLE_BYTES as u64);
                 total += bytes;
-                oldest.push((metadata.modified()?, name, bytes));
+                // An entry from the future has not been used since the clock was set back.
+                let used = Some(metadata.modified()?).filter(|it| *it <= latest);
+                oldest.push((used.unwrap_or(SystemTime::UNIX_EPOCH), name, bytes));
                 if oldest.len() > CANDIDATES_MAX {
                     oldest.pop();
                 }

@@ -96,6 +96,10 @@ impl Pruner<'_> {
         let (mut waiting, mut due, mut spent) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
         for (path, _, list) in retired {
             match list {
+                // A wrong clock dated it. Its packs are retired again, from now.
+                Some(list) if list.time.is_far_after(self.now + self.options.grace) => {
+                    spent.push(path)
+                }
                 Some(list) if self.age(list.time.seconds) < self.options.grace => {
                     waiting.extend(list.packs);
                 }

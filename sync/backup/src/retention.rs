@@ -24,8 +24,8 @@ pub struct Retention {
 /// Applies a [`Retention`] to the backups of one volume name, newest first.
 pub(crate) struct Sieve {
     last: u32,
-    /// With how many more periods it keeps, and the latest of those that it has kept.
-    rules: Vec<(Interval, u16, Option<i64>)>,
+    /// With how many periods it keeps, and those that it has kept. A wrong clock can make a period recur.
+    rules: Vec<(Interval, u16, BTreeSet<i64>)>,
     /// The volumes whose last backup has been kept. A volume ID is unique only within its cluster.
     volumes: BTreeSet<(ClusterId, VolumeId)>,
 }
@@ -35,7 +35,9 @@ impl Sieve {
         let rules = retention.rules.0.iter();
         Self {
             last: retention.last,
-            rules: rules.map(|(every, keep)| (*every, *keep, None)).collect(),
+            rules: rules
+                .map(|(every, keep)| (*every, *keep, BTreeSet::new()))
+                .collect(),
             volumes: BTreeSet::new(),
         }
     }
@@ -44,11 +46,9 @@ impl Sieve {
         let is_last_of_volume = self.volumes.insert(volume);
         let mut is_kept = is_last_of_volume || self.last > 0;
         self.last = self.last.saturating_sub(1);
-        for (interval, left, latest) in &mut self.rules {
-            let period = Some(interval.period(created));
-            if *left > 0 && period != *latest {
-                (*left, *latest, is_kept) = (*left - 1, period, true);
-            }
+        for (interval, keep, periods) in &mut self.rules {
+            is_kept |=
+                periods.len() < usize::from(*keep) && periods.insert(interval.period(created));
         }
         is_kept
     }
@@ -96,5 +96,9 @@ mod tests {
     fn an_outage_or_a_wrong_clock_expires_nothing_more() {
         assert_eq!(kept(&[(24, 3)], 0, &[9000, 50, 25, 1]), [9000, 50, 25]);
         assert_eq!(kept(&[(24, 3)], 0, &[75, 9000, 25, 1]), [75, 9000, 25]);
+        assert_eq!(
+            kept(&[(24, 3)], 0, &[75, 9001, 74, 9000, 25]),
+            [75, 9001, 25]
+        );
     }
 }

@@ -57,6 +57,7 @@ pub struct Engine {
     /// Whether an interrupted round may have left temporary files.
     has_leftovers: bool,
     next_expiry: Instant,
+    second_clock: Box<dyn Fn() -> Option<Duration> + Send + Sync>,
     /// Whether a one-way target's generation counter must advance, and when it may.
     has_outdated_target: bool,
     next_advance: Instant,
@@ -96,9 +97,16 @@ impl Engine {
             pollers: Default::default(),
             has_leftovers: true,
             next_expiry: Instant::now(),
+            second_clock: Box::new(|| Some(unix_time())),
             has_outdated_target: false,
             next_advance: Instant::now(),
         })
+    }
+
+    /// Lets the trash expire only as far as `clock` agrees, since this machine's may be wrong. It returns the time since
+    /// the Unix epoch, or `None` if that is unknown.
+    pub fn set_second_clock(&mut self, clock: Box<dyn Fn() -> Option<Duration> + Send + Sync>) {
+        self.second_clock = clock;
     }
 
     /// The last agreed state.
@@ -468,8 +476,13 @@ impl Engine {
                 tracing::warn!(%error, "cannot make space in the mirror's trash");
             }
             if expire
-                && let Err(error) =
-                    trash::expire(tree, unix_time(), self.options.trash_life, &proceed)
+                && let Some(time) = (self.second_clock)()
+                && let Err(error) = trash::expire(
+                    tree,
+                    time.min(unix_time()),
+                    self.options.trash_life,
+                    &proceed,
+                )
             {
                 tracing::warn!(%error, "cannot empty the mirror's trash");
             }

@@ -43,6 +43,7 @@ impl PendingAbsences {
         let stored = |node: &NodeId| state.absences.get(node).cloned().unwrap_or_default();
         self.0.retain(|node, end| {
             state.level >= Level::ERASURE
+                && !end.is_far_after(now)
                 && state.nodes.get(node).is_some_and(|it| !it.draining)
                 && !stored(node).contains(end)
         });
@@ -55,10 +56,29 @@ impl PendingAbsences {
         let entry = |node: NodeId| {
             let mut ends = stored(&node);
             ends.extend(self.0.get(&node).copied());
+            ends.iter_mut().for_each(|end| *end = end.capped_at(now));
             ends.retain(|end| now < *end + ABSENCE_KEPT);
             let ends = ends.split_off(ends.len().saturating_sub(OFTEN_AWAY_ABSENCES));
             (ends != stored(&node)).then_some(Entry::SetAbsences { node, ends })
         };
         nodes.into_iter().filter_map(entry).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::vec;
+
+    #[test]
+    fn an_absence_from_a_wrong_clock_counts_from_now() {
+        let (node, now) = (NodeId(1), Timestamp::default());
+        let (mut state, mut pending) = (crate::state::tests::bootstrapped(), PendingAbsences::NONE);
+        state.absences.insert(node, vec![now + ABSENCE_KEPT * 52]);
+        let ends = vec![now];
+        assert_eq!(
+            pending.entries(now, &state),
+            [Entry::SetAbsences { node, ends }]
+        );
     }
 }

@@ -7,7 +7,7 @@ use polyfs_schema::place::Place;
 
 use super::*;
 
-pub(super) fn bootstrapped() -> MasterState {
+pub(crate) fn bootstrapped() -> MasterState {
     let first_node = BootstrapNode {
         store: StoreId(1),
         boot: BootNumber(1),
@@ -296,6 +296,8 @@ fn the_last_backup_survives_failures_duplicates_and_a_reload() {
     }
     // The clock was set back.
     assert_eq!(report(Some(finished(3, 40))), shows(Some(60), None));
+    // It was far ahead.
+    assert_eq!(report(Some(finished(4, 9100))), shows(Some(9000), None));
     assert_eq!(report(Some(failed("x".repeat(301)))).0, Reply::TooLarge);
     assert_eq!(report(None), (Reply::Done, None));
     let unknown = entry(VolumeId(9), Some(finished(1, 0)));

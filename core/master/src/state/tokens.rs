@@ -50,6 +50,11 @@ fn create(state: &mut MasterState, new: &NewToken, at: Timestamp) -> Reply {
     if state.tokens.contains_key(&new.key) {
         return Reply::Done;
     }
+    if state.level >= Level::OPERATIONS {
+        for token in state.tokens.values_mut() {
+            token.revoked = token.revoked.map(|it| it.capped_at(at));
+        }
+    }
     let is_recent = |revoked: Timestamp| at < revoked + REVOKED_RETENTION;
     state
         .tokens
@@ -224,5 +229,15 @@ mod tests {
         issue(state, KEY);
         state.volumes.get_mut("default").unwrap().id.0 += 1;
         assert_eq!(open(state, KEY, 1), None);
+    }
+
+    #[test]
+    fn a_revocation_by_a_wrong_clock_counts_from_the_next_creation() {
+        let (state, now) = (&mut bootstrapped(), Timestamp::default());
+        state.level = Level::OPERATIONS;
+        issue(state, KEY);
+        revoke(state, KEY, now + REVOKED_RETENTION * 9000);
+        issue(state, OTHER);
+        assert_eq!(state.tokens[&KEY].revoked, Some(now));
     }
 }

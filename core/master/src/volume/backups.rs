@@ -77,7 +77,11 @@ impl BackupTable {
         volumes: &BTreeMap<VolumeId, VolumeRecord>,
         now: Timestamp,
     ) -> Vec<BackupInfo> {
-        let age = |created: Timestamp| now.seconds.saturating_sub(created.seconds).max(0);
+        // A backup from the future must not look fresh until then.
+        let age = |created: Timestamp| match now.seconds.saturating_sub(created.seconds) {
+            age if created.is_far_after(now) => age,
+            age => age.max(0),
+        };
         let describe = |(key, record): (&BackupKey, &BackupRecord)| {
             let volume = volumes.get(&key.volume).filter(|it| it.phase.is_live())?;
             let last = record.last.as_ref();

@@ -262,7 +262,15 @@ pub async fn restore<R: Runtime>(
     let all = named(access, name).await?.into_iter();
     // A live volume counts, so that the command can be repeated, but it is never renamed.
     let candidates = all.filter(|it| !it.is_live() || name == new_name);
-    let volume = candidates.max_by_key(|it| (it.record.phase.purge_at(), !it.is_live()));
+    let volume = candidates.max_by_key(|it| {
+        // The last holder of the name comes first, whatever the clock said at each removal.
+        let removal = it
+            .record
+            .phase
+            .purge_at()
+            .map(|at| (!it.record.is_superseded, at));
+        (removal, !it.is_live())
+    });
     let volume = volume.ok_or_else(|| VolumeError::NotFound(format!("{name} to restore")))?;
     change(access, &volume, VolumeChange::Restore(new_name.into())).await
 }

@@ -102,7 +102,7 @@ impl<R: Runtime> Scrubber<R> {
             ended,
             next: GroupId::MASTER,
         };
-        let mut mark = match self
+        let mut mark: Bookmark = match self
             .context
             .read_record(BOOKMARK_RECORD)?
             .filter(|_| !is_wanted)
@@ -110,6 +110,7 @@ impl<R: Runtime> Scrubber<R> {
             Some(bytes) => Stored::from_stored(&bytes).map_err(StoreError::from)?,
             None => fresh(now),
         };
+        mark.ended = mark.ended.capped_at(now);
         if !is_wanted && now < mark.ended + PASS_INTERVAL {
             return match mark.ended == now {
                 true => self.bookmark(mark).await,

@@ -182,3 +182,16 @@ fn a_name_that_leaves_the_destination_is_refused() {
         assert!(matches!(restored, Err(Error::DamagedManifest(_))) && sink.entries.is_empty());
     }
 }
+
+#[test]
+fn packs_retired_by_a_wrong_clock_get_one_more_grace_period() {
+    let (target, mut source) = (new_target(false), Source::with_files(1));
+    let options = PruneOptions {
+        remove: vec![source.back_up(&target).0],
+        ..PruneOptions::default()
+    };
+    let wrong = crate::prune(&open(&target).unwrap(), &options, time(40_000_000)).unwrap();
+    assert!(wrong.retired_bytes > 0);
+    let deleted = [1000, 1050, 1100].map(|now| prune(&target, 1, now).unwrap().deleted_bytes);
+    assert_eq!(deleted, [0, 0, wrong.retired_bytes]);
+}

@@ -512,3 +512,21 @@ fn a_file_without_an_owner_gets_that_of_its_directory() {
         owner
     );
 }
+
+#[test]
+fn the_trash_expires_only_if_the_second_clock_agrees() {
+    let mut pair = synced(false, 2);
+    pair.left.delete("d/0");
+    pair.sync();
+    pair.options.trash_life = Duration::from_nanos(1);
+    for (time, kept) in [
+        (None, 1),
+        (Some(Duration::ZERO), 1),
+        (Some(Duration::MAX), 0),
+    ] {
+        let mut engine = pair.start();
+        engine.set_second_clock(Box::new(move || time));
+        engine.round(Scope::Full, &()).unwrap();
+        assert_eq!(pair.right.trash().len(), kept, "{time:?}");
+    }
+}
