@@ -11,6 +11,7 @@ use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::volume::{Quota, Usage};
 use polyfs_sim_tests::cluster::Fault;
 
+use super::clock_jump;
 use super::cluster::Cluster;
 use super::feature::Feature;
 use super::model::{CHUNK, Edit};
@@ -84,6 +85,7 @@ pub(super) const ACTIONS: &[Action] = actions![
     default_metadata::set, Some(Feature::DefaultMetadata), 1, 0, true;
     appends::leave_open,   Some(Feature::Appends),     3, 1, true;
     appends::interrupt,    Some(Feature::Appends),     2, 0, false;
+    clock_jump::and_back,  Some(Feature::ClockJumps),  1, 0, false;
 ];
 
 /// The actions of the run's features for one phase, in random order.

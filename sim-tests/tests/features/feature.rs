@@ -33,6 +33,7 @@ pub(super) enum Feature {
     Walks,
     DefaultMetadata,
     Appends,
+    ClockJumps,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
@@ -64,6 +65,7 @@ const MORE_ODDS: &[(Feature, u64)] = &[
     (Feature::Walks, 35),
     (Feature::DefaultMetadata, 20),
     (Feature::Appends, 60),
+    (Feature::ClockJumps, 30),
 ];
 
 /// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.
@@ -208,6 +210,14 @@ pub(super) const MARKS: &Table = &[
             "leases ahead granted to a token",
             "leases ahead granted in a clone",
             "walk overtaken by a reader",
+        ],
+    ),
+    (
+        "clock jumps",
+        &[
+            "clock behind",
+            "region clock ahead",
+            "file from the future written",
         ],
     ),
     ("default metadata", &["volume deferred by default"]),

@@ -10,6 +10,7 @@ mod actions;
 mod admin;
 mod appends;
 mod backup;
+mod clock_jump;
 mod cluster;
 mod cut_off_master;
 mod default_metadata;

@@ -180,7 +180,7 @@ impl Mount {
         outcome.await.expect("the client completes every call")
     }
 
-    async fn attr(&self, call: Call) -> Result<Attr, FsError> {
+    pub(super) async fn attr(&self, call: Call) -> Result<Attr, FsError> {
         match self.call(call).await? {
             Reply::Attr(attr) => Ok(attr),
             other => panic!("expected attributes: {other:?}"),
