@@ -5,13 +5,15 @@ use crate::events;
 use crate::objects::Data;
 
 const CONFIG_MAP: &str = "polyfs-settings";
-const KEYS: [&str; 8] = [
+const KEYS: &[&str] = &[
     "POLYFS_CACHE_SIZE",
     "POLYFS_CAPACITY",
+    "POLYFS_DATA",
     "POLYFS_FAILOVER",
     "POLYFS_HEADROOM",
     "POLYFS_HTTP",
     "POLYFS_LOG",
+    "POLYFS_MEMORY",
     "POLYFS_TIMEOUT",
     "POLYFS_WAYPOINT",
 ];

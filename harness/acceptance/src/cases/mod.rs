@@ -35,6 +35,7 @@ mod links;
 mod live;
 mod load;
 mod locks;
+mod memory;
 mod metrics;
 mod mirrors;
 mod operate;
@@ -141,6 +142,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &bad_input::DATA,
     &bad_input::FULL,
     &space::HEADROOM,
+    &space::SMALL_FILES,
     &bad_usage::FLAGS,
     &bad_usage::MOUNTS,
     &bad_usage::LOSSES,
@@ -154,6 +156,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &hosts::MOUNTPOINT,
     &hosts::UNIT,
     &hosts::MAINTENANCE,
+    &hosts::DISKS,
     &hosts::PROCESS_GROUP,
     &doctor::HOST,
     &doctor::CLUSTER,
@@ -187,6 +190,7 @@ pub(crate) const LONG: &[&TestCase] = &[
     &powercut::KILL,
     &live::SQLITE,
     &keeper::POSTGRES,
+    &hosts::ROLLING,
     &keeper::IDLE,
     &disk_cache::LARGE,
     &damage::THREE,
@@ -205,6 +209,7 @@ pub(crate) const LONG: &[&TestCase] = &[
     &sharing::TREE,
     &powercut::MOVE,
     &docker::FAULTS,
+    &docker::DISKS,
     &docker::SWARM,
     &docker::MANAGERS,
     &docker_volumes::EXCLUSIVE,
@@ -219,6 +224,7 @@ pub(crate) const LONG: &[&TestCase] = &[
     &kubernetes::EXTERNAL,
     &kubernetes::RECOVERY,
     &kubernetes::BACKUP,
+    &kubernetes::DRAIN,
     &kubernetes::MANUAL,
     &elastic::SMALL,
     &controller::LARGE,
@@ -226,6 +232,7 @@ pub(crate) const LONG: &[&TestCase] = &[
     &elastic::LARGE,
     &scale::REGIONS,
     &scale::MILLION,
+    &memory::BUDGET,
     &mirrors::LARGE,
     &mirrors::S3_CLEANUP,
     &mirrors::BENCHMARK,
