@@ -23,6 +23,7 @@ pub mod sessions;
 pub mod settings;
 pub mod shards;
 pub mod snapshot;
+pub mod space;
 pub mod state;
 pub mod status;
 pub mod tolerance;

@@ -664,6 +664,12 @@ impl MasterState {
                     .cloned()
                     .map(Piece::ErasurePolicies),
             )
+            .chain(
+                self.catalog
+                    .snapshot_limits
+                    .iter()
+                    .map(|(id, v)| Piece::SnapshotLimit(*id, *v)),
+            )
             .chain(epochs.map(|(id, v)| Piece::WriterEpoch(*id, *v)))
             .chain(backups.map(|(k, v)| Piece::Backup(k.clone(), v.clone())))
             .chain(sessions)
@@ -702,6 +708,9 @@ impl MasterState {
                 Piece::Group(id, value) => drop(state.groups.insert(id, value)),
                 Piece::Schedule(id, value) => drop(state.catalog.set_schedule(id, value)),
                 Piece::ErasurePolicies(all) => state.catalog.add_erasure_policies(all),
+                Piece::SnapshotLimit(id, value) => {
+                    drop(state.catalog.snapshot_limits.insert(id, value))
+                }
                 Piece::Clone(id, value) => state.catalog.insert_clone(id, value),
                 Piece::VolumeRecord(id, value) => state.catalog.insert(id, value),
                 Piece::VolumeSettings(id, value) => state.catalog.configure(id, value),

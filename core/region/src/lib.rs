@@ -63,6 +63,7 @@ mod runs;
 pub mod sealed;
 pub mod session;
 mod slot;
+pub mod space;
 pub mod split;
 pub mod split_points;
 mod step;

@@ -169,6 +169,8 @@ pub enum Piece {
         super::volume::backup::BackupKey,
         super::volume::backup::BackupRecord,
     ),
+    /// The limit on a volume's snapshots, if it has one. Level 9.
+    SnapshotLimit(VolumeId, super::volume::space::SnapshotLimit),
 }
 
 impl Group {

@@ -154,6 +154,21 @@ pub enum SnapshotEntry {
     Pin(VolumeEra, Holder),
     /// All regions have swept this revision of the volume's table.
     Swept { volume: VolumeId, revision: u64 },
+    /// Removes scheduled snapshots at their volume's limit. Level 9.
+    Trim(Trim),
+}
+
+/// The removal of scheduled snapshots at a limit. It has no effect if its premises have changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trim {
+    /// The volume.
+    pub volume: VolumeId,
+    /// The limit that the master read.
+    pub limit: u64,
+    /// The revision of the volume's snapshot table that the master read.
+    pub revision: u64,
+    /// The snapshots to remove.
+    pub eras: Vec<Era>,
 }
 
 /// A step in taking a snapshot, from the master to each writable mount. It is repeated until it is acknowledged.

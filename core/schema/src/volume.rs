@@ -4,6 +4,7 @@ pub mod backup;
 mod lifecycle;
 mod naming;
 mod options;
+pub mod space;
 mod usage;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -150,6 +151,8 @@ pub enum VolumeChange {
     Schedule(Schedule),
     /// Seals chunks that go this long without a write; `None` stops that. Level 7.
     ErasureAfter(Option<Duration>),
+    /// Limits the bytes of its snapshots; `None` removes the limit. Level 9.
+    SnapshotLimit(Option<u64>),
 }
 
 /// A metadata operation that only the cluster itself proposes.
@@ -225,12 +228,30 @@ pub enum VolumeRequest {
     Writers,
     /// The last backups of all volumes, after applying the entry if there is one. Level 8.
     Backups(Option<backup::BackupEntry>),
+    /// A node's new measurements. Level 9.
+    ReportSpace(space::SpaceReport),
+    /// The division of the cluster's used space. Level 9.
+    Space,
+    /// The space of a volume's snapshots. Level 9.
+    SnapshotSpace(VolumeId),
 }
 
 impl VolumeRequest {
     /// The feature level that introduced it.
     #[must_use]
     pub const fn level(&self) -> Level {
+        if matches!(
+            self,
+            Self::ReportSpace(_)
+                | Self::Space
+                | Self::SnapshotSpace(_)
+                | Self::Propose(VolumeEntry::Change {
+                    change: VolumeChange::SnapshotLimit(_),
+                    ..
+                })
+        ) {
+            return Level::OPERATIONS;
+        }
         // An earlier master would store this setting without enforcing it.
         if let Self::Propose(
             VolumeEntry::CreateWith { settings, .. }
@@ -316,6 +337,12 @@ pub enum VolumeReply {
     Writers(BTreeMap<VolumeId, String>),
     /// The last backups; `None` if the entry was refused. Level 8.
     Backups(Option<Vec<backup::BackupInfo>>),
+    /// The ID of the ledger that has the measurements. When it changes, the node sends all of them again. Level 9.
+    SpaceLedger(u64),
+    /// The division of the cluster's used space. Level 9.
+    Space(space::SpaceStatus),
+    /// The space of each named snapshot. Level 9.
+    SnapshotSpace(BTreeMap<super::snapshot::Era, space::SnapshotSpace>),
 }
 
 /// A volume as an operator sees it.
@@ -454,4 +481,9 @@ pub enum VolumeError {
         /// The host of each writable mount.
         hosts: Vec<String>,
     },
+    /// The cluster's feature level is too low for snapshot limits. It is never sent.
+    #[error(
+        "a snapshot limit needs feature level 9; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
+    )]
+    SnapshotLimitUnsupported,
 }

@@ -14,6 +14,7 @@ use polyfs_schema::request::ChunkName;
 use polyfs_schema::volume::Tally;
 use polyfs_store::disk::Dir;
 use polyfs_store::extent_ref::ExtentRef;
+use polyfs_store::extents::PageMap;
 use polyfs_store::state::{LineageState, RegionKv, StateView, StoreError};
 
 use super::holding::Holding;
@@ -36,6 +37,13 @@ fn length(len: u32) -> usize {
 
 pub(super) fn chunk_key(chunk: &ChunkName) -> Vec<u8> {
     key::chunk(Kind::Chunk, chunk)
+}
+
+pub(super) fn mapped_pages(map: &PageMap) -> PageMask {
+    map.pieces().iter().fold(PageMask::NONE, |all, piece| {
+        let pages = piece.pages();
+        all.with(PageMask::of(pages.start.into()..pages.end.into()))
+    })
 }
 
 fn is_inode(key: &[u8]) -> bool {
@@ -322,12 +330,7 @@ impl<D: Dir> KvRead for ViewKv<'_, D> {
             .view
             .chunk_map(lineage, &key)
             .map_err(|error| self.first_error.note(error))?;
-        Ok(map.map(|map| {
-            map.pieces().iter().fold(PageMask::NONE, |all, piece| {
-                let pages = piece.pages();
-                all.with(PageMask::of(pages.start.into()..pages.end.into()))
-            })
-        }))
+        Ok(map.as_deref().map(mapped_pages))
     }
 
     fn read_old_pages(

@@ -264,6 +264,7 @@ fn key(piece: &Piece) -> Vec<u8> {
         Piece::VolumeSettings(id, _) => (0x11, id.0.to_be_bytes().to_vec()),
         Piece::Snapshots(id, _) => (0x18, id.0.to_be_bytes().to_vec()),
         Piece::Schedule(id, _) => (0x1d, id.0.to_be_bytes().to_vec()),
+        Piece::SnapshotLimit(id, _) => (0x3c, id.0.to_be_bytes().to_vec()),
         Piece::ErasurePolicies(_) => (0x1e, Vec::new()),
         Piece::Clone(id, _) => (0x1c, id.0.to_be_bytes().to_vec()),
         Piece::Session(id, _) => (0x05, id.0.to_be_bytes().to_vec()),

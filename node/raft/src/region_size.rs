@@ -1,8 +1,9 @@
-//! Measures a region's size, and how it is distributed over places.
+//! Measures a region's size, and how it is distributed over places, volumes and snapshots.
 //!
 //! A background scan reads all of a replica's keys when enough has changed. The result is not replicated, so it costs
 //! no write.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -10,13 +11,17 @@ use parking_lot::Mutex;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_region::cuts::Shares;
 use polyfs_region::sealed;
+use polyfs_region::space::SpaceCounter;
 use polyfs_schema::key;
 use polyfs_schema::limits::PAGE_BYTES;
+use polyfs_schema::old_pages::PageMask;
 use polyfs_schema::time::Instant;
+use polyfs_schema::volume::space::RegionSpace;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{StateView, StoreError};
 
 use super::holding::Holding;
+use super::kv::mapped_pages;
 use super::state::GroupState;
 
 /// Records read at once.
@@ -50,6 +55,7 @@ pub(super) struct SizeTracker {
 #[derive(Debug, Default)]
 struct Known {
     last: Option<Weighed>,
+    space: Option<Arc<RegionSpace>>,
     is_busy: bool,
 }
 
@@ -61,7 +67,8 @@ impl SizeTracker {
 
     /// Invalidates the measurement, after a snapshot or split.
     pub(super) fn forget(&self) {
-        self.known.lock().last = None;
+        let known = &mut *self.known.lock();
+        (known.last, known.space) = (None, None);
     }
 
     /// Whether the caller must start a measurement.
@@ -87,19 +94,42 @@ impl<R: Runtime> GroupState<R> {
         self.scale.known.lock().last
     }
 
+    /// The owners of the region's bytes at the latest measurement.
+    pub fn space(&self) -> Option<Arc<RegionSpace>> {
+        self.scale.known.lock().space.clone()
+    }
+
     /// Measures the bytes of each place. `None` if a read fails, or the state is replaced meanwhile.
     pub async fn weigh(&self) -> Option<Shares> {
-        let (view, holding) = (self.shared.db().view().ok()?, self.holding());
+        // The view is taken last: an entry that it lacks must cause another measurement.
         self.scale.changed.store(0, Ordering::Relaxed);
+        let (group, holding, region) = (self.group, self.holding(), self.descriptor());
+        let view = self.shared.db().view().ok()?;
         let runtime = self.log.runtime();
-        let walked = runtime.blocking(Lane::Read, move || walk(&view, holding));
+        let walked = runtime.blocking(Lane::Read, move || {
+            let mut counter = SpaceCounter::default();
+            let (shares, records) = walk(&view, holding, &mut counter)?;
+            let space = region
+                .zip(view.get_group(group)?)
+                .map(|(region, record)| RegionSpace {
+                    epoch: region.epoch,
+                    index: record.applied,
+                    rows: counter.finish(),
+                });
+            Ok((shares, records, space))
+        });
         let walked = walked.await;
         if self.holding() != holding {
             return None;
         }
         let failed = |error: &StoreError| self.log.health().store_failed(self.group, error);
-        let (shares, records) = walked.inspect_err(failed).ok()?;
-        self.scale.known.lock().last = Some(Weighed {
+        let (shares, records, space) = walked.inspect_err(failed).ok()?;
+        let mut known = self.scale.known.lock();
+        // A split's measurement may overtake the periodic one.
+        if known.space.as_ref().map(|it| it.index) <= space.as_ref().map(|it| it.index) {
+            known.space = space.map(Arc::new);
+        }
+        known.last = Some(Weighed {
             bytes: shares.total(),
             is_divisible: shares.is_divisible(),
             old_at: runtime.now().mono + AGE_MIN + AGE_PER_RECORD * records,
@@ -109,7 +139,11 @@ impl<R: Runtime> GroupState<R> {
 }
 
 /// The bytes of each place, and how many records there are.
-fn walk<D: Dir>(view: &StateView<D>, holding: Holding) -> Result<(Shares, u32), StoreError> {
+fn walk<D: Dir>(
+    view: &StateView<D>,
+    holding: Holding,
+    counter: &mut SpaceCounter,
+) -> Result<(Shares, u32), StoreError> {
     let (mut shares, mut records) = (Shares::default(), 0_u32);
     let mut add = |key: &[u8], bytes: usize| {
         records = records.saturating_add(1);
@@ -118,19 +152,27 @@ fn walk<D: Dir>(view: &StateView<D>, holding: Holding) -> Result<(Shares, u32), 
         }
         [key, &[0]].concat()
     };
+    let stored_pages = |key: &[u8]| {
+        let map = view.chunk_map(holding.lineage, key);
+        map.map(|map| map.as_deref().map_or(PageMask::NONE, mapped_pages))
+    };
     let mut next = Some(Vec::new());
     while let Some(from) = next.take() {
         for (key, value) in holding.scan(view, (&from, None), AT_ONCE)? {
+            let pages = match SpaceCounter::needs_pages(&key) {
+                true => stored_pages(&key)?,
+                false => PageMask::NONE,
+            };
+            counter.add_record(&key, &value, pages);
             next = Some(add(&key, value.len() + sealed::sealed_bytes(&key, &value)));
         }
     }
     next = Some(Vec::new());
     while let Some(from) = next.take() {
         for key in holding.chunk_keys(view, &from, AT_ONCE)? {
-            let map = view.chunk_map(holding.lineage, &key)?;
-            let pieces = map.iter().flat_map(|map| map.pieces());
-            let pages: usize = pieces.map(|piece| piece.pages().len()).sum();
-            next = Some(add(&key, pages * PAGE_BYTES));
+            let pages = stored_pages(&key)?;
+            counter.add_pages(&key, pages);
+            next = Some(add(&key, pages.count() as usize * PAGE_BYTES));
         }
     }
     Ok((shares, records))

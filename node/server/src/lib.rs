@@ -30,6 +30,7 @@ pub mod router;
 pub mod server;
 pub mod shard;
 pub mod shard_health;
+mod space_reporter;
 mod status;
 mod token_eras;
 mod usage_reporter;

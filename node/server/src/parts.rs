@@ -239,6 +239,11 @@ impl<R: Runtime> Parts<R> {
         context.spawn(crate::shard::collector::run(Arc::clone(&self.shards)));
         context.spawn(Arc::clone(&self.pulses).run());
         context.spawn(UsageReporter::new(context, groups, master_client, quotas).run());
+        context.spawn(crate::space_reporter::run(
+            Arc::clone(context),
+            Arc::clone(groups),
+            Arc::clone(master_client),
+        ));
     }
 
     /// A new gateway for the calls of tokens.

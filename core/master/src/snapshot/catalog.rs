@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::planted;
 use polyfs_schema::snapshot::{
-    Era, Holder, SnapshotEntry, SnapshotError, SnapshotInfo, SnapshotTable, VolumeEra,
+    Era, Holder, SnapshotEntry, SnapshotError, SnapshotInfo, SnapshotTable, Trim, VolumeEra,
 };
 use polyfs_schema::time::Timestamp;
 
@@ -82,6 +82,9 @@ impl SnapshotCatalog {
                     table.remove(id.era)?;
                 }
             }
+            SnapshotEntry::Trim(trim) => {
+                self.trim(&trim);
+            }
             SnapshotEntry::Pin(id, holder) => self.pin(id, holder)?,
             SnapshotEntry::Swept { volume, revision } => {
                 if let Some(table) = self.0.get_mut(&volume) {
@@ -90,6 +93,25 @@ impl SnapshotCatalog {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether it removed the snapshots. It removes none after another removal, or if one has gained a holder.
+    pub(crate) fn trim(&mut self, trim: &Trim) -> bool {
+        let Some(table) = self.0.get_mut(&trim.volume) else {
+            return false;
+        };
+        let is_unheld = |era| {
+            table
+                .snapshots
+                .get(era)
+                .is_some_and(|it| it.holders.is_empty())
+        };
+        let is_valid = table.revision == trim.revision && trim.eras.iter().all(is_unheld);
+        if is_valid {
+            table.snapshots.retain(|era, _| !trim.eras.contains(era));
+            table.request_sweep(true);
+        }
+        is_valid
     }
 
     fn attempting(&mut self, volume: VolumeId, attempt: u64) -> Option<&mut SnapshotTable> {

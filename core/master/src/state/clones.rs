@@ -87,6 +87,8 @@ fn create(state: &mut MasterState, new: NewClone) -> Result<VolumeId, VolumeErro
     state
         .catalog
         .set_erasure_after(created.id, state.catalog.erasure_after(origin.volume));
+    let limit = state.catalog.snapshot_limit(origin.volume);
+    state.catalog.set_snapshot_limit(created.id, limit);
     let mut pins = BTreeSet::from([origin]);
     if !planted!("clone_inherits_no_pins") {
         pins.extend(state.snapshots.pinned_by(Holder::Volume(origin.volume)));
@@ -194,6 +196,9 @@ fn replace(
     state.catalog.configure(new, state.catalog.settings(old));
     let schedule = state.catalog.set_schedule(old, Schedule::default());
     state.catalog.set_schedule(new, schedule);
+    let limit = state.catalog.snapshot_limit(old);
+    state.catalog.set_snapshot_limit(old, None);
+    state.catalog.set_snapshot_limit(new, limit);
     state.catalog.backups.transfer(old, new);
     state
         .catalog

@@ -1,13 +1,18 @@
 //! Ties the catalog of snapshots to the master's volumes and sessions.
 
-use polyfs_schema::messages::{Action, Name};
-use polyfs_schema::snapshot::{Holder, SnapshotEntry, SnapshotError};
+use polyfs_schema::messages::{Action, Cause, Name};
+use polyfs_schema::snapshot::{Holder, SnapshotEntry, SnapshotError, Trim};
 use polyfs_schema::volume::Phase;
 
 use super::MasterState;
 use crate::entry::Reply;
+use crate::events::Topic;
 
 pub(super) fn apply(state: &mut MasterState, entry: SnapshotEntry) -> Reply {
+    if let SnapshotEntry::Trim(trim) = &entry {
+        apply_trim(state, trim);
+        return Reply::Snapshot(Ok(()));
+    }
     let mut removed = None;
     if let SnapshotEntry::Begin { id, .. } = entry {
         let is_ready = state
@@ -39,6 +44,22 @@ pub(super) fn apply(state: &mut MasterState, entry: SnapshotEntry) -> Reply {
         state.record_admin_event(&action);
     }
     Reply::Snapshot(result)
+}
+
+fn apply_trim(state: &mut MasterState, trim: &Trim) -> Option<()> {
+    let volume = Name(state.catalog.get(trim.volume)?.name.clone());
+    let limit = state.catalog.snapshot_limits.get_mut(&trim.volume)?;
+    if limit.bytes == trim.limit && state.snapshots.trim(trim) {
+        let now = state.applying_at.unwrap_or_default();
+        // A volume that stays at its limit would crowd all other events out.
+        let is_first = !limit.has_trimmed(now);
+        limit.trimmed = Some(now);
+        if is_first {
+            let action = Action::SnapshotsTrimmed { volume };
+            state.record_event(Topic::Operator, &action, &Cause::SnapshotLimit);
+        }
+    }
+    Some(())
 }
 
 /// Follows ended sessions and purged volumes, after any entry.

@@ -18,6 +18,7 @@ use polyfs_schema::schedule::Schedule;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::backup::{BackupEntry, BackupInfo};
 use polyfs_schema::volume::check_name;
+use polyfs_schema::volume::space::SnapshotLimit;
 use polyfs_schema::volume::{
     Phase, VolumeChange, VolumeEntry, VolumeError, VolumeRecord, VolumeSettings,
 };
@@ -59,6 +60,7 @@ pub struct Catalog {
     /// An epoch outlasts the setting, so that a fenced mount stays fenced.
     writer_epochs: BTreeMap<VolumeId, WriterEpoch>,
     pub(crate) backups: BackupTable,
+    pub(crate) snapshot_limits: BTreeMap<VolumeId, SnapshotLimit>,
 }
 
 impl Default for Catalog {
@@ -71,6 +73,7 @@ impl Default for Catalog {
             erasure: None,
             writer_epochs: BTreeMap::new(),
             backups: BackupTable::default(),
+            snapshot_limits: BTreeMap::new(),
         }
     }
 }
@@ -169,6 +172,26 @@ impl Catalog {
         } else if let Some(all) = &mut self.erasure {
             all.remove(&id);
         }
+    }
+
+    /// Whether any volume limits the space of its snapshots.
+    #[must_use]
+    pub fn has_snapshot_limits(&self) -> bool {
+        !self.snapshot_limits.is_empty()
+    }
+
+    pub(crate) fn snapshot_limit(&self, id: VolumeId) -> Option<u64> {
+        self.snapshot_limits.get(&id).map(|it| it.bytes)
+    }
+
+    pub(crate) fn set_snapshot_limit(&mut self, id: VolumeId, bytes: Option<u64>) {
+        let trimmed = None;
+        match bytes {
+            Some(bytes) => self
+                .snapshot_limits
+                .insert(id, SnapshotLimit { bytes, trimmed }),
+            None => self.snapshot_limits.remove(&id),
+        };
     }
 
     pub(crate) const fn writer_epochs(&self) -> &BTreeMap<VolumeId, WriterEpoch> {
@@ -324,6 +347,7 @@ impl Catalog {
             && erasure_after == self.erasure_after(id)
             && !forgets
             && !reschedules
+            && !matches!(change, VolumeChange::SnapshotLimit(new) if *new != self.snapshot_limit(id))
         {
             return Ok(Outcome {
                 id,
@@ -355,6 +379,9 @@ impl Catalog {
             self.writer_epochs.remove(&id);
             self.backups.forget_volume(id);
             self.schedules.remove(&id);
+            self.snapshot_limits.remove(&id);
+        } else if let VolumeChange::SnapshotLimit(new) = change {
+            self.set_snapshot_limit(id, *new);
         } else if let VolumeChange::Schedule(new) = change {
             self.set_schedule(id, new.clone());
         }
@@ -376,6 +403,7 @@ fn action(change: &VolumeChange, record: &VolumeRecord) -> Action {
         VolumeChange::Configure(_) => Action::VolumeConfigured { volume },
         VolumeChange::Schedule(_) => Action::ScheduleChanged { volume },
         VolumeChange::ErasureAfter(_) => Action::ErasurePolicyChanged { volume },
+        VolumeChange::SnapshotLimit(_) => Action::SnapshotLimitChanged { volume },
         VolumeChange::Remove if record.phase != Phase::Purging => Action::VolumeRemoved { volume },
         VolumeChange::Remove | VolumeChange::Purge => Action::VolumePurging { volume },
         VolumeChange::Restore(_) => Action::VolumeRestored { volume },
@@ -400,7 +428,10 @@ fn transition(
         (VolumeChange::Schedule(new), Phase::Creating | Phase::Ready) if new.check().is_ok() => {
             old.phase
         }
-        (VolumeChange::ErasureAfter(_), Phase::Creating | Phase::Ready) => old.phase,
+        (
+            VolumeChange::ErasureAfter(_) | VolumeChange::SnapshotLimit(_),
+            Phase::Creating | Phase::Ready,
+        ) => old.phase,
         (VolumeChange::Remove, Phase::Ready) => Phase::Removed {
             purge_at: now + RETENTION,
         },

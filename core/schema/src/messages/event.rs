@@ -51,6 +51,8 @@ messages! {
         TokenRevoked { token: Name } = "token_revoked", "token {token} revoked";
         ClusterRecovered { previous: ClusterId } = "cluster_recovered", "the surviving history of cluster {previous} ends here";
         SettingChanged { name: Name, value: String } = "setting_changed", "{name} is set to {value}";
+        SnapshotLimitChanged { volume: Name } = "snapshot_limit_changed", "volume {volume} has a new snapshot limit";
+        SnapshotsTrimmed { volume: Name } = "snapshots_trimmed", "the oldest scheduled snapshots of volume {volume} were removed";
     }
 }
 
@@ -108,5 +110,6 @@ messages! {
             => "the disk of its node is much slower than that of another replica";
         LeaderSlowUplink = "leader_slow_uplink", "the uplink of its node is much slower than that of another replica";
         LeaderBalance = "leader_balance", "its node leads more regions than others";
+        SnapshotLimit = "snapshot_limit", "its snapshots exceeded their limit";
     }
 }

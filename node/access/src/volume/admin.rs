@@ -330,6 +330,7 @@ pub(super) async fn request<R: Runtime>(
                 return Err(match request.level() {
                     Level::VOLUMES => VolumeError::Unsupported,
                     Level::INTEGRITY => VolumeError::ExclusiveUnsupported,
+                    Level::OPERATIONS => VolumeError::SnapshotLimitUnsupported,
                     _ => VolumeError::SettingsUnsupported,
                 });
             }

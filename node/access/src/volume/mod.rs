@@ -8,6 +8,7 @@ pub mod clones;
 pub mod erasure;
 pub mod history;
 pub mod schedule;
+pub mod space;
 pub mod staging;
 
 use std::time::Duration;

@@ -15,6 +15,7 @@ pub(crate) mod shards;
 mod snapshot_cleanup;
 mod snapshot_schedules;
 mod snapshots;
+mod space;
 mod term_state;
 mod tokens;
 mod volume_view;
@@ -273,8 +274,11 @@ impl<R: Runtime> Master<R> {
         // Hosts are listed without a quorum too.
         if !matches!(
             request,
-            Request::Volume(VolumeRequest::Report(_) | VolumeRequest::Stats { .. })
-                | Request::Snapshot(SnapshotRequest::Ack { .. })
+            Request::Volume(
+                VolumeRequest::Report(_)
+                    | VolumeRequest::ReportSpace(_)
+                    | VolumeRequest::Stats { .. }
+            ) | Request::Snapshot(SnapshotRequest::Ack { .. })
                 | Request::Host(HostRequest::List)
         ) {
             self.leader.read_index().await?;

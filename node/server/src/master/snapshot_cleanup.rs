@@ -1,4 +1,4 @@
-//! The master's background work for snapshots: it drops abandoned ones, and sweeps the regions after removals.
+//! The master's background work for snapshots: it drops abandoned and excess ones, and sweeps the regions after removals.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +45,7 @@ struct Cleaner {
 impl Cleaner {
     /// Does one turn of work, up to the first failure.
     async fn turn<R: Runtime>(&mut self, master: &MasterLeader<R>) -> Option<()> {
+        super::space::enforce_limits(master).await?;
         let (state, now) = (master.state()?, master.context.runtime().now().mono);
         let mut entries = master.with_term(|term_state, _| term_state.cuts.expire(now, &state))?;
         entries.extend(self.timers.expired(now, &state.snapshots));

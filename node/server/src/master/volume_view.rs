@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use polyfs_collections::SortedMap;
+use polyfs_master::space::SpaceLedger;
 use polyfs_master::state::{MasterState, writers};
 use polyfs_master::volume::UsageLedger;
 use polyfs_schema::ids::{SessionId, VolumeId};
@@ -17,6 +18,7 @@ pub(crate) struct VolumeView {
     pub(super) ledger: UsageLedger,
     /// The version of the region map that the ledger has.
     map_version: u64,
+    pub(super) space: SpaceLedger,
     pub(super) hosts: SortedMap<SessionId, String>,
     /// These sessions do not count as mounts: agents start a successor only when a volume has no writer.
     pub(super) retained: BTreeSet<SessionId>,

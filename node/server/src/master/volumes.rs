@@ -160,6 +160,9 @@ pub(super) async fn respond<R: Runtime>(
             let all = is_accepted.then(|| state.catalog.last_backups(now));
             Some(VolumeReply::Backups(all))
         }
+        VolumeRequest::ReportSpace(report) => super::space::receive(master, report),
+        VolumeRequest::Space => super::space::status(master),
+        VolumeRequest::SnapshotSpace(volume) => super::space::of_snapshots(master, volume),
         VolumeRequest::Stats { session } => stats(master, session),
         VolumeRequest::Report(report) => with_view(master, |view, state, now| {
             let last = state.header.last_volume;
