@@ -14,6 +14,16 @@ export interface Status {
   erasure?: { sealed_bytes: number; stored_bytes: number };
   nodes: StorageNode[];
   volumes: Volume[] | null;
+  /** Null without a master, and below feature level 9. */
+  space: {
+    used_bytes: number;
+    file_bytes: number;
+    snapshot_bytes: number;
+    clone_origin_bytes: number;
+    deleted_volume_bytes: number;
+    overhead_bytes: number;
+    unmeasured_regions: number;
+  } | null;
   mirrors: { volume: string; target: string; state: string; lag_seconds: number | null }[] | null;
   backups: { volume: string; target: string; state: string; age_seconds: number | null }[] | null;
   moves: { group: number; from: number | null; to: number; why: string; bytes_left: number; seconds_left: number }[];
@@ -47,6 +57,8 @@ export interface Volume {
   files: number | null;
   used_bytes: number;
   used_files: number;
+  snapshot_bytes: number | null;
+  snapshot_limit: number | null;
   mounts: number;
 }
 

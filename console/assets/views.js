@@ -28,6 +28,7 @@ export function dashboard(status, load, snapshots) {
     section("Nodes", h("div.columns", zones(status)), status.stale && "zones and fill may be missing or outdated"),
     section("Load", load ? h("div.columns", charts(load)) : empty("Waiting for load figures."), isPartial && "some nodes do not report"),
     load && load.locks.length > 0 && section("Contended locks", locks(load)),
+    status.space && space(status.space),
     section("Volumes", status.volumes ? volumes(status.volumes, load, snapshots) : empty(UNKNOWN)),
     status.mirrors && status.mirrors.length > 0 && section("Mirrors", mirrors(status.mirrors)),
     status.backups && status.backups.length > 0 && section("Backups", backups(status.backups)),
@@ -137,16 +138,36 @@ function node({ id, address, host, state, version, replicas, shards, used_bytes,
   ]);
 }
 
+/** @param {NonNullable<Status["space"]>} figures */
+function space(figures) {
+  const parts = {
+    Used: figures.used_bytes,
+    Files: figures.file_bytes,
+    Snapshots: figures.snapshot_bytes,
+    "Clone origins": figures.clone_origin_bytes,
+    "Deleted volumes": figures.deleted_volume_bytes,
+    Overhead: figures.overhead_bytes,
+  };
+  const missing = figures.unmeasured_regions > 0 ? `; ${plural(figures.unmeasured_regions, "region")} not measured yet` : "";
+  return section("Space", table(Object.keys(parts), [Object.values(parts).map(bytes)]), `before replication${missing}`);
+}
+
 /** @param {Volume[]} all @param {Load} [load] @param {Snapshots} [snapshots] */
 function volumes(all, load, snapshots) {
   const rows = [...all].sort((a, b) => a.name.localeCompare(b.name)).map((volume) => [
     h("div", [h("b", volume.name), " ", volume.state !== "ready" && badge("warning", volume.state)]),
     fill(volume.used_bytes, volume.size, bytes),
     fill(volume.used_files, volume.files, count),
-    snapshotList(snapshots?.[volume.id]),
+    h("div", [snapshotSpace(volume), snapshotList(snapshots?.[volume.id])]),
     mountList(volume, load),
   ]);
   return table(["Name", "Size", "Files", "Snapshots", "Mounted on"], rows);
+}
+
+/** @param {Volume} volume */
+function snapshotSpace({ snapshot_bytes: used, snapshot_limit: limit }) {
+  if (used === null) return null;
+  return limit === null ? used > 0 && h("div", bytes(used)) : fill(used, limit, bytes);
 }
 
 /** @param {Snapshots[number]} snapshots */

@@ -54,7 +54,7 @@ async function badClients() {
 }
 
 async function healthy() {
-  await polyfs("volume", "create", "uploads", "--size=64MiB", "--files=5000");
+  await polyfs("volume", "create", "uploads", "--size=64MiB", "--files=5000", "--snapshot-limit=32MiB");
   const mounted = await mount(html("client"), "uploads", html("path"));
   await polyfs("snapshot", "create", "uploads", "before-upgrade");
   await Promise.all([badClients(), writeFile(`${html("path")}/file`, Buffer.alloc(4 << 20, 1), { flush: true })]);
@@ -65,7 +65,8 @@ async function healthy() {
   await heading("Healthy");
   await shows(TOLERANCE, "store-1 may fail", `${html("host")} may fail`);
   await shows("Nodes", "rack-a", html("zone"), "of 2 GiB");
-  await shows("Volumes", "4 MiB of 64 MiB", "of 5,000", "before-upgrade", html("client"), html("path"));
+  await shows("Volumes", "4 MiB of 64 MiB", "of 5,000", "of 32 MiB", "before-upgrade", html("client"), html("path"));
+  await shows("Space", "before replication", "4 MiB");
   await shows("Backups", "default", html("target"), "unscheduled", / ago$/);
   await shows("Events", /n\d|uploads/);
   await page.getByRole("img", { name: /Throughput.*peak of [1-9]/ }).waitFor();

@@ -229,6 +229,7 @@ mod tests {
                 .options
                 .is_empty()
         );
+        assert!(plan("snapshot-limit", "5Gi").is_ok());
         assert!(plan("erasure_after", "7d").is_ok());
         assert!(plan(FILESYSTEM_TYPE, "ext4").is_err());
         assert!(plan("size", "1G").is_err());

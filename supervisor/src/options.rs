@@ -7,7 +7,7 @@ use anyhow::{Result, bail, ensure};
 /// The option's name, and a key of `polyfs volume list --json`.
 pub const EXCLUSIVE: &str = "exclusive";
 /// The driver options, each a flag of `polyfs volume create`.
-const OPTIONS: [&str; 9] = [
+const OPTIONS: [&str; 10] = [
     "size",
     "files",
     "uid",
@@ -17,6 +17,7 @@ const OPTIONS: [&str; 9] = [
     EXCLUSIVE,
     "schedule",
     "erasure-after",
+    "snapshot-limit",
 ];
 /// The option that names a volume or snapshot to clone.
 pub const FROM: &str = "from";
@@ -104,6 +105,10 @@ mod tests {
             ["--schedule=1h:24,1d:7"]
         );
         assert_eq!(flag("erasure_after", "7d").unwrap(), ["--erasure-after=7d"]);
+        assert_eq!(
+            flag("snapshot_limit", "5Gi").unwrap(),
+            ["--snapshot-limit=5Gi"]
+        );
         assert_eq!(flag("exclusive", "").unwrap(), ["--exclusive"]);
         assert_eq!(flag("exclusive", "false").unwrap(), ["--exclusive=false"]);
         let error = flag("config", "file").unwrap_err().to_string();

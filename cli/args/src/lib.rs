@@ -15,6 +15,7 @@ pub mod output_format;
 pub mod recovery_options;
 pub mod schedule_options;
 pub mod security_options;
+pub mod snapshot_limit;
 pub mod snapshot_options;
 mod snapshot_syntax;
 pub mod transfer_options;
@@ -64,6 +65,8 @@ pub struct Invocation {
     // Must precede `command`, whose parser consumes the matches.
     #[command(flatten)]
     pub format: OutputFormat,
+    #[command(flatten)]
+    pub snapshot_limit: snapshot_limit::SnapshotLimit,
     #[command(subcommand)]
     pub command: Command,
 }

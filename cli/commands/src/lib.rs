@@ -47,6 +47,8 @@ mod scrub;
 mod secure;
 mod setting_change;
 mod snapshot;
+mod snapshot_limit;
+mod space;
 mod status;
 mod stop_check;
 mod stopped_nodes;
@@ -125,7 +127,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Up(options) => up::run(&options)?,
         Command::Node(Node::Run(options)) => node::run(&options)?,
         Command::Node(Node::Admin(command)) => operator::node(&command)?,
-        Command::Volume(command) => volume::run(&command)?,
+        Command::Volume(command) => volume::run(&command, invocation.snapshot_limit)?,
         Command::Snapshot(command) => snapshot::run(&command)?,
         Command::Settings(command) => operator::settings(&command)?,
         Command::Token(command) => token::run(&command)?,

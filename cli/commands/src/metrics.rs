@@ -162,8 +162,14 @@ impl Exporter {
             {
                 series::sealed_blocks(out, &blocks.unwrap_or_default());
             }
+            let mut space = None;
+            if status.level.current >= Level::OPERATIONS
+                && let Ok(Some(found)) = volume::space::status(access).await
+            {
+                series::space(out, space.insert(found));
+            }
             if let Ok(volumes) = volume::list(access).await {
-                series::volumes(out, volumes);
+                series::volumes(out, volumes, space.as_ref());
             }
             if status.level.current >= Level::SNAPSHOTS
                 && let Some(MirrorReply::Mirrors(all)) =

@@ -1,18 +1,21 @@
 //! `polyfs snapshot`: runs the commands and prints their results.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use polyfs_access::snapshot;
 use polyfs_access::volume::history::{self, Found};
-use polyfs_access::volume::{self, clones};
+use polyfs_access::volume::{self, clones, space};
 use polyfs_args::CommonOptions;
 use polyfs_args::snapshot_options::{SnapshotCommand, SnapshotTarget};
-use polyfs_cli_support::format::table;
 use polyfs_cli_support::format::utc;
+use polyfs_cli_support::format::{bytes, table};
 use polyfs_master::volume::replaced_name;
 use polyfs_schema::snapshot::{Holder, SnapshotError};
 use polyfs_schema::volume::Phase;
 use serde_json::{Value, json};
 
 use crate::cluster;
+use crate::space::incomplete_note;
 use crate::volume::{progress_bar, report};
 
 /// A command's result, as JSON and as text.
@@ -77,21 +80,36 @@ async fn list(volume: Option<&str>, common: &CommonOptions) -> Outcome {
             }
         }
     }
-    let mut table = table(&["volume", "name", "created", "clones"]);
+    let (status, mut spaces) = (space::status(access).await?, BTreeMap::new());
+    if status.is_some() {
+        for id in BTreeSet::from_iter(all.iter().map(|it| it.snapshot.id.volume)) {
+            spaces.insert(id, space::of_snapshots(access, id).await?);
+        }
+    }
+    let mut table = table(&["volume", "name", "created", "clones", "used", "unique"]);
+    let mut rows = Vec::new();
     for it in &all {
+        let (id, mut row) = (it.snapshot.id, to_json(it));
+        let space = spaces.get(&id.volume).and_then(|all| all.get(&id.era));
+        let (used, unique) = space.map(|it| (it.used_bytes, it.unique_bytes)).unzip();
+        row["used_bytes"] = json!(used);
+        row["unique_bytes"] = json!(unique);
+        rows.push(row);
         table.add_row([
             it.volume.clone(),
             it.snapshot.name.clone(),
             utc(it.snapshot.created),
             clone_count(it).to_string(),
+            used.map_or("unknown".into(), bytes),
+            unique.map_or("unknown".into(), bytes),
         ]);
     }
     let text = if all.is_empty() {
         "no snapshots".to_owned()
     } else {
-        table.to_string()
+        table.to_string() + incomplete_note(status.as_ref())
     };
-    Ok((all.iter().map(to_json).collect(), text))
+    Ok((rows.into(), text))
 }
 
 async fn remove(

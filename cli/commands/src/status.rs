@@ -31,6 +31,7 @@ use crate::erasure::SealedBlocks;
 use crate::hosts::Hosts;
 use crate::mirror_status::Mirrors;
 use crate::secure::Survey;
+use crate::snapshot_limit::LimitWarning;
 use crate::{cluster, volume};
 
 /// The refresh interval of `--watch`.
@@ -173,7 +174,12 @@ impl Observation {
         let (security, hosts) = (self.security.warnings(), self.hosts.warnings());
         let security = security.iter().map(|it| (it.to_string(), it.code()));
         let hosts = hosts.iter().map(|it| (it.to_string(), it.code()));
-        let (warnings, warning_codes) = security.chain(hosts).unzip();
+        let listing = self.volumes.as_ref();
+        let limit_warnings = listing.map_or_else(Vec::new, volume::Listing::limit_warnings);
+        let limits = limit_warnings
+            .iter()
+            .map(|it| (it.to_string(), LimitWarning::CODE));
+        let (warnings, warning_codes) = security.chain(hosts).chain(limits).unzip();
         StatusReport {
             cluster_id: Some(cluster.to_string()),
             health: status.map_or(Verdict::Unavailable, |it| it.health),
@@ -195,6 +201,8 @@ impl Observation {
             warning_codes,
             host_problems: self.hosts.problems(),
             volumes: self.volumes.as_ref().map(volume::Listing::rows),
+            space: listing.and_then(volume::Listing::space),
+            limit_warnings,
             mirrors: self.mirrors.rows(),
             backups: self.backups.rows(),
         }
@@ -217,7 +225,7 @@ impl Observation {
         let volumes = listing.map_or_else(Vec::new, volume::Listing::rows);
         [
             nodes_text(&self.known, &self.hosts),
-            volume::status_text(listing.map_or(&[], |it| &it.volumes)),
+            listing.map_or_else(String::new, volume::status_text),
             self.blocks.to_text(),
             self.security.to_text(),
             self.hosts.to_text(),

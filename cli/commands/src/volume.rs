@@ -9,6 +9,7 @@ use polyfs_access::volume::clones::{self, CloneError, Overrides, Progress};
 use polyfs_access::volume::erasure::{self, ErasureError};
 use polyfs_access::volume::staging::shown_phase;
 use polyfs_args::CommonOptions;
+use polyfs_args::snapshot_limit::SnapshotLimit;
 use polyfs_args::volume_options::{
     CloneVolume, Create, ErasureAfter, Limits, Modes, VolumeCommand, bare_name,
 };
@@ -17,6 +18,7 @@ use polyfs_cli_support::format::{bytes, table};
 use polyfs_cli_support::output::{self, usage};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::snapshot::SnapshotError;
+use polyfs_schema::volume::space::{SpaceStatus, VolumeSpace};
 use polyfs_schema::volume::{
     CloneRecord, Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeOptions, VolumeSettings,
 };
@@ -25,20 +27,27 @@ use serde_json::{Value, json};
 
 use crate::advice::Advisor;
 use crate::cluster::{self, ClusterAccess};
+use crate::snapshot_limit::{self, LimitWarning};
+use crate::space::{SpaceSummary, incomplete_note};
 use crate::transfer::{Failure, export, import};
 
-/// The options of all volumes that are not in their records.
+/// The options and figures of all volumes that are not in their records.
 pub(crate) struct Settings {
     flags: BTreeMap<VolumeId, VolumeSettings>,
     erasure: BTreeMap<VolumeId, Duration>,
     /// The host that holds each exclusive volume.
     writers: BTreeMap<VolumeId, String>,
+    /// `None` below feature level 9.
+    space: Option<SpaceStatus>,
 }
 
 impl Settings {
     pub(crate) async fn fetch(access: &ClusterAccess) -> Result<Self, VolumeError> {
-        let (flags, erasure) =
-            tokio::try_join!(volume::settings(access), erasure::policies(access))?;
+        let (flags, erasure, space) = tokio::try_join!(
+            volume::settings(access),
+            erasure::policies(access),
+            volume::space::status(access)
+        )?;
         let writers = match flags.values().any(|it| it.has(Setting::Exclusive)) {
             true => volume::writers(access).await?,
             false => BTreeMap::new(),
@@ -47,7 +56,21 @@ impl Settings {
             flags,
             erasure,
             writers,
+            space,
         })
+    }
+
+    fn space_of(&self, id: VolumeId) -> Option<&VolumeSpace> {
+        self.space.as_ref()?.volumes.get(&id)
+    }
+
+    fn snapshot_limit(&self, id: VolumeId) -> Option<u64> {
+        self.space_of(id)?.snapshot_limit
+    }
+
+    fn limit_warning(&self, volume: &VolumeInfo) -> Option<LimitWarning> {
+        LimitWarning::of(&volume.record.name, self.space_of(volume.id)?)
+            .filter(|_| volume.is_live())
     }
 
     fn is_exclusive(&self, id: VolumeId) -> bool {
@@ -87,6 +110,16 @@ impl Listing {
         })
     }
 
+    pub(crate) fn space(&self) -> Option<SpaceSummary> {
+        self.settings.space.as_ref().map(SpaceSummary::new)
+    }
+
+    pub(crate) fn limit_warnings(&self) -> Vec<LimitWarning> {
+        let all = self.volumes.iter();
+        all.filter_map(|it| self.settings.limit_warning(it))
+            .collect()
+    }
+
     pub(crate) fn rows(&self) -> Vec<VolumeRow> {
         self.volumes
             .iter()
@@ -110,10 +143,10 @@ fn metadata_mode(settings: &Settings, id: VolumeId) -> &'static str {
     }
 }
 
-pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
+pub(crate) fn run(command: &VolumeCommand, limit: SnapshotLimit) -> anyhow::Result<()> {
     let common = match command {
         VolumeCommand::Import(options) => {
-            return report(&options.create.target.common, import::run(options));
+            return report(&options.create.target.common, import::run(options, limit));
         }
         VolumeCommand::Export(options) => return export::run(options),
         VolumeCommand::Set {
@@ -129,9 +162,9 @@ pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
                     erasure_after: None,
                 },
             ..
-        } => {
+        } if limit == SnapshotLimit::NotGiven => {
             return Err(usage(
-                "nothing to set: give --size, --files, --metadata, --exclusive, --schedule or --erasure-after",
+                "nothing to set: give --size, --files, --metadata, --exclusive, --schedule, --snapshot-limit or --erasure-after",
             ));
         }
         VolumeCommand::Clone(CloneVolume {
@@ -152,7 +185,7 @@ pub(crate) fn run(command: &VolumeCommand) -> anyhow::Result<()> {
         | VolumeCommand::Remove { target, .. }
         | VolumeCommand::Restore { target, .. } => &target.common,
     };
-    report(common, cluster::block_on(execute(command, common)))
+    report(common, cluster::block_on(execute(command, limit, common)))
 }
 
 /// Prints a command's result, which is given as JSON and as text.
@@ -180,6 +213,7 @@ pub(crate) fn report(
 /// Returns the result as JSON and as text.
 async fn execute(
     command: &VolumeCommand,
+    limit: SnapshotLimit,
     common: &CommonOptions,
 ) -> anyhow::Result<(Value, String)> {
     let access = &cluster::reach(&common.cluster).await?;
@@ -197,11 +231,15 @@ async fn execute(
         VolumeCommand::Show { target } => return show(access, &target.name).await,
         VolumeCommand::Clone(options) => {
             check_erasure(access, &options.name, &options.modes).await?;
-            set_erasure(access, clone(access, options).await?, &options.modes).await?
+            snapshot_limit::check(access, &options.name, limit).await?;
+            let new = snapshot_limit::set(access, clone(access, options).await?, limit).await?;
+            set_erasure(access, new, &options.modes).await?
         }
         VolumeCommand::Create(options) => {
             check_erasure(access, &options.target.name, &options.modes).await?;
-            set_erasure(access, create(access, options).await?, &options.modes).await?
+            snapshot_limit::check(access, &options.target.name, limit).await?;
+            let new = snapshot_limit::set(access, create(access, options).await?, limit).await?;
+            set_erasure(access, new, &options.modes).await?
         }
         VolumeCommand::Set {
             target,
@@ -209,7 +247,8 @@ async fn execute(
             modes,
         } => {
             let found = volume::find(access, &target.name).await?;
-            let mut found = set_erasure(access, found, modes).await?;
+            let found = set_erasure(access, found, modes).await?;
+            let mut found = snapshot_limit::set(access, found, limit).await?;
             if let Some(schedule) = &modes.schedule {
                 found = volume::schedule::set(access, &found, schedule).await?;
             }
@@ -234,6 +273,9 @@ async fn execute(
         output::notice(&warning);
     }
     let settings = Settings::fetch(access).await?;
+    if let Some(warning) = settings.limit_warning(&changed) {
+        output::notice(&warning.to_line());
+    }
     Ok((
         json!({ "done": true, "volume": to_row(&changed, &settings) }),
         summary(&changed, &settings),
@@ -453,8 +495,12 @@ fn summary(volume: &VolumeInfo, settings: &Settings) -> String {
                 .erasure_text(volume.id)
                 .map(|after| format!(", erasure after: {after}"))
                 .unwrap_or_default();
+            let snapshots = settings
+                .snapshot_limit(volume.id)
+                .map(|limit| format!(", snapshot limit: {}", exact_size(limit)))
+                .unwrap_or_default();
             format!(
-                "volume {name} is ready (size limit: {size}, file limit: {files}{mode}{exclusive}{erasure})"
+                "volume {name} is ready (size limit: {size}, file limit: {files}{mode}{exclusive}{erasure}{snapshots})"
             )
         }
         None => format!("volume {name} is removed, and its data is being deleted"),
@@ -488,6 +534,9 @@ pub(crate) struct VolumeRow {
     pub(crate) root: Option<RootRow>,
     pub(crate) used_bytes: u64,
     pub(crate) used_files: u64,
+    pub(crate) file_bytes: Option<u64>,
+    pub(crate) snapshot_bytes: Option<u64>,
+    pub(crate) snapshot_limit: Option<u64>,
     pub(crate) mounts: Vec<String>,
     pub(crate) created: Option<String>,
     pub(crate) purge_at: Option<String>,
@@ -541,6 +590,9 @@ pub(crate) fn to_row(
         }),
         used_bytes: usage.bytes,
         used_files: usage.files,
+        file_bytes: settings.space_of(*id).map(|it| it.file_bytes),
+        snapshot_bytes: settings.space_of(*id).map(|it| it.snapshot_bytes),
+        snapshot_limit: settings.snapshot_limit(*id),
         mounts: mounts.clone(),
         created: record.created.map(utc),
         purge_at: record.phase.purge_at().map(utc),
@@ -562,6 +614,11 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
         "mounted on",
     ];
     headers.extend(shows_access.then_some("access"));
+    let mut spaces = volumes.iter().filter_map(|it| settings.space_of(it.id));
+    let shows_snapshots = spaces.any(|it| it.snapshot_bytes > 0 || it.snapshot_limit.is_some());
+    if shows_snapshots {
+        headers.extend(["snapshots", "snapshot limit"]);
+    }
     let mut table = table(&headers);
     for VolumeInfo {
         id,
@@ -587,15 +644,22 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
             mounts.join(", "),
         ];
         row.extend(shows_access.then(|| settings.access_text(*id)));
+        if let Some(space) = settings.space_of(*id).filter(|_| shows_snapshots) {
+            row.push(bytes(space.snapshot_bytes));
+            row.push(space.snapshot_limit.map_or("none".into(), exact_size));
+        }
         table.add_row(row);
     }
-    table.to_string()
+    table.to_string() + incomplete_note(settings.space.as_ref().filter(|_| shows_snapshots))
 }
 
-/// The lines of `polyfs status`, each after a newline. Empty if there is only `default` and it is below its quota.
-pub(crate) fn status_text(volumes: &[VolumeInfo]) -> String {
+/// The lines of `polyfs status`, each after a newline.
+pub(crate) fn status_text(listing: &Listing) -> String {
+    let Listing { volumes, settings } = listing;
     let (live, removed): (Vec<_>, Vec<_>) = volumes.iter().partition(|it| it.is_live());
-    let mut text = String::new();
+    let mut text = listing
+        .space()
+        .map_or_else(String::new, SpaceSummary::to_text);
     if volumes.len() > 1 {
         let mounted = live.iter().filter(|it| !it.mounts.is_empty()).count();
         text += &format!("\nvolumes: {}, {mounted} mounted", live.len());
@@ -603,7 +667,10 @@ pub(crate) fn status_text(volumes: &[VolumeInfo]) -> String {
     if !removed.is_empty() {
         let held = removed
             .iter()
-            .map(|it| it.usage.bytes)
+            .map(|it| match settings.space_of(it.id) {
+                Some(space) => space.file_bytes.saturating_add(space.snapshot_bytes),
+                None => it.usage.bytes,
+            })
             .fold(0, u64::saturating_add);
         text += &format!(
             "; {} removed, still holding {} (see `polyfs volume list --all`)",
@@ -614,6 +681,7 @@ pub(crate) fn status_text(volumes: &[VolumeInfo]) -> String {
     volumes
         .iter()
         .filter_map(quota_warning)
+        .chain(listing.limit_warnings().iter().map(LimitWarning::to_line))
         .fold(text, |text, line| text + "\n" + &line)
 }
 

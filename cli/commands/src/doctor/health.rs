@@ -11,6 +11,7 @@ use super::problem::Problem;
 use crate::advice::{Remedy, THREE_NODES};
 use crate::backup_status::{BackupRow, BackupState};
 use crate::mirror_status::{MirrorRow, MirrorState};
+use crate::snapshot_limit::LimitWarning;
 use crate::volume::VolumeRow;
 
 const QUOTA_WARNING_PERCENT: u128 = 90;
@@ -40,6 +41,7 @@ pub(crate) fn check(facts: &Facts) -> Vec<Finding> {
     Check::Reachability.conclude(&mut found, "this machine reaches every node");
     Check::Health.conclude(&mut found, headline(facts));
     found.extend(facts.status.volumes.iter().flatten().filter_map(quota));
+    found.extend(facts.status.limit_warnings.iter().map(snapshot_limit));
     found.extend(facts.status.mirrors.iter().flatten().filter_map(mirror));
     found.extend(facts.status.backups.iter().flatten().filter_map(backup));
     for warning in facts.hosts.warnings() {
@@ -221,6 +223,16 @@ fn quota(volume: &VolumeRow) -> Option<Finding> {
             )
         })
     })
+}
+
+fn snapshot_limit(warning: &LimitWarning) -> Finding {
+    let command = format!(
+        "polyfs volume set {} --snapshot-limit {}",
+        shell_word(&warning.volume, "VOLUME"),
+        warning.limit.max(warning.used).saturating_mul(2)
+    );
+    let advice = "Remove snapshots, keep fewer, or raise the limit.";
+    Problem::SnapshotLimit.warning(warning.to_string(), (advice, command.as_str()))
 }
 
 fn mirror(mirror: &MirrorRow) -> Option<Finding> {

@@ -6,6 +6,7 @@ use super::finding::{Check, Finding, Severity};
 use crate::advice::Remedy;
 use crate::hosts::HostWarning;
 use crate::secure::SecurityWarning;
+use crate::snapshot_limit::LimitWarning;
 
 #[derive(Clone, Copy)]
 pub(super) enum Problem<'a> {
@@ -49,6 +50,7 @@ pub(super) enum Problem<'a> {
     NoCluster,
     ClusterConflict,
     QuotaNearlyFull,
+    SnapshotLimit,
     MirrorFailing,
     BackupBehind,
 }
@@ -97,6 +99,7 @@ impl Problem<'_> {
             Self::NoCluster => (Check::Health, "no_cluster"),
             Self::ClusterConflict => (Check::Health, "cluster_conflict"),
             Self::QuotaNearlyFull => (Check::Health, "quota_nearly_full"),
+            Self::SnapshotLimit => (Check::Health, LimitWarning::CODE),
             Self::MirrorFailing => (Check::Health, "mirror_failing"),
             Self::BackupBehind => (Check::Health, "backup_behind"),
         }

@@ -8,6 +8,7 @@ use polyfs_schema::mirror::MirrorInfo;
 use polyfs_schema::shard_health::ErasureStatus;
 use polyfs_schema::status::{ClusterStatus, NodeState, Verdict};
 use polyfs_schema::volume::backup::BackupInfo;
+use polyfs_schema::volume::space::{SpaceStatus, VolumeSpace};
 use polyfs_schema::volume::{Phase, Quota, VolumeInfo};
 
 use super::exposition::Exposition;
@@ -182,7 +183,54 @@ pub(super) fn sealed_blocks(out: &mut Exposition, status: &ErasureStatus) {
     );
 }
 
-pub(super) fn volumes(out: &mut Exposition, mut volumes: Vec<VolumeInfo>) {
+pub(super) fn space(out: &mut Exposition, status: &SpaceStatus) {
+    for (kind, bytes) in [
+        ("files", status.file_bytes),
+        ("snapshots", status.snapshot_bytes),
+        ("clone_origins", status.clone_origin_bytes),
+        ("deleted_volumes", status.deleted_volume_bytes),
+        ("overhead", status.overhead_bytes),
+    ] {
+        out.with(&[("kind", kind)]);
+        out.gauge(
+            "cluster_used_bytes",
+            "Used space, before replication.",
+            bytes as f64,
+        );
+    }
+    out.with(&[]);
+    out.gauge(
+        "cluster_unmeasured_regions",
+        "Regions that the figures of used space lack.",
+        status.unmeasured_regions as f64,
+    );
+}
+
+fn volume_space(out: &mut Exposition, space: &VolumeSpace) {
+    out.gauge(
+        "volume_snapshot_bytes",
+        "The space that the volume's snapshots use.",
+        space.snapshot_bytes as f64,
+    );
+    if let Some(bytes) = space.snapshot_limit {
+        out.gauge(
+            "volume_snapshot_limit_bytes",
+            "The limit on the space of the volume's snapshots.",
+            bytes as f64,
+        );
+        out.flag(
+            "volume_snapshots_trimmed",
+            "Whether that limit has removed snapshots in the last 24 hours.",
+            space.has_trimmed,
+        );
+    }
+}
+
+pub(super) fn volumes(
+    out: &mut Exposition,
+    mut volumes: Vec<VolumeInfo>,
+    space: Option<&SpaceStatus>,
+) {
     volumes.retain(|it| it.record.phase == Phase::Ready);
     volumes.sort_by_key(|it| (it.record.quota == Quota::default(), it.id));
     out.with(&[]);
@@ -203,6 +251,9 @@ pub(super) fn volumes(out: &mut Exposition, mut volumes: Vec<VolumeInfo>) {
             "Files and directories in the volume.",
             volume.usage.files as f64,
         );
+        if let Some(space) = space.and_then(|it| it.volumes.get(&volume.id)) {
+            volume_space(out, space);
+        }
         if let Some(bytes) = volume.record.quota.bytes {
             out.gauge(
                 "volume_quota_bytes",

@@ -13,6 +13,8 @@ use crate::erasure::ErasureSummary;
 use crate::hosts::HostProblemRow;
 use crate::mirror_status::MirrorRow;
 use crate::secure::SecuritySummary;
+use crate::snapshot_limit::LimitWarning;
+use crate::space::SpaceSummary;
 use crate::volume::VolumeRow;
 
 /// A value that could not be fetched is `None`.
@@ -39,6 +41,10 @@ pub(crate) struct StatusReport {
     pub(super) warning_codes: Vec<&'static str>,
     pub(super) host_problems: Vec<HostProblemRow>,
     pub(crate) volumes: Option<Vec<VolumeRow>>,
+    pub(super) space: Option<SpaceSummary>,
+    /// The JSON has them in `warnings`.
+    #[serde(skip)]
+    pub(crate) limit_warnings: Vec<LimitWarning>,
     pub(crate) mirrors: Option<Vec<MirrorRow>>,
     pub(crate) backups: Option<Vec<BackupRow>>,
 }

@@ -6,6 +6,7 @@ use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 
 use polyfs_access::volume::{self, staging};
+use polyfs_args::snapshot_limit::SnapshotLimit;
 use polyfs_args::transfer_options::Import;
 use polyfs_cli_support::output::{self, usage};
 use polyfs_cli_support::signals::{self, ShutdownSignals};
@@ -16,6 +17,7 @@ use serde_json::{Value, json};
 
 use super::{Session, copy, describe, failure, local_failure, on_thread, progress_bar};
 use crate::cluster::{self, ClusterAccess};
+use crate::snapshot_limit;
 use crate::volume::{Settings, check_erasure, owned_by_caller, set_erasure, to_row};
 
 /// An open source, and what is known of its size.
@@ -71,7 +73,7 @@ impl Sink for FileDetector<'_> {
 }
 
 /// Returns the result as JSON and as text.
-pub(crate) fn run(options: &Import) -> anyhow::Result<(Value, String)> {
+pub(crate) fn run(options: &Import, limit: SnapshotLimit) -> anyhow::Result<(Value, String)> {
     let path = &options.source;
     if path == "-" && std::io::stdin().is_terminal() {
         return Err(usage(
@@ -79,13 +81,18 @@ pub(crate) fn run(options: &Import) -> anyhow::Result<(Value, String)> {
         ));
     }
     let input = Input::open(path).map_err(|error| local_failure("read", path, &error))?;
-    cluster::block_on(execute(options, input))
+    cluster::block_on(execute(options, limit, input))
 }
 
-async fn execute(options: &Import, input: Input) -> anyhow::Result<(Value, String)> {
+async fn execute(
+    options: &Import,
+    limit: SnapshotLimit,
+    input: Input,
+) -> anyhow::Result<(Value, String)> {
     let (create, name) = (&options.create, &options.create.target.name);
     let access = &cluster::reach(&create.target.common.cluster).await?;
     check_ready(access, options).await?;
+    snapshot_limit::check(access, name, limit).await?;
     let mut signals = signals::listen()?;
     let root = owned_by_caller(create.options());
     let staged = staging::create(access, name, &root, &create.modes.choices()).await?;
@@ -95,6 +102,7 @@ async fn execute(options: &Import, input: Input) -> anyhow::Result<(Value, Strin
         access.await_level().await;
         let result = async {
             let copied = fill(&session, options, input, &mut signals).await?;
+            let staged = snapshot_limit::set(access, staged.clone(), limit).await?;
             anyhow::Ok((copied, publish(access, &staged, options).await?))
         };
         let result = result.await;

@@ -1,0 +1,84 @@
+//! `--snapshot-limit` of `polyfs volume create`, `clone`, `import` and `set`.
+//!
+//! Their option types are released with only public fields, so a new field would break the code that constructs them.
+
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+
+use crate::units;
+
+const ID: &str = "snapshot-limit";
+/// A smaller limit is almost certainly a number of snapshots, or lacks its unit.
+const BYTES_MIN: u64 = 8 << 10;
+
+/// The value of `--snapshot-limit`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotLimit {
+    NotGiven,
+    /// In bytes; `None` is unlimited.
+    Given(Option<u64>),
+}
+
+pub(crate) fn flag() -> Arg {
+    Arg::new(ID)
+        .long(ID)
+        .value_name("SIZE")
+        .allow_hyphen_values(true)
+        .value_parser(parse)
+        .help("Limit the space that snapshots use, before replication: such as 10G or `none`. Above it, the oldest scheduled snapshots are removed")
+}
+
+fn parse(text: &str) -> Result<SnapshotLimit, String> {
+    if crate::volume_options::is_unlimited(text) {
+        return Ok(SnapshotLimit::Given(None));
+    }
+    match units::size(text)? {
+        ..BYTES_MIN => Err("write a size of at least 8KiB, such as 10G, or `none` for no limit; --schedule sets the number of snapshots".into()),
+        bytes => Ok(SnapshotLimit::Given(Some(bytes))),
+    }
+}
+
+impl FromArgMatches for SnapshotLimit {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        match (matches.subcommand(), matches.try_get_one(ID)) {
+            (Some((_, inner)), _) => Self::from_arg_matches(inner),
+            (None, Ok(Some(&limit))) => Ok(limit),
+            (None, _) => Ok(Self::NotGiven),
+        }
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|limit| *self = limit)
+    }
+}
+
+// Each command declares the flag itself.
+impl Args for SnapshotLimit {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::SnapshotLimit::{Given, NotGiven};
+
+    #[test]
+    fn every_command_with_volume_options_takes_a_size() {
+        for command in ["create a", "set a", "clone a b", "import a dir"] {
+            let parse = |flag: &str| {
+                let parsed = crate::parse_line(&format!("polyfs volume {command} {flag}"));
+                parsed.ok().map(|it| it.snapshot_limit)
+            };
+            assert_eq!(parse("--json"), Some(NotGiven));
+            assert_eq!(parse("--snapshot-limit 1Gi"), Some(Given(Some(1 << 30))));
+            assert_eq!(parse("--snapshot-limit=none"), Some(Given(None)));
+            for bad in ["", "0", "24", "-1G", "20%", "99EB"] {
+                assert_eq!(parse(&format!("--snapshot-limit={bad}")), None, "{bad}");
+            }
+        }
+    }
+}

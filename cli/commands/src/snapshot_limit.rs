@@ -1,0 +1,95 @@
+//! `--snapshot-limit`: checks and sets it, and warns of volumes that reach it.
+
+use std::fmt;
+
+use polyfs_access::volume::{self, space};
+use polyfs_args::snapshot_limit::SnapshotLimit;
+use polyfs_cli_support::format::bytes;
+use polyfs_schema::volume::space::VolumeSpace;
+use polyfs_schema::volume::{Phase, VolumeError, VolumeInfo};
+
+use crate::cluster::ClusterAccess;
+
+/// Refuses a limit before the volume is created. A repeated command may add a missing one.
+pub(crate) async fn check(
+    access: &ClusterAccess,
+    name: &str,
+    limit: SnapshotLimit,
+) -> Result<(), VolumeError> {
+    let SnapshotLimit::Given(wanted) = limit else {
+        return Ok(());
+    };
+    let Some(status) = space::status(access).await? else {
+        return wanted.map_or(Ok(()), |_| Err(VolumeError::SnapshotLimitUnsupported));
+    };
+    let existing = match volume::find(access, name).await {
+        Ok(found) if found.record.phase == Phase::Ready => status.volumes.get(&found.id),
+        Ok(_) | Err(VolumeError::NotFound(_)) => None,
+        Err(error) => return Err(error),
+    };
+    match existing.and_then(|it| it.snapshot_limit) {
+        Some(current) if Some(current) != wanted => Err(VolumeError::Exists(name.into())),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) async fn set(
+    access: &ClusterAccess,
+    volume: VolumeInfo,
+    limit: SnapshotLimit,
+) -> Result<VolumeInfo, VolumeError> {
+    match limit {
+        SnapshotLimit::Given(bytes) => space::set_snapshot_limit(access, &volume, bytes).await,
+        SnapshotLimit::NotGiven => Ok(volume),
+    }
+}
+
+/// A volume whose snapshots use 90% of their limit, or have lately been removed for it.
+#[derive(Clone)]
+pub(crate) struct LimitWarning {
+    pub(crate) volume: String,
+    pub(crate) used: u64,
+    pub(crate) limit: u64,
+    has_trimmed: bool,
+}
+
+impl LimitWarning {
+    pub(crate) const CODE: &str = "snapshot_limit";
+
+    pub(crate) fn of(volume: &str, space: &VolumeSpace) -> Option<Self> {
+        let (used, limit) = (space.snapshot_bytes, space.snapshot_limit?);
+        (space.has_trimmed || used >= limit - limit / 10).then(|| Self {
+            volume: volume.into(),
+            used,
+            limit,
+            has_trimmed: space.has_trimmed,
+        })
+    }
+
+    /// With the fix.
+    pub(crate) fn to_line(&self) -> String {
+        let volume = &self.volume;
+        format!(
+            "warning: {self}; remove snapshots, or raise it with `polyfs volume set {volume} --snapshot-limit SIZE`"
+        )
+    }
+}
+
+impl fmt::Display for LimitWarning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (volume, used, limit) = (&self.volume, bytes(self.used), bytes(self.limit));
+        let relation = if self.used > self.limit {
+            ", above"
+        } else {
+            " of"
+        };
+        write!(
+            f,
+            "the snapshots of volume {volume} use {used}{relation} their limit of {limit}"
+        )?;
+        if self.has_trimmed {
+            f.write_str(", which has removed scheduled snapshots in the last 24 hours")?;
+        }
+        Ok(())
+    }
+}
