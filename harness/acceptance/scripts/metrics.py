@@ -134,7 +134,7 @@ def check_values() -> None:
     write()
     assert len(Path("m2/data").read_bytes()) == SIZE
     Path("copy").mkdir()
-    run(POLYFS, "volume", "set", "web", "--files", "1000")
+    run(POLYFS, "volume", "set", "web", "--files", "1000", "--snapshot-limit", "1GiB")
     run(
         POLYFS,
         "mirror",
@@ -156,6 +156,8 @@ def check_values() -> None:
     expect(f"sum(polyfs_node_read_bytes_total) >= {SIZE}")
     expect(f'polyfs_volume_used_bytes{{volume="web"}} >= {SIZE}')
     expect("polyfs_volume_quota_bytes == 2^30")
+    expect("polyfs_volume_snapshot_limit_bytes == 2^30")
+    expect(f'polyfs_cluster_used_bytes{{kind="files"}} >= {SIZE}')
     expect("polyfs_node_disk_sync_duration_seconds_sum > 0")
     expect("polyfs_node_elections_total > 0")
     expect("polyfs_cluster_repair_backlog_groups > 0")

@@ -27,7 +27,9 @@ edit() {
 trap 'echo "line $LINENO failed: $BASH_COMMAND"' ERR
 trap 'for point in live old copy; do polyfs umount $point >/dev/null 2>&1 || true; done' EXIT
 
-polyfs volume create db --schedule none
+polyfs volume create db --schedule none --snapshot-limit 16KiB
+gives 1 'different options' polyfs volume create db --snapshot-limit 1G
+gives 2 'at least 8KiB' polyfs volume set db --snapshot-limit 24
 gives 0 'no snapshots' polyfs snapshot list
 gives 2 'snapshot name' polyfs snapshot create db ../one
 gives 1 'no volume dbb' polyfs snapshot create dbb one
@@ -65,6 +67,11 @@ polyfs volume clone copy leaf --schedule weekly:2
 gives 0 '"every_seconds": 604800' polyfs snapshot schedule --json
 rm -r copy/*
 
+until [[ $(polyfs status) == *'volume db use '*'above their limit'* ]]; do sleep 0.5; done
+gives 0 'snapshot limit: 1 GB' polyfs volume set db --snapshot-limit 1G
+gives 0 '"used_bytes": [1-9]' polyfs snapshot list db --json
+gives 0 '"snapshot_limit": 16384' polyfs volume show leaf --json
+
 gives 2 'INTERVAL:COUNT' polyfs snapshot schedule db hourly
 polyfs volume set db --schedule daily:7
 gives 1 'different options' polyfs volume create db --schedule daily:8
@@ -73,6 +80,8 @@ for point in live old copy; do polyfs umount $point; done
 gives 0 'db.before-restore-2' polyfs snapshot restore db one
 gives 0 '"keep": 7' polyfs snapshot schedule db --json
 gives 0 'no schedule' polyfs snapshot schedule db.before-restore-2
+gives 0 '"snapshot_limit": 1000000000' polyfs volume show db --json
+gives 0 '"snapshot_limit": null' polyfs volume show db.before-restore-2 --json
 polyfs snapshot remove db one
 gives 1 'no snapshot one' polyfs snapshot remove db one
 attach live --volume db

@@ -18,6 +18,7 @@ use polyfs_schema::request::{self, Aside, Header, RequestBody, Space};
 use polyfs_schema::security::{NewToken, Principal, PublicKey, TokenRequest};
 use polyfs_schema::snapshot::{SnapshotError, SnapshotInfo, VolumeEra};
 use polyfs_schema::time::Timestamp;
+use polyfs_schema::volume::space::SpaceStatus;
 use polyfs_schema::volume::{Quota, Setting, VolumeError, VolumeInfo, VolumeOptions};
 use polyfs_sim_tests::cluster::testbed::{Process, Testbed};
 
@@ -163,10 +164,20 @@ impl Admin {
         self.retry("volume set", name.to_owned(), set).await;
     }
 
-    pub(super) async fn remove_and_bring_back(&self, name: &str) {
+    pub(super) async fn space(&self) -> SpaceStatus {
+        let read = |access, ()| async move { volume::space::status(&access).await };
+        let status = self.retry("status", (), read).await;
+        status.expect("the cluster has the newest level")
+    }
+
+    pub(super) async fn remove_volume(&self, name: &str) {
         let remove =
             |access, name: String| async move { volume::remove(&access, &name, false).await };
         self.retry("volume remove", name.to_owned(), remove).await;
+    }
+
+    pub(super) async fn remove_and_bring_back(&self, name: &str) {
+        self.remove_volume(name).await;
         let restore =
             |access, name: String| async move { volume::restore(&access, &name, &name).await };
         self.retry("volume restore", name.to_owned(), restore).await;

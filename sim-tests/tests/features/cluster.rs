@@ -160,7 +160,10 @@ impl Cluster {
     }
 
     /// Collects from the leader of each region.
-    fn collect<T>(&self, read: impl Fn(&dyn KvRead) -> Result<Vec<T>, KvError>) -> Vec<T> {
+    pub(super) fn collect<T>(
+        &self,
+        read: impl Fn(&dyn KvRead) -> Result<Vec<T>, KvError>,
+    ) -> Vec<T> {
         let mut all = Vec::new();
         for group in self.bed.nodes().values().flat_map(|it| it.groups()) {
             let replica = group.replica();

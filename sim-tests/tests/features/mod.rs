@@ -9,6 +9,7 @@
 mod actions;
 mod admin;
 mod appends;
+mod attribution;
 mod backup;
 mod cluster;
 mod cut_off_master;

@@ -145,6 +145,7 @@ async fn phases(workload: &mut Workload) {
     let is_recovered = cluster.has(Feature::Recover) && recovery::lose_quorum(workload).await;
     if !is_recovered {
         restart_and_verify(workload).await;
+        super::attribution::check(&cluster).await;
     }
     if cluster.one_in(2) {
         delete_everything(workload, is_recovered).await;

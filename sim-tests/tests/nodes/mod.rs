@@ -37,6 +37,7 @@ mod rollback;
 mod sealed_blocks;
 mod shards;
 mod shutdown;
+mod snapshot_space;
 mod space;
 mod torn;
 mod versions;
