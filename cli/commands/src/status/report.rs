@@ -15,6 +15,7 @@ use crate::mirror_status::MirrorRow;
 use crate::secure::SecuritySummary;
 use crate::snapshot_limit::LimitWarning;
 use crate::space::SpaceSummary;
+use crate::tolerance::ToleranceReport;
 use crate::volume::VolumeRow;
 
 /// A value that could not be fetched is `None`.
@@ -34,6 +35,7 @@ pub(crate) struct StatusReport {
     pub(crate) nodes: Vec<NodeRow>,
     pub(super) moves: Vec<MoveRow>,
     pub(super) regions: RegionCounts,
+    pub(super) tolerance: ToleranceReport,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) erasure: Option<ErasureSummary>,
     pub(crate) security: SecuritySummary,
