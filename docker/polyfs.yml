@@ -11,6 +11,7 @@ services:
     environment:
       - POLYFS_SECRET_FILE=/run/secrets/polyfs
       - POLYFS_DIR=${POLYFS_DIR:-/var/lib}
+      # - POLYFS_MEMORY=512MB       # memory for storage on each host
       # - POLYFS_DATA=/mnt/a,/mnt/b # the data disks of each host
       # - POLYFS_CAPACITY=500GB     # space to offer on each disk
       # - POLYFS_HEADROOM=20GB      # space to leave free on each disk

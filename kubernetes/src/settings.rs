@@ -13,6 +13,7 @@ const KEYS: &[&str] = &[
     "POLYFS_HEADROOM",
     "POLYFS_HTTP",
     "POLYFS_LOG",
+    "POLYFS_MEMORY",
     "POLYFS_TIMEOUT",
     "POLYFS_WAYPOINT",
 ];
