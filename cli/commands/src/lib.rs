@@ -49,6 +49,8 @@ mod scrub;
 mod secure;
 mod setting_change;
 mod snapshot;
+mod snapshot_limit;
+mod space;
 mod status;
 mod stop_check;
 mod stopped_nodes;
@@ -129,7 +131,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Up(options) => up::run(&options)?,
         Command::Node(Node::Run(options)) => disks::run(options, &invocation.data, node::run)?,
         Command::Node(Node::Admin(command)) => operator::node(&command)?,
-        Command::Volume(command) => volume::run(&command)?,
+        Command::Volume(command) => volume::run(&command, invocation.snapshot_limit)?,
         Command::Snapshot(command) => snapshot::run(&command)?,
         Command::Settings(command) => operator::settings(&command)?,
         Command::Token(command) => token::run(&command)?,

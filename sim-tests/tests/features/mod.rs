@@ -9,6 +9,7 @@
 mod actions;
 mod admin;
 mod appends;
+mod attribution;
 mod backup;
 mod clock_jump;
 mod cluster;
