@@ -33,6 +33,7 @@ use crate::erasure::SealedBlocks;
 use crate::hosts::Hosts;
 use crate::mirror_status::Mirrors;
 use crate::secure::Survey;
+use crate::snapshot_limit::LimitWarning;
 use crate::tolerance::{self, ToleranceReport};
 use crate::{cluster, volume};
 
@@ -184,9 +185,14 @@ impl Observation {
         let (security, hosts) = (self.security.warnings(), self.hosts.warnings());
         let security = security.iter().map(|it| (it.to_string(), it.code()));
         let hosts = hosts.iter().map(|it| (it.to_string(), it.code()));
+        let listing = self.volumes.as_ref();
+        let limit_warnings = listing.map_or_else(Vec::new, volume::Listing::limit_warnings);
+        let limits = limit_warnings
+            .iter()
+            .map(|it| (it.to_string(), LimitWarning::CODE));
         let machines = tolerance::shared_machines(&self.tolerance).into_iter();
         let machines = machines.map(|it| (it, "quorum_on_one_machine"));
-        let (warnings, warning_codes) = security.chain(hosts).chain(machines).unzip();
+        let (warnings, warning_codes) = security.chain(hosts).chain(machines).chain(limits).unzip();
         StatusReport {
             cluster_id: Some(cluster.to_string()),
             health: status.map_or(Verdict::Unavailable, |it| it.health),
@@ -209,6 +215,8 @@ impl Observation {
             warning_codes,
             host_problems: self.hosts.problems(),
             volumes: self.volumes.as_ref().map(volume::Listing::rows),
+            space: listing.and_then(volume::Listing::space),
+            limit_warnings,
             mirrors: self.mirrors.rows(),
             backups: self.backups.rows(),
         }
@@ -232,7 +240,7 @@ impl Observation {
         [
             nodes_text(&self.known, &self.hosts),
             tolerance_text(&self.tolerance),
-            volume::status_text(listing.map_or(&[], |it| &it.volumes)),
+            listing.map_or_else(String::new, volume::status_text),
             self.blocks.to_text(),
             self.security.to_text(),
             self.hosts.to_text(),

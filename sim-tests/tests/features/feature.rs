@@ -37,6 +37,7 @@ pub(super) enum Feature {
     SharedMachines,
     SlowLinks,
     UnequalDisks,
+    ClockJumps,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
@@ -72,6 +73,7 @@ const MORE_ODDS: &[(Feature, u64)] = &[
     (Feature::SharedMachines, 30),
     (Feature::SlowLinks, 15),
     (Feature::UnequalDisks, 20),
+    (Feature::ClockJumps, 30),
 ];
 
 /// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.
@@ -227,6 +229,14 @@ pub(super) const MARKS: &Table = &[
             "leases ahead granted to a token",
             "leases ahead granted in a clone",
             "walk overtaken by a reader",
+        ],
+    ),
+    (
+        "clock jumps",
+        &[
+            "clock behind",
+            "region clock ahead",
+            "file from the future written",
         ],
     ),
     ("default metadata", &["volume deferred by default"]),

@@ -9,7 +9,9 @@
 mod actions;
 mod admin;
 mod appends;
+mod attribution;
 mod backup;
+mod clock_jump;
 mod cluster;
 mod cut_off_master;
 mod default_metadata;

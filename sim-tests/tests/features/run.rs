@@ -151,6 +151,7 @@ async fn phases(workload: &mut Workload) {
             unequal_disks::fill(workload).await;
         }
         restart_and_verify(workload).await;
+        super::attribution::check(&cluster).await;
     }
     if cluster.one_in(2) {
         delete_everything(workload, is_recovered).await;
