@@ -18,7 +18,7 @@ use polyfs_schema::volume::space::Owner;
 
 use crate::{inode_usage, old};
 
-/// A volume's spans grow with the square of its snapshots. Above this many, it keeps two for each snapshot.
+/// A volume's spans grow with the square of its snapshots. Above this many, it keeps three for each snapshot.
 const EXACT_SPANS_MAX: usize = 128;
 /// Keeps a region within one frame. The smallest further rows count as overhead.
 const ROWS_MAX: usize = 16_384;
@@ -64,20 +64,24 @@ impl SpaceCounter {
     /// The bytes of each owner.
     #[must_use]
     pub fn finish(mut self) -> Vec<(Owner, u64)> {
-        let mut spans = SortedMap::<VolumeId, usize>::new();
+        // Each volume's oldest reader, and its number of spans.
+        let mut spans = SortedMap::<VolumeId, (Era, usize)>::new();
         for owner in self.rows.keys() {
-            if let Owner::Snapshots { volume, .. } = owner {
-                *spans.entry(*volume).or_default() += 1;
+            if let Owner::Snapshots { volume, first, .. } = owner {
+                spans.entry(*volume).or_insert((*first, 0)).1 += 1;
             }
         }
         for (mut owner, bytes) in core::mem::take(&mut self.rows) {
             // The two newest readers still tell shared data from unique data. Fewer readers can only lower a total.
+            // The oldest snapshot stays exact, because it is the likeliest to be one that no limit removes.
             if let Owner::Snapshots {
                 volume,
                 first,
                 last,
             } = &mut owner
-                && spans[&*volume] > EXACT_SPANS_MAX
+                && let (oldest, count) = spans[&*volume]
+                && count > EXACT_SPANS_MAX
+                && *first > oldest
                 && let Some(previous) = self
                     .eras
                     .get(&*volume)
@@ -247,14 +251,15 @@ mod tests {
     }
 
     #[test]
-    fn many_snapshots_take_two_rows_each_and_keep_their_totals() {
+    fn many_snapshots_take_three_rows_each_and_keep_their_totals() {
         let pairs = (1..=40).flat_map(|late| (1..late).map(move |early| [early, late]));
         let versions = (0..)
             .zip(pairs)
             .flat_map(|(chunk, eras)| eras.map(|era| (chunk, era, 1..2)));
         let rows = count(&Vec::from_iter(0..40), &Vec::from_iter(versions));
-        assert!(rows.len() <= 80, "{rows:?}");
+        assert!(rows.len() <= 120, "{rows:?}");
         assert_eq!(rows.iter().map(|it| it[2]).sum::<u64>(), 40 * 39);
         assert!(rows.contains(&[20, 20, 1]), "{rows:?}");
+        assert!(rows.contains(&[0, 20, 19]), "{rows:?}");
     }
 }
