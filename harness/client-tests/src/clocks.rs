@@ -4,11 +4,12 @@ use polyfs_schema::attr::{Attr, SetAttr, SetTime};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::Space;
+use polyfs_schema::security::Rights;
 use polyfs_schema::vfs::Call;
 use polyfs_schema::volume::{Setting, VolumeSettings};
 
 use crate::calls::{self, File};
-use crate::cluster::{Cluster, Config, ROOT};
+use crate::cluster::{Cluster, Config, ROOT, VOLUME};
 
 const YEAR: i64 = 365 * 86_400;
 /// Offsets of the leaders' and the mounts' clocks.
@@ -140,8 +141,15 @@ fn a_file_that_is_never_clean_returns_to_real_time() {
 
 #[test]
 fn one_late_clock_or_a_small_step_sets_no_time_back() {
-    for offsets in [(-YEAR, 0), (0, -YEAR), (-50, -50)] {
+    let (volume, read_only) = (VOLUME, false);
+    for (offsets, rights) in [
+        ((-YEAR, 0), None),
+        ((-YEAR, 0), Some(Rights { volume, read_only })),
+        ((0, -YEAR), None),
+        ((-50, -50), None),
+    ] {
         let cluster = &mut cluster(Level::OPERATIONS, false);
+        cluster.rights = rights;
         let file = create(cluster, "file");
         let first = stat(cluster, 1, file.0).mtime;
         set_clocks(cluster, offsets);

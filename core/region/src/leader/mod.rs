@@ -148,7 +148,7 @@ impl Leader {
         input: Input,
     ) -> Result<(), KvError> {
         self.env.now = now;
-        if let Input::Request { request, .. } = &input {
+        if let Input::Request { request, .. } | Input::TokenRequest { request, .. } = &input {
             self.env.compare_clocks(state, &request.header)?;
         }
         let mut cx = self.leases.context(&mut self.env, state);
