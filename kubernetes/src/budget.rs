@@ -125,7 +125,7 @@ impl BudgetKeeper<'_> {
         // A drained node still serves, but may stop at any moment.
         if let Some((name, _)) = guards.iter().find(|(_, it)| !it.is_running) {
             bail!(
-                "the guard of {name} is not running; if that node was drained, uncordon or delete it first"
+                "the guard of {name} is not running; if that node was drained, uncordon it, or stop and delete it"
             );
         }
         let status = Status::fetch(self.dir).await?;
@@ -177,7 +177,7 @@ impl BudgetKeeper<'_> {
             let node = self.nodes.get("", name).unwrap_or_default();
             let guard = Guard {
                 address,
-                is_running: pod.status.phase == "Running",
+                is_running: pod.status.phase == "Running" && !node.metadata.name.is_empty(),
                 is_cordoned: node.is_cordoned(),
                 is_node_ready: node.readiness() == Some("True"),
             };
@@ -188,24 +188,28 @@ impl BudgetKeeper<'_> {
         Ok(guards)
     }
 
-    /// Deletes the guards of deleted nodes, and of cordoned or failed ones without data. That frees their share of the budget,
-    /// which must therefore be closed.
+    /// Deletes the guards of deleted nodes that have stopped, and of cordoned or failed ones without data. That frees their
+    /// share of the budget, which must therefore be closed.
     async fn prune(&self, guards: &Guards) -> Result<()> {
         let (api, mut status) = (self.api, None);
         for (name, guard) in guards
             .iter()
             .filter(|(_, it)| it.is_cordoned || !it.is_node_ready)
         {
-            if api.get::<Node>(Kind::NODE, "", name).await?.is_some() {
-                if status.is_none() {
-                    status = Status::fetch(self.dir).await.ok();
-                }
-                if !status
-                    .as_ref()
-                    .is_some_and(|it| it.is_vacated(guard.address))
-                {
-                    continue;
-                }
+            if status.is_none() {
+                status = Status::fetch(self.dir).await.ok();
+            }
+            let Some(status) = &status else {
+                break;
+            };
+            // The storage of a deleted node serves until its machine stops. A new node may have its address by now.
+            let is_gone = api.get::<Node>(Kind::NODE, "", name).await?.is_none()
+                && (status.is_down(guard.address)
+                    || guards
+                        .values()
+                        .any(|it| it.is_node_ready && it.address == guard.address));
+            if !is_gone && !status.is_vacated(guard.address) {
+                continue;
             }
             if let Some(found) = api
                 .get::<Deployment>(Kind::DEPLOYMENT, &self.namespace, name)

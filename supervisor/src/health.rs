@@ -77,17 +77,27 @@ impl Status {
         self.health == "ok" && self.moves.is_empty()
     }
 
-    /// Whether `polyfs node ok-to-stop` can ever agree for every host.
-    pub(crate) fn can_spare_a_host(&self) -> bool {
+    pub(crate) fn host_count(&self) -> usize {
         let hosts = self
             .nodes
             .iter()
             .filter_map(|it| Some(it.address.rsplit_once(':')?.0));
-        BTreeSet::from_iter(hosts).len() >= 3
+        BTreeSet::from_iter(hosts).len()
+    }
+
+    /// Whether a master responds that is new enough for `polyfs node ok-to-stop`.
+    pub(crate) fn knows_tolerance(&self) -> bool {
+        self.is_available()
             && self
                 .feature_level
                 .as_ref()
                 .is_none_or(|it| it.current >= Level::SNAPSHOTS)
+    }
+
+    /// Whether the master has no heartbeat from `host`.
+    pub fn is_down(&self, host: IpAddr) -> bool {
+        let mut own = self.nodes.iter().filter(|it| it.is_on(host));
+        self.is_available() && own.all(|it| matches!(it.state.as_str(), "silent" | "dead"))
     }
 
     pub(crate) fn ids_on(&self, host: IpAddr) -> impl Iterator<Item = u64> {

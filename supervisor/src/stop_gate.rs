@@ -23,9 +23,9 @@ struct Answer {
     why: Vec<String>,
 }
 
-/// Fails with the reason unless all nodes of `host` may stop now.
+/// Fails with the reason unless all nodes of `host` may stop now, or it is the only host.
 pub async fn check_host(dir: &HostDir, status: &Status, host: IpAddr) -> Result<()> {
-    if !status.can_spare_a_host() || !status.is_available() {
+    if status.host_count() == 1 || !status.knows_tolerance() {
         return status.allows_restart(host);
     }
     let nodes = Vec::from_iter(status.ids_on(host).map(|id| id.to_string())).join(",");
@@ -65,6 +65,10 @@ impl RestartGate {
     ) -> Result<()> {
         let since = self.futile_since.take().unwrap_or_else(Instant::now);
         status.allows_restart(host)?;
+        // One of two hosts has the quorum, and a restart only pauses calls.
+        if status.host_count() < 3 {
+            return Ok(());
+        }
         let result = check_host(dir, status, host).await;
         if result.is_err() && status.is_settled() {
             if since.elapsed() > FUTILE_AFTER {
