@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use procfs::process::Process;
+use procfs::process::{MountInfo, Process};
 use procfs::{Current as _, Meminfo};
 
 /// The machine's memory in bytes.
@@ -17,7 +17,11 @@ pub fn machine_memory_bytes() -> Option<u64> {
 pub fn cgroup_memory_bytes() -> Option<u64> {
     let process = Process::myself().ok()?;
     let groups = process.cgroups().ok()?.0;
-    let limits = process.mountinfo().ok()?.into_iter().filter_map(|mount| {
+    // Other mount points need not be UTF-8.
+    let table = std::fs::read("/proc/self/mountinfo").ok()?;
+    let table = String::from_utf8_lossy(&table);
+    let mounts = table.lines().flat_map(MountInfo::from_line);
+    let limits = mounts.filter_map(|mount| {
         let group = groups.iter().find(|group| match &mount.fs_type[..] {
             "cgroup2" => group.hierarchy == 0,
             "cgroup" => group.controllers.iter().any(|name| name == "memory"),

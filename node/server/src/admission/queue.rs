@@ -43,7 +43,8 @@ impl<T> Queue<T> {
         // Neither a mount that reads no responses nor a region without a quorum may stop the others.
         let fits = (is_next && self.used < self.limit && of_conn < self.limit / 2)
             || (is_light(of_conn) && self.used / 2 < self.limit)
-            || is_light(of_group);
+            || (is_light(of_group) && of_conn < self.limit && self.used / 3 < self.limit)
+            || (is_light(of_group) && is_light(of_conn));
         if fits {
             self.used += claim.bytes;
             self.by_conn.insert(claim.conn, of_conn + claim.bytes);
@@ -106,6 +107,13 @@ mod tests {
         let admitted = [1, 2, 3, 4, 5, 6, 7].map(|conn| fill(&mut queue, claim(conn, 1)));
         assert_eq!(admitted, [2, 2, 1, 1, 1, 1, 0]);
         assert_eq!(fill(&mut queue, claim(1, 2)), 1);
+    }
+
+    #[test]
+    fn many_regions_do_not_lift_the_limit() {
+        let mut queue = Queue::<()>::new(4 * MIB);
+        let admitted = (0..100).filter(|group| queue.admit(claim(group % 5, *group)));
+        assert_eq!(admitted.count(), 12);
     }
 
     #[test]
