@@ -39,7 +39,7 @@ fn trim(ledger: &SpaceLedger, table: &SnapshotTable, volume: VolumeId, limit: u6
     let total: u64 = rows.iter().map(|(_, bytes)| bytes).sum();
     let excess = total.checked_sub(limit)?;
 
-    // A mass deletion must not remove the snapshot that can undo it.
+    // A schedule always leaves one state to return to.
     let newest = table
         .snapshots
         .values()
