@@ -36,6 +36,8 @@ pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8"
 /// Bounds the work that HTTP requests can cause.
 const CACHE_TIME: Duration = Duration::from_secs(1);
 const MASTER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Covers the probe of a broken link.
+const TOLERANCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The reports at all reachable nodes.
 #[derive(Default)]
@@ -155,7 +157,7 @@ impl Exporter {
 
     /// Adds what the master returns in time.
     async fn ask_master(&self, out: &mut Exposition) {
-        let (access, mut is_reachable) = (&self.access, false);
+        let (access, mut is_reachable, mut known) = (&self.access, false, None);
         let requests = async {
             let Some(MasterReply::Status(status)) = access.ask_master(MasterRequest::Status).await
             else {
@@ -188,13 +190,18 @@ impl Exporter {
             {
                 series::backups(out, &all);
             }
-            let known = Known::Cluster(status);
-            let hosts = Hosts::fetch(access, &known).await;
-            let assessment =
-                tolerance::assess(access, (&known, &hosts), &self.waypoints, Depth::Quick);
-            series::tolerance(out, &assessment.await.tolerance);
+            known = Some(Known::Cluster(status));
         };
         let _ = timeout(MASTER_TIMEOUT, requests).await;
+        if let Some(known) = known {
+            let assess = async {
+                let hosts = Hosts::fetch(access, &known).await;
+                tolerance::assess(access, (&known, &hosts), &self.waypoints, Depth::Quick).await
+            };
+            if let Ok(assessment) = timeout(TOLERANCE_TIMEOUT, assess).await {
+                series::tolerance(out, &assessment.tolerance);
+            }
+        }
         out.with(&[]).flag(
             "cluster_master_reachable",
             "Whether the master responded to this scrape.",

@@ -59,6 +59,7 @@ pub struct Tolerance {
     quorums: Vec<Quorum>,
     /// The address of one waypoint, and the nodes on the hosts of all.
     waypoints: Option<(String, Quorum)>,
+    cut_links: Vec<(NodeId, NodeId)>,
     is_estimate: bool,
 }
 
@@ -74,17 +75,26 @@ impl Tolerance {
             running,
             quorums,
             waypoints: None,
+            cut_links: Vec::new(),
             is_estimate,
         }
     }
 
     /// Records that two nodes cannot reach each other, so that only one of them counts towards a quorum.
     pub fn cut_link(&mut self, one: NodeId, other: NodeId) {
-        for quorum in &mut self.quorums {
-            if quorum.voters.contains(&one) {
-                quorum.voters.remove(&other);
+        self.cut_links.push((one, other));
+    }
+
+    /// The voters that remain, and that all reach each other.
+    fn remaining(&self, quorum: &Quorum, stopping: &[NodeId]) -> Quorum {
+        let mut rest = quorum.clone();
+        rest.voters.retain(|it| !stopping.contains(it));
+        for (one, other) in &self.cut_links {
+            if rest.voters.contains(one) {
+                rest.voters.remove(other);
             }
         }
+        rest
     }
 
     /// Records the waypoints that respond, each with the nodes on its host. It is assumed to stop with the last of them.
@@ -138,7 +148,7 @@ impl Tolerance {
     /// Whether all groups and sealed blocks stay available without these nodes.
     #[must_use]
     pub fn keeps_quorums(&self, stopping: &[NodeId]) -> bool {
-        let is_kept = |quorum| survives(quorum, votes(quorum, stopping));
+        let is_kept = |quorum| survives(&self.remaining(quorum, stopping), 0);
         !self.quorums.is_empty() && self.quorums.iter().all(is_kept)
     }
 
@@ -161,7 +171,12 @@ impl Tolerance {
                 .take_while(|count| survives(quorum, worst_loss(*count)))
                 .count()
         };
-        let of_data = self.quorums.iter().map(spare).min().unwrap_or(0);
+        let of_data = self
+            .quorums
+            .iter()
+            .map(|it| spare(&self.remaining(it, &[])))
+            .min()
+            .unwrap_or(0);
         (self.waypoints.as_ref()).map_or(of_data, |it| of_data.min(spare(&it.1)))
     }
 
@@ -265,7 +280,7 @@ mod tests {
     fn the_node_between_the_ends_of_a_broken_link_must_stay() {
         let mut tolerance = three_machines();
         tolerance.cut_link(NodeId(2), NodeId(3));
-        assert!(!may_fail(&tolerance)[0]);
+        assert_eq!(may_fail(&tolerance), [false, true, true]);
     }
 
     #[test]

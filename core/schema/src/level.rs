@@ -29,7 +29,7 @@ impl Level {
     pub const ERASURE: Self = Self(7);
     /// Records of data that a recovery lost, exclusive volumes, and incremental backups.
     pub const INTEGRITY: Self = Self(8);
-    /// Reports of space and replication lag, limits of snapshots' space, and recovery from a wrong clock.
+    /// Reports of used space, limits of snapshots' space, and recovery from a wrong clock.
     pub const OPERATIONS: Self = Self(9);
 }
 
