@@ -18,7 +18,7 @@ use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Reply;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::limits::{BULK_BYTES_MIN, CHUNK_BYTES};
-use polyfs_schema::request::{Answer, Refusal, Request, RequestBody};
+use polyfs_schema::request::{Answer, ChunkName, Refusal, Request, RequestBody};
 use polyfs_schema::time::Instant;
 
 use self::queue::{Claim, Queue};
@@ -26,7 +26,9 @@ use self::queue::{Claim, Queue};
 /// Further requests, and those that have waited this long, get `Busy` without a reservation.
 const WAITING_MAX: usize = 4096;
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// How long memory is reserved for a write that is to be sent again.
+/// A read that has waited this long is sent again too, with a current renewal number.
+const STALE_AFTER: Duration = Duration::from_secs(1);
+/// How long memory is reserved for a request that is to be sent again.
 const RESERVED_FOR: Duration = Duration::from_secs(1);
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -51,17 +53,19 @@ struct State {
 struct Waiter {
     since: Instant,
     answer: Answerer,
-    work: Work,
+    key: RetryKey,
+    /// Serves a read. A write has lost its payload.
+    serve: Option<Box<dyn FnOnce(Answerer) + Send>>,
+    /// A leader refuses it once its session has been renewed twice.
+    can_expire: bool,
 }
 
-enum Work {
-    Read(Box<dyn FnOnce(Answerer) + Send>),
-    Write { slot: Option<u8> },
-}
+/// Recognises a request that is sent again: a write's slot, or a read's chunk and offset.
+type RetryKey = (Option<u8>, Option<(ChunkName, u32)>);
 
 struct Reservation {
     claim: Claim,
-    slot: Option<u8>,
+    key: RetryKey,
     until: Instant,
 }
 
@@ -134,12 +138,13 @@ impl<R: Runtime> Admission<R> {
         let Some(claim) = claim_of(from, &request, &payload) else {
             return serve(from, request, payload, answer);
         };
-        let slot = request.header.slot.map(|it| it.slot);
+        let read = request.body.chunk_read().map(|it| (it.chunk, it.offset));
+        let key = (request.header.slot.map(|it| it.slot), read);
         let mut state = self.shared.state.lock();
         let reserved = state
             .reservations
             .iter()
-            .position(|it| (it.claim, it.slot) == (claim, slot));
+            .position(|it| (it.claim, it.key) == (claim, key));
         if reserved
             .and_then(|at| state.reservations.remove(at))
             .is_some()
@@ -153,23 +158,20 @@ impl<R: Runtime> Admission<R> {
             return refuse(answer);
         }
         let from = Arc::clone(from);
-        let work = match payload.is_empty() {
-            true => Work::Read(Box::new(move |answer| {
-                if from.is_open() {
-                    serve(&from, request, Bytes::new(), answer);
-                }
-            })),
-            false => Work::Write { slot },
+        let can_expire = !request.body.is_replica_read();
+        let serve: Box<dyn FnOnce(Answerer) + Send> = Box::new(move |answer| {
+            if from.is_open() {
+                serve(&from, request, Bytes::new(), answer);
+            }
+        });
+        let waiter = Waiter {
+            since: self.runtime.now().mono,
+            answer,
+            key,
+            serve: payload.is_empty().then_some(serve),
+            can_expire,
         };
-        let since = self.runtime.now().mono;
-        state.queue.waiting.push_back((
-            claim,
-            Waiter {
-                since,
-                answer,
-                work,
-            },
-        ));
+        state.queue.waiting.push_back((claim, waiter));
         let has_task = std::mem::replace(&mut state.has_task, true);
         drop(state);
         if !has_task {
@@ -204,26 +206,28 @@ impl Shared {
         while let Some(expired) = state.reservations.pop_front_if(|it| it.until <= now) {
             state.queue.release(expired.claim);
         }
-        for (claim, Waiter { answer, work, .. }) in state.queue.admit_waiting() {
-            match work {
-                Work::Read(serve) => reads.push((serve, claim, answer)),
-                Work::Write { slot } => {
-                    let until = now + RESERVED_FOR;
+        for (claim, mut waiter) in state.queue.admit_waiting() {
+            let is_stale = waiter.can_expire && now.since(waiter.since) >= STALE_AFTER;
+            match waiter.serve.take() {
+                Some(serve) if !is_stale => reads.push((serve, claim, waiter.answer)),
+                serve => {
+                    let (key, until) = (waiter.key, now + RESERVED_FOR);
                     state
                         .reservations
-                        .push_back(Reservation { claim, slot, until });
-                    refused.push(answer);
+                        .push_back(Reservation { claim, key, until });
+                    refused.push(Waiter { serve, ..waiter });
                 }
             }
         }
         let waiting = &mut state.queue.waiting;
         let overdue = waiting.partition_point(|(_, it)| now.since(it.since) >= WAIT_MAX);
-        let overdue: Vec<_> = waiting.drain(..overdue).collect();
+        refused.extend(waiting.drain(..overdue).map(|(_, it)| it));
         let has_work = !waiting.is_empty() || !state.reservations.is_empty();
         state.has_task = has_work;
         drop(state);
-        refused.extend(overdue.into_iter().map(|(_, it)| it.answer));
-        refused.into_iter().for_each(refuse);
+        for waiter in refused {
+            refuse(waiter.answer);
+        }
         for (serve, claim, answer) in reads {
             serve(self.holding(claim, answer));
         }
