@@ -36,7 +36,7 @@ impl Domains {
         };
         let machines = merge_by_boot_id(&by_host, boot_ids)
             .filter(are_enough)
-            .or_else(|| Some(by_host).filter(are_enough));
+            .or_else(|| Some(by_host.clone()).filter(are_enough));
         let machine = |node: &NodeId| machines.as_ref().map_or(*node, |it| it[node]);
         // A machine is in the first zone that one of its nodes names.
         let (mut by_name, mut zones) = (BTreeMap::new(), BTreeMap::new());
@@ -44,9 +44,12 @@ impl Domains {
             let first = || *by_name.entry(&node.zone).or_insert(*id);
             zones.entry(machine(id)).or_insert_with(first);
         }
+        // Two hosts act as two zones, so that the loss of either leaves a replica to recover from.
+        let has_two_hosts = BTreeSet::from_iter(by_host.values()).len() == 2;
         let domain = |id: &NodeId| {
             let machine = machine(id);
-            let zone = zones.get(&machine).copied().unwrap_or(machine);
+            let unnamed = if has_two_hosts { by_host[id] } else { machine };
+            let zone = zones.get(&machine).copied().unwrap_or(unnamed);
             (*id, Domain { zone, machine })
         };
         Self(state.nodes.keys().map(domain).collect())

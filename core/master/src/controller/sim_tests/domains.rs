@@ -69,6 +69,21 @@ fn an_existing_cluster_moves_its_voters_to_distinct_machines() {
 }
 
 #[test]
+fn each_of_two_hosts_has_a_replica_of_every_group() {
+    let mut world = stable(1, 4);
+    for (id, node) in &mut world.state.nodes {
+        (node.address, node.zone) = (format!("h{}:{}", id.0 / 4, id.0), String::new());
+    }
+    world.run(600);
+    for (id, group) in &world.state.groups {
+        assert!(
+            group.replicas.values().any(|it| it.node == NodeId(4)),
+            "{id}"
+        );
+    }
+}
+
+#[test]
 fn no_zone_keeps_the_masters_quorum() {
     let mut world = stable(2, 1);
     world
