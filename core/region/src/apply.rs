@@ -140,9 +140,10 @@ fn execute(
             txn,
             decision,
             places: theirs,
-        } => Ok(Applied::Txn(txn::finish(
-            state, places, txn, *decision, *theirs,
-        )?)),
+        } => {
+            let decision = clock::localise(state, *decision, command.time)?;
+            txn::finish(state, places, txn, decision, *theirs).map(Applied::Txn)
+        }
         CommandBody::Forget { txn } => {
             let reply: TxnReply = txn::forget(state, txn)?;
             Ok(Applied::Txn(reply))

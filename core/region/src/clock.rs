@@ -85,6 +85,21 @@ pub(super) fn correct(state: &mut dyn Kv, command: &Command) -> Result<(), KvErr
     record::write(state, &key::clock(), &in_generation(next, now))
 }
 
+/// A decision as a participant applies it at `now`. A coordinator's wrong clock must not spread: each transaction would
+/// use up a generation.
+pub(super) fn localise(
+    state: &dyn KvRead,
+    decision: Decision,
+    now: Timestamp,
+) -> Result<Decision, KvError> {
+    Ok(match decision {
+        Decision::Commit(time) if is_misdated(state, time, now)? && !is_ahead(state, now)? => {
+            Decision::Commit(now)
+        }
+        Decision::Commit(_) | Decision::Abort => decision,
+    })
+}
+
 /// Returns and records the stamp of an entry that was accepted at `time`.
 pub(super) fn stamp(state: &mut dyn Kv, time: Timestamp) -> Result<Timestamp, KvError> {
     let last = last_stamp(state)?.unwrap_or_default();
@@ -118,5 +133,31 @@ impl EntryContext {
             inode.ctime = self.time;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use polyfs_schema::command::Descriptor;
+    use polyfs_schema::ids::Epoch;
+    use polyfs_schema::request::Space;
+
+    #[test]
+    fn a_transaction_spreads_no_wrong_clock() {
+        let at = |seconds| Timestamp { seconds, nanos: 0 };
+        let mut state = crate::mem::MemKv::default();
+        let descriptor = Descriptor {
+            space: Space::Meta,
+            places: Places::ALL,
+            epoch: Epoch(1),
+        };
+        crate::bootstrap(&mut state, &descriptor, None).unwrap();
+        crate::raise_level(&mut state, Level::OPERATIONS).unwrap();
+        stamp(&mut state, at(1000)).unwrap();
+        for (decided, now, applied) in [(9000, 1001, 1001), (1030, 1001, 1030), (1001, 5, 1001)] {
+            let found = localise(&state, Decision::Commit(at(decided)), at(now));
+            assert_eq!(found, Ok(Decision::Commit(at(applied))));
+        }
     }
 }

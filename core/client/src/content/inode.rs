@@ -219,11 +219,15 @@ impl Content {
             let last = ChunkMap::of(&grant.map).find(size.saturating_sub(1) / CHUNK_BYTES);
             self.is_evident_without_mtime(op) && last.is_some_and(|run| run.written)
         };
+        // The region may have declined to set the times back. Another mount's write would have changed them.
+        let kept_time = before.mtime.is_far_after(mtime)
+            && grant.attr.mtime == before.mtime
+            && (has_data || matches!(op, ContentOp::Times { .. }));
         let attr_was_set = sets_attr && grant.attr.change == grant.content + 1;
         // A later attribute change could have set another writer's mtime back. A renewed grant may have shown `op` already.
         (before.change..=before.change + 1).contains(&grant.content)
             && (grant.attr.change == grant.content || attr_was_set)
             && grant.attr.size == size
-            && (grant.attr.mtime == mtime || (attr_was_set && has_data))
+            && (grant.attr.mtime == mtime || kept_time || (attr_was_set && has_data))
     }
 }
