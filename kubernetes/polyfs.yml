@@ -87,7 +87,7 @@ metadata:
   name: polyfs-guards
   labels: {pod-security.kubernetes.io/enforce: restricted}
 ---
-# The agents raise this to 1 while `polyfs node ok-to-stop` agrees for the cordoned nodes.
+# The agents raise this to 1 while a node is cordoned and `polyfs node ok-to-stop` agrees.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: polyfs, namespace: polyfs-guards}

@@ -1,7 +1,7 @@
-//! Opens the PodDisruptionBudget of the [guards](crate::guard) while the cordoned nodes may stop.
+//! Opens the PodDisruptionBudget of the [guards](crate::guard) while a node is cordoned and any one node may stop.
 //!
-//! It is otherwise closed, so a drain waits if no leader runs. An open budget permits one eviction, and Kubernetes admits only
-//! one of several concurrent drains. The leader cannot tell which, so each cordoned node must be able to stop.
+//! An open budget permits one eviction, of any guard, and Kubernetes admits only one of several concurrent drains. If a sole
+//! cordoned node may stop but others may not, the budget stays closed and the leader deletes that node's guard pod.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -33,6 +33,12 @@ struct Guard {
     is_running: bool,
     is_cordoned: bool,
     is_node_ready: bool,
+}
+
+/// Which node may be drained.
+enum Permit<'g> {
+    AnyNode,
+    Only(&'g str),
 }
 
 /// By the name of their node.
@@ -100,7 +106,10 @@ impl BudgetKeeper<'_> {
         let mut next_event = Instant::now();
         loop {
             let result = self.check(guards).await;
-            let budget = self.set_open(result.is_ok()).await?;
+            let budget = self.set_open(matches!(result, Ok(Permit::AnyNode))).await?;
+            if let Ok(Permit::Only(name)) = result {
+                self.release(name).await?;
+            }
             if let Err(reason) = result {
                 if Instant::now() >= next_event {
                     next_event = Instant::now() + IDLE_INTERVAL;
@@ -121,7 +130,7 @@ impl BudgetKeeper<'_> {
         }
     }
 
-    async fn check(&self, guards: &Guards) -> Result<()> {
+    async fn check<'g>(&self, guards: &'g Guards) -> Result<Permit<'g>> {
         // A drained node still serves, but may stop at any moment.
         if let Some((name, _)) = guards.iter().find(|(_, it)| !it.is_running) {
             bail!(
@@ -129,12 +138,37 @@ impl BudgetKeeper<'_> {
             );
         }
         let status = Status::fetch(self.dir).await?;
-        let waiting = stream::iter(guards.values().filter(|it| it.awaits_eviction()));
-        let checks = waiting.map(|it| check_host(self.dir, &status, it.address));
-        checks
-            .buffer_unordered(CONCURRENT_CHECKS)
-            .try_collect()
-            .await
+        let check_all = |are_cordoned: bool| {
+            let hosts = guards
+                .values()
+                .filter(move |it| it.is_cordoned == are_cordoned);
+            let checks = Vec::from_iter(hosts.map(|it| check_host(self.dir, &status, it.address)));
+            stream::iter(checks)
+                .buffer_unordered(CONCURRENT_CHECKS)
+                .try_collect::<()>()
+        };
+        let others = match status.tolerates_any_host() {
+            true => Ok(()),
+            false => check_all(false).await,
+        };
+        check_all(true).await?;
+        let cordoned = Vec::from_iter(guards.iter().filter(|(_, it)| it.is_cordoned));
+        match cordoned[..] {
+            [(name, _)] if others.is_err() => Ok(Permit::Only(name)),
+            _ => others.map(|()| Permit::AnyNode),
+        }
+    }
+
+    /// A deletion is not subject to the budget.
+    async fn release(&self, node: &str) -> Result<()> {
+        let selector = format!("spec.nodeName={node}");
+        let pods = self
+            .api
+            .list_in::<Pod>(Kind::POD, &self.namespace, &selector);
+        for pod in pods.await?.items {
+            self.api.delete(Kind::POD, &pod.metadata, None).await?;
+        }
+        Ok(())
     }
 
     async fn set_open(&self, is_open: bool) -> Result<Budget> {

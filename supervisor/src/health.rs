@@ -24,6 +24,14 @@ pub struct Status {
     #[serde(default)]
     moves: Vec<IgnoredAny>,
     feature_level: Option<FeatureLevel>,
+    #[serde(default)]
+    codes: Vec<String>,
+    tolerance: Option<Tolerance>,
+}
+
+#[derive(Deserialize)]
+struct Tolerance {
+    failures: usize,
 }
 
 #[derive(Deserialize)]
@@ -70,6 +78,30 @@ impl Status {
 
     pub(crate) fn is_available(&self) -> bool {
         self.health != "unavailable"
+    }
+
+    /// Stalled commits alone are no outage: a replica may be catching up, which a restart would interrupt.
+    pub(crate) fn is_outage(&self) -> bool {
+        let has = |code: &str| self.codes.iter().any(|it| it == code);
+        !self.is_available() && (!has("commits_stalled") || has("no_quorum"))
+    }
+
+    /// Whether any one machine may stop at this instant.
+    pub fn tolerates_any_host(&self) -> bool {
+        self.tolerance.as_ref().is_some_and(|it| it.failures > 0)
+    }
+
+    /// Whether several nodes of `host` have shards, so that a block may depend on it.
+    pub(crate) fn concentrates_shards(&self, host: IpAddr) -> bool {
+        self.nodes
+            .iter()
+            .filter(|it| it.is_on(host) && it.shards > 0)
+            .count()
+            > 1
+    }
+
+    pub(crate) fn is_up(&self, host: IpAddr) -> bool {
+        self.nodes.iter().any(|it| it.is_on(host) && it.is_up())
     }
 
     /// Whether the cluster has nothing left to repair or move.
@@ -151,13 +183,8 @@ impl Status {
             "the cluster is unavailable: {}",
             self.why.join("; ")
         );
-        let is_up = |host| {
-            self.nodes
-                .iter()
-                .any(|node| node.is_on(host) && node.is_up())
-        };
         ensure!(
-            host.is_none_or(is_up),
+            host.is_none_or(|it| self.is_up(it)),
             "the master has no heartbeat from this host's node"
         );
         Ok(())
@@ -184,6 +211,16 @@ mod tests {
             nodes: vec![node; 3],
             ..Status::default()
         }
+    }
+
+    #[test]
+    fn stalled_commits_alone_are_no_outage() {
+        let mut status = status("unavailable", "alive", 3);
+        assert!(status.is_outage());
+        status.codes.push("commits_stalled".into());
+        assert!(!status.is_outage() && status.allows_restart(B).is_err());
+        status.codes.push("no_quorum".into());
+        assert!(status.is_outage());
     }
 
     #[test]

@@ -136,7 +136,7 @@ impl Reconciler {
 
     async fn check_restart(&mut self, host: IpAddr, mounts_upgraded: bool) -> Result<()> {
         let status = Status::fetch(&self.dir).await;
-        if status.as_ref().is_ok_and(Status::is_available) {
+        if status.as_ref().is_ok_and(|it| !it.is_outage()) {
             self.outage_since = None;
         } else {
             let since = self.outage_since.get_or_insert_with(Instant::now);

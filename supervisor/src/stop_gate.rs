@@ -12,7 +12,7 @@ use crate::host_dir::HostDir;
 use crate::settings::Settings;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
-/// If a healthy, idle cluster refuses for this long, the cause is its layout, such as `replicas` 1.
+/// How long a healthy, idle cluster may refuse if its layout can be the cause.
 const FUTILE_AFTER: Duration = Duration::from_secs(60);
 const USAGE_EXIT_CODE: i32 = 2;
 
@@ -49,6 +49,17 @@ pub async fn check_host(dir: &HostDir, status: &Status, host: IpAddr) -> Result<
     Ok(())
 }
 
+/// Whether the cluster's layout can explain a refusal, as opposed to a fault such as a broken link.
+async fn may_always_need(dir: &HostDir, status: &Status, host: IpAddr) -> bool {
+    for name in ["replicas", "master_replicas"] {
+        let output = command::output(dir, &["settings", "get", name], TIMEOUT).await;
+        if output.is_ok_and(|it| it.stdout.trim_ascii() == b"1") {
+            return true;
+        }
+    }
+    status.concentrates_shards(host)
+}
+
 /// Decides when new settings may restart this host's nodes.
 #[derive(Default)]
 pub struct RestartGate {
@@ -70,7 +81,7 @@ impl RestartGate {
             return Ok(());
         }
         let result = check_host(dir, status, host).await;
-        if result.is_err() && status.is_settled() {
+        if result.is_err() && status.is_settled() && may_always_need(dir, status, host).await {
             if since.elapsed() > FUTILE_AFTER {
                 tracing::warn!(
                     "the cluster is healthy, but needs this host; calls pause during its restart"
@@ -98,7 +109,8 @@ impl RestartGate {
             }
             .save(dir)?;
             if let Ok(status) = Status::fetch(dir).await
-                && status.is_serving(Some(host)).is_ok()
+                && !status.is_outage()
+                && status.is_up(host)
             {
                 self.check(dir, &status, host).await?;
             }
@@ -115,7 +127,13 @@ mod tests {
     use crate::host_dir::{Entry, replace};
 
     /// Whether the first host gets a new release. `hosts` has each node's host, and only the nodes `spare` may stop.
-    async fn upgrades(hosts: &[u8], health: &str, spare: &str, waited: Duration) -> bool {
+    async fn upgrades(
+        hosts: &[u8],
+        health: &str,
+        replicas: u8,
+        spare: &str,
+        waited: Duration,
+    ) -> bool {
         let temporary = tempfile::tempdir().unwrap();
         let dir = HostDir::new(temporary.path());
         let nodes = Vec::from_iter(hosts.iter().zip(1..).map(|(host, id)| {
@@ -123,7 +141,7 @@ mod tests {
         }));
         let status = json!({"health": health, "why": [], "nodes": nodes, "regions": {"under_replicated": 0}, "feature_level": {"current": 8}});
         let script = format!(
-            "#!/bin/sh\ncase $1$3 in status) echo '{status}';; node{spare}) echo '{}';; *) echo '{}'; exit 1;; esac",
+            "#!/bin/sh\ncase $1$3 in status) echo '{status}';; settingsreplicas) echo {replicas};; node{spare}) echo '{}';; *) echo '{}'; exit 1;; esac",
             json!({"ok_to_stop": true, "why": []}),
             json!({"ok_to_stop": false, "why": ["n3 lags"]}),
         );
@@ -157,12 +175,13 @@ mod tests {
     #[tokio::test]
     async fn an_upgrade_waits_for_all_disks_of_its_host_unless_that_is_futile() {
         let (three, zero) = (&[1, 1, 2, 3], Duration::ZERO);
-        assert!(upgrades(three, "ok", "1,2", zero).await);
-        assert!(!upgrades(three, "ok", "1", zero).await);
-        assert!(!upgrades(three, "degraded", "3", FUTILE_AFTER).await);
-        assert!(upgrades(three, "ok", "3", FUTILE_AFTER).await);
+        assert!(upgrades(three, "ok", 3, "1,2", zero).await);
+        assert!(!upgrades(three, "ok", 1, "1", zero).await);
+        assert!(!upgrades(three, "degraded", 1, "3", FUTILE_AFTER).await);
+        assert!(upgrades(three, "ok", 1, "3", FUTILE_AFTER).await);
+        assert!(!upgrades(three, "ok", 3, "3", FUTILE_AFTER).await);
         for few in [&[1][..], &[1, 2], &[1, 1, 2, 2]] {
-            assert!(upgrades(few, "degraded", "none", zero).await);
+            assert!(upgrades(few, "degraded", 3, "none", zero).await);
         }
     }
 }
