@@ -709,7 +709,7 @@ impl MasterState {
                 Piece::Schedule(id, value) => drop(state.catalog.set_schedule(id, value)),
                 Piece::ErasurePolicies(all) => state.catalog.add_erasure_policies(all),
                 Piece::SnapshotLimit(id, value) => {
-                    drop(state.catalog.snapshot_limits.insert(id, value))
+                    _ = state.catalog.snapshot_limits.insert(id, value)
                 }
                 Piece::Clone(id, value) => state.catalog.insert_clone(id, value),
                 Piece::VolumeRecord(id, value) => state.catalog.insert(id, value),

@@ -411,7 +411,7 @@ mod tests {
             epoch: polyfs_schema::ids::Epoch(1),
         };
         crate::bootstrap(&mut state, &descriptor, None).unwrap();
-        crate::raise_level(&mut state, Level::OPERATIONS).unwrap();
+        crate::raise_level(&mut state, polyfs_schema::level::Level::OPERATIONS).unwrap();
         let at = |lives| Timestamp::default() + tombstone_life() * lives;
         let name = ChunkName {
             ino: Ino(7),

@@ -54,7 +54,7 @@ pub(super) struct World {
     pub(super) puts_fail: bool,
     pub(super) entries: u64,
     roster: Roster,
-    now: Now,
+    pub(super) now: Now,
     content: Bytes,
 }
 
