@@ -180,11 +180,11 @@ impl<'a> Agent<'a> {
         }
         let saved = self.gate.save(&self.dir, &settings).await;
         install::wrapper(&self.dir, &settings.waypoints)?;
-        registration::ensure(
-            &self.docker,
-            &self.config.host_path.join(crate::HOST_DIR_NAME),
-        )
-        .await?;
+        // A recovery restarts the plugin itself, and Docker mishandles concurrent attempts to enable it.
+        if !self.dir.is_recovery_running() {
+            let source = self.config.host_path.join(crate::HOST_DIR_NAME);
+            registration::ensure(&self.docker, &source).await?;
+        }
         saved?;
         ensure!(
             !self.dir.is_stopped(),

@@ -63,7 +63,7 @@ pub(crate) async fn restart_plugin(docker: &Docker) -> Result<()> {
         let disabled = docker.disable_plugin(PLUGIN, Some(options)).await;
         disabled.context("cannot disable the plugin")?;
     }
-    // The agent enables it too, and Docker can fail both of two concurrent attempts.
+    // An earlier agent enables it too, and Docker can fail both of two concurrent attempts.
     let deadline = Instant::now() + ENABLE_TIME;
     while let Err(error) = enable_plugin(docker).await {
         tokio::time::sleep(ENABLE_PAUSE).await;

@@ -144,6 +144,13 @@ impl HostDir {
         self.path(Entry::Recovery).exists()
     }
 
+    /// Unlike [`Self::is_recovering`], false after the command was interrupted.
+    pub fn is_recovery_running(&self) -> bool {
+        self.is_recovering()
+            && File::open(self.path(Entry::MaintenanceLock))
+                .is_ok_and(|it| it.try_lock_shared().is_err())
+    }
+
     pub fn cluster(&self) -> Result<Option<ClusterId>> {
         let text = self.read(Entry::Cluster)?;
         Ok(text.as_deref().and_then(crate::parse_cluster_id))

@@ -226,8 +226,10 @@ def disks(host: Host) -> None:
     until("only the removed disk has rejoined", lambda: alive() == [1, 2, 4])
 
     host.sh("polyfs node ok-to-stop n1 --wait; polyfs docker stop")
-    host.sh(f"rm -r '{host.state}/node'; polyfs docker recover --yes")
-    until("two disks recover the cluster", lambda: alive() == [2, 4] and has_data(host))
+    host.sh(f"rm -r '{host.state}/node'")
+    host.refuses("polyfs docker recover --yes", "these nodes hold a quorum")
+    host.sh("on_host rm -r /var/lib/a; polyfs docker recover --yes")
+    until("the last disk recovers", lambda: len(alive()) == 1 and has_data(host))
     assert not (host.state / "node").exists()
 
 
