@@ -63,7 +63,7 @@ async function healthy() {
   const token = await polyfs("console");
   await logIn(token);
   await heading("Healthy");
-  await shows(TOLERANCE, "store-1 may fail", `${html("host")} may fail`);
+  await shows(TOLERANCE, "The only known waypoint is on store-1", "store-3 may fail", `${html("host")} may fail`);
   await shows("Nodes", "rack-a", html("zone"), "of 2 GiB");
   await shows("Volumes", "4 MiB of 64 MiB", "of 5,000", "of 32 MiB", "before-upgrade", html("client"), html("path"));
   await shows("Space", "before replication", "4 MiB");
@@ -82,7 +82,7 @@ async function healthy() {
 
 async function nodeKilled() {
   await heading("Degraded");
-  await shows(TOLERANCE, "store-1 must stay up");
+  await shows(TOLERANCE, "store-1 must stay up", `${html("host")} must stay up`);
   await shows("Nodes", "unreachable");
   await shows("Problems", /n3/);
   await inspect("node-killed", { audit: true });
