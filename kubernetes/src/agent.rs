@@ -138,7 +138,7 @@ async fn serve(config: &Config, dir: &HostDir, registration: &Path) -> Result<()
             () = registration::serve(kubelet, &endpoint) => {}
             () = dead_mounts::watch(&pods, dir) => {}
             () = report::run(dir) => {}
-            () = guard::run(api, dir, config) => {}
+            () = guard::run(api, dir, &config.node_name, config.node_ip) => {}
             () = lead => {}
         }
         Ok(())

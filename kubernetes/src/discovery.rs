@@ -20,7 +20,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::api::{Api, Kind};
-use crate::objects::{Data, Node, Pod, Volume};
+use crate::objects::{COMPONENT_LABEL, Data, Node, Pod, Volume};
 use crate::{defaults, provisioner};
 
 const SECRET: &str = "polyfs";
@@ -37,7 +37,6 @@ const WAYPOINTS_MAX: usize = 7;
 const HEAD_START: Duration = Duration::from_secs(5);
 /// How long an empty node waits for the other agents to start. Their nodes may be down for good.
 const AGENTS_WAIT: Duration = Duration::from_secs(120);
-pub(crate) const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
 /// A Secret that is missing for less than this may be in the middle of being replaced.
 const SECRET_GRACE: Duration = Duration::from_secs(8);
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);

@@ -11,10 +11,8 @@ use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::agent::Config;
 use crate::api::{Api, Kind};
-use crate::discovery::COMPONENT_LABEL;
-use crate::objects::Node;
+use crate::objects::{COMPONENT_LABEL, Node};
 
 /// Annotations of a guard: the names of its node and Deployment, and that node's address.
 pub(crate) const NODE_KEY: &str = "polyfs/node";
@@ -31,13 +29,13 @@ pub(crate) fn namespace(api: &Api) -> String {
 }
 
 /// Never returns.
-pub(crate) async fn run(api: &Api, dir: &HostDir, config: &Config) {
+pub(crate) async fn run(api: &Api, dir: &HostDir, name: &str, ip: Option<IpAddr>) {
     while !dir.has_joined() {
         sleep(JOIN_INTERVAL).await;
     }
     let (mut guard, mut has_failed) = (Guard::default(), false);
     loop {
-        let result = guard.reconcile(api, config).await;
+        let result = guard.reconcile(api, name, ip).await;
         if let (Err(error), false) = (&result, has_failed) {
             tracing::warn!(
                 "cannot guard this node against `kubectl drain`; apply this release's manifest: {error:#}"
@@ -55,11 +53,11 @@ struct Guard {
 }
 
 impl Guard {
-    async fn reconcile(&mut self, api: &Api, config: &Config) -> Result<()> {
-        let (name, namespace) = (&config.node_name, &namespace(api));
+    async fn reconcile(&mut self, api: &Api, name: &str, ip: Option<IpAddr>) -> Result<()> {
+        let namespace = &namespace(api);
         let node = api.get::<Node>(Kind::NODE, "", name).await?;
         let node = node.filter(|it| !it.is_cordoned() && it.readiness() == Some("True"));
-        let Some((node, address)) = node.zip(config.node_ip) else {
+        let Some((node, address)) = node.zip(ip) else {
             return Ok(());
         };
         if self.image.is_null() {

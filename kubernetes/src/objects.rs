@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+pub(crate) const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
+
 pub(crate) type Strings = BTreeMap<String, String>;
 
 /// An object with a specification and a status.

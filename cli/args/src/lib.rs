@@ -13,6 +13,7 @@ pub mod kubernetes_options;
 pub mod memory_options;
 pub mod mirror_options;
 pub mod mount_options;
+mod node_commands;
 pub mod output_format;
 pub mod recovery_options;
 pub mod schedule_options;
@@ -36,6 +37,7 @@ use polyfs_schema::ids::NodeId;
 
 use crate::docker_options::DockerCommand;
 use crate::mount_options::{CacheOptions, MountOptions};
+pub use crate::node_commands::{Drain, Forcible, NodeCommand, NodeTarget, OkToStop};
 use crate::output_format::{OutputFormat, json_flag};
 use crate::security_options::{CredentialOptions, SecretCommand, Secure, TokenCommand};
 use crate::volume_options::{MountTree, VolumeCommand};
@@ -264,63 +266,6 @@ impl FromArgMatches for Node {
     }
 }
 
-#[derive(Subcommand, Debug)]
-pub enum NodeCommand {
-    /// Move all replicas off a node without downtime; `polyfs status` shows the progress.
-    Drain(Drain),
-    /// Let a drained node hold replicas again.
-    Undrain(NodeTarget),
-    /// Permanently remove a drained or unreachable node. Its data directory cannot rejoin.
-    Remove(Forcible),
-    /// Delete the diverged replicas that a node has set aside, and free their space.
-    Release(Forcible),
-    /// Let a stopped node start although the end of its log is lost. The lost writes stay lost.
-    AcceptLogLoss {
-        /// The node's data directory.
-        #[arg(long, value_name = "DIR")]
-        data: PathBuf,
-    },
-    /// Exit with 0 if all data stays available while these nodes are stopped, and otherwise with 1.
-    OkToStop(OkToStop),
-}
-
-/// `polyfs node ok-to-stop`.
-#[derive(Args, Debug)]
-#[non_exhaustive]
-pub struct OkToStop {
-    /// The node IDs from `polyfs status`, such as n3 or 3. Name all nodes of a machine that is to stop.
-    #[arg(value_name = "NODE", required = true, value_delimiter = ',', value_parser = values::node)]
-    pub nodes: Vec<NodeId>,
-    /// Wait until they may stop.
-    #[arg(long)]
-    pub wait: bool,
-    #[command(flatten)]
-    pub common: CommonOptions,
-}
-
-/// The target of an admin command about a node.
-#[derive(Args, Debug)]
-pub struct NodeTarget {
-    /// The node ID from `polyfs status`, such as n3 or 3.
-    #[arg(value_parser = values::node)]
-    pub id: NodeId,
-    #[command(flatten)]
-    pub common: CommonOptions,
-}
-
-/// `polyfs node drain`.
-#[derive(Args, Debug)]
-pub struct Drain {
-    #[command(flatten)]
-    pub of: NodeTarget,
-    /// Proceed even if replicas or data are lost, and report the loss.
-    #[arg(long)]
-    pub force: bool,
-    /// Return only when the node holds no replicas. Interrupting does not cancel the drain.
-    #[arg(long)]
-    pub wait: bool,
-}
-
 /// `polyfs doctor`.
 #[derive(Args, Debug)]
 pub struct Doctor {
@@ -332,16 +277,6 @@ pub struct Doctor {
     pub strict: bool,
     #[command(flatten)]
     pub common: CommonOptions,
-}
-
-/// An admin command about a node, whose safety check `--force` overrides.
-#[derive(Args, Debug)]
-pub struct Forcible {
-    #[command(flatten)]
-    pub of: NodeTarget,
-    /// Proceed even if replicas or data are lost, and report the loss.
-    #[arg(long)]
-    pub force: bool,
 }
 
 #[derive(Subcommand, Debug)]

@@ -141,7 +141,7 @@ impl Opened {
         let context = || format!("the data directory {}", data.display());
         let dir = sizing::open_data_dir(data, headroom).with_context(context)?;
         let mut config = sizing::store_config(dir.space().with_context(context)?.total);
-        memory.fit(&mut config);
+        config.fit(memory);
         let dir = Arc::new(dir);
         let mut store = Store::open(runtime, Arc::clone(&dir), config)
             .await

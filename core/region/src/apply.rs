@@ -333,11 +333,7 @@ fn operation(
         MetaOp::Reclaimed { chunks } => garbage::remove(state, chunks).and(done(MetaReply::Done)),
         MetaOp::Deferred(op) => deferred::apply(state, places, command.session, op),
         MetaOp::Volume(op) => {
-            // No mount has set the clock back yet, and a new root follows no earlier change.
-            let time = match clock::is_misdated(state, cx.time, command.time)? {
-                true => command.time,
-                false => cx.time,
-            };
+            let time = clock::root_time(state, cx.time, command.time)?;
             lifecycle::apply(state, EntryContext { places, time }, &op.action).map(Applied::Answer)
         }
         MetaOp::Feed(op) => feed::apply(state, command.time, op).and(done(MetaReply::Done)),

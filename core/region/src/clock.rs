@@ -50,6 +50,19 @@ pub(crate) fn is_misdated(
     Ok(time.is_far_after(now) && record::level(state)? >= Level::OPERATIONS)
 }
 
+/// The time of a new volume's root. No mount has set the clock back yet, and a root follows no earlier change.
+pub(crate) fn root_time(
+    state: &dyn KvRead,
+    time: Timestamp,
+    now: Timestamp,
+) -> Result<Timestamp, KvError> {
+    Ok(if is_misdated(state, time, now)? {
+        now
+    } else {
+        time
+    })
+}
+
 /// Whether the region's clock is far ahead of `now`, and may be set back.
 pub(crate) fn is_ahead(state: &dyn KvRead, now: Timestamp) -> Result<bool, KvError> {
     is_misdated(state, time_of(last_stamp(state)?.unwrap_or_default()), now)

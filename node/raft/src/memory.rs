@@ -2,8 +2,6 @@
 
 use polyfs_schema::limits::BACKLOG_BYTES_MAX;
 
-use crate::store::StoreConfig;
-
 const MIB: usize = 1 << 20;
 /// Code, stacks and fixed buffers.
 const FIXED_BYTES: u64 = 64 << 20;
@@ -34,19 +32,8 @@ impl MemoryBudget {
         usize::try_from(scaled).unwrap_or(usize::MAX).max(MIB)
     }
 
-    fn up_to(self, bytes: usize) -> usize {
+    pub(crate) fn up_to(self, bytes: usize) -> usize {
         self.scaled(bytes).min(bytes)
-    }
-
-    /// Reduces the store's caches to their shares.
-    pub fn fit(self, config: &mut StoreConfig) {
-        for bytes in [
-            &mut config.state.cache_bytes,
-            &mut config.state.data.fresh_bytes_max,
-            &mut config.log.cache_bytes_max,
-        ] {
-            *bytes = self.up_to(*bytes);
-        }
     }
 
     /// The file data of mounts' reads and writes in progress.

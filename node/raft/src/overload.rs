@@ -9,13 +9,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures::channel::mpsc::UnboundedReceiver;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, future, stream};
+use openraft::raft::AppendEntriesRequest;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::limits::EXTENT_PAYLOAD_BYTES_MIN;
 
 use crate::log_driver::SharedLog;
-use crate::replica::Append;
-use crate::types::entry_bytes;
+use crate::types::{LogId, TypeConfig, entry_bytes};
+
+/// An append, and how far the leader knows this follower to have acknowledged.
+pub(crate) type Append<R> = (AppendEntriesRequest<TypeConfig<R>>, Option<LogId>);
 
 /// The appends before the first one that does not fit, and a flag that is set if there was one.
 pub(crate) fn until_overloaded<R: Runtime>(

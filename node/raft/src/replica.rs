@@ -42,7 +42,7 @@ use super::leader_contact::LeaderContact;
 use super::log::GroupLog;
 use super::log_driver::SharedLog;
 use super::network::{Backlogs, Networks, append_request};
-use super::overload::until_overloaded;
+use super::overload::{Append, until_overloaded};
 use super::quiescence::{Quiescent, QuiescentGroups};
 use super::rate_limit::RateLimiter;
 use super::snapshot::{ALL_PIECES, Snapshot, SnapshotOf, SnapshotReceiver};
@@ -50,8 +50,6 @@ use super::state::{GroupState, Machine, ReplicaRecord, SharedState};
 use super::types::{LogId, SnapshotMeta, TypeConfig, Vote};
 use super::vote_observer::{Granted, VoteObserver};
 
-/// An append, and how far the leader knows this follower to have acknowledged.
-pub(crate) type Append<R> = (AppendEntriesRequest<TypeConfig<R>>, Option<LogId>);
 /// The sending end of a stream of appends.
 pub type AppendSender<R> = mpsc::UnboundedSender<Append<R>>;
 

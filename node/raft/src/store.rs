@@ -48,6 +48,19 @@ pub struct StoreConfig {
     pub state: StateConfig,
 }
 
+impl StoreConfig {
+    /// Reduces the caches to their shares of a budget.
+    pub fn fit(&mut self, memory: MemoryBudget) {
+        for bytes in [
+            &mut self.state.cache_bytes,
+            &mut self.state.data.fresh_bytes_max,
+            &mut self.log.cache_bytes_max,
+        ] {
+            *bytes = memory.up_to(*bytes);
+        }
+    }
+}
+
 /// An open store, not yet in use.
 #[non_exhaustive]
 pub struct Store<R: Runtime> {
@@ -271,10 +284,8 @@ impl<R: Runtime> Store<R> {
         }
         found.lost_tail =
             member && has_lost_tail(&*dir, &opened.db, &recovery.report, accept_loss)?;
-        let (torn, recovered) = (
-            torn || found.lost_tail,
-            end_of_last_run(&opened.db, &recovery)?,
-        );
+        let torn = torn || found.lost_tail;
+        let recovered = end_of_last_run(&opened.db, &recovery)?;
         if torn {
             // Once the tail is truncated, only this mark informs the next start.
             with_reserve(opened.db.reserve(), || retired::write_torn(&*dir))

@@ -16,9 +16,8 @@ use redb::StorageBackend;
 
 use super::block_sums::BlockSums;
 use super::error::StoreError;
-use super::holes::Holes;
+use super::holes::{Holes, KEPT_BLOCKS_MIN};
 use super::reserve::{Reserve, Share};
-use super::trim::KEPT_BLOCKS_MIN;
 use crate::aligned::BLOCK_BYTES;
 use crate::disk::{Dir, Disk, DiskError};
 use crate::extents::DataFiles;

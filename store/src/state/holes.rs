@@ -5,6 +5,9 @@ use std::ops::Range;
 use crate::aligned::BLOCK_BYTES;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
+/// So many free blocks stay allocated, or twice those written since the last trim. Commits then rarely need space from
+/// a full disk.
+pub(super) const KEPT_BLOCKS_MIN: u64 = 1024;
 
 /// What the backend has seen since the start. Earlier holes count as allocated until they are punched again.
 #[derive(Default)]

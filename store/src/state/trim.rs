@@ -10,13 +10,11 @@ use redb::StorageBackend as _;
 use super::db::{Inner, StateDb};
 use super::error::StoreError;
 use super::free_list::FreeList;
+use super::holes::KEPT_BLOCKS_MIN;
 use crate::aligned::BLOCK_BYTES;
 use crate::disk::{Dir, DiskError};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
-/// So many free blocks stay allocated, or twice those written since the last trim. Commits then rarely need space from
-/// a full disk.
-pub(super) const KEPT_BLOCKS_MIN: u64 = 1024;
 /// The longest punch. It blocks uncached reads of the file.
 const PUNCH_BLOCKS_MAX: u64 = 1024;
 /// The work of one step, in blocks. Checkpoints wait meanwhile.
