@@ -33,7 +33,6 @@ use std::path::PathBuf;
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
-use polyfs_schema::ids::NodeId;
 
 use crate::docker_options::DockerCommand;
 use crate::mount_options::{CacheOptions, MountOptions};
@@ -657,7 +656,7 @@ mod tests {
             let Node::Admin(NodeCommand::Drain(drain)) = node else {
                 panic!("drain was asked for")
             };
-            assert!(drain.force && drain.of.id == NodeId(3));
+            assert!(drain.force && drain.of.id.0 == 3);
             assert_eq!(drain.of.common.cluster.waypoint, ["w:1"]);
         }
         for (wrong, named) in [
