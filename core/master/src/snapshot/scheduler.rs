@@ -11,7 +11,7 @@ use polyfs_schema::ids::VolumeId;
 use polyfs_schema::planted;
 use polyfs_schema::schedule::Interval;
 use polyfs_schema::snapshot::{Era, Holder, NewSnapshot, SnapshotError, SnapshotInfo, VolumeEra};
-use polyfs_schema::time::{Instant, Now};
+use polyfs_schema::time::{Instant, Now, Timestamp};
 use polyfs_schema::volume::Phase;
 
 use super::catalog::SnapshotCatalog;
@@ -30,6 +30,8 @@ struct Rule<'a> {
     interval: Interval,
     keep: usize,
     taken: Vec<&'a SnapshotInfo>,
+    /// When the volume's limit last removed snapshots.
+    trimmed: Option<Timestamp>,
 }
 
 fn rules<'a>(volumes: &Catalog, snapshots: &'a SnapshotCatalog) -> Vec<Rule<'a>> {
@@ -46,6 +48,10 @@ fn rules<'a>(volumes: &Catalog, snapshots: &'a SnapshotCatalog) -> Vec<Rule<'a>>
                     volume,
                     interval,
                     keep: keep.into(),
+                    trimmed: volumes
+                        .snapshot_limits
+                        .get(&volume)
+                        .and_then(|it| it.trimmed),
                     taken,
                 });
             }
@@ -122,6 +128,7 @@ impl Scheduler {
             volume,
             interval,
             taken,
+            trimmed,
             ..
         }: &Rule<'_>,
     ) -> bool {
@@ -140,10 +147,11 @@ impl Scheduler {
                 },
             );
         }
-        let Some(latest) = self.latest.get(&key) else {
-            return true;
-        };
         let period = interval.period(now.wall);
+        let Some(latest) = self.latest.get(&key) else {
+            // A new master must not repeat what the limit has removed: that would expose the newest snapshot to it.
+            return trimmed.is_none_or(|at| interval.period(at) != period);
+        };
         // Older snapshots count too, or masters whose clocks differ would take one at each failover.
         let is_covered = latest.period == period
             || (taken.iter().any(|it| interval.period(it.created) == period)
