@@ -210,7 +210,10 @@ impl<R: Runtime> Directives<R> {
                     .await
             }
             Directive::TransferLeader { group, to } => {
-                if let Some(leader) = self.groups.replica(group) {
+                // A stalled leader cannot send the request, and would stop leading even if its disk recovered at once.
+                if let Some(leader) = self.groups.replica(group)
+                    && !self.context.log().stands_still(group)
+                {
                     transfer_leadership(self.context.links(), &leader, to).await;
                 }
                 Ok(())
