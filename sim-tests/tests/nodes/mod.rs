@@ -25,6 +25,7 @@ mod log;
 mod log_space;
 mod log_tail;
 mod master_state;
+mod memory;
 mod missing_files;
 mod old_pages;
 mod outside;

@@ -14,6 +14,7 @@ use polyfs_master::entry::{Entry, Reply as Applied};
 use polyfs_master::state::MasterState;
 use polyfs_master::status::ClusterStatus;
 use polyfs_net::runtime::{Net as _, Runtime as _};
+use polyfs_raft::memory::MemoryBudget;
 use polyfs_raft::store::{Store, StoreConfig};
 use polyfs_raft::types::{GroupApplied, GroupCommand};
 use polyfs_raft::{identity, machines};
@@ -43,6 +44,8 @@ pub(crate) struct Cluster {
     pub(crate) nodes: BTreeMap<u64, Node<SimRuntime>>,
     /// The feature levels of the nodes that start from now on.
     pub(crate) levels: Levels,
+    /// Their memory budget.
+    pub(crate) memory: MemoryBudget,
     pub(super) log: LogConfig,
     pub(super) machines: Machines,
     /// Without a master, the fixture distributes the addresses of nodes.
@@ -59,6 +62,7 @@ impl Cluster {
             open_dirs: BTreeMap::new(),
             nodes: BTreeMap::new(),
             levels: Levels::BUILD,
+            memory: MemoryBudget::default(),
             log: store_config().log,
             machines: Arc::new(machines::of_group),
             has_master: true,
@@ -110,7 +114,7 @@ impl Cluster {
         let mut store = Store::open(&host, Arc::clone(&dir), config)
             .await
             .expect("opens");
-        store.levels = self.levels;
+        (store.levels, store.memory) = (self.levels, self.memory);
         (host, dir, store)
     }
 
