@@ -10,25 +10,15 @@
 #![warn(missing_docs)]
 
 pub mod alarms;
-#[cfg(not(test))]
 pub mod cluster;
-// Public functions are compiled even if no unit test calls them, and these instantiate the whole node.
-#[cfg(test)]
-#[allow(unused, unreachable_pub, reason = "the library's build checks it")]
-mod cluster;
 mod file;
 pub mod logging;
 mod marks;
-#[cfg(not(test))]
 pub mod sequences;
-#[cfg(test)]
-#[allow(unused, unreachable_pub, reason = "the library's build checks it")]
-mod sequences;
 mod verdict;
 pub mod workload;
 
 /// The former name of [`cluster::single_node`].
-#[cfg(not(test))]
 pub mod world {
     pub use crate::cluster::single_node::{Run, run};
 }
