@@ -43,7 +43,7 @@ impl SealExchange {
         self.0.lock().counts.insert(group, count);
     }
 
-    /// Rises whenever an operator wants the leaders to check that their shards exist.
+    /// Rises whenever the leaders should check that their shards exist.
     #[must_use]
     pub fn scrub_requests(&self) -> u64 {
         self.0.lock().scrub_requests

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use polyfs_access::status::ClusterView;
-use polyfs_runtime_sim::LinkSettings;
+use polyfs_runtime_sim::{LinkSettings, Survivors};
 use polyfs_schema::error::FsError;
 use polyfs_schema::messages::HealthReason;
 use polyfs_schema::status::Verdict;
@@ -15,7 +15,7 @@ use super::feature::Feature;
 use super::model::{CHUNK, Edit};
 use super::scratch::Scratch;
 use super::scripted::check_reaching;
-use super::workload::Workload;
+use super::workload::{SEALABLE, Workload};
 
 /// The documented time until the health reflects a failure or a new backlog, with a heartbeat and a pass.
 const NOTICE_MS: usize = 7_500;
@@ -219,5 +219,39 @@ fn a_stop_waits_for_a_slow_node() {
 fn a_quorum_that_needs_a_slow_node_is_unavailable() {
     check_reaching(&[], 3, &["EIO reported as unavailable"], |workload| {
         Box::pin(stop_during_catch_up(workload, false))
+    });
+}
+
+#[test]
+fn shards_that_a_rollback_has_lost_do_not_count() {
+    check_reaching(&[Feature::Sealing], 4, &[], |workload| {
+        Box::pin(async {
+            let cluster = Rc::clone(&workload.cluster);
+            let volume = workload.create_volume("data", false, false).await;
+            let follows = |node: &usize| {
+                let groups = cluster.bed.nodes()[node].groups();
+                !groups.is_empty() && groups.iter().all(|it| !it.replica().is_leader())
+            };
+            let node = (0..4).find(follows).expect("one node leads all groups");
+            let image = cluster.bed.machines()[node]
+                .disk()
+                .moment()
+                .cut(Survivors::Nothing);
+            let edits = workload.draw_file(volume, SEALABLE);
+            workload.save(volume, edits).await;
+            workload.unmount_all().await;
+            assert!(
+                cluster
+                    .soon(30, || !cluster.sealed_blocks().is_empty())
+                    .await
+            );
+            cluster.sleep_ms(3_000).await;
+            cluster.bed.roll_back(node, &image);
+            cluster.sleep_ms(2 * NOTICE_MS).await;
+            let is_ok = cluster.status().await.health == Verdict::Ok;
+            let findings = cluster.admin.fsck().await;
+            assert!(!is_ok || findings.is_empty(), "ok despite {findings:?}");
+            cluster.settle().await;
+        })
     });
 }

@@ -19,6 +19,7 @@ use polyfs_replication::rollback::RollbackMonitor;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{RAFT_ELECTION_MIN, RAFT_HEARTBEAT, REQUEST_DEADLINE};
+use polyfs_schema::planted;
 pub use polyfs_schema::rollback::PositionReport;
 use polyfs_schema::stored::Stored as _;
 use polyfs_schema::time::Instant;
@@ -29,6 +30,7 @@ use super::{Alerts, Ledger, LogPosition};
 use crate::context::Context;
 use crate::error::NodeError;
 use crate::groups::Groups;
+use crate::shard_health::SealExchange;
 
 const SAVE_EVERY: Duration = Duration::from_millis(500);
 
@@ -36,6 +38,7 @@ const SAVE_EVERY: Duration = Duration::from_millis(500);
 pub(crate) struct Monitor<R: Runtime> {
     pub(super) context: Arc<Context<R>>,
     pub(super) groups: Arc<Groups<R>>,
+    seal_exchange: Arc<SealExchange>,
     watermark: Arc<Watermark<R::Dir>>,
     /// The last batch of the previous run.
     recovered: u64,
@@ -46,12 +49,14 @@ impl<R: Runtime> Monitor<R> {
     pub(crate) fn new(
         context: &Arc<Context<R>>,
         groups: &Arc<Groups<R>>,
+        seal_exchange: &Arc<SealExchange>,
         watermark: Arc<Watermark<R::Dir>>,
         recovered: u64,
     ) -> Self {
         Self {
             context: Arc::clone(context),
             groups: Arc::clone(groups),
+            seal_exchange: Arc::clone(seal_exchange),
             watermark,
             recovered,
             state: Mutex::default(),
@@ -199,6 +204,8 @@ impl<R: Runtime> Monitor<R> {
             let mut state = asker.state.lock();
             if state.end_poll(poll, report) {
                 tracing::warn!(%peer, "a peer was rolled back and has lost writes that it acknowledged");
+// It may lack shards too, and its absence may have been too short to cause a probe.
+if !planted!("rolled_back_holder_not_probed") { asker.seal_exchange.request_scrub(); }
                 for group in asker.groups.all() {
                     group.replica().fork_guard().reset_verification();
                 }
