@@ -148,9 +148,15 @@ impl Scheduler {
             );
         }
         let period = interval.period(now.wall);
+        // A new master must not repeat what the limit has removed: that would expose the newest snapshot to it.
+        if trimmed.is_some_and(|at| interval.period(at) == period) {
+            let (era, seen) = (Era(0), now.mono);
+            self.latest
+                .entry(key)
+                .or_insert(Latest { era, period, seen });
+        }
         let Some(latest) = self.latest.get(&key) else {
-            // A new master must not repeat what the limit has removed: that would expose the newest snapshot to it.
-            return trimmed.is_none_or(|at| interval.period(at) != period);
+            return true;
         };
         // Older snapshots count too, or masters whose clocks differ would take one at each failover.
         let is_covered = latest.period == period
