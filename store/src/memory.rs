@@ -369,6 +369,10 @@ impl Machine {
             file.holes
                 .extend(len.div_ceil(BLOCK_BYTES)..to / BLOCK_BYTES);
         }
+        if let Change::Punch { offset, bytes } = &change {
+            file.holes
+                .extend(offset.div_ceil(BLOCK_BYTES)..(offset + bytes).min(len) / BLOCK_BYTES);
+        }
         apply(&mut file.current, &change);
         file.pending.push(change);
         if cut {

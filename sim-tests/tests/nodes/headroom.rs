@@ -86,10 +86,6 @@ async fn fill_follower_and_delete(headroom: u64, count: usize, bytes: usize) {
     // Without a headroom the log and the database take what is free, and they never shrink. So there must be more to delete.
     let old_files = if headroom == 0 { 40 } else { 0 };
     write_files(&mount, "old", old_files, LARGE_FILE).await;
-    // A burst goes to a quorum first.
-    let stored = (4 + old_files as u64) * MIB;
-    let has_them = |it: &ClusterStatus| it.nodes.iter().all(|node| node.used_bytes >= stored);
-    cluster.until("every node has the files", has_them).await;
     limit_space(&cluster, SMALL, 16 * MIB, headroom);
     let before = replicas(&cluster, SMALL);
     write_files(&mount, "filler", count, bytes).await;
