@@ -57,7 +57,7 @@ struct File {
     durable: Vec<u8>,
     current: Vec<u8>,
     pending: Vec<Change>,
-    /// Blocks that `set_len` added and that were not allocated or written since. They take no space.
+    /// Blocks that `set_len` added or `punch` freed, and that were not allocated or written since. They take no space.
     holes: BTreeSet<usize>,
 }
 
@@ -186,7 +186,7 @@ impl MemoryDir {
             .unwrap_or(0)
     }
 
-    /// Limits the sum of all files' lengths, less the holes that `set_len` made, in bytes.
+    /// Limits the sum of all files' lengths, less their holes, in bytes.
     pub fn set_capacity(&self, bytes: u64) {
         self.lock().capacity = Some(bytes);
     }
