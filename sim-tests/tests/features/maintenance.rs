@@ -223,7 +223,7 @@ fn a_quorum_that_needs_a_slow_node_is_unavailable() {
 }
 
 #[test]
-fn shards_that_a_rollback_has_lost_do_not_count() {
+fn shards_that_a_rollback_has_lost_are_rebuilt_at_once() {
     check_reaching(&[Feature::Sealing], 4, &[], |workload| {
         Box::pin(async {
             let cluster = Rc::clone(&workload.cluster);
@@ -248,9 +248,9 @@ fn shards_that_a_rollback_has_lost_do_not_count() {
             cluster.sleep_ms(3_000).await;
             cluster.bed.roll_back(node, &image);
             cluster.sleep_ms(2 * NOTICE_MS).await;
-            let is_ok = cluster.status().await.health == Verdict::Ok;
-            let findings = cluster.admin.fsck().await;
-            assert!(!is_ok || findings.is_empty(), "ok despite {findings:?}");
+            let shards = cluster.bed.nodes()[&node].shards().list();
+            let is_rebuilt = shards.is_ok_and(|it| !it.is_empty());
+            assert!(is_rebuilt, "the lost shard went unnoticed");
             cluster.settle().await;
         })
     });
