@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use clap::{Arg, ArgAction, ArgMatches, Command};
+
+use crate::extra_flag::extra_flag;
 
 /// A flag of its own, because a path in `--data` may contain commas.
 pub(crate) const LIST: &str = "data-list";
@@ -51,47 +53,29 @@ pub(crate) fn allow_several(node: Command) -> Command {
 /// The first directory in the matches of `polyfs node`.
 pub(crate) fn first(matches: &ArgMatches) -> Result<PathBuf, clap::Error> {
     let text = "--data-list or POLYFS_DATA is empty; pass --data DIR";
-    let mut all = DataOptions::from_arg_matches(matches)?.all().into_iter();
+    let mut all = read(matches).all().into_iter();
     all.next()
         .ok_or_else(|| clap::Error::raw(ErrorKind::MissingRequiredArgument, text))
 }
 
-impl FromArgMatches for DataOptions {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        if let Some((_, inner)) = matches.subcommand() {
-            return Self::from_arg_matches(inner);
-        }
-        let is_typed = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
-        let mut options = Self::default();
-        if let Ok(Some(paths)) = matches.try_get_many::<PathBuf>(REPEATED)
-            && is_typed(REPEATED)
-        {
-            options.repeated = paths.cloned().collect();
-        }
-        if let Ok(Some(paths)) = matches.try_get_many::<String>(LIST)
-            && (is_typed(LIST) || options.repeated.is_empty())
-        {
-            let paths = paths.map(|it| it.trim()).filter(|it| !it.is_empty());
-            options.listed = paths.map(Into::into).collect();
-        }
-        Ok(options)
+fn read(matches: &ArgMatches) -> DataOptions {
+    let is_typed = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
+    let mut options = DataOptions::default();
+    if let Ok(Some(paths)) = matches.try_get_many::<PathBuf>(REPEATED)
+        && is_typed(REPEATED)
+    {
+        options.repeated = paths.cloned().collect();
     }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Self::from_arg_matches(matches).map(|options| *self = options)
+    if let Ok(Some(paths)) = matches.try_get_many::<String>(LIST)
+        && (is_typed(LIST) || options.repeated.is_empty())
+    {
+        let paths = paths.map(|it| it.trim()).filter(|it| !it.is_empty());
+        options.listed = paths.map(Into::into).collect();
     }
+    options
 }
 
-// Each command declares the flags itself.
-impl Args for DataOptions {
-    fn augment_args(command: Command) -> Command {
-        command
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        command
-    }
-}
+extra_flag!(DataOptions, read);
 
 #[cfg(test)]
 mod tests {

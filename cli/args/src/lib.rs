@@ -8,6 +8,7 @@ pub mod briefcase_options;
 pub mod configuration;
 pub mod data_options;
 pub mod docker_options;
+mod extra_flag;
 pub mod help;
 pub mod kubernetes_options;
 pub mod memory_options;

@@ -1,7 +1,8 @@
 //! `--memory`, for the commands that run nodes. Their released option types cannot get a field for it.
 
-use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+use clap::Arg;
 
+use crate::extra_flag::{extra_flag, value};
 use crate::units;
 
 const ID: &str = "memory";
@@ -29,29 +30,7 @@ fn parse(text: &str) -> Result<u64, String> {
     }
 }
 
-impl FromArgMatches for MemoryOption {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        match matches.subcommand() {
-            Some((_, inner)) => Self::from_arg_matches(inner),
-            None => Ok(Self(matches.try_get_one(ID).ok().flatten().copied())),
-        }
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Self::from_arg_matches(matches).map(|memory| *self = memory)
-    }
-}
-
-// Each command declares the flag itself.
-impl Args for MemoryOption {
-    fn augment_args(command: Command) -> Command {
-        command
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        command
-    }
-}
+extra_flag!(MemoryOption, |matches| Self(value(matches, ID)));
 
 #[cfg(test)]
 mod tests {

@@ -1,8 +1,8 @@
 //! `--json` for the commands whose options have no field for it.
-//!
-//! Their option types are released with only public fields, so a new field would break the code that constructs them.
 
-use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use clap::{Arg, ArgAction};
+
+use crate::extra_flag::{extra_flag, value};
 
 /// Differs from the ID of the other commands' `--json`.
 const ID: &str = "offline-json";
@@ -26,30 +26,10 @@ pub(crate) fn is_json_flag(argument: &Arg) -> bool {
     argument.get_id() == ID
 }
 
-impl FromArgMatches for OutputFormat {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        match (matches.subcommand(), matches.try_get_one(ID)) {
-            (Some((_, inner)), _) => Self::from_arg_matches(inner),
-            (None, Ok(Some(&true))) => Ok(Self::Json),
-            (None, _) => Ok(Self::Text),
-        }
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Self::from_arg_matches(matches).map(|format| *self = format)
-    }
-}
-
-// Each command declares the flag itself.
-impl Args for OutputFormat {
-    fn augment_args(command: Command) -> Command {
-        command
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        command
-    }
-}
+extra_flag!(OutputFormat, |matches| match value(matches, ID) {
+    Some(true) => Self::Json,
+    _ => Self::Text,
+});
 
 #[cfg(test)]
 mod tests {

@@ -1,9 +1,8 @@
 //! `--snapshot-limit` of `polyfs volume create`, `clone`, `import` and `set`.
-//!
-//! Their option types are released with only public fields, so a new field would break the code that constructs them.
 
-use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+use clap::Arg;
 
+use crate::extra_flag::{extra_flag, value};
 use crate::units;
 
 const ID: &str = "snapshot-limit";
@@ -37,30 +36,9 @@ fn parse(text: &str) -> Result<SnapshotLimit, String> {
     }
 }
 
-impl FromArgMatches for SnapshotLimit {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        match (matches.subcommand(), matches.try_get_one(ID)) {
-            (Some((_, inner)), _) => Self::from_arg_matches(inner),
-            (None, Ok(Some(&limit))) => Ok(limit),
-            (None, _) => Ok(Self::NotGiven),
-        }
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Self::from_arg_matches(matches).map(|limit| *self = limit)
-    }
-}
-
-// Each command declares the flag itself.
-impl Args for SnapshotLimit {
-    fn augment_args(command: Command) -> Command {
-        command
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        command
-    }
-}
+extra_flag!(SnapshotLimit, |matches| {
+    value(matches, ID).unwrap_or(Self::NotGiven)
+});
 
 #[cfg(test)]
 mod tests {
