@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::select;
 use openraft::raft::TransferLeaderRequest;
 use openraft_rt::watch::WatchReceiver as _;
 use polyfs_net::links::Links;
@@ -21,7 +22,8 @@ pub fn on_disconnect<R: Runtime>(replica: &Replica<R>, links: &Links<R>, peer: N
     if Failover::is_needed(plain_vote(vote), leader == Some(peer.node)) {
         let (follower, links) = (replica.clone(), links.clone());
         replica.state().log.runtime().spawn(async move {
-            drive(&follower, &links, peer, vote).await;
+            let driven = std::pin::pin!(drive(&follower, &links, peer, vote));
+            select(follower.consensus.closing(), driven).await;
         });
     }
 }
