@@ -17,7 +17,7 @@ use crate::volume_options::{self, Create};
 pub struct Import {
     #[command(flatten)]
     pub create: Create,
-    /// A directory, an uncompressed tar file, or `-` for a tar stream on standard input.
+    /// A directory, a tar file (plain, gzip, zstd, xz or bzip2), or `-` for a tar stream on standard input.
     pub source: PathBuf,
 }
 

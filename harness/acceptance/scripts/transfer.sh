@@ -110,6 +110,15 @@ tar -C vacant -c . | fails 0 'warning: standard input has no files' volume impor
 tar -C tree/many -c 1 | volume import one-file - >said 2>&1
 if grep warning said >&2; then exit 1; fi
 
+gzip -1c ours.tar >ours.tgz
+round_trip gzip ours.tgz
+fails 1 checksum volume import bad <(head -c -8 ours.tgz && printf wrongcrc)
+tar -C tree/many -cf mac.tar --format=pax --mode=4755 \
+    --pax-option=uid:=4294967295,SCHILY.xattr.com.apple.provenance:=x,SCHILY.xattr.user.kept:=x 1
+fails 0 'warning: skipping the attribute com.apple.provenance' volume import mac mac.tar
+volume export mac out-mac >/dev/null
+[ "$(stat -c '%u %a' out-mac/1) $(getfattr --only-values -n user.kept out-mac/1)" = '0 755 x' ]
+
 fails 1 'already exists' volume import directory tree
 fails 1 'No such file' volume import bad missing
 fails 1 'not empty' volume export directory tree

@@ -9,6 +9,7 @@ mod entry;
 mod error;
 mod extract;
 mod pool;
+mod portable;
 mod recording;
 mod resume;
 mod stream;
@@ -20,5 +21,6 @@ mod walk;
 
 pub use entry::{Device, Entry, EntryPath, Kind, Layout, Metadata, PathError};
 pub use error::Error;
+pub use portable::linux_attributes_only;
 pub use resume::Resumable;
 pub use stream::{Sink, Source, Totals, copy, measure};

@@ -27,3 +27,9 @@ for version in 0.0 0.1 1.0; do
     tar -b1 -cf "$out/pax-$version.tar" --format=posix --acls --xattrs --sparse-version=$version --hole-detection=raw "${names[@]}" sparse
 done
 bsdtar -b1 -cf "$out/libarchive.tar" --format=pax "${names[@]}" sparse
+for program in gzip zstd pzstd xz bzip2; do
+    {
+        head -c 3000 "$out/gnu.tar" | $program -1 -c
+        tail -c +3001 "$out/gnu.tar" | $program -1 -c
+    } >"$out/gnu.tar.$program"
+done

@@ -1,8 +1,10 @@
 //! `polyfs volume import`: fills a staged volume from a directory or tar stream, and publishes it.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{IsTerminal as _, Read};
 use std::os::fd::AsFd as _;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use polyfs_access::volume::{self, staging};
@@ -12,7 +14,7 @@ use polyfs_cli_support::output::{self, usage};
 use polyfs_cli_support::signals::{self, ShutdownSignals};
 use polyfs_connect::client;
 use polyfs_schema::volume::{VolumeError, VolumeInfo};
-use polyfs_transfer::{Entry, Kind, Sink, Source, Totals, directory, tar};
+use polyfs_transfer::{Entry, EntryPath, Kind, Sink, Source, Totals, directory, tar};
 use serde_json::{Value, json};
 
 use super::{Session, copy, describe, failure, local_failure, on_thread, progress_bar};
@@ -35,12 +37,16 @@ impl Input {
         };
         let metadata = file.metadata()?;
         let directory = (metadata.is_dir() && path != "-").then(|| path.to_owned());
+        let mut first_block = [0; 512];
+        let is_plain = metadata.is_file()
+            && file.read_exact_at(&mut first_block, 0).is_ok()
+            && !tar::is_compressed(&first_block);
         Ok(Self {
             source: match &directory {
                 Some(path) => directory::reader(path)?,
                 None => tar::reader(Box::new(file)),
             },
-            archive_bytes: metadata.is_file().then_some(metadata.len()),
+            archive_bytes: is_plain.then_some(metadata.len()),
             directory,
         })
     }
@@ -185,6 +191,18 @@ async fn fill(
             bar.set_length(bytes);
         }
         let mut sink = polyfs_transfer::volume::writer(client, root, overrides)?;
+        let mut skipped = BTreeSet::new();
+        let mut on_skip = |path: &EntryPath, name: &[u8]| {
+            if skipped.insert(name.to_vec()) {
+                let (name, path) = (name.escape_ascii(), path.to_string());
+                let path = path.escape_debug();
+                let text = format!(
+                    "warning: skipping the attribute {name} wherever Linux cannot hold it, first on {path}"
+                );
+                bar.suspend(|| output::notice(&text));
+            }
+        };
+        let mut sink = polyfs_transfer::linux_attributes_only(&mut *sink, &mut on_skip);
         let mut detector = FileDetector {
             sink: &mut *sink,
             has_files: false,

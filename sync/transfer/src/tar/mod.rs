@@ -5,6 +5,7 @@
 //! reads neither pax sparse files nor ACLs, and takes a truncated stream for a complete one.
 
 mod acl;
+mod compression;
 mod header;
 mod pax;
 mod reader;
@@ -12,15 +13,32 @@ mod writer;
 
 use std::io::{Read, Write};
 
+use self::compression::Stream;
+pub use self::compression::is_compressed;
 use self::header::{BLOCK_BYTES, Header};
 use self::reader::TarReader;
 use self::writer::TarWriter;
 use crate::recording::Recording;
-use crate::{EntryPath, Kind, Sink, Source};
+use crate::{EntryPath, Error, Kind, Sink, Source};
 
-/// Reads an archive. It must have an entry and an end marker. Owners are taken by number.
+/// Reads an archive, which may be compressed with gzip, zstd, xz or bzip2. It must have an entry and an end marker.
+/// Owners are taken by number.
 pub fn reader(input: Box<dyn Read + Send>) -> Box<dyn Source> {
-    Box::new(TarReader::new(input, acl::resolve_locally))
+    Box::new(Archive(input))
+}
+
+struct Archive(Box<dyn Read + Send>);
+
+impl Source for Archive {
+    fn send_to(&mut self, sink: &mut dyn Sink) -> Result<(), Error> {
+        let input = std::mem::replace(&mut self.0, Box::new(std::io::empty()));
+        let mut stream = Stream::open(input).map_err(|cause| Error::Archive(0, cause))?;
+        let mut reader = TarReader::new(&mut stream, acl::resolve_locally);
+        reader.send_to(sink)?;
+        let end = reader.offset();
+        drop(reader);
+        stream.finish().map_err(|cause| Error::Archive(end, cause))
+    }
 }
 
 /// Writes an archive. The format has no sockets, so each is left out and passed to `on_skip`.

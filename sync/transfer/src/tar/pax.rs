@@ -78,6 +78,10 @@ impl Records {
         if let Some(context) = self.get("RHT.security.selinux") {
             xattrs.insert(b"security.selinux".to_vec(), context.to_vec());
         }
+        // Linux has no such ACLs, so destinations report it like any attribute that they cannot hold.
+        if let Some(text) = self.get("SCHILY.acl.ace") {
+            xattrs.insert(b"NFSv4 ACL".to_vec(), text.to_vec());
+        }
         for (keyword, value) in &self.values {
             if let Some(name) = keyword.strip_prefix(LIBARCHIVE_XATTR) {
                 let unpadded = value.split(|byte| *byte == b'=').next().unwrap_or_default();

@@ -21,11 +21,9 @@ const EXTENTS_MAX: usize = 1 << 24;
 /// This much is read beyond the end marker, so that a writer that pads its last record gets no SIGPIPE.
 const TRAILER_BYTES_MAX: usize = 16 << 20;
 /// The programs that unpack other formats, by magic number.
-const COMPRESSORS: [(&[u8], &str); 5] = [
-    (b"\x1f\x8b", "gzip"),
-    (b"\x28\xb5\x2f\xfd", "zstd"),
-    (b"\xfd7zXZ\0", "xz"),
-    (b"BZh", "bzip2"),
+const COMPRESSORS: [(&[u8], &str); 3] = [
+    (b"\x1f\x9d", "gzip"),
+    (b"LZIP", "lzip"),
     (b"\x04\x22\x4d\x18", "lz4"),
 ];
 
@@ -95,11 +93,11 @@ impl<R: Read> Input<R> {
 
     /// Reads the rest after the first block of zeros. A second archive there would be lost silently.
     fn trailer(&mut self) -> io::Result<()> {
-        if !self.block()?.is_zero() {
-            return Err(invalid("a header is damaged: it is all zeros"));
-        }
-        for _ in 0..TRAILER_BYTES_MAX / BLOCK_BYTES {
+        for index in 0..TRAILER_BYTES_MAX / BLOCK_BYTES {
             match self.block() {
+                Ok(block) if index == 0 && !block.is_zero() => {
+                    return Err(invalid("a header is damaged: it is all zeros"));
+                }
                 Ok(block) if !block.is_zero() && block.has_valid_checksum() => {
                     return Err(invalid(
                         "more entries follow the end marker; join archives with `tar --concatenate`",
@@ -199,11 +197,6 @@ impl Headers {
     }
 
     fn metadata(&self, resolve: Resolver) -> io::Result<Metadata> {
-        if self.records.get("SCHILY.acl.ace").is_some() {
-            return Err(invalid(
-                "NFSv4 ACLs are not supported; create the archive with --no-acls",
-            ));
-        }
         let mtime = match self.records.time("mtime")? {
             Some(time) => time,
             None => Timestamp {
@@ -265,6 +258,10 @@ impl<R: Read> TarReader<R> {
         }
     }
 
+    pub(super) const fn offset(&self) -> u64 {
+        self.input.offset
+    }
+
     /// `None` at the end marker.
     fn next_headers(&mut self) -> io::Result<Option<Headers>> {
         let (mut records, mut budget) = (self.global.clone(), self.budget);
@@ -323,8 +320,8 @@ impl<R: Read> TarReader<R> {
         let kind = match headers.header.type_flag() {
             b'0' | b'7' | 0 if !name.ends_with(b"/") => Kind::File(self.layout(headers)?),
             b'S' if headers.header.is_gnu() => Kind::File(self.layout(headers)?),
-            // An old directory, or that of an incremental archive, whose data is its listing.
-            b'0' | b'7' | 0 | b'D' => {
+            // A directory of an incremental archive, whose data is its listing.
+            b'D' => {
                 self.expect_data(headers)?;
                 Kind::Directory
             }
@@ -338,7 +335,8 @@ impl<R: Read> TarReader<R> {
             b'2' => Kind::Symlink(headers.link().to_vec()),
             b'3' => Kind::CharDevice(headers.device()?),
             b'4' => Kind::BlockDevice(headers.device()?),
-            b'5' => Kind::Directory,
+            // Old archives mark a directory only by its slash. No data follows, whatever its size.
+            b'5' | b'0' | b'7' | 0 => Kind::Directory,
             b'6' => Kind::Fifo,
             other => {
                 let flag = other.escape_ascii();

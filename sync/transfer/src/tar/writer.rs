@@ -20,6 +20,7 @@ pub(super) struct TarWriter<W: Write> {
     on_skip: fn(&EntryPath),
     /// The paths that were left out. So are hard links to them.
     skipped: BTreeSet<EntryPath>,
+    files: u64,
 }
 
 impl<W: Write> TarWriter<W> {
@@ -28,6 +29,7 @@ impl<W: Write> TarWriter<W> {
             output: BufWriter::with_capacity(BUFFER_BYTES, output),
             on_skip,
             skipped: BTreeSet::new(),
+            files: 0,
         }
     }
 
@@ -81,7 +83,8 @@ impl<W: Write + Send> Sink for TarWriter<W> {
         match &entry.kind {
             Kind::File(layout) => {
                 let stored = aligned(layout);
-                let encoded = headers.encode_file(&name, &stored);
+                let encoded = headers.encode_file(&name, &stored, self.files);
+                self.files += 1;
                 self.output.write_all(&encoded).map_err(&failed)?;
                 return self.data(path, (layout, &stored), data);
             }
@@ -170,7 +173,7 @@ impl Headers {
     }
 
     /// The blocks that precede a file's data.
-    fn encode_file(mut self, name: &[u8], layout: &Layout) -> Vec<u8> {
+    fn encode_file(mut self, name: &[u8], layout: &Layout, serial: u64) -> Vec<u8> {
         let mut map = Vec::new();
         if layout.data_bytes() == layout.size() {
             self.text(header::NAME, "path", name);
@@ -180,10 +183,12 @@ impl Headers {
             self.name_record("GNU.sparse.name", name);
             self.records
                 .add("GNU.sparse.realsize", layout.size().to_string());
-            // A reader that lacks the format must not put the condensed data under the real name.
+            // A reader that lacks the format must not put the condensed data under the real name, or over
+            // that of another file.
+            let directory = format!("./GNUSparseFile.{serial}/");
             let base = name.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
             self.header
-                .set_text(header::NAME, &[b"./GNUSparseFile.0/", base].concat());
+                .set_text(header::NAME, &[directory.as_bytes(), base].concat());
             map = sparse_map(layout);
         }
         self.number(header::SIZE, "size", map.len() as u64 + layout.data_bytes());

@@ -132,7 +132,7 @@ fn an_archive_that_is_truncated_anywhere_is_refused() {
     let recording = Recording(vec![entry("", Kind::Directory), file("a", b"x"), sparse]);
     let archive = encode(&recording);
     assert_eq!(decode(&archive).unwrap(), recording);
-    for end in (512..archive.len()).filter(|end| matches!(end % 512, 0 | 1 | 200 | 511)) {
+    for end in (512..archive.len() - 512).filter(|end| matches!(end % 512, 0 | 1 | 200 | 511)) {
         assert!(error_of(&archive[..end]).contains("truncated"), "{end}");
     }
 }
@@ -147,7 +147,8 @@ fn other_input_is_refused_with_its_cause() {
         (&b""[..], "empty"),
         (b"hello", "not a tar archive"),
         (&[b'x'; 2000], "not a tar archive"),
-        (b"\x1f\x8b\x08\0", "gzip -dc"),
+        (b"\x1f\x8b\x08\0", "truncated"),
+        (b"\x04\x22\x4d\x18", "lz4 -dc"),
         (&[0; 10240], "no entries"),
         (&flipped, "checksum"),
         (&zeroed, "all zeros"),
@@ -180,4 +181,34 @@ fn a_socket_is_skipped_with_its_hard_links() {
     let link = entry("b", Kind::HardLink(path("a")));
     let recording = Recording(vec![entry("a", Kind::Socket), link, file("c", b"x")]);
     assert_eq!(decode(&encode(&recording)).unwrap().0, recording.0[2..]);
+}
+
+#[test]
+fn one_end_block_is_enough() {
+    let recording = Recording(vec![file("a", b"x")]);
+    let archive = encode(&recording);
+    assert_eq!(decode(&archive[..archive.len() - 512]).unwrap(), recording);
+}
+
+#[test]
+fn an_old_directory_has_no_data_whatever_its_size() {
+    let recording = Recording(vec![entry("d", Kind::Directory), file("d/a", b"x")]);
+    for (flag, size) in [(b"0", b"00000004000"), (b"\0", b"00000000000")] {
+        let mut archive = encode(&recording);
+        super::patch_header(&mut archive[1024..], 156, flag);
+        super::patch_header(&mut archive[1024..], 124, size);
+        assert_eq!(decode(&archive).unwrap(), recording);
+    }
+    let mut with_data = encode(&Recording(vec![file("a", b"x")]));
+    super::patch_header(&mut with_data[1024..], 0, b"./a/");
+    assert!(error_of(&with_data).contains("damaged"));
+}
+
+#[test]
+fn sparse_files_have_distinct_names_for_a_reader_without_the_format() {
+    let sparse = |name| entry(name, Kind::File(Layout::new(4096, []).unwrap()));
+    let archive = encode(&Recording(vec![sparse("a/disk"), sparse("b/disk")]));
+    let names = archive.chunks(512).map(|block| &block[..100]);
+    let names = Vec::from_iter(names.filter(|it| it.starts_with(b"./GNUSparseFile")));
+    assert!(matches!(names[..], [first, second] if first != second));
 }

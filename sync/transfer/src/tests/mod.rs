@@ -1,6 +1,7 @@
 //! Tests of the tar format and of local directories. The acceptance test `import-export` covers volumes.
 
 mod archives;
+mod compressed;
 mod directories;
 mod foreign;
 
@@ -54,6 +55,14 @@ fn encode(recording: &Recording) -> Vec<u8> {
 
 fn decode(archive: &[u8]) -> Result<Recording, Error> {
     Recording::of(&mut *tar::reader(Box::new(Cursor::new(archive.to_vec()))))
+}
+
+/// Overwrites a field of the header with which `archive` begins, and corrects its checksum.
+fn patch_header(archive: &mut [u8], offset: usize, bytes: &[u8]) {
+    archive[offset..][..bytes.len()].copy_from_slice(bytes);
+    archive[148..156].fill(b' ');
+    let sum: u32 = archive[..512].iter().copied().map(u32::from).sum();
+    archive[148..154].copy_from_slice(format!("{sum:06o}").as_bytes());
 }
 
 /// A file's bytes, with zeros for its holes.

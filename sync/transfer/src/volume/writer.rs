@@ -54,10 +54,13 @@ impl Destination {
 
     /// A change of owner removes file capabilities, so extended attributes come last.
     fn apply(&self, ino: Ino, metadata: &Metadata, has_mode: bool) -> io::Result<()> {
+        // As for chown(2), -1 leaves the owner as it is. A set-ID bit was not meant for that owner.
+        let [uid, gid] = [metadata.uid, metadata.gid].map(|id| (id != u32::MAX).then_some(id));
+        let unowned = uid.map_or(0o4000, |_| 0) | gid.map_or(0o2000, |_| 0);
         let set = SetAttr {
-            mode: has_mode.then_some(metadata.mode),
-            uid: Some(metadata.uid),
-            gid: Some(metadata.gid),
+            mode: has_mode.then_some(metadata.mode & !unowned),
+            uid,
+            gid,
             atime: Some(SetTime::To(metadata.atime)),
             mtime: Some(SetTime::To(metadata.mtime)),
             clear_sgid: false,
