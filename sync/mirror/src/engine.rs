@@ -53,6 +53,7 @@ pub struct Engine {
     pending: Pending,
     guard: Guard,
     watched: WatchList,
+    replaced: [eviction::ReplacedVersions; 2],
     pollers: [Poller; 2],
     /// Whether an interrupted round may have left temporary files.
     has_leftovers: bool,
@@ -94,6 +95,7 @@ impl Engine {
             pending: Pending::default(),
             guard: Guard::default(),
             watched: WatchList::default(),
+            replaced: Default::default(),
             pollers: Default::default(),
             has_leftovers: true,
             next_expiry: Instant::now(),
@@ -440,6 +442,9 @@ impl Engine {
                 .add(problem.path.clone(), Reason::Failed, now, delay);
         }
         self.pending.end_round();
+        for file in &displaced {
+            self.replaced[file.side].note(file);
+        }
         self.watched.extend(displaced, now + delay);
         report.held_deletes = self.pending.held_files() as u64;
         report
@@ -469,9 +474,11 @@ impl Engine {
                     }
                 }
             }
+            let written = || self.watched.written(&self.trees);
             if tree.is_volume()
-                && let Err(error) =
-                    eviction::keep_headroom(tree, || self.watched.written(&self.trees))
+                && let Err(error) = self.replaced[side]
+                    .limit(tree, written)
+                    .and_then(|()| eviction::keep_headroom(tree, written))
             {
                 tracing::warn!(%error, "cannot make space in the mirror's trash");
             }

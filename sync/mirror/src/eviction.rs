@@ -11,7 +11,7 @@ use crate::{
     Space, TreePath,
     pass::is_fatal,
     planted, removed_dirs,
-    trash::{self, GROUP_SECONDS},
+    trash::{self, Displaced, GROUP_SECONDS},
     tree::{Tree, control_dir},
 };
 
@@ -19,6 +19,8 @@ use crate::{
 pub(crate) const BLOCK_BYTES: u64 = 4096;
 /// A volume keeps this fraction of its quota free of trash, for the programs that use it.
 const HEADROOM_DIVISOR: u64 = 10;
+/// Replaced versions may take this fraction of a volume's quota.
+const REPLACED_DIVISOR: u64 = 10;
 /// How often, and at which interval, freed space is awaited. A volume frees it in the background.
 const WAITS: u32 = 50;
 const WAIT: Duration = Duration::from_millis(100);
@@ -32,6 +34,10 @@ pub(crate) struct Evictable<'a> {
 impl<'a> Evictable<'a> {
     /// Includes the trash of other mirrors, as far as it is readable.
     pub(crate) fn list(tree: &'a Tree) -> io::Result<Self> {
+        Self::list_labelled(tree, |_| true)
+    }
+
+    fn list_labelled(tree: &'a Tree, is_wanted: fn(&str) -> bool) -> io::Result<Self> {
         let list = |dir: &TreePath| match tree.remote.list(dir) {
             Err(error) if !is_fatal(&error) => Ok(Vec::new()),
             result => result,
@@ -44,7 +50,7 @@ impl<'a> Evictable<'a> {
             {
                 let top = control_dir().join(name)?;
                 for (name, _) in list(&top)?.into_iter().filter(|(_, it)| it.is_dir()) {
-                    match trash::parse_name(&name) {
+                    match trash::parse_name(&name).filter(|(label, _)| is_wanted(label)) {
                         Some(("deleted", time)) => {
                             dirs.push((top.join(&name)?, time, GROUP_SECONDS))
                         }
@@ -98,10 +104,9 @@ impl<'a> Evictable<'a> {
         self.files.retain(|(path, _)| !is_needed(path));
     }
 
-    /// Removes files of at least this total size, or all.
-    pub(crate) fn evict(&mut self, bytes: u64) -> io::Result<()> {
+    /// Removes files of at least this total size, or all. Returns their size and number.
+    fn remove(&mut self, bytes: u64) -> io::Result<(u64, u64)> {
         let (tree, mut freed, mut count) = (self.tree, 0_u64, 0);
-        let before = tree.remote.space().ok().flatten();
         while freed < bytes
             && let Some((path, size)) = self.files.pop_front()
         {
@@ -112,6 +117,14 @@ impl<'a> Evictable<'a> {
             }
             tree.prune_trash(&path);
         }
+        Ok((freed, count))
+    }
+
+    /// Frees at least this many bytes, or all that it can.
+    pub(crate) fn evict(&mut self, bytes: u64) -> io::Result<()> {
+        let tree = self.tree;
+        let before = tree.remote.space().ok().flatten();
+        let (freed, count) = self.remove(bytes)?;
         if count > 0 {
             tracing::warn!(
                 files = count,
@@ -157,4 +170,51 @@ pub(crate) fn keep_headroom(tree: &Tree, needed: impl FnOnce() -> Vec<TreePath>)
         trash.evict(trash.bytes_of(files).max(if helps { lacking } else { 0 }))?;
     }
     Ok(())
+}
+
+/// Keeps the replaced versions in a volume's trash to a small share of its quota.
+#[derive(Default)]
+pub(crate) struct ReplacedVersions {
+    /// Upper bounds of their size and number, which spare most rounds a listing. `None` before the first listing.
+    estimate: Option<(u64, u64)>,
+}
+
+impl ReplacedVersions {
+    pub(crate) fn note(&mut self, file: &Displaced) {
+        if let Some((bytes, files)) = self.estimate.as_mut().filter(|_| file.is_replaced) {
+            *bytes = bytes.saturating_add(file.entry.size.max(BLOCK_BYTES));
+            *files += 1;
+        }
+    }
+
+    /// Removes the oldest versions beyond the share, except those that are `needed`.
+    pub(crate) fn limit(
+        &mut self,
+        tree: &Tree,
+        needed: impl FnOnce() -> Vec<TreePath>,
+    ) -> io::Result<()> {
+        let Some(space) = tree.remote.space()? else {
+            return Ok(());
+        };
+        let bytes_max = space.total_bytes / REPLACED_DIVISOR;
+        // A version may have a directory of its own.
+        let files_max = space
+            .files
+            .map_or(u64::MAX, |(_, total)| total / REPLACED_DIVISOR / 2);
+        if self
+            .estimate
+            .is_some_and(|(bytes, files)| bytes <= bytes_max && files <= files_max)
+        {
+            return Ok(());
+        }
+        let mut trash = Evictable::list_labelled(tree, |label| label == "replaced")?;
+        let needed = needed();
+        trash.spare(|place| needed.contains(place));
+        // Going an eighth below the limit postpones the next listing.
+        let excess = |used: u64, max: u64| if used > max { used - max + max / 8 } else { 0 };
+        let for_files = trash.bytes_of(excess(trash.files.len() as u64, files_max));
+        trash.remove(excess(trash.bytes(), bytes_max).max(for_files))?;
+        self.estimate = Some((trash.bytes(), trash.files.len() as u64));
+        Ok(())
+    }
 }

@@ -167,3 +167,24 @@ fn a_nearly_full_volume_keeps_a_trash_that_would_not_help() {
         assert_eq!(pair.right.trash().len(), kept);
     }
 }
+
+#[test]
+fn replaced_versions_keep_to_a_tenth_of_a_volumes_quota() {
+    let pair = Pair::new(true, Traits::default());
+    pair.quirks.lock().is_volume = true;
+    pair.quirks.lock().capacity = Some(50);
+    pair.left.put("old", b"deleted");
+    pair.sync();
+    pair.left.delete("old");
+    let mut engine = pair.start();
+    for version in 0..20 {
+        pair.left.put("f", &[version]);
+        engine.round(crate::Scope::Full, &()).unwrap();
+        assert!(pair.right.trash().len() <= 6, "{:?}", pair.right.trash());
+    }
+    let kept = Vec::from_iter(pair.right.trash().into_values());
+    assert!(
+        kept.contains(&b"deleted".to_vec()) && kept.contains(&vec![18]),
+        "{kept:?}"
+    );
+}
