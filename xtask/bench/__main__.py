@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 from . import compare, faults, idle, ratios
+from .capacity import run as capacity
 from .commands import Failure
 from .counts import measure
 from .options import executable
@@ -26,6 +27,7 @@ def main() -> int:
         ("counts", measure.__doc__, measure.add_options, measure.main),
         ("idle", idle.__doc__, idle.add_options, idle.main),
         ("faults", faults.__doc__, faults.add_options, faults.main),
+        ("capacity", capacity.__doc__, capacity.add_options, capacity.main),
     ):
         summary = (description or "").partition("\n")[0]
         tool = tools.add_parser(name, parents=[common], help=summary, description=description)

@@ -69,6 +69,8 @@ enum Tool {
     Idle,
     /// The pause of writes when servers fail
     Faults,
+    /// How costs grow with regions, file data and files
+    Capacity,
 }
 
 impl Tool {
@@ -79,6 +81,7 @@ impl Tool {
             Self::Counts => "counts",
             Self::Idle => "idle",
             Self::Faults => "faults",
+            Self::Capacity => "capacity",
         }
     }
 }
@@ -140,7 +143,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let workspace = Workspace::load()?;
     let is_comparison = arguments.tool == Tool::Compare;
     ensure!(
-        !matches!(arguments.tool, Tool::Idle | Tool::Faults)
+        !matches!(arguments.tool, Tool::Idle | Tool::Faults | Tool::Capacity)
             || !(arguments.report || arguments.write),
         "--report and --write apply only to `compare`, `ratios` and `counts`"
     );

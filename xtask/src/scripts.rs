@@ -26,6 +26,11 @@ const LINTERS: &[(&str, &[&str], &[&str])] = &[
     ("ruff", &["check", "--no-cache"], &["*.py"]),
     ("mypy", &["--strict", "--cache-dir=/dev/null"], &["*.py"]),
     ("shellcheck", &[], &["*.sh", ".ci/run"]),
+    (
+        "cc",
+        &["-fsyntax-only", "-Wall", "-Wextra", "-Werror"],
+        &["*.c"],
+    ),
 ];
 
 /// Runs every linter over the tracked scripts.

@@ -79,12 +79,16 @@ class PolyFs(Filesystem):
         self.metadata = mode
         run(*self.command("volume", "set", "default", "--metadata", mode))
 
+    def start_node(self, node: str) -> None:
+        host = self.hosts[node]
+        http = ["--http", f"{host}:{HTTP_PORT}"] if self.has_metrics else []
+        command = self.command("node", "--data", self.data / node, "--listen", f"{host}:{NODE_PORT}", *http)
+        self.serve(node, *self.enter.get(node, []), *command)
+
     def start_servers(self) -> None:
         self.serve("waypoint", self.binary, "waypoint", "--listen", self.waypoint, *self.secret)
-        for node, host in self.hosts.items():
-            http = ["--http", f"{host}:{HTTP_PORT}"] if self.has_metrics else []
-            command = self.command("node", "--data", self.data / node, "--listen", f"{host}:{NODE_PORT}", *http)
-            self.serve(node, *self.enter.get(node, []), *command)
+        for node in self.hosts:
+            self.start_node(node)
         wait_until(f"{self.name} to be healthy", self.is_healthy, pause=1)
         if self.metadata != "durable":
             self.set_metadata(self.metadata)

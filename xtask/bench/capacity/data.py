@@ -1,0 +1,45 @@
+"""The cost of a start, of catching up and of fsck, by the amount of file data."""
+
+import time
+from pathlib import Path
+
+from ..commands import run, wait_until
+from .cluster import PATIENCE_SECONDS, Cluster, Figures
+
+FILE_MIB = 32
+CHANGED_MIB, REWRITES = 8, 32
+NODE = "node3"
+
+
+def write(path: Path, mebibytes: int) -> None:
+    run("dd", "if=/dev/zero", f"of={path}", "bs=1M", f"count={mebibytes}", "conv=notrunc,fsync")
+
+
+def grow(cluster: Cluster, mebibytes: int) -> None:
+    for number in range(-(-mebibytes // FILE_MIB)):
+        if not (path := cluster.point / f"cold-{number}").exists():
+            write(path, FILE_MIB)
+
+
+def measure(cluster: Cluster, figures: Figures) -> None:
+    cluster.await_health()
+    # A checkpoint empties the log.
+    time.sleep(35)
+    figures |= {"regions": cluster.regions(), "idle memory (MB)": cluster.megabytes()}
+    figures["descriptors"] = len(list(Path(f"/proc/{cluster.servers[NODE].pid}/fd").iterdir()))
+    figures["database (MB)"] = (cluster.data / NODE / "state.redb").stat().st_blocks * 512 / 1e6
+    cluster.kill(NODE)
+    for _ in range(REWRITES):
+        write(cluster.point / "hot", CHANGED_MIB)
+    wait_until("the node to be down", lambda: not cluster.is_up(NODE))
+    (calls, size), received, began = cluster.database_reads(NODE), cluster.received_bytes(NODE), time.monotonic()
+    cluster.start_node(NODE)
+    wait_until("the node to be up", lambda: cluster.is_up(NODE), PATIENCE_SECONDS, pause=0.1)
+    figures["start after a crash (s)"] = time.monotonic() - began
+    figures["database reads at that start"] = cluster.database_reads(NODE)[0] - calls
+    figures["their size (MB)"] = (cluster.database_reads(NODE)[1] - size) / 1e6
+    time.sleep(10)
+    cluster.await_health()
+    label = f"received after missing {REWRITES} rewrites of {CHANGED_MIB} MiB (MiB)"
+    figures[label] = (cluster.received_bytes(NODE) - received) / 2**20
+    figures["fsck (MB)"] = cluster.fsck_megabytes()
