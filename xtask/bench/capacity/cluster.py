@@ -52,7 +52,7 @@ class Cluster(PolyFs):
         return status
 
     def is_up(self, node: str) -> bool:
-        return any(it["address"].startswith(f"{self.hosts[node]}:") and it["state"] == "up" for it in self.status()["nodes"])
+        return any(it["address"].startswith(f"{self.hosts[node]}:") and it["state"] == "alive" for it in self.status()["nodes"])
 
     def fsck_megabytes(self) -> float:
         fsck = self.spawn("fsck", *self.command("fsck"))
