@@ -15,6 +15,8 @@ use polyfs_schema::messages::SettingHelp;
 
 /// The default rate limit of a node's outgoing Raft snapshots, in bytes per second.
 pub const MOVE_RATE_DEFAULT: u64 = 200_000_000;
+/// The default `region_size`. With this value, regions grow with the data.
+pub(crate) const REGION_SIZE_DEFAULT: u64 = 1 << 30;
 
 /// The name of the setting that gives new volumes their metadata mode. Admin clients apply it. Level 8.
 pub const DEFAULT_METADATA: &str = "default_metadata";
@@ -32,7 +34,7 @@ pub struct Settings {
     pub master_replicas: usize,
     /// A node without a heartbeat for this long is dead.
     pub dead_after: Duration,
-    /// The size in bytes at which a data region is split at the latest.
+    /// The size in bytes at which a data region is split at the latest. The default rises with the data.
     pub region_size: u64,
     /// The requests per second at which a region is split.
     pub split_load: u64,
@@ -90,7 +92,7 @@ const ALL: [Setting; 7] = [
     Setting {
         name: "region_size",
         unit: Unit::Bytes,
-        default: 1 << 30,
+        default: REGION_SIZE_DEFAULT,
         bounds: 1 << 10..=1 << 40,
         help: SettingHelp::RegionSize,
     },

@@ -14,6 +14,7 @@ use super::decide::Plan;
 use super::survey::{GroupSurvey, Survey};
 use super::{Directive, Measure, ReplicaFault};
 use crate::entry::{Entry, Role};
+use crate::settings::REGION_SIZE_DEFAULT;
 use crate::state::SPLIT_CHILDREN_MAX;
 
 /// A metadata region is split at this fraction of `region_size`, because it consists of many small records.
@@ -25,6 +26,15 @@ const PIECES_PER_NODE: u64 = 16;
 const BUSY_REPLICAS_MAX: usize = 256;
 /// At this average all splits stop, because a heartbeat lists every replica.
 const REPLICAS_MAX: usize = 8192;
+/// With the default `region_size`, a data region is not split below this fraction of a node's data. A node thus has at most
+/// about twice as many.
+const DATA_REGIONS_PER_NODE: u64 = 192;
+/// The same for metadata.
+const META_REGIONS_PER_NODE: u64 = 64;
+/// Splits stop at this many regions, whose map fits a frame's payload even with seven replicas each.
+const REGIONS_MAX: usize = 100_000;
+/// The same below [`Level::ERASURE`], where the map must fit a frame's header.
+const HEADER_REGIONS_MAX: usize = 20_000;
 /// The most children of a split by load, which may be temporary.
 const LOAD_CHILDREN_MAX: usize = 3;
 /// A node takes part in no split while this many of its groups have a new leader: each costs an election, which delays
@@ -41,12 +51,26 @@ pub(super) struct Limits {
     /// Replicas of all groups together.
     replicas: usize,
     nodes: usize,
+    /// How many more regions the region map can take.
+    regions_left: usize,
+}
+
+/// The bytes of all regions, of which those with an unknown size count as average. Otherwise the splits of a new master would
+/// go too far, and they are permanent.
+fn estimate_total(sizes: impl Iterator<Item = Option<u64>>) -> u64 {
+    let (mut bytes, mut known, mut all) = (0_u64, 0_u64, 0);
+    for size in sizes {
+        bytes = bytes.saturating_add(size.unwrap_or(0));
+        known += u64::from(size.is_some());
+        all += 1;
+    }
+    (bytes / known.max(1)).saturating_mul(all)
 }
 
 impl Limits {
     /// Whether a region should be split by size or by load, and its number of children.
     pub(super) fn wanted_split(&self, info: &GroupSurvey<'_>) -> Option<(Measure, usize)> {
-        let (space, _) = info.group.region?;
+        let (space, _) = info.group.region.filter(|_| self.regions_left > 0)?;
         let weight = info.leader?.report.weight;
         let weight = weight.filter(|weight| weight.epoch == info.group.epoch)?;
         let limit = match space {
@@ -54,6 +78,7 @@ impl Limits {
             Space::Data => self.data_bytes,
         };
         let births = |has: u64, limit: u64, most: usize| {
+            let most = most.min(self.regions_left);
             usize::try_from(has.div_ceil(limit) - 1).map_or(most, |births| births.min(most))
         };
         let (load, each) = (u64::from(weight.load), self.replicas / self.nodes);
@@ -83,13 +108,44 @@ impl Survey<'_> {
             let share = stored / self.usable as u64 * self.settings.replicas as u64;
             data_bytes = (share / PIECES_PER_NODE).clamp(size / PIECES_PER_NODE, size);
         }
+        let grown = |limit: u64, space, regions: u64| {
+            let piece = self.bytes_per_node(space) / regions;
+            if size == REGION_SIZE_DEFAULT {
+                limit.max(piece)
+            } else {
+                limit
+            }
+        };
+        let regions_max = if self.state.level < Level::ERASURE {
+            HEADER_REGIONS_MAX
+        } else {
+            REGIONS_MAX
+        };
+        let unrecorded: usize = self
+            .controller
+            .splits
+            .values()
+            .map(|split| split.cuts.len())
+            .sum();
         Limits {
-            data_bytes,
-            meta_bytes: size / META_PART,
+            data_bytes: grown(data_bytes, Space::Data, DATA_REGIONS_PER_NODE),
+            meta_bytes: grown(size / META_PART, Space::Meta, META_REGIONS_PER_NODE),
+            regions_left: regions_max.saturating_sub(self.groups.len() + unrecorded),
             load: self.settings.split_load,
             replicas: self.nodes.iter().map(|node| node.placed).sum(),
             nodes: self.usable.max(1),
         }
+    }
+
+    /// The bytes of one key space on an average node.
+    fn bytes_per_node(&self, space: Space) -> u64 {
+        let regions = self
+            .groups
+            .iter()
+            .filter(|info| info.group.region.is_some_and(|(of, _)| of == space));
+        let total = estimate_total(regions.map(|info| info.is_size_known().then(|| info.bytes())));
+        let nodes = self.usable.max(1);
+        total / nodes as u64 * self.settings.replicas.min(nodes) as u64
     }
 
     /// For each node, the number of its replicas whose groups are new or have a new leader.
@@ -137,6 +193,7 @@ impl Plan<'_, '_> {
             }
             sites().for_each(|site| unsettled[site] += 1 + count);
             limits.replicas += count * info.replicas.len();
+            limits.regions_left -= count;
             if info.group.is_split_drawn() {
                 let births = info.group.split.iter().take(count).cloned().collect();
                 self.direct(
@@ -183,5 +240,51 @@ impl Plan<'_, '_> {
                 );
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
+    use polyfs_schema::large_map;
+    use polyfs_schema::limits::{FRAME_HEADER_BYTES_MAX, FRAME_PAYLOAD_BYTES_MAX};
+    use polyfs_schema::master_rpc::{RegionLine, ReplicaPlace};
+    use polyfs_schema::place::Places;
+
+    use super::*;
+
+    #[test]
+    fn the_largest_region_map_fits_a_frame() {
+        let node = NodeId(60_000);
+        let place = |_| ReplicaPlace {
+            replica: ReplicaId(1 << 31),
+            node,
+        };
+        let line = RegionLine {
+            group: GroupId(1 << 31),
+            space: Space::Data,
+            places: Places {
+                start: Places::ALL.end - 2,
+                end: Places::ALL.end - 1,
+            },
+            epoch: Epoch(60_000),
+            replicas: (0..7).map(place).collect(),
+            leader: Some(node),
+        };
+        let thousand = large_map::encode(&vec![line; 1000]).len();
+        assert!(
+            thousand * (REGIONS_MAX / 1000) < FRAME_PAYLOAD_BYTES_MAX,
+            "{thousand}"
+        );
+        assert!(
+            thousand * (HEADER_REGIONS_MAX / 1000) < FRAME_HEADER_BYTES_MAX,
+            "{thousand}"
+        );
+    }
+
+    #[test]
+    fn regions_of_unknown_size_count_as_average() {
+        assert_eq!(estimate_total([Some(10), None, Some(30)].into_iter()), 60);
+        assert_eq!(estimate_total([None].into_iter()), 0);
     }
 }
