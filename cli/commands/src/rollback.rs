@@ -8,6 +8,7 @@ use polyfs_args::Forcible;
 use polyfs_cli_support::output;
 use polyfs_daemon::offline;
 use polyfs_runtime_tokio::lock_data_dir;
+use polyfs_schema::messages::HealthReason;
 use serde_json::json;
 
 use crate::cluster;
@@ -17,11 +18,14 @@ pub(crate) fn release(Forcible { of, force }: &Forcible) -> anyhow::Result<()> {
     let node = of.id;
     let count = cluster::block_on(async {
         let access = cluster::reach(&of.common.cluster).await?;
+        let is_electing = |it: &HealthReason| matches!(it, HealthReason::ElectionsPending { .. });
         match look(&access).await {
             Known::Cluster(status) if status.nodes.iter().all(|line| line.id != node) => {
                 bail!("there is no node {node}; `polyfs status` lists the nodes")
             }
-            Known::Cluster(status) if status.regions.unavailable == 0 => {}
+            Known::Cluster(status)
+                if status.regions.unavailable == 0 && !status.reasons().iter().any(is_electing) => {
+            }
             _ => ensure!(
                 *force,
                 "some regions are unavailable, so a set-aside replica may be their last; see `polyfs status`, or add --force"

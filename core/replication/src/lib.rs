@@ -14,6 +14,7 @@ pub mod fork_guard;
 pub mod forwarding;
 pub mod history;
 pub mod ids;
+pub mod pacer;
 pub mod quiescence;
 #[cfg(test)]
 mod rng;

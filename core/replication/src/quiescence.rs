@@ -6,15 +6,21 @@
 //!
 //! | replica | becomes quiescent when | wakes when |
 //! |---|---|---|
-//! | leader | it is idle, and every member has its whole log | a request or a peer's message arrives, or it is partitioned |
+//! | leader | it is idle, and the reachable members are a quorum and have its whole log | a request or a peer's message arrives, an absent member returns, or it is partitioned |
 //! | follower | a coalesced heartbeat lists its last entry | those heartbeats stop or omit the entry, or an append arrives |
+//!
+//! On a node with many replicas, wake-ups that no client waits for are [paced](crate::pacer). A follower is *parked* meanwhile:
+//! quiescent without a leader. To Raft that is only a long election timeout.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_schema::ids::{GroupId, NodeId};
-use polyfs_schema::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
+use polyfs_schema::limits::{
+    RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT, UNPACED_REPLICAS_MAX,
+};
+use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use crate::ids::LogId;
@@ -26,6 +32,54 @@ const MANY_REPLICAS: usize = 100;
 /// A replica hibernates after it has been quiescent for this long. Raft then forgets its leader's lease (P2), which has expired
 /// long before.
 pub const HIBERNATE_AFTER: Duration = RAFT_ELECTION_MAX.saturating_mul(3);
+/// The same on a node that paces its wake-ups, where it limits their rate.
+pub const PACED_HIBERNATE_AFTER: Duration = RAFT_ELECTION_MIN.saturating_add(RAFT_HEARTBEAT);
+/// With more awake replicas than this, their heartbeats take a fifth of a core, and the node counts as overloaded.
+const AWAKE_MAX: usize = 256;
+/// An idle leader becomes quiescent after this time, which exceeds any pause within an operation of its state machine.
+const QUIESCE_AFTER: Duration = Duration::from_secs(5);
+/// The same for a data region on an overloaded node. Its leader does no work of its own.
+const OVERLOADED_QUIESCE_AFTER: Duration = Duration::from_secs(1);
+/// After a paced wake-up, a leader stays awake for this long, so that its followers learn the commit index.
+const PACED_QUIESCE_AFTER: Duration = RAFT_HEARTBEAT.saturating_mul(2);
+/// A follower that has found no leader for this long is parked, and waits as long for its next turn.
+pub const PARK_AFTER: Duration = Duration::from_secs(5);
+
+/// The recent activity of a leader without pending requests.
+#[derive(Clone, Copy, Debug)]
+pub struct Activity {
+    /// The time since its state machine's last input or output.
+    pub idle_for: Duration,
+    /// The time since it was elected or woke.
+    pub awake_for: Duration,
+    /// Whether only an election or a catch-up woke it.
+    pub is_background: bool,
+    /// Whether it leads a data region on an overloaded node.
+    pub must_shed_load: bool,
+}
+
+impl Activity {
+    /// Whether the leader has been idle for long enough to quiesce.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        let wait = match self.must_shed_load {
+            true => OVERLOADED_QUIESCE_AFTER,
+            false => QUIESCE_AFTER,
+        };
+        let awake_min = if self.is_background {
+            PACED_QUIESCE_AFTER
+        } else {
+            wait
+        };
+        self.idle_for >= wait && self.awake_for >= awake_min
+    }
+}
+
+/// Whether a leader may quiesce without its unreachable members, of which `absent_voters` vote.
+#[must_use]
+pub fn may_quiesce_without(absent_voters: usize, voters: usize) -> bool {
+    absent_voters * 2 < voters && (absent_voters == 0 || !planted!("absent_member_keeps_awake"))
+}
 
 /// A replica's Raft state.
 #[derive(Clone, Copy, Debug)]
@@ -84,9 +138,19 @@ impl ReplicaStatus {
     /// Whether a quiescent replica may drop its Raft instance, once its log is durable. Raft would forget a leadership transfer.
     #[must_use]
     pub fn may_hibernate(&self, quiescent_since: Instant, now: Instant) -> bool {
-        !self.has_transferred
-            && now.since(quiescent_since) >= HIBERNATE_AFTER
-            && self.has_applied_all()
+        now.since(quiescent_since) >= HIBERNATE_AFTER && self.is_at_rest()
+    }
+
+    /// Whether its Raft instance holds nothing that hibernation would lose, except for a lease.
+    #[must_use]
+    pub fn is_at_rest(&self) -> bool {
+        !self.has_transferred && self.has_applied_all()
+    }
+
+    /// Whether this replica may stop campaigning until it is needed.
+    #[must_use]
+    pub fn may_park(&self) -> bool {
+        !self.is_leader && !self.is_joint && self.applied.is_some() && self.has_applied_all()
     }
 }
 
@@ -115,6 +179,8 @@ pub struct Quiescence<L> {
     led: BTreeMap<NodeId, Heartbeat<L>>,
     /// The groups that this node follows, by the nodes of their leaders.
     followed: BTreeMap<NodeId, Followed<L>>,
+    /// The groups that this node leads, by the nodes that were unreachable when they became quiescent.
+    absent: BTreeMap<NodeId, BTreeSet<GroupId>>,
 }
 
 impl<L> Default for Quiescence<L> {
@@ -124,6 +190,7 @@ impl<L> Default for Quiescence<L> {
             quiescent: 0,
             led: BTreeMap::new(),
             followed: BTreeMap::new(),
+            absent: BTreeMap::new(),
         }
     }
 }
@@ -144,6 +211,48 @@ impl<L: Copy + Eq> Quiescence<L> {
     #[must_use]
     pub const fn is_mostly_quiescent(&self) -> bool {
         self.replicas >= MANY_REPLICAS && self.quiescent * 10 >= self.replicas * 9
+    }
+
+    /// Whether the node has too many replicas to wake them at once.
+    #[must_use]
+    pub fn is_paced(&self) -> bool {
+        self.replicas > UNPACED_REPLICAS_MAX && !planted!("wakeups_unpaced")
+    }
+
+    /// Whether too many replicas are awake.
+    #[must_use]
+    pub const fn is_overloaded(&self) -> bool {
+        self.replicas > self.quiescent + AWAKE_MAX
+    }
+
+    /// How much later than usual a member may have acknowledged a leader that quiesces. Overload delays acknowledgements, and
+    /// would otherwise keep awake the groups that cause it.
+    #[must_use]
+    pub const fn tolerated_delay(&self) -> Duration {
+        if self.is_overloaded() {
+            QUIESCE_AFTER
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    /// Records that a group has become quiescent without its members on these nodes.
+    pub fn leave_behind(&mut self, group: GroupId, absent: &[NodeId]) {
+        for node in absent {
+            self.absent.entry(*node).or_default().insert(group);
+        }
+    }
+
+    /// A node is reachable. Returns the groups that must wake, because they became quiescent without it.
+    pub fn returned(&mut self, node: NodeId) -> BTreeSet<GroupId> {
+        self.absent.remove(&node).unwrap_or_default()
+    }
+
+    /// Ends a group's dependence on its leader's heartbeats.
+    pub fn unfollow(&mut self, group: GroupId) {
+        for followed in self.followed.values_mut() {
+            followed.groups.remove(&group);
+        }
     }
 
     /// Lists a group that this node leads in the heartbeats to the nodes of its `followers`.
@@ -173,9 +282,10 @@ impl<L: Copy + Eq> Quiescence<L> {
         for groups in self.led.values_mut() {
             groups.remove(&group);
         }
-        for followed in self.followed.values_mut() {
-            followed.groups.remove(&group);
+        for groups in self.absent.values_mut() {
+            groups.remove(&group);
         }
+        self.unfollow(group);
     }
 
     /// The heartbeat for each peer.
@@ -269,6 +379,38 @@ mod tests {
             |_, member| member.heartbeat_age = Some(RAFT_HEARTBEAT * 2)
         ));
         assert!(!may(|_, member| member.heartbeat_age = None));
+    }
+
+    #[test]
+    fn an_absent_minority_is_caught_up_once_after_its_return() {
+        assert!(may_quiesce_without(1, 3) && may_quiesce_without(2, 5));
+        assert!(!may_quiesce_without(2, 3) && !may_quiesce_without(1, 2));
+        let mut node = Quiescence::<u64>::default();
+        for group in [1, 2].map(GroupId) {
+            node.leave_behind(group, &[NodeId(3)]);
+            node.quiesced();
+        }
+        node.woke(GroupId(1));
+        assert!(node.returned(NodeId(2)).is_empty());
+        assert_eq!(node.returned(NodeId(3)), BTreeSet::from([GroupId(2)]));
+        assert!(node.returned(NodeId(3)).is_empty());
+    }
+
+    #[test]
+    fn background_work_and_overload_shorten_the_time_awake() {
+        let is_idle = |idle_ms, awake_ms, is_background, must_shed_load| {
+            let [idle_for, awake_for] = [idle_ms, awake_ms].map(Duration::from_millis);
+            Activity {
+                idle_for,
+                awake_for,
+                is_background,
+                must_shed_load,
+            }
+            .is_idle()
+        };
+        assert!(is_idle(5000, 5000, false, false) && !is_idle(5000, 4999, false, false));
+        assert!(is_idle(5000, 400, true, false) && !is_idle(4999, 400, true, false));
+        assert!(is_idle(1000, 1000, false, true) && !is_idle(999, 1000, false, true));
     }
 
     #[test]

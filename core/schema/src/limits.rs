@@ -12,6 +12,8 @@ pub const RAFT_HEARTBEAT: Duration = Duration::from_millis(200);
 pub const RAFT_ELECTION_MIN: Duration = Duration::from_millis(800);
 /// The longest election timeout.
 pub const RAFT_ELECTION_MAX: Duration = Duration::from_millis(1600);
+/// A node with more replicas than this paces the wake-ups and elections that no client waits for.
+pub const UNPACED_REPLICAS_MAX: usize = 64;
 /// A follower's response confirms the leadership for queries that reach the leader up to this long after it sent the
 /// request.
 pub const ANSWER_REACH: Duration = Duration::from_millis(200);

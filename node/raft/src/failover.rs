@@ -17,6 +17,10 @@ use super::types::{Vote, plain_vote};
 
 /// The connection to `peer` has closed. If `replica` follows a leader there, replaces that leader if it has exited.
 pub fn on_disconnect<R: Runtime>(replica: &Replica<R>, links: &Links<R>, peer: NodeIdentity) {
+    // Such a replica is parked once the coalesced heartbeats have stopped.
+    if replica.is_quiet() && replica.is_paced() {
+        return;
+    }
     let vote = replica.metrics().borrow_watched().vote;
     let leader = links.node_of(replica.group(), ReplicaId(vote.leader_id.voted_for));
     if Failover::is_needed(plain_vote(vote), leader == Some(peer.node)) {

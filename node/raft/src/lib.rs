@@ -51,6 +51,7 @@ pub mod state;
 pub mod store;
 pub mod types;
 pub mod vote_observer;
+pub mod wakeups;
 pub mod zone;
 
 pub use polyfs_net::replica::{history, holding};

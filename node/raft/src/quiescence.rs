@@ -1,7 +1,7 @@
 //! Drives [`polyfs_replication::quiescence`]: stops and restarts a replica's Raft timers, and hibernates and resumes its
 //! [Raft instance](super::consensus).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -15,15 +15,21 @@ use parking_lot::Mutex;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::notify::Notify;
 use polyfs_net::runtime::Runtime;
+use polyfs_replication::pacer::{Need, Progress};
 pub use polyfs_replication::quiescence::HIBERNATE_AFTER;
-use polyfs_replication::quiescence::{MemberProgress, Quiescence, ReplicaStatus};
-use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_replication::quiescence::{
+    Activity, MemberProgress, PACED_HIBERNATE_AFTER, PARK_AFTER, Quiescence, ReplicaStatus,
+    may_quiesce_without,
+};
+use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::limits::{RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
+use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use super::consensus::Raft;
 use super::replica::Replica;
 use super::types::{LogId, TypeConfig, plain_id};
+use super::wakeups::{WakeReason, Wakeups};
 
 /// A coalesced heartbeat: the last entry of each quiescent group that the sender leads.
 pub type CoalescedHeartbeat = BTreeMap<GroupId, LogId>;
@@ -33,12 +39,23 @@ pub use CoalescedHeartbeat as Pulse;
 
 /// The quiescent replicas of a node. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct QuiescentGroups(Arc<Mutex<Quiescence<LogId>>>);
+pub struct QuiescentGroups(Arc<Mutex<Quiescence<LogId>>>, Arc<Wakeups>);
 
 /// The former name of [`QuiescentGroups`].
 pub use QuiescentGroups as Lull;
 
 impl QuiescentGroups {
+    /// Those that wait to be woken.
+    #[must_use]
+    pub fn wakeups(&self) -> &Wakeups {
+        &self.1
+    }
+
+    /// A node is reachable. Returns the groups that must wake, because they became quiescent without it.
+    pub fn returned(&self, node: NodeId) -> BTreeSet<GroupId> {
+        self.0.lock().returned(node)
+    }
+
     /// Sets the number of replicas on the node.
     pub fn set_replica_count(&self, replicas: usize) {
         self.0.lock().set_replica_count(replicas);
@@ -84,8 +101,10 @@ impl QuiescentGroups {
 pub(super) struct Quiescent {
     groups: QuiescentGroups,
     is_on: AtomicBool,
-    /// When it last became quiescent.
+    /// When it last became quiescent or woke.
     since: Mutex<Instant>,
+    /// The reason for its last wake-up, if that was paced and no request has followed.
+    reason: Mutex<Option<WakeReason>>,
     woken: Notify,
 }
 
@@ -95,9 +114,19 @@ impl Quiescent {
             groups,
             is_on: AtomicBool::new(false),
             since: Mutex::default(),
+            reason: Mutex::default(),
             woken: Notify::default(),
         }
     }
+}
+
+/// The state of a leader that has nothing left to send.
+struct Replicated {
+    last: LogId,
+    /// The nodes of all other members.
+    followers: Vec<NodeId>,
+    /// Those of them that are unreachable.
+    absent: Vec<NodeId>,
 }
 
 impl<R: Runtime> Replica<R> {
@@ -112,19 +141,82 @@ impl<R: Runtime> Replica<R> {
         self.quiet.woken.notified().await;
     }
 
-    /// Quiesces a leader, if every member has its whole log and has responded recently. `node_of` locates a member.
+    /// Whether its node paces wake-ups.
+    pub(super) fn is_paced(&self) -> bool {
+        self.quiet.groups.0.lock().is_paced()
+    }
+
+    /// Whether only an election or a catch-up woke it.
+    #[must_use]
+    pub fn is_in_background(&self) -> bool {
+        matches!(
+            *self.quiet.reason.lock(),
+            Some(WakeReason::Election | WakeReason::CatchUp)
+        )
+    }
+
+    /// Quiesces a leader without pending requests, if it has been idle and awake for long enough.
+    pub fn quiesce_idle_leader(&self, idle_for: Duration, awake_for: Duration, is_data: bool) {
+        let activity = Activity {
+            idle_for,
+            awake_for,
+            is_background: self.is_in_background(),
+            must_shed_load: is_data && self.quiet.groups.0.lock().is_overloaded(),
+        };
+        if activity.is_idle() {
+            self.quiesce_leader(|member| self.node_of(member));
+        }
+    }
+
+    fn node_of(&self, member: u64) -> Option<NodeId> {
+        self.links.node_of(self.group(), ReplicaId(member))
+    }
+
+    /// Dials the node if it is disconnected.
+    fn reaches(&self, node: NodeId) -> bool {
+        self.links
+            .to(node)
+            .is_some_and(|conn| conn.stats().is_responsive())
+    }
+
+    /// The voters that it reaches, including itself, and the number of all voters.
+    fn reached_voters(&self) -> (Vec<u64>, usize) {
+        let members = Arc::clone(&self.metrics().borrow_watched().membership_config);
+        let is_reached = |voter: &u64| {
+            *voter == self.id().0 || self.node_of(*voter).is_some_and(|node| self.reaches(node))
+        };
+        let reached = members.voter_ids().filter(is_reached).collect();
+        (reached, members.voter_ids().count())
+    }
+
+    /// Whether the nodes of a quorum are connected and responsive.
+    #[must_use]
+    pub fn reaches_quorum(&self) -> bool {
+        let (reached, voters) = self.reached_voters();
+        reached.len() * 2 > voters
+    }
+
+    /// Whether the nodes of all voters are.
+    #[must_use]
+    pub fn reaches_all_voters(&self) -> bool {
+        let (reached, voters) = self.reached_voters();
+        reached.len() == voters
+    }
+
+    /// Quiesces a leader, if the reachable members are a quorum, have its whole log and have responded recently. `node_of`
+    /// locates a member.
     pub fn quiesce_leader(&self, node_of: impl Fn(u64) -> Option<NodeId>) {
         if self.is_quiet() || !self.quiet.groups.0.lock().is_worthwhile() {
             return;
         }
-        let Some((last, others)) = self.fully_replicated() else {
-            return;
-        };
-        let Some(nodes) = others.into_iter().map(node_of).collect::<Option<Vec<_>>>() else {
+        let Some(replicated) = self.fully_replicated(&node_of) else {
             return;
         };
         tracing::debug!(name: LogEvent::GroupQuiesced.name(), group = %self.group(), "group is quiescent");
-        self.stop_timers(|node| node.lead(self.group(), last, &nodes));
+        self.stop_timers(|node| {
+            node.lead(self.group(), replicated.last, &replicated.followers);
+            node.leave_behind(self.group(), &replicated.absent);
+        });
     }
 
     fn status(&self, metrics: &RaftMetrics<TypeConfig<R>>) -> ReplicaStatus {
@@ -139,8 +231,9 @@ impl<R: Runtime> Replica<R> {
         }
     }
 
-    /// The last entry and the other members, if this replica leads and has nothing left to send.
-    fn fully_replicated(&self) -> Option<(LogId, Vec<u64>)> {
+    /// `None` unless this replica leads, and has nothing left to send to the members that it reaches.
+    fn fully_replicated(&self, node_of: &dyn Fn(u64) -> Option<NodeId>) -> Option<Replicated> {
+        let tolerated = self.quiet.groups.0.lock().tolerated_delay();
         let metrics = self.metrics();
         let metrics = metrics.borrow_watched();
         let last = metrics.last_applied?;
@@ -149,26 +242,193 @@ impl<R: Runtime> Replica<R> {
             let acked = metrics.heartbeat.as_ref().and_then(|all| *all.get(id)?);
             MemberProgress {
                 matched: matched.map(plain_id),
-                heartbeat_age: acked.map(|at| at.elapsed()),
+                heartbeat_age: acked.map(|at| at.elapsed().saturating_sub(tolerated)),
             }
         };
-        let others = metrics
-            .membership_config
-            .membership()
-            .nodes()
-            .map(|(id, ())| *id);
-        let others: Vec<u64> = others.filter(|id| *id != self.id().0).collect();
-        let may_quiesce = self
-            .status(&metrics)
-            .leader_may_quiesce(others.iter().map(progress));
-        may_quiesce.then_some((last, others))
+        let members = metrics.membership_config.membership();
+        let (mut followers, mut absent, mut present) = (Vec::new(), Vec::new(), Vec::new());
+        let mut absent_voters = 0;
+        for (id, ()) in members.nodes().filter(|(id, ())| **id != self.id().0) {
+            let node = node_of(*id)?;
+            followers.push(node);
+            if self.reaches(node) {
+                present.push(progress(id));
+            } else {
+                absent.push(node);
+                absent_voters += usize::from(members.voter_ids().any(|voter| voter == *id));
+            }
+        }
+        let may_quiesce = may_quiesce_without(absent_voters, members.voter_ids().count())
+            && self
+                .status(&metrics)
+                .leader_may_quiesce(present.into_iter());
+        may_quiesce.then_some(Replicated {
+            last,
+            followers,
+            absent,
+        })
     }
 
-    /// Quiesces a follower, if it has applied exactly the entries up to `last`, which its leader's heartbeat lists.
+    /// Quiesces a follower, if it has applied exactly the entries up to `last`, which its leader's heartbeat lists. A parked
+    /// one thus gets a leader without waking.
     pub fn quiesce_follower(&self, leader: NodeId, last: LogId) {
         let status = self.status(&self.metrics().borrow_watched());
-        if !self.is_quiet() && status.follower_may_quiesce(plain_id(last), self.is_held_back()) {
+        if status.follower_may_quiesce(plain_id(last), self.is_held_back()) {
             self.stop_timers(|node| node.follow(self.group(), last, leader));
+        }
+    }
+
+    /// Handles the loss of a quiescent follower's leader. It campaigns no sooner than after `patience`, unless a request
+    /// arrives.
+    pub fn lose_leader(&self, patience: Duration) {
+        if !self.is_paced() {
+            self.wake(patience);
+            return;
+        }
+        self.quiet.groups.0.lock().unfollow(self.group());
+        // The voters divide the groups among them, which avoids split votes and spreads the leaders.
+        let mut voters: Vec<u64> = self
+            .metrics()
+            .borrow_watched()
+            .membership_config
+            .voter_ids()
+            .collect();
+        let leader = self.metrics().borrow_watched().vote.leader_id.voted_for;
+        voters.retain(|voter| *voter != leader);
+        let position = voters.iter().position(|voter| *voter == self.id().0);
+        let is_preferred = position
+            .is_some_and(|position| position as u64 == self.group().0 % voters.len() as u64);
+        let wakeups = self.quiet.groups.wakeups();
+        wakeups.request(
+            self.group(),
+            WakeReason::Election,
+            self.now() + patience,
+            is_preferred,
+        );
+    }
+
+    /// Stops a follower's campaigns until its turn, if its node paces wake-ups. Returns whether it did.
+    fn park(&self, patience: Duration) -> bool {
+        let status = self.status(&self.metrics().borrow_watched());
+        let parks = status.may_park()
+            && self.group() != GroupId::MASTER
+            && !self.is_broken()
+            && self.is_paced();
+        if parks {
+            self.stop_timers(|_| {});
+            self.lose_leader(patience);
+        }
+        parks
+    }
+
+    /// Parks a follower whose campaigns have failed for [`PARK_AFTER`].
+    pub fn park_if_leaderless(&self, now: Instant) {
+        let awake_for = now.since(*self.quiet.since.lock());
+        if !self.is_quiet() && awake_for.min(self.leader_contact.silence(now)) >= PARK_AFTER {
+            self.park(PARK_AFTER);
+        }
+    }
+
+    /// Parks and hibernates a replica that a starting node has just opened. Its Raft instance holds no lease yet.
+    pub async fn park_at_start(&self) {
+        if self.park(Duration::ZERO) {
+            self.hibernate_after(Duration::ZERO).await;
+        }
+    }
+
+    /// Whether it is quiescent without a live leader.
+    #[must_use]
+    pub fn is_parked(&self) -> bool {
+        self.is_quiet() && !self.is_leader() && !self.has_live_leader(self.now())
+    }
+
+    fn has_live_leader(&self, now: Instant) -> bool {
+        self.quiet
+            .groups
+            .0
+            .lock()
+            .has_live_leader(self.group(), now)
+    }
+
+    /// Starts an election at once if it is parked, because a client waits for its group.
+    pub fn campaign_if_parked(&self) {
+        if self.need_to_wake(WakeReason::Election) == Need::Ready
+            && !planted!("request_waits_its_turn")
+        {
+            self.wake_for(WakeReason::Election);
+        }
+    }
+
+    /// Wakes it for work that no client waits for: in its turn if its node paces wake-ups, and otherwise now.
+    pub fn wake_paced(&self, reason: WakeReason) {
+        if !self.is_paced() {
+            self.wake(RAFT_ELECTION_MIN);
+        } else if self.is_quiet() {
+            self.quiet
+                .groups
+                .wakeups()
+                .request(self.group(), reason, self.now(), true);
+        }
+    }
+
+    /// Whether a queued wake-up is still needed, and can succeed.
+    #[must_use]
+    pub fn need_to_wake(&self, reason: WakeReason) -> Need {
+        let may_campaign =
+            || self.is_parked() && !self.is_broken() && self.is_settled_voter(self.id());
+        if !self.is_quiet() || reason == WakeReason::Election && !may_campaign() {
+            Need::Obsolete
+        } else if reason == WakeReason::Purge || self.reaches_quorum() {
+            Need::Ready
+        } else {
+            Need::Blocked
+        }
+    }
+
+    /// Wakes it now that its turn has come.
+    pub fn wake_for(&self, reason: WakeReason) {
+        if reason != WakeReason::Election {
+            self.wake_in_background(reason, RAFT_ELECTION_MIN);
+        } else if self.wake_in_background(reason, Duration::ZERO) {
+            let replica = self.clone();
+            self.state().log.runtime().spawn(async move {
+                let raft = replica.resumed_raft().await;
+                // A replica that is stopping needs no leader.
+                let _ = raft.trigger().elect(true).await;
+            });
+        }
+    }
+
+    fn wake_in_background(&self, reason: WakeReason, patience: Duration) -> bool {
+        let has_woken = self.wake(patience);
+        if has_woken && self.is_paced() {
+            *self.quiet.reason.lock() = Some(reason);
+        }
+        has_woken
+    }
+
+    /// How far it has come since [`Self::wake_for`].
+    #[must_use]
+    pub fn wake_progress(&self, reason: WakeReason) -> Progress {
+        let status = self.status(&self.metrics().borrow_watched());
+        let woke = *self.quiet.since.lock();
+        let has_finished = match (self.is_quiet(), self.is_shelved()) {
+            (true, true) => return Progress::Released,
+            (true, false) => true,
+            (false, true) => false,
+            _ if reason == WakeReason::Purge => true,
+            _ if !status.is_leader => self.leader_contact.had_contact_since(woke),
+            _ if reason == WakeReason::Election => {
+                status.applied.is_some_and(|id| id.term == status.term)
+            }
+            _ => self
+                .fully_replicated(&|member| self.node_of(member))
+                .is_some(),
+        };
+        if has_finished {
+            Progress::Finished
+        } else {
+            Progress::Working
         }
     }
 
@@ -187,15 +447,36 @@ impl<R: Runtime> Replica<R> {
         self.raft().runtime_config().tick(false);
     }
 
-    /// Shuts its Raft instance down and evicts its cached entries, if it has been quiescent for [`HIBERNATE_AFTER`] and
+    /// Shuts its Raft instance down and evicts its cached entries, if it has been quiescent for long enough and
     /// its whole log is applied and durable. Returns whether it did.
     pub async fn hibernate(&self) -> bool {
+        let awaits_purge = *self.quiet.reason.lock() == Some(WakeReason::Purge);
+        let delay = if self.is_paced() && !awaits_purge {
+            PACED_HIBERNATE_AFTER
+        } else {
+            HIBERNATE_AFTER
+        };
+        self.hibernate_after(delay).await
+    }
+
+    /// The interval at which a quiescent replica should try to [hibernate](Self::hibernate).
+    #[must_use]
+    pub fn hibernation_interval(&self) -> Duration {
+        if self.is_paced() {
+            PACED_HIBERNATE_AFTER / 2
+        } else {
+            HIBERNATE_AFTER
+        }
+    }
+
+    async fn hibernate_after(&self, delay: Duration) -> bool {
         let is_at_rest = |metrics: &RaftMetrics<TypeConfig<R>>| {
             let is_durable = |last| self.state().is_durable(last).now_or_never();
             let since = *self.quiet.since.lock();
             self.is_quiet()
                 && !self.is_broken()
-                && self.status(metrics).may_hibernate(since, self.now())
+                && self.now().since(since) >= delay
+                && self.status(metrics).is_at_rest()
                 && matches!(metrics.last_applied.and_then(is_durable), Some(Ok(true)))
         };
         let is_shelved = self.consensus.hibernate(is_at_rest).await;
@@ -229,6 +510,9 @@ impl<R: Runtime> Replica<R> {
             return false;
         }
         self.quiet.groups.0.lock().woke(self.group());
+        self.quiet.groups.wakeups().cancel(self.group());
+        *self.quiet.since.lock() = self.now();
+        *self.quiet.reason.lock() = None;
         self.campaign_delay.delay_by(patience);
         self.raft().runtime_config().tick(true);
         self.quiet.woken.notify();
@@ -242,20 +526,15 @@ impl<R: Runtime> Replica<R> {
             return false;
         }
         if self.is_leader() {
-            return self.wake(RAFT_ELECTION_MIN);
+            return self.wake_in_background(WakeReason::CatchUp, RAFT_ELECTION_MIN);
         }
-        let has_leader = self
-            .quiet
-            .groups
-            .0
-            .lock()
-            .has_live_leader(self.group(), now);
-        has_leader || !self.wake(Duration::ZERO)
+        self.has_live_leader(now) || !self.wake_in_background(WakeReason::Election, Duration::ZERO)
     }
 
     /// Wakes it for a request. A leader waits briefly for a quorum to acknowledge it again, since Raft rejects
     /// proposals until then.
     pub async fn rouse(&self) {
+        *self.quiet.reason.lock() = None;
         let slept = self.wake(RAFT_ELECTION_MIN) || self.is_shelved();
         if !slept {
             return;

@@ -110,7 +110,7 @@ pub struct Replica<R: Runtime> {
     pub(super) quiet: Arc<Quiescent>,
     pub(super) leader_contact: Arc<LeaderContact>,
     pub(super) confirmations: Arc<Confirmations>,
-    links: Links<R>,
+    pub(super) links: Links<R>,
     /// It has lost acknowledged entries, or is damaged, and no longer responds (P1).
     broken: Arc<AtomicBool>,
     alone: bool,

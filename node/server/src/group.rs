@@ -9,6 +9,7 @@
 //!                          └─Answer─▶ the client
 //! ```
 
+mod all_of;
 mod chunk_reads;
 mod disk_space;
 mod load;
@@ -33,7 +34,6 @@ use polyfs_net::wire::{Message, Refused, Reply};
 use polyfs_raft::consensus::{Metrics, Roles};
 use polyfs_raft::full::FullNodes;
 use polyfs_raft::leading::Leading;
-use polyfs_raft::quiescence::HIBERNATE_AFTER;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::state::{Fetched, Machine};
 use polyfs_raft::types::{GroupApplied, GroupCommand};
@@ -41,11 +41,12 @@ use polyfs_region::leader::port::{Asker, Input, Output, Token};
 use polyfs_schema::ids::{GroupId, NodeId, Renewal, ReplicaId, SessionId};
 use polyfs_schema::kv::KvError;
 use polyfs_schema::level::Level;
-use polyfs_schema::limits::{LEASE_TERM, RAFT_ELECTION_MIN};
-use polyfs_schema::request::{Answer, Assertion, Leadership, Refusal, Request};
+use polyfs_schema::limits::{LEASE_TERM, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
+use polyfs_schema::request::{Answer, Assertion, Leadership, Refusal, Request, Space};
 use polyfs_schema::security::Rights;
 use polyfs_schema::time::Instant;
 
+pub(crate) use self::all_of::AllOf;
 use self::load::Load;
 use self::reads::Reads;
 use crate::node_metrics::NodeMetrics;
@@ -58,8 +59,6 @@ const PENDING_REQUESTS_MAX: usize = 4096;
 const TURN_INPUTS_MAX: usize = 64;
 /// The interval between ticks while the client has no timer.
 const IDLE: core::time::Duration = core::time::Duration::from_secs(1);
-/// An idle leader becomes quiescent after this time, which exceeds any pause within an operation of its state machine.
-const QUIESCE_AFTER: core::time::Duration = core::time::Duration::from_secs(5);
 
 /// A request, with its sender's rights and callback.
 struct PendingRequest {
@@ -330,7 +329,7 @@ async fn due<R: Runtime>(
         runtime.sleep(pause).await;
     } else if replica.is_shelved() {
         replica.woken().await;
-    } else if R::Async::timeout(HIBERNATE_AFTER, replica.woken())
+    } else if R::Async::timeout(replica.hibernation_interval(), replica.woken())
         .await
         .is_err()
     {
@@ -342,7 +341,7 @@ async fn due<R: Runtime>(
 impl<R: Runtime> Driver<R> {
     async fn run(mut self, events: mpsc::UnboundedReceiver<Event>) {
         let mut events = events.ready_chunks(TURN_INPUTS_MAX);
-        let mut watchers = Some(self.watchers());
+        let mut watchers = (!self.replica.is_shelved()).then(|| self.watchers());
         let mut watches_all = true;
         loop {
             let now = self.runtime.now().mono;
@@ -351,7 +350,12 @@ impl<R: Runtime> Driver<R> {
                 .leading
                 .as_ref()
                 .and_then(|leading| leading.poll_timeout());
-            let pause = wants.map_or(IDLE, |(at, _)| at.since(now).min(IDLE));
+            let longest = match &watchers {
+                None => core::time::Duration::ZERO,
+                Some(_) if self.replica.is_in_background() => RAFT_HEARTBEAT,
+                Some(_) => IDLE,
+            };
+            let pause = wants.map_or(longest, |(at, _)| at.since(now).min(longest));
             // The full metrics change several times per entry, so they are watched only while a leadership begins. A
             // change of roles is reported before the full metrics show it.
             let changed = async {
@@ -380,7 +384,6 @@ impl<R: Runtime> Driver<R> {
             }
             if was_quiet && !self.replica.is_quiet() {
                 self.led_since = self.runtime.now().mono;
-                self.active_at = self.led_since;
             }
             let began = self.follow_leadership();
             watches_all = match woken_by {
@@ -415,13 +418,19 @@ impl<R: Runtime> Driver<R> {
     }
 
     fn quiesce_if_idle(&self, now: Instant) {
-        let is_idle = self.askers.is_empty()
-            && now.since(self.active_at.max(self.led_since)) >= QUIESCE_AFTER;
-        if is_idle && self.leading.is_some() {
-            let group = self.replica.group();
+        let idle_for = now.since(self.active_at);
+        if self.leading.is_none() {
+            self.replica.park_if_leaderless(now);
+        } else if self.askers.is_empty() && idle_for >= RAFT_HEARTBEAT {
+            let awake_for = now.since(self.led_since);
             self.replica
-                .quiesce_leader(|member| self.links.node_of(group, ReplicaId(member)));
+                .quiesce_idle_leader(idle_for, awake_for, self.is_data_region());
         }
+    }
+
+    fn is_data_region(&self) -> bool {
+        let region = self.replica.state().descriptor();
+        region.is_some_and(|region| region.space == Space::Data)
     }
 
     /// A refusal that names the leader, if it is known and connected.
@@ -449,6 +458,10 @@ impl<R: Runtime> Driver<R> {
             let term = metrics.current_term;
             (leads, leads && applied == Some(term), term)
         };
+        // A late vote may elect a replica that has just been parked.
+        if leads && term != self.term {
+            self.replica.wake(RAFT_ELECTION_MIN);
+        }
         // Another replica may have led between two terms of this one.
         if (!leads || term != self.term) && self.leading.is_some() {
             self.lose_leadership();
@@ -478,6 +491,10 @@ impl<R: Runtime> Driver<R> {
                     }
                     self.term = term;
                     self.led_since = now.mono;
+                    if !self.is_data_region() {
+                        // It takes over its predecessor's leases, transactions and garbage.
+                        self.active_at = now.mono;
+                    }
                     *self.last_request.lock() = Some(now.mono);
                     self.announce_leader_change();
                 }
@@ -573,6 +590,7 @@ impl<R: Runtime> Driver<R> {
     /// Registers a pending request, or refuses it.
     fn admit(&mut self, answer: Answerer) -> Option<Asker> {
         let refusal = if self.leading.is_none() {
+            self.replica.campaign_if_parked();
             self.not_leader()
         } else if self.askers.len() >= PENDING_REQUESTS_MAX {
             Refusal::Unavailable("request queue is full".into())
@@ -733,42 +751,5 @@ impl<R: Runtime> Driver<R> {
                 let _ = inbox.unbounded_send(Event::Input { leadership, input });
             }
         });
-    }
-}
-
-/// Calls `done` once all parts have completed, with true if all succeeded.
-pub(crate) struct AllOf {
-    left: usize,
-    good: bool,
-    done: Option<Box<dyn FnOnce(bool) + Send>>,
-}
-
-impl AllOf {
-    /// Waits for `parts` results. With none, `done` is called at once.
-    pub(crate) fn new(parts: usize, done: Box<dyn FnOnce(bool) + Send>) -> Arc<Mutex<Self>> {
-        let mut all = Self {
-            left: parts,
-            good: true,
-            done: Some(done),
-        };
-        if parts == 0 {
-            all.finish();
-        }
-        Arc::new(Mutex::new(all))
-    }
-
-    /// Records the result of one part.
-    pub(crate) fn part(&mut self, good: bool) {
-        self.good &= good;
-        self.left = self.left.saturating_sub(1);
-        if self.left == 0 {
-            self.finish();
-        }
-    }
-
-    fn finish(&mut self) {
-        if let Some(done) = self.done.take() {
-            done(self.good);
-        }
     }
 }

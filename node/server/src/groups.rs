@@ -136,6 +136,9 @@ impl<R: Runtime> Groups<R> {
     /// Handles a mount's lease frame. The response names the regions led here that confirm it (P8).
     pub(crate) fn renew_leases(&self, frame: &LeaseFrame, answer: Answerer) {
         let now = self.context.runtime().now().mono;
+        for group in frame.regions.iter().filter_map(|id| self.group(*id)) {
+            group.replica().campaign_if_parked();
+        }
         // The other groups may stay quiescent.
         let is_concerned = |group: &&Group<R>| {
             let replica = group.replica();

@@ -428,7 +428,8 @@ impl<R: Runtime> Node<R> {
         }
     }
 
-    /// Transfers the leadership of every group led here to another voter. Takes at most a second and a few round trips.
+    /// Transfers the leadership of the groups led here to other voters, but of at most 64 quiescent ones. Takes at most
+    /// a second and a few round trips.
     pub async fn hand_over(&self) {
         shutdown::transfer_leaderships(&self.parts.context, &self.parts.groups).await;
     }

@@ -250,6 +250,10 @@ impl<R: Runtime> Parts<R> {
             Arc::clone(groups),
             Arc::clone(master_client),
         ));
+        context.spawn(crate::replicas::wakeups::run(
+            Arc::clone(context),
+            Arc::clone(groups),
+        ));
     }
 
     /// A new gateway for the calls of tokens.

@@ -29,6 +29,7 @@ mod memory;
 mod missing_files;
 mod old_pages;
 mod outside;
+mod pacing;
 mod reads;
 mod recovery;
 mod refusals;

@@ -105,6 +105,9 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
             "Find the damaged replicas, and check their disks.",
             "polyfs scrub",
         )),
+        HealthReason::ElectionsPending { .. } => {
+            warning(("Wait for the elections.", "polyfs status --watch"))
+        }
         HealthReason::NodeLagging { .. } => warning((
             "Wait for it. If it makes no progress, check its link and its disk.",
             "polyfs status --watch",

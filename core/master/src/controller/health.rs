@@ -3,20 +3,22 @@
 //! A group is unavailable if it has no leader or no quorum, or if it stalls. It is under-replicated if it has fewer live voters than
 //! its target, which is at least the setting `replicas` however few nodes there are: a single node is always degraded. An
 //! unreachable node degrades the cluster until it is dead and holds no replica. A replica that its node does not report is not
-//! live. One that is suspect, lags or waits for disk space counts towards the quorum, but not towards redundancy.
+//! live. One that is suspect, lags or waits for disk space counts towards the quorum, but not towards redundancy. An idle
+//! region that only waits for a paced election is available, but counts as under-replicated: no leader vouches for its voters.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::limits::UNPACED_REPLICAS_MAX;
 use polyfs_schema::messages::{HealthReason, List};
 use polyfs_schema::status::MoveLine;
 pub use polyfs_schema::status::{Health, Verdict};
 use polyfs_schema::time::Instant;
 
 use super::survey::{GroupSurvey, ReplicaSurvey, Survey};
-use super::{Controller, Liveness, MasterState, NAMED_MAX, ReplicaFault, abridged};
+use super::{ALIVE_WITHIN, Controller, Liveness, MasterState, NAMED_MAX, ReplicaFault, abridged};
 use crate::entry::Role;
 
 /// The parts of the status that come from one survey.
@@ -126,13 +128,32 @@ impl Survey<'_> {
         most > 1 && most * 2 >= machines.count()
     }
 
+    /// Whether a request would make a leaderless region elect a leader. That is assumed only while the paced elections of its
+    /// nodes make progress, so a region that cannot elect one is reported once the others have.
+    fn awaits_paced_election(&self, info: &GroupSurvey<'_>) -> bool {
+        let voters = || info.replicas.iter().filter(|held| held.role == Role::Voter);
+        let can_vote = |held: &&ReplicaSurvey<'_>| {
+            held.is_alive()
+                && held.report.is_some()
+                && !held.is_blocked
+                && !self.nodes[held.site].is_stalled()
+        };
+        info.id != GroupId::MASTER
+            && self.now.since(self.controller.last_election) < ALIVE_WITHIN * 2
+            && voters().filter(can_vote).count() * 2 > voters().count()
+            && voters().any(|held| self.nodes[held.site].placed > UNPACED_REPLICAS_MAX)
+    }
+
     pub(super) fn health(&self) -> Health {
         let state = self.state;
         let (mut under_replicated, mut unavailable, mut single_vote, mut suspect) = (0, 0, 0, 0);
-        let (mut stalled, mut crowded) = (0, 0);
+        let (mut stalled, mut crowded, mut electing) = (0, 0, 0);
         for info in &self.groups {
             let Some(leader) = info.leader else {
-                unavailable += 1;
+                match self.awaits_paced_election(info) {
+                    true => electing += 1,
+                    false => unavailable += 1,
+                }
                 continue;
             };
             let live = || {
@@ -163,6 +184,9 @@ impl Survey<'_> {
         if stalled > 0 {
             reasons.push(HealthReason::CommitsStalled { count: stalled });
         }
+        reasons
+            .extend((electing > 0).then_some(HealthReason::ElectionsPending { count: electing }));
+        under_replicated += electing;
         if crowded > 0 {
             reasons.push(HealthReason::VotersShareMachine { count: crowded });
         }

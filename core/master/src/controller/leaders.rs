@@ -29,6 +29,8 @@ const SESSION_END_KNOWN_AFTER: Duration = SESSION_TERM.saturating_add(LEASE_TERM
 const OVERDUE_MAX: Duration = Duration::from_secs(60);
 /// A transfer has failed if heartbeats do not show it within this time.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The most regions that a node transfers in one pass, for any cause. A higher `moves_per_node` raises the limit.
+const TRANSFERS_MAX: usize = 32;
 
 /// The start and end of the latest continuous period with an overdue mount.
 pub(super) struct OverduePeriod(Option<(Instant, Instant)>);
@@ -87,13 +89,16 @@ impl Plan<'_, '_> {
         let mut leads = self.leads();
         // The transfers from or to each node in this pass, for balance or uplinks.
         let mut turns = vec![0; leads.len()];
+        let mut given = vec![0; leads.len()];
         let (limits, pace) = (survey.split_limits(), survey.settings.moves_per_node);
         let spreads = !survey.has_only_initial_regions() && survey.has_all_heartbeats();
         for info in &survey.groups {
             let Some(leader) = info.leader.filter(|leader| !leader.report.joint) else {
                 continue;
             };
-            if survey.pending_transfer_target(info).is_some() {
+            if survey.pending_transfer_target(info).is_some()
+                || given[leader.site] >= TRANSFERS_MAX.max(pace)
+            {
                 continue;
             }
             let is_fit = |target: &&ReplicaSurvey<'_>| {
@@ -163,6 +168,7 @@ impl Plan<'_, '_> {
             } else {
                 continue;
             };
+            given[from] += usize::from(is_region);
             leads[from] -= usize::from(is_region);
             leads[to] += usize::from(is_region);
             self.transfer(info, leader, target, &cause);

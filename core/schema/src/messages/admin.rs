@@ -133,7 +133,7 @@ messages! {
             => "time before an unreachable node's replicas are rebuilt elsewhere";
         RegionSize = "region_size",
             "a region of content is split at this size at the latest, one of names at a 32nd of it"
-            => "data regions split at this size at the latest, metadata regions at a 32nd of it";
+            => "data regions split at this size, metadata regions at a 32nd of it; the default grows with the data";
         SplitLoad = "split_load",
             "a region is split at so many requests a second"
             => "a region is split at this many requests per second";

@@ -81,5 +81,7 @@ messages! {
             "{count} groups have most of their voters on one machine: keep it running until they have moved, which needs three machines with free space";
         NodeReplaced { successor: NodeId, node: NodeId } = "node_replaced",
             "node {successor} started with an empty data directory at the address of {node}, and replaces it: if the old disk is gone, run `polyfs node remove {node}`";
+        ElectionsPending { count: usize } = "elections_pending",
+            "{count} idle regions are electing leaders in turn; those that clients use go first";
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Sends them, and wakes groups when they are missing. [`polyfs_raft`] decides which groups are quiescent.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Message;
 use polyfs_raft::quiescence::CoalescedHeartbeat;
+use polyfs_raft::wakeups::WakeReason;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
 use polyfs_schema::planted;
@@ -32,6 +34,7 @@ impl<R: Runtime> CoalescedHeartbeats<R> {
 
     /// Runs until the node stops, and never waits for the disk.
     pub(crate) async fn run(self: Arc<Self>) {
+        let mut disconnected = BTreeSet::new();
         while !self.context.is_stopped() {
             let before = self.context.runtime().now().mono;
             self.context.runtime().rest(RAFT_HEARTBEAT).await;
@@ -43,16 +46,14 @@ impl<R: Runtime> CoalescedHeartbeats<R> {
                     .lull
                     .heartbeats()
                     .into_values();
-                self.wake(
-                    led.flat_map(CoalescedHeartbeat::into_keys).collect(),
-                    RAFT_ELECTION_MIN,
-                );
+                self.catch_up(led.flat_map(CoalescedHeartbeat::into_keys).collect());
             }
-            self.send();
+            self.send(&mut disconnected);
         }
     }
 
-    fn send(&self) {
+    /// `disconnected` has the peers whose loss has been handled.
+    fn send(&self, disconnected: &mut BTreeSet<NodeId>) {
         let (replicas, now) = (
             self.context.replica_context(),
             self.context.runtime().now().mono,
@@ -60,24 +61,31 @@ impl<R: Runtime> CoalescedHeartbeats<R> {
         replicas.lull.set_replica_count(self.groups.lock().len());
         // P2: a node with a stalled disk must lose its leaderships.
         if !replicas.log.anything_stands_still() {
+            let handled = std::mem::take(disconnected);
             for (node, pulse) in replicas.lull.heartbeats() {
                 if let Some(conn) = self.context.links().to(node) {
                     // A follower that misses this one receives the next, or wakes.
                     let _ = conn.send(&Message::Pulse(pulse), vec![]);
-                } else if !planted!("cut_off_leader_sleeps_on") {
-                    let led = pulse
-                        .into_keys()
-                        .filter_map(|group| self.groups.replica(group));
-                    for leader in led.filter(|leader| self.groups.is_partitioned(leader)) {
-                        leader.wake(RAFT_ELECTION_MIN);
+                    if conn.stats().is_responsive() {
+                        self.catch_up(replicas.lull.returned(node));
                     }
+                    continue;
+                }
+                disconnected.insert(node);
+                if !handled.contains(&node) && !planted!("cut_off_leader_sleeps_on") {
+                    let is_partitioned = |id: &GroupId| {
+                        self.groups
+                            .group(*id)
+                            .is_some_and(|it| !it.replica().reaches_quorum())
+                    };
+                    self.catch_up(pulse.into_keys().filter(is_partitioned).collect());
                 }
             }
         }
         let expired = replicas.lull.expired(now);
         if !expired.is_empty() && !planted!("quiet_group_never_wakes") {
             tracing::debug!(name: LogEvent::QuiescentGroupsWoken.name(), "waking quiescent groups: their leader's node is unreachable");
-            self.wake(expired, Duration::ZERO);
+            self.lose_leaders(expired, Duration::ZERO);
         }
     }
 
@@ -88,7 +96,7 @@ impl<R: Runtime> CoalescedHeartbeats<R> {
             self.context.runtime().now().mono,
         );
         // Groups missing from the list have a leader that is either awake or gone.
-        self.wake(lull.receive(from, &pulse, now), RAFT_ELECTION_MIN);
+        self.lose_leaders(lull.receive(from, &pulse, now), RAFT_ELECTION_MIN);
         for (group, last) in lull.still_awake(from, pulse) {
             if let Some(replica) = self.groups.replica(group) {
                 replica.quiesce_follower(from, last);
@@ -96,12 +104,18 @@ impl<R: Runtime> CoalescedHeartbeats<R> {
         }
     }
 
-    fn wake(&self, groups: Vec<GroupId>, patience: Duration) {
+    fn catch_up(&self, groups: BTreeSet<GroupId>) {
+        for group in groups.into_iter().filter_map(|id| self.groups.group(id)) {
+            group.replica().wake_paced(WakeReason::CatchUp);
+        }
+    }
+
+    fn lose_leaders(&self, groups: Vec<GroupId>, patience: Duration) {
         for replica in groups
             .into_iter()
             .filter_map(|group| self.groups.replica(group))
         {
-            replica.wake(patience);
+            replica.lose_leader(patience);
         }
     }
 }

@@ -30,6 +30,8 @@ use crate::replicas::splits::Splits;
 /// The interval and the number of the checks for a completed purge.
 const PURGE_POLL: Duration = Duration::from_millis(20);
 const PURGE_POLLS_MAX: u32 = 100;
+/// The most quiescent replicas that one pass of the master wakes. It repeats the other directives.
+const WAKEUPS_MAX: usize = 32;
 
 /// The group a directive is about.
 const fn group_of(directive: &Directive) -> GroupId {
@@ -131,11 +133,17 @@ impl<R: Runtime> Directives<R> {
 
     /// Starts executing directives. A directive is ignored while an earlier one for its group is running.
     pub(crate) fn start(self: &Arc<Self>, directives: Vec<Directive>) {
+        let mut woken = 0;
         for directive in directives {
             let group = group_of(&directive);
-            if !self.groups.reserve(group) {
+            let wakes = self
+                .groups
+                .group(group)
+                .is_some_and(|it| it.replica().is_quiet());
+            if wakes && woken == WAKEUPS_MAX || !self.groups.reserve(group) {
                 continue;
             }
+            woken += usize::from(wakes);
             let node = Arc::clone(self);
             self.context.runtime().spawn(async move {
                 tracing::info!(?directive, "executing directive");

@@ -13,9 +13,10 @@ use polyfs_net::replica::LogId;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::full::FullNodes;
 use polyfs_raft::types::TypeConfig;
+use polyfs_raft::wakeups::WakeReason;
 use polyfs_replication::forwarding::LOG_RETENTION;
 use polyfs_schema::ids::{GroupId, ReplicaId};
-use polyfs_schema::limits::{FOLLOWER_KEEPS_LOG, RAFT_ELECTION_MIN};
+use polyfs_schema::limits::FOLLOWER_KEEPS_LOG;
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 use polyfs_store::wal::Pressure;
@@ -183,7 +184,7 @@ impl<R: Runtime> LogCompactor<R> {
             };
             if spare > span.purged && replica.is_shelved() {
                 // It is purged after the next checkpoint.
-                replica.wake(RAFT_ELECTION_MIN);
+                replica.wake_paced(WakeReason::Purge);
             } else if spare > span.purged {
                 let raft = replica.raft();
                 // A replica that is stopping needs no purge.

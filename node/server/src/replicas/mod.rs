@@ -13,3 +13,4 @@ pub(crate) mod scrub;
 pub(crate) mod shutdown;
 pub(crate) mod splits;
 pub(crate) mod startup;
+pub(crate) mod wakeups;

@@ -13,21 +13,26 @@ use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_raft::health::NodeFailure;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::retired;
+use polyfs_schema::limits::UNPACED_REPLICAS_MAX;
 
 use crate::context::Context;
+use crate::group::Group;
 use crate::groups::{Groups, leader_report};
 
 /// After this time an election would have begun anyway.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Hands every group that is led here to another voter; it takes at most a second and a few round trips.
+/// Hands the groups that are led here to other voters, but only a few of the quiescent ones. It takes at most a second and a
+/// few round trips.
 pub(crate) async fn transfer_leaderships<R: Runtime>(context: &Context<R>, groups: &Groups<R>) {
     let groups = groups.all();
-    let all = join_all(
-        groups
-            .iter()
-            .map(|group| transfer_leadership(group.replica())),
-    );
+    let led = groups
+        .iter()
+        .map(Group::replica)
+        .filter(|it| it.is_leader());
+    let (quiescent, mut chosen): (Vec<_>, Vec<_>) = led.partition(|it| it.is_quiet());
+    chosen.extend(quiescent.into_iter().take(UNPACED_REPLICAS_MAX));
+    let all = join_all(chosen.into_iter().map(transfer_leadership));
     let _ = R::Async::timeout(context.links().deadline(TRANSFER_TIMEOUT), all).await;
 }
 

@@ -92,6 +92,8 @@ impl<R: Runtime> Splits<R> {
         let cuts: Vec<_> = inside.zip(births).collect();
         if !cuts.is_empty() {
             let command = GroupCommand::of_split(&Split { epoch, cuts });
+            // It may have become quiescent while a large region was measured.
+            group.replica().rouse().await;
             let raft = group.replica().raft();
             let written = raft.client_write(command);
             // The next heartbeat reports the result to the master.

@@ -10,6 +10,8 @@ use polyfs_raft::health::NodeFailure;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::retired;
 use polyfs_raft::store::Found;
+use polyfs_raft::wakeups::WakeReason;
+use polyfs_schema::limits::RAFT_ELECTION_MAX;
 
 use crate::context::Context;
 use crate::error::NodeError;
@@ -91,7 +93,12 @@ impl<R: Runtime> Startup<R> {
 
     async fn open_replicas(&self, torn: bool, found: &Found) -> Result<(), NodeError> {
         self.faults.retire_found(found).await?;
-        for (group, record) in self.context.state().records()? {
+        let records = self.context.state().records()?;
+        self.context
+            .replica_context()
+            .lull
+            .set_replica_count(records.len());
+        for (group, record) in records {
             if self.marks.is_retired(group, record.replica) {
                 self.context.state().keep_as_is(group, &record);
                 let mut lineages = record.holding().lineages();
@@ -125,6 +132,7 @@ impl<R: Runtime> Startup<R> {
             if let Some(hold) = hold.filter(|_| !opened.was_alone()) {
                 self.hold_back(&opened, hold);
             }
+            opened.park_at_start().await;
             self.lifecycle.start_group(opened, machine);
         }
         self.marks.save_suspects(found).await
@@ -137,6 +145,16 @@ impl<R: Runtime> Startup<R> {
         let rollback = Arc::clone(&self.rollback);
         self.context.spawn(async move {
             runtime.sleep(hold).await;
+            // Pacing must not end the hold of a replica that only waits for its turn to catch up.
+            let awaits_turn =
+                || replica.is_held_back() && replica.is_parked() && replica.reaches_all_voters();
+            if awaits_turn() {
+                replica.wake_paced(WakeReason::CatchUp);
+                while awaits_turn() {
+                    runtime.sleep(RAFT_ELECTION_MAX).await;
+                }
+                runtime.sleep(RAFT_ELECTION_MAX).await;
+            }
             if !rollback.holds(&replica) {
                 replica.let_go();
             }

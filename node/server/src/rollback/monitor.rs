@@ -14,11 +14,12 @@ use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Message, Reply};
 use polyfs_raft::replica::Replica;
 use polyfs_raft::store::WATERMARK;
+use polyfs_raft::wakeups::WakeReason;
 use polyfs_replication::rollback;
 use polyfs_replication::rollback::RollbackMonitor;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::level::Level;
-use polyfs_schema::limits::{RAFT_ELECTION_MIN, RAFT_HEARTBEAT, REQUEST_DEADLINE};
+use polyfs_schema::limits::{RAFT_HEARTBEAT, REQUEST_DEADLINE};
 use polyfs_schema::planted;
 pub use polyfs_schema::rollback::PositionReport;
 use polyfs_schema::stored::Stored as _;
@@ -97,7 +98,7 @@ impl<R: Runtime> Monitor<R> {
             if hold_all || state.is_held(replica.group(), replica.id()) {
                 state.hold(replica.group(), replica.id());
                 replica.hold_back();
-                replica.wake(RAFT_ELECTION_MIN);
+                replica.wake_paced(WakeReason::CatchUp);
             }
         }
     }

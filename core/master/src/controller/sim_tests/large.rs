@@ -373,6 +373,8 @@ fn of(groups: &mut BTreeMap<GroupId, Group>, id: GroupId) -> &mut Group {
 /// Grows a cluster to a hundred regions per node. Returns the cost of adding the last tenth of its nodes.
 fn live(nodes: u64, pace: &str) -> Effort {
     let mut cluster = Cluster::new();
+    // Not the default, which would grow with the data.
+    cluster.set("region_size", "1023MiB");
     cluster.set("moves_per_node", pace);
     cluster.set("dead_after", "6s");
     cluster.grow_to(ZONES);
@@ -404,6 +406,58 @@ fn live(nodes: u64, pace: &str) -> Effort {
 #[test]
 fn dozens_of_nodes_stay_balanced_across_zones() {
     live(if polyfs_seeds::runs_all() { 100 } else { 50 }, "16");
+}
+
+/// Three nodes, each with a replica of every region.
+fn three_nodes_with(gibs: u64) -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.set("moves_per_node", "256");
+    cluster.grow_to(3);
+    for node in cluster.nodes.values_mut() {
+        node.capacity = 100 * TIB;
+    }
+    cluster.settle();
+    cluster.fill_to(gibs);
+    cluster.settle();
+    cluster
+}
+
+#[test]
+fn default_regions_grow_with_the_data() {
+    let mut cluster = three_nodes_with(100);
+    assert!(cluster.groups.len() > 95, "{}", cluster.groups.len());
+    for gibs in [300, 1000, 4000, 20_000] {
+        cluster.fill_to(gibs);
+        cluster.settle();
+        let count = cluster.groups.len();
+        assert!((192..450).contains(&count), "{count} regions of {gibs} GiB");
+    }
+    cluster.set("region_size", "32GiB");
+    cluster.settle();
+    assert!(cluster.groups.len() > 600, "{}", cluster.groups.len());
+}
+
+#[test]
+fn leaderless_regions_are_available_only_while_paced_elections_progress() {
+    let mut cluster = three_nodes_with(100);
+    cluster.set("moves_per_node", "1");
+    let (_, last) = cluster.groups.iter_mut().next_back().expect("a region");
+    last.leader = ReplicaId(u64::MAX);
+    cluster.controller = Controller::new(cluster.now);
+    let mut counts_after = |seconds| {
+        cluster.now.mono = cluster.now.mono + Duration::from_secs(seconds);
+        cluster.report();
+        let (now, state) = (cluster.now.mono, &cluster.state);
+        let quorums = cluster.controller.quorums(now, state);
+        assert!(
+            quorums.iter().any(|it| it.voters.is_empty()),
+            "no node may stop"
+        );
+        let health = cluster.controller.health(now, state);
+        (health.under_replicated, health.unavailable)
+    };
+    assert_eq!(counts_after(1), (1, 0));
+    assert_eq!(counts_after(10), (0, 1));
 }
 
 /// The acceptance test `controller-large` reads the last line of the output.
