@@ -88,7 +88,7 @@ pub(super) fn run_script(
             world.keep_trace_text();
         }
         let _recording = theirs.record();
-        let (features, nodes) = match fixed {
+        let (features, nodes): (BTreeSet<_>, _) = match fixed {
             Some((features, nodes)) => (features.iter().copied().collect(), nodes),
             None => draw(&world, seed),
         };
@@ -97,6 +97,7 @@ pub(super) fn run_script(
             mounts_outside: 0,
             expects_all: true,
             singly: false,
+            fills: features.contains(&Feature::UnequalDisks),
             mix: FAULTS.into(),
             ..Plan::of(Fault::LeaderCrash)
         };

@@ -28,11 +28,21 @@ impl<R: Runtime> DiskMonitor<R> {
         })
     }
 
+    /// Writes that leaders accept before they learn of a full disk must fit its reserve, so a disk that is about to
+    /// fill is watched closely.
+    async fn pause(&self) {
+        let (state, runtime) = (self.context.state(), self.context.runtime());
+        match !state.reserve_only() && state.room().free < state.reserve().bytes() {
+            true => runtime.sleep(RAFT_HEARTBEAT / 8).await,
+            false => runtime.rest(RAFT_HEARTBEAT).await,
+        }
+    }
+
     /// P2: openraft's heartbeats need no disk, so a stalled disk must be detected here.
     pub(crate) async fn watch_stalls(self: Arc<Self>) {
         let mut silent = BTreeSet::new();
         while !self.context.is_stopped() {
-            self.context.runtime().rest(RAFT_HEARTBEAT).await;
+            self.pause().await;
             if let Err(error) = self.context.state().look_at_space().await {
                 tracing::info!(%error, "cannot read the disk's free space");
             }
@@ -46,7 +56,7 @@ impl<R: Runtime> DiskMonitor<R> {
     /// P10: reports a full disk to all peers, whose leaders then stop counting on this node for payloads.
     pub(crate) async fn announce_full(self: Arc<Self>) {
         while !self.context.is_stopped() {
-            self.context.runtime().rest(RAFT_HEARTBEAT).await;
+            self.pause().await;
             if self.context.state().reserve_only() {
                 self.context.links().tell_all(&Message::Full);
             }
