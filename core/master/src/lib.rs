@@ -18,6 +18,7 @@ pub mod join;
 pub mod mirrors;
 pub mod peers;
 pub mod placement;
+pub mod session_ends;
 pub mod session_owners;
 pub mod sessions;
 pub mod settings;

@@ -28,7 +28,7 @@ use super::session::Status;
 use super::volume::lifecycle;
 use super::{
     acl, attributes, batch, content, data, deferred, dir_lease, feed, garbage, inode, invalidation,
-    lock, old, open_tail, orphan, reservation, session, slot, temporary, txn, xattr,
+    lazy_ends, lock, old, open_tail, orphan, reservation, session, slot, temporary, txn, xattr,
 };
 
 /// Raises the region's feature level to the one that the entry carries, then applies the entry.
@@ -175,7 +175,7 @@ fn check_routing(descriptor: &Descriptor, command: &Command) -> Option<Refusal> 
     let fits = match &command.body {
         CommandBody::Data(_) => descriptor.space == Space::Data,
         // A session has slots in every region.
-        CommandBody::Meta(MetaOp::EndSession { .. }) => true,
+        CommandBody::Meta(MetaOp::EndSession { .. } | MetaOp::EndSessions(_)) => true,
         CommandBody::Meta(MetaOp::Volume(op)) if op.action.is_for_snapshots() => true,
         CommandBody::Meta(_)
         | CommandBody::Begin { .. }
@@ -343,9 +343,9 @@ fn operation(
         }
         MetaOp::AdmitSession { session } => admit(state, *session),
         MetaOp::EndSession { session, unheard } => {
-            session::end(state, *session, *unheard)?;
-            done(MetaReply::Done)
+            session::end(state, *session, *unheard).and(done(MetaReply::Done))
         }
+        MetaOp::EndSessions(ended) => lazy_ends::apply(state, ended).and(done(MetaReply::Done)),
     }
 }
 

@@ -44,6 +44,7 @@ mod home;
 mod inode;
 mod intent;
 mod invalidation;
+pub mod lazy_ends;
 pub mod leader;
 pub(crate) mod lock;
 pub mod lost;

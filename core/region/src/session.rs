@@ -1,6 +1,6 @@
 //! A region's records of sessions: which it has seen, which have ended, and which may hold leases (P8).
 //!
-//! The end of a session is recorded forever, because its proposals may arrive late. Every region learns of every end and
+//! The end of a session is recorded forever, because its proposals may arrive late. A region in use learns of every end and
 //! IDs are consecutive, so adjacent ended sessions share one record, under the last ID. There are therefore about as many
 //! records as live sessions.
 
@@ -134,7 +134,7 @@ fn select_alive(
     Ok(alive)
 }
 
-fn id_in(key: &[u8]) -> Result<SessionId, KvError> {
+pub(super) fn id_in(key: &[u8]) -> Result<SessionId, KvError> {
     let bytes = key.get(1..9).and_then(|bytes| bytes.try_into().ok());
     let bytes = bytes.ok_or_else(|| KvError::Corrupt("truncated session key".to_string()))?;
     Ok(SessionId(u64::from_be_bytes(bytes)))

@@ -319,6 +319,7 @@ impl MetaOp {
             Self::RecoverTail { ino, .. } => {
                 Footprint { access: Access::Cluster, level: Level::INTEGRITY, ..Footprint::changing(*ino) }
             }
+            Self::EndSessions(_) => Footprint { level: Level::OPERATIONS, ..Footprint::new(None, Access::Cluster) },
             Self::AdmitSession { .. } | Self::EndSession { .. } => Footprint::new(None, Access::Cluster),
         }
     }

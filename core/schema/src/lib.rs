@@ -65,6 +65,7 @@ pub mod rollback;
 pub mod schedule;
 pub mod scrub;
 pub mod security;
+pub mod session_ends;
 pub mod shard;
 pub mod shard_health;
 pub mod snapshot;

@@ -231,6 +231,9 @@ pub enum MetaOp {
     },
     /// As [`Self::NotOpen`]. The session also opens only files of `volume`, so the region keeps no others for it. Level 8.
     NotOpenIn { inos: Vec<Ino>, volume: VolumeId },
+    /// Records the ends of sessions that the nodes already refuse. A metadata region skips those that have used it (P18).
+    /// Level 9.
+    EndSessions(super::session_ends::SessionSet),
 }
 
 /// Changes of a regular file's content map (P9). The sender holds the exclusive content lease and names its fence.

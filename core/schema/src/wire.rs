@@ -270,6 +270,18 @@ pub enum Call<R: RaftTypes> {
     Shard(super::shard::ShardRequest),
     /// As `HeartbeatWithUplink`, from a node whose replicas wait for disk space. The uplink need not be slow. Level 8.
     HeartbeatWithShortage(Heartbeat, ReplicaTerms, Option<u64>, SpaceShortage),
+    /// From the master to a node: refuse these sessions in all regions (P18). Level 9.
+    FenceSessions {
+        /// All sessions that have ended.
+        ended: super::session_ends::SessionSet,
+        /// The regions to report on.
+        groups: Vec<GroupId>,
+    },
+    /// From a node to the master: returns all ended sessions. Sent only if both ends support level 9.
+    EndedSessions {
+        /// Whether a node that is not the master passes the call on.
+        may_forward: bool,
+    },
 }
 
 /// A node's cached view of the cluster.
@@ -339,4 +351,8 @@ pub enum Reply<R: RaftTypes> {
     },
     /// The response to [`Call::Shard`].
     Shard(Result<super::shard::ShardReply, super::shard::ShardError>),
+    /// The response to [`Call::FenceSessions`].
+    SessionsFenced(Vec<super::session_ends::FenceReport>),
+    /// The response to [`Call::EndedSessions`].
+    EndedSessions(super::session_ends::SessionSet),
 }

@@ -7,6 +7,7 @@ use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::request::DataQuery;
+use polyfs_schema::session_ends::SessionSet;
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::time::{Instant, Now};
 
@@ -40,6 +41,13 @@ pub trait Leading: Send {
     /// The sessions that may hold leases in the group.
     fn admitted_sessions(&self) -> Vec<SessionId> {
         Vec::new()
+    }
+    /// Proposes to record the ended sessions that the group has missed.
+    ///
+    /// # Errors
+    /// When the state cannot be read.
+    fn record_ends(&mut self, _state: &dyn KvRead, _ended: &SessionSet) -> Result<(), KvError> {
+        Ok(())
     }
     /// The next output, if any.
     fn poll_output(&mut self) -> Option<Output>;

@@ -17,6 +17,7 @@ use polyfs_schema::ids::{GroupId, SessionId};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::request::{DataQuery, Leadership};
+use polyfs_schema::session_ends::SessionSet;
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::split::Split;
 use polyfs_schema::stored::Stored;
@@ -100,6 +101,10 @@ impl Leading for Leader {
 
     fn is_outlived(&self, state: &dyn KvRead) -> Result<bool, KvError> {
         Self::is_outlived(self, state)
+    }
+
+    fn record_ends(&mut self, state: &dyn KvRead, ended: &SessionSet) -> Result<(), KvError> {
+        Self::record_ends(self, state, ended)
     }
 
     fn admitted_sessions(&self) -> Vec<SessionId> {

@@ -379,7 +379,9 @@ impl<R: Runtime> Replica<R> {
         self.raft().runtime_config().elect(false);
     }
 
-    pub(super) fn is_broken(&self) -> bool {
+    /// Whether it has been taken out of service.
+    #[must_use]
+    pub fn is_broken(&self) -> bool {
         self.broken.load(Ordering::Acquire)
     }
 

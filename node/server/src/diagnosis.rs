@@ -31,7 +31,8 @@ pub(crate) async fn respond<R: Runtime>(
         }
     }
     let round_trips = join_all(pings).await.into_iter().collect();
-    let quorums = quorums(&master);
+    // Callers take the quorums from a call without probes, and they cost a survey of all regions.
+    let quorums = probe.is_empty().then(|| quorums(&master)).flatten();
     Reply::Diagnosis(Box::new(Diagnosis {
         clock: context.runtime().now().wall,
         machine: context.runtime().net().machine_id(),
@@ -49,7 +50,8 @@ async fn ping<R: Runtime>(context: &Context<R>, peer: NodeId) -> (NodeId, Option
         let conn = context.links().reach(peer).await?;
         for _ in 0..PINGS {
             let sent = context.runtime().now().mono;
-            conn.call(Call::Members, vec![]).await.ok()?;
+            // Every release serves this call, at a cost that does not grow with its regions.
+            conn.call(Call::Scrub { begin: false }, vec![]).await.ok()?;
             times.push(context.runtime().now().mono.since(sent));
         }
         Some(())

@@ -14,6 +14,7 @@ mod chunk_reads;
 mod disk_space;
 mod load;
 mod reads;
+mod session_gate;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -44,14 +45,17 @@ use polyfs_schema::level::Level;
 use polyfs_schema::limits::{LEASE_TERM, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
 use polyfs_schema::request::{Answer, Assertion, Leadership, Refusal, Request, Space};
 use polyfs_schema::security::Rights;
+use polyfs_schema::session_ends::{FenceReport, SessionSet};
 use polyfs_schema::time::Instant;
 
 pub(crate) use self::all_of::AllOf;
 use self::load::Load;
 use self::reads::Reads;
+use self::session_gate::SessionGate;
 use crate::node_metrics::NodeMetrics;
 use crate::quotas::Quotas;
 use crate::router::Router;
+use crate::session_fence::SessionFence;
 
 /// The most pending requests of one group. Further ones are refused.
 const PENDING_REQUESTS_MAX: usize = 4096;
@@ -105,6 +109,7 @@ pub(crate) struct GroupServices<R: Runtime> {
     pub(crate) full_nodes: Arc<FullNodes>,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) router: Router<R>,
+    pub(crate) fence: Arc<SessionFence>,
     pub(crate) metrics: Arc<NodeMetrics>,
 }
 
@@ -121,6 +126,7 @@ struct Shared<R: Runtime> {
     /// The number of requests that wait for the disk.
     fetching: AtomicUsize,
     load: Mutex<Load>,
+    gate: Arc<SessionGate>,
     metrics: Arc<NodeMetrics>,
     /// When the last request arrived, or the leader's state machine was created.
     last_request: Arc<Mutex<Option<Instant>>>,
@@ -150,7 +156,9 @@ impl<R: Runtime> Group<R> {
             quotas,
             router,
             metrics,
+            fence,
         } = services;
+        let gate = SessionGate::new(fence);
         let (inbox, events) = mpsc::unbounded();
         let last_request = Arc::default();
         let driver = Driver {
@@ -165,6 +173,7 @@ impl<R: Runtime> Group<R> {
             metrics: Arc::clone(&metrics),
             inbox: inbox.clone(),
             leading: None,
+            gate: Arc::clone(&gate),
             term: 0,
             led_since: Instant::default(),
             last_request: Arc::clone(&last_request),
@@ -182,6 +191,7 @@ impl<R: Runtime> Group<R> {
             inbox,
             fetching: AtomicUsize::new(0),
             load: Mutex::default(),
+            gate,
             metrics,
             last_request,
         });
@@ -207,6 +217,10 @@ impl<R: Runtime> Group<R> {
         payload: Bytes,
         answer: Answerer,
     ) {
+        // Followers serve reads too.
+        if rights.is_some() && self.shared.gate.refuses(request.header.session) {
+            return refuse_request(answer, Refusal::SessionEnded);
+        }
         self.load().note(&request.body);
         let answer = self.shared.metrics.timed(&request.body, &payload, answer);
         *self.shared.last_request.lock() = Some(self.shared.runtime.now().mono);
@@ -249,6 +263,11 @@ impl<R: Runtime> Group<R> {
         self.send(Event::SessionOver { session });
     }
 
+    /// The replica's part in ending sessions that the node already refuses.
+    pub(crate) fn fence_report(&self, ended: &SessionSet) -> Option<FenceReport> {
+        self.shared.gate.report(self.replica(), ended)
+    }
+
     /// The region's load.
     pub(crate) fn load(&self) -> MutexGuard<'_, Load> {
         self.shared.load.lock()
@@ -270,6 +289,10 @@ impl<R: Runtime> Group<R> {
             refuse(unsent.into_inner(), Refused::Stopping);
         }
     }
+}
+
+fn refuse_request(answer: Answerer, refusal: Refusal) {
+    answer(Reply::Answer(Answer::Refused(refusal)), Bytes::new());
 }
 
 /// Refuses an event that will not be handled.
@@ -298,6 +321,7 @@ struct Driver<R: Runtime> {
     metrics: Arc<NodeMetrics>,
     inbox: mpsc::UnboundedSender<Event>,
     leading: Option<Box<dyn Leading>>,
+    gate: Arc<SessionGate>,
     /// The term of `leading`. `led_since` is when it last started or woke.
     term: u64,
     led_since: Instant,
@@ -483,6 +507,10 @@ impl<R: Runtime> Driver<R> {
                 Ok(mut leading) => {
                     if let Some(leading) = &mut leading {
                         leading.set_quotas(self.quotas.clone());
+                        if term != self.term {
+                            self.gate.begin_term(&self.links);
+                        }
+                        self.gate.set_idle(Some(term));
                     }
                     self.leadership += 1;
                     self.leading = leading;
@@ -521,15 +549,13 @@ impl<R: Runtime> Driver<R> {
 
     fn end_leadership(&mut self, refusal: &Refusal) {
         self.leading = None;
+        self.gate.set_idle(None);
         self.leadership += 1;
         self.proposals.clear();
         self.reads = Reads::default();
         for (_, answer) in std::mem::take(&mut self.askers) {
             // A proposal may still commit. The client retries with the same slot and sequence number (P6).
-            answer(
-                Reply::Answer(Answer::Refused(refusal.clone())),
-                Bytes::new(),
-            );
+            refuse_request(answer, refusal.clone());
         }
     }
 
@@ -541,11 +567,13 @@ impl<R: Runtime> Driver<R> {
         for event in events {
             match event {
                 Event::Request(pending) => {
+                    let Some(pending) = session_gate::pass(self, pending) else {
+                        continue;
+                    };
                     let (request, payload) = (pending.request, pending.payload);
                     let answer = pending.answer;
                     if let Some(refusal) = self.refusal_for_space(&request) {
-                        let refusal = Answer::Refused(refusal);
-                        answer(Reply::Answer(refusal), Bytes::new());
+                        refuse_request(answer, refusal);
                     } else if let Some(asker) = self.admit(answer) {
                         fetched.extend(pending.fetched);
                         inputs.push(Input::request(asker, pending.rights, request, payload));
@@ -600,7 +628,7 @@ impl<R: Runtime> Driver<R> {
             self.askers.insert(asker, answer);
             return Some(asker);
         };
-        answer(Reply::Answer(Answer::Refused(refusal)), Bytes::new());
+        refuse_request(answer, refusal);
         None
     }
 
@@ -624,6 +652,16 @@ impl<R: Runtime> Driver<R> {
                 leading.handle_input(now, state, input)?;
                 outputs.extend(std::iter::from_fn(|| leading.poll_output()));
             }
+            // Missed ends share a commit that is needed anyway.
+            if level >= Level::OPERATIONS
+                && outputs
+                    .iter()
+                    .any(|it| matches!(it, Output::Propose { .. }))
+                && let Some(ended) = self.gate.take_new_ends()
+            {
+                leading.record_ends(state, &ended)?;
+                outputs.extend(std::iter::from_fn(|| leading.poll_output()));
+            }
             Ok(true)
         })?;
         if !goes_on {
@@ -642,6 +680,8 @@ impl<R: Runtime> Driver<R> {
         }
         self.propose();
         self.read_round(now.mono);
+        self.gate
+            .set_idle(self.askers.is_empty().then_some(self.term));
         Ok(())
     }
 
@@ -731,7 +771,8 @@ impl<R: Runtime> Driver<R> {
         let (tokens, commands): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.proposals).into_iter().unzip();
         let (raft, inbox) = (self.replica.raft(), self.inbox.clone());
-        let leadership = self.leadership;
+        let (leadership, gate) = (self.leadership, Arc::clone(&self.gate));
+        gate.begin_proposal();
         self.runtime.spawn(async move {
             let mut tokens = tokens.into_iter();
             if let Ok(mut results) = raft.client_write_many(commands).await {
@@ -746,6 +787,7 @@ impl<R: Runtime> Driver<R> {
                     let _ = inbox.unbounded_send(Event::Input { leadership, input });
                 }
             }
+            gate.end_proposal();
             for token in tokens {
                 let input = Input::Unknown { token };
                 let _ = inbox.unbounded_send(Event::Input { leadership, input });

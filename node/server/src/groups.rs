@@ -19,9 +19,11 @@ use polyfs_schema::ids::{Epoch, GroupId, NodeId, ReplicaId, SessionId};
 use polyfs_schema::lease::LeaseFrame;
 use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, Assertion, Refusal, Request, Space};
+use polyfs_schema::session_ends::{FenceReport, SessionSet};
 
 use crate::context::Context;
 use crate::group::{AllOf, Group};
+use crate::session_fence::SessionFence;
 
 /// The leader's report on its group; `None` if this replica does not lead.
 pub(crate) fn leader_report<R: Runtime>(replica: &Replica<R>) -> Option<LeaderReport> {
@@ -74,6 +76,7 @@ pub(crate) struct Groups<R: Runtime> {
     table: Mutex<SortedMap<GroupId, Group<R>>>,
     /// The groups for which a directive, a split or a deletion is running.
     busy: Mutex<BTreeSet<GroupId>>,
+    fence: Arc<SessionFence>,
 }
 
 impl<R: Runtime> Groups<R> {
@@ -82,6 +85,7 @@ impl<R: Runtime> Groups<R> {
             context: Arc::clone(context),
             table: Mutex::default(),
             busy: Mutex::default(),
+            fence: Arc::default(),
         })
     }
 
@@ -170,6 +174,22 @@ impl<R: Runtime> Groups<R> {
             let assertion = frame.assertions.iter().find(of_it).cloned();
             group.renew(frame.session, frame.renewal, assertion, Box::new(part));
         }
+    }
+
+    /// The ended sessions that all groups refuse.
+    pub(crate) fn fence(&self) -> &Arc<SessionFence> {
+        &self.fence
+    }
+
+    /// Refuses these sessions from now on, and then reports on the replicas of `groups`. It wakes none (P18).
+    pub(crate) fn fence_sessions(
+        &self,
+        ended: &SessionSet,
+        groups: &[GroupId],
+    ) -> Vec<FenceReport> {
+        self.fence.learn(ended);
+        let report = |id: &GroupId| self.group(*id)?.fence_report(ended);
+        groups.iter().filter_map(report).collect()
     }
 
     /// Reports ended sessions to a region led here. Returns those that the region has recorded as ended, which also

@@ -116,6 +116,7 @@ impl<R: Runtime> Parts<R> {
             full_nodes: Arc::clone(&full_nodes),
             quotas: Arc::clone(&quotas),
             router: router.clone(),
+            fence: Arc::clone(groups.fence()),
             metrics: Arc::clone(&metrics),
         };
         let marks = ReplicaMarks::new(&context, &groups, found);
@@ -161,7 +162,7 @@ impl<R: Runtime> Parts<R> {
             &shard_reporter,
             &leader,
         );
-        let ends = SessionEnds::new(&context, &groups, &master_client, &leader);
+        let ends = SessionEnds::new(&leader);
         Self {
             shards: ShardService::new(&context, &groups, &router, &shard_store),
             pulses: CoalescedHeartbeats::new(&context, &groups),
@@ -300,7 +301,7 @@ impl<R: Runtime> Parts<R> {
             shard_reporter,
             &leader,
         );
-        let ends = SessionEnds::new(context, groups, master_client, &leader);
+        let ends = SessionEnds::new(&leader);
         Master::new(context, groups, &leader, &controller, &ends)
     }
 }

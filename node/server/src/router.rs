@@ -34,6 +34,7 @@ use polyfs_schema::volume::VolumeOp;
 use crate::context::Context;
 use crate::groups::Groups;
 use crate::master_client::MasterClient;
+use crate::visit_pacer::VisitPacer;
 
 /// The attempts for one request.
 const TRIES: u32 = 4;
@@ -45,6 +46,11 @@ const READ_DEADLINE: core::time::Duration = core::time::Duration::from_secs(4);
 
 /// How long a list of members may show that a block has no removed holder. It bounds the load on the master in an outage.
 const MEMBERS_AGE_MAX: core::time::Duration = core::time::Duration::from_secs(1);
+
+/// The regions that the master's sweeps wake per second.
+const SWEEP_RATE: u32 = 40;
+/// The regions that one node's deletions of chunks wake per second.
+const DELETE_RATE: u32 = 64;
 
 /// The cluster's members at some time.
 type Members = (Instant, Vec<NodeId>);
@@ -58,6 +64,10 @@ pub struct Router<R: Runtime> {
     shards: ShardClient<R>,
     lines: Arc<Mutex<Vec<RegionLine>>>,
     members: Arc<Mutex<Option<Members>>>,
+    sweeps: Arc<VisitPacer>,
+    deletes: Arc<VisitPacer>,
+    /// A failed request fetches the map only from this time on, so that many failures share one fetch.
+    next_refresh: Arc<Mutex<Instant>>,
 }
 
 impl<R: Runtime> Router<R> {
@@ -74,6 +84,9 @@ impl<R: Runtime> Router<R> {
             shards,
             lines: Arc::default(),
             members: Arc::default(),
+            sweeps: Arc::new(VisitPacer::new(SWEEP_RATE)),
+            deletes: Arc::new(VisitPacer::new(DELETE_RATE)),
+            next_refresh: Arc::default(),
         }
     }
 
@@ -219,6 +232,7 @@ impl<R: Runtime> Router<R> {
         space: Space,
         op: VolumeOp,
     ) -> Option<(MetaReply, Places)> {
+        self.pace(&self.sweeps, space, op.place).await?;
         let body = |_| RequestBody::MetaOp(MetaOp::Volume(op.clone()));
         match self.ask(space, op.place, body).await? {
             (Answer::Meta(Ok(reply)), held) => Some((reply, held)),
@@ -257,6 +271,7 @@ impl<R: Runtime> Router<R> {
     /// Handles the part that belonged to one region when it was looked up.
     async fn delete_together(&self, mut left: Vec<ChunkName>, eras: &[VolumeEra]) -> Option<()> {
         while let Some(first) = left.first() {
+            self.pace(&self.deletes, Space::Data, first.place()).await?;
             let body = |held: Places| {
                 let here = left.iter().filter(|chunk| held.contains(chunk.place()));
                 RequestBody::DataOp(DataOp::delete(here.copied().collect(), eras))
@@ -312,11 +327,7 @@ impl<R: Runtime> Router<R> {
                 }
                 Some(Answer::Refused(Refusal::Busy)) => self.context.runtime().sleep(PAUSE).await,
                 Some(Answer::Refused(_)) | None => {
-                    // In the background, since the master may have failed with that leader.
-                    let router = self.clone();
-                    self.context
-                        .runtime()
-                        .spawn(async move { router.fetch().await });
+                    self.refresh();
                     self.context.runtime().sleep(PAUSE).await;
                 }
                 Some(answer) => return Some((answer, payload?, line.places)),
@@ -418,6 +429,27 @@ impl<R: Runtime> Router<R> {
             if line.group == of.group {
                 line.leader = Some(node);
             }
+        }
+    }
+
+    /// Waits until background work may wake the region that holds a place.
+    async fn pace(&self, pacer: &VisitPacer, space: Space, place: Place) -> Option<()> {
+        let (group, runtime) = (self.line(space, place).await?.group, self.context.runtime());
+        let wait = pacer.reserve(runtime.now().mono, group);
+        if !wait.is_zero() {
+            self.context.until_stopped(runtime.sleep(wait)).await?;
+        }
+        Some(())
+    }
+
+    /// Fetches the map in the background, since the master may have failed together with a region's leader.
+    fn refresh(&self) {
+        let runtime = self.context.runtime();
+        let (now, mut next) = (runtime.now().mono, self.next_refresh.lock());
+        if now >= *next {
+            *next = now + PAUSE;
+            let router = self.clone();
+            runtime.spawn(async move { router.fetch().await });
         }
     }
 

@@ -27,6 +27,7 @@ use crate::admission::Admission;
 use crate::compare;
 use crate::gateway::{Gateway, TokenCall};
 use crate::heartbeat::Heartbeat;
+use crate::master::ended_sessions;
 use crate::master_client::HeartbeatExtras;
 use crate::node::Node;
 use crate::rollback::quarantine;
@@ -280,6 +281,8 @@ impl<R: Runtime> Server<R> {
             | Call::HeartbeatWithShortage(..)
             | Call::Direct(_)
             | Call::SealPlan(_)
+            | Call::FenceSessions { .. }
+            | Call::EndedSessions { .. }
             | Call::EndSessions { .. } => {
                 self.cluster_call(from, id, body);
             }
@@ -353,6 +356,13 @@ impl<R: Runtime> Server<R> {
             Call::Direct(directives) => {
                 self.node.parts.directives.receive(directives);
                 Reply::Directed
+            }
+            Call::FenceSessions { ended, groups } => {
+                Reply::SessionsFenced(self.node.parts.groups.fence_sessions(&ended, &groups))
+            }
+            Call::EndedSessions { may_forward } => {
+                let master = Arc::clone(self.node.parts.master.leader());
+                return self.reply_later(from, id, ended_sessions::respond(master, may_forward));
             }
             Call::EndSessions {
                 group,

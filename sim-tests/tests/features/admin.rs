@@ -13,7 +13,7 @@ use polyfs_master::tolerance::Tolerance;
 use polyfs_net::wire::Reply;
 use polyfs_region::audit::Finding;
 use polyfs_runtime_sim::{SimRuntime, World};
-use polyfs_schema::ids::{Renewal, SessionId, VolumeId};
+use polyfs_schema::ids::{NodeId, Renewal, SessionId, VolumeId};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::place::Place;
 use polyfs_schema::request::{self, Aside, Header, RequestBody, Space};
@@ -82,6 +82,25 @@ impl Admin {
         let answer = self.retry("order", order.clone(), send).await;
         tracing::info!("{order:?}: {answer:?}");
         answer
+    }
+
+    /// A node's response to one request; `None` if there is none in time.
+    pub(super) async fn request_once(
+        &self,
+        node: NodeId,
+        request: request::Request,
+    ) -> Option<request::Answer> {
+        let process = self.process.borrow().clone();
+        let send = move |access: Access<SimRuntime>| async move {
+            match access
+                .request_once(node, request, Duration::from_secs(1))
+                .await
+            {
+                Some((Reply::Answer(answer), _)) => Some(answer),
+                _ => None,
+            }
+        };
+        process.run(send).await
     }
 
     /// What `polyfs status` shows.

@@ -112,6 +112,7 @@ async fn replace(
     (cluster.journal).mark_if(stats.queued > 0, "writer fenced with deferred changes");
     let mut snapshots = Vec::from_iter(outage::maybe_snapshot(workload, volume).await);
     let successor = workload.new_mount(volume, Mode::Write).await;
+    super::session_ends::probe(&cluster).await;
     let first_sight = workload.verify_through(&successor, volume).await;
     workload.volume(volume).mount = Some(successor);
     let edits = vec![Edit::Write(OVERWRITE_OFFSET, cluster.bytes(1..3_000))];

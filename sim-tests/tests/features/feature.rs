@@ -165,6 +165,7 @@ pub(super) const MARKS: &Table = &[
             "unequal disks filled",
         ],
     ),
+    ("session ends", &["session fenced lazily"]),
     ("forwarding", &["payload forwarded"]),
     (
         "splits",

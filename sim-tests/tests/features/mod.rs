@@ -31,6 +31,7 @@ mod recovery;
 mod run;
 mod scratch;
 mod scripted;
+mod session_ends;
 mod unequal_disks;
 mod walk;
 mod workload;

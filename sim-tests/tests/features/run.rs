@@ -146,12 +146,14 @@ async fn phases(workload: &mut Workload) {
     let cluster = Rc::clone(&workload.cluster);
     populate(workload).await;
     work(workload).await;
+    super::session_ends::probe(&cluster).await;
     let is_recovered = cluster.has(Feature::Recover) && recovery::lose_quorum(workload).await;
     if !is_recovered {
         if cluster.has(Feature::UnequalDisks) {
             unequal_disks::fill(workload).await;
         }
         restart_and_verify(workload).await;
+        super::session_ends::probe(&cluster).await;
         super::attribution::check(&cluster).await;
     }
     if cluster.one_in(2) {

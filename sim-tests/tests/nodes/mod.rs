@@ -37,6 +37,7 @@ mod replica_reads;
 mod rmdir;
 mod rollback;
 mod sealed_blocks;
+mod session_ends;
 mod shards;
 mod shutdown;
 mod snapshot_space;

@@ -17,6 +17,8 @@ use super::catalog::SnapshotCatalog;
 const TEMPORARY_LIFE: Duration = Duration::from_secs(20);
 /// A sweep visits every region, so the temporary snapshots of this period share one.
 const SWEEP_DELAY: Duration = Duration::from_secs(20);
+/// The same for each region, if that is longer. Such sweeps then run for about a tenth of the time.
+const SWEEP_DELAY_PER_REGION: Duration = Duration::from_millis(250);
 /// Bounds the size of a sweep's log entries.
 const VOLUMES_PER_SWEEP: usize = 32;
 
@@ -94,9 +96,15 @@ impl OldSweep {
 pub struct Cleanup {
     unheld_since: SortedMap<VolumeEra, Instant>,
     unswept_since: SortedMap<VolumeId, Instant>,
+    regions: u32,
 }
 
 impl Cleanup {
+    /// Sets the number of regions that a sweep visits.
+    pub fn set_regions(&mut self, regions: usize) {
+        self.regions = u32::try_from(regions).unwrap_or(u32::MAX);
+    }
+
     /// The removals of abandoned temporary snapshots. Call it about once a second.
     pub fn expired(&mut self, now: Instant, catalog: &SnapshotCatalog) -> Vec<SnapshotEntry> {
         let unheld = catalog
@@ -123,9 +131,10 @@ impl Cleanup {
             .iter()
             .map(|(volume, since)| (*since, *volume))
             .collect();
+        let delay = SWEEP_DELAY.max(SWEEP_DELAY_PER_REGION * self.regions);
         let is_due = |(since, volume): &(Instant, VolumeId)| {
             let table = catalog.table(*volume);
-            table.urgent > table.swept || now.since(*since) >= SWEEP_DELAY
+            table.urgent > table.swept || now.since(*since) >= delay
         };
         if !waiting.iter().any(is_due) {
             return None;

@@ -57,10 +57,12 @@ mod views;
 use alloc::sync::Arc;
 use core::time::Duration;
 
+use polyfs_schema::command::CommandBody;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::level::Level;
-use polyfs_schema::request::{DataQuery, LogPosition};
+use polyfs_schema::request::{DataQuery, LogPosition, MetaOp};
+use polyfs_schema::session_ends::SessionSet;
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::volume::QuotaSource;
@@ -69,9 +71,10 @@ pub use self::env::Config;
 use self::env::Env;
 use self::leases::context::LeaseParts;
 use self::parts::Parts;
+use self::pending::Job;
 use self::port::{Input, Output, Token};
 use self::reclaim::Reclaim;
-use crate::record;
+use crate::{lazy_ends, record};
 
 /// The leader of one region. After each input the driver drains the outputs and rearms its timer.
 #[derive(Debug)]
@@ -167,6 +170,22 @@ impl Leader {
     /// The sessions that may hold leases here, for which the next leader will wait.
     pub fn admitted_sessions(&self) -> impl Iterator<Item = SessionId> {
         self.leases.admitted_sessions()
+    }
+
+    /// Proposes to record those of the ended sessions that the region has missed (P18). It needs level 9.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub fn record_ends(&mut self, state: &dyn KvRead, ended: &SessionSet) -> Result<(), KvError> {
+        /// Bounds the entry. The next end brings the rest.
+        const RANGES_MAX: usize = 1024;
+        let mut missed = lazy_ends::unrecorded(state, ended)?.ranges().to_vec();
+        missed.truncate(RANGES_MAX);
+        if !missed.is_empty() {
+            let op = MetaOp::EndSessions(SessionSet::of_ranges(missed));
+            self.env.propose_own(Job::Unawaited, CommandBody::Meta(op));
+        }
+        Ok(())
     }
 
     /// The sessions whose reassertions it still waits for.

@@ -72,6 +72,8 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         | Call::SealPlan(_)
         | Call::MountReports
         | Call::EndSessions { .. }
+        | Call::FenceSessions { .. }
+        | Call::EndedSessions { .. }
         | Call::Scrub { .. }
         | Call::Diagnose { .. }
         | Call::Fork { .. }

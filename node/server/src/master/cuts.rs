@@ -32,6 +32,11 @@ impl Cuts {
         self.closed.insert(session);
     }
 
+    /// Whether this master has seen the session's mount close it.
+    pub(super) fn is_closed(&self, session: SessionId) -> bool {
+        self.closed.contains(&session)
+    }
+
     /// Drops abandoned snapshots. Returns the entries that abort them, and those of earlier masters.
     pub(super) fn expire(&mut self, now: Instant, state: &MasterState) -> Vec<SnapshotEntry> {
         self.running

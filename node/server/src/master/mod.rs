@@ -6,6 +6,7 @@
 mod clone_copier;
 pub(crate) mod controller;
 mod cuts;
+pub(crate) mod ended_sessions;
 mod hosts;
 pub(crate) mod leader;
 mod mirrors;
@@ -89,6 +90,9 @@ impl<R: Runtime> Master<R> {
         self.context.spawn(Arc::clone(&self.controller).run());
         self.context
             .spawn(volumes::maintain(Arc::clone(&self.leader)));
+        self.context.spawn(Arc::clone(&self.ends).run());
+        self.context
+            .spawn(ended_sessions::run(Arc::clone(&self.leader)));
     }
 
     /// The state that the services share.
@@ -418,19 +422,14 @@ impl<R: Runtime> Master<R> {
     async fn end(self: &Arc<Self>, session: SessionId) -> Option<()> {
         self.leader.propose(Entry::EndSession { session }).await?;
         self.leader.stop_renewing(session);
-        let ends = Arc::clone(&self.ends);
-        self.context
-            .runtime()
-            .spawn(async move { ends.propagate().await });
+        self.ends.notify();
         Some(())
     }
 
     async fn expire_sessions(self: Arc<Self>) {
         while !self.context.is_stopped() {
             self.context.runtime().rest(CHECK_INTERVAL).await;
-            if self.end_expired(None).await.is_some() {
-                self.ends.propagate().await;
-            }
+            self.end_expired(None).await;
         }
     }
 

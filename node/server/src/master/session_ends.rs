@@ -1,120 +1,168 @@
-//! Makes every region record the end of a session, and then lets group 0 forget the session.
+//! Makes every region refuse the ended sessions, and then lets group 0 forget them (P18).
+//!
+//! The rules are in [`polyfs_master::session_ends`].
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::future::join_all;
+use openraft_rt::AsyncRuntime as _;
+use polyfs_master::controller::Liveness;
 use polyfs_master::entry::Entry;
+use polyfs_master::session_ends::{self, Target};
+use polyfs_master::state::{MasterState, writers};
+use polyfs_net::notify::Notify;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
-use polyfs_schema::ids::{Epoch, GroupId, SessionId};
+use polyfs_schema::ids::{Epoch, GroupId, NodeId, SessionId};
+use polyfs_schema::level::Level;
+use polyfs_schema::session_ends::{FenceReport, SessionSet};
+use polyfs_schema::volume::Phase;
 
-use crate::context::Context;
-use crate::groups::Groups;
+use crate::master::cuts::Cuts;
 use crate::master::leader::MasterLeader;
-use crate::master::term_state::TermState;
-use crate::master_client::MasterClient;
 
-/// The most ended sessions in one message to a region.
-const ENDS_AT_ONCE: usize = 256;
+/// The time between passes while no further session ends.
+const INTERVAL: Duration = Duration::from_millis(400);
+/// The sessions that end within this time after a pass share the next.
+const PAUSE: Duration = Duration::from_millis(100);
 
-/// Notifies the regions of ended sessions.
+/// Notifies the nodes and regions of ended sessions.
 pub(crate) struct SessionEnds<R: Runtime> {
-    context: Arc<Context<R>>,
-    groups: Arc<Groups<R>>,
-    master_client: Arc<MasterClient<R>>,
     leader: Arc<MasterLeader<R>>,
+    has_ended: Notify,
 }
 
 impl<R: Runtime> SessionEnds<R> {
-    pub(crate) fn new(
-        context: &Arc<Context<R>>,
-        groups: &Arc<Groups<R>>,
-        master_client: &Arc<MasterClient<R>>,
-        leader: &Arc<MasterLeader<R>>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(leader: &Arc<MasterLeader<R>>) -> Arc<Self> {
         Arc::new(Self {
-            context: Arc::clone(context),
-            groups: Arc::clone(groups),
-            master_client: Arc::clone(master_client),
             leader: Arc::clone(leader),
+            has_ended: Notify::default(),
         })
     }
 
-    /// Notifies every region of the ended sessions, and lets group 0 forget those that all regions have recorded.
-    pub(super) async fn propagate(self: &Arc<Self>) {
-        let Some(state) = self.leader.state() else {
-            return;
-        };
-        let ended = state.sessions.iter().filter(|(_, session)| session.ended);
-        let ended: Vec<SessionId> = ended.map(|(id, _)| *id).collect();
-        if ended.is_empty() {
-            return;
-        }
-        let regions = state
-            .groups
-            .iter()
-            .filter(|(_, group)| group.region.is_some());
-        let regions: Vec<_> = regions.map(|(id, group)| (*id, group.epoch)).collect();
-        let notified = regions
-            .iter()
-            .map(|region| self.notify_region(*region, &ended));
-        futures::future::join_all(notified).await;
-        let done = self.leader.with_term(|term_state, _| {
-            let everywhere = |session: &&SessionId| {
-                let over_at = term_state.over_at.get(session);
-                over_at.is_some_and(|at| regions.iter().all(|(group, _)| at.contains(group)))
-            };
-            let done: Vec<SessionId> = ended.iter().filter(everywhere).copied().collect();
-            for session in &done {
-                term_state.over_at.remove(session);
+    /// The end of a session was applied.
+    pub(super) fn notify(&self) {
+        self.has_ended.notify();
+    }
+
+    /// Runs one pass at a time, until the node stops.
+    pub(super) async fn run(self: Arc<Self>) {
+        let context = self.leader.context();
+        while !context.is_stopped() {
+            R::Async::select2(context.runtime().rest(INTERVAL), self.has_ended.notified()).await;
+            if self.pass().await == Some(true) {
+                context.runtime().sleep(PAUSE).await;
             }
-            done
-        });
-        for session in done.unwrap_or_default() {
-            self.leader.propose(Entry::ForgetSession { session }).await;
         }
     }
 
-    async fn notify_region(&self, (group, epoch): (GroupId, Epoch), ended: &[SessionId]) {
-        let not_yet_recorded = |term_state: &mut TermState, _| {
-            let is_over = |session: &&SessionId| {
-                let at = term_state.over_at.get(session);
-                at.is_some_and(|at| at.contains(&group))
-            };
-            let left = ended.iter().filter(|session| !is_over(session));
-            // Sessions that another region has yet to record do not delay later ones here.
-            left.copied().take(ENDS_AT_ONCE).collect::<Vec<_>>()
+    /// Returns whether any session was ending; `None` if this node is not the master.
+    async fn pass(&self) -> Option<bool> {
+        // Only the master decodes the state.
+        self.leader.with_term(|_, _| ())?;
+        let state = self.leader.state()?;
+        self.leader.with_term(|it, _| it.ends.follow(&state))?;
+        let targets = match state.level >= Level::OPERATIONS {
+            true => self.survey(&state).await?,
+            false => self.all_open_regions()?,
         };
-        let Some(sessions) = self
-            .leader
-            .with_term(not_yet_recorded)
-            .filter(|left| !left.is_empty())
-        else {
-            return;
+        let due = self.leader.with_term(|it, now| {
+            let is_urgent = is_urgent(&state, &it.cuts);
+            it.ends.pace(now.mono, &state, targets, is_urgent)
+        })?;
+        let mut calls = Vec::new();
+        for (target, sessions) in due {
+            calls.push(self.notify_region(target, state.groups[&target.group].epoch, sessions));
+        }
+        join_all(calls).await;
+        for session in self.leader.with_term(|it, _| it.ends.forgettable())? {
+            self.leader
+                .propose(Entry::ForgetSession { session })
+                .await?;
+        }
+        Some(state.sessions.values().any(|it| it.ended))
+    }
+
+    /// Makes the nodes refuse the ended sessions. Returns the regions for which that is not enough.
+    async fn survey(&self, state: &MasterState) -> Option<Vec<Target>> {
+        let nodes = self.leader.with_term(|it, now| {
+            let mut nodes = it.ends.survey(state);
+            // An unreachable node would delay each pass by a timeout.
+            if !nodes.is_empty() && it.controller.can_judge(now.mono, state) {
+                nodes
+                    .retain(|(node, _)| it.controller.liveness(now.mono, *node) == Liveness::Alive);
+            }
+            nodes
+        })?;
+        let ended = session_ends::ended(state);
+        let mut calls = Vec::new();
+        for (node, groups) in nodes {
+            calls.push(self.fence_node(node, ended.clone(), groups));
+        }
+        let responses: Vec<_> = join_all(calls).await.into_iter().flatten().collect();
+        self.leader
+            .with_term(|it, _| it.ends.on_reports(state, &responses))
+    }
+
+    async fn fence_node(
+        &self,
+        node: NodeId,
+        ended: SessionSet,
+        groups: Vec<GroupId>,
+    ) -> Option<(NodeId, Vec<FenceReport>)> {
+        if node == self.leader.context.identity().node {
+            return Some((node, self.leader.groups.fence_sessions(&ended, &groups)));
+        }
+        let call = Call::FenceSessions { ended, groups };
+        match self.leader.client().ask_node(node, call).await? {
+            Reply::SessionsFenced(reports) => Some((node, reports)),
+            _ => None,
+        }
+    }
+
+    /// Below level 9 a node may run an earlier release, which trusts only a region's log.
+    fn all_open_regions(&self) -> Option<Vec<Target>> {
+        let target = |group| {
+            let reported = self.leader.reported_leader(group);
+            Some(Target {
+                group,
+                node: reported.or_else(|| self.leader.groups.leader_of(group))?,
+                is_awake: false,
+            })
         };
-        let Some(node) = self
-            .leader
-            .reported_leader(group)
-            .or_else(|| self.groups.leader_of(group))
-        else {
-            return;
-        };
-        let over = if node == self.context.identity().node {
-            self.groups.end_sessions(group, epoch, &sessions)
+        let open = self.leader.with_term(|it, _| it.ends.open_regions())?;
+        Some(open.into_iter().filter_map(target).collect())
+    }
+
+    async fn notify_region(&self, target: Target, epoch: Epoch, sessions: Vec<SessionId>) {
+        let Target { group, node, .. } = target;
+        tracing::debug!(%group, ?sessions, "ending sessions in a region");
+        let over = if node == self.leader.context.identity().node {
+            self.leader.groups.end_sessions(group, epoch, &sessions)
         } else {
             let call = Call::EndSessions {
                 group,
                 epoch,
                 sessions,
             };
-            match self.master_client.ask_node(node, call).await {
+            match self.leader.client().ask_node(node, call).await {
                 Some(Reply::SessionsOver(over)) => over,
                 _ => return,
             }
         };
-        self.leader.with_term(|term_state, _| {
-            for session in over {
-                term_state.over_at.entry(session).or_default().insert(group);
-            }
-        });
+        self.leader
+            .with_term(|it, _| it.ends.on_recorded(group, &over));
     }
+}
+
+/// Whether a client may be waiting. After a clean unmount, only a successor or a purge does.
+fn is_urgent(state: &MasterState, cuts: &Cuts) -> bool {
+    let mut ended = state.sessions.iter().filter(|(_, it)| it.ended);
+    ended.any(|(id, session)| {
+        let volume = state.catalog.get(session.volume);
+        !cuts.is_closed(*id)
+            || writers::is_exclusive(state, session.volume)
+            || volume.is_some_and(|it| it.phase != Phase::Ready)
+    })
 }

@@ -54,6 +54,7 @@ impl Cleaner {
             drop(propose(master, entry).await?);
         }
         if self.sweep.is_none() {
+            self.timers.set_regions(state.groups.len());
             self.sweep = self.timers.next_sweep(now, &state.snapshots);
         }
         let sweep = self.sweep.as_mut()?;

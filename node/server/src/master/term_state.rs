@@ -1,17 +1,16 @@
 //! The volatile state of one master. Nothing here is replicated: each master rebuilds it from heartbeats.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use polyfs_collections::SortedMap;
 use polyfs_master::controller::{Controller, Liveness};
 use polyfs_master::mirrors::MirrorLocks;
 use polyfs_master::peers::PeerIndex;
+use polyfs_master::session_ends::EndTracker;
 use polyfs_master::shards::ShardLedger;
 use polyfs_master::state::MasterState;
 use polyfs_master::status::Vitals;
 use polyfs_master::status::is_low_on_space;
-use polyfs_schema::ids::{GroupId, NodeId, SessionId};
+use polyfs_schema::ids::NodeId;
 use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::vfs::FsStats;
 
@@ -31,8 +30,7 @@ pub(crate) struct TermState {
     pub(crate) volumes: VolumeView,
     pub(crate) shards: ShardLedger,
     pub(crate) cuts: Cuts,
-    /// The regions that have recorded the end of each session.
-    pub(super) over_at: SortedMap<SessionId, BTreeSet<GroupId>>,
+    pub(super) ends: EndTracker,
     pub(super) peers: PeerIndex,
     /// The time and result of the last check of free space.
     space_check: Option<(Instant, bool)>,
@@ -46,7 +44,7 @@ impl TermState {
             volumes: VolumeView::default(),
             shards: ShardLedger::default(),
             cuts: Cuts::default(),
-            over_at: SortedMap::new(),
+            ends: EndTracker::default(),
             peers: PeerIndex::default(),
             space_check: None,
         }

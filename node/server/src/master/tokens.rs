@@ -54,7 +54,7 @@ pub(super) async fn respond<R: Runtime>(
                 master.stop_renewing(session);
                 sessions_left += 1;
             }
-            master.with_term(|_, _| ())?;
+            master.with_term(|it, _| it.ends.hurry())?;
             TokenResponse::Revoked { sessions_left }
         }
     };

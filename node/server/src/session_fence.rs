@@ -1,0 +1,110 @@
+//! The ended sessions that a node refuses in all its regions (P18).
+//!
+//! The set is not stored. Each new leadership takes a ticket, and trusts the set only once the master has responded to a
+//! request that was sent after that.
+
+use std::sync::Arc;
+
+use futures::channel::oneshot;
+use parking_lot::Mutex;
+use polyfs_net::notify::Notify;
+use polyfs_schema::ids::SessionId;
+use polyfs_schema::session_ends::SessionSet;
+
+/// Orders the starts of a node's leaderships and its requests to the master.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Ticket(u64);
+
+/// The ended sessions that one node knows.
+#[derive(Default)]
+pub(crate) struct SessionFence {
+    state: Mutex<State>,
+    has_issued: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    ended: Arc<SessionSet>,
+    issued: Ticket,
+    confirmed: Ticket,
+    waiting: Vec<(Ticket, oneshot::Sender<()>)>,
+}
+
+impl SessionFence {
+    /// The known ends. The pointer changes only when they do.
+    pub(crate) fn ended(&self) -> Arc<SessionSet> {
+        Arc::clone(&self.state.lock().ended)
+    }
+
+    pub(crate) fn refuses(&self, session: SessionId) -> bool {
+        self.state.lock().ended.contains(session)
+    }
+
+    /// Adds ended sessions. Late and repeated messages are harmless.
+    pub(crate) fn learn(&self, ended: &SessionSet) {
+        let mut state = self.state.lock();
+        let all = state.ended.union(ended);
+        if all != *state.ended {
+            state.ended = Arc::new(all);
+        }
+    }
+
+    /// A leadership has begun.
+    pub(crate) fn issue(&self) -> Ticket {
+        let mut state = self.state.lock();
+        state.issued.0 += 1;
+        self.has_issued.notify();
+        state.issued
+    }
+
+    /// Waits for [`Self::issue`].
+    pub(crate) async fn issued(&self) {
+        self.has_issued.notified().await;
+    }
+
+    /// The latest ticket, unless it is confirmed.
+    pub(crate) fn unconfirmed(&self) -> Option<Ticket> {
+        let mut state = self.state.lock();
+        state.waiting.retain(|(_, it)| !it.is_canceled());
+        (state.issued > state.confirmed).then_some(state.issued)
+    }
+
+    /// Takes the master's response to a request that was sent after `ticket` was issued.
+    pub(crate) fn confirm(&self, ticket: Ticket, ended: &SessionSet) {
+        self.learn(ended);
+        let mut state = self.state.lock();
+        state.confirmed = state.confirmed.max(ticket);
+        state.waiting.retain(|(awaited, _)| *awaited > ticket);
+    }
+
+    /// A channel that closes when the ticket is confirmed; `None` if it already is.
+    pub(crate) fn confirmation(&self, ticket: Ticket) -> Option<oneshot::Receiver<()>> {
+        let mut state = self.state.lock();
+        (ticket > state.confirmed).then(|| {
+            let (sender, receiver) = oneshot::channel();
+            state.waiting.push((ticket, sender));
+            receiver
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_response_confirms_no_later_leadership_and_revives_no_session() {
+        let (fence, session) = (SessionFence::default(), SessionId(3));
+        let (first, second) = (fence.issue(), fence.issue());
+        let mut waiting = fence.confirmation(second).unwrap();
+        fence.learn(&SessionSet::of_ranges(vec![(session, session)]));
+        fence.confirm(first, &SessionSet::default());
+        assert!(fence.refuses(session) && fence.confirmation(first).is_none());
+        assert_eq!(
+            (waiting.try_recv(), fence.unconfirmed()),
+            (Ok(None), Some(second))
+        );
+        fence.confirm(second, &SessionSet::default());
+        assert!(waiting.try_recv().is_err() && fence.unconfirmed().is_none());
+    }
+}
