@@ -230,6 +230,7 @@ mod tests {
                 .is_empty()
         );
         assert!(plan("snapshot-limit", "5Gi").is_ok());
+        assert!(plan("snapshot-dir", "off").is_ok());
         assert!(plan("erasure_after", "7d").is_ok());
         assert!(plan(FILESYSTEM_TYPE, "ext4").is_err());
         assert!(plan("size", "1G").is_err());

@@ -27,7 +27,7 @@ use crate::handlers::allocate::Allocation;
 use crate::handlers::copy::RangeCopy;
 use crate::handlers::export::HandleLookup;
 use crate::handlers::writes::Write;
-use crate::handlers::{attributes, directories, lookup, names, opens, reads, xattrs};
+use crate::handlers::{attributes, directories, lookup, names, opens, reads, snapshots, xattrs};
 use crate::notify::barrier::Barrier;
 use crate::process::caller::Caller;
 use crate::process::privileges;
@@ -73,6 +73,9 @@ impl Filesystem for Adapter {
         if name.len() > NAME_BYTES_MAX {
             return reply.error(Errno::ENAMETOOLONG);
         }
+        if snapshots::contains(parent) {
+            return snapshots::lookup(&self.cx, request.into(), parent, name, reply);
+        }
         match name.as_bytes() {
             b"." => HandleLookup::new(&self.cx, request, reply).inode(parent),
             b".." => HandleLookup::new(&self.cx, request, reply).parent(parent),
@@ -80,7 +83,11 @@ impl Filesystem for Adapter {
         }
     }
 
-    fn forget(&self, _request: &Request, ino: INodeNo, _nlookup: u64) {
+    fn forget(&self, _request: &Request, ino: INodeNo, nlookup: u64) {
+        if snapshots::contains(ino) {
+            let files = self.cx.requests.open_files();
+            files.forget_lookups(self.cx.numbers.ino(ino), nlookup);
+        }
         if self.cx.placeholders.explains_forget(ino) {
             return;
         }
@@ -92,6 +99,9 @@ impl Filesystem for Adapter {
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        if snapshots::contains(ino) {
+            return snapshots::getattr(&self.cx, request.into(), ino, reply);
+        }
         attributes::get(&self.cx, request.into(), ino, fh.map(handle), reply);
     }
 
@@ -165,6 +175,9 @@ impl Filesystem for Adapter {
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        if snapshots::contains(ino) {
+            return reply.error(Errno::EROFS);
+        }
         let set = SetAttr {
             mode: mode.map(convert::permissions),
             uid,
@@ -304,6 +317,9 @@ impl Filesystem for Adapter {
         kill_suid_gid: bool,
         reply: ReplyOpen,
     ) {
+        if snapshots::contains(ino) {
+            return snapshots::open(&self.cx, request.into(), ino, flags.0, reply);
+        }
         let ino = self.cx.numbers.ino(ino);
         opens::open(&self.cx, request, ino, flags.0, kill_suid_gid, reply);
     }
@@ -340,6 +356,9 @@ impl Filesystem for Adapter {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        if snapshots::contains(ino) {
+            return snapshots::read(&self.cx, request.into(), ino, (offset, size), reply);
+        }
         let (caller, file) = (request.into(), (self.cx.numbers.ino(ino), handle(fh)));
         // Only a direct read names a lock owner.
         let is_direct = lock_owner.is_some();
@@ -431,6 +450,9 @@ impl Filesystem for Adapter {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
+        if snapshots::contains(ino) {
+            return reply.ok();
+        }
         self.cx
             .pages
             .handle(self.cx.numbers.ino(ino), Event::Released(handle(fh)));
@@ -473,6 +495,9 @@ impl Filesystem for Adapter {
         if self.cx.pages.barrier.is_opener(request.pid()) {
             return self.cx.pages.barrier.open(reply);
         }
+        if snapshots::contains(ino) {
+            return snapshots::open(&self.cx, request.into(), ino, flags.0, reply);
+        }
         opens::open_dir(&self.cx, request, self.cx.numbers.ino(ino), flags.0, reply);
     }
 
@@ -484,6 +509,9 @@ impl Filesystem for Adapter {
         offset: u64,
         reply: ReplyDirectory,
     ) {
+        if snapshots::contains(ino) {
+            return snapshots::list(&self.cx, request.into(), ino, offset, reply);
+        }
         directories::read(&self.cx, request, ino, fh, offset, reply);
     }
 
@@ -495,6 +523,9 @@ impl Filesystem for Adapter {
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
+        if snapshots::contains(ino) {
+            return snapshots::list_plus(&self.cx, request.into(), ino, offset, reply);
+        }
         directories::read_plus(&self.cx, request, ino, fh, offset, reply);
     }
 
@@ -508,6 +539,9 @@ impl Filesystem for Adapter {
     ) {
         if Barrier::owns(fh) {
             return self.cx.pages.barrier.release(fh, reply);
+        }
+        if snapshots::contains(ino) {
+            return reply.ok();
         }
         self.cx.listings.closed(fh);
         let dir = self.cx.numbers.ino(ino);
@@ -656,6 +690,9 @@ impl Filesystem for Adapter {
         _flags: fuser::CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
+        if snapshots::contains(ino_in) {
+            return reply.error(Errno::EOPNOTSUPP);
+        }
         let source = CopySource {
             ino: self.cx.numbers.ino(ino_in),
             handle: handle(fh_in),

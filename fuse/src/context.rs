@@ -52,7 +52,7 @@ pub(crate) struct Context {
 
 impl Context {
     pub(crate) fn start(client: &ClientHandle, root: Ino) -> io::Result<Arc<Self>> {
-        let (numbers, requests) = (Numbers { root }, Requests::start(client.clone())?);
+        let (numbers, requests) = (Numbers { root }, Requests::start(client.clone(), root)?);
         let invalidator = Invalidator::new(requests.activity.clone());
         let calls = || Arc::clone(&requests);
         let pages = PageCache::new(client.clone(), calls(), numbers, invalidator.clone());

@@ -11,6 +11,7 @@ use polyfs_driver::ClientHandle;
 use polyfs_schema::place::Ino;
 
 use crate::adapter::Adapter;
+use crate::calls::requests::Requests;
 use crate::context::Context;
 use crate::mount::abort_on_exit::AbortOnExit;
 use crate::mount::flags::MountFlags;
@@ -40,6 +41,7 @@ pub struct Mounted {
     stays_attached: bool,
     _abort_on_exit: Option<AbortOnExit>,
     client: ClientHandle,
+    requests: Arc<Requests>,
 }
 
 impl Mounted {
@@ -65,8 +67,7 @@ impl Mounted {
         // Never dropped: fuser would unmount by path, and wait for it. Its threads end with the mount, its descriptors with
         // the process.
         let session = ManuallyDrop::new(session.spawn().map_err(failed)?);
-        let mut mounted =
-            Self::attached(&client, readers, &path, mountpoint::mounted_device(&path));
+        let mut mounted = Self::attached(&cx, readers, &path, mountpoint::mounted_device(&path));
         mounted.take_charge();
         mounted._abort_on_exit = mounted.device().and_then(AbortOnExit::start);
         let notifier = Notifier::new(session.notifier(), descriptor, None).map_err(failed)?;
@@ -77,7 +78,7 @@ impl Mounted {
 
     /// A mount that stays attached when this is dropped, until [`Self::take_charge`].
     pub(crate) fn attached(
-        client: &ClientHandle,
+        cx: &Context,
         readers: Arc<Readers>,
         path: &Path,
         device: Option<String>,
@@ -88,7 +89,8 @@ impl Mounted {
             device,
             stays_attached: true,
             _abort_on_exit: None,
-            client: client.clone(),
+            client: cx.client.clone(),
+            requests: Arc::clone(&cx.requests),
         }
     }
 
@@ -143,6 +145,7 @@ impl Mounted {
         }));
         // The client ends once everything is saved, or at its timeout.
         let _ = wait.recv();
+        self.requests.close_snapshots();
         if !detached && self.is_there() {
             mountpoint::release(&self.path, true)?;
         }

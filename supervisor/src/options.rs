@@ -6,8 +6,9 @@ use anyhow::{Result, bail, ensure};
 
 /// The option's name, and a key of `polyfs volume list --json`.
 pub const EXCLUSIVE: &str = "exclusive";
+const SNAPSHOT_DIR: &str = "snapshot-dir";
 /// The driver options, each a flag of `polyfs volume create`.
-const OPTIONS: [&str; 10] = [
+const OPTIONS: [&str; 11] = [
     "size",
     "files",
     "uid",
@@ -18,6 +19,7 @@ const OPTIONS: [&str; 10] = [
     "schedule",
     "erasure-after",
     "snapshot-limit",
+    SNAPSHOT_DIR,
 ];
 /// The option that names a volume or snapshot to clone.
 pub const FROM: &str = "from";
@@ -80,10 +82,12 @@ fn flags(options: &BTreeMap<String, String>) -> Result<Vec<String>> {
         check_key(key, &[])?;
         let key = key.replace('_', "-");
         // `-o exclusive` has an empty value.
-        Ok(match key == EXCLUSIVE && value.is_empty() {
-            true => format!("--{key}"),
-            false => format!("--{key}={value}"),
-        })
+        Ok(
+            match [EXCLUSIVE, SNAPSHOT_DIR].contains(&key.as_str()) && value.is_empty() {
+                true => format!("--{key}"),
+                false => format!("--{key}={value}"),
+            },
+        )
     };
     options.iter().map(flag).collect()
 }
@@ -111,6 +115,8 @@ mod tests {
         );
         assert_eq!(flag("exclusive", "").unwrap(), ["--exclusive"]);
         assert_eq!(flag("exclusive", "false").unwrap(), ["--exclusive=false"]);
+        assert_eq!(flag("snapshot-dir", "").unwrap(), ["--snapshot-dir"]);
+        assert_eq!(flag("snapshot_dir", "off").unwrap(), ["--snapshot-dir=off"]);
         let error = flag("config", "file").unwrap_err().to_string();
         assert!(error.contains("size, files, uid, gid, mode"), "{error}");
     }

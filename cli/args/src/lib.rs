@@ -19,6 +19,7 @@ pub mod output_format;
 pub mod recovery_options;
 pub mod schedule_options;
 pub mod security_options;
+pub mod snapshot_dir;
 pub mod snapshot_limit;
 pub mod snapshot_options;
 mod snapshot_syntax;
@@ -73,6 +74,8 @@ pub struct Invocation {
     pub format: OutputFormat,
     #[command(flatten)]
     pub snapshot_limit: snapshot_limit::SnapshotLimit,
+    #[command(flatten)]
+    pub snapshot_dir: snapshot_dir::SnapshotDir,
     #[command(flatten)]
     pub data: data_options::DataOptions,
     #[command(subcommand)]

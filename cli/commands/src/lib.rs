@@ -131,7 +131,9 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Up(options) => up::run(&options)?,
         Command::Node(Node::Run(options)) => disks::run(options, &invocation.data, node::run)?,
         Command::Node(Node::Admin(command)) => operator::node(&command)?,
-        Command::Volume(command) => volume::run(&command, invocation.snapshot_limit)?,
+        Command::Volume(command) => {
+            volume::run(&command, invocation.snapshot_limit, invocation.snapshot_dir)?
+        }
         Command::Snapshot(command) => snapshot::run(&command)?,
         Command::Settings(command) => operator::settings(&command)?,
         Command::Token(command) => token::run(&command)?,

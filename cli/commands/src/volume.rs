@@ -9,6 +9,7 @@ use polyfs_access::volume::clones::{self, CloneError, Overrides, Progress};
 use polyfs_access::volume::erasure::{self, ErasureError};
 use polyfs_access::volume::staging::shown_phase;
 use polyfs_args::CommonOptions;
+use polyfs_args::snapshot_dir::SnapshotDir;
 use polyfs_args::snapshot_limit::SnapshotLimit;
 use polyfs_args::volume_options::{
     CloneVolume, Create, ErasureAfter, Limits, Modes, VolumeCommand, bare_name,
@@ -79,6 +80,12 @@ impl Settings {
             .is_some_and(|it| it.has(Setting::Exclusive))
     }
 
+    fn has_snapshot_dir(&self, id: VolumeId) -> bool {
+        self.flags
+            .get(&id)
+            .is_some_and(|it| it.has(Setting::SnapshotDir))
+    }
+
     fn access_text(&self, id: VolumeId) -> String {
         match self.writers.get(&id) {
             Some(host) => format!("exclusive to {host}"),
@@ -143,10 +150,17 @@ fn metadata_mode(settings: &Settings, id: VolumeId) -> &'static str {
     }
 }
 
-pub(crate) fn run(command: &VolumeCommand, limit: SnapshotLimit) -> anyhow::Result<()> {
+pub(crate) fn run(
+    command: &VolumeCommand,
+    limit: SnapshotLimit,
+    dir: SnapshotDir,
+) -> anyhow::Result<()> {
     let common = match command {
         VolumeCommand::Import(options) => {
-            return report(&options.create.target.common, import::run(options, limit));
+            return report(
+                &options.create.target.common,
+                import::run(options, limit, dir),
+            );
         }
         VolumeCommand::Export(options) => return export::run(options),
         VolumeCommand::Set {
@@ -162,9 +176,9 @@ pub(crate) fn run(command: &VolumeCommand, limit: SnapshotLimit) -> anyhow::Resu
                     erasure_after: None,
                 },
             ..
-        } if limit == SnapshotLimit::NotGiven => {
+        } if limit == SnapshotLimit::NotGiven && dir.0.is_none() => {
             return Err(usage(
-                "nothing to set: give --size, --files, --metadata, --exclusive, --schedule, --snapshot-limit or --erasure-after",
+                "nothing to set: give --size, --files, --metadata, --exclusive, --schedule, --snapshot-dir, --snapshot-limit or --erasure-after",
             ));
         }
         VolumeCommand::Clone(CloneVolume {
@@ -185,7 +199,10 @@ pub(crate) fn run(command: &VolumeCommand, limit: SnapshotLimit) -> anyhow::Resu
         | VolumeCommand::Remove { target, .. }
         | VolumeCommand::Restore { target, .. } => &target.common,
     };
-    report(common, cluster::block_on(execute(command, limit, common)))
+    report(
+        common,
+        cluster::block_on(execute(command, limit, dir, common)),
+    )
 }
 
 /// Prints a command's result, which is given as JSON and as text.
@@ -214,6 +231,7 @@ pub(crate) fn report(
 async fn execute(
     command: &VolumeCommand,
     limit: SnapshotLimit,
+    dir: SnapshotDir,
     common: &CommonOptions,
 ) -> anyhow::Result<(Value, String)> {
     let access = &cluster::reach(&common.cluster).await?;
@@ -232,13 +250,15 @@ async fn execute(
         VolumeCommand::Clone(options) => {
             check_erasure(access, &options.name, &options.modes).await?;
             snapshot_limit::check(access, &options.name, limit).await?;
-            let new = snapshot_limit::set(access, clone(access, options).await?, limit).await?;
+            let new =
+                snapshot_limit::set(access, clone(access, options, dir).await?, limit).await?;
             set_erasure(access, new, &options.modes).await?
         }
         VolumeCommand::Create(options) => {
             check_erasure(access, &options.target.name, &options.modes).await?;
             snapshot_limit::check(access, &options.target.name, limit).await?;
-            let new = snapshot_limit::set(access, create(access, options).await?, limit).await?;
+            let new =
+                snapshot_limit::set(access, create(access, options, dir).await?, limit).await?;
             set_erasure(access, new, &options.modes).await?
         }
         VolumeCommand::Set {
@@ -252,7 +272,7 @@ async fn execute(
             if let Some(schedule) = &modes.schedule {
                 found = volume::schedule::set(access, &found, schedule).await?;
             }
-            let found = volume::configure(access, &found, &modes.choices()).await?;
+            let found = volume::configure(access, &found, &dir.added_to(modes.choices())).await?;
             let quota = limits.over(found.record.quota);
             match limits.size.or(limits.files) {
                 Some(_) => volume::set_quota(access, &found, quota).await?,
@@ -276,9 +296,14 @@ async fn execute(
     if let Some(warning) = settings.limit_warning(&changed) {
         output::notice(&warning.to_line());
     }
+    let note = match dir.0 {
+        Some(true) => "; .snapshots is on",
+        Some(false) => "; .snapshots is off",
+        None => "",
+    };
     Ok((
         json!({ "done": true, "volume": to_row(&changed, &settings) }),
-        summary(&changed, &settings),
+        summary(&changed, &settings) + note,
     ))
 }
 
@@ -367,14 +392,18 @@ pub(crate) fn owned_by_caller(mut options: VolumeOptions) -> VolumeOptions {
     options
 }
 
-async fn create(access: &ClusterAccess, create: &Create) -> Result<VolumeInfo, CloneError> {
+async fn create(
+    access: &ClusterAccess,
+    create: &Create,
+    dir: SnapshotDir,
+) -> Result<VolumeInfo, CloneError> {
     let (name, mut options) = (&create.target.name, create.options());
     match volume::find(access, name).await {
         Ok(_) => {}
         Err(VolumeError::NotFound(_)) => options = owned_by_caller(options),
         Err(error) => return Err(error.into()),
     }
-    let choices = create.modes.choices();
+    let choices = dir.added_to(create.modes.choices());
     let creation = volume::create_with(access, name, &options, &choices);
     let Some(wanted) = &create.modes.schedule else {
         return Ok(creation.await?);
@@ -388,12 +417,16 @@ async fn create(access: &ClusterAccess, create: &Create) -> Result<VolumeInfo, C
     volume::schedule::set(access, &created, wanted).await
 }
 
-async fn clone(access: &ClusterAccess, options: &CloneVolume) -> Result<VolumeInfo, CloneError> {
+async fn clone(
+    access: &ClusterAccess,
+    options: &CloneVolume,
+    dir: SnapshotDir,
+) -> Result<VolumeInfo, CloneError> {
     let source = volume::find(access, &options.source.0).await?;
     let snapshot = options.source.1.as_deref().or(options.snapshot.as_deref());
     let mut overrides = Overrides::default();
     overrides.quota = Some(options.limits.over(source.record.quota));
-    overrides.choices = options.modes.choices();
+    overrides.choices = dir.added_to(options.modes.choices());
     overrides.schedule.clone_from(&options.modes.schedule);
     clones::create_with(
         access,
@@ -537,6 +570,7 @@ pub(crate) struct VolumeRow {
     pub(crate) file_bytes: Option<u64>,
     pub(crate) snapshot_bytes: Option<u64>,
     pub(crate) snapshot_limit: Option<u64>,
+    pub(crate) snapshot_dir: bool,
     pub(crate) mounts: Vec<String>,
     pub(crate) created: Option<String>,
     pub(crate) purge_at: Option<String>,
@@ -593,6 +627,7 @@ pub(crate) fn to_row(
         file_bytes: settings.space_of(*id).map(|it| it.file_bytes),
         snapshot_bytes: settings.space_of(*id).map(|it| it.snapshot_bytes),
         snapshot_limit: settings.snapshot_limit(*id),
+        snapshot_dir: settings.has_snapshot_dir(*id),
         mounts: mounts.clone(),
         created: record.created.map(utc),
         purge_at: record.phase.purge_at().map(utc),

@@ -48,6 +48,7 @@ mod rng;
 mod routing;
 mod session;
 mod session_loss;
+pub mod snapshot_numbers;
 mod tasks;
 mod timers;
 mod unmount;
@@ -62,6 +63,7 @@ use polyfs_schema::attr::Attr;
 use polyfs_schema::ids::{GroupId, NodeId, SessionId};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Ino;
+use polyfs_schema::snapshot::SnapshotName;
 use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::vfs::{CallContext, Handle, LockOwner, LockRange};
 use polyfs_schema::volume::VolumeSettings;
@@ -120,6 +122,19 @@ impl Client {
         client.parts.env.era = era::MountEra::import((None, Some(name.into())));
         client.parts.locks.delegations.keep_private(&[]);
         client
+    }
+
+    /// Creates a client for one snapshot in this mount's `.snapshots`. It takes calls at once. It does not hold the snapshot,
+    /// so regions return `Stale` after a removal.
+    #[must_use]
+    pub fn snapshot_reader(&self, snapshot: &SnapshotName, seed: u64, now: Now) -> Self {
+        let mut reader =
+            Self::at_snapshot(self.parts.env.config.clone(), &snapshot.name, seed, now);
+        reader.parts.env.era.resolve(snapshot.id);
+        reader.parts.session.accompany(&self.parts.session);
+        reader.parts.regions.replace(self.parts.regions.export());
+        reader.set_timeout(self.timeout());
+        reader
     }
 
     /// The name of the snapshot that it reads.

@@ -85,6 +85,8 @@ pub(super) struct Session {
     root: Option<Ino>,
     /// The last session that became a holder of the mounted snapshot.
     pinned: Option<SessionId>,
+    /// Whether its sessions keep the mounted snapshot from being removed.
+    pins: bool,
     /// The mount's latest session, open or not. It proves the mount's writer epoch (P16).
     latest: Option<SessionId>,
     /// Why the master refused the last open request, if the volume is or was exclusive.
@@ -109,6 +111,7 @@ impl Session {
             map_version: 0,
             root: None,
             pinned: None,
+            pins: true,
             latest: None,
             refusal: None,
             is_exclusive: None,
@@ -171,7 +174,11 @@ impl Session {
                 self.send_once(env, Purpose::Open, request);
             }
             Stage::Open(live) => {
-                if let Some(name) = env.era.snapshot().filter(|_| self.pinned != Some(live.id)) {
+                if let Some(name) = env
+                    .era
+                    .snapshot()
+                    .filter(|_| self.pins && self.pinned != Some(live.id))
+                {
                     let mount = SnapshotRequest::Mount {
                         session: live.id,
                         name: name.into(),
@@ -510,6 +517,12 @@ impl Session {
         self.stage = Stage::Open(Live { id, renewal, root });
         self.root = Some(root);
         self.latest = Some(id);
+    }
+
+    /// Makes this a further session of `mount`, on the same volume. It holds no snapshot.
+    pub(super) const fn accompany(&mut self, mount: &Self) {
+        self.root = mount.root;
+        self.pins = false;
     }
 
     /// Continues the writer epoch of a crashed predecessor, whose latest session was `previous`.

@@ -88,6 +88,15 @@ pub struct SnapshotInfo {
     pub holders: BTreeSet<Holder>,
 }
 
+/// An entry of `.snapshots`. Level 9.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotName {
+    /// The snapshot's volume and era.
+    pub id: VolumeEra,
+    /// Unique in the volume.
+    pub name: String,
+}
+
 /// The master's record of one volume's snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotTable {
@@ -206,6 +215,11 @@ pub enum SnapshotRequest {
     Eras(VolumeId),
     /// So many of the newest named snapshots of all volumes.
     Newest(u8),
+    /// The snapshots in a session's `.snapshots`: all, or the one with this name. Level 9.
+    Browse {
+        session: SessionId,
+        name: Option<String>,
+    },
 }
 
 /// The response to a [`SnapshotRequest`].
@@ -222,6 +236,8 @@ pub enum SnapshotReply {
     Done(Result<(), SnapshotError>),
     /// The fields of the volume's [`SnapshotTable`].
     Eras { era: Era, floor: Era },
+    /// Oldest first; `None` if the volume has no `.snapshots`. Level 9.
+    Names(Option<Vec<SnapshotName>>),
 }
 
 /// Why a snapshot command failed.

@@ -237,6 +237,23 @@ pub enum VolumeRequest {
 }
 
 impl VolumeRequest {
+    /// Whether it stores settings in which this one is on.
+    #[must_use]
+    pub const fn turns_on(&self, setting: Setting) -> bool {
+        if let Self::Propose(
+            VolumeEntry::CreateWith { settings, .. }
+            | VolumeEntry::Change {
+                change: VolumeChange::Configure(settings),
+                ..
+            },
+        )
+        | Self::Clone(CloneEntry::Create(NewClone { settings, .. })) = self
+        {
+            return settings.has(setting);
+        }
+        false
+    }
+
     /// The feature level that introduced it.
     #[must_use]
     pub const fn level(&self) -> Level {
@@ -249,20 +266,12 @@ impl VolumeRequest {
                     change: VolumeChange::SnapshotLimit(_),
                     ..
                 })
-        ) {
+        ) || self.turns_on(Setting::SnapshotDir)
+        {
             return Level::OPERATIONS;
         }
         // An earlier master would store this setting without enforcing it.
-        if let Self::Propose(
-            VolumeEntry::CreateWith { settings, .. }
-            | VolumeEntry::Change {
-                change: VolumeChange::Configure(settings),
-                ..
-            },
-        )
-        | Self::Clone(CloneEntry::Create(NewClone { settings, .. })) = self
-            && settings.has(Setting::Exclusive)
-        {
+        if self.turns_on(Setting::Exclusive) {
             return Level::INTEGRITY;
         }
         if matches!(self, Self::Writers | Self::Backups(_)) {
@@ -486,4 +495,9 @@ pub enum VolumeError {
         "a snapshot limit needs feature level 9; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
     )]
     SnapshotLimitUnsupported,
+    /// The cluster's feature level is too low for `.snapshots`. It is never sent.
+    #[error(
+        "--snapshot-dir needs feature level 9; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
+    )]
+    SnapshotDirUnsupported,
 }

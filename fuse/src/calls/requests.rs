@@ -5,12 +5,13 @@
 //! Under a keeper it also applies the crash rule to each call, and holds lock waits back during an upgrade.
 
 use std::sync::{Arc, OnceLock, Weak, mpsc};
+use std::time::Duration;
 
 use fuser::RequestId;
 use parking_lot::Mutex;
 use polyfs_client::port::{CallId, Signal};
 use polyfs_collections::SortedMap;
-use polyfs_driver::{ClientHandle, Done};
+use polyfs_driver::{ClientHandle, Done, SnapshotDir};
 use polyfs_schema::error::FsError;
 use polyfs_schema::limits::INTERRUPT_AFTER;
 use polyfs_schema::place::Ino;
@@ -19,7 +20,12 @@ use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
 use crate::calls::activity::Activity;
 use crate::process::caller::Caller;
 use crate::process::{privileges, signals};
+use crate::saved::journal;
 use crate::saved::open_files::{OpenFiles, Verdict};
+
+/// The snapshots' sessions are left to expire if closing them takes longer.
+const CLOSE_LIMIT: Duration = Duration::from_secs(2);
+const CLOSE_POLL: Duration = Duration::from_millis(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -76,11 +82,14 @@ type HeldWaits = SortedMap<RequestId, (Caller, Call, Done)>;
 /// Makes client calls that a signal can interrupt.
 pub(crate) struct Requests {
     client: ClientHandle,
+    snapshots: Arc<SnapshotDir>,
     waiting: Mutex<SortedMap<RequestId, Waiting>>,
     /// Wakes the watching thread, which sleeps while no caller needs it.
     wake_watcher: mpsc::SyncSender<()>,
     /// Set in a worker.
     files: OnceLock<Arc<OpenFiles>>,
+    /// Holds the inodes of `.snapshots` in a mount without a keeper.
+    unkept_files: OpenFiles,
     /// `Some` during an upgrade.
     held: Mutex<Option<HeldWaits>>,
     /// Lock waits that are held do not count.
@@ -89,10 +98,12 @@ pub(crate) struct Requests {
 
 impl Requests {
     /// Starts the watching thread, which ends when the result is dropped.
-    pub(crate) fn start(client: ClientHandle) -> std::io::Result<Arc<Self>> {
+    pub(crate) fn start(client: ClientHandle, root: Ino) -> std::io::Result<Arc<Self>> {
         let (wake_watcher, woken) = mpsc::sync_channel(1);
         let requests = Arc::new(Self {
+            snapshots: SnapshotDir::new(&client, root),
             client,
+            unkept_files: OpenFiles::load(&journal::create()?, 0)?,
             waiting: Mutex::default(),
             wake_watcher,
             files: OnceLock::new(),
@@ -112,6 +123,18 @@ impl Requests {
         self.client.on_unsaved(Box::new(move |ino, is_unsaved| {
             files.set_unsaved(ino, is_unsaved)
         }));
+    }
+
+    pub(crate) fn open_files(&self) -> &OpenFiles {
+        self.files.get().map_or(&self.unkept_files, Arc::as_ref)
+    }
+
+    /// Blocks while it closes the sessions of `.snapshots`, which would delay the removal of the volume.
+    pub(crate) fn close_snapshots(&self) {
+        let deadline = self.client.now() + CLOSE_LIMIT;
+        while !self.snapshots.close_sessions() && self.client.now() < deadline {
+            std::thread::sleep(CLOSE_POLL);
+        }
     }
 
     /// See [`OpenFiles::add_listing`].
@@ -158,7 +181,7 @@ impl Requests {
     }
 
     fn admit(self: &Arc<Self>, caller: Caller, mut call: Call, done: Done) {
-        let Some(files) = self.files.get() else {
+        let (Some(files), None) = (self.files.get(), SnapshotDir::subject(&call)) else {
             return self.submit(caller, call, done);
         };
         // The kernel then reads the source, which reopens a crashed worker's handle.
@@ -301,7 +324,13 @@ impl Requests {
                 outcome => outcome,
             });
         };
-        let id = self.client.call_with(caller.context, call, Box::new(done));
+        let id = match SnapshotDir::subject(&call) {
+            Some(ino) => {
+                let era = self.open_files().snapshot_of(ino);
+                self.snapshots.call(era, call, Box::new(done))
+            }
+            None => self.client.call_with(caller.context, call, Box::new(done)),
+        };
         if let Some(waiting) = self.waiting.lock().get_mut(&caller.request) {
             // The entry may already belong to the request's next call, whose ID is higher.
             waiting.call = waiting.call.max(Some(id));
@@ -329,7 +358,7 @@ impl Requests {
 
     fn report(&self, waiting: &Waiting) {
         if let Some(call) = waiting.call {
-            self.client.interrupt(call, waiting.signal());
+            self.snapshots.interrupt(call, waiting.signal());
         }
     }
 

@@ -12,11 +12,13 @@ use polyfs_client::kernel_cache::{AttrRequest, names};
 use polyfs_page_cache::Report;
 use polyfs_schema::acl::AclKind;
 use polyfs_schema::attr::{Attr, FileKind};
+use polyfs_schema::error::FsError;
 use polyfs_schema::vfs::{Call, Reply};
 
 use crate::caches::dentries::Place;
 use crate::context::Context;
 use crate::handlers::attributes::hide_own_writes;
+use crate::handlers::snapshots;
 use crate::process::caller::Caller;
 use crate::protocol::convert::UNCACHED;
 use crate::protocol::errno::failure;
@@ -47,6 +49,10 @@ pub(crate) fn lookup(
             Ok(Reply::Attr(attr)) => {
                 this.dentries.shown_none(tid, place);
                 found_file(&this, caller, attr, reply);
+            }
+            Err(FsError::NotFound) if dir == this.numbers.root && place.1 == snapshots::NAME => {
+                this.dentries.shown_none(tid, place);
+                snapshots::lookup_directory(&this, caller, reply);
             }
             other => {
                 this.dentries.shown_none(tid, place);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use fuser::{Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock};
 use parking_lot::Mutex;
 use polyfs_client::lock_layout::{LAST_BYTE, LockLayout};
+use polyfs_client::snapshot_numbers::is_virtual;
 use polyfs_collections::SortedMap;
 use polyfs_driver::ClientHandle;
 use polyfs_page_cache::Report;
@@ -209,6 +210,11 @@ impl Locks {
         wait: Option<LockWait>,
         reply: ReplyEmpty,
     ) -> Option<impl FnOnce(Outcome) + Send + use<>> {
+        // A snapshot has no writer to exclude.
+        if is_virtual(self.numbers.ino(file.0)) {
+            reply.ok();
+            return None;
+        }
         if !self.requests.admit_lock(handle(file.1)) {
             respond(Err(FsError::Io), reply);
             return None;

@@ -66,7 +66,11 @@ pub(crate) fn is_traceable(tid: u32) -> bool {
 
 /// Whether a thread is known to be in one of these system calls.
 fn is_in(tid: u32, system_calls: &[libc::c_long]) -> bool {
-    let Some(Syscall::Blocked { syscall_number, .. }) = read(tid, "syscall") else {
+    is_one_of(read(tid, "syscall"), system_calls)
+}
+
+fn is_one_of(call: Option<Syscall>, system_calls: &[libc::c_long]) -> bool {
+    let Some(Syscall::Blocked { syscall_number, .. }) = call else {
         return false;
     };
     system_calls
@@ -74,15 +78,21 @@ fn is_in(tid: u32, system_calls: &[libc::c_long]) -> bool {
         .any(|number| i128::from(*number) == i128::from(syscall_number))
 }
 
-/// [`is_in`] for a request that has just arrived. Its thread may still be on its way to sleep, and shows no call until then.
+/// [`is_in`] for a request that has just arrived.
 pub(crate) fn waits_in(tid: u32, system_calls: &[libc::c_long]) -> bool {
+    is_one_of(settled_call(tid), system_calls)
+}
+
+/// The system call behind a request that has just arrived. Its thread shows none until it has gone to sleep.
+pub(crate) fn settled_call(tid: u32) -> Option<Syscall> {
     for doublings in 0..11 {
-        if !matches!(read(tid, "syscall"), Some(Syscall::Running)) {
-            break;
+        let call = read(tid, "syscall");
+        if !matches!(call, Some(Syscall::Running)) {
+            return call;
         }
         std::thread::sleep(std::time::Duration::from_micros(50 << doublings));
     }
-    is_in(tid, system_calls)
+    read(tid, "syscall")
 }
 
 fn classify(status: &Status) -> Signal {

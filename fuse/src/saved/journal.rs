@@ -10,6 +10,7 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::place::Ino;
+use polyfs_schema::snapshot::Era;
 use polyfs_schema::vfs::Handle;
 
 /// Flags, inode, handle and reopened handle, as little-endian words. A free slot is all zeros.
@@ -24,6 +25,8 @@ const DAMAGED: u64 = 1 << 4;
 const LISTING: u64 = 1 << 5;
 /// The slot's second word is a session ID.
 const SESSION: u64 = 1 << 6;
+/// The slot has an inode in `.snapshots`, its snapshot's era, and the kernel's lookup count.
+const LOOKUPS: u64 = 1 << 7;
 
 /// An open regular file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +50,7 @@ pub(crate) struct Journal {
     /// Open directories that use the kernel's cached listing.
     listings: SortedMap<Handle, (usize, Ino)>,
     session: Option<(usize, SessionId)>,
+    lookups: SortedMap<Ino, (usize, Era, u64)>,
 }
 
 #[derive(Debug)]
@@ -93,6 +97,7 @@ impl Journal {
         let (slots, _) = bytes.as_chunks::<8>().0.as_chunks::<4>();
         let (mut files, mut unsaved, mut free) = (SortedMap::new(), SortedMap::new(), Vec::new());
         let (mut listings, mut session) = (SortedMap::new(), None);
+        let mut lookups = SortedMap::new();
         for (index, slot) in slots.iter().enumerate() {
             let [flags, ino, handle, reopened] = slot.map(u64::from_le_bytes);
             if flags & OPEN != 0 {
@@ -110,6 +115,8 @@ impl Journal {
                 listings.insert(Handle(handle), (index, Ino(ino)));
             } else if flags & SESSION != 0 {
                 session = Some((index, SessionId(ino)));
+            } else if flags & LOOKUPS != 0 {
+                lookups.insert(Ino(ino), (index, Era(handle), reopened));
             } else {
                 free.push(index);
             }
@@ -125,6 +132,7 @@ impl Journal {
             unsaved,
             listings,
             session,
+            lookups,
         })
     }
 
@@ -138,6 +146,20 @@ impl Journal {
             .map_or_else(|| self.slots.allocate(), |(index, _)| index);
         self.slots.write(index, [SESSION, session.0, 0, 0]);
         self.session = Some((index, session));
+    }
+
+    pub(crate) fn lookups(&self, ino: Ino) -> Option<(Era, u64)> {
+        self.lookups.get(&ino).map(|&(_, era, count)| (era, count))
+    }
+
+    pub(crate) fn set_lookups(&mut self, ino: Ino, era: Era, count: u64) {
+        let known = self.lookups.remove(&ino);
+        let index = known.map_or_else(|| self.slots.allocate(), |(index, ..)| index);
+        if count == 0 {
+            return self.slots.release(index);
+        }
+        self.slots.write(index, [LOOKUPS, ino.0, era.0, count]);
+        self.lookups.insert(ino, (index, era, count));
     }
 
     pub(crate) fn listings(&self) -> Vec<(Ino, Handle)> {

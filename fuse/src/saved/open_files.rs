@@ -11,6 +11,7 @@ use std::io;
 use parking_lot::Mutex;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::place::Ino;
+use polyfs_schema::snapshot::Era;
 use polyfs_schema::vfs::{Call, Handle, Outcome, Reply};
 
 use super::journal::{Journal, OpenFile};
@@ -103,6 +104,29 @@ impl OpenFiles {
     /// Call before the kernel learns that this handle may use its cached listing.
     pub(crate) fn add_listing(&self, dir: Ino, handle: Handle) {
         self.journal.lock().add_listing(dir, handle);
+    }
+
+    /// The snapshot of an inode in `.snapshots` that the kernel knows.
+    pub(crate) fn snapshot_of(&self, ino: Ino) -> Option<Era> {
+        Some(self.journal.lock().lookups(ino)?.0)
+    }
+
+    /// Call before the kernel receives such an inode. Returns false if another snapshot is using its number.
+    pub(crate) fn add_lookup(&self, ino: Ino, era: Era) -> bool {
+        let mut journal = self.journal.lock();
+        let (known, count) = journal.lookups(ino).unwrap_or((era, 0));
+        if known == era {
+            journal.set_lookups(ino, era, count + 1);
+        }
+        known == era
+    }
+
+    /// FORGET.
+    pub(crate) fn forget_lookups(&self, ino: Ino, forgotten: u64) {
+        let mut journal = self.journal.lock();
+        if let Some((era, count)) = journal.lookups(ino) {
+            journal.set_lookups(ino, era, count.saturating_sub(forgotten));
+        }
     }
 
     pub(crate) fn set_session(&self, session: SessionId) {
@@ -265,6 +289,18 @@ mod tests {
         files.opened(READER, INO, false);
         files.opened(WRITER, INO, true);
         (memory, files)
+    }
+
+    #[test]
+    fn a_snapshot_inode_is_known_across_crashes_until_every_lookup_is_forgotten() {
+        let (memory, files) = first_worker();
+        let added = [4, 4, 9, 4].map(|era| files.add_lookup(INO, Era(era)));
+        assert_eq!(added, [true, true, false, true]);
+        restart(&memory, 1).0.forget_lookups(INO, 2);
+        let (files, _) = restart(&memory, 2);
+        assert_eq!(files.snapshot_of(INO), Some(Era(4)));
+        files.forget_lookups(INO, 1);
+        assert_eq!(restart(&memory, 3).0.snapshot_of(INO), None);
     }
 
     #[test]

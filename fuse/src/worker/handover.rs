@@ -151,6 +151,7 @@ impl Handover {
         self.poll("buffered writes", || Ok(synced.try_recv().ok()))?
             .map_err(io::Error::other)?;
         self.drain()?;
+        self.state.cx.requests.close_snapshots();
         let (sender, suspended) = mpsc::channel();
         client.suspend(
             PHASE_LIMIT,

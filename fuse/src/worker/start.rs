@@ -242,7 +242,7 @@ impl Worker {
         };
         let notifier = Notifier::new(session.notifier(), number, Some(redirect))?;
         let mounted = Mounted::attached(
-            &cx.client,
+            &cx,
             Arc::clone(&state.readers),
             info.path(),
             info.device.clone(),

@@ -3,13 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use polyfs_client::SuspendError;
 use polyfs_client::kernel_cache::{AttrReply, AttrRequest, FileVersion};
 use polyfs_client::port::{CallId, Input, Signal};
 use polyfs_schema::attr::Attr;
 use polyfs_schema::level::Level;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::place::Ino;
+use polyfs_schema::snapshot::SnapshotName;
 use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::vfs::{Call, CallContext, Handle, Outcome};
 use polyfs_schema::volume::VolumeStats;
@@ -56,6 +59,11 @@ pub(crate) trait Calls: Send + Sync {
     fn on_invalidate(&self, callback: Box<dyn Fn(Ino) + Send + Sync>);
     fn on_lost(&self, callback: Box<dyn Fn(Ino) + Send + Sync>);
     fn unmount(&self, done: Box<dyn FnOnce() + Send>);
+    fn spawn(&self, task: BoxFuture<'static, ()>);
+    fn sleep(&self, span: Duration) -> BoxFuture<'_, ()>;
+    fn ask_master(&self, request: MasterRequest) -> BoxFuture<'_, Option<MasterReply>>;
+    /// Starts a [`polyfs_client::Client::snapshot_reader`] on the same connections.
+    fn start_reader(&self, snapshot: &SnapshotName) -> ClientHandle;
 }
 
 impl ClientHandle {

@@ -16,6 +16,7 @@ mod mount_settings;
 mod replica_links;
 mod sealed_reads;
 mod snapshot;
+mod snapshot_dir;
 mod statfs;
 mod writer;
 
@@ -25,6 +26,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
+use futures::future::BoxFuture;
 use openraft_rt::AsyncRuntime;
 use openraft_rt::Select2;
 use parking_lot::Mutex;
@@ -42,9 +44,10 @@ use polyfs_schema::attr::{Attr, Name};
 use polyfs_schema::ids::{GroupId, NodeId, SessionId};
 use polyfs_schema::lease::LeaseFrame;
 use polyfs_schema::level::Level;
-use polyfs_schema::master_rpc::MasterRequest;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::Request;
+use polyfs_schema::snapshot::SnapshotName;
 use polyfs_schema::time::{Instant, Now};
 use polyfs_schema::vfs::{Call, CallContext, Handle, Outcome};
 use polyfs_schema::writer::WriterRefusal;
@@ -58,6 +61,7 @@ use self::losses::Losses;
 use self::replica_links::ConnectedRegions;
 use self::sealed_reads::SealedReads;
 pub use self::snapshot::open_snapshot;
+pub use self::snapshot_dir::SnapshotDir;
 use self::statfs::Statfs;
 use self::writer::WriterWatch;
 pub use self::writer::{OnFenced, OnSession};
@@ -684,6 +688,28 @@ impl<R: Runtime> Calls for Arc<Driver<R>> {
 
     fn on_invalidate(&self, callback: Box<dyn Fn(Ino) + Send + Sync>) {
         *self.invalidate.lock() = Some(Arc::from(callback));
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.access.runtime().spawn(task);
+    }
+
+    fn sleep(&self, span: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(self.access.runtime().sleep(span))
+    }
+
+    fn ask_master(&self, request: MasterRequest) -> BoxFuture<'_, Option<MasterReply>> {
+        Box::pin(self.access.ask_master(request))
+    }
+
+    fn start_reader(&self, snapshot: &SnapshotName) -> ClientHandle {
+        let (seed, now) = (self.access.runtime().random(), self.access.runtime().now());
+        let reader = self
+            .inner
+            .lock()
+            .client
+            .snapshot_reader(snapshot, seed, now);
+        start(&self.access, reader, None)
     }
 
     fn unmount(&self, done: Box<dyn FnOnce() + Send>) {

@@ -40,6 +40,7 @@ mod sealed_blocks;
 mod session_ends;
 mod shards;
 mod shutdown;
+mod snapshot_dir;
 mod snapshot_space;
 mod space;
 mod torn;

@@ -8,6 +8,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use polyfs_access::volume::{self, staging};
+use polyfs_args::snapshot_dir::SnapshotDir;
 use polyfs_args::snapshot_limit::SnapshotLimit;
 use polyfs_args::transfer_options::Import;
 use polyfs_cli_support::output::{self, usage};
@@ -79,7 +80,11 @@ impl Sink for FileDetector<'_> {
 }
 
 /// Returns the result as JSON and as text.
-pub(crate) fn run(options: &Import, limit: SnapshotLimit) -> anyhow::Result<(Value, String)> {
+pub(crate) fn run(
+    options: &Import,
+    limit: SnapshotLimit,
+    dir: SnapshotDir,
+) -> anyhow::Result<(Value, String)> {
     let path = &options.source;
     if path == "-" && std::io::stdin().is_terminal() {
         return Err(usage(
@@ -87,12 +92,13 @@ pub(crate) fn run(options: &Import, limit: SnapshotLimit) -> anyhow::Result<(Val
         ));
     }
     let input = Input::open(path).map_err(|error| local_failure("read", path, &error))?;
-    cluster::block_on(execute(options, limit, input))
+    cluster::block_on(execute(options, limit, dir, input))
 }
 
 async fn execute(
     options: &Import,
     limit: SnapshotLimit,
+    dir: SnapshotDir,
     input: Input,
 ) -> anyhow::Result<(Value, String)> {
     let (create, name) = (&options.create, &options.create.target.name);
@@ -101,7 +107,8 @@ async fn execute(
     snapshot_limit::check(access, name, limit).await?;
     let mut signals = signals::listen()?;
     let root = owned_by_caller(create.options());
-    let staged = staging::create(access, name, &root, &create.modes.choices()).await?;
+    let staged =
+        staging::create(access, name, &root, &dir.added_to(create.modes.choices())).await?;
     let config = Session::config(&staged.record.name, false);
     let filled = async {
         let session = Session::open(client::open(access.clone(), config)).await?;

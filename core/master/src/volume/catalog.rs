@@ -12,6 +12,7 @@ use core::time::Duration;
 
 use polyfs_schema::clone::{CloneRecord, ImportSeal};
 use polyfs_schema::ids::VolumeId;
+use polyfs_schema::level::Level;
 use polyfs_schema::messages::{Action, Name};
 use polyfs_schema::planted;
 use polyfs_schema::schedule::Schedule;
@@ -20,7 +21,7 @@ use polyfs_schema::volume::backup::{BackupEntry, BackupInfo};
 use polyfs_schema::volume::check_name;
 use polyfs_schema::volume::space::SnapshotLimit;
 use polyfs_schema::volume::{
-    Phase, VolumeChange, VolumeEntry, VolumeError, VolumeRecord, VolumeSettings,
+    Phase, Setting, VolumeChange, VolumeEntry, VolumeError, VolumeRecord, VolumeSettings,
 };
 use polyfs_schema::writer::WriterEpoch;
 
@@ -219,6 +220,13 @@ impl Catalog {
     #[must_use]
     pub fn settings(&self, id: VolumeId) -> VolumeSettings {
         self.settings.get(&id).copied().unwrap_or_default()
+    }
+
+    /// Gives `default` the settings of a new volume, in a cluster that bootstraps at this level.
+    pub fn bootstrap(&mut self, level: Level) {
+        let settings =
+            VolumeSettings::default().with(Setting::SnapshotDir, level >= Level::OPERATIONS);
+        self.configure(VolumeId::DEFAULT, settings);
     }
 
     pub(crate) fn stored_settings(&self) -> impl Iterator<Item = (VolumeId, VolumeSettings)> {
@@ -506,7 +514,7 @@ mod tests {
     #[test]
     fn settings_survive_delayed_duplicates_and_end_with_the_volume() {
         let (mut master, off) = (Master::default(), VolumeSettings::default());
-        let on = off.with(polyfs_schema::volume::Setting::DeferredMetadata, true);
+        let on = off.with(Setting::DeferredMetadata, true);
         let VolumeRecord {
             name, quota, root, ..
         } = VolumeRecord::plain("a".into());

@@ -40,7 +40,9 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
             | MasterRequest::RenewWithSettings { session }
             | MasterRequest::CloseSession { session }
             | MasterRequest::Operator(admin::Request::Snapshot(
-                SnapshotRequest::Mount { session, .. } | SnapshotRequest::Ack { session, .. },
+                SnapshotRequest::Mount { session, .. }
+                | SnapshotRequest::Browse { session, .. }
+                | SnapshotRequest::Ack { session, .. },
             ))
             | MasterRequest::Operator(admin::Request::Volume(
                 VolumeRequest::Stats { session } | VolumeRequest::Settings(Some(session)),

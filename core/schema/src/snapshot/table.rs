@@ -5,10 +5,11 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::{
-    Era, Holder, NewSnapshot, SnapshotError, SnapshotInfo, SnapshotList, SnapshotTable, VolumeEra,
+    Era, Holder, NewSnapshot, SnapshotError, SnapshotInfo, SnapshotList, SnapshotName,
+    SnapshotTable, VolumeEra,
 };
 use crate::time::Timestamp;
-use crate::volume::check_name;
+use crate::volume::{Setting, VolumeSettings, check_name};
 
 /// The most named snapshots of one volume, and the most temporary ones. Their list must fit in one frame.
 pub const SNAPSHOTS_MAX: usize = 1024;
@@ -24,6 +25,24 @@ impl SnapshotTable {
     #[must_use]
     pub fn named(&self, name: &str) -> Option<&SnapshotInfo> {
         self.snapshots.values().find(|it| it.name == name)
+    }
+
+    /// The entries of `.snapshots`, or the one with this name. That directory appears only with the first snapshot, so a
+    /// tree with a real one can be copied into a new volume.
+    #[must_use]
+    pub fn browse(
+        &self,
+        settings: VolumeSettings,
+        name: Option<&str>,
+    ) -> Option<Vec<SnapshotName>> {
+        let is_on = settings.has(Setting::SnapshotDir) || crate::planted!("snapshot_dir_always_on");
+        let all = self.snapshots.values();
+        let shown = all.filter(|it| !it.is_temporary && name.is_none_or(|name| name == it.name));
+        let entry = |it: &SnapshotInfo| SnapshotName {
+            id: it.id,
+            name: it.name.clone(),
+        };
+        (is_on && self.floor > Era(0)).then(|| shown.map(entry).collect())
     }
 
     /// The result of a request for a snapshot, if it has succeeded already or cannot succeed.

@@ -18,7 +18,7 @@ pub fn check_name(name: &str) -> Result<(), VolumeError> {
     is_valid.then_some(()).ok_or(VolumeError::InvalidName)
 }
 
-/// A behaviour of a volume's mounts that is off by default. The discriminant is its stored bit.
+/// A behaviour of a volume's mounts. The discriminant is its stored bit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Setting {
@@ -26,6 +26,8 @@ pub enum Setting {
     DeferredMetadata = 0,
     /// The cluster admits one writable mount, and each new one fences its predecessor. Level 8.
     Exclusive = 1,
+    /// Mounts show the snapshots in `.snapshots`. New volumes have it on. Level 9.
+    SnapshotDir = 2,
 }
 
 impl VolumeSettings {

@@ -103,6 +103,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &backups::TREE,
     &exclusive::EXCLUSIVE,
     &snapshots::COMMANDS,
+    &snapshots::DIRECTORY,
     &snapshots::SCHEDULE,
     &erasure::BASIC,
     &entries::UNTAR,

@@ -58,7 +58,8 @@ pub async fn create<R: Runtime>(
 }
 
 /// [`create`] with settings turned on or off. Unless they choose a metadata mode, a new exclusive volume defers metadata, and
-/// any other follows the cluster's `default_metadata`. An existing volume keeps its mode.
+/// any other follows the cluster's `default_metadata`. From feature level 9, `.snapshots` is on by default. An existing
+/// volume keeps its settings.
 ///
 /// # Errors
 /// As [`create`], and when a setting is turned on below its feature level.
@@ -73,7 +74,7 @@ pub async fn create_with<R: Runtime>(
         options.quota(),
         options.root(Salt(access.runtime().random())),
     );
-    let entry = match initial_settings(access, choices).await? {
+    let entry = |settings: VolumeSettings| match settings {
         none if none == VolumeSettings::default() => VolumeEntry::Create {
             name: name.into(),
             quota,
@@ -86,7 +87,12 @@ pub async fn create_with<R: Runtime>(
             settings,
         },
     };
-    let volume = propose(access, entry).await?;
+    let settings = initial_settings(access, choices).await?;
+    let preferred = settings.with(Setting::SnapshotDir, true).with_all(choices);
+    let volume = match propose(access, entry(preferred)).await {
+        Err(VolumeError::SnapshotDirUnsupported) => propose(access, entry(settings)).await?,
+        created => created?,
+    };
     if !volume.is_live() {
         return Err(VolumeError::Conflict(name.into()));
     }
@@ -336,6 +342,9 @@ pub(super) async fn request<R: Runtime>(
             Some(MasterReply::Operator(Answer::Volume(reply))) => return Ok(reply),
             Some(MasterReply::Status(status)) if status.level.current < request.level() => {
                 return Err(match request.level() {
+                    _ if request.turns_on(Setting::SnapshotDir) => {
+                        VolumeError::SnapshotDirUnsupported
+                    }
                     Level::VOLUMES => VolumeError::Unsupported,
                     Level::INTEGRITY => VolumeError::ExclusiveUnsupported,
                     Level::OPERATIONS => VolumeError::SnapshotLimitUnsupported,

@@ -120,6 +120,16 @@ pub(super) async fn respond<R: Runtime>(
             all.sort_by_key(|it| it.created);
             SnapshotReply::List(all.split_off(all.len().saturating_sub(count.into())))
         }
+        SnapshotRequest::Browse { session, name } => {
+            let volume = state.sessions.get(&session)?.volume;
+            let settings = state.catalog.settings(volume);
+            SnapshotReply::Names(
+                state
+                    .snapshots
+                    .table(volume)
+                    .browse(settings, name.as_deref()),
+            )
+        }
         SnapshotRequest::Eras(volume) => {
             let table = state.snapshots.table(volume);
             SnapshotReply::Eras {

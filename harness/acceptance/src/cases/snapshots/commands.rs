@@ -18,6 +18,15 @@ pub(in crate::cases) const COMMANDS: TestCase = TestCase {
     run: commands,
 };
 
+pub(in crate::cases) const DIRECTORY: TestCase = TestCase {
+    id: "snapshot-dir",
+    title: "cp undeletes a file from .snapshots, which is read-only, unlisted and confined to the mounted tree",
+    requires: Requires::Mount,
+    packages: &["fuse3", "python3"],
+    limit: Duration::from_secs(400),
+    run: directory,
+};
+
 pub(in crate::cases) const SCHEDULE: TestCase = TestCase {
     id: "snapshot-schedule",
     title: "a schedule runs without a mount, survives a failover and a restart, and spares manual snapshots",
@@ -54,6 +63,22 @@ fn commands(context: &Context) -> Result<Measurement> {
         "bytes",
         "salvaged from a clone of a clone",
     ))
+}
+
+fn directory(context: &Context) -> Result<Measurement> {
+    let cluster = Cluster::secured(&context.binary, &context.scratch, 3)?;
+    let secret = cluster.secret_file().context("the cluster has no secret")?;
+    let arguments = [
+        context.binary.as_os_str(),
+        cluster.waypoint.as_ref(),
+        secret.as_os_str(),
+    ];
+    let script = include_str!("../../../scripts/snapshot_dir.py");
+    std::fs::write(context.scratch.join("snapshot_dir.py"), script)?;
+    let command = r#"python3 snapshot_dir.py "$@""#;
+    context.bash(".snapshots", command, &arguments, LIMIT)?;
+    cluster.fsck()?;
+    Ok(Measurement::count(4, "mounts", "checked"))
 }
 
 #[derive(Debug, Deserialize)]

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 
 pub(super) use self::benchmark::BENCHMARK;
-pub(super) use self::commands::{COMMANDS, SCHEDULE};
+pub(super) use self::commands::{COMMANDS, DIRECTORY, SCHEDULE};
 pub(super) use self::postgres::POSTGRES;
 pub(super) use self::space::FULL;
 

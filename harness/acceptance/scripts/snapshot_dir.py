@@ -1,0 +1,237 @@
+"""Uses `.snapshots` on real mounts. Arguments: the binary, the waypoint and the secret's file."""
+
+import errno
+import fcntl
+import json
+import mmap
+import os
+import signal
+import struct
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+BINARY, WAYPOINT, SECRET = sys.argv[1:]
+BIG = os.urandom(5 << 20)
+LIVE = Path("live")
+SNAPSHOTS = LIVE / ".snapshots"
+ONE = SNAPSHOTS / "one"
+mounted: list[str] = []
+
+
+def run(*words: str | Path, user: int | None = None) -> str:
+    done = subprocess.run(words, capture_output=True, text=True, check=False, user=user, group=user)
+    assert done.returncode == 0, done
+    return done.stdout
+
+
+def polyfs(line: str) -> str:
+    credential = [] if "--token-file" in line else ["--secret-file", SECRET]
+    return run(BINARY, *line.split(), "--waypoint", WAYPOINT, *credential)
+
+
+def mount(point: str, flags: str) -> Path:
+    Path(point).mkdir()
+    polyfs(f"mount {Path(point).absolute()} {flags} --daemon --log-file {point}.log")
+    mounted.append(point)
+    return Path(point, ".snapshots")
+
+
+def error(call: Callable[..., object], *arguments: object) -> int | None:
+    try:
+        call(*arguments)
+    except OSError as failure:
+        return failure.errno
+    return None
+
+
+def fails(expected: int, call: Callable[..., object], *arguments: object) -> None:
+    found = error(call, *arguments)
+    assert found == expected, (call, arguments, found)
+
+
+def until(check: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + 60
+    while not check():
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+
+
+def tree(top: Path) -> list[str]:
+    return sorted(run("find", top, "-printf", "%P %y %m %U %n %s %T@ %l\n").splitlines())
+
+
+def undelete() -> None:
+    (LIVE / "dir/many").mkdir(parents=True)
+    for index in range(300):
+        (LIVE / f"dir/many/{index}").touch()
+    (LIVE / "big").write_bytes(BIG)
+    for name, mode in [("dir/small", 0o644), ("private", 0o600), ("shared", 0o600)]:
+        (LIVE / name).write_text(name)
+        (LIVE / name).chmod(mode)
+    reader = [(0x01, 6, -1), (0x02, 4, 1234), (0x04, 0, -1), (0x10, 4, -1), (0x20, 0, -1)]
+    acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in reader)
+    os.setxattr(LIVE / "shared", "system.posix_acl_access", acl)
+    os.setxattr(LIVE / "big", "user.colour", b"red")
+    os.link(LIVE / "dir/small", LIVE / "hard")
+    os.symlink("dir/small", LIVE / "soft")
+    run("cp", "/bin/echo", LIVE / "echo")
+    run(BINARY, "sync", LIVE)
+    fails(errno.ENOENT, os.stat, SNAPSHOTS)
+    polyfs("snapshot create db@one")
+    original = tree(LIVE)
+    assert not any(".snapshots" in line for line in original)
+
+    (LIVE / "big").unlink()
+    (LIVE / "dir/small").write_text("overwritten")
+    (LIVE / "private").chmod(0o644)
+    assert os.listdir(SNAPSHOTS) == ["one"]
+    assert tree(ONE) == original, set(tree(ONE)) ^ set(original)
+    run("ls", "-la", SNAPSHOTS, ONE)
+    run("cp", "-a", ONE / "big", ONE / "hard", LIVE)
+    assert (LIVE / "big").read_bytes() == BIG
+    assert os.getxattr(LIVE / "big", "user.colour") == b"red"
+    assert (LIVE / "hard").read_text() == (ONE / "soft").read_text() == "dir/small"
+    assert (ONE / "hard").samefile(ONE / "dir/small")
+    assert run("cat", ONE / "shared", user=1234) == "shared"
+    assert "Permission denied" in run("sh", "-c", f"! LC_ALL=C cat {ONE}/private 2>&1", user=1234)
+    Path("bound").mkdir()
+    container = "mount --bind live bound && cat bound/.snapshots/one/hard"
+    assert run("unshare", "-mpf", "sh", "-c", container) == "dir/small"
+
+
+def system_calls() -> None:
+    big = ONE / "big"
+    for new in [SNAPSHOTS / "new", ONE / "new"]:
+        fails(errno.ENOENT, os.stat, new)
+        fails(errno.EROFS, os.mkdir, new)
+        fails(errno.EROFS, os.mkfifo, new)
+        fails(errno.EROFS, os.open, new, os.O_CREAT)
+        fails(errno.EROFS, os.open, new.parent, os.O_TMPFILE | os.O_RDWR)
+        fails(errno.EROFS, os.symlink, LIVE / "big", new)
+        fails(errno.EROFS, os.link, LIVE / "big", new)
+        fails(errno.EROFS, os.rename, LIVE / "big", new)
+    for path in [SNAPSHOTS, ONE, big]:
+        fails(errno.EROFS, os.chmod, path, 0o777)
+        fails(errno.EROFS, os.utime, path)
+        fails(errno.EROFS, os.setxattr, path, "user.colour", b"blue")
+        fails(errno.EROFS, os.removexattr, path, "user.colour")
+        fails(errno.ENODATA, os.getxattr, path, "user.missing")
+        assert os.statvfs(path).f_blocks > 0
+    for flags in [os.O_WRONLY, os.O_RDWR, os.O_TRUNC]:
+        fails(errno.EROFS, os.open, big, flags)
+    fails(errno.EROFS, os.truncate, big, 0)
+    fails(errno.EROFS, os.unlink, big)
+    fails(errno.EROFS, os.rmdir, ONE)
+    fails(errno.EROFS, os.rename, big, LIVE / "new")
+    fails(errno.EXDEV, os.link, big, LIVE / "new")
+    fails(errno.ENOENT, os.stat, ONE / ".snapshots")
+    fails(errno.ENOENT, os.stat, LIVE / "dir/.snapshots")
+    assert run(ONE / "echo", "runs") == "runs\n"
+    with big.open("rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as mapping:
+        assert mapping[:] == BIG
+        assert os.lseek(file.fileno(), 0, os.SEEK_HOLE) == len(BIG)
+        fcntl.flock(file, fcntl.LOCK_EX)
+        fcntl.lockf(file, fcntl.LOCK_SH)
+        os.fsync(file)
+
+
+def real_entry() -> None:
+    run("mkdir", f"{SNAPSHOTS}/")
+    SNAPSHOTS.rmdir()
+    for create in ["mkdir", "touch", "mkfifo", "ln -sT big", "ln -T live/big", "mkdir live/t; mv -T live/t"]:
+        assert ONE.is_dir(), create
+        run("sh", "-c", f"{create} {SNAPSHOTS}")
+        assert ".snapshots" in os.listdir(LIVE), create
+        assert not ONE.exists(), create
+        run("rm", "-r", SNAPSHOTS)
+
+
+def subdirectories_and_tokens() -> None:
+    (LIVE / "later").mkdir()
+    (LIVE / "later/file").write_bytes(BIG[:100_000])
+    polyfs("snapshot create db@two")
+    polyfs("snapshot create default@foreign")
+    Path("token").touch(0o600)
+    Path("token").write_text(polyfs("token create db --read-only"))
+    part = mount("part", "--token-file token --read-only --subdir later")
+    assert os.listdir(part) == ["two"]
+    assert os.listdir(part / "two") == ["file"]
+    assert (part / "two/file").read_bytes() == BIG[:100_000]
+    fails(errno.ENOENT, os.stat, part / "one")
+    fails(errno.ENOENT, os.stat, part / "foreign")
+    fails(errno.ENOENT, os.stat, mount("frozen", "--volume db@two"))
+
+
+def worker() -> int | None:
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            is_worker = (process / "comm").read_bytes() == b"polyfs-worker\n"
+            if is_worker and bytes(LIVE.absolute()) in (process / "cmdline").read_bytes().split(b"\0"):
+                return int(process.name)
+    return None
+
+
+def crash() -> None:
+    old = worker()
+    assert old is not None
+    os.kill(old, signal.SIGKILL)
+    until(lambda: worker() not in (None, old))
+
+
+def while_in_use(disturb: Callable[[], object]) -> None:
+    file, directory = os.open(SNAPSHOTS / "two/big", os.O_DIRECT), os.open(SNAPSHOTS / "two/dir", os.O_RDONLY)
+    number = os.fstat(file).st_ino
+    disturb()
+    assert os.pread(file, 4096, 8192) == BIG[8192:12288]
+    assert sorted(os.listdir(directory)) == ["many", "small"]
+    assert (SNAPSHOTS / "two/big").stat().st_ino == number
+    os.close(file)
+    os.close(directory)
+
+
+def removal_and_option() -> None:
+    removed, hidden = (os.open(SNAPSHOTS / name / "big", os.O_DIRECT) for name in ["one", "two"])
+    polyfs("snapshot remove db@one")
+    assert os.listdir(SNAPSHOTS) == ["two"]
+    fails(errno.ENOENT, os.stat, ONE / "big")
+    polyfs("snapshot create db@one")
+    assert (ONE / "later").is_dir()
+    until(lambda: error(os.pread, removed, 4096, 0) == errno.ESTALE)
+    polyfs("volume set db --snapshot-dir off")
+    fails(errno.ENOENT, os.stat, ONE)
+    until(lambda: not SNAPSHOTS.exists() and error(os.pread, hidden, 4096, 0) == errno.ESTALE)
+    os.close(removed)
+    os.close(hidden)
+    polyfs("volume set db --snapshot-dir")
+    polyfs("volume create secret --snapshot-dir=false")
+    polyfs("volume clone secret inherited")
+    polyfs("volume clone secret chosen --snapshot-dir")
+    shown = [it["name"] for it in json.loads(polyfs("volume list --json")) if it["snapshot_dir"]]
+    assert shown == ["chosen", "db", "default"], shown
+
+
+def unmount_closes_sessions() -> None:
+    polyfs("snapshot create chosen@empty")
+    assert os.listdir(mount("chosen", "--volume chosen") / "empty") == []
+    run(BINARY, "umount", mounted.pop())
+    polyfs("volume remove chosen")
+
+
+try:
+    polyfs("volume create db --metadata deferred")
+    mount("live", "--volume db")
+    undelete()
+    system_calls()
+    real_entry()
+    subdirectories_and_tokens()
+    removal_and_option()
+    unmount_closes_sessions()
+    while_in_use(lambda: run(BINARY, "reload", LIVE))
+    while_in_use(crash)
+finally:
+    for mount_point in mounted:
+        subprocess.run([BINARY, "umount", "--lazy", mount_point], check=False)
