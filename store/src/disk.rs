@@ -108,6 +108,13 @@ pub trait Dir: Send + Sync + 'static {
     fn can_punch(&self) -> bool {
         true
     }
+    /// The directory on another disk to which this one passes the log and the database, if any. It has its own space.
+    fn database_dir(&self) -> Option<std::sync::Arc<Self>>
+    where
+        Self: Sized,
+    {
+        None
+    }
     /// The problems found with the filesystem when the directory was opened. Does no I/O.
     fn flaws(&self) -> Vec<polyfs_schema::diagnosis::FilesystemFlaw> {
         Vec::new()

@@ -168,6 +168,12 @@ impl MemoryDir {
         self.lock().is_cache_cold = is_cold;
     }
 
+    /// The number of open files and of clones of this directory.
+    #[cfg(test)]
+    pub(crate) fn handles(&self) -> usize {
+        Arc::strong_count(&self.machine)
+    }
+
     /// The bytes read through direct handles since the last call.
     #[cfg(test)]
     pub(crate) fn take_direct_read_bytes(&self) -> usize {

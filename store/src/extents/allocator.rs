@@ -4,8 +4,8 @@
 //!   free ──take──▶ mapped ──retire──▶ retired (still mapped) ──durable + no older reader──▶ free, or only pinned
 //!     ▲    └─────▶ pinned ──last unpin, not mapped──────────────────────────────────────────┘
 //! ```
-//! The free map is in memory only. Each open derives it from the durable page maps and the unpurged log, so no stored
-//! free list can go stale. Every commit that drops blocks ends an *epoch*. Readers and snapshots enter the current
+//! Checkpoints store which blocks are mapped, and each open derives the free ones from that and the unpurged log.
+//! Every commit that drops blocks ends an *epoch*. Readers and snapshots enter the current
 //! epoch, and a block dropped in an epoch waits for all readers of that epoch or an earlier one. This module does no
 //! I/O.
 
@@ -15,6 +15,7 @@ use polyfs_schema::planted;
 
 use super::fresh::FreshBlocks;
 use super::run::{BlockRun, RunSet};
+use super::segments::{self, SegmentUpdate, Unsaved};
 
 /// Runs of up to this many blocks are allocated next to each other, so that a checkpoint writes them in one request.
 const SMALL: u32 = 16;
@@ -92,6 +93,7 @@ pub(crate) struct Allocator {
     durable_epoch: u64,
     readers: BTreeMap<u64, u32>,
     withhold: bool,
+    pub(crate) unsaved: Unsaved,
     /// The file and block that follow the last small allocation.
     beside: Option<(u32, u32)>,
 }
@@ -126,17 +128,74 @@ impl Allocator {
             .is_some_and(|end| end <= self.file_blocks(run.file))
     }
 
+    /// At open: marks the blocks of a stored segment as mapped. Returns false if one does not exist.
+    pub(crate) fn load_segment(&mut self, segment: u64, bitmap: &[u8]) -> bool {
+        let ((file, position), words) = (segments::locate(segment), segments::decode(bitmap));
+        let first = position as usize * segments::WORDS;
+        let end = first + words.len();
+        let unused = words.last().map_or(0, |word| word.leading_zeros()) as usize;
+        let bits = self.mapped.get_mut(&file);
+        let Some(bits) =
+            bits.filter(|it| end <= it.words.len() && 64 * end - unused <= it.blocks as usize)
+        else {
+            return false;
+        };
+        bits.words[first..end].copy_from_slice(&words);
+        self.mapped_blocks += u64::from(words.iter().map(|word| word.count_ones()).sum::<u32>());
+        true
+    }
+
+    /// The changed segments as of the last commit, between two batches. `None` if the blocks in use are unknown.
+    pub(crate) fn freeze_segments(&mut self) -> Option<SegmentUpdate> {
+        let is_complete = !self.unsaved.has_base;
+        if is_complete {
+            let files = self.whole_files();
+            self.unsaved
+                .changed
+                .extend(files.into_iter().flat_map(segments::of));
+        }
+        self.unsaved.frozen.append(&mut self.unsaved.changed);
+        if self.withhold || self.unsaved.has_leak {
+            return None;
+        }
+        let mut retired: BTreeMap<u64, Vec<BlockRun>> = BTreeMap::new();
+        for Retired { run, .. } in &self.retired {
+            for segment in segments::of(*run).filter(|it| self.unsaved.frozen.contains(it)) {
+                retired.entry(segment).or_default().push(*run);
+            }
+        }
+        let encode = |segment: &u64| {
+            let (file, position) = segments::locate(*segment);
+            let words = &self.mapped[&file].words[position as usize * segments::WORDS..];
+            let mut words = words[..words.len().min(segments::WORDS)].to_vec();
+            let dropped = retired
+                .get(segment)
+                .into_iter()
+                .flatten()
+                .flat_map(|run| run.blocks());
+            for block in dropped.filter(|block| block / segments::BLOCKS == position) {
+                words[(block % segments::BLOCKS / 64) as usize] &= !(1_u64 << (block % 64));
+            }
+            (*segment, segments::encode(&words))
+        };
+        Some(SegmentUpdate {
+            is_complete,
+            segments: self.unsaved.frozen.iter().map(encode).collect(),
+        })
+    }
+
+    fn whole_files(&self) -> Vec<BlockRun> {
+        let whole = |(file, bits): (&u32, &Bits)| BlockRun {
+            file: *file,
+            first: 0,
+            count: bits.blocks,
+        };
+        self.mapped.iter().map(whole).collect()
+    }
+
     /// Completes the open: every block that is neither mapped nor pinned is free.
     pub(crate) fn derive_free(&mut self) {
-        let files: Vec<BlockRun> = self
-            .mapped
-            .iter()
-            .map(|(file, bits)| BlockRun {
-                file: *file,
-                first: 0,
-                count: bits.blocks,
-            })
-            .collect();
+        let files = self.whole_files();
         for whole in files.iter().filter(|whole| whole.count > 0) {
             self.raw.insert(*whole);
         }
@@ -144,7 +203,21 @@ impl Allocator {
             return;
         }
         for whole in files {
-            self.free_unless_used(whole);
+            // Most words of a large node are full.
+            let (words, mut first) = (self.mapped[&whole.file].words.clone(), 0);
+            for same in words.chunk_by(|one, next| (*one == u64::MAX) == (*next == u64::MAX)) {
+                let count = u32::try_from(64 * same.len())
+                    .unwrap_or(u32::MAX)
+                    .min(whole.count - first);
+                if same[0] != u64::MAX {
+                    self.free_unless_used(BlockRun {
+                        first,
+                        count,
+                        ..whole
+                    });
+                }
+                first += count;
+            }
         }
     }
 
@@ -360,6 +433,9 @@ impl Allocator {
 
     /// A batch has become visible. Its dropped blocks wait for the next checkpoint and for the current readers.
     pub(crate) fn commit(&mut self, changes: Changes) {
+        for run in changes.mapped.iter().chain(&changes.dropped) {
+            self.unsaved.changed.extend(segments::of(*run));
+        }
         if changes.dropped.is_empty() {
             return;
         }
@@ -393,6 +469,7 @@ impl Allocator {
             "only an epoch that has begun becomes durable"
         );
         self.durable_epoch = self.durable_epoch.max(epoch);
+        self.unsaved.note_saved();
         self.release();
     }
 

@@ -59,8 +59,7 @@ impl<F: Disk> DataFile<F> {
             disk,
             cached,
             alone,
-            // An earlier process may have left unsynced writes, which the first sync must cover.
-            dirty: AtomicBool::new(true),
+            dirty: AtomicBool::new(false),
             syncing: Mutex::new(()),
         })
     }

@@ -4,10 +4,9 @@
 //! [`DataFiles::sync`] returns an [`ExtentsSynced`], which the log requires before it writes a record that points to an
 //! extent.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use bytes::Bytes;
 use polyfs_schema::limits::PAGE_BYTES;
@@ -17,6 +16,7 @@ use super::allocator::{Allocator, Changes, Counts};
 use super::checksum::Crc;
 use super::data_file::{DataFile, IoMode, Writer};
 use super::free_space::FreeSpace;
+use super::open_files::{OPEN_FILES_MAX, OpenFiles};
 use super::page_crcs::{self, PageCrcs};
 use super::run::BlockRun;
 use crate::aligned::{AlignedBuffer, BLOCK_BYTES};
@@ -179,7 +179,7 @@ fn run_of(extent: &ExtentRef) -> Option<BlockRun> {
 pub struct DataFiles<D: Dir> {
     dir: Arc<D>,
     config: DataConfig,
-    files: RwLock<BTreeMap<u32, Arc<DataFile<D::Disk>>>>,
+    files: Mutex<OpenFiles<D::Disk>>,
     space: Space,
     free_space: FreeSpace,
     sequence: AtomicU64,
@@ -210,8 +210,9 @@ impl<D: Dir> DataFiles<D> {
             config.file_bytes.is_multiple_of(BLOCK) && config.step_bytes.is_multiple_of(BLOCK),
             "data files are made of whole blocks"
         );
-        let mut files = BTreeMap::new();
+        let mut files = OpenFiles::new();
         let mut space = Allocator::default();
+        let mut kept = 0;
         for name in dir.list()? {
             let number = name
                 .strip_prefix("data-")
@@ -225,12 +226,17 @@ impl<D: Dir> DataFiles<D> {
             };
             let opened = DataFile::open(&*dir, &name, mode)?;
             space.add_file(file, blocks_of(opened.disk.len()?));
-            files.insert(file, Arc::new(opened));
+            if kept < OPEN_FILES_MAX {
+                // The first sync reports failed writes of an earlier process. Nothing durable refers to those.
+                opened.dirty.store(true, Ordering::Release);
+                files.insert(file, opened);
+                kept += 1;
+            }
         }
         Ok(Self {
             dir,
             config,
-            files: RwLock::new(files),
+            files: Mutex::new(files),
             space: Arc::new(Mutex::new(space)),
             free_space: FreeSpace::default(),
             page_crcs: PageCrcs::default(),
@@ -244,16 +250,6 @@ impl<D: Dir> DataFiles<D> {
     /// Lets accepted writes use the reserve when the disk is full.
     pub(crate) fn use_reserve(&self, reserve: &Arc<Reserve<D>>) {
         let _ = self.reserve.set(Arc::clone(reserve));
-    }
-
-    /// Whether the files have these blocks.
-    pub(crate) fn has(&self, run: BlockRun) -> bool {
-        self.space().exists(run)
-    }
-
-    /// At open: marks blocks that a durable page map refers to. Returns false if they are missing or already mapped.
-    pub(crate) fn found_in_page_map(&self, run: BlockRun) -> bool {
-        self.space().try_map(run)
     }
 
     /// Completes the open. `log` lists the extents of the unpurged log, and `withhold` is set if a page map was
@@ -289,7 +285,7 @@ impl<D: Dir> DataFiles<D> {
         Ok(pins)
     }
 
-    pub(super) fn space(&self) -> MutexGuard<'_, Allocator> {
+    pub(crate) fn space(&self) -> MutexGuard<'_, Allocator> {
         lock(&self.space)
     }
 
@@ -301,12 +297,21 @@ impl<D: Dir> DataFiles<D> {
         self.spare.lock().expect("nothing panics under this lock")
     }
 
-    fn file(&self, file: u32) -> Option<Arc<DataFile<D::Disk>>> {
-        self.files
-            .read()
-            .expect("nothing panics under this lock")
-            .get(&file)
-            .cloned()
+    fn open_files(&self) -> MutexGuard<'_, OpenFiles<D::Disk>> {
+        self.files.lock().expect("nothing panics under this lock")
+    }
+
+    fn file(&self, file: u32) -> Result<Arc<DataFile<D::Disk>>, StoreError> {
+        if let Some(open) = self.open_files().get(file) {
+            return Ok(open);
+        }
+        let mode = OpenMode {
+            create: false,
+            direct: self.config.direct,
+        };
+        let opened = DataFile::open(&*self.dir, &file_name(file), mode);
+        let opened = opened.map_err(|error| self.poison.disk("opening a data file", error))?;
+        Ok(self.open_files().insert(file, opened))
     }
 
     /// Writes bytes to fresh space, padded to whole blocks. `lead` (below 4096) is the offset of the first byte within
@@ -372,14 +377,11 @@ impl<D: Dir> DataFiles<D> {
     /// Syncs all data files that were written since their last sync.
     pub(crate) fn sync_files(&self) -> Result<(), StoreError> {
         self.poison.check()?;
-        let files: Vec<_> = self
-            .files
-            .read()
-            .expect("nothing panics under this lock")
-            .values()
-            .cloned()
-            .collect();
-        for file in files {
+        let numbers = self.open_files().numbers();
+        for number in numbers {
+            let Some(file) = self.open_files().peek(number) else {
+                continue;
+            };
             // A thread that finds the file clean has waited here for the sync that cleaned it.
             let _turn = file.syncing.lock().expect("nothing panics under this lock");
             // That sync may have failed.
@@ -389,7 +391,8 @@ impl<D: Dir> DataFiles<D> {
                 synced.map_err(|error| self.poison.sync("sync of a data file", error))?;
             }
         }
-        Ok(())
+        // A file may have been closed after another thread's failed sync.
+        self.poison.check()
     }
 
     /// Adds a pin to an extent that is already pinned.
@@ -493,7 +496,7 @@ impl<D: Dir> DataFiles<D> {
             let Some(run) = self.space().take_unpunched(left, least) else {
                 break;
             };
-            let file = self.file(run.file).expect("a free run lies in a file");
+            let file = self.file(run.file)?;
             let bytes = u64::from(run.count) * BLOCK;
             let done = file.disk.punch(u64::from(run.first) * BLOCK, bytes);
             match done {
@@ -635,7 +638,7 @@ impl<D: Dir> DataFiles<D> {
             let admitted = reserve.admit_data(u64::from(count) * BLOCK);
             admitted.map_err(StoreError::Disk)?;
         }
-        let disk = self.file(file).expect("the file was found or made");
+        let disk = self.file(file)?;
         let allocate = |blocks: u32| {
             disk.disk
                 .allocate(u64::from(old) * BLOCK, u64::from(blocks) * BLOCK)
@@ -668,8 +671,7 @@ impl<D: Dir> DataFiles<D> {
         self.dir
             .sync()
             .map_err(|error| self.poison.sync("sync of the directory", error))?;
-        let mut files = self.files.write().expect("nothing panics under this lock");
-        files.insert(file, Arc::new(made));
+        self.open_files().insert(file, made);
         Ok(file)
     }
 
@@ -690,9 +692,10 @@ impl<D: Dir> DataFiles<D> {
             bytes.as_ptr().addr().is_multiple_of(BLOCK_BYTES),
             "blocks are written from aligned memory"
         );
-        let file = self
-            .file(run.file)
-            .expect("an allocated run lies in a file");
+        let file = self.file(run.file)?;
+        if !self.open_files().close_excess() {
+            self.sync_files()?;
+        }
         let mode = self.write_mode(run);
         let share = match by {
             Writer::Request => Share::Data,
@@ -728,9 +731,10 @@ impl<D: Dir> DataFiles<D> {
         mode: IoMode,
         buffer: &mut [u8],
     ) -> Result<bool, StoreError> {
-        let Some(file) = self.file(run.file) else {
+        if self.space().file_blocks(run.file) == 0 {
             return Ok(false);
-        };
+        }
+        let file = self.file(run.file)?;
         // Memory is checked before the disk: a block that has left memory by now is on the disk.
         let fresh = self.space().fresh.of(run);
         let buffer = &mut buffer[..run.count as usize * PAGE_BYTES];
@@ -753,8 +757,8 @@ impl<D: Dir> DataFiles<D> {
     pub(crate) fn read_waits(&self, run: BlockRun) -> bool {
         let in_memory = self.space().fresh.of(run).len() == run.count as usize;
         let bytes = u64::from(run.count) * BLOCK;
-        let file = self.file(run.file);
-        !in_memory && file.is_some_and(|file| !file.is_at_hand(u64::from(run.first) * BLOCK, bytes))
+        let file = self.open_files().peek(run.file);
+        !in_memory && file.is_none_or(|file| !file.is_at_hand(u64::from(run.first) * BLOCK, bytes))
     }
 
     pub(crate) fn commit(&self, changes: Changes) {

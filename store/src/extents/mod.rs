@@ -18,9 +18,11 @@ mod files;
 mod free_space;
 mod fresh;
 mod log_pins;
+mod open_files;
 mod page_crcs;
 mod page_map;
 mod run;
+mod segments;
 
 pub use chunk::{ChunkPages, PageMaps, PageMapsMut};
 pub use files::{DataConfig, DataFiles, ExtentsSynced, Pin, Usage, Written};
@@ -32,6 +34,7 @@ pub(crate) use allocator::Changes;
 pub(crate) use checksum::Crc;
 pub(crate) use chunk::CachePolicy;
 pub(crate) use files::ReadGuard;
+pub(crate) use segments::SegmentUpdate;
 
 #[cfg(test)]
 mod tests;

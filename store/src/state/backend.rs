@@ -8,7 +8,7 @@ use std::fmt;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use polyfs_schema::planted;
@@ -19,14 +19,19 @@ use super::error::StoreError;
 use super::holes::{Holes, KEPT_BLOCKS_MIN};
 use super::reserve::{Reserve, Share};
 use crate::aligned::BLOCK_BYTES;
-use crate::disk::{Dir, Disk, DiskError};
+use crate::disk::{Dir, Disk, DiskError, OpenMode};
 use crate::extents::DataFiles;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
+/// An empty file that makes the next start verify the whole database. The node would otherwise start, and fail again.
+pub(super) const DAMAGE_MARK: &str = "verify-database";
 
 /// Clones share the file.
 pub(super) struct Backend<D: Dir> {
+    dir: Arc<D>,
     disk: Arc<D::Disk>,
+    /// Counts the reads that the page cache could not serve.
+    misses: Arc<AtomicU64>,
     holes: Arc<Mutex<Holes>>,
     data: Arc<DataFiles<D>>,
     reserve: Arc<Reserve<D>>,
@@ -37,7 +42,9 @@ pub(super) struct Backend<D: Dir> {
 impl<D: Dir> Clone for Backend<D> {
     fn clone(&self) -> Self {
         Self {
+            dir: Arc::clone(&self.dir),
             disk: Arc::clone(&self.disk),
+            misses: Arc::clone(&self.misses),
             holes: Arc::clone(&self.holes),
             data: Arc::clone(&self.data),
             reserve: Arc::clone(&self.reserve),
@@ -49,6 +56,7 @@ impl<D: Dir> Clone for Backend<D> {
 
 impl<D: Dir> Backend<D> {
     pub(super) fn new(
+        dir: Arc<D>,
         disk: D::Disk,
         data: Arc<DataFiles<D>>,
         reserve: Arc<Reserve<D>>,
@@ -56,7 +64,9 @@ impl<D: Dir> Backend<D> {
         sums: BlockSums,
     ) -> Self {
         Self {
+            dir,
             disk: Arc::new(disk),
+            misses: Arc::default(),
             holes: Arc::default(),
             data,
             reserve,
@@ -81,6 +91,60 @@ impl<D: Dir> Backend<D> {
             holes.set(blocks, true);
         }
         Ok(())
+    }
+
+    pub(super) fn misses(&self) -> u64 {
+        self.misses.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn unverified_pages(&self) -> usize {
+        self.sums
+            .lock()
+            .unverified
+            .as_ref()
+            .map_or(0, |it| it.pages())
+    }
+
+    /// Verifies one page that redb has not read yet. Returns false if there is none.
+    pub(super) fn verify_next(&self) -> io::Result<bool> {
+        let next = self
+            .sums
+            .lock()
+            .unverified
+            .as_mut()
+            .and_then(|it| it.next_page());
+        let Some((block, bytes)) = next else {
+            return Ok(false);
+        };
+        let (offset, mut page) = (block as u64 * BLOCK, vec![0; bytes]);
+        for is_retry in [false, true] {
+            let read = self.disk.read_at(offset, &mut page);
+            let mut sums = self.sums.lock();
+            // redb may have read, freed and reused the page meanwhile.
+            if !sums.is_unverified(offset) || (read.is_ok() && sums.verify(offset, &page)) {
+                return Ok(true);
+            }
+            if is_retry {
+                read.map_err(host)?;
+            }
+        }
+        Err(self.damaged(offset))
+    }
+
+    fn damaged(&self, offset: u64) -> io::Error {
+        let mode = OpenMode {
+            create: true,
+            direct: false,
+        };
+        if let Err(error) = self
+            .dir
+            .open(DAMAGE_MARK, mode)
+            .and_then(|_| self.dir.sync())
+        {
+            tracing::warn!(%error, "cannot record that the database is damaged");
+        }
+        let what = format!("state.redb: the block at {offset} differs from what was written");
+        io::Error::other(StoreError::CorruptDatabase(what))
     }
 
     fn writable(&self) -> io::Result<()> {
@@ -109,18 +173,21 @@ impl<D: Dir> StorageBackend for Backend<D> {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        if !self.disk.is_at_hand(offset, out.len() as u64) {
+            self.misses.fetch_add(1, Ordering::Relaxed);
+        }
         self.disk.read_at(offset, out).map_err(host)?;
-        if planted!("database_blocks_believed") || self.sums.lock().matches(offset, out) {
+        if planted!("database_blocks_believed") || self.sums.lock().verify(offset, out) {
             return Ok(());
         }
         // The block may have been written between the read and the check. No write begins while this is locked.
-        let sums = self.sums.lock();
+        let mut sums = self.sums.lock();
         self.disk.read_at(offset, out).map_err(host)?;
-        if sums.matches(offset, out) {
+        if sums.verify(offset, out) {
             return Ok(());
         }
-        let what = format!("the block at {offset} differs from what was written");
-        Err(io::Error::other(StoreError::CorruptDatabase(what)))
+        drop(sums);
+        Err(self.damaged(offset))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

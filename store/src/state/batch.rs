@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes as Content;
 use polyfs_schema::ids::{GroupId, Lineage};
+use polyfs_schema::limits::PAGE_BYTES;
 use polyfs_schema::old_pages::PageMask;
 
 use super::db::Inner;
@@ -71,6 +72,7 @@ impl<'a, D: Dir> StateBatch<'a, D> {
             own: &mut self.own,
             changes: &mut self.changes,
             failed: &mut self.failed,
+            is_dry_run: false,
         })
     }
 
@@ -184,6 +186,25 @@ pub struct LineageState<'b, D: Dir> {
     own: &'b mut Tables,
     changes: &'b mut Changes,
     failed: &'b mut bool,
+    /// Changes of chunks only read what they would need.
+    is_dry_run: bool,
+}
+
+/// Runs `work` on rows that are then discarded. It takes no lock and allocates no block.
+pub(super) fn dry_run<D: Dir>(
+    layers: &Layers<'_, D>,
+    lineage: Lineage,
+    work: impl FnOnce(LineageState<'_, D>),
+) {
+    work(LineageState {
+        inner: layers.inner,
+        layer_set: layers.layer_set,
+        lineage,
+        own: &mut Tables::default(),
+        changes: &mut Changes::default(),
+        failed: &mut false,
+        is_dry_run: true,
+    });
 }
 
 impl<D: Dir> RegionKv for LineageState<'_, D> {
@@ -285,6 +306,18 @@ impl<D: Dir> LineageState<'_, D> {
         }
     }
 
+    /// Reads a chunk's page map, and the pages that a change between these offsets covers only partly.
+    fn prefetch(&mut self, chunk: &[u8], edges: &[u64]) -> Result<(), StoreError> {
+        self.layers().load_map(self.lineage, chunk)?;
+        for edge in edges
+            .iter()
+            .filter(|it| !it.is_multiple_of(PAGE_BYTES as u64))
+        {
+            self.read_chunk(chunk, *edge, 1)?;
+        }
+        Ok(())
+    }
+
     /// Runs a change of a chunk; one that fails half way fails the batch.
     fn change<T>(
         &mut self,
@@ -293,6 +326,9 @@ impl<D: Dir> LineageState<'_, D> {
             &mut Changes,
         ) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
+        if self.is_dry_run {
+            return Err(StoreError::BatchFailed);
+        }
         let maps = BatchMaps {
             inner: self.inner,
             layer_set: self.layer_set,
@@ -321,6 +357,9 @@ impl<D: Dir> LineageState<'_, D> {
         offset: u64,
         bytes: &[u8],
     ) -> Result<(), StoreError> {
+        if self.is_dry_run {
+            return self.prefetch(chunk, &[offset, offset + bytes.len() as u64]);
+        }
         self.change(|chunks, changes| chunks.write_small(changes, chunk, offset, bytes))
     }
 
@@ -354,6 +393,9 @@ impl<D: Dir> LineageState<'_, D> {
     /// # Panics
     /// When the range leaves the chunk.
     pub fn zero(&mut self, chunk: &[u8], offset: u64, len: usize) -> Result<(), StoreError> {
+        if self.is_dry_run {
+            return self.prefetch(chunk, &[offset, offset + len as u64]);
+        }
         self.change(|chunks, changes| chunks.zero(changes, chunk, offset, len))
     }
 
@@ -372,6 +414,11 @@ impl<D: Dir> LineageState<'_, D> {
         pages: PageMask,
         kept: PageMask,
     ) -> Result<(), StoreError> {
+        if self.is_dry_run {
+            return self
+                .prefetch(from, &[])
+                .and_then(|()| self.prefetch(to, &[]));
+        }
         self.change(|chunks, changes| chunks.move_pages(changes, [from, to], pages, kept))
     }
 
@@ -380,6 +427,9 @@ impl<D: Dir> LineageState<'_, D> {
     /// # Errors
     /// As [`Self::write_small`].
     pub fn delete_chunk(&mut self, chunk: &[u8]) -> Result<(), StoreError> {
+        if self.is_dry_run {
+            return self.prefetch(chunk, &[]);
+        }
         self.change(|chunks, changes| chunks.delete(changes, chunk))
     }
 
@@ -456,7 +506,9 @@ impl<D: Dir> LineageState<'_, D> {
                     let runs = map.iter().flat_map(|map| map.runs());
                     self.changes.dropped.extend(runs);
                 }
-                Err(StoreError::Corrupt { .. } | StoreError::Decode(_)) => {}
+                Err(StoreError::Corrupt { .. } | StoreError::Decode(_)) => {
+                    self.inner.data.space().unsaved.has_leak = true;
+                }
                 Err(error) => return Err(error),
             }
             set::<Pages>(self.own, &stored, None);

@@ -1,10 +1,14 @@
 //! In-memory checksums of the database file's blocks.
 //!
 //! redb does not verify what it reads. After a misdirected write, a block may hold an older page that is valid in
-//! itself, so keys would vanish or old values return. These checksums detect that. They are never stored.
+//! itself, so keys would vanish or old values return. These checksums detect that. They are never stored:
+//! a block gets one when it is written, or when its page is first read and passes redb's own checksum.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use polyfs_schema::planted;
+
+use super::unverified::Unverified;
 use crate::aligned::BLOCK_BYTES;
 use crate::extents::Crc;
 
@@ -12,9 +16,13 @@ use crate::extents::Crc;
 #[derive(Clone, Debug, Default)]
 pub struct BlockSums(Arc<Mutex<Known>>);
 
-/// Indexed by block. 0 means unknown; one checksum in four billion is therefore not checked.
 #[derive(Debug, Default)]
-pub(super) struct Known(Vec<u32>);
+pub(super) struct Known {
+    /// Indexed by block. 0 means unknown.
+    sums: Vec<u32>,
+    /// If present, a page that is neither here nor in `sums` is refused.
+    pub(super) unverified: Option<Unverified>,
+}
 
 impl BlockSums {
     pub(super) fn lock(&self) -> MutexGuard<'_, Known> {
@@ -30,34 +38,66 @@ impl Known {
         let skipped = index(first - offset).min(bytes.len());
         let whole = bytes[skipped..].chunks_exact(BLOCK_BYTES);
         for (block, bytes) in (block_at(first)..).zip(whole) {
-            self.0[block] = Crc::of(bytes);
+            self.sums[block] = sum_of(bytes);
         }
     }
 
     /// Marks a range as unknown, because a write to it may or may not have happened.
     pub(super) fn forget(&mut self, offset: u64, len: usize) {
         let end = block_at((offset + len as u64).next_multiple_of(BLOCK_BYTES as u64));
-        if self.0.len() < end {
-            self.0.resize(end, 0);
+        if self.sums.len() < end {
+            self.sums.resize(end, 0);
         }
-        self.0[block_at(offset)..end].fill(0);
+        self.sums[block_at(offset)..end].fill(0);
+        if let Some(unverified) = &mut self.unverified {
+            unverified.remove(block_at(offset)..end);
+        }
     }
 
     /// Records the file's new length. Any growth reads as zeros.
     pub(super) fn truncate(&mut self, len: u64) {
-        self.0.truncate(block_at(len));
+        self.sums.truncate(block_at(len));
+        if let Some(unverified) = &mut self.unverified {
+            unverified.remove(block_at(len)..usize::MAX);
+        }
+    }
+
+    pub(super) fn is_unverified(&self, offset: u64) -> bool {
+        self.unverified
+            .as_ref()
+            .is_some_and(|it| it.page_bytes(block_at(offset)).is_some())
+    }
+
+    /// Whether a page that was read is intact. redb verifies its header itself.
+    pub(super) fn verify(&mut self, offset: u64, page: &[u8]) -> bool {
+        if let Some(unverified) = self.unverified.as_mut().filter(|_| offset > 0) {
+            let first = block_at(offset);
+            if unverified.verify(first, page).is_some() {
+                self.learn(offset, page);
+                return true;
+            }
+            let sums = self.sums.get(first..first + page.len() / BLOCK_BYTES);
+            if sums.is_none_or(|it| it.contains(&0)) && !planted!("unverified_page_served") {
+                return false;
+            }
+        }
+        self.matches(offset, page)
     }
 
     /// Whether bytes that were read match all known checksums.
-    pub(super) fn matches(&self, offset: u64, bytes: &[u8]) -> bool {
+    fn matches(&self, offset: u64, bytes: &[u8]) -> bool {
         let first = offset.next_multiple_of(BLOCK_BYTES as u64);
         let skipped = index(first - offset).min(bytes.len());
         let whole = bytes[skipped..].chunks_exact(BLOCK_BYTES);
-        let known = self.0.iter().skip(block_at(first));
+        let known = self.sums.iter().skip(block_at(first));
         known
             .zip(whole)
-            .all(|(sum, bytes)| *sum == 0 || *sum == Crc::of(bytes))
+            .all(|(sum, bytes)| *sum == 0 || *sum == sum_of(bytes))
     }
+}
+
+fn sum_of(block: &[u8]) -> u32 {
+    Crc::of(block).max(1)
 }
 
 fn block_at(offset: u64) -> usize {

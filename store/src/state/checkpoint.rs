@@ -16,23 +16,23 @@ use polyfs_schema::ids::GroupId;
 use polyfs_schema::planted;
 use redb::{Durability, ReadableTable, WriteTransaction};
 
+use super::block_map;
 use super::db::Inner;
 use super::error::StoreError;
 use super::layer_stack::{Base, Turn};
 use super::layers::{Groups, Layers, Node, Pages, State, TableKind};
 use super::panic_guard::Guarded;
 use super::pending::Tables;
-use super::record::{GroupRecord, NODE, Tag, seal, unseal};
+use super::record::{CHECKPOINTS, GroupRecord, NODE, Tag, seal, unseal};
 use crate::disk::Dir;
-
-/// The node record that counts checkpoints, so that each one changes the database.
-const COUNT: &str = "checkpoints";
+use crate::extents::SegmentUpdate;
 
 /// A prepared checkpoint, whose content is frozen. Dropping it cancels it.
 pub struct CheckpointPlan<D: Dir> {
     inner: Arc<Inner<D>>,
     groups: BTreeMap<GroupId, GroupRecord>,
     epoch: u64,
+    segments: Option<SegmentUpdate>,
     settled: bool,
     // Released when the frozen generation is durable or thawed.
     _turn: Turn,
@@ -64,11 +64,13 @@ impl<D: Dir> CheckpointPlan<D> {
             // What was retired in an earlier epoch belongs to commits that this one makes durable.
             (stack.freeze(), inner.data.freeze())
         };
+        let segments = inner.data.space().freeze_segments();
         drop(writing);
         let mut plan = Self {
             inner,
             groups: BTreeMap::new(),
             epoch,
+            segments,
             settled: false,
             _turn: turn,
         };
@@ -109,7 +111,7 @@ impl<D: Dir> CheckpointPlan<D> {
         if !planted!("data_unsynced_at_checkpoint") {
             self.inner.data.sync_files()?;
         }
-        let base = self.inner.write_frozen()?;
+        let base = self.inner.write_frozen(self.segments.as_ref())?;
         self.settled = true;
         let gone = self.inner.stack().settle(base);
         drop(gone);
@@ -125,7 +127,7 @@ impl<D: Dir> CheckpointPlan<D> {
 
 impl<D: Dir> Inner<D> {
     /// Writes the frozen generation in one durable commit; returns the tables with it.
-    fn write_frozen(&self) -> Result<Base, StoreError> {
+    fn write_frozen(&self, segments: Option<&SegmentUpdate>) -> Result<Base, StoreError> {
         let _turn = self.committing.take();
         let frozen = self.stack().frozen();
         let txn = self.guarded(|| self.database.begin_write())?;
@@ -141,7 +143,11 @@ impl<D: Dir> Inner<D> {
             self.write_table::<Groups>(&txn, &tables)?;
             self.write_table::<Node>(&txn, &tables)?;
         }
-        self.count(&txn)?;
+        let count = self.count(&txn)?;
+        if let Some(update) = segments {
+            let is_fragmented = self.fragmentation.has_candidates();
+            block_map::save(&txn, &self.poison, update, count, is_fragmented)?;
+        }
         self.guarded(|| txn.into_inner().commit())?;
         Base::open(&self.database, &self.poison)
     }
@@ -164,9 +170,9 @@ impl<D: Dir> Inner<D> {
         Ok(())
     }
 
-    fn count(&self, txn: &WriteTransaction) -> Result<(), StoreError> {
+    fn count(&self, txn: &WriteTransaction) -> Result<u64, StoreError> {
         let mut table = Guarded::new(self.guarded(|| txn.open_table(NODE))?, &self.poison);
-        let key = COUNT.as_bytes();
+        let key = CHECKPOINTS.as_bytes();
         let count = self.guarded_calls(|| {
             let stored = table.get(key).map_err(|error| self.failed(error))?;
             let bytes = stored
@@ -176,7 +182,7 @@ impl<D: Dir> Inner<D> {
             Ok(bytes.map_or(0, u64::from_le_bytes) + 1)
         })?;
         let sealed = seal(Tag::Node, key, &count.to_le_bytes());
-        self.guarded(|| table.insert(key, &sealed[..]).map(drop))
+        self.guarded(|| table.insert(key, &sealed[..]).map(|_| count))
     }
 
     /// The planted bug for rule 5: makes pending commits durable when the database is dropped.
@@ -184,6 +190,6 @@ impl<D: Dir> Inner<D> {
         if self.stack().frozen().is_none() {
             self.stack().freeze();
         }
-        let _ = self.write_frozen();
+        let _ = self.write_frozen(None);
     }
 }

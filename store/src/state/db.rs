@@ -1,8 +1,9 @@
 //! A node's database: opening it, and starting batches, views and checkpoints.
 //!
-//! Recovery opens the data files, the database, the page maps and the log's extents, in this order. Only then is any
+//! Recovery opens the data files, the database, the block map and the log's extents, in this order. Only then is any
 //! space writable. The caller passes in the log's extents.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -13,11 +14,13 @@ use redb::{Database, Durability, ReadableTable};
 
 use super::backend::Backend;
 use super::batch::StateBatch;
+use super::block_map;
 use super::block_sums::BlockSums;
 use super::checkpoint::CheckpointPlan;
 use super::defrag::{Defragmenter, Fragmentation};
 use super::error::{Poison, StoreError};
 use super::layer_stack::{Base, LayerStack, Turns};
+use super::layers::{Layers, Pages};
 use super::panic_guard::Guarded;
 use super::record::{GROUPS, NODE, PAGES, STATE, Tag, corrupt, split, unseal};
 use super::reserve::{Reserve, ReserveConfig, SpaceLevel};
@@ -98,6 +101,8 @@ pub(super) struct Inner<D: Dir> {
     sealed: Arc<AtomicBool>,
     pub(super) data: Arc<DataFiles<D>>,
     pub(super) reserve: Arc<Reserve<D>>,
+    /// The reserve of the database's disk, if it has its own.
+    pub(super) database_reserve: Option<Arc<Reserve<D>>>,
     pub(super) poison: Poison,
     pub(super) fragmentation: Fragmentation,
 }
@@ -144,6 +149,8 @@ impl<D: Dir> StateDb<D> {
     /// Opens a node's state as of its last checkpoint, or creates an empty one. `log` lists every extent that an
     /// unpurged log record refers to, so that its space is not reused.
     ///
+    /// This is for offline tools: it reads all page maps, and verifies values but not pages.
+    ///
     /// # Errors
     /// `CorruptDatabase`; `CorruptExtent` for an invalid reference in the log; I/O errors.
     pub fn open(
@@ -155,7 +162,7 @@ impl<D: Dir> StateDb<D> {
     }
 
     /// Opens a database that [`check_database`](super::check_database) has verified. Reads then detect any block that
-    /// has changed since.
+    /// has changed since. After [`check_header`](super::check_header) they verify each page, and no page map is read now.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -175,10 +182,16 @@ impl<D: Dir> StateDb<D> {
         let reserve = Arc::new(Reserve::open(Arc::clone(&dir), config.reserve)?);
         data.use_reserve(&reserve);
         let sealed = Arc::new(AtomicBool::new(false));
+        let database_reserve = dir
+            .database_dir()
+            .map(|dir| Reserve::open(dir, config.reserve));
+        let database_reserve = database_reserve.transpose()?.map(Arc::new);
+        let is_lazy = sums.lock().unverified.is_some();
         let backend = Backend::new(
+            Arc::clone(&dir),
             disk,
             Arc::clone(&data),
-            Arc::clone(&reserve),
+            Arc::clone(database_reserve.as_ref().unwrap_or(&reserve)),
             Arc::clone(&sealed),
             sums,
         );
@@ -201,10 +214,15 @@ impl<D: Dir> StateDb<D> {
             sealed,
             data,
             reserve,
+            database_reserve,
             poison,
             fragmentation: Fragmentation::default(),
         };
-        let damaged = inner.derive_space()?;
+        let damaged = if is_lazy && inner.load_space()? {
+            Vec::new()
+        } else {
+            inner.derive_space()?
+        };
         inner.fragmentation.forget(&damaged);
         let pins = inner.data.finish_open(log, !damaged.is_empty())?;
         Ok(Opened {
@@ -287,11 +305,53 @@ impl<D: Dir> StateDb<D> {
         Defragmenter(self.clone())
     }
 
-    /// How full the disk is.
+    /// Counts the database's reads that had to wait for the disk.
+    #[must_use]
+    pub fn misses(&self) -> u64 {
+        self.inner.backend.misses()
+    }
+
+    /// A lower bound for the database's pages that were not read since the start. It is 0 only if all were.
+    #[must_use]
+    pub fn unverified_pages(&self) -> usize {
+        self.inner.backend.unverified_pages()
+    }
+
+    /// Verifies up to `count` of those pages, in file order. Everything else continues meanwhile.
+    ///
+    /// # Errors
+    /// `CorruptDatabase` and I/O errors, which poison the store.
+    pub fn verify_pages(&self, count: usize) -> Result<(), StoreError> {
+        for _ in 0..count {
+            if !self
+                .inner
+                .backend
+                .verify_next()
+                .map_err(|error| self.inner.failed(error))?
+            {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the database has a disk of its own, and only the reserve is left there.
+    #[must_use]
+    pub fn is_database_disk_full(&self) -> bool {
+        self.inner
+            .database_reserve
+            .as_ref()
+            .is_some_and(|it| it.space_level(0) == Ok(SpaceLevel::Reserve))
+    }
+
+    /// How full the disk is, or the fuller of the two.
     ///
     /// # Errors
     /// I/O errors.
     pub fn space_level(&self) -> Result<SpaceLevel, StoreError> {
+        if self.is_database_disk_full() {
+            return Ok(SpaceLevel::Reserve);
+        }
         let Inner { reserve, data, .. } = &*self.inner;
         Ok(reserve.level_at(reserve.beyond_headroom(data.free_bytes()?))?)
     }
@@ -301,6 +361,9 @@ impl<D: Dir> StateDb<D> {
     /// # Errors
     /// I/O errors.
     pub fn refill_reserve(&self) -> Result<bool, StoreError> {
+        if let Some(reserve) = &self.inner.database_reserve {
+            while reserve.refill_step()? {}
+        }
         let Inner { reserve, data, .. } = &*self.inner;
         loop {
             while reserve.refill_step()? {}
@@ -357,6 +420,28 @@ fn make_tables(database: &Database) -> Result<(), redb::Error> {
 }
 
 impl<D: Dir> Inner<D> {
+    /// As [`Self::derive_space`], from the stored block map. Returns false, and changes nothing, if there is no valid one.
+    fn load_space(&self) -> Result<bool, StoreError> {
+        let mark = |segment, bitmap: &[u8]| self.data.space().load_segment(segment, bitmap);
+        let Some(is_fragmented) = block_map::load(&self.database, &self.poison, &mark)? else {
+            return Ok(false);
+        };
+        self.data.space().unsaved.note_saved();
+        if is_fragmented {
+            let (layer_set, mut lineages) = (self.stack().newest(), BTreeSet::new());
+            let layers = Layers {
+                inner: self,
+                own: None,
+                layer_set: &layer_set,
+            };
+            layers.lineages_of::<Pages>(&mut lineages)?;
+            for lineage in lineages {
+                self.fragmentation.search_all(lineage);
+            }
+        }
+        Ok(true)
+    }
+
     /// Marks the blocks that the durable page maps refer to. Returns the lineages with a corrupt map.
     fn derive_space(&self) -> Result<Vec<Lineage>, StoreError> {
         let layer_set = self.stack().newest();
@@ -372,9 +457,9 @@ impl<D: Dir> Inner<D> {
                     .and_then(|bytes| Ok(PageMap::decode(bytes)?));
                 let good = map.is_ok_and(|map| {
                     self.fragmentation.note_map(lineage, chunk, &map);
-                    short |= map.runs().any(|run| !self.data.has(run));
+                    short |= map.runs().any(|run| !self.data.space().exists(run));
                     let mut runs = map.runs();
-                    runs.all(|run| self.data.found_in_page_map(run))
+                    runs.all(|run| self.data.space().try_map(run))
                 });
                 if !good && damaged.last() != Some(&lineage) {
                     tracing::warn!(%lineage, "a page map is corrupt");

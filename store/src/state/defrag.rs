@@ -1,6 +1,6 @@
 //! Finds the chunks that small overwrites have fragmented. The node decides when to rewrite them.
 //!
-//! Writes report candidates, and so does the scan of all page maps at startup. Nothing is stored or polled.
+//! Writes report candidates. If any were left at the last checkpoint, all page maps are searched after a start.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,6 +45,15 @@ impl Fragmentation {
         }
     }
 
+    pub(super) fn search_all(&self, lineage: Lineage) {
+        // Above every chunk key.
+        self.add(lineage, Vec::new(), &[u8::MAX; 64]);
+    }
+
+    pub(super) fn has_candidates(&self) -> bool {
+        !self.ranges().is_empty()
+    }
+
     pub(super) fn note_activity(&self) {
         self.activity.fetch_add(1, Ordering::Relaxed);
     }
@@ -86,7 +95,7 @@ impl<D: Dir> Defragmenter<D> {
     /// Whether any chunk may be fragmented. Does no I/O.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        !self.0.inner.fragmentation.ranges().is_empty()
+        self.0.inner.fragmentation.has_candidates()
     }
 
     /// Counts applied batches and reads of file data, other than its own.
@@ -99,7 +108,7 @@ impl<D: Dir> Defragmenter<D> {
     /// into the page cache, and grows a data file if no free run is long enough.
     ///
     /// # Errors
-    /// `Corrupt`, `Full`, I/O errors. The chunk is then skipped until its next write or the next start.
+    /// `Corrupt`, `Full`, I/O errors. The chunk is then skipped until its next write.
     pub fn prepare(&self) -> Result<Option<FragmentedChunk>, StoreError> {
         let inner = &self.0.inner;
         let Some(((lineage, first), last)) = inner.fragmentation.ranges().pop_first() else {

@@ -7,11 +7,11 @@ use std::ops::Range;
 
 use crate::aligned::BLOCK_BYTES;
 
-const FORMAT: u8 = 3;
-const PRIMARY_SLOT: u8 = 1;
-const TWO_PHASE: u8 = 4;
-const LEAF: u8 = 1;
-const BRANCH: u8 = 2;
+pub(super) const FORMAT: u8 = 3;
+pub(super) const PRIMARY_SLOT: u8 = 1;
+pub(super) const TWO_PHASE: u8 = 4;
+pub(super) const LEAF: u8 = 1;
+pub(super) const BRANCH: u8 = 2;
 const DEPTH_MAX: u8 = 16;
 /// A system page has at most two to this power blocks.
 const ORDER_MAX: u64 = 10;
@@ -177,7 +177,7 @@ fn leaf_row(
 }
 
 /// One of `count` consecutive parts, which follow the array of their end offsets at `ends`.
-fn part(bytes: &[u8], ends: usize, count: usize, index: usize) -> Option<&[u8]> {
+pub(super) fn part(bytes: &[u8], ends: usize, count: usize, index: usize) -> Option<&[u8]> {
     let start = match index {
         0 => ends + 4 * count,
         _ => u32_at(bytes, ends + 4 * (index - 1))?,
@@ -189,10 +189,10 @@ fn find<'r>(rows: &'r Rows, key: &[u8]) -> Option<&'r [u8]> {
     Some(&rows.iter().find(|row| row.0 == key)?.1)
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> Option<usize> {
+pub(super) fn u32_at(bytes: &[u8], at: usize) -> Option<usize> {
     Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize)
 }
 
-fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
+pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }

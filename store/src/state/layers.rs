@@ -377,7 +377,10 @@ impl<D: Dir> Layers<'_, D> {
         Ok(all)
     }
 
-    fn lineages_of<K: TableKind>(&self, all: &mut BTreeSet<Lineage>) -> Result<(), StoreError> {
+    pub(super) fn lineages_of<K: TableKind>(
+        &self,
+        all: &mut BTreeSet<Lineage>,
+    ) -> Result<(), StoreError> {
         let mut next = Some(0);
         while let Some(from) = next {
             let start = Bound::Included(join(Lineage(from), &[]));

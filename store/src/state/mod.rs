@@ -12,6 +12,7 @@
 
 mod backend;
 mod batch;
+mod block_map;
 mod block_sums;
 mod checkpoint;
 mod db;
@@ -28,6 +29,7 @@ mod pending;
 mod record;
 mod reserve;
 mod trim;
+mod unverified;
 mod verify;
 mod view;
 
@@ -43,7 +45,7 @@ pub use record::GroupRecord;
 pub(crate) use reserve::Share;
 pub use reserve::{Reserve, ReserveConfig, SpaceLevel};
 pub use trim::Trim;
-pub use verify::{cache_is_true, check_database};
+pub use verify::{cache_is_true, check_database, check_header};
 pub use view::StateView;
 
 pub(crate) use error::Poison;

@@ -23,6 +23,9 @@ pub(super) const GROUPS: TableDefinition<'_, Bytes, Bytes> = TableDefinition::ne
 /// The node's own records: name -> bytes.
 pub(super) const NODE: TableDefinition<'_, Bytes, Bytes> = TableDefinition::new("node");
 
+/// The node record that counts checkpoints, so that each one changes the database.
+pub(super) const CHECKPOINTS: &str = "checkpoints";
+
 /// Which table a value lives in; part of its checksum.
 #[derive(Clone, Copy, Debug)]
 #[repr(u8)]
@@ -31,6 +34,7 @@ pub(super) enum Tag {
     Pages = 2,
     Group = 3,
     Node = 4,
+    Blocks = 5,
 }
 
 fn crc(tag: Tag, key: &[u8], bytes: &[u8]) -> [u8; 4] {

@@ -7,6 +7,7 @@ mod defrag;
 mod headroom;
 mod merged;
 mod moved_pages;
+mod start;
 mod streaming;
 mod threads;
 mod toy_log;
@@ -14,7 +15,7 @@ mod trim;
 
 use std::sync::Arc;
 
-use super::{Opened, ReserveConfig, StateConfig, StateDb, StoreError};
+use super::{Opened, ReserveConfig, StateConfig, StateDb, StoreError, check_header};
 use crate::extent_ref::ExtentRef;
 use crate::extents::DataConfig;
 use crate::memory::MemoryDir;
@@ -41,6 +42,12 @@ const CONFIG: StateConfig = StateConfig {
 
 fn open(dir: &MemoryDir, log: &[ExtentRef]) -> Result<Opened<MemoryDir>, StoreError> {
     StateDb::open(Arc::new(dir.clone()), CONFIG, log)
+}
+
+/// Opens the store as a node does.
+fn start(dir: &MemoryDir, log: &[ExtentRef]) -> Result<Opened<MemoryDir>, StoreError> {
+    let sums = check_header(dir, CONFIG.cache_bytes)?;
+    StateDb::open_checked(Arc::new(dir.clone()), CONFIG, log, sums)
 }
 
 fn checkpoint(db: &StateDb<MemoryDir>) {

@@ -116,7 +116,15 @@ impl<D: Dir> Inner<D> {
             match self.backend.punch(&piece) {
                 Ok(()) => work += CALL_BLOCKS + allocated,
                 // The filesystem cannot punch holes, or has no space to split this extent.
-                Err(DiskError::Full) if self.reserve.can_reclaim() => work += CALL_BLOCKS,
+                Err(DiskError::Full)
+                    if self
+                        .database_reserve
+                        .as_ref()
+                        .unwrap_or(&self.reserve)
+                        .can_reclaim() =>
+                {
+                    work += CALL_BLOCKS
+                }
                 Err(DiskError::Full) => break,
                 Err(error) => return Err(self.poison.disk("punching the state database", error)),
             }

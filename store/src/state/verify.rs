@@ -1,4 +1,4 @@
-//! Verifies stored data: the database before each open, and everything after a failed sync (P10).
+//! Verifies stored data: the whole database if it may be damaged, and everything after a failed sync (P10).
 //!
 //! redb verifies its own checksums only on request. Nothing here changes the disk: redb's repairs stay in memory, and
 //! count as corruption.
@@ -13,12 +13,14 @@ use polyfs_schema::ids::Lineage;
 use polyfs_schema::planted;
 use redb::StorageBackend;
 
+use super::backend::DAMAGE_MARK;
 use super::block_sums::BlockSums;
 use super::db::FILE;
 use super::error::{Poison, StoreError};
 use super::layers::{Node, Pages, State};
 use super::panic_guard::{Guarded, catch};
 use super::record::{Tag, corrupt, split};
+use super::unverified::{HEADER_BYTES, Unverified};
 use super::view::StateView;
 use crate::aligned::{AlignedBuffer, BLOCK_BYTES};
 use crate::disk::{Dir, Disk, DiskError, OpenMode};
@@ -150,6 +152,38 @@ fn read_ahead(disk: &impl Disk, len: u64) {
         // The check reports an unreadable block, if it is in use.
         let _ = disk.read_at(number * COMPARE_BYTES as u64, &mut piece);
     }
+}
+
+/// The checksums from which every page can be verified when it is read. Reads only the header, unless that or an earlier
+/// run gives a reason for [`check_database`].
+///
+/// # Errors
+/// As [`check_database`].
+pub fn check_header<D: Dir>(dir: &D, cache_bytes: usize) -> Result<BlockSums, StoreError> {
+    let is_marked = dir.list()?.iter().any(|name| name == DAMAGE_MARK);
+    if !is_marked && let Some(roots) = read_roots(dir) {
+        let sums = BlockSums::default();
+        sums.lock().unverified = Some(roots);
+        return Ok(sums);
+    }
+    let sums = check_database(dir, cache_bytes)?;
+    if is_marked {
+        dir.remove(DAMAGE_MARK)?;
+    }
+    Ok(sums)
+}
+
+fn read_roots(dir: &impl Dir) -> Option<Unverified> {
+    let mode = OpenMode {
+        create: false,
+        direct: false,
+    };
+    let (disk, mut header) = (dir.open(FILE, mode).ok()?, [0; HEADER_BYTES]);
+    disk.read_at(0, &mut header).ok()?;
+    Unverified::from_header(
+        &header,
+        usize::try_from(disk.len().ok()?).ok()? / BLOCK_BYTES,
+    )
 }
 
 /// Verifies the database's own checksums, if it exists: a corrupt key or lost branch would otherwise look like a

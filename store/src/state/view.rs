@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes as Content;
 use polyfs_schema::ids::{GroupId, Lineage};
 
+use super::batch::{self, LineageState};
 use super::db::Inner;
 use super::error::StoreError;
 use super::kv::Rows;
@@ -63,6 +64,12 @@ impl<D: Dir> StateView<D> {
             own: None,
             layer_set: &self.layer_set,
         }
+    }
+
+    /// Runs a batch's `work` without any effect, so that what it reads is cached afterwards. It sees its own changes of
+    /// keys, but not of chunks, and cannot write extents.
+    pub fn dry_run(&self, lineage: Lineage, work: impl FnOnce(LineageState<'_, D>)) {
+        batch::dry_run(&self.layers(), lineage, work);
     }
 
     /// The value of a key.

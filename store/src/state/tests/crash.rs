@@ -5,16 +5,18 @@
 //! after the process has exited without a checkpoint.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use polyfs_schema::ids::{GroupId, Lineage};
 use polyfs_schema::old_pages::PageMask;
 use polyfs_seeds::Sweep;
 
-use super::open;
 use super::toy_log::{Op, ToyLog};
+use super::{CONFIG, start};
 use crate::disk::DiskError;
 use crate::extents::LogPins;
 use crate::memory::{MemoryDir, Rng};
+use crate::overlay::OverlayDir;
 use crate::state::{LineageState, RegionKv, StateDb, StateView, StoreError};
 
 const GROUP: GroupId = GroupId(7);
@@ -207,7 +209,17 @@ impl World {
             })
             .collect();
         let refs: Vec<_> = extents.iter().map(|entry| entry.1).collect();
-        let opened = open(dir, &refs).map_err(power)?;
+        let overlay = Arc::new(OverlayDir::new(dir).map_err(cut)?);
+        let scanned = StateDb::open(overlay, CONFIG, &refs).map_err(power)?;
+        let usage = scanned.db.data().usage();
+        assert_eq!(scanned.damaged, []);
+        drop(scanned);
+        let opened = start(dir, &refs).map_err(power)?;
+        assert_eq!(
+            opened.db.data().usage(),
+            usage,
+            "the block map equals the page maps"
+        );
         assert_eq!(opened.damaged, []);
         let db = opened.db;
         for (index, extent) in &extents {

@@ -76,10 +76,10 @@ fn a_restart_completes_the_work_wherever_power_failed() {
     let (before, _db) = fragmented();
     for operations in 1.. {
         let dir = before.restart(operations);
-        let db = open(&dir, &[]).unwrap().db;
+        let db = super::start(&dir, &[]).unwrap().db;
         dir.cut_power_after(operations);
         let finished = defragment(&db).is_ok();
-        let db = open(&dir.restart(operations), &[]).unwrap().db;
+        let db = super::start(&dir.restart(operations), &[]).unwrap().db;
         defragment(&db).unwrap();
         assert_contiguous(&db);
         if finished {
