@@ -19,6 +19,7 @@ use nix::unistd::{SysconfVar, sysconf};
 use polyfs_store::aligned::AlignedBuffer;
 use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode, Space};
 
+use crate::database_dir;
 use crate::errno::disk_error;
 use crate::filesystem::{Limitations, is_unsupported};
 use crate::headroom::{Headroom, is_own_filesystem};
@@ -37,6 +38,8 @@ pub struct TokioDir {
     inner: Arc<Inner>,
     limitations: Limitations,
     headroom_bytes: u64,
+    /// Holds the log and the database.
+    database: Option<Arc<Self>>,
 }
 
 #[derive(Debug)]
@@ -69,6 +72,7 @@ impl TokioDir {
         Ok(Self {
             limitations: Limitations::default(),
             headroom_bytes: 0,
+            database: None,
             inner: Arc::new(Inner {
                 path,
                 handle,
@@ -103,6 +107,31 @@ impl TokioDir {
         Ok(self)
     }
 
+    /// Opens a stopped node's data directory, together with its database directory.
+    ///
+    /// # Errors
+    /// When one cannot be opened, or they do not belong together.
+    pub fn open_stopped(path: &Path) -> Result<Self, DiskError> {
+        database_dir::check(path).map_err(|error| DiskError::Failed(error.to_string()))?;
+        let database = database_dir::linked(path).map(|it| Self::open(&it));
+        Ok(Self::open(path)?.with_database(database.transpose()?))
+    }
+
+    /// Keeps the log and the database in another directory.
+    #[must_use]
+    pub fn with_database(mut self, database: Option<Self>) -> Self {
+        self.database = database.map(Arc::new);
+        self
+    }
+
+    fn holder_of(&self, name: &str) -> &Inner {
+        let database = self
+            .database
+            .as_deref()
+            .filter(|_| database_dir::holds(name));
+        &database.unwrap_or(self).inner
+    }
+
     /// Lowers [`Dir::headroom_bytes`] to at most `bytes`.
     pub fn limit_headroom(&mut self, bytes: u64) {
         self.headroom_bytes = self.headroom_bytes.min(bytes);
@@ -113,7 +142,7 @@ impl TokioDir {
             !name.is_empty() && !name.contains('/') && !name.starts_with('.'),
             "names in a data directory are plain and not hidden: {name:?}"
         );
-        self.inner.path.join(name)
+        self.holder_of(name).path.join(name)
     }
 
     fn failed(&self, error: &io::Error) -> DiskError {
@@ -148,7 +177,7 @@ impl Dir for TokioDir {
             file: file.map_err(|error| disk_error(&error, name, 0))?,
             name: name.to_owned(),
             direct: AtomicBool::new(direct),
-            pacer: Arc::clone(&self.inner.pacer),
+            pacer: Arc::clone(&self.holder_of(name).pacer),
         })
     }
 
@@ -165,6 +194,15 @@ impl Dir for TokioDir {
                 names.push(name);
             }
         }
+        if let Some(database) = &self.database {
+            names.retain(|name| !database_dir::holds(name));
+            names.extend(
+                database
+                    .list()?
+                    .into_iter()
+                    .filter(|name| database_dir::holds(name)),
+            );
+        }
         names.sort_unstable();
         Ok(names)
     }
@@ -179,6 +217,9 @@ impl Dir for TokioDir {
     }
 
     fn sync(&self) -> Result<(), DiskError> {
+        if let Some(database) = &self.database {
+            database.sync()?;
+        }
         self.inner
             .handle
             .sync_all()
@@ -199,7 +240,18 @@ impl Dir for TokioDir {
     }
 
     fn flaws(&self) -> Vec<polyfs_schema::diagnosis::FilesystemFlaw> {
-        self.limitations.flaws.clone()
+        let mut flaws = self
+            .database
+            .as_ref()
+            .map(|it| it.flaws())
+            .unwrap_or_default();
+        flaws.retain(|flaw| !self.limitations.flaws.contains(flaw));
+        flaws.extend_from_slice(&self.limitations.flaws);
+        flaws
+    }
+
+    fn database_dir(&self) -> Option<Arc<Self>> {
+        self.database.clone()
     }
 }
 

@@ -6,8 +6,8 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Instant;
 
@@ -26,6 +26,8 @@ pub(crate) struct Lanes {
     log: Queue,
     checkpoint: Queue,
     read: Queue,
+    /// Started on first use.
+    lookup: OnceLock<Queue>,
     log_pace: Arc<Pace>,
     /// However quick the log is, its own thread writes it.
     always_apart: AtomicBool,
@@ -41,6 +43,7 @@ impl Lanes {
             log: Queue::start("polyfs-log", 1),
             checkpoint: Queue::start("polyfs-ckpt", 1),
             read: Queue::start("polyfs-read", READ_THREADS),
+            lookup: OnceLock::new(),
             log_pace: Arc::default(),
             always_apart: AtomicBool::new(false),
         }
@@ -68,6 +71,13 @@ impl Lanes {
             Lane::Checkpoint => self.checkpoint.push(job, false),
             Lane::Read => self.read.push(job, false),
         }
+    }
+
+    pub(crate) fn look_up(&self, job: Job) {
+        let queue = self
+            .lookup
+            .get_or_init(|| Queue::start("polyfs-lookup", READ_THREADS));
+        queue.push(job, false);
     }
 
     /// Does the log's next job on this thread, unless its own has it by now.

@@ -8,6 +8,7 @@
 mod allocator;
 mod bulk;
 mod clock;
+pub mod database_dir;
 mod dial;
 mod disk;
 mod disk_cache;

@@ -13,7 +13,7 @@ const LOCK_FILE: &str = ".lock";
 /// Holds a data directory or a file for this process until it is dropped or the process ends, however it ends.
 #[derive(Debug)]
 pub struct Lock {
-    _file: File,
+    files: Vec<File>,
 }
 
 /// Why it could not be had.
@@ -32,12 +32,26 @@ pub enum LockError {
     },
 }
 
-/// Locks the data directory `path`, which exists, against other processes (flock: a crash frees it).
+/// Locks the data directory `path`, which exists, and its database directory against other processes (flock: a crash frees it).
 ///
 /// # Errors
 /// When another process holds it, or the lock file can't be created.
 pub fn lock_data_dir(path: &Path) -> Result<Lock, LockError> {
-    lock(&path.join(LOCK_FILE), path)
+    lock(&path.join(LOCK_FILE), path)?.with_database_of(path)
+}
+
+impl Lock {
+    /// Locks the current database directory of the locked directory `data`, to which a copy of `data` would link too.
+    ///
+    /// # Errors
+    /// As [`lock_data_dir`].
+    pub fn with_database_of(mut self, data: &Path) -> Result<Self, LockError> {
+        self.files.truncate(1);
+        if let Some(dir) = crate::database_dir::linked(data).filter(|dir| dir.is_dir()) {
+            self.files.extend(lock(&dir.join(LOCK_FILE), &dir)?.files);
+        }
+        Ok(self)
+    }
 }
 
 /// Locks a file, which need not exist, in the same way. The lock is a file beside it: it may itself be replaced.
@@ -67,7 +81,7 @@ fn lock(by: &Path, path: &Path) -> Result<Lock, LockError> {
         .open(by)
         .map_err(failed)?;
     match file.try_lock() {
-        Ok(()) => Ok(Lock { _file: file }),
+        Ok(()) => Ok(Lock { files: vec![file] }),
         Err(TryLockError::WouldBlock) => Err(LockError::InUse(path.to_owned())),
         Err(TryLockError::Error(source)) => Err(failed(source)),
     }
@@ -80,9 +94,17 @@ fn lock(by: &Path, path: &Path) -> Result<Lock, LockError> {
 pub fn lock_data_dir_shared(path: &Path) -> Result<Option<Lock>, TryLockError> {
     let mut options = OpenOptions::new();
     options.read(true).custom_flags(libc::O_NONBLOCK);
-    match options.open(path.join(LOCK_FILE)) {
-        Ok(file) => file.try_lock_shared().map(|()| Some(Lock { _file: file })),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(TryLockError::Error(error)),
+    let mut files = Vec::new();
+    for dir in [Some(path.to_owned()), crate::database_dir::linked(path)]
+        .into_iter()
+        .flatten()
+    {
+        match options.open(dir.join(LOCK_FILE)) {
+            Ok(file) => files.push(file),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(TryLockError::Error(error)),
+        }
     }
+    files.iter().try_for_each(File::try_lock_shared)?;
+    Ok((!files.is_empty()).then_some(Lock { files }))
 }

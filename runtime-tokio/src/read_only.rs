@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode, Space};
 
+use crate::database_dir;
 use crate::errno::disk_error;
 
 /// See the module.
@@ -15,7 +16,9 @@ pub struct ReadOnlyDir(PathBuf);
 /// A file of a [`ReadOnlyDir`].
 #[derive(Debug)]
 pub struct ReadOnlyFile {
-    file: File,
+    /// `None` for a data file, which is opened for each read: a node may have more of them than descriptors.
+    file: Option<File>,
+    path: PathBuf,
     name: String,
 }
 
@@ -31,25 +34,35 @@ impl ReadOnlyDir {
     pub fn new(path: &Path) -> Self {
         Self(path.to_owned())
     }
+
+    fn path_of(&self, name: &str) -> PathBuf {
+        let database = database_dir::linked(&self.0).filter(|_| database_dir::holds(name));
+        database.as_ref().unwrap_or(&self.0).join(name)
+    }
 }
 
 impl Dir for ReadOnlyDir {
     type Disk = ReadOnlyFile;
 
     fn open(&self, name: &str, _: OpenMode) -> Result<ReadOnlyFile, DiskError> {
-        let file = File::open(self.0.join(name)).map_err(|error| disk_error(&error, name, 0))?;
+        let path = self.path_of(name);
+        let file = File::open(&path).map_err(|error| disk_error(&error, name, 0))?;
+        let file = (!name.starts_with("data-")).then_some(file);
         let name = name.to_owned();
-        Ok(ReadOnlyFile { file, name })
+        Ok(ReadOnlyFile { file, path, name })
     }
 
     fn list(&self) -> Result<Vec<String>, DiskError> {
         let failed = |error| disk_error(&error, &self.0.display().to_string(), 0);
         let mut names = Vec::new();
-        for entry in fs::read_dir(&self.0).map_err(failed)? {
-            names.extend(entry.map_err(failed)?.file_name().into_string());
+        for dir in database_dir::linked(&self.0).iter().chain([&self.0]) {
+            for entry in fs::read_dir(dir).map_err(failed)? {
+                names.extend(entry.map_err(failed)?.file_name().into_string());
+            }
         }
-        names.retain(|name| !name.starts_with('.') && self.0.join(name).is_file());
+        names.retain(|name| !name.starts_with('.') && self.path_of(name).is_file());
         names.sort_unstable();
+        names.dedup();
         Ok(names)
     }
 
@@ -72,12 +85,15 @@ impl Dir for ReadOnlyDir {
 
 impl Disk for ReadOnlyFile {
     fn len(&self) -> Result<u64, DiskError> {
-        let len = self.file.metadata().map(|metadata| metadata.len());
+        let len = self.path.metadata().map(|metadata| metadata.len());
         len.map_err(|error| disk_error(&error, &self.name, 0))
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), DiskError> {
-        let read = self.file.read_exact_at(buffer, offset);
+        let read = match &self.file {
+            Some(file) => file.read_exact_at(buffer, offset),
+            None => File::open(&self.path).and_then(|file| file.read_exact_at(buffer, offset)),
+        };
         read.map_err(|error| disk_error(&error, &self.name, offset))
     }
 

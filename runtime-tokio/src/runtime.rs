@@ -103,6 +103,10 @@ impl Runtime for TokioRuntime {
         }
     }
 
+    fn look_up(&self, work: Box<dyn FnOnce() + Send>) {
+        self.lanes.look_up(work);
+    }
+
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         drop(self.executor.spawn(task));
     }

@@ -6,13 +6,14 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
-use crate::extra_flag::extra_flag;
+use crate::extra_flag::{extra_flag, value};
 
 /// A flag of its own, because a path in `--data` may contain commas.
 pub(crate) const LIST: &str = "data-list";
 const REPEATED: &str = "data";
+const DATABASE: &str = "database-dir";
 
-/// The values of `--data-list` and `--data`.
+/// The values of `--data-list`, `--data` and `--database-dir`.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct DataOptions {
@@ -20,6 +21,8 @@ pub struct DataOptions {
     pub listed: Vec<PathBuf>,
     /// From each `--data`.
     pub repeated: Vec<PathBuf>,
+    /// From `--database-dir`.
+    pub database: Option<PathBuf>,
 }
 
 impl DataOptions {
@@ -38,16 +41,26 @@ pub(crate) fn list_flag() -> Arg {
         .help("One directory on each of this host's data disks, separated by commas")
 }
 
+fn database_flag() -> Arg {
+    Arg::new(DATABASE)
+        .long(DATABASE)
+        .value_name("DIR")
+        .value_parser(clap::value_parser!(PathBuf))
+        .help("Keep the log and database below this directory, such as on an SSD. An existing node moves them there")
+}
+
 /// Lets `--data` of `polyfs node` be repeated, or replaced by a list.
 pub(crate) fn allow_several(node: Command) -> Command {
-    node.arg(list_flag()).mut_arg(REPEATED, |flag| {
-        flag.action(ArgAction::Append)
-            .required(false)
-            .required_unless_present(LIST)
-            // The derived parser needs a value, which `first` then replaces.
-            .default_value("/dev/null")
-            .hide_default_value(true)
-    })
+    node.arg(list_flag())
+        .arg(database_flag())
+        .mut_arg(REPEATED, |flag| {
+            flag.action(ArgAction::Append)
+                .required(false)
+                .required_unless_present(LIST)
+                // The derived parser needs a value, which `first` then replaces.
+                .default_value("/dev/null")
+                .hide_default_value(true)
+        })
 }
 
 /// The first directory in the matches of `polyfs node`.
@@ -60,7 +73,10 @@ pub(crate) fn first(matches: &ArgMatches) -> Result<PathBuf, clap::Error> {
 
 fn read(matches: &ArgMatches) -> DataOptions {
     let is_typed = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
-    let mut options = DataOptions::default();
+    let mut options = DataOptions {
+        database: value(matches, DATABASE),
+        ..DataOptions::default()
+    };
     if let Ok(Some(paths)) = matches.try_get_many::<PathBuf>(REPEATED)
         && is_typed(REPEATED)
     {

@@ -6,8 +6,9 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use polyfs_cli_support::paths::real;
+use polyfs_runtime_tokio::database_dir;
 use polyfs_schema::host::Installation;
 use polyfs_supervisor::host_disks::{HOST_ROOT, below, host_path, resolve};
 use polyfs_supervisor::local_host::LocalHost;
@@ -17,12 +18,30 @@ use crate::data_dir::data_dir;
 
 const FSTAB: &str = "/etc/fstab";
 const HOST_MOUNTS: &str = "/proc/1/mountinfo";
-/// Every node's data directory has this file.
+/// Every node's data directory has this file, or a link to its database directory.
 const DATABASE: &str = "state.redb";
+
+pub(crate) fn has_node(data: &Path) -> bool {
+    data.join(DATABASE).is_file() || database_dir::linked(data).is_some()
+}
+
+/// Checks the disk of `--database-dir` before a node first uses it. From then on, its stamp is checked.
+pub(crate) fn check_database(data: &Path, database: &Path) -> anyhow::Result<()> {
+    if database_dir::linked(data).is_some() {
+        return Ok(());
+    }
+    check_mounted(
+        Path::new("/"),
+        "/proc/self/mountinfo",
+        &real(database),
+        true,
+    )
+    .context("--database-dir")
+}
 
 /// Checks the disk of a data directory, and records it. For Docker and Kubernetes, it uses the host's files.
 pub(crate) fn check(data: &Path) -> anyhow::Result<()> {
-    let (root, is_empty) = (Path::new(HOST_ROOT), !data.join(DATABASE).exists());
+    let (root, is_empty) = (Path::new(HOST_ROOT), !has_node(data));
     if let Some(path) = host_path(data) {
         check_mounted(root, HOST_MOUNTS, &path, is_empty)?;
         let disk = path.parent().unwrap_or(&path);

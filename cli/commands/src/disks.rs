@@ -5,7 +5,7 @@
 mod assignment;
 mod probe;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -43,7 +43,7 @@ pub(crate) fn count() -> u16 {
 pub(crate) fn run(
     mut options: NodeOptions,
     data: &DataOptions,
-    run_one: impl FnOnce(&NodeOptions) -> Result<()>,
+    run_one: impl FnOnce(&NodeOptions, Option<&Path>) -> Result<()>,
 ) -> Result<()> {
     if let Some(assignment) = Assignment::inherited() {
         assignment.enter(&mut options)?;
@@ -51,7 +51,7 @@ pub(crate) fn run(
         node::check_address(&options)?;
         return cluster::block_on(serve(options, data));
     }
-    run_one(&options)
+    run_one(&options, data.database.as_deref())
 }
 
 async fn serve(mut options: NodeOptions, data: &DataOptions) -> Result<()> {

@@ -1,5 +1,7 @@
 //! `polyfs node`: runs one node, optionally with a waypoint and a mount in the same process.
 
+use std::path::Path;
+
 use polyfs_args::NodeOptions;
 use polyfs_args::values;
 use polyfs_cli_support::output::usage;
@@ -16,7 +18,7 @@ use crate::listen::{is_unspecified, warn_if_open};
 use crate::{cluster, mount, path_checks, waypoint};
 
 /// Runs until a signal arrives or the node fails.
-pub(crate) fn run(options: &NodeOptions) -> anyhow::Result<()> {
+pub(crate) fn run(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result<()> {
     check_address(options)?;
     if let Some(mountpoint) = &options.mount {
         // Report a bad mount point before starting the node.
@@ -25,10 +27,14 @@ pub(crate) fn run(options: &NodeOptions) -> anyhow::Result<()> {
     }
     path_checks::check_data(&options.data)?;
     crate::data_disk::check(&options.data)?;
-    cluster::block_on(serve(options))
+    if let Some(database) = database {
+        path_checks::check_database(database, options.mount.as_deref())?;
+        crate::data_disk::check_database(&options.data, database)?;
+    }
+    cluster::block_on(serve(options, database))
 }
 
-async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
+async fn serve(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result<()> {
     let memory_bytes = crate::memory::per_node(crate::disks::count())?;
     maintenance::until_started().await;
     warn_if_open(&options.listen);
@@ -37,9 +43,10 @@ async fn serve(options: &NodeOptions) -> anyhow::Result<()> {
         runtime.keep_log_apart();
     }
     let advertise = advertised_address(options)?;
-    let mut opened = node::open_within(
+    let mut opened = node::open_with_database(
         &runtime,
         &options.data,
+        database,
         headroom(options.headroom),
         &options.listen,
         advertise.as_deref(),

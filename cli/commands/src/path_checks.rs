@@ -20,6 +20,20 @@ pub(crate) fn check_data(data: &Path) -> anyhow::Result<()> {
     }
 }
 
+/// Refuses a database directory inside a PolyFS mount, or the node's own mountpoint.
+pub(crate) fn check_database(database: &Path, mountpoint: Option<&Path>) -> anyhow::Result<()> {
+    let path = real(database);
+    let own = mountpoint.map(real).filter(|point| path.starts_with(point));
+    match own.or_else(|| polyfs_fuse::polyfs_around(&path)) {
+        None => Ok(()),
+        Some(mount) => Err(usage(format!(
+            "--database-dir {} is inside the PolyFS mount at {}; choose a local disk",
+            database.display(),
+            mount.display()
+        ))),
+    }
+}
+
 /// Refuses a data directory inside the mountpoint, and the reverse.
 pub(crate) fn check(data: &Path, mountpoint: &Path) -> anyhow::Result<()> {
     let (real_data, real_point) = (real(data), real(mountpoint));

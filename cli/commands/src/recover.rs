@@ -16,7 +16,7 @@ use polyfs_cli_support::progress;
 use polyfs_daemon::offline;
 use polyfs_net::links::cluster_at;
 use polyfs_recovery::{self as recovery, HeldShards, Inventory, Loss, Plan, Proposal};
-use polyfs_runtime_tokio::{TokioDir, TokioRuntime, lock_data_dir};
+use polyfs_runtime_tokio::{TokioDir, TokioRuntime, database_dir, lock_data_dir};
 use polyfs_schema::ids::ClusterId;
 
 use crate::prompt::{self, Confirmation};
@@ -96,7 +96,9 @@ pub(crate) fn rebuild(
             ),
         }
     }
-    let dirs = paths.iter().map(|path| TokioDir::open(path).map(Arc::new));
+    let dirs = paths
+        .iter()
+        .map(|path| TokioDir::open_stopped(path).map(Arc::new));
     let bar = progress::start("rebuilding", "{percent}% {elapsed}", reporter.is_json());
     offline::apply_recovery(
         &dirs.collect::<Result<Vec<_>, _>>()?,
@@ -113,7 +115,9 @@ pub(crate) fn rebuild(
 
 /// The node could not read the files that another user creates in its directory.
 pub(crate) fn check_owner(path: &Path) -> anyhow::Result<()> {
-    let owner = path.join("state.redb").metadata()?.uid();
+    database_dir::check(path).with_context(|| stopped_nodes::cannot_read(path))?;
+    let database = database_dir::linked(path).unwrap_or_else(|| path.into());
+    let owner = database.join("state.redb").metadata()?.uid();
     ensure!(
         owner == nix::unistd::geteuid().as_raw(),
         "the data in {} belongs to user {owner}; run this command as that user: sudo -u '#{owner}' polyfs ...",

@@ -9,6 +9,7 @@ use polyfs_args::NODES_MAX;
 use polyfs_cli_support::progress;
 use polyfs_connect::open_files;
 use polyfs_daemon::offline::NodeImage;
+use polyfs_runtime_tokio::database_dir::{self, DatabaseDirError};
 use polyfs_runtime_tokio::{Lock, lock_data_dir_shared};
 
 use crate::advice::Advisor;
@@ -27,12 +28,21 @@ pub(crate) fn directories(named: &[PathBuf]) -> anyhow::Result<BTreeSet<PathBuf>
         std::fs::read_dir(&path).with_context(|| cannot_read(&path))?;
         let below = (1..NODES_MAX).map(|number| path.join(node_directory(number)));
         let mut stores: Vec<PathBuf> = below.chain([path.clone()]).collect();
-        stores.retain(|store| store.join("state.redb").is_file());
+        stores.retain(|store| crate::data_disk::has_node(store));
         ensure!(
             !stores.is_empty(),
             "{} is not a PolyFS data directory: it has no state.redb. Name what was given to `polyfs node --data`, and leave out lost disks",
             path.display()
         );
+        for store in &stores {
+            match database_dir::check(store) {
+                // Salvage verifies each page that it reads.
+                Err(error @ DatabaseDirError::OlderCopy(_)) => {
+                    tracing::warn!("{}: {error}", store.display())
+                }
+                checked => checked.with_context(|| cannot_read(store))?,
+            }
+        }
         all.extend(stores);
     }
     Ok(all)

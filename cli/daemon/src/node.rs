@@ -10,10 +10,10 @@ use futures::future::LocalBoxFuture;
 use polyfs_net::Runtime as _;
 use polyfs_net::runtime::{Listener as _, Net};
 use polyfs_raft::memory::MemoryBudget;
-use polyfs_raft::store::Store;
+use polyfs_raft::store::{STATE_FILE, Store, StoreOpenError};
 use polyfs_raft::{identity, machines};
-use polyfs_runtime_tokio::{Headroom, Lock, TokioDir, TokioRuntime, lock_data_dir};
-use polyfs_schema::ids::{ClusterId, NodeId};
+use polyfs_runtime_tokio::{Headroom, Lock, TokioDir, TokioRuntime, database_dir, lock_data_dir};
+use polyfs_schema::ids::{ClusterId, NodeId, StoreId};
 use polyfs_schema::level::Level;
 use polyfs_server::bootstrap::{self, Bootstrap};
 use polyfs_server::join::{Broken, Joined, join};
@@ -85,9 +85,32 @@ pub fn open_within<'a>(
     advertise: Option<&'a str>,
     memory_bytes: Option<u64>,
 ) -> LocalBoxFuture<'a, anyhow::Result<Box<dyn OpenedNode>>> {
+    open_with_database(
+        runtime,
+        data,
+        None,
+        headroom,
+        listen,
+        advertise,
+        memory_bytes,
+    )
+}
+
+/// As [`open_within`], with the log and the database below `database`. If they are in `data`, they are moved there.
+#[inline(never)]
+pub fn open_with_database<'a>(
+    runtime: &'a TokioRuntime,
+    data: &'a Path,
+    database: Option<&'a Path>,
+    headroom: Headroom,
+    listen: &'a str,
+    advertise: Option<&'a str>,
+    memory_bytes: Option<u64>,
+) -> LocalBoxFuture<'a, anyhow::Result<Box<dyn OpenedNode>>> {
     let memory = memory_bytes.map(MemoryBudget::new).unwrap_or_default();
     Box::pin(async move {
-        let opened = Opened::new(runtime, data, headroom, listen, advertise, memory).await?;
+        let opened =
+            Opened::new(runtime, data, database, headroom, listen, advertise, memory).await?;
         Ok(Box::new(opened) as Box<dyn OpenedNode>)
     })
 }
@@ -107,6 +130,7 @@ impl Opened {
     async fn new(
         runtime: &TokioRuntime,
         data: &Path,
+        database: Option<&Path>,
         headroom: Headroom,
         listen: &str,
         advertise: Option<&str>,
@@ -139,8 +163,14 @@ impl Opened {
             None => bound,
         };
         let context = || format!("the data directory {}", data.display());
+        if let Some(parent) = database {
+            attach_database(runtime, data, parent).with_context(context)?;
+        }
+        let lock = lock.with_database_of(data)?;
+        database_dir::begin_run(data).with_context(context)?;
         let dir = sizing::open_data_dir(data, headroom).with_context(context)?;
-        let mut config = sizing::store_config(dir.space().with_context(context)?.total);
+        let log_space = dir.database_dir().as_deref().unwrap_or(&dir).space();
+        let mut config = sizing::store_config(log_space.with_context(context)?.total);
         config.fit(memory);
         let dir = Arc::new(dir);
         let mut store = Store::open(runtime, Arc::clone(&dir), config)
@@ -274,8 +304,21 @@ impl Running {
     }
 }
 
+fn attach_database(runtime: &TokioRuntime, data: &Path, parent: &Path) -> anyhow::Result<()> {
+    let is_used = data.join(STATE_FILE).exists() || database_dir::linked(data).is_some();
+    if is_used && !data.join("identity").exists() {
+        return Err(StoreOpenError::Missing { file: "identity" }.into());
+    }
+    let draw = StoreId(u128::from(runtime.random()) << 64 | u128::from(runtime.random()));
+    let store = identity::store_id(&TokioDir::open(data)?, draw).map_err(StoreOpenError::from)?;
+    Ok(database_dir::attach(data, parent, store)?)
+}
+
 /// The context for errors about a data directory. On a nearly full disk it includes the space that a node needs.
 fn describe(data: &Path) -> String {
+    if let Some(database) = database_dir::linked(data) {
+        return format!("the data in {} and {}", data.display(), database.display());
+    }
     let free = TokioDir::open(data).and_then(|dir| dir.space());
     match free {
         Ok(space) if space.free < sizing::new_node_bytes(space.total) => format!(

@@ -103,7 +103,7 @@ pub fn apply_recovery(
 #[inline(never)]
 pub fn accept_log_loss(data: &Path) -> LocalBoxFuture<'_, anyhow::Result<bool>> {
     Box::pin(async move {
-        let (runtime, dir) = (TokioRuntime::new(), Arc::new(TokioDir::open(data)?));
+        let (runtime, dir) = (TokioRuntime::new(), Arc::new(TokioDir::open_stopped(data)?));
         Ok(Store::accept_log_loss(&runtime, dir, StoreConfig::default()).await?)
     })
 }

@@ -5,9 +5,9 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use polyfs_raft::store::{STATE_FILE, StoreConfig};
-use polyfs_runtime_tokio::{Headroom, TokioDir};
+use polyfs_runtime_tokio::{Headroom, TokioDir, database_dir};
 use polyfs_store::disk::Dir as _;
 
 /// A disk below this size gets log segments of half the size, and a reserve in proportion to it.
@@ -34,9 +34,28 @@ pub(crate) fn new_node_bytes(total_bytes: u64) -> u64 {
     log + config.state.reserve.bytes(total_bytes) + WORKING_BYTES
 }
 
-/// Opens the locked data directory `data` with its headroom.
+/// Opens the locked data directory `data` and its database directory, each with its headroom.
 pub(crate) fn open_data_dir(data: &Path, headroom: Headroom) -> anyhow::Result<TokioDir> {
-    let mut dir = TokioDir::open_data_dir(data)?.with_headroom(headroom)?;
+    let database = database_dir::linked(data).map(|path| {
+        // A size was chosen for the data disk, which is far larger.
+        let headroom = match headroom {
+            Headroom::Bytes(1..) => Headroom::Automatic,
+            other => other,
+        };
+        open_dir(&path, headroom, None)
+            .with_context(|| format!("the database directory {}", path.display()))
+    });
+    open_dir(data, headroom, database.transpose()?)
+}
+
+fn open_dir(
+    data: &Path,
+    headroom: Headroom,
+    database: Option<TokioDir>,
+) -> anyhow::Result<TokioDir> {
+    let mut dir = TokioDir::open_data_dir(data)?
+        .with_headroom(headroom)?
+        .with_database(database);
     let (space, wanted) = (dir.space()?, dir.headroom_bytes());
     if wanted == 0 {
         return Ok(dir);

@@ -36,6 +36,10 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     where
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static;
+    /// Queues a few reads of the database, for which a group waits. In production they do not queue behind file data.
+    fn look_up(&self, work: Box<dyn FnOnce() + Send>) {
+        drop(self.blocking(Lane::Read, work));
+    }
     /// Starts a detached task.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         drop(<Self::Async as AsyncRuntime>::spawn(task));

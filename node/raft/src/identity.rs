@@ -78,17 +78,29 @@ pub fn start(
     if is_disowned(dir)? {
         return Err(IdentityError::Disowned);
     }
-    let mut identity = match read(dir)? {
-        Some(identity) => identity,
-        None => StoreIdentity {
-            store: draw(),
-            boot: BootNumber(0),
-            member: None,
-        },
-    };
+    let mut identity = read(dir)?.unwrap_or_else(|| unstarted(draw()));
     identity.boot = BootNumber(identity.boot.0 + 1);
     write(dir, &identity)?;
     Ok(identity)
+}
+
+/// The store's ID, before its first start if necessary.
+///
+/// # Errors
+/// When the file is damaged, or the disk fails.
+pub fn store_id(dir: &impl Dir, draw: StoreId) -> Result<StoreId, IdentityError> {
+    match read(dir)? {
+        Some(identity) => Ok(identity.store),
+        None => write(dir, &unstarted(draw)).map(|()| draw),
+    }
+}
+
+const fn unstarted(store: StoreId) -> StoreIdentity {
+    StoreIdentity {
+        store,
+        boot: BootNumber(0),
+        member: None,
+    }
 }
 
 /// Whether [`disown`] has marked the store.

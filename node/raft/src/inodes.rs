@@ -14,7 +14,7 @@ use polyfs_store::disk::Dir;
 use polyfs_store::state::{StateView, StoreError};
 
 use super::holding::Holding;
-use super::state::GroupState;
+use super::state::{GroupState, Scan};
 
 /// Records read at once.
 const AT_ONCE: usize = 1024;
@@ -92,6 +92,7 @@ impl<R: Runtime> GroupState<R> {
     }
 
     async fn count_inodes(&self) -> Result<(), StoreError> {
+        let _scanning = self.shared.scan_turn(Scan::Inodes).await;
         let (view, holding, scan) = {
             let _turn = self.shared.turn().await;
             (

@@ -36,6 +36,13 @@ pub trait Machine: Send + Sync + 'static {
         self.apply(kv, command)
     }
 
+    /// Reads what [`Self::apply`] would, from a state whose changes are discarded. Returns whether the next command may
+    /// follow.
+    fn dry_run(&self, kv: &mut dyn Kv, command: &GroupCommand) -> bool {
+        let _ = (kv, command);
+        false
+    }
+
     /// The master's state after the entry `applied`, if this machine has it decoded.
     fn master_state_at(&self, applied: LogId) -> Option<Arc<MasterState>> {
         let _ = applied;

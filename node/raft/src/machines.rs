@@ -51,6 +51,10 @@ impl Machine for Region {
         Ok(GroupApplied::Region(applied))
     }
 
+    fn dry_run(&self, kv: &mut dyn Kv, command: &GroupCommand) -> bool {
+        self.apply(kv, command).is_ok()
+    }
+
     fn split(&self, kv: &mut dyn Kv, split: &Split) -> Result<Option<Pieces>, KvError> {
         split::apply(kv, split)
     }

@@ -22,7 +22,7 @@ use polyfs_store::state::{StateView, StoreError};
 
 use super::holding::Holding;
 use super::kv::mapped_pages;
-use super::state::GroupState;
+use super::state::{GroupState, Scan};
 
 /// Records read at once.
 const AT_ONCE: usize = 1024;
@@ -87,6 +87,7 @@ impl<R: Runtime> GroupState<R> {
         if self.scale.begin(self.log.runtime().now().mono) {
             let state = self.clone();
             self.log.runtime().spawn(async move {
+                let _scanning = state.shared.scan_turn(Scan::Size).await;
                 state.weigh().await;
                 state.scale.known.lock().is_busy = false;
             });

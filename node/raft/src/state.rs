@@ -11,6 +11,7 @@ mod defrag;
 mod fetched;
 pub mod gone;
 mod holes;
+mod misses;
 mod reads;
 
 mod replay;
@@ -57,6 +58,7 @@ pub use defrag::DefragPacer;
 pub use fetched::{Fetched, Part, Waiting};
 pub use gone::Gone;
 pub use holes::Spare;
+pub(crate) use misses::Scan;
 pub use reads::ChunkPart;
 pub use replay::{replay, unused_lineage};
 pub use set_aside::SetAside;
@@ -104,6 +106,9 @@ struct Inner<R: Runtime> {
     by_snapshot: Mutex<SortedMap<GroupId, u64>>,
     /// The recorded number of log segments. A start that finds fewer has lost some.
     log_segments: AtomicUsize,
+    misses: misses::RecentMisses,
+    /// One for each [`Scan`].
+    scans: [futures::lock::Mutex<()>; 2],
     pending_children: children::PendingChildren,
 }
 
@@ -152,6 +157,8 @@ impl<R: Runtime> SharedState<R> {
             durable: Mutex::new(durable),
             by_snapshot: Mutex::default(),
             log_segments: AtomicUsize::new(0),
+            misses: misses::RecentMisses::default(),
+            scans: Default::default(),
             pending_children: children::PendingChildren::default(),
         };
         Ok(Self {
@@ -217,6 +224,11 @@ impl<R: Runtime> SharedState<R> {
         let (data, reserve) = (self.inner.db.data(), self.reserve());
         let (free, usage) = (data.free_bytes(), data.usage());
         let free = free.map_or(usage.free - usage.holes, |it| reserve.beyond_headroom(it));
+        let free = if self.inner.db.is_database_disk_full() {
+            0
+        } else {
+            free
+        };
         let capacity = self.inner.capacity.load(Ordering::Acquire);
         DiskSpace {
             total: (usage.used + free).min(capacity),
@@ -265,7 +277,9 @@ impl<R: Runtime> SharedState<R> {
             (level == SpaceLevel::Reserve || self.room().free == 0) && !planted!("reserve_ignored");
         self.inner.reserve_only.store(full, Ordering::Release);
         self.inner.stays_full.store(full, Ordering::Release);
-        if full && !was_full {
+        if full && !was_full && self.inner.db.is_database_disk_full() {
+            tracing::warn!(name: LogEvent::DiskFull.name(), "the disk of --database-dir is full; only the reserve is left");
+        } else if full && !was_full {
             tracing::warn!(name: LogEvent::DiskFull.name(), "disk is full; only the reserve is left");
         } else if was_full && !full {
             tracing::warn!("disk has free space again");

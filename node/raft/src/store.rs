@@ -16,6 +16,7 @@ use polyfs_store::disk::{Dir, Disk as _, DiskError, OpenMode};
 use polyfs_store::extents::Pin;
 use polyfs_store::state::{
     Reserve, StateConfig, StateDb, StateView, StoreError, cache_is_true, check_database,
+    check_header,
 };
 use polyfs_store::wal::{
     self, Affected, Log, LogConfig, LogError, Recovered, SyncedBatch, Verdict, Watermark,
@@ -249,7 +250,10 @@ impl<R: Runtime> Store<R> {
         if member && !dir.list()?.iter().any(|name| name == STATE_FILE) {
             return Err(StoreOpenError::Missing { file: STATE_FILE });
         }
-        let sums = check_database(&*dir, config.state.cache_bytes)?;
+        let sums = match found.poisoned {
+            Some(_) => check_database(&*dir, config.state.cache_bytes)?,
+            None => check_header(&*dir, config.state.cache_bytes)?,
+        };
         check_segment_lengths(&*dir, accept_loss)?;
         let recovery = match wal::recover(&*dir, &config.log)? {
             Some(recovery) => recovery,

@@ -15,6 +15,7 @@ mod disk_space;
 mod load;
 mod reads;
 mod session_gate;
+mod turn;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -52,6 +53,7 @@ pub(crate) use self::all_of::AllOf;
 use self::load::Load;
 use self::reads::Reads;
 use self::session_gate::SessionGate;
+use self::turn::RunningTurn;
 use crate::node_metrics::NodeMetrics;
 use crate::quotas::Quotas;
 use crate::router::Router;
@@ -182,6 +184,7 @@ impl<R: Runtime> Group<R> {
             askers: SortedMap::new(),
             next_asker: 0,
             proposals: Vec::new(),
+            running_turn: None,
             reads: Reads::default(),
         };
         runtime.spawn(driver.run(events));
@@ -333,6 +336,8 @@ struct Driver<R: Runtime> {
     askers: SortedMap<Asker, Answerer>,
     next_asker: u64,
     proposals: Vec<(Token, GroupCommand)>,
+    /// It has `leading` meanwhile.
+    running_turn: Option<RunningTurn>,
     reads: Reads,
 }
 
@@ -409,6 +414,7 @@ impl<R: Runtime> Driver<R> {
             if was_quiet && !self.replica.is_quiet() {
                 self.led_since = self.runtime.now().mono;
             }
+            self.prefetch_leader().await;
             let began = self.follow_leadership();
             watches_all = match woken_by {
                 Select3::Second(_) if watches_all => !began,
@@ -421,7 +427,7 @@ impl<R: Runtime> Driver<R> {
                 Select3::Second(Ok(())) => Ok(true),
                 Select3::Third(_) => self.feed(vec![Input::Tick]).map(|()| true),
             };
-            match handled {
+            match self.await_turn().await.and(handled) {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(error) => {
@@ -630,59 +636,6 @@ impl<R: Runtime> Driver<R> {
         };
         refuse_request(answer, refusal);
         None
-    }
-
-    /// Gives the state machine its inputs on one view of the state, and performs its outputs.
-    fn feed(&mut self, inputs: Vec<Input>) -> Result<(), KvError> {
-        let Some(mut leading) = self.leading.take() else {
-            return Ok(());
-        };
-        let now = self.runtime.now();
-        leading.set_disk_full(self.replica.state().reserve_only());
-        leading.set_round_trip(self.replica.round_trip());
-        let level = leading.update_level(self.links.gate().level().unwrap_or(Level::FIRST));
-        let mut outputs = Vec::new();
-        let goes_on = self.replica.state().read(|state| {
-            if leading.is_outlived(state)? {
-                return Ok(false);
-            }
-            let (term, index) = self.replica.state().applied_entry();
-            leading.set_applied(term, index);
-            for input in inputs {
-                leading.handle_input(now, state, input)?;
-                outputs.extend(std::iter::from_fn(|| leading.poll_output()));
-            }
-            // Missed ends share a commit that is needed anyway.
-            if level >= Level::OPERATIONS
-                && outputs
-                    .iter()
-                    .any(|it| matches!(it, Output::Propose { .. }))
-                && let Some(ended) = self.gate.take_new_ends()
-            {
-                leading.record_ends(state, &ended)?;
-                outputs.extend(std::iter::from_fn(|| leading.poll_output()));
-            }
-            Ok(true)
-        })?;
-        if !goes_on {
-            // A retry learns of the split from the next state machine, in the same term.
-            self.end_leadership(&Refusal::Busy);
-            self.follow_leadership();
-            return Ok(());
-        }
-        while let Some((token, query)) = leading.poll_source_read() {
-            self.spawn_input(self.router.clone().read_source(token, query));
-        }
-        self.leading = Some(leading);
-        for output in outputs {
-            self.active_at = now.mono;
-            self.perform(output, level);
-        }
-        self.propose();
-        self.read_round(now.mono);
-        self.gate
-            .set_idle(self.askers.is_empty().then_some(self.term));
-        Ok(())
     }
 
     fn perform(&mut self, output: Output, level: Level) {

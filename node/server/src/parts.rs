@@ -34,6 +34,7 @@ use crate::peers::PeerStore;
 use crate::quotas::Quotas;
 use crate::replicas::checkpoints::Checkpointer;
 use crate::replicas::coalesced_heartbeats::CoalescedHeartbeats;
+use crate::replicas::database_check;
 use crate::replicas::directives::Directives;
 use crate::replicas::disk_faults::DiskFaults;
 use crate::replicas::disk_monitor::DiskMonitor;
@@ -234,6 +235,7 @@ impl<R: Runtime> Parts<R> {
         let disk_monitor = DiskMonitor::new(context, groups);
         context.spawn(Arc::clone(&disk_monitor).watch_stalls());
         context.spawn(disk_monitor.announce_full());
+        context.spawn(database_check::run(Arc::clone(context)));
         runtime.spawn(Arc::clone(&self.faults).run());
         runtime.spawn(Arc::clone(&self.splits).run());
         context.spawn(Arc::clone(&self.scrubber).run());

@@ -104,10 +104,12 @@ impl<R: Runtime> Inner<R> {
     /// Whether another segment would come out of the disk's headroom. The log never shrinks, and a follower that cannot
     /// apply its entries would grow it to its limit.
     fn is_inside_headroom(&self) -> bool {
-        let headroom = self.dir.headroom_bytes();
+        let separate = self.dir.database_dir();
+        let dir = separate.as_ref().unwrap_or(&self.dir);
+        let headroom = dir.headroom_bytes();
         headroom > 0
             && self.log_state.lock().index.segments() >= SEGMENTS_NEEDED
-            && self.dir.space().is_ok_and(|space| space.free < headroom)
+            && dir.space().is_ok_and(|space| space.free < headroom)
     }
 
     /// Waits until the log is short of space again. Until then, any freed disk space is left to other users.

@@ -105,6 +105,7 @@ impl<R: Runtime> GroupState<R> {
 
     async fn apply_entered(&self, entries: Vec<EntryResponder<TypeConfig<R>>>) -> io::Result<()> {
         let (entries, responders): (Vec<_>, Vec<_>) = entries.into_iter().unzip();
+        self.prefetch(&entries).await;
         let mut responders = responders.into_iter();
         let (mut next, mut count, mut wait) = (0, entries.len(), None);
         while next < entries.len() {

@@ -133,6 +133,9 @@ impl<R: Runtime> GroupState<R> {
 
     /// Whether reading a part of a chunk would probably block on the disk.
     pub fn read_waits(&self, part: &ChunkPart) -> bool {
+        if self.is_cold() {
+            return true;
+        }
         let lineage = self.record.lock().lineage;
         let view = self.shared.db().view();
         let waits = view.and_then(|view| {

@@ -75,6 +75,9 @@ impl<R: Runtime> SharedState<R> {
         for table in [Table::Chunks, Table::Records] {
             let mut next = Some(Vec::new());
             while let Some(from) = next {
+                let start = from.clone();
+                let read = move |state: &Self| drop(state.next_keys(lineage, table, start));
+                self.warm(Box::new(read)).await;
                 let turn = self.turn().await;
                 next = match self.sweep_some(lineage, table, from) {
                     Ok(next) => next,
@@ -111,6 +114,16 @@ impl<R: Runtime> SharedState<R> {
         batch.commit()?;
         self.mark_changed();
         Ok(if deleted < AT_ONCE { to } else { Some(from) })
+    }
+
+    /// The keys that the next commit deletes.
+    fn next_keys(&self, lineage: Lineage, table: Table, from: Vec<u8>) -> Option<Vec<Vec<u8>>> {
+        let Span { from, to, .. } = self.next_unheld(lineage, table, from).ok()??;
+        let view = self.inner.db.view().ok()?;
+        match table {
+            Table::Records => view.keys(lineage, &from, to.as_deref(), AT_ONCE).ok(),
+            Table::Chunks => view.chunk_keys(lineage, &from, to.as_deref(), AT_ONCE).ok(),
+        }
     }
 
     fn next_unheld(

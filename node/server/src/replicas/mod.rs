@@ -2,6 +2,7 @@
 
 pub(crate) mod checkpoints;
 pub(crate) mod coalesced_heartbeats;
+pub(crate) mod database_check;
 pub(crate) mod directives;
 pub(crate) mod disk_faults;
 pub(crate) mod disk_monitor;
