@@ -394,6 +394,88 @@ def disks() -> None:
     passed("an empty disk beside a failed one starts no cluster")
 
 
+def database_dir() -> None:
+    sh("mkdir ssd away; mount -t tmpfs -o size=1g none ssd")
+    words = "node --data n --listen 127.0.0.1 --serve-waypoint --headroom 0 --mount m"
+
+    def serve(flags: str) -> Process:
+        server = start(words + flags)
+        assert server.stdout and server.stdout.readline(), "it did not mount"
+        return server
+
+    def refuses(flags: str, reason: str) -> None:
+        message = run(words + flags, 1).stderr
+        assert reason in message, message
+        passed(reason)
+
+    node = serve("")
+    assert store(0)
+    stop(node)
+    sh("mount -o remount,size=4m ssd")
+    refuses(" --database-dir ssd", "No space left")
+    sh("mount -o remount,size=1g ssd")
+    Path("node.toml").write_text('database-dir = "ssd"')
+    node = serve(" --config node.toml")
+    assert is_intact(0) and store(1)
+    stop(node)
+    sh("ls ssd/*/{state.redb,log-0001} n/data-0000; ! ls n | grep -E '^(log|state)'")
+    passed("an existing node moves its log and database")
+
+    refuses(" --database-dir typo", "are not in typo")
+    sh("cp -a --attributes-only ssd old; mount --move ssd away")
+    refuses("", "are missing from")
+    refuses(" --database-dir ssd", "are missing from")
+    assert "are missing from" in run("salvage --data n --to out", 1).stderr
+    node = serve(" --database-dir away")
+    sh("fallocate -l $(df -B1 --output=avail away | tail -1) away/filler")
+    until("a full database disk refuses writes", lambda: not store(2))
+    os.unlink("m/0")
+    os.unlink("away/filler")
+    until("writes resume", lambda: store(2))
+    stop(node)
+    refuses(" --database-dir old", "an older copy")
+
+    run("salvage --data n --to out")
+    assert next(Path("out").rglob("1")).read_bytes() == block(1)
+    run("node accept-log-loss --data n")
+    node = serve(" --data second --database-dir away")
+    until("two disks share it", lambda: len([*Path("away").glob("*/state.redb")]) == 2)
+    assert is_intact(1) and is_intact(2)
+    stop(node)
+    sh("ln -sfn $(readlink second/database-dir) n/database-dir")
+    refuses("", "of another node")
+
+
+def cold_database() -> None:
+    words = "node --data n --listen 127.0.0.1 --serve-waypoint --memory 128MiB"
+    node = start(words)
+    start("mount m --waypoint 127.0.0.1")
+    files = [Path(f"m/{number}") for number in range(3000)]
+    for file in files:
+        file.write_bytes(b"x" * 4000)
+    sh("sync -f m; sync m")
+    node.kill()
+    node.wait()
+    database = os.open("n/state.redb", os.O_RDONLY)
+    os.posix_fadvise(database, 0, 0, os.POSIX_FADV_DONTNEED)
+    node = start(words)
+    until("the node is back", lambda: store(len(files)))
+    command = f"strace -f -o trace -e pread64 -P n/state.redb -p {node.pid}"
+    with Process(command.split(), stderr=subprocess.PIPE, text=True) as strace:
+        assert strace.stderr and any("attached" in line for line in strace.stderr)
+        for file in random.Random(1).sample(files, 200):
+            assert file.read_bytes() == b"x" * 4000
+            file.unlink()
+        strace.terminate()
+    lines = Path("trace").read_text().splitlines()
+    reads = [(line.split()[0], line.split()[-3]) for line in lines if ") = " in line]
+    # A repeated read finds the page in the kernel's cache.
+    first = [*{offset: thread for thread, offset in reversed(reads)}.values()]
+    blocking = first.count(str(node.pid))
+    assert len(first) > 50 and blocking * 20 <= len(first), (blocking, len(first))
+    passed(f"{blocking} of {len(first)} pages were first read by the consensus thread")
+
+
 def main() -> None:
     assert os.getpid() == 1, "run this in namespaces of its own"
     os.environ.pop("POLYFS_WAYPOINT", None)
@@ -403,7 +485,7 @@ def main() -> None:
     )
     cases = values, names, btrfs, fallocate, mountpoint, unit, maintenance, disks
     try:
-        {case.__name__: case for case in cases}[CASE]()
+        {case.__name__: case for case in (*cases, database_dir, cold_database)}[CASE]()
     finally:
         print(log()[-3000:], flush=True)
 

@@ -15,7 +15,7 @@ use polyfs_schema::time::Instant;
 use polyfs_store::disk::{Dir, Disk as _, DiskError, OpenMode};
 use polyfs_store::extents::Pin;
 use polyfs_store::state::{
-    Reserve, StateConfig, StateDb, StateView, StoreError, cache_is_true, check_database,
+    BlockSums, Reserve, StateConfig, StateDb, StateView, StoreError, cache_is_true, check_database,
     check_header,
 };
 use polyfs_store::wal::{
@@ -242,16 +242,13 @@ impl<R: Runtime> Store<R> {
             poisoned,
             ..Found::default()
         };
-        if found.poisoned.is_some() {
-            verify_page_cache(&*dir)?;
-        }
         // Both files exist before a node becomes a member. Without them it would appear empty.
         let member = identity.member.is_some();
         if member && !dir.list()?.iter().any(|name| name == STATE_FILE) {
             return Err(StoreOpenError::Missing { file: STATE_FILE });
         }
         let sums = match found.poisoned {
-            Some(_) => check_database(&*dir, config.state.cache_bytes)?,
+            Some(_) => verify_database(&*dir, config.state.cache_bytes)?,
             None => check_header(&*dir, config.state.cache_bytes)?,
         };
         check_segment_lengths(&*dir, accept_loss)?;
@@ -435,13 +432,13 @@ fn log_segments<D: Dir>(db: &StateDb<D>) -> Result<usize, StoreError> {
 
 /// P10: the page cache is not trusted after a failed sync. The log is read with direct I/O where the filesystem allows.
 /// A data file's cached blocks are trusted only if they match their checksums; nothing durable refers to the others.
-fn verify_page_cache<D: Dir>(dir: &D) -> Result<(), StoreOpenError> {
+fn verify_database<D: Dir>(dir: &D, cache_bytes: usize) -> Result<BlockSums, StoreOpenError> {
     for file in dir.list()? {
         if file.starts_with("state.") && !cache_is_true(dir, &file)? {
             return Err(StoreOpenError::CacheLies { file });
         }
     }
-    Ok(())
+    Ok(check_database(dir, cache_bytes)?)
 }
 
 /// The former name of [`DiskSpace`].

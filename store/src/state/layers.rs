@@ -16,8 +16,8 @@ use super::kv::Rows;
 use super::layer_stack::{Base, LayerSet, Table};
 use super::pending::{Cursor, Layer, Size, Source, Tables, Value};
 use super::record::{
-    Bytes, GROUPS, GroupRecord, LineageRange, NODE, PAGES, STATE, StoredKey, Tag, bounds, corrupt,
-    join, split, unseal,
+    Bytes, GROUPS, GroupRecord, LineageRange, NODE, PAGES, STATE, Span, StoredKey, Tag, bounds,
+    corrupt, join, split, unseal,
 };
 use crate::disk::Dir;
 use crate::extents::PageMap;
@@ -127,9 +127,6 @@ impl<K: TableKind> Found<'_, K> {
         }
     }
 }
-
-/// Stored keys of a range.
-pub(super) type Span = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 
 /// A stored key and its value.
 type Row<'t> = (AccessGuard<'t, Bytes>, AccessGuard<'t, Bytes>);

@@ -9,7 +9,6 @@ use polyfs_schema::ids::{GroupId, Lineage};
 use redb::TableDefinition;
 
 use super::error::StoreError;
-use super::layers::Span;
 use crate::extents::Crc;
 
 pub(super) type Bytes = &'static [u8];
@@ -122,6 +121,9 @@ pub(super) fn split(stored: &[u8]) -> Option<(Lineage, &[u8])> {
     let (lineage, key) = stored.split_first_chunk::<8>()?;
     Some((Lineage(u64::from_be_bytes(*lineage)), key))
 }
+
+/// Stored keys of a range.
+pub(super) type Span = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 
 /// A part of one lineage: its keys from the second up to the third, exclusive; None is the lineage's end.
 pub(super) type LineageRange<'a> = (Lineage, &'a [u8], Option<&'a [u8]>);

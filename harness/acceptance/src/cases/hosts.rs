@@ -56,6 +56,21 @@ pub(super) const DISKS: TestCase = TestCase {
     ..FALLOCATE
 };
 
+pub(super) const DATABASE: TestCase = TestCase {
+    id: "host-database-dir",
+    title: "a node moves its log and database to another disk, which is then missing, stale, full and salvaged",
+    run: |context| case(context, "database_dir"),
+    ..VALUES
+};
+
+pub(super) const COLD: TestCase = TestCase {
+    id: "host-cold-database",
+    title: "after a crash, the consensus thread does not wait for reads of the database",
+    packages: &["iproute2", "python3", "strace"],
+    run: |context| case(context, "cold_database"),
+    ..VALUES
+};
+
 pub(super) const ROLLING: TestCase = TestCase {
     id: "rolling-postgres",
     title: "PostgreSQL works while each machine is restarted and then replaced, one of them behind a slow link",

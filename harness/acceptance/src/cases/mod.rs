@@ -158,6 +158,8 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &hosts::UNIT,
     &hosts::MAINTENANCE,
     &hosts::DISKS,
+    &hosts::DATABASE,
+    &hosts::COLD,
     &hosts::PROCESS_GROUP,
     &doctor::HOST,
     &doctor::CLUSTER,
