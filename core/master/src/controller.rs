@@ -66,6 +66,9 @@ pub use polyfs_schema::heartbeat::CATCH_UP_ENTRIES;
 pub const ALIVE_WITHIN: Duration = Duration::from_secs(5);
 /// The time between two passes. Each pass repeats the outputs that have had no effect yet.
 pub const PASS_INTERVAL: Duration = Duration::from_secs(1);
+/// The same after a pass without outputs, from [`MANY_GROUPS`] on. Passes are then most of an idle master's work.
+const IDLE_PASS_INTERVAL: Duration = Duration::from_secs(3);
+const MANY_GROUPS: usize = 1000;
 /// A member is lost once its live node has not reported it for this long (P1). So is one that has been suspect for this long,
 /// if its group has a quorum without it (P10).
 pub const LOST_AFTER: Duration = Duration::from_secs(30);
@@ -240,6 +243,12 @@ impl Controller {
             let absences = self.absences.entries(now.wall, state);
             self.outputs
                 .extend(absences.into_iter().map(Output::Propose));
+            if state.groups.len() >= MANY_GROUPS
+                && self.outputs.is_empty()
+                && self.newly_led.is_empty()
+            {
+                self.next_pass = now.mono + IDLE_PASS_INTERVAL;
+            }
         }
     }
 

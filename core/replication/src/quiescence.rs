@@ -294,6 +294,22 @@ impl<L: Copy + Eq> Quiescence<L> {
         self.led.clone()
     }
 
+    /// Records a peer's heartbeat if it lists exactly the groups that follow it, and returns whether it does. That is the usual
+    /// case, and needs no lookups.
+    pub fn receive_unchanged(
+        &mut self,
+        from: NodeId,
+        heartbeat: &Heartbeat<L>,
+        now: Instant,
+    ) -> bool {
+        let followed = self.followed_on(from);
+        let is_unchanged = followed.groups == *heartbeat;
+        if is_unchanged {
+            followed.last_heartbeat = now;
+        }
+        is_unchanged
+    }
+
     /// Records a peer's heartbeat. Returns the groups that must wake, because it no longer lists their last entry.
     pub fn receive(
         &mut self,

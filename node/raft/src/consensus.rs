@@ -79,7 +79,24 @@ struct Current<R: Runtime> {
 type LastMetrics<R> = (
     WatchSenderOf<TypeConfig<R>, RaftMetrics<TypeConfig<R>>>,
     Metrics<R>,
+    Standing,
 );
+
+/// The metrics that periodic tasks read of every replica. Those of a hibernated one need no watch channel.
+#[derive(Clone, Copy)]
+pub(super) struct Standing {
+    pub(super) is_leader: bool,
+    pub(super) term: u64,
+}
+
+impl Standing {
+    fn of<R: Runtime>(metrics: &RaftMetrics<TypeConfig<R>>) -> Self {
+        Self {
+            is_leader: metrics.state.is_leader(),
+            term: metrics.current_term,
+        }
+    }
+}
 
 impl<R: Runtime> Consensus<R> {
     /// The first instance of this process.
@@ -111,9 +128,14 @@ impl<R: Runtime> Consensus<R> {
     pub(super) fn metrics(&self) -> Metrics<R> {
         let current = self.current.lock();
         match &current.hibernated {
-            Some((_, last)) => last.clone(),
+            Some((_, last, _)) => last.clone(),
             None => current.raft.metrics(),
         }
+    }
+
+    pub(super) fn standing(&self) -> Standing {
+        let hibernated = self.current.lock().hibernated.as_ref().map(|last| last.2);
+        hibernated.unwrap_or_else(|| Standing::of::<R>(&self.metrics().borrow_watched()))
     }
 
     pub(super) fn is_shelved(&self) -> bool {
@@ -139,7 +161,9 @@ impl<R: Runtime> Consensus<R> {
             if !(is_unused && last.running_state.is_ok() && is_at_rest(&last)) {
                 return false;
             }
-            current.hibernated = Some(TypeConfig::<R>::watch_channel(last));
+            let standing = Standing::of::<R>(&last);
+            let (sender, metrics) = TypeConfig::<R>::watch_channel(last);
+            current.hibernated = Some((sender, metrics, standing));
             Arc::clone(&current.raft)
         };
         self.shut_down(&raft).await;

@@ -73,6 +73,16 @@ impl QuiescentGroups {
         self.0.lock().heartbeats()
     }
 
+    /// Records a peer's heartbeat if it changes nothing, and returns whether that is so.
+    pub fn receive_unchanged(
+        &self,
+        from: NodeId,
+        heartbeat: &CoalescedHeartbeat,
+        now: Instant,
+    ) -> bool {
+        self.0.lock().receive_unchanged(from, heartbeat, now)
+    }
+
     /// Records a peer's heartbeat. Returns the groups that must wake, because it no longer lists their last entry.
     pub fn receive(
         &self,

@@ -283,7 +283,13 @@ impl<R: Runtime> Replica<R> {
     /// Whether it leads, as far as it knows.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.metrics().borrow_watched().state.is_leader()
+        self.consensus.standing().is_leader
+    }
+
+    /// Its current term.
+    #[must_use]
+    pub fn term(&self) -> u64 {
+        self.consensus.standing().term
     }
 
     /// The longest round trip to another replica of its group.

@@ -27,6 +27,9 @@ use crate::session_fence::SessionFence;
 
 /// The leader's report on its group; `None` if this replica does not lead.
 pub(crate) fn leader_report<R: Runtime>(replica: &Replica<R>) -> Option<LeaderReport> {
+    if !replica.is_leader() {
+        return None;
+    }
     let metrics = replica.metrics();
     let metrics = metrics.borrow_watched();
     if metrics.state != ServerState::Leader || metrics.running_state.is_err() {
@@ -242,14 +245,14 @@ impl<R: Runtime> Groups<R> {
             return false;
         }
         let members = Arc::clone(&leader.metrics().borrow_watched().membership_config);
+        let links = self.context.links();
         let is_reached = |voter: &u64| {
-            let node = self
-                .context
-                .links()
-                .node_of(leader.group(), ReplicaId(*voter));
-            *voter == leader.id().0 || node.is_some_and(|node| self.context.links().reaches(node))
+            let node = || links.node_of(leader.group(), ReplicaId(*voter));
+            *voter == leader.id().0 || node().is_some_and(|node| links.reaches(node))
         };
-        members.voter_ids().filter(is_reached).count() * 2 <= members.voter_ids().count()
+        let voters: Vec<u64> = members.voter_ids().collect();
+        let half = voters.len() / 2;
+        voters.into_iter().filter(is_reached).nth(half).is_none()
     }
 
     /// P1: whether this node is the master as the only voter, while a member has connected whose ID it never assigned.

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use openraft_rt::AsyncRuntime as _;
-use openraft_rt::watch::WatchReceiver as _;
 use polyfs_master::controller::{
     LeaderReport, NodeReport, ReplicaReport, ReplicaTerms, SpaceShortage, Weight,
 };
@@ -19,6 +18,7 @@ use polyfs_net::wire::{Call, Reply};
 pub use polyfs_schema::heartbeat::{Heard, Heartbeat};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{FAST_RATE, PAGE_BYTES};
+use polyfs_schema::time::Instant;
 
 use crate::context::Context;
 use crate::group::Group;
@@ -77,7 +77,8 @@ impl<R: Runtime> Heartbeats<R> {
     /// The node's current heartbeat.
     pub(crate) fn heartbeat(&self) -> Heartbeat {
         let groups = self.groups.all();
-        let replicas = groups.iter().map(|group| self.report_of(group));
+        let now = self.context.runtime().now().mono;
+        let replicas = groups.iter().map(|group| self.report_of(group, now));
         let led = groups.iter().map(Group::replica);
         let led = led.filter(|replica| replica.is_leader());
         let inodes = led.filter_map(|replica| replica.state().inodes()).sum();
@@ -108,13 +109,7 @@ impl<R: Runtime> Heartbeats<R> {
 
     /// The terms by which the master recognizes deposed leaders; `None` while a master may be too old to decode them.
     fn replica_terms(&self) -> Option<ReplicaTerms> {
-        let term = |group: &Group<R>| {
-            let replica = group.replica();
-            (
-                replica.id(),
-                replica.metrics().borrow_watched().current_term,
-            )
-        };
+        let term = |group: &Group<R>| (group.replica().id(), group.replica().term());
         let is_understood = self.context.links().gate().level() >= Some(Level::RESILIENCE);
         is_understood.then(|| self.groups.all().iter().map(term).collect())
     }
@@ -148,12 +143,11 @@ impl<R: Runtime> Heartbeats<R> {
         })
     }
 
-    fn report_of(&self, group: &Group<R>) -> ReplicaReport {
+    fn report_of(&self, group: &Group<R>, now: Instant) -> ReplicaReport {
         let (replica, state) = (group.replica(), group.replica().state());
-        let region = state.descriptor();
-        let load = group.load().rate(self.context.runtime().now().mono);
+        let load = group.load().rate(now);
         let weight = || {
-            let (epoch, weighed) = (region.as_ref()?.epoch, state.weighed()?);
+            let (epoch, weighed) = (state.descriptor()?.epoch, state.weighed()?);
             Some(Weight {
                 epoch,
                 bytes: weighed.bytes,
@@ -179,7 +173,9 @@ impl<R: Runtime> Heartbeats<R> {
     /// Handles another node's heartbeat, or redirects it to the master.
     pub(crate) fn receive(&self, heartbeat: Heartbeat, extras: HeartbeatExtras) -> Heard {
         let knows = heartbeat.knows;
-        let groups = peers::reported_groups(&heartbeat.report);
+        // Only a node that is behind gets a relayed map.
+        let version = self.master_client.contact().version();
+        let groups = (version > knows).then(|| peers::reported_groups(&heartbeat.report));
         if let Some(heard) = self
             .master_client
             .local()
@@ -187,8 +183,7 @@ impl<R: Runtime> Heartbeats<R> {
         {
             return heard;
         }
-        let version = self.master_client.contact().version();
-        let relayed = (version > knows).then(|| peers::relay(self.peers.get(), version, &groups));
+        let relayed = groups.map(|groups| peers::relay(self.peers.get(), version, &groups));
         Heard {
             master: self
                 .master_client

@@ -95,11 +95,14 @@ impl<R: Runtime> CoalescedHeartbeats<R> {
             &self.context.replica_context().lull,
             self.context.runtime().now().mono,
         );
+        if lull.receive_unchanged(from, &pulse, now) {
+            return;
+        }
         // Groups missing from the list have a leader that is either awake or gone.
         self.lose_leaders(lull.receive(from, &pulse, now), RAFT_ELECTION_MIN);
         for (group, last) in lull.still_awake(from, pulse) {
-            if let Some(replica) = self.groups.replica(group) {
-                replica.quiesce_follower(from, last);
+            if let Some(group) = self.groups.group(group) {
+                group.replica().quiesce_follower(from, last);
             }
         }
     }
