@@ -39,9 +39,9 @@ pub(super) fn pass<R: Runtime>(
         Verdict::Admit => return Some(pending),
         Verdict::Refuse => refuse_request(pending.answer, Refusal::SessionEnded),
         Verdict::Wait(confirmation) => {
-            let inbox = driver.inbox.clone();
+            let (inbox, limit) = (driver.inbox.clone(), driver.links.deadline(WAIT_MAX));
             driver.runtime.spawn(async move {
-                if R::Async::timeout(WAIT_MAX, confirmation).await.is_err() {
+                if R::Async::timeout(limit, confirmation).await.is_err() {
                     refuse_request(pending.answer, Refusal::Busy);
                 } else if let Err(unsent) = inbox.unbounded_send(Event::Request(pending)) {
                     refuse(unsent.into_inner(), Refused::Stopping);
