@@ -11,9 +11,10 @@ use polyfs_schema::limits::SYMLINK_BYTES_MAX;
 
 use crate::error::invalid;
 use crate::pool::Pool;
+use crate::problems::{RefusedAttributes, is_refusal};
 use crate::resume::Marker;
 use crate::stream::{PIECE_BYTES, read_piece};
-use crate::{Entry, EntryPath, Error, Kind, Layout, Metadata, Resumable, Sink};
+use crate::{Entry, EntryPath, Error, Kind, Layout, Metadata, Problems, Resumable, Sink};
 
 /// A file with no more data than this is buffered, and written by the pool.
 const BUFFERED_BYTES_MAX: u64 = 512 << 10;
@@ -114,16 +115,18 @@ impl<F: Filesystem> Extractor<F> {
         data: &mut dyn Read,
     ) -> Result<(), Error> {
         let (filesystem, metadata) = (Arc::clone(&self.filesystem), metadata.clone());
-        let create = move |fs: &F| replace(fs, &dir, &name, || fs.create(&dir, &name));
+        let create =
+            |fs: &F, dir: &F::Dir, name: &[u8]| replace(fs, dir, name, || fs.create(dir, name));
         let (mut created, mut buffered) = (None, Vec::new());
         if layout.data_bytes() > BUFFERED_BYTES_MAX {
-            created = Some(create(&filesystem).map_err(Error::writing(path))?);
+            created = Some(create(&filesystem, &dir, &name).map_err(Error::writing(path))?);
         }
         for (offset, length) in layout.pieces(PIECE_BYTES) {
             let piece = read_piece(path, data, length)?;
             match &created {
                 Some(file) => filesystem
                     .write(file, offset, piece)
+                    .map_err(|cause| remove_incomplete(&*filesystem, &dir, &name, cause))
                     .map_err(Error::writing(path))?,
                 None => buffered.push((offset, piece)),
             }
@@ -131,16 +134,30 @@ impl<F: Filesystem> Extractor<F> {
         let size = layout.size();
         let ends_in_hole = layout.extents().last().map_or(0, |it| it.end) < size;
         let job = move || {
-            let file = created.map_or_else(|| create(&filesystem), Ok)?;
+            let file = created.map_or_else(|| create(&filesystem, &dir, &name), Ok)?;
+            let failed = |cause| remove_incomplete(&*filesystem, &dir, &name, cause);
             for (offset, piece) in buffered {
-                filesystem.write(&file, offset, piece)?;
+                filesystem.write(&file, offset, piece).map_err(failed)?;
             }
             if ends_in_hole {
-                filesystem.set_size(&file, size)?;
+                filesystem.set_size(&file, size).map_err(failed)?;
             }
-            filesystem.finish_file(file, &metadata)
+            filesystem.finish_file(file, &metadata).map_err(failed)
         };
         self.pool.start(path, Box::new(job))
+    }
+
+    fn remove_file(&mut self, path: &EntryPath) -> Result<(), Error> {
+        let names = path.names();
+        let Some((name, parents)) = names.split_last() else {
+            return Ok(());
+        };
+        let dir = self.enter(path, parents.len())?;
+        self.pool.wait_for(path.as_bytes())?;
+        match self.filesystem.unlink(&dir, name) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            result => result.map_err(Error::writing(path)),
+        }
     }
 
     fn link(&self, target: &EntryPath, dir: &F::Dir, name: &[u8]) -> io::Result<()> {
@@ -153,10 +170,8 @@ impl<F: Filesystem> Extractor<F> {
             filesystem.link((&from, last), dir, name)
         })
     }
-}
 
-impl<F: Filesystem> Sink for Extractor<F> {
-    fn add(&mut self, entry: &Entry, data: &mut dyn Read) -> Result<(), Error> {
+    fn store(&mut self, entry: &Entry, data: &mut dyn Read) -> Result<(), Error> {
         let (path, names) = (&entry.path, entry.path.names());
         let failed = Error::writing(path);
         check(entry).map_err(&failed)?;
@@ -175,6 +190,14 @@ impl<F: Filesystem> Sink for Extractor<F> {
             Kind::File(layout) => self.add_file((dir, name), entry, layout, data),
             Kind::HardLink(target) => {
                 self.pool.wait_for(target.as_bytes())?;
+                if self
+                    .pool
+                    .problems
+                    .as_ref()
+                    .is_some_and(|it| it.skips_link(path, target))
+                {
+                    return Ok(());
+                }
                 let linked = match target == path {
                     // GNU tar links a file to itself if it is named twice. The name must exist.
                     true => match self.filesystem.link((&dir, &name), &dir, &name) {
@@ -197,6 +220,31 @@ impl<F: Filesystem> Sink for Extractor<F> {
                 self.pool.start(path, Box::new(job))
             }
         }
+    }
+}
+
+impl<F: Filesystem> Sink for Extractor<F> {
+    fn add(&mut self, entry: &Entry, data: &mut dyn Read) -> Result<(), Error> {
+        self.store(entry, data)
+            .or_else(|error| self.pool.absorb(error))
+    }
+
+    fn tolerate(&mut self, problems: &Problems) {
+        self.pool.problems = Some(problems.clone());
+    }
+
+    /// Even a file that was not added may exist, from an interrupted attempt.
+    fn withdraw(&mut self, file: &Entry, rest: Option<EntryPath>) -> Result<(), Error> {
+        if let Some(path) = rest {
+            let link = Entry {
+                path,
+                kind: Kind::HardLink(file.path.clone()),
+                metadata: Metadata::default(),
+            };
+            self.add(&link, &mut io::empty())?;
+        }
+        self.remove_file(&file.path)
+            .or_else(|error| self.pool.absorb(error))
     }
 
     fn finish(&mut self) -> Result<(), Error> {
@@ -225,6 +273,10 @@ impl<F: Filesystem> Resumable for Extractor<F> {
 
     fn checkpoint(&mut self, position: u64) -> Result<(), Error> {
         self.pool.wait_for_all()?;
+        // A resumed copy must meet each problem again, or it would report success.
+        if self.pool.problems.as_ref().is_some_and(|it| it.count() > 0) {
+            return Ok(());
+        }
         let marker = self.marker.as_mut();
         let saved = marker.map_or(Ok(()), |it| it.save(&*self.filesystem, position));
         saved.map_err(|cause| Error::Write(EntryPath::default(), cause))
@@ -267,6 +319,21 @@ fn open_or_make<F: Filesystem>(
         ))),
         result => result,
     }
+}
+
+/// Removes a file whose data the filesystem refused, and returns the error to report.
+fn remove_incomplete<F: Filesystem>(
+    filesystem: &F,
+    dir: &F::Dir,
+    name: &[u8],
+    cause: io::Error,
+) -> io::Error {
+    if RefusedAttributes::of(&cause).is_none() && is_refusal(&cause) {
+        return filesystem
+            .unlink(dir, name)
+            .map_or_else(io::Error::other, |()| cause);
+    }
+    cause
 }
 
 /// Runs `create`, and again after unlinking an earlier entry of that name.

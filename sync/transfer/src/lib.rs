@@ -10,17 +10,21 @@ mod error;
 mod extract;
 mod pool;
 mod portable;
+mod problems;
 mod recording;
 mod resume;
 mod stream;
 pub mod tar;
 #[cfg(test)]
 mod tests;
+mod tolerant;
 pub mod volume;
 mod walk;
 
 pub use entry::{Device, Entry, EntryPath, Kind, Layout, Metadata, PathError};
 pub use error::Error;
 pub use portable::linux_attributes_only;
+pub use problems::{Loss, Problem, Problems};
 pub use resume::Resumable;
 pub use stream::{Sink, Source, Totals, copy, measure};
+pub use tolerant::Tolerant;

@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 
-use crate::{EntryPath, Error};
+use crate::{EntryPath, Error, Problems};
 
 type Job = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
@@ -19,6 +19,8 @@ pub(crate) struct Pool {
     results: Receiver<(EntryPath, io::Result<()>)>,
     running: BTreeSet<Vec<u8>>,
     threads: Vec<JoinHandle<()>>,
+    /// Receives the errors that concern one entry.
+    pub(crate) problems: Option<Problems>,
 }
 
 impl Pool {
@@ -40,6 +42,7 @@ impl Pool {
             jobs: Some(jobs),
             results,
             running: BTreeSet::new(),
+            problems: None,
         })
     }
 
@@ -75,7 +78,15 @@ impl Pool {
         let received = self.results.recv();
         let (path, result) = received.expect("the threads live as long as the pool");
         self.running.remove(path.as_bytes());
-        result.map_err(|cause| Error::Write(path, cause))
+        result.or_else(|cause| self.absorb(Error::Write(path, cause)))
+    }
+
+    /// Returns an error unless it is tolerated.
+    pub(crate) fn absorb(&self, error: Error) -> Result<(), Error> {
+        match &self.problems {
+            Some(problems) => problems.absorb(error),
+            None => Err(error),
+        }
     }
 }
 

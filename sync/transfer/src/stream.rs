@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use crate::{Entry, EntryPath, Error, Kind};
+use crate::{Entry, EntryPath, Error, Kind, Loss, Problems};
 
 /// A tree that can be read once.
 pub trait Source: Send {
@@ -19,6 +19,30 @@ pub trait Sink: Send {
 
     /// Completes the tree. A volume or directory is durable afterwards.
     fn finish(&mut self) -> Result<(), Error>;
+
+    /// From now on, records the failures that concern one entry instead of returning them.
+    fn tolerate(&mut self, _problems: &Problems) {}
+
+    /// Learns that the source cannot read a path. The source continues unless this fails.
+    fn skip(&mut self, path: &EntryPath, _loss: Loss, cause: io::Error) -> Result<(), Error> {
+        Err(Error::Read(path.clone(), cause))
+    }
+
+    /// Takes a damaged file's name away. If the file was added, it moves to `rest`.
+    ///
+    /// A stream cannot remove a name, so by default a dangling symbolic link replaces it.
+    fn withdraw(&mut self, file: &Entry, rest: Option<EntryPath>) -> Result<(), Error> {
+        let Some(path) = rest else { return Ok(()) };
+        let mut entry = file.clone();
+        (entry.path, entry.kind) = (path, Kind::HardLink(file.path.clone()));
+        self.add(&entry, &mut io::empty())?;
+        (entry.path, entry.kind) = (
+            file.path.clone(),
+            Kind::Symlink(b".polyfs-damaged".to_vec()),
+        );
+        entry.metadata.xattrs.clear();
+        self.add(&entry, &mut io::empty())
+    }
 }
 
 /// The size of a tree, or of the part that has been copied.
@@ -88,6 +112,10 @@ impl Sink for CountingSink<'_> {
 
     fn finish(&mut self) -> Result<(), Error> {
         self.sink.finish()
+    }
+
+    fn skip(&mut self, path: &EntryPath, loss: Loss, cause: io::Error) -> Result<(), Error> {
+        self.sink.skip(path, loss, cause)
     }
 }
 

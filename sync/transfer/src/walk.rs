@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 
-use crate::{Entry, EntryPath, Error, Kind, Metadata, Sink, Source};
+use crate::{Entry, EntryPath, Error, Kind, Loss, Metadata, Sink, Source};
 
 /// A filesystem that a [`Walker`] reads. It never follows symbolic links.
 pub(crate) trait Tree: Send {
@@ -32,20 +32,29 @@ impl<T: Tree> Source for Walker<T> {
             let first_name = tree
                 .link_id(&node)
                 .map(|id| &*first_names.entry(id).or_insert_with(|| path.clone()));
-            let (kind, mut data): (_, Box<dyn Read>) = match first_name {
+            let opened: io::Result<(Kind, Box<dyn Read>)> = match first_name {
                 Some(first) if *first != path => {
-                    (Kind::HardLink(first.clone()), Box::new(io::empty()))
+                    Ok((Kind::HardLink(first.clone()), Box::new(io::empty())))
                 }
-                _ => tree.open(&node).map_err(&failed)?,
+                _ => tree.open(&node),
             };
+            let ((kind, mut data), metadata) =
+                match opened.and_then(|it| Ok((it, tree.metadata(&node)?))) {
+                    Ok(found) => found,
+                    Err(cause) => {
+                        sink.skip(&path, Loss::Entry, cause)?;
+                        continue;
+                    }
+                };
             let entry = Entry {
                 path: path.clone(),
                 kind,
-                metadata: tree.metadata(&node).map_err(&failed)?,
+                metadata,
             };
             sink.add(&entry, &mut data)?;
             if entry.kind == Kind::Directory {
-                let mut children = tree.list(&node).map_err(&failed)?;
+                let skip = |cause| sink.skip(&path, Loss::Names, cause).map(|()| Vec::new());
+                let mut children = tree.list(&node).or_else(skip)?;
                 children.sort_unstable_by(|a, b| b.0.cmp(&a.0));
                 for (name, child) in children {
                     let joined = path.clone().join(&name).map_err(io::Error::other);

@@ -1,7 +1,8 @@
 //! Creates files below a local directory.
 //!
 //! The root belongs to the caller, with mode 700, until everything below it is complete. So no other user can replace a
-//! name between its creation and the calls that set its attributes.
+//! name between its creation and the calls that set its attributes. If the caller may not change the root, no call
+//! that would follow a symbolic link is made.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read as _};
@@ -19,31 +20,34 @@ use rustix::io::Errno;
 
 use super::{names_in, path_at};
 use crate::extract::Filesystem;
-use crate::{Entry, Kind, Metadata};
+use crate::problems::RefusedAttributes;
+use crate::{Entry, Kind, Loss, Metadata};
 
 const DIRECTORY: OFlags = OFlags::RDONLY
     .union(OFlags::DIRECTORY)
     .union(OFlags::CLOEXEC);
 
-pub(super) struct Destination(Arc<OwnedFd>);
+/// Linux has no extended attributes outside these.
+const NAMESPACES: [&[u8]; 4] = [b"user.", b"trusted.", b"security.", b"system."];
+
+pub(super) struct Destination {
+    root: Arc<OwnedFd>,
+    is_private: bool,
+}
 
 impl Destination {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         std::fs::create_dir_all(path)?;
         let root = fs::open(path, DIRECTORY, Mode::empty())?;
         check_empty(&root)?;
-        let caller = Uid::from_raw(nix::unistd::geteuid().as_raw());
-        fs::fchown(&root, Some(caller), None)?;
-        for acl in [AclKind::Access, AclKind::Default] {
-            match fs::fremovexattr(&root, acl.xattr()) {
-                Ok(()) | Err(Errno::NODATA | Errno::NOTSUP) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        fs::fchmod(&root, Mode::RWXU)?;
+        let is_private = match make_private(&root) {
+            Err(Errno::PERM | Errno::ACCESS | Errno::INVAL | Errno::NOTSUP | Errno::NOSYS) => false,
+            result => result.map(|()| true)?,
+        };
         // Its previous owner may have added something since the first check.
         check_empty(&root)?;
-        Ok(Self(Arc::new(root)))
+        let root = Arc::new(root);
+        Ok(Self { root, is_private })
     }
 
     /// Opens a root that is still as private as [`Self::open`] made it.
@@ -52,8 +56,21 @@ impl Destination {
         let stat = fs::fstat(&root).ok()?;
         let is_private =
             stat.st_uid == nix::unistd::geteuid().as_raw() && stat.st_mode & 0o077 == 0;
-        is_private.then(|| Self(Arc::new(root)))
+        let root = Arc::new(root);
+        is_private.then_some(Self { root, is_private })
     }
+}
+
+fn make_private(root: &OwnedFd) -> Result<(), Errno> {
+    let caller = Uid::from_raw(nix::unistd::geteuid().as_raw());
+    fs::fchown(root, Some(caller), None)?;
+    for acl in [AclKind::Access, AclKind::Default] {
+        match fs::fremovexattr(root, acl.xattr()) {
+            Err(Errno::NODATA | Errno::NOTSUP) => {}
+            result => result?,
+        }
+    }
+    fs::fchmod(root, Mode::RWXU)
 }
 
 /// The root of a new filesystem counts as empty, although it has a `lost+found` that only root can write to.
@@ -86,7 +103,7 @@ impl Filesystem for Destination {
     const THREADS: usize = 4;
 
     fn root(&self) -> Self::Dir {
-        Arc::clone(&self.0)
+        Arc::clone(&self.root)
     }
 
     fn open_dir(&self, dir: &Self::Dir, name: &[u8]) -> io::Result<Self::Dir> {
@@ -127,9 +144,10 @@ impl Filesystem for Destination {
     }
 
     fn finish_file(&self, file: File, metadata: &Metadata) -> io::Result<()> {
-        Inode::Open(file.as_fd()).apply(metadata, true)?;
+        let applied = Inode::Open(file.as_fd()).apply(metadata, true);
         // Network filesystems report failed writes here.
-        Ok(nix::unistd::close(file)?)
+        nix::unistd::close(file)?;
+        applied
     }
 
     fn sync_file(&self, file: File) -> io::Result<()> {
@@ -150,9 +168,13 @@ impl Filesystem for Destination {
                 unreachable!("these types have their own methods")
             }
         };
-        fs::mknodat(&**dir, name, file_type, Mode::empty(), device.into())
+        let mode = match self.is_private {
+            true => Mode::empty(),
+            false => Mode::from_raw_mode((entry.metadata.mode & 0o777).into()),
+        };
+        fs::mknodat(&**dir, name, file_type, mode, device.into())
             .map_err(|error| failed("create the special file", error))?;
-        Inode::Named(dir, name).apply(&entry.metadata, true)
+        Inode::Named(dir, name).apply(&entry.metadata, self.is_private)
     }
 
     fn link(&self, from: (&Self::Dir, &[u8]), dir: &Self::Dir, name: &[u8]) -> io::Result<()> {
@@ -163,7 +185,8 @@ impl Filesystem for Destination {
     fn unlink(&self, dir: &Self::Dir, name: &[u8]) -> io::Result<()> {
         let exists = |name: &[u8]| fs::statat(&**dir, name, AtFlags::SYMLINK_NOFOLLOW).is_ok();
         if is_alias(name, exists, || names_in(dir))? {
-            return Err(io::Error::other(
+            return Err(io::Error::new(
+                ErrorKind::InvalidFilename,
                 "this filesystem takes its name for that of another file, such as by ignoring case; choose another filesystem",
             ));
         }
@@ -172,8 +195,8 @@ impl Filesystem for Destination {
 
     /// On FUSE, only the fsync reaches the filesystem.
     fn sync(&self) -> io::Result<()> {
-        fs::syncfs(&*self.0)?;
-        Ok(fs::fsync(&*self.0)?)
+        fs::syncfs(&*self.root)?;
+        Ok(fs::fsync(&*self.root)?)
     }
 }
 
@@ -188,25 +211,34 @@ enum Inode<'a> {
 impl Inode<'_> {
     /// chown clears set-ID bits and capabilities, so it comes first. User attributes need write permission, and chmod
     /// changes an ACL. A symbolic link has no mode: chmod would follow it.
+    ///
+    /// A refusal does not stop the other attributes.
     fn apply(self, metadata: &Metadata, has_mode: bool) -> io::Result<()> {
-        let Metadata { uid, gid, .. } = *metadata;
-        let owner = (Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)));
-        match self {
-            Self::Open(fd) => fs::fchown(fd, owner.0, owner.1),
-            Self::Named(dir, name) => {
-                fs::chownat(dir, name, owner.0, owner.1, AtFlags::SYMLINK_NOFOLLOW)
-            }
+        let Metadata {
+            uid, gid, mut mode, ..
+        } = *metadata;
+        let mut refusals = Refusals::default();
+        if let Err(error) = self.set_owner(Some(uid), gid) {
+            refusals.add(&format!("set the owner {uid}:{gid}"), error, !is_root());
+            // These bits would grant the caller's identity.
+            mode &= self.set_owner(None, gid).map_or(!0o6000, |()| !0o4000);
         }
-        .map_err(|error| failed(&format!("set the owner {uid}:{gid}"), error))?;
-        self.set_xattrs(metadata, false)?;
-        let mode = Mode::from_raw_mode(metadata.mode.into());
-        match self {
-            _ if !has_mode => Ok(()),
-            Self::Open(fd) => fs::fchmod(fd, mode),
-            Self::Named(dir, name) => fs::chmodat(dir, name, mode, AtFlags::empty()),
+        let set_mode = |mode: u16, refusals: &mut Refusals| {
+            let mode = Mode::from_raw_mode(mode.into());
+            let result = match self {
+                _ if !has_mode => Ok(()),
+                Self::Open(fd) => fs::fchmod(fd, mode),
+                Self::Named(dir, name) => fs::chmodat(dir, name, mode, AtFlags::empty()),
+            };
+            result.unwrap_or_else(|it| refusals.add("set the mode", it, needs_root(it)));
+        };
+        self.set_xattrs(metadata, None, &mut refusals);
+        set_mode(mode, &mut refusals);
+        if !self.set_xattrs(metadata, Some(AclKind::Access), &mut refusals) {
+            // The group's bits were the ACL's mask, which may grant more than the group had.
+            set_mode(mode & !0o070, &mut refusals);
         }
-        .map_err(|error| failed("set the mode", error))?;
-        self.set_xattrs(metadata, true)?;
+        self.set_xattrs(metadata, Some(AclKind::Default), &mut refusals);
         let times = Timestamps {
             last_access: timespec(metadata.atime),
             last_modification: timespec(metadata.mtime),
@@ -215,21 +247,77 @@ impl Inode<'_> {
             Self::Open(fd) => fs::futimens(fd, &times),
             Self::Named(dir, name) => fs::utimensat(dir, name, &times, AtFlags::SYMLINK_NOFOLLOW),
         }
-        .map_err(|error| failed("set the times", error))
+        .unwrap_or_else(|it| refusals.add("set the times", it, needs_root(it)));
+        refusals.into_result()
     }
 
-    /// Sets either the ACLs or all other attributes.
-    fn set_xattrs(self, metadata: &Metadata, acls: bool) -> io::Result<()> {
-        let all = metadata.xattrs.iter();
-        for (key, value) in all.filter(|(key, _)| AclKind::of_xattr(key).is_some() == acls) {
+    fn set_owner(self, uid: Option<u32>, gid: u32) -> Result<(), Errno> {
+        let (uid, gid) = (uid.map(Uid::from_raw), Some(Gid::from_raw(gid)));
+        match self {
+            Self::Open(fd) => fs::fchown(fd, uid, gid),
+            Self::Named(dir, name) => fs::chownat(dir, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW),
+        }
+    }
+
+    /// Sets one ACL, or all attributes but the ACLs. Returns whether none was refused.
+    fn set_xattrs(
+        self,
+        metadata: &Metadata,
+        acl: Option<AclKind>,
+        refusals: &mut Refusals,
+    ) -> bool {
+        let (all, mut is_complete) = (metadata.xattrs.iter(), true);
+        for (key, value) in all.filter(|(key, _)| AclKind::of_xattr(key) == acl) {
             let (key, flags) = (&key[..], XattrFlags::empty());
-            match self {
+            let result = match self {
                 Self::Open(fd) => fs::fsetxattr(fd, key, value, flags),
                 Self::Named(dir, name) => fs::lsetxattr(path_at(dir, name), key, value, flags),
+            };
+            if let Err(error) = result {
+                let is_foreign = !NAMESPACES.iter().any(|it| key.starts_with(it));
+                let action = format!("set {}", String::from_utf8_lossy(key));
+                refusals.add(&action, error, is_foreign || needs_root(error));
+                is_complete = false;
             }
-            .map_err(|error| failed(&format!("set {}", String::from_utf8_lossy(key)), error))?;
         }
-        Ok(())
+        is_complete
+    }
+}
+
+fn is_root() -> bool {
+    nix::unistd::geteuid().is_root()
+}
+
+fn needs_root(error: Errno) -> bool {
+    matches!(error, Errno::PERM | Errno::ACCESS) && !is_root()
+}
+
+/// The attributes that one inode did not get.
+#[derive(Default)]
+struct Refusals {
+    errors: Vec<io::Error>,
+    has_unexpected: bool,
+}
+
+impl Refusals {
+    fn add(&mut self, action: &str, error: Errno, is_expected: bool) {
+        self.errors.push(failed(action, error));
+        self.has_unexpected |= !is_expected;
+    }
+
+    fn into_result(self) -> io::Result<()> {
+        let Some(first) = self.errors.first() else {
+            return Ok(());
+        };
+        let text = Vec::from_iter(self.errors.iter().map(ToString::to_string)).join("; ");
+        let loss = match self.has_unexpected {
+            true => Loss::Attributes,
+            false => Loss::Unsettable,
+        };
+        Err(io::Error::new(
+            first.kind(),
+            RefusedAttributes { text, loss },
+        ))
     }
 }
 
@@ -241,13 +329,13 @@ fn timespec(time: Timestamp) -> Timespec {
 }
 
 fn failed(action: &str, error: Errno) -> io::Error {
-    let advice = match error {
-        Errno::PERM => "; run as root, or export to a tar file",
-        Errno::NOTSUP => "; choose another filesystem, or export to a tar file",
-        _ => "",
+    let advice = if needs_root(error) {
+        ", which needs root"
+    } else {
+        ""
     };
     let error = io::Error::from(error);
-    io::Error::new(error.kind(), format!("failed to {action}: {error}{advice}"))
+    io::Error::new(error.kind(), format!("failed to {action}{advice}: {error}"))
 }
 
 #[cfg(test)]

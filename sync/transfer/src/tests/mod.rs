@@ -4,6 +4,7 @@ mod archives;
 mod compressed;
 mod directories;
 mod foreign;
+mod losses;
 
 use std::io::Cursor;
 use std::os::unix::fs::MetadataExt as _;

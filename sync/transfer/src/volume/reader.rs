@@ -1,17 +1,16 @@
 //! Reads a volume's tree, with read-ahead.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{self, Read};
+use std::io::{self, ErrorKind, Read};
 use std::ops::Range;
 
 use bytes::{Buf as _, Bytes};
 use polyfs_schema::attr::{Attr, FileKind, MODE_ALL};
-use polyfs_schema::error::FsError;
 use polyfs_schema::limits::PAGE_BYTES;
 use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply, SeekWhat};
 
-use super::session::{OpenFile, Pending, Session, to_io, unexpected};
+use super::session::{OpenFile, Pending, Session, lost, unexpected};
 use crate::stream::PIECE_BYTES;
 use crate::walk::Tree;
 use crate::{Device, Kind, Layout, Metadata};
@@ -24,7 +23,7 @@ const READ_AHEAD: usize = 8;
 pub(super) struct VolumeTree(pub(super) Session);
 
 impl VolumeTree {
-    fn entries(&self, ino: Ino, handle: Handle) -> io::Result<Vec<(Vec<u8>, Attr)>> {
+    fn entries(&self, ino: Ino, handle: Handle) -> io::Result<Vec<(Vec<u8>, Option<Attr>)>> {
         let (mut all, mut cookie) = (Vec::new(), Cookie::DOT_DOT);
         loop {
             let call = Call::ReadDir {
@@ -44,8 +43,18 @@ impl VolumeTree {
                 cookie = entry.cookie;
                 // A listing shows only one region's part of a split directory.
                 let attr = match entry.attr.filter(|it| it.kind != FileKind::Directory) {
-                    Some(attr) => attr,
-                    None => self.0.attr(Call::GetAttr { ino: entry.ino })?,
+                    None => match self.0.attr(Call::GetAttr { ino: entry.ino }) {
+                        Err(error)
+                            if matches!(
+                                error.kind(),
+                                ErrorKind::InvalidData | ErrorKind::NotFound
+                            ) =>
+                        {
+                            None
+                        }
+                        attr => Some(attr?),
+                    },
+                    attr => attr,
                 };
                 all.push((entry.name, attr));
             }
@@ -79,24 +88,28 @@ impl VolumeTree {
 }
 
 impl Tree for VolumeTree {
-    type Node = Attr;
+    /// `None` for a name whose inode is lost.
+    type Node = Option<Attr>;
 
-    fn root(&self) -> io::Result<Attr> {
-        self.0.attr(Call::GetAttr { ino: self.0.root })
+    fn root(&self) -> io::Result<Self::Node> {
+        self.0.attr(Call::GetAttr { ino: self.0.root }).map(Some)
     }
 
-    fn list(&self, &Attr { ino, .. }: &Attr) -> io::Result<Vec<(Vec<u8>, Attr)>> {
+    fn list(&self, node: &Self::Node) -> io::Result<Vec<(Vec<u8>, Option<Attr>)>> {
+        let ino = node.as_ref().ok_or_else(lost)?.ino;
         let handle = self.0.handle(Call::OpenDir { ino })?;
         let entries = self.entries(ino, handle);
         self.0.start(Call::ReleaseDir { handle });
         entries
     }
 
-    fn link_id(&self, attr: &Attr) -> Option<(u64, u64)> {
+    fn link_id(&self, node: &Self::Node) -> Option<(u64, u64)> {
+        let attr = node.as_ref()?;
         (attr.nlink > 1 && attr.kind != FileKind::Directory).then_some((0, attr.ino.0))
     }
 
-    fn metadata(&self, attr: &Attr) -> io::Result<Metadata> {
+    fn metadata(&self, node: &Self::Node) -> io::Result<Metadata> {
+        let attr = node.as_ref().ok_or_else(lost)?;
         let (ino, mut xattrs) = (attr.ino, BTreeMap::new());
         let Reply::Names(names) = self.0.call(Call::ListXattr { ino })? else {
             return Err(unexpected());
@@ -116,7 +129,8 @@ impl Tree for VolumeTree {
         })
     }
 
-    fn open(&self, attr: &Attr) -> io::Result<(Kind, Box<dyn Read>)> {
+    fn open(&self, node: &Self::Node) -> io::Result<(Kind, Box<dyn Read>)> {
+        let attr = node.as_ref().ok_or_else(lost)?;
         let device = Device {
             major: rustix::fs::major(attr.rdev.into()),
             minor: rustix::fs::minor(attr.rdev.into()),
@@ -146,11 +160,11 @@ fn chunk_extents(file: &OpenFile, size: u64) -> io::Result<Vec<Range<u64>>> {
             offset,
             what,
         };
-        match file.session.start(call).outcome() {
+        match file.session.call(call) {
             Ok(Reply::Offset(found)) => Ok(found.min(size)),
             Ok(_) => Err(unexpected()),
-            Err(FsError::NoSuchAddress) => Ok(size),
-            Err(error) => Err(to_io(error)),
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(size),
+            Err(error) => Err(error),
         }
     };
     let (mut extents, mut offset) = (Vec::new(), 0);
@@ -189,8 +203,8 @@ impl FileData {
         self.unrequested = Box::new(layout.pieces(PIECE_BYTES));
     }
 
-    /// The next piece and its offset.
-    fn next_piece(&mut self) -> io::Result<Option<(u64, Bytes)>> {
+    /// The next piece and its range.
+    fn next_piece(&mut self) -> Option<(Range<u64>, io::Result<Bytes>)> {
         let wanted = READ_AHEAD - self.requests.len();
         for (offset, size) in self.unrequested.by_ref().take(wanted) {
             let request = self.file.session.start(Call::Read {
@@ -201,20 +215,27 @@ impl FileData {
             });
             self.requests.push_back((offset, size, request));
         }
-        let Some((offset, size, request)) = self.requests.pop_front() else {
-            return Ok(None);
-        };
-        let piece = request.data()?;
-        match piece.len() == size as usize {
-            true => Ok(Some((offset, piece))),
-            false => Err(io::Error::other("the file is shorter than its size")),
-        }
+        let (offset, size, request) = self.requests.pop_front()?;
+        let piece = request
+            .data()
+            .and_then(|piece| match piece.len() == size as usize {
+                true => Ok(piece),
+                false => Err(io::Error::other("the file is shorter than its size")),
+            });
+        Some((offset..offset + u64::from(size), piece))
     }
 
-    /// Reads the selected ranges, and returns the blocks that are not all zeros.
+    /// Reads the selected ranges, and returns the blocks that are lost or not all zeros.
     fn nonzero_extents(&mut self) -> io::Result<Vec<Range<u64>>> {
         let mut extents: Vec<Range<u64>> = Vec::new();
-        while let Some((mut offset, piece)) = self.next_piece()? {
+        while let Some((range, piece)) = self.next_piece() {
+            let (mut offset, piece) = match piece {
+                Err(error) if error.kind() == ErrorKind::InvalidData => {
+                    extents.push(range);
+                    continue;
+                }
+                piece => (range.start, piece?),
+            };
             for block in piece.chunks(PAGE_BYTES) {
                 let end = offset + block.len() as u64;
                 match extents.last_mut() {
@@ -231,8 +252,10 @@ impl FileData {
 
 impl Read for FileData {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.unread.is_empty() {
-            self.unread = self.next_piece()?.unwrap_or_default().1;
+        if self.unread.is_empty()
+            && let Some((_, piece)) = self.next_piece()
+        {
+            self.unread = piece?;
         }
         (&mut self.unread).reader().read(buffer)
     }

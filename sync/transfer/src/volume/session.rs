@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind};
 use std::sync::mpsc::{Receiver, sync_channel};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use polyfs_driver::ClientHandle;
@@ -9,6 +10,9 @@ use polyfs_schema::attr::Attr;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, Outcome, Reply};
+
+/// The client returns EIO at once for lost content, and after its timeout for an outage.
+const LOSS_DELAY_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
 pub(super) struct Session {
@@ -39,7 +43,7 @@ impl Session {
     }
 
     pub(super) fn call(&self, call: Call) -> io::Result<Reply> {
-        self.start(call).outcome().map_err(to_io)
+        self.start(call).reply()
     }
 
     /// Makes a call that returns attributes.
@@ -65,12 +69,17 @@ impl Session {
 }
 
 impl Pending {
-    pub(super) fn outcome(self) -> Outcome {
-        self.0.recv().unwrap_or(Err(FsError::Io))
+    /// Lost content is `InvalidData`.
+    fn reply(self) -> io::Result<Reply> {
+        let start = Instant::now();
+        match self.0.recv() {
+            Ok(Err(FsError::Io)) if start.elapsed() < LOSS_DELAY_MAX => Err(lost()),
+            outcome => outcome.unwrap_or(Err(FsError::Io)).map_err(to_io),
+        }
     }
 
     pub(super) fn data(self) -> io::Result<Bytes> {
-        match self.outcome().map_err(to_io)? {
+        match self.reply()? {
             Reply::Data(data) => Ok(data),
             _ => Err(unexpected()),
         }
@@ -87,17 +96,22 @@ impl Drop for OpenFile {
     }
 }
 
+pub(super) fn lost() -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, FsError::Io)
+}
+
 pub(super) fn unexpected() -> io::Error {
     io::Error::other("unexpected response from the cluster")
 }
 
 /// Keeps the cause for [`crate::Error::of_volume`].
-pub(super) fn to_io(error: FsError) -> io::Error {
+fn to_io(error: FsError) -> io::Error {
     let kind = match error {
         FsError::NotFound => ErrorKind::NotFound,
         FsError::Exists => ErrorKind::AlreadyExists,
         FsError::NotDirectory => ErrorKind::NotADirectory,
         FsError::IsDirectory => ErrorKind::IsADirectory,
+        FsError::NoSuchAddress => ErrorKind::UnexpectedEof,
         _ => ErrorKind::Other,
     };
     io::Error::new(kind, error)
