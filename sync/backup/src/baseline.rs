@@ -128,20 +128,23 @@ impl Baseline {
         self.packs.extend(dense.map(|it| (it.id, it)));
         self.snapshots.extend(snapshot.map(|it| (it, usize::MAX)));
         self.add_blobs(&mut manifest.segments.iter())?;
-        PackReader::new(repository).with_records(&manifest.segments, |records| {
+        let reader = PackReader::new(repository);
+        reader.with_records(&manifest.segments, |records| {
             for record in records {
-                match record {
-                    Ok(Record::Chunk(chunk)) => self.add_chunk(&chunk, snapshot)?,
-                    Ok(_) => {}
-                    Err(Error::Damaged(path) | Error::Missing(path)) => {
-                        tracing::warn!(path, "the last backup is damaged; storing that part again");
-                        self.packs.retain(|id, _| id.path() != path);
-                    }
-                    Err(error) => return Err(error),
+                if let Some(Record::Chunk(chunk)) = unless_damaged(record)? {
+                    self.add_chunk(&chunk, snapshot)?;
                 }
             }
-            Ok(())
-        })
+            Ok::<_, Error>(())
+        })?;
+        for pack in reader.bad_packs() {
+            tracing::warn!(
+                path = pack.path(),
+                "the last backup is damaged; storing that part again"
+            );
+            self.packs.remove(&pack);
+        }
+        Ok(())
     }
 
     fn add_journal(&mut self, journal: &Journal, snapshot: Option<VolumeEra>) -> Result<()> {

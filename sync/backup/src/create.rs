@@ -71,7 +71,7 @@ pub fn create(
         uploaded.map(|it| (packer.into_packed(), it))
     })?;
     drop(planner);
-    for (pack, journal) in uploaded {
+    for (pack, journal) in uploaded.into_iter().flatten() {
         summary.added_bytes += pack.file_bytes;
         packs.insert(pack.id, pack);
         journals.extend(journal);
@@ -104,38 +104,40 @@ pub fn create(
     Ok((manifest.summary, with_sent(packed.progress)))
 }
 
-/// Returns the pack, and the path of its journal if it has one.
+/// Returns the pack and any twin, each with the path of its journal if it has one.
 fn upload(
     repository: &Repository,
     series: &str,
     snapshot: SnapshotId,
     filled: FilledPack,
     buffers: &Buffers,
-) -> Result<(Pack, Option<String>)> {
-    let (id, chunks) = (filled.id, filled.journal);
+) -> Result<Vec<(Pack, Option<String>)>> {
     let mut file = buffers.take();
     let encrypted = repository.cipher.encrypt_into(&filled.content, &mut file);
     encrypted.map_err(cipher_failure)?;
     buffers.put_back(filled.content);
-    repository.store.create_unique(&id.path(), &file)?;
-    let pack = Pack {
-        id,
-        file_bytes: file.len() as u64,
-        tag: repository.pack_tag(&file),
-        used_bytes: 0,
-    };
-    buffers.put_back(file);
-    if chunks.is_empty() {
-        return Ok((pack, None));
+    let (tag, mut uploaded) = (repository.pack_tag(&file), Vec::new());
+    for id in std::iter::once(filled.id).chain(filled.id.twin()) {
+        repository.store.create_unique(&id.path(), &file)?;
+        let pack = Pack {
+            id,
+            file_bytes: file.len() as u64,
+            tag,
+            used_bytes: 0,
+        };
+        let write_journal = |chunks| {
+            let path = format!("{}/{series}-{}", dir::JOURNALS, id.name());
+            let journal = Journal {
+                snapshot,
+                pack,
+                chunks,
+            };
+            repository.write(&path, &journal).map(|()| path)
+        };
+        uploaded.push((pack, filled.journal.clone().map(write_journal).transpose()?));
     }
-    let path = format!("{}/{series}-{}", dir::JOURNALS, id.name());
-    let journal = Journal {
-        snapshot,
-        pack,
-        chunks,
-    };
-    repository.write(&path, &journal)?;
-    Ok((pack, Some(path)))
+    buffers.put_back(file);
+    Ok(uploaded)
 }
 
 /// Writes the manifest, and returns the path of its pin.
@@ -154,9 +156,14 @@ fn commit(repository: &Repository, name: &ManifestName, manifest: &Manifest) -> 
     if repository.store.stat(&pin)?.is_none()
         && let Err(error) = check(repository, manifest)
     {
-        repository.store.remove(&[name.path()])?;
+        repository.store.remove(&[name.copy_path(), name.path()])?;
         return Err(error);
     }
+    // A repair may have been first.
+    let copy = name.copy_path();
+    repository
+        .store
+        .create(&copy, &repository.seal(&copy, manifest)?)?;
     Ok(pin)
 }
 

@@ -22,7 +22,9 @@ pub enum Error {
     #[error("it is neither empty nor a backup repository; name a new directory or prefix")]
     NotEmpty,
     /// The key file is intact, and the passphrase does not open it.
-    #[error("wrong passphrase; use the one with which the first backup on this target was made")]
+    #[error(
+        "wrong passphrase; use that of the first backup on this target, unless it was changed since"
+    )]
     WrongPassphrase,
     /// A later release wrote the repository.
     #[error("its format is newer than this program; upgrade PolyFS")]
@@ -48,7 +50,7 @@ pub enum Error {
     OtherCluster(ClusterId),
     /// This record of the owner fails verification.
     #[error(
-        "{0} is damaged, so the repository's cluster is unknown; run `polyfs backup create` with --take-over to claim it"
+        "{0} is damaged, so the repository's cluster is unknown; run `polyfs backup verify` with --repair, or `polyfs backup create` with --take-over"
     )]
     DamagedOwner(String),
     /// A pack of the new backup went away before its manifest was written.
@@ -72,10 +74,13 @@ pub enum Error {
     /// The destination of a restore failed.
     #[error(transparent)]
     Destination(#[from] polyfs_transfer::Error),
+    /// The target works, but cannot read this file of the repository.
+    #[error("{0} is unreadable: {1}")]
+    Unreadable(String, #[source] io::Error),
 }
 
 impl Error {
-    /// Whether stored bytes are wrong or gone, so that a retry cannot help.
+    /// Whether stored bytes are wrong, gone or unreadable, although the target works.
     #[must_use]
     pub const fn is_damage(&self) -> bool {
         matches!(
@@ -83,8 +88,17 @@ impl Error {
             Self::KeyLost
                 | Self::Damaged(_)
                 | Self::Missing(_)
+                | Self::Unreadable(..)
                 | Self::DamagedManifest(_)
                 | Self::DamagedOwner(_)
         )
+    }
+}
+
+/// `None` for damage.
+pub(crate) fn unless_damaged<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.is_damage() => Ok(None),
+        result => result.map(Some),
     }
 }

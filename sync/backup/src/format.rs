@@ -29,6 +29,15 @@ pub(crate) struct PackId {
 }
 
 impl PackId {
+    /// The number of a run's first pack of segments.
+    pub(crate) const FIRST_TREE: u32 = (1 << 30) + 1;
+
+    /// The other of the two equal files that hold a pack of segments. It lies in another directory.
+    pub(crate) fn twin(self) -> Option<Self> {
+        let number = !self.number;
+        (self.number >= Self::FIRST_TREE).then_some(Self { number, ..self })
+    }
+
     pub(crate) fn name(self) -> String {
         format!("{:016x}{:08x}", self.run, self.number)
     }
@@ -124,6 +133,19 @@ pub(crate) enum Record {
         target: Bytes,
     },
     Chunk(ChunkRecord),
+}
+
+impl Record {
+    pub(crate) const fn path(&self) -> Option<&Bytes> {
+        match self {
+            Self::Entry(EntryRecord { path, .. }) | Self::HardLink { path, .. } => Some(path),
+            Self::Chunk(_) => None,
+        }
+    }
+
+    pub(crate) fn is_directory(&self) -> bool {
+        matches!(self, Self::Entry(it) if it.kind == EntryKind::Directory)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

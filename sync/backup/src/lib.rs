@@ -5,14 +5,19 @@
 #![warn(missing_docs)]
 
 mod baseline;
+mod browse;
 mod create;
 mod delta;
+mod dump;
 mod error;
 mod format;
+mod impact;
+mod keys;
 mod packer;
 mod packs;
 mod parallel;
 mod prune;
+mod repair;
 mod repository;
 mod restore;
 mod retention;
@@ -26,12 +31,15 @@ mod verify;
 mod walk;
 
 pub use baseline::Baseline;
+pub use browse::{Contents, browse};
 pub use create::{Progress, create};
+pub use dump::dump;
 pub use error::Error;
 pub use format::{SnapshotId, Summary, VolumeOptions, exercise_decoders};
+pub use impact::Impact;
 pub use prune::{PruneOptions, Pruned, prune};
 pub use repository::{Listing, Repository};
 pub use restore::Restore;
 pub use retention::Retention;
 pub use source::{Pending, SnapshotReader};
-pub use verify::{Verification, verify};
+pub use verify::{Verification, verify, verify_share};

@@ -1,8 +1,10 @@
-//! Fills packs with the new blobs of a backup, and with the segments that hold its records.
+//! Fills packs with the new blobs of a backup. The segments that hold its records have packs of their own, which are stored
+//! twice.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
+use polyfs_schema::planted;
 
 use crate::create::Progress;
 use crate::delta::Loaded;
@@ -13,6 +15,7 @@ use crate::table::Table;
 
 /// With its last chunk and segment, a pack stays within the 8 MiB that S3 targets store in one request.
 const PACK_BYTES: usize = if cfg!(test) { 32 << 10 } else { 6 << 20 };
+const TREE_PACK_BYTES: usize = PACK_BYTES / 3;
 /// Bounds a journal, when the chunks are small or already stored.
 const JOURNAL_CHUNKS_MAX: usize = 8192;
 /// A segment ends after about this many records, at places that their content determines. So a change to the tree leaves
@@ -41,8 +44,43 @@ impl Buffers {
 pub(crate) struct FilledPack {
     pub(crate) id: PackId,
     pub(crate) content: Vec<u8>,
-    /// The chunks that were read since the previous pack. Empty for the last one, which the manifest follows at once.
-    pub(crate) journal: Vec<ChunkRecord>,
+    /// The chunks that were read since the previous pack. `None` for the last ones, which the manifest follows at once.
+    pub(crate) journal: Option<Vec<ChunkRecord>>,
+}
+
+/// A pack that is being filled.
+struct OpenPack {
+    id: PackId,
+    content: Vec<u8>,
+}
+
+impl OpenPack {
+    fn append(&mut self, data: &Compressed, buffers: &Buffers) -> Blob {
+        if self.content.capacity() == 0 {
+            self.content = buffers.take();
+        }
+        let small = |length: usize| u32::try_from(length).expect("a pack has a few MiB");
+        let offset = small(self.content.len());
+        self.content.extend_from_slice(&data.stored);
+        Blob {
+            digest: data.digest,
+            pack: self.id,
+            offset,
+            stored_bytes: small(data.stored.len()),
+            length: data.length,
+        }
+    }
+
+    /// Starts the next pack.
+    fn close(&mut self, journal: Option<Vec<ChunkRecord>>) -> FilledPack {
+        let (id, content) = (self.id, std::mem::take(&mut self.content));
+        self.id.number += 1;
+        FilledPack {
+            id,
+            content,
+            journal,
+        }
+    }
 }
 
 /// What the manifest needs.
@@ -55,7 +93,9 @@ pub(crate) struct Packed {
 
 impl Packed {
     fn count_use(&mut self, blob: &Blob) {
-        *self.used_bytes.entry(blob.pack).or_default() += u64::from(blob.stored_bytes);
+        for pack in std::iter::once(blob.pack).chain(blob.pack.twin()) {
+            *self.used_bytes.entry(pack).or_default() += u64::from(blob.stored_bytes);
+        }
     }
 }
 
@@ -67,7 +107,9 @@ pub(crate) struct Packer<'a> {
     old_packs: &'a BTreeMap<PackId, Pack>,
     report: &'a (dyn Fn(Progress) + Sync),
     buffers: &'a Buffers,
-    pack: FilledPack,
+    data: OpenPack,
+    tree: OpenPack,
+    journal: Vec<ChunkRecord>,
     segment: Vec<u8>,
     packed: Packed,
     is_done: bool,
@@ -82,7 +124,11 @@ impl<'a> Packer<'a> {
         report: &'a (dyn Fn(Progress) + Sync),
         buffers: &'a Buffers,
     ) -> Self {
-        let (run, number) = (rand::random(), 0);
+        let run = rand::random();
+        let open = |number| OpenPack {
+            id: PackId { run, number },
+            content: Vec::new(),
+        };
         Self {
             jobs,
             job: Vec::new().into_iter(),
@@ -90,11 +136,9 @@ impl<'a> Packer<'a> {
             old_packs,
             report,
             buffers,
-            pack: FilledPack {
-                id: PackId { run, number },
-                content: Vec::new(),
-                journal: Vec::new(),
-            },
+            data: open(0),
+            tree: open(PackId::FIRST_TREE),
+            journal: Vec::new(),
             segment: Vec::new(),
             packed: Packed::default(),
             is_done: false,
@@ -106,22 +150,20 @@ impl<'a> Packer<'a> {
         self.packed
     }
 
-    fn store(&mut self, data: &Compressed) -> Result<Blob> {
+    fn store(&mut self, data: &Compressed, is_segment: bool) -> Result<Blob> {
         let known: Option<Blob> = self.blobs.get(&data.digest)?;
-        let is_usable =
-            |it: &Blob| it.pack.run == self.pack.id.run || self.old_packs.contains_key(&it.pack);
+        let exists = |id: PackId| id.run == self.data.id.run || self.old_packs.contains_key(&id);
+        let is_usable = |it: &Blob| match it.pack.twin() {
+            Some(twin) => is_segment && exists(it.pack) && exists(twin),
+            None => !is_segment && exists(it.pack),
+        };
         if let Some(blob) = known.filter(is_usable) {
             return Ok(blob);
         }
-        let small = |length: usize| u32::try_from(length).expect("a pack has a few MiB");
-        let blob = Blob {
-            digest: data.digest,
-            pack: self.pack.id,
-            offset: small(self.pack.content.len()),
-            stored_bytes: small(data.stored.len()),
-            length: data.length,
+        let blob = match is_segment && !planted!("backup_stores_tree_once") {
+            true => self.tree.append(data, self.buffers),
+            false => self.data.append(data, self.buffers),
         };
-        self.pack.content.extend_from_slice(&data.stored);
         self.blobs.insert(&blob.digest, &blob)?;
         Ok(blob)
     }
@@ -129,12 +171,12 @@ impl<'a> Packer<'a> {
     fn add(&mut self, mut loaded: Loaded) -> Result<()> {
         if let Record::Chunk(chunk) = &mut loaded.record {
             match loaded.data {
-                Some((Some(pages), data)) => chunk.patches.push((pages, self.store(&data)?)),
-                Some((None, data)) => chunk.base = Some(self.store(&data)?),
+                Some((Some(pages), data)) => chunk.patches.push((pages, self.store(&data, false)?)),
+                Some((None, data)) => chunk.base = Some(self.store(&data, false)?),
                 None => {}
             }
             if loaded.read_bytes > 0 {
-                self.pack.journal.push(chunk.clone());
+                self.journal.push(chunk.clone());
             }
             chunk.blobs().for_each(|blob| self.packed.count_use(blob));
             self.packed.progress.bytes += chunk.data_bytes();
@@ -155,29 +197,41 @@ impl<'a> Packer<'a> {
     fn end_segment(&mut self) -> Result<()> {
         if !self.segment.is_empty() {
             let data = Compressed::new(std::mem::take(&mut self.segment).into());
-            let blob = self.store(&data)?;
+            let blob = self.store(&data, true)?;
             self.packed.count_use(&blob);
             self.packed.segments.push(blob);
         }
         Ok(())
     }
 
-    /// Returns whether the tree has ended.
-    fn fill(&mut self) -> Result<bool> {
-        while self.pack.content.len() < PACK_BYTES && self.pack.journal.len() < JOURNAL_CHUNKS_MAX {
+    fn fill(&mut self) -> Result<Option<FilledPack>> {
+        while !self.is_done {
+            if self.data.content.len() >= PACK_BYTES || self.journal.len() >= JOURNAL_CHUNKS_MAX {
+                return Ok(Some(
+                    self.data.close(Some(std::mem::take(&mut self.journal))),
+                ));
+            }
+            if self.tree.content.len() >= TREE_PACK_BYTES {
+                // Its journal only keeps prune away.
+                return Ok(Some(self.tree.close(Some(Vec::new()))));
+            }
             if let Some(loaded) = self.job.next() {
                 self.add(loaded)?;
                 continue;
             }
             (self.report)(self.packed.progress);
-            let Some(job) = self.jobs.next() else {
-                self.end_segment()?;
-                self.pack.journal.clear();
-                return Ok(true);
-            };
-            self.job = job?.into_iter();
+            match self.jobs.next() {
+                Some(job) => self.job = job?.into_iter(),
+                None => {
+                    self.end_segment()?;
+                    self.is_done = true;
+                }
+            }
         }
-        Ok(false)
+        let mut open = [&mut self.data, &mut self.tree].into_iter();
+        Ok(open
+            .find(|it| !it.content.is_empty())
+            .map(|it| it.close(None)))
     }
 }
 
@@ -185,21 +239,12 @@ impl Iterator for Packer<'_> {
     type Item = Result<FilledPack>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.is_done {
-            return None;
-        }
-        self.pack.content = self.buffers.take();
         let filled = self.fill();
-        self.is_done = !matches!(filled, Ok(false));
-        let pack = FilledPack {
-            id: self.pack.id,
-            content: std::mem::take(&mut self.pack.content),
-            journal: std::mem::take(&mut self.pack.journal),
-        };
-        self.pack.id.number += 1;
-        match filled {
-            Ok(true) if pack.content.is_empty() => None,
-            filled => Some(filled.map(|_| pack)),
+        if filled.is_err() {
+            self.is_done = true;
+            self.data.content.clear();
+            self.tree.content.clear();
         }
+        filled.transpose()
     }
 }

@@ -119,6 +119,11 @@ impl Pruner<'_> {
             if !retiring.is_empty() {
                 repository.write_list(dir::RETIRED, self.now, retiring)?;
             }
+            // A copy that outlived its manifest would look like damage.
+            let obsolete = BTreeSet::from_iter(&self.obsolete);
+            let removed = self.seen.iter().filter(|it| obsolete.contains(&it.path()));
+            let copies = Vec::from_iter(removed.map(ManifestName::copy_path));
+            repository.store.remove(&copies)?;
             repository.store.remove(&self.obsolete)?;
             self.delete(&mut deleting)?;
         }

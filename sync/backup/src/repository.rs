@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::sync::Arc;
 
 use polyfs_briefcase::{Cipher, MacKey, Passphrase};
@@ -11,17 +11,12 @@ use polyfs_schema::ids::ClusterId;
 use polyfs_schema::recovery::supersedes;
 use polyfs_schema::time::Timestamp;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, unless_damaged};
 use crate::format::{Document, Manifest, PackId, PackList, Summary};
+use crate::keys::{self, KeyFiles};
 use crate::parallel::{self, Stream};
-use crate::store::{Store, THREADS};
+use crate::store::{KEY_FILES, Store, THREADS};
 
-/// The start of a key file, with the version of the whole format.
-const MAGIC: &[u8] = b"polyfs-backup 1\n";
-/// Two equal copies, because nothing can be read without the key.
-const KEY_FILES: [&str; 2] = ["key", "key.bak"];
-/// log2 of scrypt's N: 128 MiB. The briefcase's 256 MiB would exceed what the rest of a backup needs.
-const WORK_FACTOR: u8 = if cfg!(test) { 2 } else { 17 };
 /// Names that a new filesystem, or an interrupted creation, leaves in an empty target.
 const IGNORED_NAMES: [&str; 2] = ["lost+found", CONTROL_DIR];
 
@@ -29,6 +24,8 @@ const IGNORED_NAMES: [&str; 2] = ["lost+found", CONTROL_DIR];
 pub(crate) mod dir {
     pub(crate) const OWNERS: &str = "owner";
     pub(crate) const MANIFESTS: &str = "backups";
+    /// The second copy of each manifest.
+    pub(crate) const COPIES: &str = "copies";
     pub(crate) const PACKS: &str = "packs";
     pub(crate) const JOURNALS: &str = "unfinished";
     /// The packs of backups that are being committed.
@@ -37,6 +34,8 @@ pub(crate) mod dir {
     pub(crate) const RETIRED: &str = "retired";
     /// Packs that no new backup may use: they are being deleted, or are damaged.
     pub(crate) const EXCLUDED: &str = "excluded";
+    /// Those whose files no finished backup needs.
+    pub(crate) const TRANSIENT: [&str; 4] = [JOURNALS, PINS, RETIRED, EXCLUDED];
 }
 
 /// The name of a manifest's file. Names sort by series, and then newest first.
@@ -52,6 +51,10 @@ impl ManifestName {
     pub(crate) fn path(&self) -> String {
         let (series, sequence, id) = (&self.series, self.sequence.0, &self.id);
         format!("{}/{series}-{sequence:016x}-{id}", dir::MANIFESTS)
+    }
+
+    pub(crate) fn copy_path(&self) -> String {
+        self.path().replacen(dir::MANIFESTS, dir::COPIES, 1)
     }
 
     fn parse(name: &str) -> Option<Self> {
@@ -96,28 +99,18 @@ pub(crate) fn cipher_failure(cause: io::Error) -> Error {
     Error::Target("encrypt a file".into(), cause)
 }
 
-/// The first intact key file.
-fn read_key(store: &Store) -> Result<Vec<u8>> {
-    let mut has_magic = false;
-    for name in KEY_FILES {
-        match store.read(name)? {
-            Some(file) if Cipher::is_intact(&file) && file.starts_with(b"polyfs-backup ") => {
-                return Ok(file);
-            }
-            file => has_magic |= file.is_some_and(|it| it.starts_with(MAGIC)),
-        }
+fn read_keys(store: &Store) -> Result<KeyFiles> {
+    match KeyFiles::read(store) {
+        Err(Error::NotARepository) if !manifest_names(store)?.is_empty() => Err(Error::KeyLost),
+        result => result,
     }
-    let has_backups = || Ok::<_, Error>(!manifest_names(store)?.is_empty());
-    Err(match has_magic || has_backups()? {
-        true => Error::KeyLost,
-        false => Error::NotARepository,
-    })
 }
 
 fn manifest_names(store: &Store) -> Result<Vec<ManifestName>> {
-    let files = store.list(dir::MANIFESTS)?;
+    let files = [store.list(dir::MANIFESTS)?, store.list(dir::COPIES)?].concat();
     let mut names = Vec::from_iter(files.iter().filter_map(|it| ManifestName::parse(&it.0)));
     names.sort();
+    names.dedup();
     Ok(names)
 }
 
@@ -137,14 +130,8 @@ impl Repository {
     pub fn open(remote: Arc<dyn Remote>, passphrase: &Passphrase) -> Result<Self> {
         let store = Store::new(remote);
         store.connect()?;
-        let key_file = read_key(&store)?;
-        match Cipher::unlock(MAGIC, &key_file, passphrase) {
-            Ok(cipher) => Ok(Self::new(store, cipher, key_file)),
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                Err(Error::WrongPassphrase)
-            }
-            Err(_) => Err(Error::NewerFormat),
-        }
+        let (cipher, key_file) = read_keys(&store)?.unlock(passphrase)?;
+        Ok(Self::new(store, cipher, key_file))
     }
 
     /// Creates a repository in a missing or empty directory. If another process does so first, it opens that one.
@@ -154,8 +141,7 @@ impl Repository {
         let names = store.list("")?;
         if names.iter().all(|it| IGNORED_NAMES.contains(&&*it.0)) {
             let cipher = Cipher::generate();
-            let key_file = cipher.key_file(MAGIC, passphrase, WORK_FACTOR);
-            let key_file = key_file.map_err(cipher_failure)?;
+            let key_file = keys::wrap(&cipher, passphrase)?;
             store.create_root()?;
             if store.create(KEY_FILES[0], &key_file)? {
                 let repository = Self::new(store, cipher, key_file);
@@ -181,53 +167,53 @@ impl Repository {
     }
 
     pub(crate) fn check_key(&self) -> Result<()> {
-        if read_key(&self.store)? == self.key_file {
+        // After a change of the passphrase, the key still authenticates the other files.
+        if read_keys(&self.store)?.intact.contains(&self.key_file)
+            || unless_damaged(self.owner(self.owner_number()?))?
+                .flatten()
+                .is_some()
+        {
             return Ok(());
         }
         let cause = io::Error::other("it now holds another repository; start the command again");
         Err(Error::Target("use the target".into(), cause))
     }
 
-    /// The copies of the key that are damaged or missing.
-    pub(crate) fn bad_key_files(&self) -> Result<Vec<String>> {
-        let mut bad = Vec::new();
-        for name in KEY_FILES {
-            if !self
-                .store
-                .read(name)?
-                .is_some_and(|it| Cipher::is_intact(&it))
-            {
-                bad.push(name.into());
-            }
-        }
-        Ok(bad)
+    pub(crate) fn repair_key_files(&self) -> Result<()> {
+        read_keys(&self.store)?.repair(&self.store)
     }
 
-    pub(crate) fn repair_key_files(&self) -> Result<()> {
-        for name in self.bad_key_files()? {
-            if self.store.stat(&name)?.is_some() {
-                tracing::warn!(name, "replacing a damaged copy of the repository's key");
-                self.store.remove(std::slice::from_ref(&name))?;
-            }
-            self.store.create(&name, &self.key_file)?;
+    /// Stores the same key under another passphrase. After an interruption, the old or the new one opens the repository.
+    pub fn change_passphrase(&self, passphrase: &Passphrase) -> Result<()> {
+        let file = keys::wrap(&self.cipher, passphrase)?;
+        self.check_key()?;
+        for name in KEY_FILES.into_iter().rev() {
+            self.store.replace(name, &file)?;
         }
-        Ok(())
+        let stored = read_keys(&self.store)?;
+        if stored.bad.is_empty() && stored.intact == [file] {
+            return Ok(());
+        }
+        let cause = io::Error::other("it changed meanwhile; run the command again");
+        Err(Error::Target("replace the key".into(), cause))
     }
 
     /// The number of the newest record of the owner; 0 if there is none.
-    fn owner_number(&self) -> Result<u64> {
+    pub(crate) fn owner_number(&self) -> Result<u64> {
         let files = self.store.list(dir::OWNERS)?;
         let numbers = files.iter().filter_map(|it| it.0.parse::<u32>().ok());
         Ok(numbers.max().unwrap_or(0).into())
     }
 
-    fn owner_path(number: u64) -> String {
+    pub(crate) fn owner_path(number: u64) -> String {
         format!("{}/{number:08}", dir::OWNERS)
     }
 
-    fn owner(&self, number: u64) -> Result<Option<ClusterId>> {
+    pub(crate) fn owner(&self, number: u64) -> Result<Option<ClusterId>> {
         match self.read(&Self::owner_path(number)) {
-            Err(Error::Damaged(path)) => Err(Error::DamagedOwner(path)),
+            Err(Error::Damaged(path) | Error::Unreadable(path, _)) => {
+                Err(Error::DamagedOwner(path))
+            }
             result => result,
         }
     }
@@ -272,7 +258,7 @@ impl Repository {
         hasher.update(ciphertext).finalize()
     }
 
-    fn seal(&self, path: &str, document: &impl Document) -> Result<Vec<u8>> {
+    pub(crate) fn seal(&self, path: &str, document: &impl Document) -> Result<Vec<u8>> {
         let mut file = self.encrypt(&document.encode())?;
         file.extend(*self.tag(path, &file).as_bytes());
         Ok(file)
@@ -344,6 +330,16 @@ impl Repository {
         Ok(packs)
     }
 
+    /// The packs in the intact lists of a directory.
+    pub(crate) fn listed_packs(&self, dir: &str) -> Result<BTreeSet<PackId>> {
+        let mut packs = BTreeSet::new();
+        for (path, _) in self.files(dir)? {
+            let list = unless_damaged(self.read::<PackList>(&path))?.flatten();
+            packs.extend(list.into_iter().flat_map(|it| it.packs));
+        }
+        Ok(packs)
+    }
+
     /// The size of each pack file.
     pub(crate) fn pack_sizes(&self) -> Result<BTreeMap<PackId, u64>> {
         let list = |(shard, _): (String, Entry)| -> Result<Vec<(PackId, u64)>> {
@@ -381,10 +377,17 @@ impl Repository {
 
     /// `None` if it has been pruned.
     pub(crate) fn manifest(&self, name: &ManifestName) -> Result<Option<Manifest>> {
-        self.read(&name.path()).map_err(|error| match error {
-            Error::Damaged(_) => Error::DamagedManifest(name.id.clone()),
-            error => error,
-        })
+        let mut is_damaged = false;
+        for path in [name.path(), name.copy_path()] {
+            match unless_damaged(self.read(&path))? {
+                Some(Some(manifest)) => return Ok(Some(manifest)),
+                found => is_damaged |= found.is_none(),
+            }
+        }
+        match is_damaged {
+            true => Err(Error::DamagedManifest(name.id.clone())),
+            false => Ok(None),
+        }
     }
 
     /// Reads manifests, a few at a time.

@@ -3,17 +3,20 @@
 //! A sink needs a file's extents before its data. So the records are read twice: one pass fetches the data of all files as
 //! one stream, and the other builds the entries that consume it.
 
-use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::iter::Peekable;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use polyfs_transfer::{Device, Entry, EntryPath, Kind, Layout, Metadata, Resumable, Totals};
+use polyfs_schema::planted;
+use polyfs_transfer::{
+    Device, Entry, EntryPath, Kind, Layout, Loss, Metadata, Problems, Resumable, Sink as _,
+    Tolerant, Totals,
+};
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, unless_damaged};
 use crate::format::{CHUNK_BYTES, ChunkRecord, EntryKind, EntryRecord, Manifest, Record, Summary};
-use crate::packs::PackReader;
+use crate::packs::{Fault, Gaps, PackReader};
 use crate::parallel::{self, Stream};
 use crate::repository::Repository;
 use crate::selection::Selection;
@@ -26,10 +29,11 @@ const BATCH_CHUNKS_MAX: usize = 2048;
 
 type Records<'a> = Stream<'a, Result<(u64, Record)>>;
 
-/// A backup, or a part of one, whose tree is readable and whose packs exist.
+/// A backup, or a part of one.
 pub struct Restore {
     manifest: Manifest,
     selection: Selection,
+    gaps: Gaps,
     stream_id: u64,
     totals: Totals,
 }
@@ -43,32 +47,49 @@ impl Restore {
         volume: Option<&str>,
         path: EntryPath,
     ) -> Result<Self> {
+        Self::prepare_paths(repository, id, volume, &[path])
+    }
+
+    /// Like [`Self::prepare`], for any number of paths. None stands for the root.
+    pub fn prepare_paths(
+        repository: &Repository,
+        id: Option<&str>,
+        volume: Option<&str>,
+        paths: &[EntryPath],
+    ) -> Result<Self> {
         let (manifest, packs) = (repository.select(id, volume)?, PackReader::new(repository));
-        let identity = [manifest.summary.id.as_bytes(), path.as_bytes()].concat();
-        let stream_id = blake3::hash(&identity).as_bytes().first_chunk().copied();
-        let selection = match path.is_root() {
-            true => Selection::default(),
-            false => packs.with_records(&manifest.segments, |it| Selection::new(path, it))?,
+        let (segments, gaps) = (&manifest.segments, Gaps::default());
+        let selection = match paths.iter().all(EntryPath::is_root) {
+            true => Selection::all(),
+            false => packs.with_same_records(segments, &gaps, |it| Selection::new(paths, it))?,
         };
-        let (mut totals, mut needed) = (Totals::default(), BTreeSet::new());
-        packs.with_records(&manifest.segments, |records| {
+        let mut totals = Totals::default();
+        packs.with_same_records(segments, &gaps, |records| {
             for record in selection.filter(records, 0) {
-                let (position, record) = record?;
+                let Some((position, record)) = unless_damaged(record)? else {
+                    continue;
+                };
                 totals.entries = position;
                 if let Record::Chunk(chunk) = record {
                     totals.bytes += chunk.data_bytes();
-                    needed.extend(chunk.blobs().map(|it| it.pack));
                 }
             }
             Ok::<_, Error>(())
         })?;
-        let sizes = repository.pack_sizes()?;
-        if let Some(pack) = needed.iter().find(|it| !sizes.contains_key(it)) {
-            return Err(Error::Missing(pack.path()));
+        let mut paths = Vec::from_iter(paths.iter().map(EntryPath::as_bytes));
+        paths.sort_unstable();
+        let mut identity = blake3::Hasher::new();
+        identity.update(manifest.summary.id.as_bytes());
+        identity.update(&paths.join(&0_u8));
+        // Other gaps give the entries other positions.
+        for index in gaps.indexes() {
+            identity.update(&(index as u64).to_be_bytes());
         }
+        let stream_id = identity.finalize().as_bytes().first_chunk().copied();
         Ok(Self {
             manifest,
             selection,
+            gaps,
             stream_id: u64::from_le_bytes(stream_id.expect("a hash has 32 bytes")),
             totals,
         })
@@ -92,8 +113,14 @@ impl Restore {
         self.stream_id
     }
 
+    /// Whether any of the paths is a directory.
+    #[must_use]
+    pub const fn has_directory(&self) -> bool {
+        self.selection.has_directory
+    }
+
     /// Sends what the sink lacks, with a checkpoint after each `interval`, and finishes it. `report` receives the names that
-    /// are done, and the data that this call has sent.
+    /// are done, and the data that this call has sent. It stops at the first damage.
     pub fn run(
         &self,
         repository: &Repository,
@@ -101,24 +128,49 @@ impl Restore {
         interval: Duration,
         report: &dyn Fn(Totals),
     ) -> Result<()> {
+        self.stream(repository, sink, interval, report, None)
+    }
+
+    /// Like [`Self::run`], but restores all that it can, and adds the rest to `problems`.
+    pub fn run_tolerant(
+        &self,
+        repository: &Repository,
+        sink: &mut dyn Resumable,
+        interval: Duration,
+        report: &dyn Fn(Totals),
+        problems: &Problems,
+    ) -> Result<()> {
+        sink.tolerate(problems);
+        self.stream(repository, sink, interval, report, Some(problems))
+    }
+
+    fn stream(
+        &self,
+        repository: &Repository,
+        sink: &mut dyn Resumable,
+        interval: Duration,
+        report: &dyn Fn(Totals),
+        problems: Option<&Problems>,
+    ) -> Result<()> {
         let (packs, segments) = (PackReader::new(repository), &self.manifest.segments);
         let stored = sink.position();
         let fetch = |batch: Result<Vec<ChunkRecord>>| fetch(&packs, &batch?);
-        packs.with_records(segments, |ahead| {
+        packs.with_same_records(segments, &self.gaps, |ahead| {
             let mut ahead = self.selection.filter(ahead, stored);
             let mut batches = std::iter::from_fn(|| next_batch(&mut ahead).transpose());
             parallel::map(FETCH_THREADS, &mut batches, &fetch, |batches| {
                 let mut data = FileData {
                     batches,
                     batch: Vec::new().into_iter(),
-                    chunk: io::Cursor::default(),
+                    chunk: ChunkData::Intact(io::Cursor::default()),
+                    left: 0,
                     failure: None,
                     totals: Totals::default(),
                     report,
                 };
-                packs.with_records(segments, |records| {
+                packs.with_same_records(segments, &self.gaps, |records| {
                     let mut records = self.selection.filter(records, stored);
-                    self.send(&mut records, &mut data, sink, interval)
+                    self.send(&mut records, &mut data, sink, interval, problems)
                 })
             })
         })?;
@@ -132,21 +184,48 @@ impl Restore {
         data: &mut FileData<'_>,
         sink: &mut dyn Resumable,
         interval: Duration,
+        problems: Option<&Problems>,
     ) -> Result<()> {
         let (mut records, mut saved) = (records.peekable(), Instant::now());
+        let (id, mut previous) = (&self.summary().id, EntryPath::default());
         while let Some(record) = records.next() {
-            let (position, record) = record?;
-            let extents = take_extents(&mut records)?;
-            let entry = extents.and_then(|extents| to_entry(record, extents));
-            let entry = entry.ok_or_else(|| Error::DamagedManifest(self.summary().id.clone()))?;
-            let length = match &entry.kind {
-                Kind::File(layout) => layout.data_bytes(),
-                _ => 0,
+            let (position, record) = match (record, problems) {
+                (Err(error), _) if error.is_damage() && !self.selection.may_lack_names => continue,
+                (Err(error), Some(problems)) if error.is_damage() => {
+                    let cause = format!("the file list has a gap after {previous}: {error}");
+                    problems.add_damage(&EntryPath::default(), Loss::Names, cause);
+                    continue;
+                }
+                (record, _) => record?,
             };
+            let entry = take_extents(&mut records).and_then(|extents| to_entry(record, extents));
+            let entry = entry.ok_or_else(|| Error::DamagedManifest(id.clone()))?;
             data.totals.entries = position;
             (data.report)(data.totals);
-            let added = sink.add(&entry, &mut data.by_ref().take(length));
-            added.map_err(|error| data.failure.take().unwrap_or(error.into()))?;
+            let mut is_cut = false;
+            if let Kind::File(layout) = &entry.kind {
+                data.left = layout.data_bytes();
+                let end = layout.extents().last().map_or(0, |it| it.end);
+                // The chunks in a lost segment must not become a hole.
+                is_cut = end < layout.size() && records.peek().is_some_and(Result::is_err);
+            }
+            let added = match (records.peek(), problems) {
+                (Some(Err(error)), Some(problems)) if is_cut && error.is_damage() => {
+                    problems.add_damage(&entry.path, Loss::Entry, error.to_string());
+                    Ok(())
+                }
+                _ if is_cut => return records.next().transpose().map(drop),
+                (_, Some(problems)) => Tolerant::new(&mut *sink, problems, id).add(&entry, data),
+                (_, None) => sink.add(&entry, data),
+            };
+            match (added, data.failure.take()) {
+                (Err(_), Some(cause)) if problems.is_none() || !cause.is_damage() => {
+                    return Err(cause);
+                }
+                (added, _) => added?,
+            }
+            data.skip_rest()?;
+            previous = entry.path;
             if saved.elapsed() >= interval && position > sink.position() {
                 sink.checkpoint(position)?;
                 saved = Instant::now();
@@ -162,7 +241,7 @@ fn next_batch(records: Records<'_>) -> Result<Option<Vec<ChunkRecord>>> {
         && batch.len() < BATCH_CHUNKS_MAX
         && let Some(record) = records.next()
     {
-        if let (_, Record::Chunk(chunk)) = record? {
+        if let Some((_, Record::Chunk(chunk))) = unless_damaged(record)? {
             let stored: u64 = chunk.blobs().map(|it| u64::from(it.length)).sum();
             bytes += stored.max(chunk.length.into());
             batch.push(chunk);
@@ -171,61 +250,109 @@ fn next_batch(records: Records<'_>) -> Result<Option<Vec<ChunkRecord>>> {
     Ok((!batch.is_empty()).then_some(batch))
 }
 
-/// The bytes of each chunk's extents.
-fn fetch(packs: &PackReader<'_>, chunks: &[ChunkRecord]) -> Result<Vec<Vec<u8>>> {
-    let blobs = Vec::from_iter(chunks.iter().flat_map(ChunkRecord::blobs).copied());
-    let mut layers = packs.read(&blobs)?.into_iter();
-    Ok(chunks.iter().map(|it| it.assemble(&mut layers)).collect())
+/// The unread bytes of a chunk's extents.
+enum ChunkData {
+    Intact(io::Cursor<Vec<u8>>),
+    Lost(usize, Fault),
 }
 
-/// The data of all files, one after the other.
+fn fetch(packs: &PackReader<'_>, chunks: &[ChunkRecord]) -> Result<Vec<ChunkData>> {
+    let blobs = Vec::from_iter(chunks.iter().flat_map(ChunkRecord::blobs).copied());
+    let mut fetched = packs.read_each(&blobs)?.into_iter();
+    let assemble = |chunk: &ChunkRecord| {
+        let layers = Vec::from_iter(fetched.by_ref().take(chunk.blobs().count()));
+        match layers.iter().find_map(|it| it.as_ref().err().cloned()) {
+            Some(fault) if !planted!("restore_hides_lost_chunk") => {
+                ChunkData::Lost(chunk.extents().map(|it| it.len()).sum(), fault)
+            }
+            _ => ChunkData::Intact(io::Cursor::new(
+                chunk.assemble(&mut layers.into_iter().flatten()),
+            )),
+        }
+    };
+    Ok(chunks.iter().map(assemble).collect())
+}
+
+/// The data of all files, one after the other. It reports lost data as [`Tolerant`] expects.
 struct FileData<'a> {
-    batches: Stream<'a, Result<Vec<Vec<u8>>>>,
-    batch: std::vec::IntoIter<Vec<u8>>,
-    chunk: io::Cursor<Vec<u8>>,
+    batches: Stream<'a, Result<Vec<ChunkData>>>,
+    batch: std::vec::IntoIter<ChunkData>,
+    chunk: ChunkData,
+    /// The unread bytes of the current file.
+    left: u64,
     /// Why the last read failed.
     failure: Option<Error>,
     totals: Totals,
     report: &'a dyn Fn(Totals),
 }
 
-impl Read for FileData<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+impl FileData<'_> {
+    /// Lost bytes are consumed too.
+    fn consume(&mut self, buffer: &mut [u8]) -> Result<usize> {
+        let wanted = usize::try_from(self.left).map_or(buffer.len(), |it| it.min(buffer.len()));
+        if wanted == 0 {
+            return Ok(0);
+        }
         loop {
-            let length = self.chunk.read(buffer)?;
-            if length > 0 || buffer.is_empty() {
+            let (length, fault) = match &mut self.chunk {
+                ChunkData::Intact(bytes) => (
+                    bytes.read(&mut buffer[..wanted]).expect("it is in memory"),
+                    None,
+                ),
+                ChunkData::Lost(rest, fault) => {
+                    let length = wanted.min(*rest);
+                    *rest -= length;
+                    (length, Some(fault.clone()))
+                }
+            };
+            if length > 0 {
+                self.left -= length as u64;
                 self.totals.bytes += length as u64;
                 (self.report)(self.totals);
-                return Ok(length);
+                return fault.map_or(Ok(length), |it| Err(it.into_error()));
             }
-            if let Some(chunk) = self.batch.next() {
-                self.chunk = io::Cursor::new(chunk);
-                continue;
-            }
-            match self.batches.next() {
-                None => return Ok(0),
-                Some(Ok(batch)) => self.batch = batch.into_iter(),
-                Some(Err(error)) => {
-                    self.failure = Some(error);
-                    return Err(io::ErrorKind::Other.into());
+            match self.batch.next() {
+                Some(chunk) => self.chunk = chunk,
+                None => {
+                    self.batch = self
+                        .batches
+                        .next()
+                        .expect("both passes see the same chunks")?
+                        .into_iter()
                 }
             }
         }
     }
+
+    /// Drops what the sink did not take of the current file.
+    fn skip_rest(&mut self) -> Result<()> {
+        while self.left > 0 {
+            unless_damaged(self.consume(&mut [0; 16 << 10]))?;
+        }
+        Ok(())
+    }
+}
+
+impl Read for FileData<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.consume(buffer).map_err(|error| {
+            let kind = match error.is_damage() {
+                true => io::ErrorKind::InvalidData,
+                false => io::ErrorKind::Other,
+            };
+            io::Error::new(kind, self.failure.insert(error).to_string())
+        })
+    }
 }
 
 /// Consumes the chunks that follow. `None` if one lies beyond any file's size.
-fn take_extents(records: &mut Peekable<Records<'_>>) -> Result<Option<Vec<Range<u64>>>> {
+fn take_extents(records: &mut Peekable<Records<'_>>) -> Option<Vec<Range<u64>>> {
     let mut extents: Vec<Range<u64>> = Vec::new();
-    while let Some(record) = records.next_if(|it| matches!(it, Ok((_, Record::Chunk(_))) | Err(_)))
+    while let Some(Ok((_, Record::Chunk(chunk)))) =
+        records.next_if(|it| matches!(it, Ok((_, Record::Chunk(_)))))
     {
-        let (_, Record::Chunk(chunk)) = record? else {
-            continue;
-        };
         let start = chunk.number.checked_mul(CHUNK_BYTES.into());
-        let Some(start) = start.filter(|it| i64::try_from(*it).is_ok()) else {
-            return Ok(None);
-        };
+        let start = start.filter(|it| i64::try_from(*it).is_ok())?;
         for extent in chunk.extents() {
             let extent = start + u64::from(extent.start)..start + u64::from(extent.end);
             match extents.last_mut() {
@@ -234,11 +361,11 @@ fn take_extents(records: &mut Peekable<Records<'_>>) -> Result<Option<Vec<Range<
             }
         }
     }
-    Ok(Some(extents))
+    Some(extents)
 }
 
 /// `None` for a path that leaves the tree, and for extents that do not fit the entry.
-fn to_entry(record: Record, extents: Vec<Range<u64>>) -> Option<Entry> {
+pub(crate) fn to_entry(record: Record, extents: Vec<Range<u64>>) -> Option<Entry> {
     let parse = |path: &[u8]| EntryPath::parse(path).ok();
     let has_data = !extents.is_empty();
     let entry = match record {

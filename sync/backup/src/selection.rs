@@ -1,63 +1,96 @@
-//! Chooses the records that a restore sends: one path's subtree, without what an earlier attempt has stored.
+//! Chooses the records that a restore sends: some subtrees, without what an earlier attempt has stored.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use polyfs_transfer::EntryPath;
 
 use crate::error::{Error, Result};
-use crate::format::{EntryKind, Record};
+use crate::format::Record;
 use crate::parallel::Stream;
 
 /// Whether `path` is `dir` or lies below it.
-fn is_within(path: &[u8], dir: &[u8]) -> bool {
+pub(crate) fn is_within(path: &[u8], dir: &[u8]) -> bool {
     dir.is_empty() || matches!(path.strip_prefix(dir), Some([] | [b'/', ..]))
 }
 
-/// A subtree, and the directories above it.
-#[derive(Default)]
+/// Some subtrees, and the directories above them.
 pub(crate) struct Selection {
-    top: EntryPath,
+    tops: Vec<EntryPath>,
     /// For each file whose first name lies outside: the first of its names inside.
     moved: BTreeMap<Bytes, Bytes>,
+    /// Whether any of `tops` is a directory.
+    pub(crate) has_directory: bool,
+    /// Whether a lost segment may have held a selected name.
+    pub(crate) may_lack_names: bool,
 }
 
 impl Selection {
-    /// Fails if the tree has no such path.
-    pub(crate) fn new(top: EntryPath, records: Stream<'_, Result<Record>>) -> Result<Self> {
-        let (mut moved, mut exists) = (BTreeMap::new(), false);
-        let is_inside = |path: &[u8]| is_within(path, top.as_bytes());
+    pub(crate) fn all() -> Self {
+        Self {
+            tops: vec![EntryPath::default()],
+            moved: BTreeMap::new(),
+            has_directory: true,
+            may_lack_names: true,
+        }
+    }
+
+    /// Fails if the tree certainly lacks one of the paths.
+    pub(crate) fn new(tops: &[EntryPath], records: Stream<'_, Result<Record>>) -> Result<Self> {
+        let (mut moved, mut absent) = (BTreeMap::new(), BTreeSet::from_iter(tops));
+        let is_inside = |path: &[u8]| tops.iter().any(|it| is_within(path, it.as_bytes()));
+        let (mut has_directory, mut has_gap, mut may_lack_names) = (false, false, false);
+        // The records of a subtree are adjacent, so only a gap beside one of them can have held others.
+        let (mut follows_subtree, mut follows_gap) = (false, false);
         for record in records {
-            match record? {
-                Record::Entry(entry) => exists |= is_inside(&entry.path),
-                Record::HardLink { path, target } if is_inside(&path) => {
-                    exists = true;
-                    if !is_inside(&target) {
-                        moved.entry(target).or_insert(path);
-                    }
+            let record = match record {
+                Err(error) if error.is_damage() => {
+                    may_lack_names |= follows_subtree;
+                    (has_gap, follows_gap) = (true, true);
+                    continue;
                 }
-                Record::HardLink { .. } | Record::Chunk(_) => {}
+                record => record?,
+            };
+            let Some(path) = record.path() else { continue };
+            follows_subtree = false;
+            for top in tops.iter().filter(|it| is_within(path, it.as_bytes())) {
+                absent.remove(top);
+                follows_subtree |= record.is_directory() || path[..] != *top.as_bytes();
+            }
+            has_directory |= follows_subtree;
+            may_lack_names |= std::mem::take(&mut follows_gap) && follows_subtree;
+            if let Record::HardLink { path, target } = record
+                && is_inside(&path)
+                && !is_inside(&target)
+            {
+                may_lack_names |= has_gap;
+                moved.entry(target).or_insert(path);
             }
         }
-        match exists {
-            true => Ok(Self { top, moved }),
-            false => Err(Error::NoSuchPath(top)),
+        match absent.pop_first() {
+            Some(top) if !has_gap => Err(Error::NoSuchPath(top.clone())),
+            absent => Ok(Self {
+                tops: tops.to_vec(),
+                moved,
+                has_directory,
+                may_lack_names: may_lack_names || absent.is_some(),
+            }),
         }
     }
 
     /// A name as it is restored; `None` if it is not.
     fn select(&self, record: Record) -> Option<Record> {
-        let top = self.top.as_bytes();
+        let mut tops = self.tops.iter().map(EntryPath::as_bytes);
         match record {
             Record::Entry(mut entry) => {
-                if !is_within(&entry.path, top) && !is_within(top, &entry.path) {
+                if !tops.any(|top| is_within(&entry.path, top) || is_within(top, &entry.path)) {
                     entry.path = self.moved.get(&entry.path)?.clone();
                 }
                 Some(Record::Entry(entry))
             }
             Record::HardLink { path, target } => {
                 let target = self.moved.get(&target).cloned().unwrap_or(target);
-                (is_within(&path, top) && target != path)
+                (tops.any(|top| is_within(&path, top)) && target != path)
                     .then_some(Record::HardLink { path, target })
             }
             chunk @ Record::Chunk(_) => Some(chunk),
@@ -78,15 +111,17 @@ impl Selection {
                     return takes_chunks.then_some(Ok((position, chunk)));
                 }
                 Ok(record) => record,
-                Err(error) => return Some(Err(error)),
+                Err(error) => {
+                    // The chunks after a gap belong to an unknown file.
+                    let is_relevant = std::mem::take(&mut takes_chunks) || self.may_lack_names;
+                    return (is_relevant || !error.is_damage()).then_some(Err(error));
+                }
             };
             takes_chunks = false;
             let record = self.select(record)?;
             position += 1;
             takes_chunks = position > stored;
-            let is_directory =
-                matches!(&record, Record::Entry(it) if it.kind == EntryKind::Directory);
-            (takes_chunks || is_directory).then_some(Ok((position, record)))
+            (takes_chunks || record.is_directory()).then_some(Ok((position, record)))
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Write-once files on a mirror target, with retries. A file appears whole and durable, or not at all.
+//! Files on a mirror target, with retries. A file appears whole and durable, or not at all.
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -13,6 +13,8 @@ use crate::parallel;
 
 /// Only from inside the control directory does every target rename without replacing.
 pub(crate) const STAGING_DIR: &str = ".polyfs-mirror/backup";
+/// Two equal copies, because nothing can be read without the key.
+pub(crate) const KEY_FILES: [&str; 2] = ["key", "key.bak"];
 /// Small requests in flight.
 pub(crate) const THREADS: usize = 8;
 /// The pauses double from one second.
@@ -102,8 +104,39 @@ impl Store {
         Ok(found.into_iter().flatten().filter_map(named).collect())
     }
 
+    /// Whether a key file can be read, so that a failure is not one of the whole target.
+    fn is_working(&self) -> bool {
+        KEY_FILES.into_iter().map(tree_path).any(|path| {
+            let entry = self.remote.stat(&path).ok().flatten();
+            entry.is_some_and(|it| self.remote.read_range(&path, &it, 0..1).is_ok())
+        })
+    }
+
+    /// Blames a failed read on its file if the target works.
+    fn blame(&self, path: &str, error: Error) -> Error {
+        let is_outage = |kind| matches!(kind, ErrorKind::NotConnected | ErrorKind::TimedOut);
+        match error {
+            Error::Target(_, cause) if !is_outage(cause.kind()) && self.is_working() => {
+                Error::Unreadable(path.into(), cause)
+            }
+            error => error,
+        }
+    }
+
+    /// The error for a needed file that was not found.
+    pub(crate) fn missing(&self, path: &str) -> Error {
+        match self.is_working() {
+            true => Error::Missing(path.into()),
+            false => Error::Target(
+                format!("read {path}"),
+                io::Error::other("the repository has disappeared"),
+            ),
+        }
+    }
+
     pub(crate) fn stat(&self, path: &str) -> Result<Option<Entry>> {
         self.retry("read", path, &|| self.remote.stat(&tree_path(path)))
+            .map_err(|error| self.blame(path, error))
     }
 
     /// The part of a range that lies within the file. `None` if the file has gone.
@@ -118,6 +151,7 @@ impl Store {
             let file = tree_path(path);
             if_exists(self.remote.read_range(&file, entry, range.clone()))
         })
+        .map_err(|error| self.blame(path, error))
     }
 
     pub(crate) fn read(&self, path: &str) -> Result<Option<Vec<u8>>> {
@@ -152,9 +186,14 @@ impl Store {
         create()
     }
 
-    fn upload(&self, path: &TreePath, bytes: &[u8]) -> io::Result<()> {
+    fn upload(&self, path: &TreePath, bytes: &[u8], mode: Rename) -> io::Result<()> {
+        let replaces = match mode {
+            Rename::Replace => self.remote.stat(path)?.map(|it| it.version),
+            _ => None,
+        };
         let upload = Upload {
             attributes: with_mode(0o600),
+            replaces,
             ..Upload::file(bytes.len() as u64)
         };
         self.with_parents(path, &|| {
@@ -162,20 +201,20 @@ impl Store {
         })
     }
 
-    fn publish(&self, path: &TreePath, bytes: &[u8]) -> io::Result<()> {
+    fn publish(&self, path: &TreePath, bytes: &[u8], mode: Rename) -> io::Result<()> {
         if self.remote.capabilities().writes != Writes::Staged {
-            return self.upload(path, bytes);
+            return self.upload(path, bytes, mode);
         }
         let staged = [tree_path(&format!(
             "{STAGING_DIR}/{:016x}",
             rand::random::<u64>()
         ))];
-        let result = self.upload(&staged[0], bytes).and_then(|()| {
-            self.remote.sync(&staged)?;
-            self.with_parents(path, &|| {
-                self.remote.rename(&staged[0], path, Rename::NoReplace)
-            })
-        });
+        let result = self
+            .upload(&staged[0], bytes, Rename::NoReplace)
+            .and_then(|()| {
+                self.remote.sync(&staged)?;
+                self.with_parents(path, &|| self.remote.rename(&staged[0], path, mode))
+            });
         if result.is_err() {
             // Prune removes what this cannot.
             drop(self.remote.remove_file(&staged[0]));
@@ -186,7 +225,11 @@ impl Store {
     /// Creates a file. Returns false if another content has taken the name.
     pub(crate) fn create(&self, path: &str, bytes: &[u8]) -> Result<bool> {
         let file = tree_path(path);
-        let is_new = self.retry("write", path, &|| match self.publish(&file, bytes) {
+        let is_new = self.retry("write", path, &|| match self.publish(
+            &file,
+            bytes,
+            Rename::NoReplace,
+        ) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(false),
             result => result.map(|()| true),
         })?;
@@ -196,10 +239,23 @@ impl Store {
         if !is_new && self.read(path)?.as_deref() != Some(bytes) {
             return Ok(false);
         }
+        self.sync(path).map(|()| true)
+    }
+
+    /// Creates a file, or replaces it atomically.
+    pub(crate) fn replace(&self, path: &str, bytes: &[u8]) -> Result<()> {
+        let file = tree_path(path);
+        self.retry("replace", path, &|| {
+            self.publish(&file, bytes, Rename::Replace)
+        })?;
+        self.sync(path)
+    }
+
+    fn sync(&self, path: &str) -> Result<()> {
+        let file = tree_path(path);
         let mut names = Vec::from_iter(file.ancestors().filter(|it| !it.is_root()));
         names.push(file);
-        self.retry("sync", path, &|| self.remote.sync(&names))?;
-        Ok(true)
+        self.retry("sync", path, &|| self.remote.sync(&names))
     }
 
     /// Creates a file whose name is random.

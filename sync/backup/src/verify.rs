@@ -1,12 +1,14 @@
-//! Checks every byte that the backups in a repository need.
+//! Checks every byte that the backups in a repository need, or a share of them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use polyfs_schema::time::Timestamp;
 
-use crate::error::{Error, Result};
-use crate::format::{Blob, Manifest, Pack, PackId, Record};
-use crate::packs::PackReader;
+use crate::error::{Error, Result, unless_damaged};
+use crate::format::{Journal, Manifest, Pack, PackId};
+use crate::impact::{Assessor, Impact};
+use crate::keys::KeyFiles;
 use crate::parallel;
 use crate::repository::{ManifestName, Repository, dir};
 use crate::store::THREADS;
@@ -20,34 +22,73 @@ const PACK_THREADS: usize = 4;
 pub struct Verification {
     /// The IDs of the backups that can be restored completely.
     pub intact: Vec<String>,
-    /// The IDs of those that need a damaged or missing file.
+    /// The IDs of the others.
     pub affected: Vec<String>,
-    /// The paths of the files that fail verification.
+    /// The paths of the files that fail verification or are unreadable.
     pub damaged: BTreeSet<String>,
     /// The paths of the files that should exist.
     pub missing: BTreeSet<String>,
     /// The size of the packs that were checked.
     pub bytes: u64,
+    /// The target's error for each unreadable file.
+    pub unreadable: BTreeMap<String, String>,
+    /// What each affected backup has lost, by its ID.
+    pub impacts: BTreeMap<String, Impact>,
+    /// The damaged or missing files that were replaced, or removed because nothing needs them.
+    pub repaired: BTreeSet<String>,
 }
 
 impl Verification {
-    /// Whether nothing is damaged or missing.
+    /// Whether nothing was damaged or missing.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.damaged.is_empty() && self.missing.is_empty()
     }
-}
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Fault {
-    Damaged,
-    Missing,
+    /// One line about the damage that has not been repaired.
+    #[must_use]
+    pub fn problem(&self) -> Option<String> {
+        let bad = &(&self.damaged | &self.missing) - &self.repaired;
+        let (first, affected) = (bad.first()?, self.affected.len());
+        let files = match bad.len() - 1 {
+            0 => format!("{first} is"),
+            more => format!("{first} and {more} more are"),
+        };
+        let all = affected + self.intact.len();
+        Some(format!(
+            "{files} damaged or missing, which affects {affected} of {all} backups"
+        ))
+    }
+
+    /// Records an error about one file of the repository.
+    fn add(&mut self, damage: &Error) {
+        match damage {
+            Error::Missing(path) => self.missing.insert(path.clone()),
+            Error::Damaged(path) | Error::DamagedOwner(path) => self.damaged.insert(path.clone()),
+            Error::Unreadable(path, cause) => {
+                self.unreadable.insert(path.clone(), cause.to_string());
+                self.damaged.insert(path.clone())
+            }
+            _ => unreachable!("reading one file reports no other damage"),
+        };
+    }
+
+    /// Records damage, and returns any other error.
+    fn check<T>(&mut self, result: Result<T>) -> Result<Option<T>> {
+        match result {
+            Err(error) if error.is_damage() => {
+                self.add(&error);
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
 }
 
 /// Verifies the backup with an ID, or all. `report` receives the bytes that are done, and their total.
 ///
-/// With `repair`, which gives the current time, later backups are told to avoid the damaged packs, and a bad copy of the key
-/// is replaced. Otherwise nothing is written.
+/// With `repair`, which gives the current time, later backups are told to avoid the bad packs, and whatever has a second
+/// copy is replaced. Otherwise nothing is written.
 pub fn verify(
     repository: &Repository,
     id: Option<&str>,
@@ -59,132 +100,191 @@ pub fn verify(
     if let (Some(id), []) = (id, &names[..]) {
         return Err(Error::NoBackup(format!(" {id}")));
     }
-    let mut found = Verification::default();
-    check_small_files(repository, &mut found)?;
-    let faults = check_packs(repository, &names, &mut found, report)?;
-    let mut checked_segments = BTreeSet::new();
-    // A backup that was pruned meanwhile may have lost its packs, so each manifest is read again.
-    for name in names.iter().rev() {
-        let is_intact = match repository.manifest(name) {
-            Err(Error::DamagedManifest(_)) => {
-                found.damaged.insert(name.path());
-                false
-            }
-            Err(error) => return Err(error),
-            Ok(None) => continue,
-            Ok(Some(mut manifest)) => {
-                let needed = manifest.packs.iter().map(|it| it.id);
-                let bad = Vec::from_iter(needed.filter_map(|id| Some((id, *faults.get(&id)?))));
-                for (id, fault) in &bad {
-                    match fault {
-                        Fault::Damaged => found.damaged.insert(id.path()),
-                        Fault::Missing => found.missing.insert(id.path()),
-                    };
-                }
-                let place = |it: &Blob| (it.pack, it.offset);
-                manifest
-                    .segments
-                    .retain(|it| !checked_segments.contains(&place(it)));
-                let is_readable = bad.is_empty() && has_valid_tree(repository, &manifest)?;
-                if is_readable {
-                    checked_segments.extend(manifest.segments.iter().map(place));
-                } else if bad.is_empty() {
-                    found.damaged.insert(name.path());
-                }
-                is_readable
-            }
-        };
-        match is_intact {
-            true => found.intact.push(name.id.clone()),
-            false => found.affected.push(name.id.clone()),
-        }
-    }
-    if let Some(now) = repair {
-        let damaged = faults.iter().filter(|(_, fault)| **fault == Fault::Damaged);
-        let damaged = Vec::from_iter(damaged.map(|(id, _)| *id));
-        if !damaged.is_empty() {
-            repository.write_list(dir::EXCLUDED, now, damaged)?;
-        }
-        repository.repair_key_files()?;
-    }
-    Ok(found)
+    Verifier::new(repository).run(&names, None, repair, report)
 }
 
-fn check_small_files(repository: &Repository, found: &mut Verification) -> Result<()> {
-    found.damaged.extend(repository.bad_key_files()?);
-    let mut paths = Vec::new();
-    for dir in [dir::JOURNALS, dir::PINS, dir::RETIRED, dir::EXCLUDED] {
-        paths.extend(repository.files(dir)?.into_iter().map(|it| it.0));
-    }
-    // Only the newest record of the owner counts.
-    paths.extend(
-        repository
-            .files(dir::OWNERS)?
-            .into_iter()
-            .map(|it| it.0)
-            .max(),
-    );
-    let read = |path: String| repository.unseal(&path).map(drop);
-    parallel::map(THREADS, &mut paths.into_iter(), &read, |results| {
-        for result in results {
-            match result {
-                Err(Error::Damaged(path)) => drop(found.damaged.insert(path)),
-                result => result?,
-            }
-        }
-        Ok(())
-    })
-}
-
-fn check_packs(
+/// Like [`verify`] for all backups, but divides the packs into `of` fixed parts, and reads only the parts in `share`. It also
+/// reads the packs that have the wrong size or that a repair has marked, so known damage is reported each time.
+pub fn verify_share(
     repository: &Repository,
-    names: &[ManifestName],
-    found: &mut Verification,
+    share: Range<u64>,
+    of: u64,
+    repair: Option<Timestamp>,
     report: &dyn Fn(u64, u64),
-) -> Result<BTreeMap<PackId, Fault>> {
-    let mut packs = BTreeMap::new();
-    repository.with_manifests(names, |manifests| {
-        for (_, manifest) in manifests {
-            if !matches!(manifest, Err(Error::DamagedManifest(_))) {
-                let needed = manifest?.into_iter().flat_map(|it| it.packs);
-                packs.extend(needed.map(|it| (it.id, it)));
-            }
-        }
-        Ok::<_, Error>(())
-    })?;
-    let total = packs.values().map(|it| it.file_bytes).sum();
-    let check = |pack: Pack| -> Result<(Pack, Option<Fault>)> {
-        let fault = match repository.store.read(&pack.id.path())? {
-            None => Some(Fault::Missing),
-            Some(file) => (repository.pack_tag(&file) != pack.tag).then_some(Fault::Damaged),
-        };
-        Ok((pack, fault))
+) -> Result<Verification> {
+    let (names, sizes) = (repository.manifest_names()?, repository.pack_sizes()?);
+    let marked = repository.listed_packs(dir::EXCLUDED)?;
+    let is_due = |pack: &Pack| {
+        let hash = blake3::hash(pack.id.name().as_bytes());
+        let hash = u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("it has 32 bytes"));
+        share.contains(&(hash % of.max(1)))
+            || marked.contains(&pack.id)
+            || sizes.get(&pack.id) != Some(&pack.file_bytes)
     };
-    parallel::map(PACK_THREADS, &mut packs.into_values(), &check, |results| {
-        let mut faults = BTreeMap::new();
-        for result in results {
-            let (pack, fault) = result?;
-            faults.extend(fault.map(|it| (pack.id, it)));
-            found.bytes += pack.file_bytes;
-            report(found.bytes, total);
-        }
-        Ok(faults)
-    })
+    Verifier::new(repository).run(&names, Some(&is_due), repair, report)
 }
 
-/// Whether the segments can be decoded, and refer only to the manifest's packs.
-fn has_valid_tree(repository: &Repository, manifest: &Manifest) -> Result<bool> {
-    let is_listed = |id: PackId| manifest.packs.binary_search_by_key(&id, |it| it.id).is_ok();
-    PackReader::new(repository).with_records(&manifest.segments, |records| {
-        for record in records {
-            match record {
-                Ok(Record::Chunk(it)) if !it.blobs().all(|blob| is_listed(blob.pack)) => {
-                    return Ok(false);
-                }
-                Err(error) if error.is_damage() => return Ok(false),
-                record => drop(record?),
+struct Verifier<'a> {
+    repository: &'a Repository,
+    found: Verification,
+    /// What is wrong with each bad pack.
+    faults: BTreeMap<PackId, Error>,
+}
+
+impl<'a> Verifier<'a> {
+    fn new(repository: &'a Repository) -> Self {
+        Self {
+            repository,
+            found: Verification::default(),
+            faults: BTreeMap::new(),
+        }
+    }
+
+    fn run(
+        mut self,
+        names: &[ManifestName],
+        share: Option<&dyn Fn(&Pack) -> bool>,
+        repair: Option<Timestamp>,
+        report: &dyn Fn(u64, u64),
+    ) -> Result<Verification> {
+        let repository = self.repository;
+        // The next backup would take up the packs of unfinished ones too.
+        let unfinished = self.check_small_files(!names.is_empty())?;
+        let mut packs = BTreeMap::from_iter(unfinished.iter().map(|it| (it.id, *it)));
+        repository.with_manifests(names, |manifests| {
+            for (_, manifest) in manifests {
+                let needed = unless_damaged(manifest)?.flatten().map(|it| it.packs);
+                packs.extend(needed.into_iter().flatten().map(|it| (it.id, it)));
+            }
+            Ok::<_, Error>(())
+        })?;
+        packs.retain(|_, pack| share.is_none_or(|is_due| is_due(pack)));
+        self.check_packs(&packs, report)?;
+        packs.retain(|id, _| self.faults.contains_key(id));
+        for fault in unfinished.iter().filter_map(|it| self.faults.get(&it.id)) {
+            if !matches!(fault, Error::Missing(_)) {
+                self.found.add(fault);
             }
         }
-        Ok(true)
-    })
+        let mut assessor = Assessor::new(repository, &packs);
+        for name in names.iter().rev() {
+            match self.check_backup(name, &mut assessor, share.is_none())? {
+                Some(impact) if impact == Impact::default() => {
+                    self.found.intact.push(name.id.clone())
+                }
+                Some(impact) => {
+                    self.found.affected.push(name.id.clone());
+                    self.found.impacts.insert(name.id.clone(), impact);
+                }
+                None => {}
+            }
+        }
+        // If the disk was unmounted meanwhile, every backup has looked pruned.
+        repository.check_key()?;
+        if let Some(now) = repair {
+            let paths = &self.found.damaged | &self.found.missing;
+            self.found.repaired = crate::repair::repair(repository, names, &packs, &paths, now)?;
+        }
+        Ok(self.found)
+    }
+
+    /// Returns the packs of the journals.
+    fn check_small_files(&mut self, has_backups: bool) -> Result<Vec<Pack>> {
+        let (repository, found) = (self.repository, &mut self.found);
+        let bad_keys = KeyFiles::read(&repository.store)?.bad;
+        found.damaged.extend(bad_keys.into_iter().map(String::from));
+        let owner = found.check(repository.owner(repository.owner_number()?))?;
+        if owner == Some(None) && has_backups {
+            found.missing.insert(Repository::owner_path(1));
+        }
+        let mut paths = Vec::new();
+        for dir in dir::TRANSIENT {
+            paths.extend(repository.files(dir)?.into_iter().map(|it| it.0));
+        }
+        let read = |path: String| match path.starts_with(dir::JOURNALS) {
+            true => repository.read::<Journal>(&path).map(|it| Some(it?.pack)),
+            false => repository.unseal(&path).map(|_| None),
+        };
+        parallel::map(THREADS, &mut paths.into_iter(), &read, |results| {
+            let mut packs = Vec::new();
+            for result in results {
+                packs.extend(found.check(result)?.flatten());
+            }
+            Ok(packs)
+        })
+    }
+
+    fn check_packs(
+        &mut self,
+        packs: &BTreeMap<PackId, Pack>,
+        report: &dyn Fn(u64, u64),
+    ) -> Result<()> {
+        let repository = self.repository;
+        let total = packs.values().map(|it| it.file_bytes).sum();
+        let check = |pack: Pack| {
+            let path = pack.id.path();
+            let checked = repository.store.read(&path).and_then(|file| match file {
+                None => Err(repository.store.missing(&path)),
+                Some(file) if repository.pack_tag(&file) != pack.tag => Err(Error::Damaged(path)),
+                Some(_) => Ok(()),
+            });
+            (pack, checked)
+        };
+        parallel::map(
+            PACK_THREADS,
+            &mut packs.values().copied(),
+            &check,
+            |results| {
+                for (pack, checked) in results {
+                    match checked {
+                        Err(error) if error.is_damage() => drop(self.faults.insert(pack.id, error)),
+                        checked => checked?,
+                    }
+                    self.found.bytes += pack.file_bytes;
+                    report(self.found.bytes, total);
+                }
+                Ok(())
+            },
+        )
+    }
+
+    /// `None` if it was pruned meanwhile, and may thus have lost its packs.
+    fn check_backup(
+        &mut self,
+        name: &ManifestName,
+        assessor: &mut Assessor<'_>,
+        reads_tree: bool,
+    ) -> Result<Option<Impact>> {
+        let (repository, found) = (self.repository, &mut self.found);
+        let unknown = Impact {
+            lacks_names: true,
+            ..Impact::default()
+        };
+        // The copy is written last and removed first, so only its own absence is no damage.
+        let first = found.check(repository.read::<Manifest>(&name.path()))?;
+        let copy = found.check(repository.read::<Manifest>(&name.copy_path()))?;
+        match (&first, &copy) {
+            (Some(None), Some(None)) => return Ok(None),
+            (Some(None), _) => found.add(&Error::Missing(name.path())),
+            _ => {}
+        }
+        let Some(manifest) = first.flatten().or(copy.flatten()) else {
+            return Ok(Some(unknown));
+        };
+        let faults = Vec::from_iter(
+            manifest
+                .packs
+                .iter()
+                .filter_map(|it| self.faults.get(&it.id)),
+        );
+        faults.iter().for_each(|it| found.add(it));
+        if faults.is_empty() && !reads_tree {
+            return Ok(Some(Impact::default()));
+        }
+        let impact = unless_damaged(assessor.assess(&manifest))?.unwrap_or(unknown);
+        if impact.lacks_names && faults.is_empty() {
+            found.damaged.insert(name.path());
+        }
+        Ok(Some(impact))
+    }
 }

@@ -94,7 +94,7 @@ fn any_changed_truncated_or_missing_file_is_reported_and_never_restored() {
             }
             let (before, found) = (target.files(), verify(&target));
             assert_eq!(Vec::from_iter(found.damaged.union(&found.missing)), [&path]);
-            let is_needed = path.starts_with("packs/") || path.starts_with("backups/");
+            let is_needed = is_data_pack(&path);
             assert_eq!(found.affected.len(), usize::from(is_needed), "{path}");
             match restore(&target, &id) {
                 Ok(restored) => assert!(!is_needed && restored == tree, "{path}"),
@@ -136,6 +136,7 @@ fn prune_deletes_nothing_while_a_manifest_is_damaged() {
     let (target, mut source) = (new_target(false), Source::with_files(1));
     let (damaged, _) = source.back_up(&target);
     target.put(&paths(&target, "backups/")[0], b"damaged");
+    target.put(&paths(&target, "copies/")[0], b"damaged");
     let (new, _) = source.back_up(&target);
     let before = target.files();
     assert!(matches!(prune(&target, 1, 9999), Err(Error::DamagedManifest(id)) if id == damaged));

@@ -182,7 +182,7 @@ fn a_prune_killed_at_any_write_leaves_every_listed_backup() {
             .len();
         assert_eq!(
             paths(target, "").len(),
-            needed + 4,
+            needed + 5,
             "{:?}",
             paths(target, "")
         );
@@ -312,5 +312,37 @@ fn two_first_backups_agree_on_one_key() {
         source.back_up(&target);
         assert_eq!(verify(&target).intact.len(), 2);
         assert!(verify(&target).is_clean());
+    }
+}
+
+#[test]
+fn a_change_of_the_passphrase_killed_at_any_write_leaves_one_that_works() {
+    let (original, mut source) = (new_target(false), Source::with_files(1));
+    let (id, new) = (
+        source.back_up(&original).0,
+        Passphrase::from("new".to_owned()),
+    );
+    for is_atomic in [false, true] {
+        for point in 0.. {
+            let target = copy_of(&original, is_atomic);
+            let (running, is_killed) = (open(&target).unwrap(), kill_at(&target, point));
+            let changed = running.change_passphrase(&new);
+            target.set_hook(|_, _| Ok(()));
+            target.lose_power([0, 1, usize::MAX][point % 3]);
+            let open_anew = || Repository::open(target.clone(), &new);
+            if changed.is_err() {
+                let repository = open(&target).or_else(|_| open_anew()).unwrap();
+                repository.change_passphrase(&new).unwrap();
+            }
+            // A running schedule continues, and does not bring the old passphrase back.
+            target.delete(["key", "key.bak"][point % 2]);
+            running.reconnect().unwrap();
+            running.claim(CLUSTER, false).unwrap();
+            assert!(matches!(open(&target), Err(Error::WrongPassphrase)));
+            assert_eq!(open_anew().unwrap().newest(NAME).unwrap().unwrap().id, id);
+            if !is_killed.load(Ordering::SeqCst) {
+                break;
+            }
+        }
     }
 }

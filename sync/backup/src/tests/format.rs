@@ -147,7 +147,7 @@ fn every_record_matches_its_golden_bytes() {
 }
 
 #[test]
-fn a_repository_of_version_1_restores() {
+fn a_repository_of_version_1_restores_and_accepts_backups() {
     let (target, mut source) = (new_target(false), Source::new());
     source
         .volume
@@ -184,6 +184,27 @@ fn a_repository_of_version_1_restores() {
             .unwrap();
         assert!(sink.tree() == expected);
     }
+    let copy = new_target(false);
+    for dir in ["", "backups/", "owner/", "packs/0/"] {
+        let entries = fs::read_dir(root.join(dir)).unwrap().map(|it| it.unwrap());
+        for file in entries.filter(|it| it.path().is_file()) {
+            copy.put(
+                &format!("{dir}{}", file.file_name().display()),
+                &fs::read(file.path()).unwrap(),
+            );
+        }
+    }
+    let (id, _) = source.back_up(&copy);
+    assert_eq!(verify(&copy).intact.len(), 3);
+    // The data is reused, and the file list gets its two copies.
+    let mut added = paths(&copy, "packs/");
+    added.retain(|it| !root.join(it).exists());
+    assert!(
+        added.len() == 2 && !added.iter().any(|it| is_data_pack(it)),
+        "{added:?}"
+    );
+    copy.delete(&added[0]);
+    assert_restores(&copy, &id, &source.volume.tree());
 }
 
 #[test]
@@ -229,9 +250,11 @@ fn any_range_of_a_pack_is_read_from_the_fetched_parts() {
     for (index, start) in edges.into_iter().enumerate() {
         for end in edges.into_iter().skip(index + 1) {
             let cold = crate::packs::PackReader::new(&repository);
-            cold.read(&[blob(start, end)]).unwrap();
-            warm.read(&[blob(start, end), blob(0, 5), blob(start, end)])
-                .unwrap();
+            let blobs = [blob(start, end), blob(0, 5), blob(start, end)];
+            for (reader, blobs) in [(&cold, &blobs[..1]), (&warm, &blobs[..])] {
+                assert!(reader.read_each(blobs).unwrap().iter().all(|it| it.is_ok()));
+                assert!(reader.bad_packs().is_empty());
+            }
         }
     }
 }

@@ -4,6 +4,7 @@ mod content;
 mod damage;
 mod faults;
 mod format;
+mod recovery;
 mod retention;
 mod volume;
 
@@ -65,6 +66,14 @@ fn copy_of(target: &Memory, is_atomic: bool) -> Arc<Memory> {
 fn paths(target: &Memory, prefix: &str) -> Vec<String> {
     let all = target.files().into_keys().map(|it| it.to_string());
     all.filter(|it| it.starts_with(prefix)).collect()
+}
+
+fn is_data_pack(path: &str) -> bool {
+    let id = path
+        .rsplit('/')
+        .next()
+        .and_then(crate::format::PackId::parse);
+    id.is_some_and(|it| it.twin().is_none())
 }
 
 fn open(target: &Arc<Memory>) -> Result<Repository> {

@@ -136,6 +136,10 @@ impl Refusal {
             (507, _) | (_, "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded") => {
                 replied(ErrorKind::QuotaExceeded, "")
             }
+            (_, "InvalidObjectState") => replied(
+                ErrorKind::PermissionDenied,
+                "; the object is archived, so restore it from its storage class first",
+            ),
             (404, _) => replied(ErrorKind::NotFound, ""),
             (412, _) => changed(),
             (401 | 403, _) => error(
