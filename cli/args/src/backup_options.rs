@@ -4,9 +4,10 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{ArgGroup, Args, Subcommand};
+use clap::{ArgAction, ArgGroup, Args, Subcommand};
 use polyfs_schema::schedule::Schedule;
 
+use crate::extra_flag::extra_flag;
 use crate::volume_options::name;
 use crate::{CommonOptions, schedule_options, units};
 
@@ -17,7 +18,6 @@ pub enum BackupCommand {
     /// Keep running, back up volumes regularly, and remove expired backups.
     Schedule(ScheduleBackups),
     /// List the backups on a target, oldest first. Needs no cluster.
-    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         location: Location,
@@ -25,7 +25,7 @@ pub enum BackupCommand {
         #[arg(long, value_name = "NAME", value_parser = name)]
         volume: Option<String>,
     },
-    /// Check every byte that the backups need. Needs no cluster.
+    /// Check every byte that the backups need, and name the files that are lost. Needs no cluster.
     Verify(Verify),
     /// Remove backups, and delete the data that earlier runs found unused. Needs no cluster.
     Prune(Prune),
@@ -43,6 +43,14 @@ pub enum BackupCommand {
         #[command(flatten)]
         common: CommonOptions,
     },
+    /// List the files in a backup. Needs no cluster.
+    ///
+    /// Without PATH, --backup or --recursive, it lists the backups, as `list` does.
+    Ls(Ls),
+    /// Write a file from a backup, or a directory as tar, to standard output. Needs no cluster.
+    Dump(Dump),
+    /// Change the passphrase of all backups on a target. Needs no cluster.
+    Passphrase(ChangePassphrase),
 }
 
 #[derive(Args, Debug)]
@@ -102,7 +110,7 @@ pub struct Verify {
     /// Check only this backup.
     #[arg(long, value_name = "ID", value_parser = id)]
     pub backup: Option<String>,
-    /// Mark damaged packs, so that the next backup stores their data again, and replace a damaged copy of the key.
+    /// Mark bad packs, so that the next backup stores their data again, and replace whatever has a second copy.
     #[arg(long)]
     pub repair: bool,
 }
@@ -147,9 +155,66 @@ pub struct Restore {
     /// Write to this new or empty directory. Needs no cluster.
     #[arg(long, value_name = "DIR")]
     pub to_dir: Option<PathBuf>,
-    /// Restore only this file or directory, given from the volume's root. It keeps that path in the destination.
-    #[arg(long, value_name = "PATH")]
+    /// Restore only this file or directory, given from the volume's root. It keeps that path in the destination. May be
+    /// repeated.
+    #[arg(long, value_name = "PATH", action = ArgAction::Append)]
     pub path: Option<OsString>,
+}
+
+/// Every `--path` of a restore. [`Restore::path`] has only the first.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct RestorePaths(pub Vec<OsString>);
+
+extra_flag!(RestorePaths, |matches| {
+    let paths = matches.try_get_many::<OsString>("path").ok().flatten();
+    Self(paths.into_iter().flatten().cloned().collect())
+});
+
+#[derive(Args, Debug)]
+#[non_exhaustive]
+pub struct BackupChoice {
+    /// The backup, from `polyfs backup list` [default: the newest].
+    #[arg(long, value_name = "ID", value_parser = id)]
+    pub backup: Option<String>,
+    /// Use a backup of this volume [default: the only one].
+    #[arg(long, value_name = "NAME", value_parser = name)]
+    pub volume: Option<String>,
+}
+
+#[derive(Args, Debug)]
+#[non_exhaustive]
+pub struct Ls {
+    #[command(flatten)]
+    pub location: Location,
+    /// A directory or file, given from the volume's root, which is /.
+    pub path: Option<OsString>,
+    #[command(flatten)]
+    pub choice: BackupChoice,
+    /// Include the content of subdirectories.
+    #[arg(long, short = 'R', short_alias = 'r')]
+    pub recursive: bool,
+}
+
+#[derive(Args, Debug)]
+#[non_exhaustive]
+pub struct Dump {
+    #[command(flatten)]
+    pub location: Location,
+    /// A file or directory, given from the volume's root, which is /.
+    pub path: OsString,
+    #[command(flatten)]
+    pub choice: BackupChoice,
+}
+
+#[derive(Args, Debug)]
+#[non_exhaustive]
+pub struct ChangePassphrase {
+    #[command(flatten)]
+    pub location: Location,
+    /// Read the new passphrase from the first line of this file, or of stdin for `-` [default: ask].
+    #[arg(long, value_name = "FILE")]
+    pub new_passphrase_file: Option<PathBuf>,
 }
 
 fn rules(text: &str) -> Result<Schedule, String> {

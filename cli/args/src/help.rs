@@ -60,6 +60,8 @@ polyfs snapshot schedule db hourly:24,daily:7
 polyfs backup create db s3://backups/polyfs --passphrase-file passphrase
 polyfs backup schedule s3://backups/polyfs --keep hourly:24,daily:7
 polyfs backup list s3://backups/polyfs
+polyfs backup ls s3://backups/polyfs /etc --volume db
+polyfs backup dump s3://backups/polyfs /etc/app.conf --volume db
 polyfs backup restore s3://backups/polyfs --volume db --to-volume db-restored
 polyfs backup prune s3://backups/polyfs --keep daily:7 --dry-run
 polyfs mirror uploads sftp://me@host/uploads

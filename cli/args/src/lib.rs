@@ -73,6 +73,8 @@ pub struct Invocation {
     #[command(flatten)]
     pub format: OutputFormat,
     #[command(flatten)]
+    pub restore_paths: backup_options::RestorePaths,
+    #[command(flatten)]
     pub snapshot_limit: snapshot_limit::SnapshotLimit,
     #[command(flatten)]
     pub snapshot_dir: snapshot_dir::SnapshotDir,

@@ -1,12 +1,15 @@
 //! `polyfs backup` (docs/guides/backups.md): what its commands share.
 
+mod browse;
 mod create;
+mod key;
 mod maintain;
 mod reader;
 mod restore;
 mod schedule;
+mod verify;
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -25,6 +28,7 @@ use polyfs_mirror::Remote;
 use polyfs_remotes::{Settings, Target};
 use polyfs_schema::error::FsError;
 use polyfs_schema::time::Timestamp;
+use polyfs_transfer::EntryPath;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
@@ -45,10 +49,11 @@ pub(crate) const fn connects(command: &BackupCommand) -> bool {
         }
         BackupCommand::Restore(options) => options.to_volume.is_some(),
         BackupCommand::List { .. } | BackupCommand::Verify(_) | BackupCommand::Prune(_) => false,
+        BackupCommand::Ls(_) | BackupCommand::Dump(_) | BackupCommand::Passphrase(_) => false,
     }
 }
 
-pub(crate) fn run(command: &BackupCommand) -> anyhow::Result<()> {
+pub(crate) fn run(command: &BackupCommand, paths: &[OsString]) -> anyhow::Result<()> {
     // A core dump would leave the key on this machine.
     nix::sys::prctl::set_dumpable(false)?;
     let (location, result) = match command {
@@ -57,9 +62,12 @@ pub(crate) fn run(command: &BackupCommand) -> anyhow::Result<()> {
         BackupCommand::List { location, volume } => {
             return maintain::list(location, volume.as_deref());
         }
-        BackupCommand::Verify(options) => return maintain::verify(options),
+        BackupCommand::Verify(options) => return verify::run(options),
+        BackupCommand::Ls(options) => return browse::ls(options),
+        BackupCommand::Dump(options) => return browse::dump(options),
+        BackupCommand::Passphrase(options) => (&options.location, key::change_passphrase(options)),
         BackupCommand::Prune(options) => (&options.location, maintain::prune(options)),
-        BackupCommand::Restore(options) => (&options.location, restore::run(options)),
+        BackupCommand::Restore(options) => (&options.location, restore::run(options, paths)),
         BackupCommand::Forget {
             volume,
             target,
@@ -132,6 +140,11 @@ fn parse_target(text: &OsStr) -> anyhow::Result<Target> {
         )),
         false => Ok(target),
     }
+}
+
+fn parse_path(text: &OsStr) -> anyhow::Result<EntryPath> {
+    let path = EntryPath::parse(text.as_encoded_bytes());
+    path.map_err(|error| usage(format!("invalid path {}: {error}", text.display())))
 }
 
 fn now() -> Timestamp {

@@ -34,6 +34,19 @@ pub(crate) fn choose(file: Option<&Path>) -> anyhow::Result<String> {
     confirm(file, &passphrase).map(|()| passphrase)
 }
 
+/// The passphrase that replaces another.
+pub(crate) fn replacement(file: Option<&Path>) -> anyhow::Result<String> {
+    let passphrase = match file {
+        Some(_) => obtain(file)?,
+        None if io::stdin().is_terminal() => prompt("New passphrase: ")?,
+        None => {
+            let text = "there is no terminal to ask for the new passphrase; use --new-passphrase-file FILE";
+            return Err(output::usage(text));
+        }
+    };
+    confirm(file, &passphrase).map(|()| passphrase)
+}
+
 fn prompt(text: &str) -> anyhow::Result<String> {
     if !io::stdin().is_terminal() {
         return Err(output::usage(

@@ -2,6 +2,7 @@
 
 pub(crate) mod export;
 pub(crate) mod import;
+pub(crate) mod problems;
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -31,6 +32,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Failure {
     pub(crate) code: &'static str,
     message: String,
+    /// Further keys for `--json`.
+    pub(crate) details: Vec<(&'static str, serde_json::Value)>,
 }
 
 impl fmt::Display for Failure {
@@ -43,7 +46,12 @@ impl std::error::Error for Failure {}
 
 pub(crate) fn failure(code: &'static str, message: impl Into<String>) -> anyhow::Error {
     let message = message.into();
-    Failure { code, message }.into()
+    Failure {
+        code,
+        message,
+        details: Vec::new(),
+    }
+    .into()
 }
 
 /// An error about the local source or destination.

@@ -219,7 +219,11 @@ pub(crate) fn report(
                 let why = Advisor::local()
                     .explain(&error)
                     .unwrap_or_else(|| error.to_string());
-                let json = json!({ "done": false, "code": code(&error), "why": why });
+                let mut json = json!({ "done": false, "code": code(&error), "why": why });
+                let failure = error.downcast_ref::<Failure>();
+                for (key, value) in failure.iter().flat_map(|it| &it.details) {
+                    json[*key] = value.clone();
+                }
                 output::print(&format!("{json:#}"))?;
             }
             Err(error)

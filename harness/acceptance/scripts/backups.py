@@ -229,6 +229,48 @@ def check_increments(tree: Tree, target: Tree) -> dict[str, list[bytes]]:
     return expected
 
 
+def assert_lacks_only(named: list[str]) -> None:
+    """Compares `out` with the volume `data`, and removes it."""
+    assert named
+    for original in Path("mnt/data").rglob("*"):
+        path = original.relative_to("mnt/data")
+        copy, shown = "out" / path, "/" + bytes(path).decode(errors="replace")
+        assert os.path.lexists(copy) != (shown in named), (path, named)
+        if copy.is_file() and path.name != "huge":
+            assert copy.read_bytes() == original.read_bytes(), path
+    shutil.rmtree("out")
+
+
+def check_single_files(url: str) -> None:
+    root = {it["path"][1:]: it for it in backup(f"ls {url} /")}
+    assert sorted(root) == sorted(os.listdir("mnt/data")), root
+    assert (root["program"]["size"], root["program"]["uid"]) == (3000000, 3000000)
+    lines = run(f"backup ls {url} --recursive {KEY}").splitlines()
+    links = [it for it in lines if it.endswith(("/hard", r"/\xff\n"))]
+    assert [it.split()[3] for it in links] == ["18", "18"], links
+    assert backup(f"ls {url}") == backup(f"list {url}")
+    refused(f"ls {url} share", "has no ./share")
+    refused(f"dump {url} outside", "symbolic link to /etc")
+    dump = f"{BINARY} backup dump {url} {KEY}"
+    sh(f"""{dump} /sparse | cmp - mnt/data/sparse
+        {dump} shared/ | tar -xO ./shared/hard | cmp - mnt/data/shared/hard""")
+    passed("ls and dump show single files and directories")
+    paths = "--path program --path /shared --path deep/moved"
+    sh(f"""mkdir -m 777 user user/out; cp -r {url} user/copy; cp passphrase user
+        chown -R nobody user/copy; touch user/polyfs; mount --bind {BINARY} user/polyfs
+        cd user; setpriv --reuid=nobody --regid=nogroup --clear-groups \\
+            ./polyfs backup restore copy --to-dir out {paths} {KEY}
+        umount polyfs; cmp out/program ../mnt/data/program""")
+    assert sorted(os.listdir("user/out")) == ["deep", "program", "shared"]
+    assert Path("user/out/program").stat().st_mode & 0o7777 == 0o755
+    passed("several paths are restored without root, and without set-ID bits")
+    Path("new").write_text("another\n")
+    backup("passphrase user/copy --new-passphrase-file new")
+    refused("list user/copy", "wrong pass")
+    run("backup verify user/copy --passphrase-file new")
+    passed("only the new passphrase opens a repository")
+
+
 def check_refusals(target: Tree) -> None:
     before = target.files()
     Path("wrong").write_text("guess\n")
@@ -249,11 +291,17 @@ def check_refusals(target: Tree) -> None:
     target.put(pack, bytes(changed))
     assert f"{pack} is damaged" in run(f"backup verify {target.url} {KEY}", 1)
     refused(f"restore {target.url} --to-volume bad", f"{pack} is damaged")
+    run("volume export bad out")
+    found = json.loads(run(f"backup verify {target.url} {KEY} --json", 1))
+    newest = next(it for it in found["losses"] if it["backup"] == found["affected"][-1])
+    assert_lacks_only(newest["paths"])
+    run("volume remove bad --now")
     target.delete(pack)
-    refused(f"restore {target.url} --to-dir out", f"{pack} is missing")
-    assert not Path("out").exists() and set(volumes()) == {"default", "data"}
+    words = f"backup restore {target.url} --to-dir out --json {KEY}"
+    problems = json.loads(run(words, 1, f"{pack} is missing"))["problems"]
+    assert_lacks_only([it["path"] for it in problems])
     target.put(pack, before[pack])
-    passed("a wrong passphrase, a changed byte and a missing pack are clear errors")
+    passed("a wrong passphrase is refused, and damage costs only the named files")
 
 
 def check_kills_and_schedule(cluster: Cluster) -> None:
@@ -299,6 +347,7 @@ def check_tree() -> None:
     options = "--size 1G --files 5000 --metadata deferred --exclusive"
     expected = check_increments(first.create("data", options), target)
     (old, new), url = expected, target.url
+    check_single_files(url)
     check_refusals(target)
     check_kills_and_schedule(first)
     backup(f"restore {url} --backup {old} --to-volume again")
@@ -428,6 +477,10 @@ def check_recovery() -> None:
     refused(f"create default {url}", "its data is lost or damaged")
     assert_restores(expected, url)
     passed("after a recovery, lost data fails the backup, and the old one restores")
+    problems = json.loads(run("volume export default rest --json", 1))["problems"]
+    assert sorted(it["path"][1:] for it in problems) == sorted(lost), problems
+    assert set(os.listdir("rest")) == {f"f{it}" for it in range(12)} - set(lost)
+    passed("an export names the lost files, and copies the others")
     tree = cluster.mount("default")
     for name in lost:
         tree.put(name, b"rewritten")
@@ -472,6 +525,12 @@ def check_postgres(count: int) -> None:
         assert backup(f"prune {url} --grace 0")["retired_bytes"] == 0
         assert len(backup(f"verify {url}")["intact"]) == 1
     passed("prune leaves the newest backup intact")
+    Path("new").write_text("another\n")
+    for url in targets.values():
+        backup(f"passphrase {url} --new-passphrase-file new")
+        refused(f"list {url}", "wrong pass")
+        run(f"backup list {url} --passphrase-file new")
+    passed("the passphrase changes on each target")
 
 
 def main(case: Callable[[], None]) -> None:

@@ -1,15 +1,12 @@
-//! `polyfs backup list`, `verify` and `prune`, which need only the target.
+//! `polyfs backup list` and `prune`, which need only the target.
 
-use std::collections::BTreeSet;
-
-use polyfs_args::backup_options::{Location, Prune, Verify};
-use polyfs_backup::{Error, PruneOptions, Pruned, Retention, Verification};
+use polyfs_args::backup_options::{Location, Prune};
+use polyfs_backup::{Error, PruneOptions, Pruned, Retention};
 use polyfs_cli_support::format::{bytes, table, utc};
 use polyfs_cli_support::output;
-use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::{Meter, Outcome, Site, now, to_json};
+use super::{Outcome, Site, now, to_json};
 use crate::volume::report;
 
 /// Prints the intact backups even if it fails for a damaged one.
@@ -40,69 +37,6 @@ pub(super) fn list(location: &Location, volume: Option<&str>) -> anyhow::Result<
     });
     report(&location.common, result)?;
     damage.map_or(Ok(()), Err)
-}
-
-pub(super) fn verify(options: &Verify) -> anyhow::Result<()> {
-    let (location, mut complaint) = (&options.location, None);
-    let result = Site::new(location).and_then(|site| {
-        let meter = Meter::new("verifying", location.common.json);
-        let show = |done, total| meter.show(done, total, &String::new);
-        let (id, repair) = (options.backup.as_deref(), options.repair.then(now));
-        let found = site
-            .open()
-            .and_then(|it| polyfs_backup::verify(&it, id, repair, &show));
-        let found = found.map_err(|error| site.failure("verify", &error))?;
-        let advice = match options.repair {
-            true => "the next backup of each volume stores the lost data again",
-            false => "run this command with --repair, and then make a new backup",
-        };
-        complaint = (!found.is_clean())
-            .then(|| anyhow::anyhow!("files on {} are damaged or missing; {advice}", site.target));
-        Ok(describe_verification(&found))
-    });
-    report(&location.common, result)?;
-    complaint.map_or(Ok(()), Err)
-}
-
-#[derive(Serialize)]
-struct VerifyReport<'a> {
-    done: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    code: Option<&'static str>,
-    intact: &'a [String],
-    affected: &'a [String],
-    damaged: &'a BTreeSet<String>,
-    missing: &'a BTreeSet<String>,
-    bytes: u64,
-}
-
-fn describe_verification(found: &Verification) -> (Value, String) {
-    let report = VerifyReport {
-        done: found.is_clean(),
-        code: (!found.is_clean()).then_some("damaged"),
-        intact: &found.intact,
-        affected: &found.affected,
-        damaged: &found.damaged,
-        missing: &found.missing,
-        bytes: found.bytes,
-    };
-    let mut lines = Vec::from_iter(found.damaged.iter().map(|it| format!("{it} is damaged")));
-    lines.extend(found.missing.iter().map(|it| format!("{it} is missing")));
-    lines.extend(
-        found
-            .affected
-            .iter()
-            .map(|it| format!("backup {it} needs a damaged or missing file")),
-    );
-    let (intact, all) = (
-        found.intact.len(),
-        found.intact.len() + found.affected.len(),
-    );
-    lines.push(format!(
-        "{intact} of {all} backups are intact; checked {}",
-        bytes(found.bytes)
-    ));
-    (json!(report), lines.join("\n"))
 }
 
 pub(super) fn prune(flags: &Prune) -> Outcome {

@@ -1,5 +1,6 @@
 //! `polyfs backup restore`: fills a directory, or a staged volume that it then publishes.
 
+use std::ffi::OsString;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
@@ -11,19 +12,19 @@ use polyfs_args::backup_options::Restore as Options;
 use polyfs_backup::{Error, Repository, Restore};
 use polyfs_cli_support::container;
 use polyfs_cli_support::format::{bytes, utc};
-use polyfs_cli_support::output::{self, usage};
+use polyfs_cli_support::output;
 use polyfs_cli_support::signals::{self, ShutdownSignals};
 use polyfs_connect::client;
 use polyfs_net::runtime::Runtime as _;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::volume::{Setting, VolumeError, VolumeInfo, VolumeOptions};
-use polyfs_transfer::{EntryPath, Resumable, Totals, directory};
+use polyfs_transfer::{EntryPath, Problems, Resumable, Totals, directory};
 use serde_json::json;
 
-use super::{Meter, Outcome, Site, on_thread, to_json};
+use super::{Meter, Outcome, Site, on_thread, parse_path, to_json};
 use crate::cluster::{self, ClusterAccess};
-use crate::transfer::{Session, failure, local_failure};
+use crate::transfer::{Session, failure, local_failure, problems};
 
 /// An interrupted restore repeats at most this much work, and the file that it was writing.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
@@ -33,12 +34,22 @@ const ACTION: &str = "restore from";
 
 /// A restore that is ready to run.
 struct Job {
-    repository: Repository,
+    repository: Arc<Repository>,
+    problems: Problems,
     restore: Restore,
     is_json: bool,
 }
 
 impl Job {
+    fn new(repository: Arc<Repository>, restore: Restore, is_json: bool) -> Self {
+        Self {
+            repository,
+            problems: problems::collector(),
+            restore,
+            is_json,
+        }
+    }
+
     fn run(&self, sink: &mut dyn Resumable) -> Result<(), Error> {
         let total = self.restore.totals();
         if sink.position() > 0 {
@@ -53,8 +64,13 @@ impl Job {
             let detail = || format!("({} of {} entries)", done.entries, total.entries);
             meter.show(done.bytes, total.bytes, &detail);
         };
-        self.restore
-            .run(&self.repository, sink, CHECKPOINT_INTERVAL, &show)
+        self.restore.run_tolerant(
+            &self.repository,
+            sink,
+            CHECKPOINT_INTERVAL,
+            &show,
+            &self.problems,
+        )
     }
 
     fn warn_of_incomplete(&self, what: &str) {
@@ -65,16 +81,15 @@ impl Job {
     }
 }
 
-pub(super) fn run(options: &Options) -> Outcome {
-    let path = options.path.as_deref().unwrap_or_default();
-    let path = EntryPath::parse(path.as_encoded_bytes())
-        .map_err(|error| usage(format!("invalid --path: {error}")))?;
+pub(super) fn run(options: &Options, paths: &[OsString]) -> Outcome {
+    let paths = paths.iter().map(|it| parse_path(it));
+    let paths = paths.collect::<anyhow::Result<Vec<_>>>()?;
     options
         .to_dir
         .as_deref()
         .map_or(Ok(()), container::require_persistent)?;
     let site = Site::new(&options.location)?;
-    let job = prepare(&site, options, path).map_err(|error| site.failure(ACTION, &error))?;
+    let job = prepare(&site, options, &paths).map_err(|error| site.failure(ACTION, &error))?;
     let job = Arc::new(job);
     let destination = match (&options.to_dir, &options.to_volume) {
         (Some(dir), _) => to_directory(&site, &job, dir).map(|()| dir.display().to_string())?,
@@ -84,6 +99,7 @@ pub(super) fn run(options: &Options) -> Outcome {
             format!("volume {name}")
         }
     };
+    problems::conclude(&job.problems, &format!("restored to {destination}"))?;
     let (summary, totals) = (job.restore.summary(), job.restore.totals());
     let json = json!({
         "done": true,
@@ -102,9 +118,9 @@ pub(super) fn run(options: &Options) -> Outcome {
     Ok((json, text))
 }
 
-fn prepare(site: &Site, options: &Options, path: EntryPath) -> Result<Job, Error> {
+fn prepare(site: &Site, options: &Options, paths: &[EntryPath]) -> Result<Job, Error> {
     let (repository, id) = (site.open()?, options.backup.as_deref());
-    let prepare = |volume| Restore::prepare(&repository, id, volume, path.clone());
+    let prepare = |volume| Restore::prepare_paths(&repository, id, volume, paths);
     let restore = match (prepare(options.volume.as_deref()), &options.to_volume) {
         (Err(several @ Error::SeveralVolumes(_)), Some(name)) => match prepare(Some(name.as_str()))
         {
@@ -113,11 +129,8 @@ fn prepare(site: &Site, options: &Options, path: EntryPath) -> Result<Job, Error
         },
         (result, _) => result,
     }?;
-    Ok(Job {
-        repository,
-        restore,
-        is_json: options.location.common.json,
-    })
+    let is_json = options.location.common.json;
+    Ok(Job::new(Arc::new(repository), restore, is_json))
 }
 
 fn to_directory(site: &Site, job: &Job, dir: &Path) -> anyhow::Result<()> {

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind, IsTerminal as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use indicatif::ProgressBar;
 use polyfs_access::snapshot;
@@ -14,11 +15,11 @@ use polyfs_cli_support::output::{self, usage};
 use polyfs_cli_support::{container, signals};
 use polyfs_connect::client;
 use polyfs_schema::escape::escaped;
-use polyfs_transfer::{EntryPath, Sink, Source, Totals, directory, tar};
+use polyfs_transfer::{EntryPath, Problems, Sink, Source, Tolerant, Totals, directory, tar};
 use serde_json::{Value, json};
 use tempfile::TempPath;
 
-use super::{Session, copy, describe, local_failure, on_thread, progress_bar};
+use super::{Session, copy, describe, local_failure, on_thread, problems, progress_bar};
 use crate::cluster;
 
 /// File name extensions that promise a compressed or encrypted archive.
@@ -97,11 +98,21 @@ impl Output {
         Ok((output, temporary))
     }
 
-    fn fill(mut self, source: &mut dyn Source, bar: &ProgressBar) -> anyhow::Result<Totals> {
-        let totals = copy(source, &mut *self.sink, bar)?;
+    fn fill(
+        mut self,
+        source: &mut dyn Source,
+        bar: &ProgressBar,
+    ) -> anyhow::Result<(Totals, Problems)> {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let (found, tag) = (problems::collector(), now.as_secs().to_string());
+        let totals = copy(
+            source,
+            &mut Tolerant::new(&mut *self.sink, &found, &tag),
+            bar,
+        )?;
         let synced = self.file.as_ref().map_or(Ok(()), File::sync_all);
         synced.map_err(|error| local_failure("write", &self.path, &error))?;
-        Ok(totals)
+        Ok((totals, found))
     }
 }
 
@@ -117,7 +128,7 @@ fn persist(temporary: TempPath, path: &Path) -> io::Result<()> {
     File::open(parent(path)?)?.sync_all()
 }
 
-fn warn_of_socket(path: &EntryPath) {
+pub(crate) fn warn_of_socket(path: &EntryPath) {
     let path = path.to_string();
     output::notice(&format!(
         "warning: skipped the socket {}, which tar cannot store",
@@ -188,10 +199,11 @@ async fn execute(options: &Export, format: Format) -> anyhow::Result<(Value, Str
             "warning: {path} is incomplete; empty it before you try again"
         ));
     }
-    let totals = result?;
+    let (totals, found) = result?;
     if let Some(temporary) = temporary {
         persist(temporary, path).map_err(failed)?;
     }
+    problems::conclude(&found, "exported")?;
     Ok((
         json!({ "done": true, "entries": totals.entries, "bytes": totals.bytes }),
         format!("exported {} from volume {name}", describe(totals)),
