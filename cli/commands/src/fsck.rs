@@ -17,14 +17,15 @@ use polyfs_schema::place::Ino;
 use serde_json::{Value, json};
 
 use self::shards::RemovedShards;
-use crate::cluster;
+use crate::{cluster, temp_files};
 
 /// Audits and prints.
 pub(crate) fn run(options: &CommonOptions) -> anyhow::Result<ExitCode> {
     let bar = progress::start("checking", "", options.json);
     let report = cluster::block_on(async {
         let access = cluster::reach(&options.cluster).await?;
-        let checked = checks::fsck(access.clone(), &|progress| show(&bar, progress)).await?;
+        let show = |progress| show(&bar, progress);
+        let checked = checks::fsck_spilling(access.clone(), temp_files::scratch(), &show).await?;
         Ok((checked, RemovedShards::count(&access).await))
     });
     bar.finish_and_clear();
@@ -58,6 +59,7 @@ fn show(bar: &ProgressBar, progress: Progress) {
     bar.set_position(progress.done);
     if bar.message() != progress.stage {
         bar.set_message(progress.stage);
+        bar.reset_eta();
         // The rate limit would skip a short stage.
         bar.force_draw();
     }

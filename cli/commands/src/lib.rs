@@ -54,6 +54,7 @@ mod space;
 mod status;
 mod stop_check;
 mod stopped_nodes;
+mod temp_files;
 mod token;
 mod tolerance;
 mod top;

@@ -5,8 +5,9 @@
 mod preview;
 
 use std::collections::BTreeSet;
-use std::io::Write as _;
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -15,16 +16,17 @@ use polyfs_args::recovery_options::Recover as Options;
 use polyfs_cli_support::progress;
 use polyfs_daemon::offline;
 use polyfs_net::links::cluster_at;
-use polyfs_recovery::{self as recovery, HeldShards, Inventory, Loss, Plan, Proposal};
+use polyfs_recovery::{self as recovery, Inventory, Loss, Plan, Proposal, Survivors};
 use polyfs_runtime_tokio::{TokioDir, TokioRuntime, database_dir, lock_data_dir};
 use polyfs_schema::ids::ClusterId;
+use polyfs_schema::kv::KvError;
 
 use crate::prompt::{self, Confirmation};
 use crate::reporter::Reporter;
-use crate::{cluster, stopped_nodes};
+use crate::{cluster, stopped_nodes, temp_files};
 
-/// What some survivors hold.
-type Report = (Vec<Inventory>, HeldShards);
+/// A data directory's share of the progress bar, of which opening it is the first half.
+const READING_STEPS: usize = 200;
 
 pub(crate) fn run(options: &Options, reporter: &Reporter) -> anyhow::Result<()> {
     let Some(plan) = rebuild(options, None, reporter)? else {
@@ -126,50 +128,54 @@ pub(crate) fn check_owner(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn inventories(paths: &BTreeSet<PathBuf>, reporter: &Reporter) -> anyhow::Result<Report> {
-    let bar = stopped_nodes::reading(2 * paths.len(), reporter.is_json());
-    let (mut all, mut shards) = Report::default();
-    for path in paths {
+fn inventories(paths: &BTreeSet<PathBuf>, reporter: &Reporter) -> anyhow::Result<Survivors> {
+    let bar = stopped_nodes::reading(READING_STEPS * paths.len(), reporter.is_json());
+    let mut all = Survivors::new(&temp_files::scratch());
+    for (index, path) in paths.iter().enumerate() {
         let context = || format!("cannot recover from {}", path.display());
+        let show = |done: usize, total: usize| {
+            let own = READING_STEPS * (total + done) / (2 * total);
+            bar.set_position((index * READING_STEPS + own) as u64);
+        };
         let image = stopped_nodes::image(path)?;
-        bar.inc(1);
-        all.push(image.inventory(&mut shards).with_context(context)?);
-        bar.inc(1);
+        image.add_to(&mut all, &show).with_context(context)?;
     }
-    Ok((all, shards))
+    Ok(all)
 }
 
 /// The inventory of one stopped node in `paths`, with the addresses that any of them knows, and their report file.
 pub(crate) fn own_report(paths: &BTreeSet<PathBuf>) -> anyhow::Result<(Inventory, Vec<u8>)> {
     let locks = paths.iter().map(|path| stopped_nodes::lock(path));
     let _locks = locks.collect::<Result<Vec<_>, _>>()?;
-    let mut report = inventories(paths, &Reporter::text())?;
-    let bytes = encode(&report);
-    let mut own = report.0.pop().context("there is no node")?;
+    let (local, mut bytes) = (inventories(paths, &Reporter::text())?, Vec::<u8>::new());
+    write_report(&local, &mut bytes)?;
+    let mut all = local.inventories().to_vec();
+    let mut own = all.pop().context("there is no node")?;
     own.addresses
-        .extend(report.0.into_iter().flat_map(|it| it.addresses));
+        .extend(all.into_iter().flat_map(|it| it.addresses));
     Ok((own, bytes))
 }
 
-fn encode(report: &Report) -> Vec<u8> {
-    // Below level 7, another survivor may run a release that reads only inventories.
-    match report {
-        (inventories, shards) if shards.is_empty() => recovery::to_file(inventories),
-        report => recovery::to_file(report),
-    }
+fn failed(error: io::Error) -> KvError {
+    KvError::Failed(error.to_string())
 }
 
-fn export(local: &Report, path: &Path, reporter: &Reporter) -> anyhow::Result<()> {
-    let bytes = encode(local);
-    let write = || {
+fn write_report(local: &Survivors, file: &mut dyn Write) -> anyhow::Result<()> {
+    recovery::write_report(local, &mut |bytes| file.write_all(bytes).map_err(failed))?;
+    Ok(file.flush()?)
+}
+
+fn export(local: &Survivors, path: &Path, reporter: &Reporter) -> anyhow::Result<()> {
+    let write = || -> anyhow::Result<()> {
+        let bar = progress::start("writing the report", "{bytes}", reporter.is_json());
         // It lists the file names of all users.
-        let mut file = std::fs::File::options()
+        let file = File::options()
             .write(true)
             .create_new(true)
             .mode(0o600)
             .open(path)?;
-        file.write_all(&bytes)?;
-        file.sync_all()
+        write_report(local, &mut BufWriter::new(bar.wrap_write(&file)))?;
+        Ok(file.sync_all()?)
     };
     write().with_context(|| format!("cannot create the report {}", path.display()))?;
     reporter.set("outcome", "exported");
@@ -180,38 +186,48 @@ fn export(local: &Report, path: &Path, reporter: &Reporter) -> anyhow::Result<()
 }
 
 /// Reads the reports, and checks that they show this machine's nodes as they are now.
-fn import(files: &[PathBuf], local: &[Inventory]) -> anyhow::Result<Report> {
-    let (mut all, mut shards) = Report::default();
-    for file in files {
-        let read = || -> anyhow::Result<Report> {
-            ensure!(file.metadata()?.is_file(), "it is not a regular file");
-            let (what, bytes) = ("recovery report", std::fs::read(file)?);
-            match recovery::from_file(what, &bytes) {
-                Ok(report) => Ok(report),
-                Err(_) => Ok((recovery::from_file(what, &bytes)?, HeldShards::new())),
-            }
+fn import(files: &[PathBuf], local: &Survivors, reporter: &Reporter) -> anyhow::Result<Survivors> {
+    let bar = progress::start(
+        "reading reports",
+        "{percent}% {elapsed}",
+        reporter.is_json(),
+    );
+    let sizes = files
+        .iter()
+        .map(|path| path.metadata().map_or(0, |it| it.len()));
+    bar.set_length(2 * sizes.sum::<u64>());
+    let mut all = Survivors::new(&temp_files::scratch());
+    for path in files {
+        let mut read = || -> anyhow::Result<()> {
+            ensure!(path.metadata()?.is_file(), "it is not a regular file");
+            let file = File::open(path)?;
+            recovery::read_report(&mut all, file.metadata()?.len(), &|offset, buffer| {
+                bar.inc(buffer.len() as u64);
+                file.read_exact_at(buffer, offset).map_err(failed)
+            })?;
+            Ok(())
         };
-        let (inventories, held) =
-            read().with_context(|| format!("cannot read the report {}", file.display()))?;
-        all.extend(inventories);
-        shards.extend(held);
+        read().with_context(|| format!("cannot read the report {}", path.display()))?;
     }
-    for own in local {
+    for (index, own) in local.inventories().iter().enumerate() {
         let (node, cluster) = (own.node, own.cluster);
-        let reported = all.iter().find(|it| it.store == own.store);
+        let reported = all
+            .inventories()
+            .iter()
+            .position(|it| it.store == own.store);
         let reported = reported.with_context(|| {
             format!("no report is of {node}; export one here, and name it on every survivor")
         })?;
         ensure!(
-            !recovery::supersedes(cluster, reported.cluster),
+            !recovery::supersedes(cluster, all.inventories()[reported].cluster),
             "nothing to recover: {node} is already recovered, as cluster {cluster}"
         );
         ensure!(
-            reported == own,
+            all.fingerprint(reported)? == local.fingerprint(index)?,
             "{node} has run since its report was exported; stop all survivors, and export new reports on all of them"
         );
     }
-    Ok((all, shards))
+    Ok(all)
 }
 
 fn new_plan(
@@ -219,19 +235,27 @@ fn new_plan(
     paths: &BTreeSet<PathBuf>,
     reporter: &Reporter,
 ) -> anyhow::Result<Plan> {
-    let (mut survivors, mut shards) = inventories(paths, reporter)?;
+    let mut survivors = inventories(paths, reporter)?;
     if !options.reports.is_empty() {
-        (survivors, shards) = import(&options.reports, &survivors)?;
+        survivors = import(&options.reports, &survivors, reporter)?;
     }
-    let mut proposal = offline::propose(&survivors, &shards, None)?;
+    let bar = progress::start(
+        "planning",
+        "{human_pos} records {elapsed}",
+        reporter.is_json(),
+    );
+    let show = |records: usize| bar.inc(records as u64);
+    let mut proposal = offline::propose_spilling(&mut survivors, None, &show)?;
     // Reports have no content, and every machine must reach the same plan from them.
     if proposal.unexamined_blocks > 0 && options.reports.is_empty() {
         let images = paths.iter().map(|path| stopped_nodes::image(path));
         let resealed = offline::resealed_layouts(images.collect::<Result<_, _>>()?)?;
-        proposal = offline::propose(&survivors, &shards, Some(&resealed))?;
+        proposal = offline::propose_spilling(&mut survivors, Some(&resealed), &show)?;
     }
+    drop(bar);
+    let survivors = survivors.inventories();
     if reporter.is_json() {
-        reporter.set("preview", preview::json(&survivors, &proposal));
+        reporter.set("preview", preview::json(survivors, &proposal));
     }
     let Proposal {
         plan,
@@ -243,7 +267,7 @@ fn new_plan(
         ..
     } = proposal;
     cluster::block_on(check_unreachable(&plan, &loss))?;
-    reporter.print(&preview::text(&survivors, &loss, &salvageable, &outdated))?;
+    reporter.print(&preview::text(survivors, &loss, &salvageable, &outdated))?;
     if unexamined_blocks > 0 {
         reporter.print(&format!(
             "{unexamined_blocks} sealed blocks of files or snapshots may have been sealed again, narrower. Only a recovery with the data directories of all survivors on one machine, without --reports, can keep them."

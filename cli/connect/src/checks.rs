@@ -1,7 +1,7 @@
 //! The cluster-wide checks of `polyfs fsck` and `polyfs scrub`, whose work grows with the size of the filesystem.
 
 use futures::future::LocalBoxFuture;
-use polyfs_access::fsck::{self, Coverage, FsckError, Progress, Report};
+use polyfs_access::fsck::{self, AuditError, Coverage, FsckError, Progress, Report, Scratch};
 use polyfs_access::scrub::{self, Comparison};
 use polyfs_schema::status::ClusterStatus;
 
@@ -14,6 +14,16 @@ pub fn fsck(
     progress: &(dyn Fn(Progress) + Sync),
 ) -> LocalBoxFuture<'_, Result<(Report, Coverage), FsckError>> {
     Box::pin(fsck::run_available(access, progress))
+}
+
+/// As [`fsck()`], in bounded memory.
+#[inline(never)]
+pub fn fsck_spilling(
+    access: ClusterAccess,
+    scratch: Scratch,
+    progress: &(dyn Fn(Progress) + Sync),
+) -> LocalBoxFuture<'_, Result<(Report, Coverage), AuditError>> {
+    Box::pin(fsck::run_spilling(access, scratch, progress))
 }
 
 /// Checks that the shards of all sealed blocks are present.

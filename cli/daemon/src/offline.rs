@@ -8,10 +8,10 @@ use std::sync::Arc;
 use futures::future::LocalBoxFuture;
 use polyfs_raft::offline_error::OfflineError;
 use polyfs_raft::store::{Store, StoreConfig};
-use polyfs_recovery::{HeldShards, Inventory, Plan, ResealedLayouts};
+use polyfs_recovery::{HeldShards, Inventory, Plan, ResealedLayouts, Survivors};
 use polyfs_runtime_tokio::{ReadOnlyDir, ReadOnlyFile, TokioDir, TokioRuntime};
 use polyfs_schema::level::Level;
-pub use polyfs_server::offline::rebuild::{plan_with_shards, propose};
+pub use polyfs_server::offline::rebuild::{plan_with_shards, propose, propose_spilling};
 use polyfs_server::offline::salvage::Salvage;
 pub use polyfs_server::offline::salvage::Sink;
 use polyfs_server::offline::{Image, held_shards, rebuild};
@@ -35,6 +35,16 @@ impl NodeImage {
             shards.insert(inventory.node, held);
         }
         Ok(inventory)
+    }
+
+    /// As [`Self::inventory`], in bounded memory. `progress` receives the replicas done and their total.
+    #[inline(never)]
+    pub fn add_to(
+        &self,
+        survivors: &mut Survivors,
+        progress: &dyn Fn(usize, usize),
+    ) -> Result<(), OfflineError> {
+        rebuild::add_survivor(survivors, &self.0, progress)
     }
 }
 

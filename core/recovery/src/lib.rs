@@ -13,7 +13,9 @@ extern crate std;
 mod clones;
 mod master;
 mod plan;
+mod report;
 mod snapshots;
+mod survivors;
 #[cfg(test)]
 mod tests;
 mod tiling;
@@ -25,6 +27,7 @@ use alloc::{collections::BTreeMap, string::String};
 use core::hash::Hasher as _;
 
 pub use polyfs_region::offline::ResealedLayouts;
+pub use polyfs_region::spill::Scratch;
 use polyfs_schema::codec::{self, DecodeError};
 #[cfg(test)]
 use polyfs_schema::command::Descriptor;
@@ -43,7 +46,10 @@ use siphasher::sip::SipHasher13;
 
 pub use self::plan::{
     GroupPlan, Loss, LostGroup, Plan, PlanError, Proposal, Seat, plan, plan_with_shards, propose,
+    propose_spilling,
 };
+pub use self::report::{ReadAt, ReportError, read_report, write_report};
+pub use self::survivors::{ByteSink, Survivors};
 pub use self::tiling::{Tile, tiles};
 
 const FILE_VERSION: u8 = 1;

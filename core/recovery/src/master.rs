@@ -14,6 +14,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::recovery::{is_related, successor, supersedes};
 use polyfs_schema::time::Timestamp;
 
+use super::survivors::Survivor;
 use super::{Inventory, PlanError, digest};
 
 /// The state to start from when no replica of the master group survived.
@@ -36,11 +37,12 @@ pub(super) fn blank(survivor: &Inventory, root: Ino) -> MasterState {
 /// The new cluster ID. Generations may be mixed, after a recovery that reached only some of its survivors.
 pub(super) fn next_cluster(
     old: &MasterState,
-    survivors: &[&Inventory],
+    survivors: &[Survivor<'_>],
 ) -> Result<ClusterId, PlanError> {
     let mut newest = old.header.cluster;
     let mut fingerprint = Vec::new();
-    for survivor in survivors {
+    for opened in survivors {
+        let survivor = opened.inventory;
         if !is_related(survivor.cluster, newest) {
             return Err(PlanError::OtherCluster(newest, survivor.cluster));
         }
@@ -52,7 +54,7 @@ pub(super) fn next_cluster(
         if supersedes(survivor.cluster, newest) {
             newest = survivor.cluster;
         }
-        fingerprint.push(digest(&codec::encode(survivor)));
+        fingerprint.push(opened.fingerprint);
     }
     Ok(successor(newest, digest(&codec::encode(&fingerprint))))
 }
@@ -61,7 +63,7 @@ pub(super) fn next_cluster(
 pub(super) fn restart(
     old: &MasterState,
     cluster: ClusterId,
-    survivors: &[&Inventory],
+    survivors: &[Survivor<'_>],
     root: Ino,
 ) -> Result<MasterState, PlanError> {
     let mut state = old.clone();
@@ -71,13 +73,16 @@ pub(super) fn restart(
     state.groups.clear();
     state.moves.clear();
     state.dead.clear();
+    // The regions may have lost what a copy has done.
+    state.catalog.forget_copy_progress();
     state.nodes.clear();
     let stores = old.nodes.iter().map(|(id, node)| (*id, node.store));
     state.removed.extend(stores);
     for session in state.sessions.values_mut() {
         session.ended = true;
     }
-    for survivor in survivors {
+    for opened in survivors {
+        let survivor = opened.inventory;
         state.removed.remove(&survivor.node);
         state.nodes.insert(survivor.node, node(old, survivor));
         state.level = state.level.max(survivor.level);
@@ -86,7 +91,7 @@ pub(super) fn restart(
         header.last_node = nodes.copied().fold(header.last_node, Ord::max);
         header.last_group = header.last_group.max(survivor.highest.0);
         header.last_replica = header.last_replica.max(survivor.highest.1);
-        for (_, extract) in &survivor.replicas {
+        for extract in &opened.extracts {
             let (alive, highest) = offline::sessions(extract)?;
             header.last_session = header.last_session.max(highest);
             for id in alive {

@@ -12,13 +12,13 @@ use core::cmp::Reverse;
 use polyfs_master::entry::Role;
 use polyfs_master::state::{Group, MasterState, Replica};
 use polyfs_region::offline::{
-    self, DataSurvivor, Draft, Edits, Extract, RepairContext, Repairs, ResealedLayouts,
+    self, DataSurvivor, Draft, Edits, Extract, RepairContext, Repairs, ResealedLayouts, ShardList,
     SurvivingShards,
 };
 use polyfs_region::sealed;
 use polyfs_schema::command::Descriptor;
 use polyfs_schema::ids::{ClusterId, Epoch, GroupId, NodeId, VolumeId};
-use polyfs_schema::kv::KvError;
+use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::place::{Ino, Place, Places};
 pub use polyfs_schema::recovery::{GroupPlan, Plan, Seat};
 use polyfs_schema::request::{ChunkName, Space};
@@ -26,6 +26,7 @@ use thiserror::Error;
 
 use super::clones::Pins;
 use super::snapshots::Eras;
+use super::survivors::{Survivor, Survivors};
 use super::{HeldShards, Inventory, ReplicaSummary, digest, master, successor, tiles, volumes};
 
 /// A rebuilt group skips this many terms, so it outranks old members that went on electing.
@@ -103,7 +104,7 @@ pub enum PlanError {
 struct Candidate<'a> {
     on: &'a Inventory,
     summary: &'a ReplicaSummary,
-    extract: &'a Extract,
+    extract: &'a dyn KvRead,
 }
 
 /// Plans the recovery, whatever the order of the inventories. `root` is the root of the first volume.
@@ -136,9 +137,28 @@ pub fn propose(
     resealed: Option<&ResealedLayouts>,
     root: Ino,
 ) -> Result<Proposal, PlanError> {
-    let mut survivors: Vec<&Inventory> = inventories.iter().collect();
-    survivors.sort_by_key(|survivor| survivor.node);
-    let all = candidates(&survivors);
+    propose_spilling(
+        &mut Survivors::of(inventories, shards)?,
+        resealed,
+        root,
+        &|_| (),
+    )
+}
+
+/// As [`propose`]. Memory holds only the plan and the losses. `progress` gets the number of records read since its last call.
+///
+/// # Errors
+/// As [`PlanError`].
+pub fn propose_spilling(
+    spilled: &mut Survivors,
+    resealed: Option<&ResealedLayouts>,
+    root: Ino,
+    progress: &dyn Fn(usize),
+) -> Result<Proposal, PlanError> {
+    spilled.compact()?;
+    let (opened, shards, scratch) = (spilled.open(progress)?, &spilled.shards, &spilled.scratch);
+    let survivors: Vec<&Inventory> = opened.iter().map(|it| it.inventory).collect();
+    let all = candidates(&opened);
     if all.iter().all(|it| it.summary.region.is_none()) {
         return Err(PlanError::NothingLeft);
     }
@@ -149,12 +169,12 @@ pub fn propose(
         .first()
         .and_then(|it| MasterState::from_pieces(it.on.master.clone()));
     let old = old.unwrap_or_else(|| master::blank(survivors[0], root));
-    let cluster = master::next_cluster(&old, &survivors)?;
+    let cluster = master::next_cluster(&old, &opened)?;
     if let Some(pair) = survivors.windows(2).find(|two| two[0].node == two[1].node) {
         return Err(PlanError::Duplicate(pair[0].node));
     }
     let mut planner = Planner {
-        state: master::restart(&old, cluster, &survivors, root)?,
+        state: master::restart(&old, cluster, &opened, root)?,
         old: &old,
         home: survivors[0].node,
         is_mixed: survivors.iter().any(|it| it.cluster != old.header.cluster),
@@ -175,7 +195,8 @@ pub fn propose(
     context.data_survivors = regions.data_survivors(&planner.lost)?;
     let shards = regions.match_shards(&mut planner, shards, resealed, &mut context)?;
     let seed = digest(&cluster.0.to_le_bytes());
-    let (repairs, warnings) = offline::repair_with(&mut regions.drafts, &volumes, &context, seed)?;
+    let (repairs, warnings) =
+        offline::repair_spilling(&mut regions.drafts, &volumes, &context, seed, scratch)?;
     let mut kept = BTreeSet::new();
     for (chosen, draft) in regions.chosen.iter().zip(regions.drafts) {
         if planner.plan_of(chosen.group).is_none() && draft.changes_places() {
@@ -243,7 +264,7 @@ impl<'a> Regions<'a> {
     fn choose(
         planner: &mut Planner<'_>,
         all: &[Candidate<'a>],
-        empty: &'a Extract,
+        empty: &'a dyn KvRead,
     ) -> Result<Self, KvError> {
         let mut regions = Self::default();
         let summaries: Vec<_> = all.iter().map(|it| it.summary).collect();
@@ -255,7 +276,7 @@ impl<'a> Regions<'a> {
                 regions.volumes.extend(volumes::held_by(extract)?);
                 regions.eras.add(extract)?;
                 regions.pins.add(extract)?;
-                regions.drafts.push(Draft::new(region.clone(), extract));
+                regions.drafts.push(Draft::over(region.clone(), extract));
                 regions.chosen.push(Chosen {
                     group,
                     region,
@@ -301,16 +322,16 @@ impl<'a> Regions<'a> {
     fn match_shards(
         &mut self,
         planner: &mut Planner<'_>,
-        held: &HeldShards,
+        held: &ShardList,
         resealed: Option<&ResealedLayouts>,
         context: &mut RepairContext,
     ) -> Result<SurvivingShards, KvError> {
-        let mut shards = SurvivingShards::new(planner.state.nodes.keys().copied(), held);
+        let mut shards = SurvivingShards::of_list(planner.state.nodes.keys().copied(), held);
         if let Some(layouts) = resealed {
             shards.set_resealed(layouts.clone());
         }
         for (draft, chosen) in self.drafts.iter_mut().zip(&self.chosen) {
-            shards.reconcile(draft, planner.plan_of(chosen.group).is_some())?;
+            shards.reconcile_with(draft, planner.plan_of(chosen.group).is_some(), Some(held))?;
         }
         if shards.has_blocks {
             planner.state.catalog.add_erasure_policies(BTreeMap::new());
@@ -343,11 +364,12 @@ impl<'a> Regions<'a> {
     }
 }
 
-fn candidates<'a>(survivors: &[&'a Inventory]) -> Vec<Candidate<'a>> {
+fn candidates<'a>(survivors: &'a [Survivor<'a>]) -> Vec<Candidate<'a>> {
     let mut all = Vec::new();
-    for &on in survivors {
-        let replicas = on.replicas.iter();
-        all.extend(replicas.map(|(summary, extract)| Candidate {
+    for survivor in survivors {
+        let on = survivor.inventory;
+        let replicas = on.replicas.iter().zip(&survivor.extracts);
+        all.extend(replicas.map(|((summary, _), extract)| Candidate {
             on,
             summary,
             extract,

@@ -170,6 +170,58 @@ fn files_may_be_large_and_damage_is_detected() {
     }
 }
 
+#[test]
+fn streamed_reports_and_fingerprints_equal_those_of_whole_inventories() {
+    use polyfs_schema::erasure::{AttemptId, ContentHash, ShardId};
+
+    let read = |bytes: &[u8]| {
+        let mut all = Survivors::new(&Scratch::in_memory());
+        let result = read_report(&mut all, bytes.len() as u64, &|offset, buffer| {
+            buffer.copy_from_slice(&bytes[usize::try_from(offset).unwrap()..][..buffer.len()]);
+            Ok(())
+        });
+        result.map(|()| all)
+    };
+    let (mut first, chunk) = survivor_with_clone();
+    first.master = master::blank(&first, ROOT).pieces().collect();
+    let mut second = survivor(9, 1, PLACES, (1, 1));
+    let records = (0..300_u16).map(|it| (it.to_be_bytes().to_vec(), vec![255; it.into()]));
+    second.replicas[0].1 = Extract(records.collect());
+    let shard = |index| {
+        (
+            ShardId {
+                chunk,
+                attempt: AttemptId(3),
+                index,
+            },
+            ContentHash([index; 32]),
+        )
+    };
+    let shards = HeldShards::from([
+        (first.node, vec![]),
+        (second.node, vec![shard(0), shard(1)]),
+    ]);
+    let inventories = vec![first, second];
+    for bytes in [to_file(&inventories), to_file(&(&inventories, &shards))] {
+        let (all, mut written) = (read(&bytes).unwrap(), Vec::<u8>::new());
+        let mut sink = |part: &[u8]| {
+            written.extend_from_slice(part);
+            Ok(())
+        };
+        write_report(&all, &mut sink).unwrap();
+        assert!(written == bytes);
+        for (index, whole) in inventories.iter().enumerate() {
+            assert_eq!(all.fingerprint(index), Ok(digest(&codec::encode(whole))));
+        }
+        for at in [0, 5, 40, bytes.len() / 2, bytes.len() - 1] {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 1;
+            assert!(read(&flipped).is_err() && read(&bytes[..at]).is_err());
+        }
+    }
+    assert!(read(&to_file(&u64::MAX)).is_err());
+}
+
 /// The only metadata region, with a file of volume 3 that borrows its chunk from snapshot 4 of volume 2.
 fn survivor_with_clone() -> (Inventory, ChunkName) {
     use polyfs_region::mem::MemKv;

@@ -7,24 +7,22 @@ use alloc::vec::Vec;
 
 use polyfs_master::state::{MasterState, Volume};
 use polyfs_region::inode_usage;
+use polyfs_region::offline::Scan;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
-use polyfs_schema::place::Ino;
+use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::volume::{Phase, VolumeRecord};
 
 /// The volumes of the inodes and chunks in a region.
 pub(super) fn held_by(state: &dyn KvRead) -> Result<BTreeSet<VolumeId>, KvError> {
-    let all = |kind| {
-        let (from, to) = key::all_of(kind);
-        state.scan(&from, &to, usize::MAX)
-    };
-    let mut volumes: BTreeSet<_> = all(Kind::Inode)?
-        .iter()
-        .map(|(_, record)| inode_usage(record).0)
-        .collect();
-    for (key, _) in all(Kind::Chunk)? {
+    let mut volumes = BTreeSet::new();
+    let [mut inodes, mut chunks] = [Kind::Inode, Kind::Chunk].map(|it| Scan::new(it, Places::ALL));
+    while let Some((_, record)) = inodes.next(state)? {
+        volumes.insert(inode_usage(&record).0);
+    }
+    while let Some((key, _)) = chunks.next(state)? {
         volumes.extend(key::number(&key, 2).map(|version| {
             ChunkName {
                 ino: Ino(0),

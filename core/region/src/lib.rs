@@ -65,6 +65,7 @@ pub mod sealed;
 pub mod session;
 mod slot;
 pub mod space;
+pub mod spill;
 pub mod split;
 pub mod split_points;
 mod step;

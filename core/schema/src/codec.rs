@@ -61,6 +61,12 @@ pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T
     Ok(value)
 }
 
+/// As [`decode`], for the value at the start of `bytes`. Also returns its length.
+#[must_use]
+pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, usize)> {
+    bincode::serde::decode_from_slice(bytes, CONFIG).ok()
+}
+
 /// Encodes a stored value: a version byte, then the value.
 ///
 /// # Panics

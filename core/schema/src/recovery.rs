@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 pub use self::cluster_id::{is_related, successor, supersedes};
+pub use self::extract::RecordSink;
 use super::command::Descriptor;
 use super::erasure::{ContentHash, ShardId};
 use super::ids::{BootNumber, ClusterId, GroupId, NodeId, ReplicaId, StoreId};

@@ -103,7 +103,16 @@ fn plan(dirs: &[Arc<SimDir>]) -> Result<(Plan, Loss), PlanError> {
         images.push(image);
     }
     let resealed = resealed_layouts(&images).expect("it is sound");
-    rebuild::propose(&survivors, &shards, Some(&resealed)).map(|it| (it.plan, it.loss))
+    let mut spilled = polyfs_recovery::Survivors::new(&polyfs_recovery::Scratch::in_memory());
+    for image in &images {
+        rebuild::add_survivor(&mut spilled, image, &|_, _| ()).expect("it is sound");
+    }
+    let proposal = rebuild::propose_spilling(&mut spilled, Some(&resealed), &|_| ());
+    assert_eq!(
+        proposal,
+        rebuild::propose(&survivors, &shards, Some(&resealed))
+    );
+    proposal.map(|it| (it.plan, it.loss))
 }
 
 async fn pause(seconds: u64) {

@@ -18,6 +18,7 @@ use nix::unistd;
 use polyfs_cli_support::progress;
 use polyfs_daemon::offline::Sink;
 use polyfs_region::offline::InodeRecord;
+use polyfs_region::spill::Scratch;
 use polyfs_runtime_tokio::set_xattr_at;
 use polyfs_schema::attr::{self, Attr, FileKind};
 use polyfs_schema::escape::escaped;
@@ -115,6 +116,10 @@ impl<'a> Destination<'a> {
 }
 
 impl Sink for Destination<'_> {
+    fn scratch(&self) -> Scratch {
+        crate::temp_files::scratch()
+    }
+
     fn announce(&mut self, attr: &Attr) -> bool {
         self.bar
             .set_length(self.bar.length().unwrap_or(0).saturating_add(work(attr)));

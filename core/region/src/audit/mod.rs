@@ -5,6 +5,7 @@
 //! know whether those were read at one instant: on a live cluster, the caller rereads whatever looks wrong.
 
 mod beyond_eof;
+mod spilled;
 #[cfg(test)]
 mod tests;
 
@@ -32,6 +33,7 @@ use super::inode::Inode;
 use super::intent::Intent;
 use super::{garbage, runs};
 pub use beyond_eof::beyond_ends;
+pub use spilled::{Batch, SpilledAudit};
 
 /// The former name of [`Auditor`].
 pub use Auditor as Census;
@@ -80,6 +82,8 @@ pub struct Auditor {
     /// The inodes to consider, or `None` for all.
     only: Option<BTreeSet<Ino>>,
     inodes: SortedMap<Ino, Counted>,
+    /// The volumes of directories that another auditor checks.
+    other_volumes: SortedMap<Ino, VolumeId>,
     /// For each inode, the directories with an entry for it and the kind in that entry.
     named: SortedMap<Ino, Vec<(Ino, FileKind)>>,
     subdirs: SortedMap<Ino, u32>,
@@ -374,11 +378,7 @@ impl Auditor {
                 path.push(at);
                 at = above;
             }
-            if let Some(begin) = path.iter().position(|dir| *dir == at) {
-                let mut dirs = path.split_off(begin);
-                dirs.sort_unstable();
-                findings.push(Finding::Cycle { dirs });
-            }
+            findings.extend(cycle_in(path, at));
         }
     }
 
@@ -444,7 +444,8 @@ impl Auditor {
     /// The volume of a counted inode.
     #[must_use]
     pub fn volume_of(&self, ino: Ino) -> Option<VolumeId> {
-        self.inodes.get(&ino).map(|inode| inode.volume)
+        let own = self.inodes.get(&ino).map(|inode| inode.volume);
+        own.or_else(|| self.other_volumes.get(&ino).copied())
     }
 
     /// How many bytes of a chunk lie within its file.
@@ -524,6 +525,14 @@ impl Auditor {
         let of_file = self.runs.get(&chunk.ino).map_or(&[][..], Vec::as_slice);
         of_file.iter().any(|run| run.written && holds(run, chunk))
     }
+}
+
+/// The cycle in a walk towards the root, if it has ended at a directory on its own `path`.
+fn cycle_in(mut path: Vec<Ino>, end: Ino) -> Option<Finding> {
+    let begin = path.iter().position(|dir| *dir == end)?;
+    let mut dirs = path.split_off(begin);
+    dirs.sort_unstable();
+    Some(Finding::Cycle { dirs })
 }
 
 fn holds(run: &Run, chunk: &ChunkName) -> bool {

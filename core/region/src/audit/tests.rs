@@ -1,5 +1,6 @@
 //! Each kind of damage yields exactly its finding, and a consistent state yields none.
 
+use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -12,6 +13,7 @@ use polyfs_schema::time::Timestamp;
 
 use super::*;
 use crate::mem::MemKv;
+use crate::spill::Scratch;
 use crate::{inode, write};
 
 const ROOT: Ino = Ino::new(Place::new(Bucket(1), 0), 1);
@@ -84,12 +86,22 @@ fn consistent() -> MemKv {
     state
 }
 
+/// Also audits each inode in a batch of its own.
 fn check(state: &MemKv) -> Vec<Finding> {
-    let mut auditor = Auditor::default();
+    let scratch = Scratch::new(1, || Ok(Box::new(Vec::<u8>::new())));
+    let (mut auditor, mut spilled) = (Auditor::default(), SpilledAudit::new(&scratch));
     for (key, value) in state.pairs() {
         auditor.take(key, value);
+        spilled.take(key, value).unwrap();
     }
-    auditor.check()
+    let mut found = Vec::new();
+    while let Some(batch) = spilled.next_batch().unwrap() {
+        assert!(batch.auditor.inodes() <= 1);
+        found.extend(batch.findings);
+    }
+    found.compact_sort();
+    assert_eq!(found, auditor.check(), "batches change the findings");
+    found
 }
 
 fn after(damage: impl FnOnce(&mut MemKv)) -> Vec<Finding> {

@@ -17,7 +17,7 @@ use polyfs_schema::snapshot::Era;
 use polyfs_schema::volume::{change_number, chunk_version};
 
 use super::repair::{Draft, RepairContext, at};
-use super::{Patch, all, chunk_in, has_chunk, ino_in, number_in};
+use super::{Patch, Scan, chunk_in, has_chunk, ino_in, number_in};
 use crate::data::{self, Chunk};
 use crate::{garbage, inode, lost, old_pages, record, runs, sealed};
 
@@ -47,7 +47,8 @@ pub(super) fn adopt_newer_chunks(
 ) -> Result<(), KvError> {
     for Draft { region, state } in data {
         for kind in [Kind::Chunk, Kind::Tombstone, Kind::Block] {
-            for (key, _) in all(state, kind, region.places)? {
+            let mut scan = Scan::new(kind, region.places);
+            while let Some((key, _)) = scan.next(state)? {
                 let chunk = chunk_in(&key)?;
                 let home = &mut at(meta, chunk.ino.place())?.state;
                 if !is_unwritten_content(home, &chunk)? {
@@ -111,7 +112,8 @@ pub(super) fn replace_missing_chunks(
 ) -> Result<DamagedFiles, KvError> {
     let (change, mut files) = (unused_change_number(meta, data)?, DamagedFiles::default());
     for Draft { region, state } in meta {
-        for (key, value) in all(state, Kind::Run, region.places)? {
+        let mut scan = Scan::new(Kind::Run, region.places);
+        while let Some((key, value)) = scan.next(state)? {
             let (ino, run) = (ino_in(&key)?, runs::decode(&key, &value)?);
             if !run.written && !run.is_borrowed() {
                 continue;
@@ -157,16 +159,19 @@ fn unused_change_number(meta: &[Draft<'_>], data: &[Draft<'_>]) -> Result<u64, K
         }
     };
     for Draft { region, state } in meta {
-        for (key, value) in all(state, Kind::Run, region.places)? {
+        let mut scan = Scan::new(Kind::Run, region.places);
+        while let Some((key, value)) = scan.next(state)? {
             note(runs::decode(&key, &value)?.version);
         }
-        for (key, _) in all(state, Kind::Garbage, region.places)? {
+        let mut scan = Scan::new(Kind::Garbage, region.places);
+        while let Some((key, _)) = scan.next(state)? {
             note(number_in(&key, 1)?);
         }
     }
     for Draft { region, state } in data {
         for kind in [Kind::Chunk, Kind::Tombstone, Kind::OldChunk] {
-            for (key, _) in all(state, kind, region.places)? {
+            let mut scan = Scan::new(kind, region.places);
+            while let Some((key, _)) = scan.next(state)? {
                 note(chunk_in(&key)?.version);
             }
         }

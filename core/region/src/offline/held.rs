@@ -8,9 +8,10 @@ use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::old_pages::PageMask;
 use polyfs_schema::place::Places;
+use polyfs_schema::recovery::RecordSink;
 use polyfs_schema::request::ChunkName;
 
-use super::{Extract, all, chunk_in};
+use super::{Extract, Scan, chunk_in};
 use crate::sealed;
 
 pub(super) const PAGE: u32 = 4096;
@@ -41,19 +42,32 @@ pub fn written_length(pages: &[u8]) -> usize {
 /// If the state cannot be accessed or is corrupt.
 pub fn extract(state: &dyn KvRead) -> Result<Extract, KvError> {
     let mut extract = Extract::of(state)?;
-    let chunks = all(&extract, Kind::Chunk, Places::ALL)?;
-    let chunks = chunks.iter().map(|(key, _)| chunk_in(key));
-    let chunks: Vec<_> = chunks.collect::<Result<_, _>>()?;
-    let mut records = Vec::new();
-    for (index, chunk) in chunks.iter().enumerate() {
+    visit_held_ranges(state, &mut |key, value| {
+        extract.0.push((key, value));
+        Ok(())
+    })?;
+    Ok(extract)
+}
+
+/// Passes the records that [`extract`] adds to `sink`. No stored key sorts after them.
+///
+/// # Errors
+/// If the state cannot be accessed or is corrupt, or `sink` fails.
+pub fn visit_held_ranges(state: &dyn KvRead, sink: &mut RecordSink<'_>) -> Result<(), KvError> {
+    let mut scan = Scan::new(Kind::Chunk, Places::ALL);
+    let mut read = || scan.next(state)?.map(|(key, _)| chunk_in(&key)).transpose();
+    let mut following = read()?;
+    while let Some(current) = following {
+        let chunk = &current;
+        following = read()?;
         let Some(pages) = state.stored_pages(chunk)? else {
             continue;
         };
         // This saves a disk read for most chunks of large files.
         if pages == PageMask::ALL
-            && let Some(next) = chunks.get(index + 1)
+            && let Some(next) = &following
             && (next.ino == chunk.ino && next.number > chunk.number)
-            && super::has_chunk(&extract, next)?
+            && super::has_chunk(state, next)?
         {
             continue;
         }
@@ -66,11 +80,9 @@ pub fn extract(state: &dyn KvRead) -> Result<Extract, KvError> {
             held.push((start, end - PAGE + len.unwrap_or(PAGE)));
         }
         let value = codec::encode_versioned(RECORD_VERSION, &held);
-        records.push((key_of(chunk), value));
+        sink(key_of(chunk), value)?;
     }
-    // No stored key sorts after them.
-    extract.0.extend(records);
-    Ok(extract)
+    Ok(())
 }
 
 /// The sorted ranges that a replica holds of a chunk. `None` if it is full, or the extract does not tell.

@@ -14,7 +14,7 @@ use polyfs_schema::snapshot::Era;
 use super::held::{self, PAGE};
 use super::missed_writes::mark_lost;
 use super::repair::{Draft, at};
-use super::{Patch, all, chunk_in, has_chunk};
+use super::{Patch, Scan, chunk_in, has_chunk};
 use crate::lost::{self, CHUNK_END};
 use crate::tail_clears::{self, Clear};
 use crate::{blocks, inode, old, runs};
@@ -70,7 +70,8 @@ impl TailClears {
 /// Marks the outdated tails of all chunks as lost.
 pub(super) fn mark(meta: &mut [Draft<'_>], data: &mut [Draft<'_>]) -> Result<(), KvError> {
     for Draft { region, state } in data {
-        for (key, _) in all(state, Kind::Chunk, region.places)? {
+        let mut scan = Scan::new(Kind::Chunk, region.places);
+        while let Some((key, _)) = scan.next(state)? {
             let chunk = chunk_in(&key)?;
             let home = &at(meta, chunk.ino.place())?.state;
             for (offset, serial, era) in TailClears::of(home, &chunk)?.missed(state, &chunk)? {

@@ -21,7 +21,7 @@ use polyfs_schema::time::Timestamp;
 
 use super::held::{self, PAGE};
 use super::repair::{Draft, RepairContext, at};
-use super::{Patch, all, decode, has_chunk, ino_in, last_entry_time};
+use super::{Patch, Scan, decode, has_chunk, ino_in, last_entry_time};
 use crate::inode::Inode;
 use crate::lost::{self, MissedRanges};
 use crate::sealed::changes::{Fill, before_write};
@@ -130,7 +130,8 @@ fn for_each_file(
     for Draft { region, state } in meta {
         let clock = last_entry_time(state)?;
         let was_set_back = clock::last_stamp(state)?.is_some_and(|it| clock::generation_of(it) > 0);
-        for (key, value) in all(state, Kind::Inode, region.places)? {
+        let mut scan = Scan::new(Kind::Inode, region.places);
+        while let Some((key, value)) = scan.next(state)? {
             let (ino, inode) = (ino_in(&key)?, decode::<Inode>(&value)?);
             if inode.mapped == 0 {
                 continue;

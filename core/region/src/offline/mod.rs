@@ -11,6 +11,8 @@ mod patch;
 mod paths;
 mod repair;
 mod resealed;
+mod scan;
+mod shard_list;
 mod shards;
 #[cfg(test)]
 mod tests;
@@ -28,15 +30,17 @@ use polyfs_schema::stored::Stored;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::txn::{Decision, TxnId};
 
-pub use self::held::{extract, written_length};
+pub use self::held::{extract, visit_held_ranges, written_length};
 pub use self::missed_clears::TailClears;
 pub use self::missed_writes::DataSurvivor;
 pub use self::patch::{Edits, Extract, Patch};
-pub use self::paths::Paths;
+pub use self::paths::{PathIndex, Paths};
 pub use self::repair::{
-    Draft, RepairContext, Repairs, Warnings, repair, repair_labelled, repair_with,
+    Draft, RepairContext, Repairs, Warnings, repair, repair_labelled, repair_spilling, repair_with,
 };
 pub use self::resealed::{ResealedLayouts, is_resealed_shard, resealed_layout};
+pub use self::scan::Scan;
+pub use self::shard_list::ShardList;
 pub use self::shards::SurvivingShards;
 pub use super::clone::bases::origin;
 pub use super::open_tail::{end as tail_end, get as open_tail};

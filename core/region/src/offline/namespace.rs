@@ -8,27 +8,62 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use polyfs_collections::{SortedMap, SortedSet};
+use polyfs_collections::SortedMap;
 use polyfs_schema::attr::{FileKind, NewInode};
+use polyfs_schema::ids::VolumeId;
 use polyfs_schema::key::Kind;
-use polyfs_schema::kv::{Kv as _, KvError};
+use polyfs_schema::kv::{Kv as _, KvError, Pair};
 use polyfs_schema::master_state::Volume;
 use polyfs_schema::place::{Ino, NameHash, Place, Places, Salt};
 
 use super::repair::{Draft, Repairs, at};
-use super::{Paths, all, decode, ino_in};
+use super::{PathIndex, Paths, Scan, decode, ino_in};
 use crate::entry::{self, Entry, Fragment};
 use crate::inode::{self, Inode};
+use crate::spill::{Scratch, SpillMap};
 
 struct Tree<'d, 'a> {
     meta: &'d mut [Draft<'a>],
     repairs: &'d mut Repairs,
     salt: Salt,
-    /// The inodes that were not deleted.
-    inodes: SortedMap<Ino, Inode>,
-    /// For each named inode, the directory and key of one entry.
-    names: SortedMap<Ino, (Ino, Vec<u8>)>,
-    paths: Paths,
+    scratch: &'d Scratch,
+    /// For each named inode, the key of one entry. It is empty if that entry has been removed since.
+    names: SpillMap,
+    /// The directories that have entries.
+    occupied: SpillMap,
+    /// The directory that was last added to `occupied`.
+    last_occupied: Option<Ino>,
+    paths: PathIndex,
+}
+
+/// A position in the records of one kind in all regions.
+struct Records {
+    kind: Kind,
+    region: usize,
+    scan: Option<Scan>,
+}
+
+impl Records {
+    const fn of(kind: Kind) -> Self {
+        Self {
+            kind,
+            region: 0,
+            scan: None,
+        }
+    }
+
+    fn next(&mut self, meta: &[Draft<'_>]) -> Result<Option<Pair>, KvError> {
+        while let Some(Draft { region, state }) = meta.get(self.region) {
+            let scan = self
+                .scan
+                .get_or_insert_with(|| Scan::new(self.kind, region.places));
+            if let Some(pair) = scan.next(state)? {
+                return Ok(Some(pair));
+            }
+            (self.region, self.scan) = (self.region + 1, None);
+        }
+        Ok(None)
+    }
 }
 
 /// Repairs the tree, and returns its paths. `gaps` are the ranges without a surviving replica.
@@ -38,52 +73,34 @@ pub(super) fn repair(
     gaps: &[Places],
     salt: Salt,
     repairs: &mut Repairs,
-) -> Result<Paths, KvError> {
-    let (mut inodes, mut entries) = (SortedMap::new(), Vec::new());
-    let mut paths = Paths::new(volumes.iter().map(|(_, volume)| volume.root).collect());
-    for (label, volume) in volumes
-        .iter()
-        .filter(|(_, it)| it.id != polyfs_schema::ids::VolumeId::DEFAULT)
-    {
-        paths.label_root(volume.root, label);
+    scratch: &Scratch,
+) -> Result<PathIndex, KvError> {
+    let mut roots = Paths::new(volumes.iter().map(|(_, volume)| volume.root).collect());
+    for (label, volume) in volumes.iter().filter(|(_, it)| it.id != VolumeId::DEFAULT) {
+        roots.label_root(volume.root, label);
     }
-    for Draft { region, state } in meta.iter() {
-        for (key, value) in all(state, Kind::Inode, region.places)? {
-            inodes.insert(ino_in(&key)?, decode::<Inode>(&value)?);
-        }
-        for (key, value) in all(state, Kind::Entry, region.places)? {
-            let (dir, entry) = (ino_in(&key)?, decode::<Entry>(&value)?);
-            paths.insert(dir, &entry);
-            entries.push((dir, key, entry));
-        }
-    }
-    inodes.retain(|_, inode| inode.nlink > 0);
-    let names = SortedMap::new();
     let mut tree = Tree {
         meta,
         repairs,
         salt,
-        inodes,
-        names,
-        paths,
+        scratch,
+        names: SpillMap::new(scratch),
+        occupied: SpillMap::new(scratch),
+        last_occupied: None,
+        paths: PathIndex::new(roots, scratch),
     };
-    tree.remove_dangling(entries)?;
+    tree.name_directories()?;
+    tree.remove_dangling()?;
     tree.break_cycles()?;
+    let mut unnamed = tree.unnamed()?;
     for (_, volume) in volumes {
-        if !tree.inodes.contains_key(&volume.root) {
+        if tree.inode(volume.root)?.is_none() {
             tree.make_directory(volume, volume.root, 0o755)?;
         }
-        tree.adopt_unnamed(volume)?;
+        tree.adopt(volume, unnamed.remove(&volume.id).unwrap_or_default())?;
     }
-    tree.recount()?;
-    for (ino, inode) in &tree.inodes {
-        let is_cut = gaps
-            .iter()
-            .any(|gap| gap.overlap(ino.bucket().places()).is_some());
-        if is_directory(inode) && is_cut && inode.salt != salt {
-            tree.repairs.incomplete.push(tree.paths.of(*ino));
-        }
-    }
+    let directories = tree.list_directories(gaps)?;
+    tree.recount(&directories)?;
     Ok(tree.paths)
 }
 
@@ -91,62 +108,131 @@ fn is_directory(inode: &Inode) -> bool {
     inode.kind == FileKind::Directory
 }
 
+/// The key of an inode in a [`SpillMap`].
+const fn id(ino: Ino) -> [u8; 8] {
+    ino.0.to_be_bytes()
+}
+
+fn from_id(id: &[u8]) -> Ino {
+    Ino(u64::from_be_bytes(
+        id.try_into().expect("an inode number has eight bytes"),
+    ))
+}
+
 impl Tree<'_, '_> {
+    /// An inode, unless it is lost or deleted.
+    fn inode(&mut self, ino: Ino) -> Result<Option<Inode>, KvError> {
+        let Ok(home) = at(self.meta, ino.place()) else {
+            return Ok(None);
+        };
+        Ok(inode::get(&home.state, ino)?.filter(|it| it.nlink > 0))
+    }
+
+    /// The key of an entry that names an inode.
+    fn name(&self, ino: Ino) -> Result<Option<Vec<u8>>, KvError> {
+        Ok(self.names.get(&id(ino))?.filter(|key| !key.is_empty()))
+    }
+
     fn delete(&mut self, key: &[u8]) -> Result<(), KvError> {
         let place = polyfs_schema::key::place_of(key).expect("an entry has a place");
         at(self.meta, place)?.state.delete(key)
     }
 
-    fn remove_dangling(&mut self, mut entries: Vec<(Ino, Vec<u8>, Entry)>) -> Result<(), KvError> {
-        // Half of a rename leaves a directory with two names. The one that its inode agrees with comes first, and stays.
-        entries.sort_by_cached_key(|(dir, _, entry)| {
-            self.inodes
-                .get(&entry.child)
-                .is_none_or(|child| child.parent != *dir)
-        });
-        for (dir, key, entry) in entries {
-            let is_second =
-                entry.kind == FileKind::Directory && self.names.contains_key(&entry.child);
-            let has_child = self
-                .inodes
-                .get(&entry.child)
-                .is_some_and(|it| it.kind == entry.kind);
-            if has_child && !is_second && self.inodes.get(&dir).is_some_and(is_directory) {
-                self.paths.insert(dir, &entry);
-                self.names.insert(entry.child, (dir, key));
-            } else {
-                self.repairs
-                    .removed
-                    .push(self.paths.of_entry(dir, &entry.name));
-                self.delete(&key)?;
+    /// The path of a removed entry may lead through directories that are lost, or not visited yet.
+    fn name_directories(&mut self) -> Result<(), KvError> {
+        let mut entries = Records::of(Kind::Entry);
+        while let Some((key, value)) = entries.next(self.meta)? {
+            let entry: Entry = decode(&value)?;
+            if entry.kind == FileKind::Directory {
+                self.paths.insert(ino_in(&key)?, &entry)?;
             }
         }
         Ok(())
     }
 
-    fn break_cycles(&mut self) -> Result<(), KvError> {
-        let mut visited = SortedSet::new();
-        let directories: SortedSet<Ino> = self.names.values().map(|(dir, _)| *dir).collect();
-        for mut dir in directories {
-            let mut walk = Vec::new();
-            while let Some((parent, _)) = self.names.get(&dir).filter(|_| visited.insert(dir)) {
-                walk.push(dir);
-                dir = *parent;
-            }
-            if walk.contains(&dir)
-                && let Some((_, key)) = self.names.remove(&dir)
-            {
-                self.delete(&key)?;
+    fn remove_dangling(&mut self) -> Result<(), KvError> {
+        // Half of a rename leaves a directory with two names. The one that its inode agrees with comes first, and stays.
+        let (mut entries, mut later) = (Records::of(Kind::Entry), SpillMap::new(self.scratch));
+        while let Some((key, value)) = entries.next(self.meta)? {
+            let (dir, entry) = (ino_in(&key)?, decode::<Entry>(&value)?);
+            match self.inode(entry.child)?.filter(|it| it.parent == dir) {
+                Some(child) => self.keep_or_remove(&key, &entry, Some(child.kind))?,
+                None => later.insert(&key, &value)?,
             }
         }
+        self.paths.compact()?;
+        for pair in later.starting_at(&[])? {
+            let (key, value) = pair?;
+            let entry: Entry = decode(&value)?;
+            let child = self.inode(entry.child)?;
+            self.keep_or_remove(&key, &entry, child.map(|it| it.kind))?;
+        }
+        self.names.compact()
+    }
+
+    fn keep_or_remove(
+        &mut self,
+        key: &[u8],
+        entry: &Entry,
+        child: Option<FileKind>,
+    ) -> Result<(), KvError> {
+        let dir = ino_in(key)?;
+        let is_second = entry.kind == FileKind::Directory && self.name(entry.child)?.is_some();
+        let has_directory =
+            self.last_occupied == Some(dir) || self.inode(dir)?.as_ref().is_some_and(is_directory);
+        if child == Some(entry.kind) && !is_second && has_directory {
+            if self.last_occupied.replace(dir) != Some(dir) {
+                self.occupied.insert(&id(dir), &[])?;
+            }
+            self.paths.insert(dir, entry)?;
+            return self.names.insert(&id(entry.child), key);
+        }
+        if !self.paths.contains(entry.child)? {
+            self.paths.insert(dir, entry)?;
+        }
+        let path = self.paths.of_entry(dir, &entry.name)?;
+        self.repairs.removed.push(path);
+        self.delete(key)
+    }
+
+    fn break_cycles(&mut self) -> Result<(), KvError> {
+        let (mut visited, mut closing) = (SpillMap::new(self.scratch), Vec::new());
+        for pair in self.occupied.starting_at(&[])? {
+            let (mut dir, mut walk) = (from_id(&pair?.0), Vec::new());
+            while let Some(key) = self.name(dir)? {
+                if visited.contains(&id(dir))? {
+                    closing.extend(walk.contains(&dir).then_some((dir, key)));
+                    break;
+                }
+                visited.insert(&id(dir), &[])?;
+                walk.push(dir);
+                dir = ino_in(&key)?;
+            }
+        }
+        for (dir, key) in closing {
+            self.names.insert(&id(dir), &[])?;
+            self.delete(&key)?;
+        }
         Ok(())
+    }
+
+    /// The inodes without a name, roots included.
+    fn unnamed(&self) -> Result<SortedMap<VolumeId, Vec<Ino>>, KvError> {
+        let mut unnamed = SortedMap::<VolumeId, Vec<Ino>>::new();
+        let mut inodes = Records::of(Kind::Inode);
+        while let Some((key, value)) = inodes.next(self.meta)? {
+            let (ino, inode) = (ino_in(&key)?, decode::<Inode>(&value)?);
+            if inode.nlink > 0 && self.name(ino)?.is_none() {
+                unnamed.entry(inode.volume).or_default().push(ino);
+            }
+        }
+        Ok(unnamed)
     }
 
     /// Creates the root of a volume, or a directory in it with the root's owner.
     fn make_directory(&mut self, volume: &Volume, ino: Ino, mode: u16) -> Result<(), KvError> {
         let (uid, gid) = self
-            .inodes
-            .get(&volume.root)
+            .inode(volume.root)?
             .map_or((0, 0), |root| (root.uid, root.gid));
         let new = NewInode {
             kind: FileKind::Directory,
@@ -165,13 +251,13 @@ impl Tree<'_, '_> {
             self.repairs.last_change,
         )?;
         inode::put(state, ino, &made)?;
-        self.inodes.insert(ino, made);
         inode::claim_number(state, ino)
     }
 
     /// Names `child` in `dir`, with a numeric suffix if the name is taken.
     fn link(&mut self, dir: Ino, wanted: &str, child: Ino) -> Result<(), KvError> {
-        let (salt, kind) = (self.inodes[&dir].salt, self.inodes[&child].kind);
+        let salt = inode::expect(&at(self.meta, dir.place())?.state, dir)?.salt;
+        let kind = inode::expect(&at(self.meta, child.place())?.state, child)?.kind;
         let mut entry = Entry {
             name: String::from(wanted).into_bytes(),
             child,
@@ -186,15 +272,11 @@ impl Tree<'_, '_> {
             }
             entry.name = format!("{wanted}.{suffix}").into_bytes();
         }
-        self.paths.insert(dir, &entry);
-        Ok(())
+        self.paths.insert(dir, &entry)
     }
 
-    fn adopt_unnamed(&mut self, volume: &Volume) -> Result<(), KvError> {
-        let unnamed = self.inodes.iter().filter(|(ino, inode)| {
-            inode.volume == volume.id && **ino != volume.root && !self.names.contains_key(ino)
-        });
-        let unnamed: Vec<Ino> = unnamed.map(|(ino, _)| *ino).collect();
+    fn adopt(&mut self, volume: &Volume, mut unnamed: Vec<Ino>) -> Result<(), KvError> {
+        unnamed.retain(|ino| *ino != volume.root);
         if unnamed.is_empty() {
             return Ok(());
         }
@@ -207,78 +289,109 @@ impl Tree<'_, '_> {
         self.link(volume.root, "lost+found", home)?;
         for ino in unnamed {
             self.link(home, &format!("#{}", ino.0), ino)?;
-            self.repairs.adopted.push(self.paths.of(ino));
+            self.repairs.adopted.push(self.paths.of(ino)?);
         }
         Ok(())
     }
 
-    fn recount(&mut self) -> Result<(), KvError> {
-        // The fragment beside a directory's inode has the default ACL that programs see.
-        let mut acls = SortedMap::new();
-        for (dir, _) in self.inodes.iter().filter(|(_, inode)| is_directory(inode)) {
-            let home = at(self.meta, dir.place())?;
-            let fragment = entry::fragment(&home.state, home.region.places, *dir)?;
-            acls.extend(fragment.and_then(|it| Some((*dir, it.default_acl?))));
+    /// Returns the records of all live directories, and reports those that overlap a gap.
+    fn list_directories(&mut self, gaps: &[Places]) -> Result<SpillMap, KvError> {
+        let (mut inodes, mut found) = (Records::of(Kind::Inode), SpillMap::new(self.scratch));
+        while let Some((key, value)) = inodes.next(self.meta)? {
+            let (ino, inode) = (ino_in(&key)?, decode::<Inode>(&value)?);
+            if inode.nlink == 0 || !is_directory(&inode) {
+                continue;
+            }
+            found.insert(&id(ino), &value)?;
+            let overlaps = |gap: &Places| gap.overlap(ino.bucket().places()).is_some();
+            if inode.salt != self.salt && gaps.iter().any(overlaps) {
+                self.repairs.incomplete.push(self.paths.of(ino)?);
+            }
         }
-        let (mut links, mut parents) = (SortedMap::<Ino, u32>::new(), SortedMap::new());
-        for draft in self.meta.iter_mut() {
-            let mut counts = SortedMap::new();
-            for (key, value) in all(&draft.state, Kind::Entry, draft.region.places)? {
+        found.compact()?;
+        Ok(found)
+    }
+
+    fn recount(&mut self, directories: &SpillMap) -> Result<(), KvError> {
+        // In `links` and `counts`, each key that starts with an inode counts once for it.
+        let (mut links, mut parents) = (SpillMap::new(self.scratch), SpillMap::new(self.scratch));
+        for index in 0..self.meta.len() {
+            let (draft, mut counts) = (&self.meta[index], SpillMap::new(self.scratch));
+            let mut scan = Scan::new(Kind::Entry, draft.region.places);
+            while let Some((key, value)) = scan.next(&draft.state)? {
                 let (dir, entry) = (ino_in(&key)?, decode::<Entry>(&value)?);
-                *counts.entry(dir).or_default() += 1;
+                let under = |ino: Ino| [&id(ino)[..], &key[..]].concat();
+                counts.insert(&under(dir), &[])?;
                 if entry.kind == FileKind::Directory {
-                    parents.insert(entry.child, dir);
-                    *links.entry(dir).or_default() += 1;
+                    parents.insert(&id(entry.child), &id(dir))?;
+                    links.insert(&under(dir), &[])?;
                 } else {
-                    *links.entry(entry.child).or_default() += 1;
+                    links.insert(&under(entry.child), &[])?;
                 }
             }
-            recount_fragments(draft, &self.inodes, &counts, &acls)?;
+            counts.compact()?;
+            self.recount_fragments(index, directories, &counts)?;
         }
-        for (ino, inode) in &mut self.inodes {
-            let nlink = links.get(ino).copied().unwrap_or(0) + 2 * u32::from(is_directory(inode));
-            let parent = parents.get(ino).copied().unwrap_or(inode.parent);
-            if (inode.nlink, inode.parent) != (nlink, parent) {
+        links.compact()?;
+        parents.compact()?;
+        let mut inodes = Records::of(Kind::Inode);
+        while let Some((key, value)) = inodes.next(self.meta)? {
+            let (ino, mut inode) = (ino_in(&key)?, decode::<Inode>(&value)?);
+            let (mut count, mut parent) = (links.count(&id(ino))?, inode.parent);
+            if is_directory(&inode) {
+                count += 2;
+                parent = parents.get(&id(ino))?.map_or(parent, |it| from_id(&it));
+            }
+            let nlink = u32::try_from(count).unwrap_or(u32::MAX);
+            if inode.nlink > 0 && (inode.nlink, inode.parent) != (nlink, parent) {
                 (inode.nlink, inode.parent) = (nlink, parent);
-                inode::put(&mut at(self.meta, ino.place())?.state, *ino, inode)?;
+                inode::put(&mut at(self.meta, ino.place())?.state, ino, &inode)?;
             }
         }
         Ok(())
     }
-}
 
-/// A region has one fragment for each live directory whose bucket it overlaps, and no other.
-fn recount_fragments(
-    draft: &mut Draft<'_>,
-    inodes: &SortedMap<Ino, Inode>,
-    counts: &SortedMap<Ino, u64>,
-    acls: &SortedMap<Ino, Bytes>,
-) -> Result<(), KvError> {
-    let (state, places) = (&mut draft.state, draft.region.places);
-    for (key, _) in all(state, Kind::Fragment, places)? {
-        if !inodes.get(&ino_in(&key)?).is_some_and(is_directory) {
-            state.delete(&key)?;
+    /// A region has one fragment for each live directory whose bucket it overlaps, and no other.
+    fn recount_fragments(
+        &mut self,
+        index: usize,
+        directories: &SpillMap,
+        counts: &SpillMap,
+    ) -> Result<(), KvError> {
+        let places = self.meta[index].region.places;
+        let state = &mut self.meta[index].state;
+        let mut scan = Scan::new(Kind::Fragment, places);
+        while let Some((key, _)) = scan.next(state)? {
+            if !directories.contains(&id(ino_in(&key)?))? {
+                state.delete(&key)?;
+            }
         }
-    }
-    let first = Ino::new(Place::new(Place(places.start).bucket(), 0), 0);
-    let near = inodes
-        .range(first..)
-        .take_while(|(ino, _)| ino.bucket().places().start < places.end);
-    for (dir, inode) in near.filter(|(_, inode)| is_directory(inode)) {
-        let entries = counts.get(dir).copied().unwrap_or(0);
-        let stored = entry::fragment(state, places, *dir)?;
-        let default_acl = acls.get(dir).cloned();
-        if stored
-            .as_ref()
-            .is_none_or(|it| it.entries != entries || it.default_acl != default_acl)
-        {
-            let fragment = Fragment {
-                entries,
-                default_acl,
-                ..stored.unwrap_or_else(|| Fragment::of(inode))
-            };
-            entry::put_fragment(state, places, *dir, &fragment)?;
+        let first = Ino::new(Place::new(Place(places.start).bucket(), 0), 0);
+        for pair in directories.starting_at(&id(first))? {
+            let (key, value) = pair?;
+            let (dir, inode) = (from_id(&key), decode::<Inode>(&value)?);
+            if dir.bucket().places().start >= places.end {
+                break;
+            }
+            // The fragment beside a directory's inode has the default ACL that programs see.
+            let home = at(self.meta, dir.place())?;
+            let beside = entry::fragment(&home.state, home.region.places, dir)?;
+            let (entries, default_acl) =
+                (counts.count(&key)?, beside.and_then(|it| it.default_acl));
+            let state = &mut self.meta[index].state;
+            let stored = entry::fragment(state, places, dir)?;
+            if stored
+                .as_ref()
+                .is_none_or(|it| it.entries != entries || it.default_acl != default_acl)
+            {
+                let fragment = Fragment {
+                    entries,
+                    default_acl,
+                    ..stored.unwrap_or_else(|| Fragment::of(&inode))
+                };
+                entry::put_fragment(state, places, dir, &fragment)?;
+            }
         }
+        Ok(())
     }
-    Ok(())
 }

@@ -40,19 +40,22 @@ impl KvRead for Patch<'_> {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>, KvError> {
-        if from >= to {
-            return Ok(Vec::new());
+        let (mut found, mut from) = (Vec::new(), from.to_vec());
+        while found.len() < limit && from.as_slice() < to {
+            let wanted = limit - found.len();
+            let mut pairs = self.base.scan(&from, to, wanted)?;
+            let last = pairs.get(wanted - 1);
+            let end = last.map_or_else(|| to.to_vec(), |(key, _)| [&key[..], &[0]].concat());
+            pairs.retain(|(key, _)| !self.edits.contains_key(key));
+            let edits = self.edits.range(from..end.clone());
+            let puts = edits.filter_map(|(key, value)| Some((key.clone(), value.clone()?)));
+            pairs.extend(puts.take(wanted));
+            pairs.compact_sort();
+            pairs.truncate(wanted);
+            found.extend(pairs);
+            from = end;
         }
-        let edits = self.edits.range(from.to_vec()..to.to_vec());
-        // Each edit hides at most one record of the base.
-        let mut pairs = self
-            .base
-            .scan(from, to, limit.saturating_add(edits.clone().count()))?;
-        pairs.retain(|(key, _)| !self.edits.contains_key(key));
-        pairs.extend(edits.filter_map(|(key, value)| Some((key.clone(), value.clone()?))));
-        pairs.compact_sort();
-        pairs.truncate(limit);
-        Ok(pairs)
+        Ok(found)
     }
 
     fn read_chunk(

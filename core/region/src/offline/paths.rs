@@ -5,9 +5,12 @@ use alloc::vec::Vec;
 
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::attr::{FileKind, Name};
+use polyfs_schema::codec;
+use polyfs_schema::kv::KvError;
 use polyfs_schema::place::Ino;
 
 use crate::entry::Entry;
+use crate::spill::{Scratch, SpillMap};
 
 /// One name for each directory, and for each inode of interest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,7 +52,7 @@ impl Paths {
         is_wanted.then_some(entry.child)
     }
 
-    pub(super) fn insert(&mut self, dir: Ino, entry: &Entry) {
+    fn insert(&mut self, dir: Ino, entry: &Entry) {
         self.names.insert(entry.child, (dir, entry.name.clone()));
     }
 
@@ -60,10 +63,6 @@ impl Paths {
             root if root.is_empty() || self.labels.contains_key(&ino) => [&root[..], b"/"].concat(),
             path => path,
         }
-    }
-
-    pub(super) fn of_entry(&self, dir: Ino, name: &[u8]) -> Vec<u8> {
-        [&self.prefix(dir)[..], b"/", name].concat()
     }
 
     fn prefix(&self, mut ino: Ino) -> Vec<u8> {
@@ -79,5 +78,67 @@ impl Paths {
         });
         parts.reverse();
         parts.join(&b'/')
+    }
+}
+
+/// One name for any number of inodes, in temporary files. Every method that returns a `Result` fails if such a file does.
+pub struct PathIndex {
+    /// The roots, and the ancestors of the inodes that were looked up.
+    loaded: Paths,
+    names: SpillMap,
+}
+
+impl PathIndex {
+    /// Paths start at the roots that `roots` has.
+    #[must_use]
+    pub fn new(roots: Paths, scratch: &Scratch) -> Self {
+        Self {
+            loaded: roots,
+            names: SpillMap::new(scratch),
+        }
+    }
+
+    /// Sets the name of an entry's child.
+    pub fn insert(&mut self, dir: Ino, entry: &Entry) -> Result<(), KvError> {
+        let value = codec::encode(&(dir, &entry.name));
+        self.names.insert(&entry.child.0.to_be_bytes(), &value)
+    }
+
+    /// The paths of these inodes.
+    pub fn into_paths(mut self, inodes: &[Ino]) -> Result<Paths, KvError> {
+        self.compact()?;
+        inodes.iter().try_for_each(|ino| self.load(*ino))?;
+        Ok(self.loaded)
+    }
+
+    pub(super) fn compact(&mut self) -> Result<(), KvError> {
+        self.names.compact()
+    }
+
+    pub(super) fn contains(&self, ino: Ino) -> Result<bool, KvError> {
+        self.names.contains(&ino.0.to_be_bytes())
+    }
+
+    pub(super) fn of(&mut self, ino: Ino) -> Result<Vec<u8>, KvError> {
+        self.loaded.names.clear();
+        self.load(ino)?;
+        Ok(self.loaded.of(ino))
+    }
+
+    pub(super) fn of_entry(&mut self, dir: Ino, name: &[u8]) -> Result<Vec<u8>, KvError> {
+        self.loaded.names.clear();
+        self.load(dir)?;
+        Ok([&self.loaded.prefix(dir)[..], b"/", name].concat())
+    }
+
+    fn load(&mut self, mut ino: Ino) -> Result<(), KvError> {
+        while !self.loaded.names.contains_key(&ino)
+            && let Some(value) = self.names.get(&ino.0.to_be_bytes())?
+        {
+            let (dir, name): (Ino, Name) = codec::decode("name", &value)?;
+            self.loaded.names.insert(ino, (dir, name));
+            ino = dir;
+        }
+        Ok(())
     }
 }

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use polyfs_schema::command::Descriptor;
 use polyfs_schema::ids::{Fence, VolumeId};
 use polyfs_schema::key::{self, Kind};
-use polyfs_schema::kv::{Kv as _, KvError, KvRead as _};
+use polyfs_schema::kv::{Kv as _, KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::master_state::Volume;
 use polyfs_schema::place::{Ino, Place, Places, Salt};
@@ -22,7 +22,8 @@ use polyfs_schema::snapshot::{RegionEra, VolumeEra};
 use polyfs_schema::time::Timestamp;
 
 use super::missed_writes::{self, DataSurvivor};
-use super::{Edits, Extract, Patch, all, chunk_in, content, decode, missed_clears, namespace};
+use super::{Edits, Extract, Patch, Scan, chunk_in, content, decode, missed_clears, namespace};
+use crate::spill::Scratch;
 use crate::{
     bootstrap, data, entry, era, fences, garbage, inode, lost, old, open_tail, record, runs,
     session, tail_clears,
@@ -41,6 +42,12 @@ impl<'a> Draft<'a> {
     /// Starts from a replica that covers at least the region's places, or from an empty extract.
     #[must_use]
     pub fn new(region: Descriptor, source: &'a Extract) -> Self {
+        Self::over(region, source)
+    }
+
+    /// As [`Self::new`], for an extract that is not in memory.
+    #[must_use]
+    pub fn over(region: Descriptor, source: &'a dyn KvRead) -> Self {
         let state = Patch::new(source);
         Self { region, state }
     }
@@ -183,6 +190,20 @@ pub fn repair_with(
     context: &RepairContext,
     seed: u64,
 ) -> Result<(Repairs, Warnings), KvError> {
+    repair_spilling(drafts, volumes, context, seed, &Scratch::in_memory())
+}
+
+/// As [`repair_with`]. Memory holds only the edits and the reported paths.
+///
+/// # Errors
+/// If the state or a temporary file cannot be accessed, or the state is corrupt.
+pub fn repair_spilling(
+    drafts: &mut [Draft<'_>],
+    volumes: &[(String, Volume)],
+    context: &RepairContext,
+    seed: u64,
+    scratch: &Scratch,
+) -> Result<(Repairs, Warnings), KvError> {
     let (mut repairs, mut decided, mut gaps) = (Repairs::default(), BTreeMap::new(), Vec::new());
     for Draft { region, state } in drafts.iter() {
         decided.extend(super::decisions(state, region.places)?);
@@ -226,17 +247,19 @@ pub fn repair_with(
     recover_tails(meta, data)?;
     content::adopt_newer_chunks(meta, data)?;
     let damaged = content::replace_missing_chunks(meta, data, context)?;
-    let paths = namespace::repair(meta, volumes, &gaps, Salt(seed), &mut repairs)?;
+    let mut paths = namespace::repair(meta, volumes, &gaps, Salt(seed), &mut repairs, scratch)?;
     for (draft, earlier) in meta.iter_mut().zip(earlier) {
         if !planted!("recovery_alters_snapshots") {
             draft.preserve_since(earlier)?;
         }
     }
-    let paths_of = |files: BTreeSet<Ino>| files.into_iter().map(|ino| paths.of(ino));
-    repairs.incomplete.extend(paths_of(damaged.incomplete));
+    let mut paths_of = |files: BTreeSet<Ino>| -> Result<Vec<_>, KvError> {
+        files.into_iter().map(|ino| paths.of(ino)).collect()
+    };
+    repairs.incomplete.extend(paths_of(damaged.incomplete)?);
     let warnings = Warnings {
-        salvageable: paths_of(damaged.salvageable).collect(),
-        outdated: paths_of(outdated).collect(),
+        salvageable: paths_of(damaged.salvageable)?,
+        outdated: paths_of(outdated)?,
     };
     Ok((repairs, warnings))
 }
@@ -272,7 +295,8 @@ fn recover_tails(meta: &mut [Draft<'_>], data: &mut [Draft<'_>]) -> Result<(), K
 fn free_unreferenced_chunks(meta: &mut [Draft<'_>], data: &[Draft<'_>]) -> Result<u64, KvError> {
     let mut freed = 0;
     for Draft { region, state } in data {
-        for (key, value) in all(state, Kind::Chunk, region.places)? {
+        let mut scan = Scan::new(Kind::Chunk, region.places);
+        while let Some((key, value)) = scan.next(state)? {
             let chunk = chunk_in(&key)?;
             let home = &mut at(meta, chunk.ino.place())?.state;
             let run = Run {
@@ -295,7 +319,8 @@ fn retire_chunk_names(meta: &mut [Draft<'_>], data: &[Draft<'_>]) -> Result<(), 
     let mut fence = Fence(0);
     for Draft { region, state } in data {
         for kind in [Kind::Chunk, Kind::Tombstone, Kind::OldChunk, Kind::Block] {
-            for (key, value) in all(state, kind, region.places)? {
+            let mut scan = Scan::new(kind, region.places);
+            while let Some((key, value)) = scan.next(state)? {
                 let chunk = chunk_in(&key)?;
                 // No file has issued the name of a placeholder, nor the fence that guards it.
                 let change = match lost::is_placeholder(&chunk) {

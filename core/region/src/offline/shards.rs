@@ -6,7 +6,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use polyfs_collections::SortedMap;
-use polyfs_schema::erasure::{Block, Layout, SealCounters, Shard, ShardId};
+use polyfs_schema::erasure::{Block, ContentHash, Layout, SealCounters, Shard, ShardId};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead as _};
@@ -14,13 +14,13 @@ use polyfs_schema::planted;
 use polyfs_schema::recovery::HeldShards;
 use polyfs_schema::request::ChunkName;
 
-use super::{Draft, ResealedLayouts, all, decode, is_resealed_shard};
+use super::{Draft, ResealedLayouts, Scan, ShardList, decode, is_resealed_shard};
 use crate::record;
 
 /// The surviving shards, and the blocks that they cannot restore.
 #[derive(Default)]
 pub struct SurvivingShards {
-    /// By owner and index.
+    /// By owner and index. With a [`ShardList`], only those of the current block.
     listed: SortedMap<(ChunkName, u8), Vec<Shard>>,
     /// The listed shard with the highest attempt.
     newest: Option<Shard>,
@@ -49,21 +49,32 @@ impl SurvivingShards {
                 shards.unlisted.insert(node);
             }
             for &(id, hash) in held.get(&node).into_iter().flatten() {
-                let shard = Shard {
-                    node,
-                    attempt: id.attempt,
-                    hash,
-                };
-                shards
-                    .listed
-                    .entry((id.chunk, id.index))
-                    .or_default()
-                    .push(shard);
+                shards.list(node, id, hash);
             }
         }
         let listed = shards.listed.values().flatten();
         shards.newest = listed.max_by_key(|it| it.attempt).copied();
         shards
+    }
+
+    /// As [`Self::new`], for [`Self::reconcile_with`].
+    pub fn of_list(survivors: impl Iterator<Item = NodeId>, held: &ShardList) -> Self {
+        Self {
+            unlisted: survivors
+                .filter(|it| !held.counts().contains_key(it))
+                .collect(),
+            newest: held.newest,
+            ..Self::default()
+        }
+    }
+
+    fn list(&mut self, node: NodeId, id: ShardId, hash: ContentHash) {
+        let copies = self.listed.entry((id.chunk, id.index)).or_default();
+        copies.push(Shard {
+            node,
+            attempt: id.attempt,
+            hash,
+        });
     }
 
     /// Adds the layouts that were derived from the content of all survivors' shards.
@@ -94,6 +105,19 @@ impl SurvivingShards {
     /// # Errors
     /// If the state cannot be accessed or is corrupt.
     pub fn reconcile(&mut self, draft: &mut Draft<'_>, is_rebuilt: bool) -> Result<(), KvError> {
+        self.reconcile_with(draft, is_rebuilt, None)
+    }
+
+    /// As [`Self::reconcile`]. It looks up each block's shards in `held`, if that is given.
+    ///
+    /// # Errors
+    /// If the state cannot be accessed or is corrupt.
+    pub fn reconcile_with(
+        &mut self,
+        draft: &mut Draft<'_>,
+        is_rebuilt: bool,
+        held: Option<&ShardList>,
+    ) -> Result<(), KvError> {
         // The time no longer keeps attempts unique once a wrong clock has put the counter ahead of it.
         if is_rebuilt
             && let Some(newest) = self.newest
@@ -101,13 +125,21 @@ impl SurvivingShards {
         {
             retire_attempts(draft, &[newest])?;
         }
-        for (key, value) in all(&draft.state, Kind::Block, draft.region.places)? {
+        let mut scan = Scan::new(Kind::Block, draft.region.places);
+        while let Some((key, value)) = scan.next(&draft.state)? {
             self.has_blocks = true;
             let mut block: Block = decode(&value)?;
             let (Some(chunk), Some(mut layout)) = (key::chunk_name(&key), block.layout.clone())
             else {
                 continue;
             };
+            if let Some(held) = held {
+                self.listed.clear();
+                for shard in held.of(Some(chunk))? {
+                    let (node, id, hash) = shard?;
+                    self.list(node, id, hash);
+                }
+            }
             if is_rebuilt && !planted!("recovery_ignores_moved_shards") {
                 self.relink(chunk, &mut layout);
             }
@@ -220,7 +252,7 @@ mod tests {
     use crate::offline::Extract;
     use crate::sealed;
     use polyfs_schema::command::Descriptor;
-    use polyfs_schema::erasure::{AttemptId, ContentHash};
+    use polyfs_schema::erasure::AttemptId;
     use polyfs_schema::ids::Epoch;
     use polyfs_schema::place::{Ino, Places};
     use polyfs_schema::request::Space;

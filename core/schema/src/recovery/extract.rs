@@ -13,32 +13,48 @@ use crate::kv::{KvError, KvRead, Pair};
 /// Records per scan.
 const PAGE: usize = 256;
 
+/// Receives keys and their values.
+pub type RecordSink<'a> = dyn FnMut(Vec<u8>, Vec<u8>) -> Result<(), KvError> + 'a;
+
 impl Extract {
     /// Reads the extract of a region.
     ///
     /// # Errors
     /// As [`KvError`].
     pub fn of(state: &dyn KvRead) -> Result<Self, KvError> {
+        let mut pairs = Vec::new();
+        Self::visit(state, &mut |key, value| {
+            pairs.push((key, value));
+            Ok(())
+        })?;
+        Ok(Self(pairs))
+    }
+
+    /// Passes the records of a region's extract to `sink`, in order.
+    ///
+    /// # Errors
+    /// As [`KvError`].
+    pub fn visit(state: &dyn KvRead, sink: &mut RecordSink<'_>) -> Result<(), KvError> {
         let saved = saved_by_repair(state)?;
-        let (mut from, mut pairs) = (key::descriptor(), Vec::new());
+        let mut from = key::descriptor();
         loop {
             let page = state.scan(&from, &[u8::MAX], PAGE)?;
             let Some((last, _)) = page.last() else {
-                return Ok(Self(pairs));
+                return Ok(());
             };
             from = [&last[..], &[0]].concat();
             for (key, value) in page {
                 let is = |kind: Kind| key.first() == Some(&(kind as u8));
                 let is_content = is(Kind::Xattr) || is(Kind::Inline);
                 if is_content && key::number(&key, 0).is_some_and(|ino| saved.contains(&ino)) {
-                    pairs.push((key, value));
+                    sink(key, value)?;
                 } else if is(Kind::Xattr)
                     || is_old_of(&key, Kind::Xattr)
                     || is_old_of(&key, Kind::Inline)
                 {
-                    pairs.push((key, Vec::new()));
+                    sink(key, Vec::new())?;
                 } else if !is(Kind::Inline) && !is(Kind::Slot) && !is(Kind::Change) {
-                    pairs.push((key, value));
+                    sink(key, value)?;
                 }
             }
         }

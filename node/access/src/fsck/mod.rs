@@ -10,7 +10,10 @@
 //! transaction involves it, the records were all true at one moment: each change of an inode raises its change number,
 //! and each change of a directory's entries updates its fragment's times. A chunk is checked against a map that was
 //! read *after* the chunk (P9).
+//!
+//! Everything that grows with the cluster is in temporary files. Memory holds the suspects and the findings.
 
+mod chunks;
 mod reader;
 mod shards;
 mod snapshots;
@@ -21,19 +24,23 @@ use std::time::Duration;
 
 use polyfs_collections::SortedMap;
 use polyfs_net::runtime::Runtime;
-use polyfs_region::audit::{self, Census, Finding};
+use polyfs_region::audit::{Census, Finding, SpilledAudit};
 use polyfs_region::lost;
-use polyfs_region::offline::Paths;
+use polyfs_region::offline::{PathIndex, Paths};
+pub use polyfs_region::spill::Scratch;
+use polyfs_region::spill::SpillMap;
 use polyfs_schema::attr::FileKind;
-use polyfs_schema::key::Kind;
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::KvError;
 use polyfs_schema::master_rpc::RegionLine;
 use polyfs_schema::place::{Ino, Place};
+use polyfs_schema::records::Entry;
 use polyfs_schema::request::{ChunkName, ChunkState, Space};
-use polyfs_schema::snapshot::VolumeEra;
-use polyfs_schema::volume::Origin;
+use polyfs_schema::stored::Stored as _;
 use thiserror::Error;
 
 use crate::Access;
+use chunks::{Borrowed, Written};
 use reader::{Reader, Record};
 
 /// The most times that a suspect inode is read again.
@@ -60,6 +67,34 @@ pub enum FsckError {
     /// A node sent an unexpected response, probably because it runs another version.
     #[error("unexpected response from a node, possibly of another version: {0}")]
     Unexpected(String),
+}
+
+/// Why an audit with temporary files failed.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum AuditError {
+    /// The cluster cannot be read.
+    #[error(transparent)]
+    Cluster(#[from] FsckError),
+    /// A temporary file has failed.
+    #[error("{0}")]
+    Scratch(String),
+}
+
+impl From<KvError> for AuditError {
+    fn from((KvError::Corrupt(why) | KvError::Failed(why)): KvError) -> Self {
+        Self::Scratch(why)
+    }
+}
+
+impl AuditError {
+    /// The error of an audit that used no files.
+    fn in_memory(self) -> FsckError {
+        match self {
+            Self::Cluster(error) => error,
+            Self::Scratch(why) => FsckError::Unexpected(why),
+        }
+    }
 }
 
 /// The progress of an audit.
@@ -98,7 +133,8 @@ pub async fn run<R: Runtime>(
     access: Access<R>,
     on_progress: &(dyn Fn(Progress) + Sync),
 ) -> Result<Report, FsckError> {
-    Auditor::new(access, on_progress, false).await?.run().await
+    let mut auditor = Auditor::new(access, Scratch::in_memory(), on_progress, false).await?;
+    auditor.run().await.map_err(AuditError::in_memory)
 }
 
 /// Finds the shards that are missing, or that their holders know to be damaged. It reads no file data.
@@ -130,10 +166,37 @@ pub async fn run_available<R: Runtime>(
     access: Access<R>,
     on_progress: &(dyn Fn(Progress) + Sync),
 ) -> Result<(Report, Coverage), FsckError> {
-    let mut auditor = Auditor::new(access, on_progress, true).await?;
+    let audit = run_spilling(access, Scratch::in_memory(), on_progress);
+    audit.await.map_err(AuditError::in_memory)
+}
+
+/// As [`run_available`], in bounded memory.
+///
+/// # Errors
+/// When the master is unavailable, or a temporary file fails.
+pub async fn run_spilling<R: Runtime>(
+    access: Access<R>,
+    scratch: Scratch,
+    on_progress: &(dyn Fn(Progress) + Sync),
+) -> Result<(Report, Coverage), AuditError> {
+    let mut auditor = Auditor::new(access, scratch, on_progress, true).await?;
     let report = auditor.run().await?;
     let coverage = auditor.coverage(&report).await?;
     Ok((report, coverage))
+}
+
+/// Reports the progress of a stage whose total is unknown.
+fn counter(
+    on_progress: &(dyn Fn(Progress) + Sync),
+    stage: &'static str,
+) -> impl Fn(usize) + Send + Sync {
+    move |done| {
+        on_progress(Progress {
+            stage,
+            done: done as u64,
+            total: None,
+        })
+    }
 }
 
 /// Whether one of these regions holds an inode, or entries of it.
@@ -145,7 +208,16 @@ fn depends_on(regions: &[RegionLine], ino: Ino, kind: FileKind) -> bool {
     })
 }
 
+/// What the first reading of the metadata leaves to be checked.
+struct Survey {
+    suspects: Vec<Finding>,
+    unclaimed: Vec<ChunkName>,
+    written: Written,
+    borrowed: Borrowed,
+}
+
 struct Auditor<'a, R: Runtime> {
+    scratch: Scratch,
     reader: Reader<R>,
     on_progress: &'a (dyn Fn(Progress) + Sync),
     /// Files with chunks in skipped regions.
@@ -155,11 +227,13 @@ struct Auditor<'a, R: Runtime> {
 impl<'a, R: Runtime> Auditor<'a, R> {
     async fn new(
         access: Access<R>,
+        scratch: Scratch,
         on_progress: &'a (dyn Fn(Progress) + Sync),
         skips: bool,
     ) -> Result<Self, FsckError> {
         let (reader, unchecked) = (Reader::new(access, skips).await?, BTreeSet::new());
         Ok(Self {
+            scratch,
             reader,
             on_progress,
             unchecked,
@@ -179,7 +253,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
             || finding.subjects().into_iter().any(is_unread))
     }
 
-    async fn coverage(mut self, report: &Report) -> Result<Coverage, FsckError> {
+    async fn coverage(mut self, report: &Report) -> Result<Coverage, AuditError> {
         let (root, skipped) = (
             polyfs_schema::ids::VolumeId::DEFAULT.root(),
             self.reader.skipped().to_vec(),
@@ -195,11 +269,21 @@ impl<'a, R: Runtime> Auditor<'a, R> {
             }
             let is_unchecked =
                 |ino, kind| self.unchecked.contains(&ino) || depends_on(&skipped, ino, kind);
+            let mut index = PathIndex::new(paths, &self.scratch);
             let mut take = |(key, value): &Record| {
-                inodes.extend(paths.take(key, value, is_unchecked));
-                paths.take(key, value, |ino, _| subjects.contains(&ino));
+                let (Some(dir), Ok(entry)) = (key::number(key, 0), Entry::from_stored(value))
+                else {
+                    return Ok(());
+                };
+                inodes.extend(is_unchecked(entry.child, entry.kind).then_some(entry.child));
+                let is_wanted = inodes.contains(&entry.child) || subjects.contains(&entry.child);
+                match is_wanted || entry.kind == FileKind::Directory {
+                    true => index.insert(Ino(dir), &entry),
+                    false => Ok(()),
+                }
             };
             self.reader.scan(Kind::Entry, &mut take).await?;
+            paths = index.into_paths(&Vec::from_iter(inodes.union(&subjects).copied()))?;
         }
         let regions = self.reader.skipped().to_vec();
         Ok(Coverage {
@@ -218,64 +302,63 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         });
     }
 
-    async fn run(&mut self) -> Result<Report, FsckError> {
-        self.tell("listing chunks", 0, None);
-        let chunks = self.reader.chunks().await?;
-        let mut census = Census::default();
-        for kind in audit::KINDS {
-            self.tell("reading metadata", census.inodes(), None);
-            let mut take = |record: &Record| census.take(&record.0, &record.1);
-            self.reader.scan(*kind, &mut take).await?;
+    async fn survey(&mut self, report: &mut Report) -> Result<Survey, AuditError> {
+        let mut audit = SpilledAudit::new(&self.scratch);
+        let (listed, mut count) = (counter(self.on_progress, "listing chunks"), 0_usize);
+        listed(0);
+        let mut take = |chunk: &ChunkName| {
+            count += 1;
+            if count.is_multiple_of(1024) {
+                listed(count);
+            }
+            audit.take_chunk(chunk)
+        };
+        self.reader.chunks(&mut take).await?;
+        let read = counter(self.on_progress, "reading metadata");
+        let total = self.reader.read_metadata(&mut audit, &read).await?;
+        let mut survey = Survey {
+            suspects: Vec::new(),
+            unclaimed: Vec::new(),
+            written: Written::new(&self.scratch),
+            borrowed: Borrowed::new(&self.scratch),
+        };
+        let mut done = 0;
+        self.tell("checking metadata", done, Some(total));
+        while let Some(mut batch) = audit.next_batch()? {
+            batch.findings.retain(|found| self.is_certain(found));
+            let suspects = self.without_purging(&batch.auditor, batch.findings).await?;
+            survey.suspects.extend(suspects);
+            batch
+                .unclaimed
+                .retain(|chunk| self.reader.gap(Space::Meta, chunk.ino.place()).is_none());
+            survey.unclaimed.extend(batch.unclaimed);
+            survey.written.add_all(&batch.auditor)?;
+            survey.borrowed.add_all(&batch.auditor, &|_| true)?;
+            done += batch.auditor.inodes();
+            self.tell("checking metadata", done, Some(total));
         }
-        let mut report = Report {
-            inodes: census.inodes() as u64,
-            chunks: chunks.len() as u64,
-            ..Report::default()
-        };
-        let mut suspects = self.judge(&census).await?;
-        suspects.retain(|found| self.is_certain(found));
-        let unclaimed = chunks.into_iter().filter(|chunk| !census.claims(chunk));
-        let mut unclaimed: Vec<ChunkName> = unclaimed.collect();
-        unclaimed.retain(|chunk| self.reader.gap(Space::Meta, chunk.ino.place()).is_none());
-        let mut written: Vec<ChunkName> = census.written().collect();
-        let origins = self.check_borrowed(&census, &mut report).await?;
-        let borrowed = census
-            .borrowed()
-            .filter_map(|(chunk, it)| Some((chunk, it?)));
-        let borrowed: Vec<_> = borrowed.collect();
-        drop(census);
-        written.sort_by_key(|chunk| (chunk.place(), *chunk));
-        unclaimed.sort_by_key(|chunk| (chunk.place(), *chunk));
-        let broken = self.verify("verifying chunks", &written).await?;
-        report.verified = broken.len() as u64;
-        // A placeholder's intact pages say nothing about the rest of it.
-        let is_whole = |(chunk, state): &(ChunkName, ChunkState)| {
-            *state == ChunkState::Whole && !lost::is_placeholder(chunk)
-        };
-        let whole = broken.iter().filter(|it| is_whole(it)).map(|it| it.0);
-        let live = whole.collect();
-        let broken = broken.into_iter().filter(|it| !is_whole(it));
-        let broken: Vec<ChunkName> = broken.map(|(chunk, _)| chunk).collect();
-        self.settle(suspects, &mut report).await?;
+        (report.inodes, report.chunks) = (done as u64, count as u64);
+        Ok(survey)
+    }
+
+    async fn run(&mut self) -> Result<Report, AuditError> {
+        let mut report = Report::default();
+        let survey = self.survey(&mut report).await?;
+        let origins = self.check_borrowed(&survey.borrowed, &mut report).await?;
+        let (live, broken) = self.verify(survey.written, &mut report).await?;
+        self.settle(survey.suspects, &mut report).await?;
         self.check_incomplete(&broken, &mut report).await?;
-        self.check_unclaimed(&unclaimed, &mut report).await?;
+        self.check_unclaimed(&survey.unclaimed, &mut report).await?;
         shards::check(&mut self.reader, true, self.on_progress, &mut report).await?;
-        self.name_borrowers(borrowed, &mut report).await?;
-        let (on_progress, stage) = (self.on_progress, "verifying snapshot data");
-        let progress = |done: usize| {
-            on_progress(Progress {
-                stage,
-                done: done as u64,
-                total: None,
-            })
-        };
+        self.name_borrowers(&survey.borrowed, &mut report).await?;
+        let progress = counter(self.on_progress, "verifying snapshot data");
         for chunk in self.reader.verify_old_pages(progress).await? {
             report.findings.push(Finding::SnapshotDataDamaged { chunk });
         }
         let present = snapshots::Present { live, origins };
-        report
-            .findings
-            .extend(snapshots::check(&mut self.reader, present).await?);
+        let progress = counter(self.on_progress, "checking snapshots");
+        let found = snapshots::check(&mut self.reader, present, &self.scratch, &progress).await?;
+        report.findings.extend(found);
         report.regions = self
             .reader
             .regions()
@@ -287,8 +370,11 @@ impl<'a, R: Runtime> Auditor<'a, R> {
     }
 
     /// The findings of a census, apart from those in volumes that are being purged.
-    async fn judge(&self, census: &Census) -> Result<Vec<Finding>, FsckError> {
-        let mut findings = census.judge();
+    async fn without_purging(
+        &self,
+        census: &Census,
+        mut findings: Vec<Finding>,
+    ) -> Result<Vec<Finding>, AuditError> {
         if !findings.is_empty() {
             let purging = self.reader.volumes().await?.purging();
             let is_purging = |ino| {
@@ -301,24 +387,33 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         Ok(findings)
     }
 
+    /// Reads all written chunks. Returns those that are whole, and the others.
     async fn verify(
         &mut self,
-        stage: &'static str,
-        chunks: &[ChunkName],
-    ) -> Result<Vec<(ChunkName, ChunkState)>, FsckError> {
-        let mut found = Vec::with_capacity(chunks.len());
-        while found.len() < chunks.len() {
-            self.tell(stage, found.len(), Some(chunks.len()));
-            let rest = &chunks[found.len()..];
-            let states = self.reader.verify(rest).await?;
-            found.extend(rest.iter().copied().zip(states));
+        mut written: Written,
+        report: &mut Report,
+    ) -> Result<(SpillMap, Vec<ChunkName>), AuditError> {
+        let (mut whole, mut broken, mut done) = (SpillMap::new(&self.scratch), Vec::new(), 0);
+        while let Some(page) = written.next_page()? {
+            let mut rest = &page[..];
+            while !rest.is_empty() {
+                self.tell("verifying chunks", done, Some(written.count));
+                let states = self.reader.verify(rest).await?;
+                for (chunk, state) in rest.iter().zip(states) {
+                    match state {
+                        None => _ = self.unchecked.insert(chunk.ino),
+                        // A placeholder's intact pages say nothing about the rest of it.
+                        Some(ChunkState::Whole) if !lost::is_placeholder(chunk) => {
+                            whole.insert(&chunks::by_file(chunk), &[])?;
+                        }
+                        Some(_) => broken.push(*chunk),
+                    }
+                    report.verified += u64::from(state.is_some());
+                    (rest, done) = (&rest[1..], done + 1);
+                }
+            }
         }
-        let skipped = found.iter().filter(|(_, state)| state.is_none());
-        self.unchecked.extend(skipped.map(|(chunk, _)| chunk.ino));
-        Ok(found
-            .into_iter()
-            .filter_map(|(chunk, state)| Some((chunk, state?)))
-            .collect())
+        Ok((whole, broken))
     }
 
     /// Reads suspects again until they are consistent, or inconsistent in two stable reads.
@@ -326,7 +421,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         &mut self,
         suspects: Vec<Finding>,
         report: &mut Report,
-    ) -> Result<(), FsckError> {
+    ) -> Result<(), AuditError> {
         let (racy, sure): (Vec<_>, Vec<_>) = suspects
             .into_iter()
             .partition(|found| !found.subjects().is_empty());
@@ -366,7 +461,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
     async fn read_again(
         &mut self,
         subjects: BTreeSet<Ino>,
-    ) -> Result<(Vec<Finding>, BTreeSet<Ino>), FsckError> {
+    ) -> Result<(Vec<Finding>, BTreeSet<Ino>), AuditError> {
         let mut census = Census::of(subjects.clone());
         let mut before = SortedMap::new();
         for subject in &subjects {
@@ -379,7 +474,10 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         // Intents are read before and after the entries. One that ends before the first read is reflected in the
         // entries; one that begins later changes the inode or appears in the second read.
         for kind in [Kind::Intent, Kind::Entry, Kind::Intent] {
-            let mut take = |record: &Record| census.take(&record.0, &record.1);
+            let mut take = |record: &Record| {
+                census.take(&record.0, &record.1);
+                Ok(())
+            };
             self.reader.scan(kind, &mut take).await?;
         }
         let mut unsettled = census.moving().clone();
@@ -388,10 +486,13 @@ impl<'a, R: Runtime> Auditor<'a, R> {
                 unsettled.insert(subject);
             }
         }
-        Ok((self.judge(&census).await?, unsettled))
+        Ok((
+            self.without_purging(&census, census.check()).await?,
+            unsettled,
+        ))
     }
 
-    async fn map_of(&mut self, ino: Ino) -> Result<Census, FsckError> {
+    async fn map_of(&mut self, ino: Ino) -> Result<Census, AuditError> {
         let mut census = Census::of(BTreeSet::from([ino]));
         for (key, value) in self.reader.records_of(ino).await? {
             census.take(&key, &value);
@@ -402,24 +503,22 @@ impl<'a, R: Runtime> Auditor<'a, R> {
     /// A missing origin is damage if the file still borrows the chunk afterwards. Returns the origins that are complete.
     async fn check_borrowed(
         &mut self,
-        census: &Census,
+        borrowed: &Borrowed,
         report: &mut Report,
-    ) -> Result<BTreeSet<(VolumeEra, ChunkName)>, FsckError> {
-        let borrowed: Vec<_> = census.borrowed().collect();
-        let (total, mut present) = (borrowed.len(), BTreeSet::new());
-        for (done, (chunk, origin)) in borrowed.into_iter().enumerate() {
-            self.tell("checking clones", done, Some(total));
-            let Some(origin) = origin else { continue };
-            let source = (origin.snapshot, origin.chunk(chunk.number));
-            if present.contains(&source) {
+    ) -> Result<SpillMap, AuditError> {
+        let mut present = SpillMap::new(&self.scratch);
+        for (done, item) in borrowed.items()?.enumerate() {
+            self.tell("checking clones", done, Some(borrowed.count));
+            let (chunk, origin, len) = Borrowed::decode(&item?)?;
+            let source = chunks::source_key(&chunk, &origin);
+            if present.contains(&source)? {
                 continue;
             }
-            let len = census.length_of(&chunk);
             match self.reader.probe_origin(chunk, origin, len).await? {
                 // A longer file may need more of it.
                 Some(Ok(false)) => {}
                 Some(Ok(true)) => {
-                    present.insert(source);
+                    present.insert(&source, &[])?;
                 }
                 None => {
                     self.unchecked.insert(chunk.ino);
@@ -442,9 +541,9 @@ impl<'a, R: Runtime> Auditor<'a, R> {
     /// Repeats the finding about each lost block for the files that still borrow it.
     async fn name_borrowers(
         &mut self,
-        borrowed: Vec<(ChunkName, Origin)>,
+        borrowed: &Borrowed,
         report: &mut Report,
-    ) -> Result<(), FsckError> {
+    ) -> Result<(), AuditError> {
         let mut lost = SortedMap::new();
         for finding in &report.findings {
             if let Finding::BlockLost {
@@ -456,7 +555,8 @@ impl<'a, R: Runtime> Auditor<'a, R> {
                 lost.insert(chunk, (intact, needed));
             }
         }
-        for (chunk, origin) in borrowed {
+        for item in borrowed.items()? {
+            let (chunk, origin, _) = Borrowed::decode(&item?)?;
             let Some(&(intact, needed)) = lost.get(&origin.chunk(chunk.number)) else {
                 continue;
             };
@@ -481,7 +581,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         &mut self,
         suspects: &[ChunkName],
         report: &mut Report,
-    ) -> Result<(), FsckError> {
+    ) -> Result<(), AuditError> {
         for (done, chunk) in suspects.iter().enumerate() {
             self.tell("rechecking findings", done, Some(suspects.len()));
             let map = self.map_of(chunk.ino).await?;
@@ -523,7 +623,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         &mut self,
         suspects: &[ChunkName],
         report: &mut Report,
-    ) -> Result<(), FsckError> {
+    ) -> Result<(), AuditError> {
         for (done, chunk) in suspects.iter().enumerate() {
             self.tell("rechecking findings", done, Some(suspects.len()));
             let here = self.reader.verify(&[*chunk]).await?[0]

@@ -11,6 +11,7 @@ use polyfs_schema::erasure::{ErasureQuery, ErasureReply, Layout};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Fence, Renewal, SessionId};
 use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::KvError;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::CALL_DEADLINE;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
@@ -22,8 +23,8 @@ use polyfs_schema::request::{
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::{Borrower, Origin};
 
-use super::FsckError;
 use super::volumes::Volumes;
+use super::{AuditError, FsckError};
 use crate::Access;
 
 /// The records in one page.
@@ -44,6 +45,9 @@ const PATIENCE_LATER: Duration = Duration::from_secs(6);
 
 /// A record as it is stored.
 pub(super) type Record = (Vec<u8>, Vec<u8>);
+
+/// Receives the items of a scan.
+pub(super) type Take<'a, T> = dyn FnMut(&T) -> Result<(), KvError> + Send + 'a;
 
 /// Reads the regions of a cluster.
 pub(super) struct Reader<R: Runtime> {
@@ -227,12 +231,33 @@ impl<R: Runtime> Reader<R> {
         Ok(())
     }
 
+    /// Adds all metadata to an audit, and returns the number of inodes. `progress` gets the records read so far.
+    pub(super) async fn read_metadata(
+        &mut self,
+        into: &mut audit::SpilledAudit,
+        progress: &(dyn Fn(usize) + Sync),
+    ) -> Result<usize, AuditError> {
+        let (mut records, mut inodes) = (0_usize, 0);
+        for kind in audit::KINDS {
+            let mut take = |record: &Record| {
+                if records.is_multiple_of(PAGE as usize) {
+                    progress(records);
+                }
+                records += 1;
+                inodes += usize::from(*kind == Kind::Inode);
+                into.take(&record.0, &record.1)
+            };
+            self.scan(*kind, &mut take).await?;
+        }
+        Ok(inodes)
+    }
+
     /// All records of a kind, page by page.
     pub(super) async fn scan(
         &mut self,
         kind: Kind,
-        take: &mut (dyn FnMut(&Record) + Send),
-    ) -> Result<(), FsckError> {
+        take: &mut Take<'_, Record>,
+    ) -> Result<(), AuditError> {
         let (from, to) = key::kind_in(kind, Places::ALL);
         self.range(kind, from, to, take).await
     }
@@ -243,8 +268,8 @@ impl<R: Runtime> Reader<R> {
         kind: Kind,
         mut from: Vec<u8>,
         to: Vec<u8>,
-        take: &mut (dyn FnMut(&Record) + Send),
-    ) -> Result<(), FsckError> {
+        take: &mut Take<'_, Record>,
+    ) -> Result<(), AuditError> {
         let keys_only = audit::KEYS_ONLY.contains(&kind);
         while from < to {
             let Some(place) = place_of(&from) else {
@@ -265,7 +290,7 @@ impl<R: Runtime> Reader<R> {
             let (answer, places) = self.ask_or_skip(Space::Meta, place, query).await?;
             let answer = answer.unwrap_or(Answer::Meta(Ok(MetaReply::Records(Vec::new()))));
             let Answer::Meta(Ok(MetaReply::Records(records))) = answer else {
-                return Err(FsckError::Unexpected(format!("{answer:?}")));
+                return Err(FsckError::Unexpected(format!("{answer:?}")).into());
             };
             match records.last() {
                 Some((last, _)) => {
@@ -280,18 +305,19 @@ impl<R: Runtime> Reader<R> {
                     (from, _) = key::kind_in(kind, next);
                 }
             }
-            records.iter().for_each(&mut *take);
+            records.iter().try_for_each(&mut *take)?;
         }
         Ok(())
     }
 
     /// All records under an inode's number, except directory entries.
-    pub(super) async fn records_of(&mut self, ino: Ino) -> Result<Vec<Record>, FsckError> {
+    pub(super) async fn records_of(&mut self, ino: Ino) -> Result<Vec<Record>, AuditError> {
         let mut found = Vec::new();
         let mut take = |record: &Record| {
             if key::number(&record.0, 0) == Some(ino.0) {
                 found.push(record.clone());
             }
+            Ok(())
         };
         for kind in [
             Kind::Inode,
@@ -314,8 +340,10 @@ impl<R: Runtime> Reader<R> {
     }
 
     /// The names of all chunks.
-    pub(super) async fn chunks(&mut self) -> Result<Vec<ChunkName>, FsckError> {
-        let mut all = Vec::new();
+    pub(super) async fn chunks(
+        &mut self,
+        take: &mut Take<'_, ChunkName>,
+    ) -> Result<(), AuditError> {
         let (mut place, mut after) = (Place(0), None);
         while place.0 < PLACES {
             let query = |_| {
@@ -327,7 +355,7 @@ impl<R: Runtime> Reader<R> {
             let (answer, places) = self.ask_or_skip(Space::Data, place, query).await?;
             let answer = answer.unwrap_or(Answer::Data(Ok(DataReply::Chunks(Vec::new()))));
             let Answer::Data(Ok(DataReply::Chunks(names))) = answer else {
-                return Err(FsckError::Unexpected(format!("{answer:?}")));
+                return Err(FsckError::Unexpected(format!("{answer:?}")).into());
             };
             match names.last() {
                 Some(last) => {
@@ -336,9 +364,9 @@ impl<R: Runtime> Reader<R> {
                 }
                 None => (place, after) = (Place(places.end), None),
             }
-            all.extend(names);
+            names.iter().try_for_each(&mut *take)?;
         }
-        Ok(all)
+        Ok(())
     }
 
     /// The next page of sealed blocks, which may be empty; `None` at the end. It advances the cursor.

@@ -1,22 +1,18 @@
 //! Audits the metadata of snapshots, and checks that their chunks exist. They never change, so one reading is conclusive.
 
-use std::collections::BTreeSet;
-
 use polyfs_net::runtime::Runtime;
-use polyfs_region::audit::{self, Census, Finding};
-use polyfs_schema::attr::FileKind;
+use polyfs_region::audit::{Finding, SpilledAudit};
+use polyfs_region::spill::{Scratch, SpillMap};
 use polyfs_schema::error::FsError;
-use polyfs_schema::ids::VolumeId;
-use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::KvError;
 use polyfs_schema::place::{Ino, Places};
-use polyfs_schema::records::Inode;
-use polyfs_schema::request::{ChunkName, Space};
+use polyfs_schema::request::Space;
 use polyfs_schema::snapshot::{SnapshotError, SnapshotReply, SnapshotRequest, VolumeEra};
-use polyfs_schema::stored::Stored as _;
 use polyfs_schema::volume::Origin;
 
-use super::FsckError;
-use super::reader::{Reader, Record};
+use super::chunks::{self, Borrowed};
+use super::reader::Reader;
+use super::{AuditError, FsckError};
 use crate::snapshot as admin;
 
 /// Each snapshot costs a scan of all metadata, so only the newest ones are audited.
@@ -25,57 +21,17 @@ const AUDITED: u8 = 8;
 /// The chunks that are known to exist, and so need no request. It has no placeholders.
 pub(super) struct Present {
     /// Live chunks. A snapshot that has one as written reads it or its old pages.
-    pub(super) live: BTreeSet<ChunkName>,
+    pub(super) live: SpillMap,
     /// Chunks at a snapshot.
-    pub(super) origins: BTreeSet<(VolumeEra, ChunkName)>,
-}
-
-/// Finds the directories of a volume that lack their fragment in a region, because `recover` has replaced that region.
-struct Fragments {
-    volume: VolumeId,
-    /// The metadata regions before the scan. A split during the scan only adds fragments.
-    regions: Vec<Places>,
-    directories: Vec<Ino>,
-    keys: BTreeSet<Vec<u8>>,
-}
-
-impl Fragments {
-    const fn new(volume: VolumeId, regions: Vec<Places>) -> Self {
-        Self {
-            volume,
-            regions,
-            directories: Vec::new(),
-            keys: BTreeSet::new(),
-        }
-    }
-
-    fn take(&mut self, kind: Kind, (key, value): &Record) {
-        if kind == Kind::Fragment {
-            self.keys.insert(key.clone());
-        } else if kind == Kind::Inode
-            && let Ok(inode) = Inode::from_stored(value)
-            && (inode.kind, inode.volume) == (FileKind::Directory, self.volume)
-            && inode.nlink > 0
-        {
-            self.directories.extend(key::number(key, 0).map(Ino));
-        }
-    }
-
-    fn incomplete(&self) -> impl Iterator<Item = Ino> {
-        self.directories.iter().copied().filter(|dir| {
-            let mut regions = self.regions.iter();
-            regions.any(|places| {
-                places.overlap(dir.bucket().places()).is_some()
-                    && !self.keys.contains(&key::fragment(*dir, *places))
-            })
-        })
-    }
+    pub(super) origins: SpillMap,
 }
 
 pub(super) async fn check<R: Runtime>(
     reader: &mut Reader<R>,
     mut present: Present,
-) -> Result<Vec<Finding>, FsckError> {
+    scratch: &Scratch,
+    progress: &(dyn Fn(usize) + Sync),
+) -> Result<Vec<Finding>, AuditError> {
     let mut findings = Vec::new();
     if !reader.skipped().is_empty() {
         return Ok(findings);
@@ -83,14 +39,15 @@ pub(super) async fn check<R: Runtime>(
     let newest = match admin::request(&reader.access, SnapshotRequest::Newest(AUDITED)).await {
         Ok(SnapshotReply::List(newest)) => newest,
         Err(SnapshotError::Unsupported) => Vec::new(),
-        _ => return Err(FsckError::NoMaster),
+        _ => return Err(FsckError::NoMaster.into()),
     };
     for snapshot in newest {
-        let mut fragments = Fragments::new(snapshot.id.volume, reader.ranges(Space::Meta));
+        // A split during the scan only adds fragments.
+        let (regions, mut audit) = (reader.ranges(Space::Meta), SpilledAudit::new(scratch));
         reader.snapshot = Some(snapshot.id);
-        let census = take_census(reader, &mut fragments).await;
+        let read = reader.read_metadata(&mut audit, progress).await;
         reader.snapshot = None;
-        if census.is_err() {
+        if read.is_err() {
             let all = admin::list(&reader.access, snapshot.id.volume).await;
             let is_removed = all.is_ok_and(|all| all.iter().all(|it| it.id != snapshot.id));
             if is_removed {
@@ -100,80 +57,66 @@ pub(super) async fn check<R: Runtime>(
         if !reader.skipped().is_empty() {
             break;
         }
-        // The census also has the live records of other volumes.
-        let census = census?;
-        let is_own = |it: &Finding| {
-            it.subjects()
-                .into_iter()
-                .any(|ino| census.volume_of(ino) == Some(snapshot.id.volume))
-        };
-        let violations = census.judge().into_iter().filter(is_own);
-        let damage = (violations.map(|found| found.released_text())).chain(
-            (fragments.incomplete()).map(|dir| format!("directory {dir:?} has lost entries")),
-        );
-        findings.extend(damage.map(|what| Finding::SnapshotDamaged {
+        read?;
+        present.live.compact()?;
+        let (damage, needed) = examine(audit, snapshot.id, &regions, &present.live, scratch)?;
+        findings.extend(damage.into_iter().map(|what| Finding::SnapshotDamaged {
             volume: snapshot.id.volume,
             name: snapshot.name.clone(),
             what,
         }));
-        findings.extend(missing_chunks(reader, snapshot.id, &census, &mut present).await?);
-    }
-    Ok(findings)
-}
-
-async fn missing_chunks<R: Runtime>(
-    reader: &mut Reader<R>,
-    snapshot: VolumeEra,
-    census: &Census,
-    present: &mut Present,
-) -> Result<Vec<Finding>, FsckError> {
-    let mut needed = Vec::new();
-    for chunk in census.written().filter(|it| !present.live.contains(it)) {
-        let origin = Origin {
-            snapshot,
-            ino: chunk.ino,
-            version: chunk.version,
-            written: true,
-        };
-        needed.push((chunk, origin));
-    }
-    needed.extend(
-        census
-            .borrowed()
-            .filter_map(|(chunk, it)| Some((chunk, it?))),
-    );
-    needed.retain(|(chunk, _)| census.volume_of(chunk.ino) == Some(snapshot.volume));
-    let mut findings = Vec::new();
-    for (chunk, origin) in needed {
-        let source = (origin.snapshot, origin.chunk(chunk.number));
-        if present.origins.contains(&source) {
-            continue;
-        }
-        let len = census.length_of(&chunk);
-        match reader.probe_origin(chunk, origin, len).await? {
-            Some(Ok(true)) => {
-                present.origins.insert(source);
+        for (done, item) in needed.items()?.enumerate() {
+            progress(done);
+            let (chunk, origin, len) = Borrowed::decode(&item?)?;
+            let source = chunks::source_key(&chunk, &origin);
+            if present.origins.contains(&source)? {
+                continue;
             }
-            // Any other error means that the snapshot has been removed meanwhile.
-            Some(Err(FsError::Io)) => findings.push(Finding::SnapshotDataDamaged { chunk }),
-            Some(_) | None => {}
+            match reader.probe_origin(chunk, origin, len).await? {
+                Some(Ok(true)) => present.origins.insert(&source, &[])?,
+                // Any other error means that the snapshot has been removed meanwhile.
+                Some(Err(FsError::Io)) => findings.push(Finding::SnapshotDataDamaged { chunk }),
+                Some(_) | None => {}
+            }
         }
     }
     Ok(findings)
 }
 
-async fn take_census<R: Runtime>(
-    reader: &mut Reader<R>,
-    fragments: &mut Fragments,
-) -> Result<Census, FsckError> {
-    let mut census = Census::default();
-    for kind in audit::KINDS {
-        reader
-            .scan(*kind, &mut |record: &Record| {
-                census.take(&record.0, &record.1);
-                fragments.take(*kind, record);
-            })
-            .await?;
+/// Describes the damage to a snapshot's metadata, and lists its chunks that are not `live`.
+fn examine(
+    mut audit: SpilledAudit,
+    snapshot: VolumeEra,
+    regions: &[Places],
+    live: &SpillMap,
+    scratch: &Scratch,
+) -> Result<(Vec<String>, Borrowed), KvError> {
+    let (mut damage, mut needed) = (Vec::new(), Borrowed::new(scratch));
+    while let Some(batch) = audit.next_batch()? {
+        // The audit also has the live records of other volumes.
+        let census = &batch.auditor;
+        let is_own = |ino: Ino| census.volume_of(ino) == Some(snapshot.volume);
+        for found in &batch.findings {
+            if found.subjects().into_iter().any(is_own) {
+                damage.push(found.released_text());
+            }
+        }
+        // `recover` has replaced a region that held some of their entries.
+        for dir in audit.incomplete_directories(&batch, snapshot.volume, regions)? {
+            damage.push(format!("directory {dir:?} has lost entries"));
+        }
+        for chunk in census.written() {
+            if is_own(chunk.ino) && !live.contains(&chunks::by_file(&chunk))? {
+                let origin = Origin {
+                    snapshot,
+                    ino: chunk.ino,
+                    version: chunk.version,
+                    written: true,
+                };
+                needed.add(census, chunk, origin)?;
+            }
+        }
+        needed.add_all(census, &|chunk| is_own(chunk.ino))?;
     }
-    Ok(census)
+    Ok((damage, needed))
 }

@@ -17,9 +17,10 @@ use polyfs_region as region;
 use polyfs_region::offline::Extract;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::key;
-use polyfs_schema::kv::KvRead as _;
+use polyfs_schema::kv::{KvError, KvRead as _};
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::node::Peers;
+use polyfs_schema::recovery::RecordSink;
 use polyfs_schema::rollback::Ledger;
 use polyfs_schema::stored::Stored;
 use polyfs_store::disk::{Dir, Disk, OpenMode};
@@ -195,6 +196,33 @@ impl<K: Disk> Image<K> {
     /// # Errors
     /// When the store is too damaged for a node to run on.
     pub fn inventory(&self) -> Result<Inventory, OfflineError> {
+        let mut inventory = self.outline()?;
+        for (index, (_, extract)) in inventory.replicas.iter_mut().enumerate() {
+            self.extract(index, &mut |key, value| {
+                extract.0.push((key, value));
+                Ok(())
+            })?;
+        }
+        Ok(inventory)
+    }
+
+    /// Passes the extract of the replica at this index to `sink`.
+    pub(super) fn extract(&self, index: usize, sink: &mut RecordSink<'_>) -> Result<(), KvError> {
+        let (summary, record) = &self.replicas[index];
+        if summary.group == GroupId::MASTER {
+            return Ok(());
+        }
+        let state = self.state(record);
+        Extract::visit(&state, sink)?;
+        // Only level 8 can mark a part of a chunk as lost.
+        match self.level >= Level::INTEGRITY {
+            true => region::offline::visit_held_ranges(&state, sink),
+            false => Ok(()),
+        }
+    }
+
+    /// The inventory, with empty extracts.
+    pub(super) fn outline(&self) -> Result<Inventory, OfflineError> {
         let damaged = |what: &str| OfflineError::Damaged(what.into());
         let identity = self
             .identity
@@ -228,15 +256,8 @@ impl<K: Disk> Image<K> {
             let state = self.state(record);
             if summary.group == GroupId::MASTER {
                 master = machines::master_state(&state)?.pieces().collect();
-                replicas.push((summary.clone(), Extract::default()));
-            } else {
-                // Only level 8 can mark a part of a chunk as lost.
-                let extract = match self.level >= Level::INTEGRITY {
-                    true => region::offline::extract(&state)?,
-                    false => Extract::of(&state)?,
-                };
-                replicas.push((summary.clone(), extract));
             }
+            replicas.push((summary.clone(), Extract::default()));
         }
         Ok(Inventory {
             cluster,

@@ -20,20 +20,22 @@ use polyfs_raft::store::StoreConfig;
 use polyfs_raft::{machines, sealed_file};
 use polyfs_recovery::{
     self as recovery, GroupPlan, HeldShards, Inventory, Loss, Plan, PlanError, Proposal,
-    ResealedLayouts,
+    ResealedLayouts, Survivors,
 };
 use polyfs_schema::ids::{GroupId, Lineage, NodeId};
 use polyfs_schema::key::Kind;
 use polyfs_schema::kv::{Kv as _, KvError, KvRead as _};
+use polyfs_schema::level::Level;
 use polyfs_schema::node::Peers;
 use polyfs_schema::node::VoteRecord;
 use polyfs_schema::stored::Stored;
-use polyfs_store::disk::{Dir, Disk as _, DiskError, OpenMode};
+use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode};
 use polyfs_store::state::{Reserve, StateDb};
 use polyfs_store::wal::{self, Log, Record, Recovery};
 
 use super::OfflineError;
-use super::image::{last_applied, records, set_aside};
+use super::image::{Image, last_applied, records, set_aside};
+use super::shards::visit_shards;
 use crate::bootstrap;
 use crate::peers::PEERS;
 
@@ -69,6 +71,42 @@ pub fn propose(
     resealed: Option<&ResealedLayouts>,
 ) -> Result<Proposal, PlanError> {
     recovery::propose(survivors, shards, resealed, bootstrap::ROOT)
+}
+
+/// Adds a node's inventory and shards to `survivors`. `progress` receives the replicas done and their total.
+///
+/// # Errors
+/// When the store is too damaged for a node to run on, or a temporary file fails.
+pub fn add_survivor<K: Disk>(
+    survivors: &mut Survivors,
+    image: &Image<K>,
+    progress: &dyn Fn(usize, usize),
+) -> Result<(), OfflineError> {
+    let inventory = image.outline()?;
+    let (node, total) = (inventory.node, inventory.replicas.len());
+    for index in 0..total {
+        image.extract(index, &mut |key, value| {
+            survivors.add_record(index, &key, &value)
+        })?;
+        progress(index + 1, total);
+    }
+    if inventory.level >= Level::ERASURE {
+        survivors.shards.add_node(node);
+    }
+    visit_shards(image, &mut |id, hash| survivors.shards.add(node, id, hash))?;
+    Ok(survivors.add(inventory)?)
+}
+
+/// As [`propose`], in bounded memory. `progress` receives the number of records read since its last call.
+///
+/// # Errors
+/// As [`PlanError`].
+pub fn propose_spilling(
+    survivors: &mut Survivors,
+    resealed: Option<&ResealedLayouts>,
+    progress: &dyn Fn(usize),
+) -> Result<Proposal, PlanError> {
+    recovery::propose_spilling(survivors, resealed, bootstrap::ROOT, progress)
 }
 
 fn identity_of(dir: &impl Dir) -> Result<StoreIdentity, OfflineError> {

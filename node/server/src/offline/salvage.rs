@@ -1,14 +1,15 @@
 //! Walks the trees that stopped nodes hold, and hands each file to a [`Sink`].
 //!
-//! Memory holds one chunk, one page of entries for each level of the current path, and the numbers of the visited inodes.
+//! Memory holds one chunk, and one page of entries for each level of the current path. The numbers of the visited inodes
+//! are in temporary files.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 
 use polyfs_collections::SortedMap;
 use polyfs_raft::machines;
 use polyfs_region::offline::{self, InodeRecord, Patch};
+use polyfs_region::spill::{Scratch, SpillMap};
 use polyfs_schema::attr::{Attr, FileKind, Name};
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::kv::{KvError, KvRead};
@@ -48,6 +49,33 @@ pub trait Sink {
     /// Announces an inode before the copy starts, for showing progress. Returns whether to announce the others too.
     fn announce(&mut self, _attr: &Attr) -> bool {
         false
+    }
+    /// Where the walk keeps its own state.
+    fn scratch(&self) -> Scratch {
+        Scratch::in_memory()
+    }
+}
+
+/// A set of inodes. Its errors end the walk, as a full destination does.
+struct Inodes(SpillMap);
+
+impl Inodes {
+    fn insert(&mut self, ino: Ino) -> io::Result<()> {
+        self.0
+            .insert(&ino.0.to_be_bytes(), &[])
+            .map_err(Self::fatal)
+    }
+
+    fn contains(&self, ino: Ino) -> io::Result<bool> {
+        self.0.contains(&ino.0.to_be_bytes()).map_err(Self::fatal)
+    }
+
+    fn compact(&mut self) -> io::Result<()> {
+        self.0.compact().map_err(Self::fatal)
+    }
+
+    fn fatal((KvError::Corrupt(why) | KvError::Failed(why)): KvError) -> io::Error {
+        io::Error::new(io::ErrorKind::StorageFull, why)
     }
 }
 
@@ -112,13 +140,13 @@ impl<'a, K: Disk> Salvage<'a, K> {
                 is_set_aside: *is_set_aside,
             });
         let sources: Vec<_> = sources.collect();
-        let volumes = volumes(&sources);
+        let (volumes, scratch) = (volumes(&sources), sink.scratch());
         let mut walk = Walk {
             regions: &Regions::new(self.images, sources),
             sink,
             path: Vec::new(),
-            visited: BTreeSet::new(),
-            incomplete: BTreeSet::new(),
+            visited: Inodes(SpillMap::new(&scratch)),
+            incomplete: Inodes(SpillMap::new(&scratch)),
         };
         walk.announce();
         for problem in &walk.regions.problems {
@@ -160,8 +188,8 @@ struct Walk<'a, K: Disk> {
     regions: &'a Regions<'a, K>,
     sink: &'a mut dyn Sink,
     path: Vec<Name>,
-    visited: BTreeSet<Ino>,
-    incomplete: BTreeSet<Ino>,
+    visited: Inodes,
+    incomplete: Inodes,
 }
 
 impl<K: Disk> Walk<'_, K> {
@@ -273,14 +301,13 @@ impl<K: Disk> Walk<'_, K> {
             self.report("everything: no replica has its inode");
             return Ok(None);
         };
-        let is_known = self.visited.contains(&ino);
         if inode.attr.kind == FileKind::Directory {
-            if is_known {
+            if self.visited.contains(ino)? {
                 self.report("a second name of a directory that was copied elsewhere");
                 return Ok(None);
             }
             self.sink.enter(name)?;
-            self.visited.insert(ino);
+            self.visited.insert(ino)?;
             let parts = self.regions.parts(ino.bucket().places());
             let times = |part: &Places| {
                 self.regions
@@ -302,10 +329,10 @@ impl<K: Disk> Walk<'_, K> {
                 page: Vec::new(),
             }));
         }
-        if is_known && inode.attr.nlink > 1 {
+        if inode.attr.nlink > 1 && self.visited.contains(ino)? {
             match self.sink.link(name, ino) {
                 Ok(()) => {
-                    if self.incomplete.contains(&ino) {
+                    if self.incomplete.contains(ino)? {
                         self.report("content: it is a hard link to an incomplete file");
                     }
                     return Ok(None);
@@ -317,7 +344,7 @@ impl<K: Disk> Walk<'_, K> {
         }
         self.include_appends(&mut inode.attr);
         self.sink.create(name, &inode)?;
-        self.visited.insert(ino);
+        self.visited.insert(ino)?;
         if inode.attr.kind == FileKind::Regular {
             self.content(&inode)?;
         }
@@ -394,7 +421,7 @@ impl<K: Disk> Walk<'_, K> {
             }
         }
         for (Range { start, end }, why) in gaps.0 {
-            self.incomplete.insert(ino);
+            self.incomplete.insert(ino)?;
             self.report(&format!("bytes {start}..{end}: {why}"));
         }
         Ok(())
@@ -514,6 +541,7 @@ impl<K: Disk> Walk<'_, K> {
 
     /// Copies what no path led to. Directories go first, so that their files keep their names.
     fn unreachable(&mut self) -> io::Result<()> {
+        self.visited.compact()?;
         let mut parts = self.regions.parts(Places::ALL);
         parts.retain(|part| self.regions.covers(Place(part.start)));
         for directories in [true, false] {
@@ -538,9 +566,9 @@ impl<K: Disk> Walk<'_, K> {
     /// Copies an unvisited inode to `lost+found`, starting with its highest unvisited ancestor.
     fn adopt(&mut self, attr: Attr) -> io::Result<()> {
         let (mut chain, mut next) = (Vec::new(), Some(attr));
-        while let Some(attr) = next
-            .take()
-            .filter(|it| !self.visited.contains(&it.ino) && !chain.contains(&it.ino))
+        while let Some(attr) = next.take()
+            && !self.visited.contains(attr.ino)?
+            && !chain.contains(&attr.ino)
         {
             chain.push(attr.ino);
             if attr.kind == FileKind::Directory {
@@ -551,7 +579,7 @@ impl<K: Disk> Walk<'_, K> {
             }
         }
         for ino in chain.into_iter().rev() {
-            if self.visited.contains(&ino) {
+            if self.visited.contains(ino)? {
                 continue;
             }
             if self.path.is_empty() {

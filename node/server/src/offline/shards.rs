@@ -1,11 +1,14 @@
 //! Lists and reads the shards of stopped nodes.
 
 use bytes::Bytes;
-use polyfs_region::offline::{self, ResealedLayouts};
-use polyfs_region::sealed;
-use polyfs_schema::erasure::{AttemptId, ContentHash, Layout, ShardId};
+use polyfs_region::offline::{self, ResealedLayouts, Scan};
+use polyfs_schema::erasure::{AttemptId, Block, ContentHash, Layout, ShardId};
 use polyfs_schema::ids::NodeId;
+use polyfs_schema::key::{self, Kind};
+use polyfs_schema::kv::KvError;
+use polyfs_schema::place::Places;
 use polyfs_schema::request::ChunkName;
+use polyfs_schema::stored::Stored as _;
 use polyfs_store::disk::Disk;
 
 use super::{Image, OfflineError};
@@ -13,18 +16,42 @@ use crate::shard::table;
 
 /// A node has one shard of a chunk, and a few more while they await collection.
 const PER_CHUNK_MAX: usize = 16;
+/// Shards listed at a time.
+const PAGE: usize = 1024;
 
 /// The shards of a node, without those that it knows to be damaged.
 ///
 /// # Errors
 /// When the state database cannot be read.
 pub fn held_shards<K: Disk>(image: &Image<K>) -> Result<Vec<(ShardId, ContentHash)>, OfflineError> {
-    let ids = table::list(&image.view, &[], usize::MAX)?.into_iter();
-    let intact = ids.filter_map(|id| {
-        let record = table::record(&image.view, id).ok()?;
-        (!record.is_damaged).then_some((id, record.hash))
-    });
-    Ok(intact.collect())
+    let mut held = Vec::new();
+    visit_shards(image, &mut |id, hash| {
+        held.push((id, hash));
+        Ok(())
+    })?;
+    Ok(held)
+}
+
+/// Passes the [`held_shards`] to `sink`.
+pub(super) fn visit_shards<K: Disk>(
+    image: &Image<K>,
+    sink: &mut dyn FnMut(ShardId, ContentHash) -> Result<(), KvError>,
+) -> Result<(), OfflineError> {
+    let mut from = Vec::new();
+    loop {
+        let ids = table::list(&image.view, &from, PAGE)?;
+        let Some(last) = ids.last() else {
+            return Ok(());
+        };
+        from = table::key_after(*last);
+        for id in ids {
+            if let Ok(record) = table::record(&image.view, id)
+                && !record.is_damaged
+            {
+                sink(id, record.hash)?;
+            }
+        }
+    }
 }
 
 /// The layouts of the blocks that were sealed again, narrower, since a replica in these images stopped.
@@ -36,8 +63,10 @@ pub fn resealed_layouts<K: Disk>(images: &[Image<K>]) -> Result<ResealedLayouts,
     for image in images {
         let regions = image.replicas.iter().filter(|(it, _)| it.region.is_some());
         for (_, record) in regions {
-            for (chunk, block) in sealed::blocks(&image.state(record), None, usize::MAX)? {
-                if let Some(old) = block.layout
+            let (state, mut blocks) = (image.state(record), Scan::new(Kind::Block, Places::ALL));
+            while let Some((key, value)) = blocks.next(&state)? {
+                if let Some(old) = Block::from_stored(&value)?.layout
+                    && let Some(chunk) = key::chunk_name(&key)
                     && !found.contains_key(&(chunk, old.hash))
                     && let Some((layout, _)) = resealed(images, chunk, &old)
                 {

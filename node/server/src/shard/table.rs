@@ -35,7 +35,7 @@ pub(crate) fn key(id: ShardId) -> Vec<u8> {
 }
 
 /// The key at which a listing continues after this shard.
-pub(super) fn key_after(id: ShardId) -> Vec<u8> {
+pub(crate) fn key_after(id: ShardId) -> Vec<u8> {
     [&key(id)[..], &[0]].concat()
 }
 
