@@ -13,6 +13,9 @@ pub(crate) fn normalize(name: &str, text: &str) -> Result<String, String> {
     if name == settings::DEFAULT_METADATA {
         return settings::check(name, text).map_err(invalid);
     }
+    if name == settings::SCRUB_RATE && text.eq_ignore_ascii_case(settings::SCRUB_RATE_AUTO) {
+        return Ok(settings::SCRUB_RATE_AUTO.into());
+    }
     let unit = settings::unit(name)?;
     let value = match unit {
         Unit::Count | Unit::OddCount => units::count(text),

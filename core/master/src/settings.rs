@@ -25,6 +25,13 @@ pub const DURABLE: &str = "durable";
 /// Its other value.
 pub const DEFERRED: &str = "deferred";
 
+/// The name of the setting that limits each node's scrub. Level 9.
+pub const SCRUB_RATE: &str = "scrub_rate";
+/// Its default, which limits only scheduled passes.
+pub const SCRUB_RATE_AUTO: &str = "auto";
+/// That limit in bytes per second: 2.7 TB a day.
+pub const SCRUB_RATE_SCHEDULED: u64 = 32_000_000;
+
 /// The numeric settings, with defaults for those that were not set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settings {
@@ -118,6 +125,20 @@ const ALL: [Setting; 7] = [
         help: SettingHelp::MoveRate,
     },
 ];
+
+const SCRUB: Setting = Setting {
+    name: SCRUB_RATE,
+    unit: Unit::BytesPerSecond,
+    default: SCRUB_RATE_SCHEDULED,
+    bounds: 1 << 10..=1 << 40,
+    help: SettingHelp::ScrubRate,
+};
+
+/// The scrub rate among a master's settings, in bytes per second; `None` for [`SCRUB_RATE_AUTO`].
+#[must_use]
+pub fn scrub_rate(lines: &[SettingLine]) -> Option<u64> {
+    SCRUB.read(&lines.iter().find(|it| it.name == SCRUB_RATE)?.value)
+}
 
 impl Unit {
     /// The unit's suffixes and their factors, the largest first.
@@ -213,6 +234,15 @@ pub fn lines(stored: &BTreeMap<String, String>) -> Vec<SettingLine> {
         default: setting.unit.write(setting.default),
         help: setting.help.released_text(),
     };
+    let scrub = SettingLine {
+        name: SCRUB_RATE.into(),
+        value: stored
+            .get(SCRUB_RATE)
+            .map_or(SCRUB_RATE_AUTO, String::as_str)
+            .into(),
+        default: SCRUB_RATE_AUTO.into(),
+        help: SCRUB.help.released_text(),
+    };
     let metadata = SettingLine {
         name: DEFAULT_METADATA.into(),
         value: stored
@@ -222,7 +252,7 @@ pub fn lines(stored: &BTreeMap<String, String>) -> Vec<SettingLine> {
         default: DURABLE.into(),
         help: SettingHelp::DefaultMetadata.released_text(),
     };
-    ALL.map(line).into_iter().chain([metadata]).collect()
+    ALL.map(line).into_iter().chain([metadata, scrub]).collect()
 }
 
 /// Formats a duration like a setting's value.
@@ -243,13 +273,16 @@ pub fn check_name(name: &str) -> Result<(), String> {
 }
 
 fn find(name: &str) -> Result<Setting, String> {
-    let found = ALL.into_iter().find(|setting| setting.name == name);
+    let found = ALL
+        .into_iter()
+        .chain([SCRUB])
+        .find(|setting| setting.name == name);
     found.ok_or_else(|| {
         if name == DEFAULT_METADATA {
             return format!("{name} is {DURABLE} or {DEFERRED}");
         }
         let names = ALL.map(|setting| setting.name).join(", ");
-        format!("there is no such setting; these are: {names}, {DEFAULT_METADATA}")
+        format!("there is no such setting; these are: {names}, {DEFAULT_METADATA}, {SCRUB_RATE}")
     })
 }
 
@@ -274,6 +307,9 @@ pub fn check_value(name: &str, value: u64) -> Result<String, String> {
 /// # Errors
 /// A message that says what is wrong with the name or the value.
 pub fn check(name: &str, text: &str) -> Result<String, String> {
+    if name == SCRUB_RATE && text.eq_ignore_ascii_case(SCRUB_RATE_AUTO) {
+        return Ok(SCRUB_RATE_AUTO.into());
+    }
     let mode = [DURABLE, DEFERRED]
         .into_iter()
         .find(|mode| mode.eq_ignore_ascii_case(text));
@@ -288,6 +324,7 @@ pub fn check(name: &str, text: &str) -> Result<String, String> {
             Unit::OddCount => "an odd number",
             Unit::Seconds => "a duration in s, m, h or d",
             Unit::Bytes => "a size",
+            Unit::BytesPerSecond if name == SCRUB_RATE => "auto or a rate",
             Unit::BytesPerSecond => "a rate",
         };
         let (least, most) = (write(*setting.bounds.start()), write(*setting.bounds.end()));
@@ -312,6 +349,8 @@ mod tests {
             ("move_rate", "80Mb/s", "10MB/s"),
             ("move_rate", "30 mb", "30MB/s"),
             ("default_metadata", "Deferred", "deferred"),
+            ("scrub_rate", "Auto", "auto"),
+            ("scrub_rate", "5 MB", "5MB/s"),
         ] {
             assert_eq!(check(name, text).as_deref(), Ok(kept));
             stored.insert(name.into(), kept.into());
@@ -326,6 +365,8 @@ mod tests {
             move_rate: 30_000_000,
         };
         assert_eq!(Settings::of(&stored), wanted);
+        assert_eq!(scrub_rate(&lines(&stored)), Some(5_000_000));
+        assert_eq!(scrub_rate(&lines(&BTreeMap::new())), None);
         for line in lines(&BTreeMap::new()) {
             assert_eq!(check(&line.name, &line.default), Ok(line.value));
         }
@@ -340,6 +381,7 @@ mod tests {
             ("dead_after", "1s", "from 5s"),
             ("region_size", "99999999999TiB", "to 1TiB"),
             ("moves_per_node", "0", "from 1"),
+            ("scrub_rate", "0", "auto or a rate, from 1KiB/s"),
             ("default_metadata", "1", "durable or deferred"),
             ("replicas", "deferred", "odd"),
             ("replica", "3", "replicas, master_replicas"),

@@ -670,6 +670,12 @@ impl MasterState {
                     .iter()
                     .map(|(id, v)| Piece::SnapshotLimit(*id, *v)),
             )
+            .chain(
+                self.catalog
+                    .copies
+                    .iter()
+                    .map(|(id, v)| Piece::CopyProgress(*id, v.clone())),
+            )
             .chain(epochs.map(|(id, v)| Piece::WriterEpoch(*id, *v)))
             .chain(backups.map(|(k, v)| Piece::Backup(k.clone(), v.clone())))
             .chain(sessions)
@@ -711,6 +717,7 @@ impl MasterState {
                 Piece::SnapshotLimit(id, value) => {
                     _ = state.catalog.snapshot_limits.insert(id, value)
                 }
+                Piece::CopyProgress(id, value) => _ = state.catalog.copies.insert(id, value),
                 Piece::Clone(id, value) => state.catalog.insert_clone(id, value),
                 Piece::VolumeRecord(id, value) => state.catalog.insert(id, value),
                 Piece::VolumeSettings(id, value) => state.catalog.configure(id, value),

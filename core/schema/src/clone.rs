@@ -256,6 +256,28 @@ pub struct NewClone {
     pub nonce: Salt,
 }
 
+/// A directory of a snapshot, and its copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct CopiedDirectory {
+    /// Its number in the snapshot.
+    pub source: Ino,
+    /// Its number in the clone.
+    pub target: Ino,
+    /// Its parent in the clone.
+    pub parent: Ino,
+}
+
+/// Where the copy of a clone's tree resumes. Level 9.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyProgress {
+    /// The directories whose entries and subtrees remain, from a cookie on.
+    pub pending: Vec<(CopiedDirectory, Cookie)>,
+    /// The directories with names of files that have several, which are copied last. `None` if there are too many to list.
+    pub linked: Option<Vec<CopiedDirectory>>,
+    /// The snapshots that the copied files borrow from.
+    pub borrowed: BTreeSet<VolumeEra>,
+}
+
 /// An entry in the master's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CloneEntry {
@@ -272,6 +294,8 @@ pub enum CloneEntry {
         /// The copy.
         new: VolumeId,
     },
+    /// Records how far the copy is. Only the master proposes it. Level 9.
+    Progress(VolumeId, CopyProgress),
 }
 
 impl ImportSeal {

@@ -171,6 +171,8 @@ pub enum Piece {
     ),
     /// The limit on a volume's snapshots, if it has one. Level 9.
     SnapshotLimit(VolumeId, super::volume::space::SnapshotLimit),
+    /// The progress of an unfinished clone. Level 9.
+    CopyProgress(VolumeId, super::clone::CopyProgress),
 }
 
 impl Group {

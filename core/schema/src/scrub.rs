@@ -36,6 +36,32 @@ pub struct Bookmark {
     pub next: GroupId,
 }
 
+/// An unfinished pass, which resumes after a restart. Level 9.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScrubPass {
+    /// An operator has requested it.
+    pub is_requested: bool,
+    /// What it reads next.
+    pub position: ScrubPosition,
+    /// What it has read and found.
+    pub status: ScrubStatus,
+    /// The damaged shards that it has found.
+    pub damaged_shards: u64,
+    /// The last known `scrub_rate` in bytes per second; `None` for `auto`.
+    pub rate: Option<u64>,
+}
+
+/// A pass reads each replica's records and then its chunks, and finally the shards. Each variant has the next key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScrubPosition {
+    /// In the records of a replica.
+    Records(GroupId, Vec<u8>),
+    /// In its chunks.
+    Chunks(GroupId, Vec<u8>),
+    /// In the shards.
+    Shards(Vec<u8>),
+}
+
 /// Hashes of a replica's content, independent of how it is laid out on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Digest {

@@ -67,6 +67,7 @@ stored! {
     node::Gone => "list of destroyed replicas",
     node::LogIdRecord => "log ID",
     rollback::Ledger => "rollback ledger",
+    Option<scrub::ScrubPass> => "scrub pass",
     scrub::Bookmark => "scrub bookmark",
     extents::PageMapRecord => "page map",
     waypoint::Claim => "bootstrap record",

@@ -230,6 +230,9 @@ def progress() -> None:
     output = on_terminal(
         "scrub", r"BAR \d+/[1-9]\d* replicas", r"BAR \d+/[1-9]\d* groups"
     )
+    piped("settings set scrub_rate 1Gbit/s")
+    assert piped("settings get scrub_rate").strip() == "125MB/s"
+    piped("settings set scrub_rate auto")
     assert "all is well" in output and "all is well" in piped("scrub")
 
     for server in nodes:

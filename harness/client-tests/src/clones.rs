@@ -299,6 +299,86 @@ fn a_tree_is_copied_once_with_its_links_and_attributes() {
     }
 }
 
+/// Returns the number of requests until the copy is done or has made `limit`. It loses the responses that are then due.
+fn run_copy(cluster: &mut Cluster, copy: &mut TreeCopy, rng: &mut Rng, limit: usize) -> usize {
+    let mut in_flight = Vec::<CopyRequest>::new();
+    for count in 0..limit {
+        in_flight.extend(std::iter::from_fn(|| copy.poll_request()));
+        if in_flight.is_empty() {
+            return count;
+        }
+        let request = in_flight.remove(rng.below(in_flight.len().min(4)));
+        copy.on_reply(request.id, Some(send(cluster, request.place, request.body)));
+    }
+    for request in in_flight.into_iter().filter(|_| rng.below(2) == 0) {
+        send(cluster, request.place, request.body).0.unwrap();
+    }
+    limit
+}
+
+#[test]
+fn a_copy_resumes_from_its_progress() {
+    let (cluster, rng) = (&mut setup(), &mut Rng::new(1));
+    let mut dirs = vec![ROOT];
+    for number in 0..450 {
+        let (dir, name) = (dirs[rng.below(dirs.len()) / 2], number.to_string());
+        if number < 100 {
+            dirs.push(make(cluster, dir, &name, new_inode(FileKind::Directory, 0o755)).ino);
+            continue;
+        }
+        let home = if number < 370 { ROOT } else { dir };
+        let ino = make(cluster, home, &name, new_inode(FileKind::Regular, 0o644)).ino;
+        if number % 70 == 0 {
+            let (to_dir, to_name) = (dirs[number / 7], format!("link{number}").into());
+            cluster
+                .call(Call::Link {
+                    ino,
+                    to_dir,
+                    to_name,
+                })
+                .unwrap();
+        }
+    }
+    let file = open(cluster, ROOT, "data");
+    write(cluster, file, 0, &[1; 100_000]);
+    let id = snapshot(cluster, SOURCE);
+    let expected = describe(cluster, ROOT, &mut BTreeMap::new());
+    cluster.split(&[Place::new(ROOT.bucket(), 100)]);
+    let whole = run_copy(
+        cluster,
+        &mut TreeCopy::new(id, ROOT, CLONE),
+        rng,
+        usize::MAX,
+    );
+    // For each clone, the percentages of the work after which masters stop, and whether too many directories have links.
+    let cases: [(&[usize], bool); 5] = [
+        (&[1, 20, 20, 20], false),
+        (&[80], false),
+        (&[99], false),
+        (&[40, 40], true),
+        (&[99], true),
+    ];
+    for (volume, (stops, overflows)) in (3..).map(VolumeId).zip(cases) {
+        let mut copy = TreeCopy::new(id, ROOT, volume);
+        for percent in stops {
+            run_copy(cluster, &mut copy, rng, whole * percent / 100);
+            let mut progress = copy.progress().unwrap();
+            progress.linked.take_if(|_| overflows);
+            copy = TreeCopy::new(id, ROOT, volume);
+            copy.resume(&progress);
+        }
+        let rest = run_copy(cluster, &mut copy, rng, usize::MAX);
+        let found = describe(cluster, volume.root(), &mut BTreeMap::new());
+        assert_eq!(found, expected, "the resumed clone differs: {stops:?}");
+        assert_eq!(copy.into_borrowed(), Some([id].into()));
+        assert!(
+            overflows || stops.len() > 1 || rest < whole / 2,
+            "{rest} of {whole} requests remained after {stops:?}"
+        );
+    }
+    assert_consistent(cluster);
+}
+
 fn change_at_random(cluster: &mut Cluster, rng: &mut Rng, file: File, expected: &mut Vec<u8>) {
     let mut position = || rng.below(3) * MIB + [0, 0, 100, 5000, MIB - 100][rng.below(5)];
     let (at, len) = (position(), 1 + position() / 2);

@@ -94,6 +94,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<polyfs_schema::snapshot::OldRecord>("old record"),
     Decoder::of::<polyfs_schema::clone::Base>("base"),
     Decoder::of::<polyfs_schema::clone::ImportSeal>("import seal"),
+    Decoder::of::<polyfs_schema::scrub::ScrubPass>("scrub pass"),
     Decoder::of::<(records::Chunk, polyfs_schema::erasure::Stage)>("chunk with stage"),
     Decoder::of::<polyfs_schema::erasure::Block>("block"),
     Decoder::of::<polyfs_schema::erasure::SealCounters>("seal counters"),

@@ -21,6 +21,8 @@ use crate::Access;
 const PAUSE: Duration = Duration::from_millis(250);
 /// A node is given up after this many consecutive failures.
 const TRIES: u32 = 10;
+/// A node that fails during its pass has this long to restart.
+const RESTART_TIME: Duration = Duration::from_secs(60);
 
 /// Each node's progress; `None` for an unreachable node.
 pub type Scrubs = BTreeMap<NodeId, Option<ScrubStatus>>;
@@ -48,14 +50,17 @@ pub async fn run<R: Runtime>(
 
 async fn follow<R: Runtime>(access: &Access<R>, node: NodeId, note: impl Fn(Option<ScrubStatus>)) {
     let (mut begin, mut failures) = (true, 0);
-    while failures < TRIES {
+    let now = || access.runtime().now().mono;
+    let mut awaited_until = now();
+    while failures < TRIES || now() < awaited_until {
         match access
             .call(node, Call::Scrub { begin }, vec![], REQUEST_DEADLINE)
             .await
         {
             Some((Reply::Scrub(status), _)) => {
                 let is_over = status.is_complete;
-                // A node that has restarted has forgotten the request.
+                awaited_until = now() + RESTART_TIME;
+                // Below level 9, a node that has restarted has forgotten the request.
                 (begin, failures) = (!status.is_running && !is_over, 0);
                 note(Some(status));
                 if is_over {

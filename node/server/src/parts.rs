@@ -167,7 +167,14 @@ impl<R: Runtime> Parts<R> {
         Self {
             shards: ShardService::new(&context, &groups, &router, &shard_store),
             pulses: CoalescedHeartbeats::new(&context, &groups),
-            scrubber: Scrubber::new(&context, &groups, &marks, &shard_store, &seal_exchange),
+            scrubber: Scrubber::new(
+                &context,
+                &groups,
+                &marks,
+                &shard_store,
+                &seal_exchange,
+                &master_client,
+            ),
             heartbeats: Heartbeats::new(&context, &groups, &peers, &master_client, &marks),
             master: Master::new(&context, &groups, &leader, &controller, &ends),
             context,

@@ -34,6 +34,7 @@ mod reads;
 mod recovery;
 mod refusals;
 mod replica_reads;
+mod resumption;
 mod rmdir;
 mod rollback;
 mod sealed_blocks;

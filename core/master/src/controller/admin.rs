@@ -56,10 +56,14 @@ impl Controller {
             Order::Set { name, value } => {
                 let value = settings::check(name, value).map_err(RefusalReason::Other)?;
                 // An earlier master would not list it.
-                if name == settings::DEFAULT_METADATA && state.level < Level::INTEGRITY {
+                let needed = match name.as_str() {
+                    settings::DEFAULT_METADATA => Level::INTEGRITY,
+                    settings::SCRUB_RATE => Level::OPERATIONS,
+                    _ => Level::FIRST,
+                };
+                if state.level < needed {
                     let reason = alloc::format!(
-                        "{name} needs feature level {}; upgrade all nodes and mounts first",
-                        Level::INTEGRITY
+                        "{name} needs feature level {needed}; upgrade all nodes and mounts first"
                     );
                     return Err(RefusalReason::Other(reason).into());
                 }

@@ -22,6 +22,12 @@ pub(super) fn apply(state: &mut MasterState, entry: CloneEntry) -> Reply {
         CloneEntry::Create(new) => create(state, new),
         CloneEntry::Copied(id, borrowed) => copied(state, id, borrowed.as_ref()),
         CloneEntry::Replace { old, revision, new } => replace(state, old, revision, new),
+        CloneEntry::Progress(id, progress) => {
+            if state.catalog.copying().any(|(other, _)| other == id) {
+                state.catalog.copies.insert(id, progress);
+            }
+            Ok(id)
+        }
     };
     Reply::VolumeChanged(changed.and_then(|id| Ok((id, record(state, id)?))))
 }
@@ -113,6 +119,7 @@ fn copied(
             ..clone
         },
     );
+    state.catalog.copies.remove(&id);
     if let Some(borrowed) = borrowed {
         state.snapshots.set_pins(Holder::Volume(id), borrowed);
     }
@@ -326,6 +333,24 @@ mod tests {
         purge(state, grandchild);
         assert_eq!((kept(state).len(), state.catalog.clones().len()), (0, 0));
         assert!(start(state, "late", first, None).is_err());
+    }
+
+    #[test]
+    fn progress_is_kept_only_while_a_clone_is_copied() {
+        let state = &mut bootstrapped();
+        let origin = snapshot(state, FIRST);
+        let [done, purged] = ["a", "b"].map(|name| start(state, name, origin, None).unwrap());
+        let progress = crate::volume::TreeCopy::new(origin, FIRST.root(), done)
+            .progress()
+            .unwrap();
+        for id in [done, purged] {
+            run(state, CloneEntry::Progress(id, progress.clone())).unwrap();
+            assert_eq!(state.catalog.copy_progress(id), Some(&progress));
+        }
+        purge(state, purged);
+        run(state, CloneEntry::Copied(done, None)).unwrap();
+        run(state, CloneEntry::Progress(done, progress)).unwrap();
+        assert!(state.catalog.copies.is_empty());
     }
 
     #[test]

@@ -10,7 +10,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_schema::clone::{CloneRecord, ImportSeal};
+use polyfs_schema::clone::{CloneRecord, CopyProgress, ImportSeal};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::messages::{Action, Name};
@@ -56,6 +56,8 @@ pub struct Catalog {
     /// Only those that differ from the default.
     settings: BTreeMap<VolumeId, VolumeSettings>,
     clones: BTreeMap<VolumeId, CloneRecord>,
+    /// The progress of unfinished clones.
+    pub(crate) copies: BTreeMap<VolumeId, CopyProgress>,
     schedules: BTreeMap<VolumeId, Schedule>,
     erasure: Option<BTreeMap<VolumeId, Duration>>,
     /// An epoch outlasts the setting, so that a fenced mount stays fenced.
@@ -70,6 +72,7 @@ impl Default for Catalog {
             records: [(VolumeId::DEFAULT, VolumeRecord::plain(DEFAULT_NAME.into()))].into(),
             settings: BTreeMap::new(),
             clones: BTreeMap::new(),
+            copies: BTreeMap::new(),
             schedules: BTreeMap::new(),
             erasure: None,
             writer_epochs: BTreeMap::new(),
@@ -118,6 +121,17 @@ impl Catalog {
 
     pub(crate) fn insert_clone(&mut self, id: VolumeId, record: CloneRecord) {
         self.clones.insert(id, record);
+    }
+
+    /// Where the copy of a clone resumes, unless at its start.
+    #[must_use]
+    pub fn copy_progress(&self, id: VolumeId) -> Option<&CopyProgress> {
+        self.copies.get(&id)
+    }
+
+    /// Makes every unfinished copy start again.
+    pub fn forget_copy_progress(&mut self) {
+        self.copies.clear();
     }
 
     /// The clones whose trees the master has to copy.
@@ -384,6 +398,7 @@ impl Catalog {
         self.configure(id, settings);
         if forgets {
             self.clones.remove(&id);
+            self.copies.remove(&id);
             self.writer_epochs.remove(&id);
             self.backups.forget_volume(id);
             self.schedules.remove(&id);

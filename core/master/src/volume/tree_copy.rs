@@ -1,21 +1,23 @@
 //! The requests that copy a snapshot's tree into a clone.
 //!
-//! The copy stores no progress. An import returns the inode that an entry already has, so a new master walks the tree
-//! again and adds what is missing, also while the old master is still at work.
+//! An import returns the inode that an entry already has, so any part of the walk can be repeated, also while a former
+//! master is still at work. A new master resumes from a [`CopyProgress`]: the first unfinished entry of each directory.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use polyfs_collections::{CompactSort as _, SortedMap};
+use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::clone::{
-    CloneQuery, CloneReply, EntryImage, Import, InodeImage, Layout, Listing, NewDirectory,
+    CloneQuery, CloneReply, CopiedDirectory, CopyProgress, EntryImage, Import, InodeImage, Layout,
+    Listing, NewDirectory,
 };
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::place::{Bucket, Cookie, Ino, Place, Places};
+use polyfs_schema::planted;
 use polyfs_schema::request::{MetaOp, MetaQuery, MetaReply, RequestBody};
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::volume::{VolumeAction, VolumeOp};
@@ -26,6 +28,8 @@ use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 const WINDOW: usize = 16;
 /// A directory's copy gets a bucket that differs only in these bits, so that directories which share a region still do.
 const NEARBY: u32 = (1 << 14) - 1;
+/// The most directories in each list of a [`CopyProgress`].
+const DIRECTORIES_MAX: usize = 4096;
 
 /// A name in the clone: its directory and its entry.
 type Link = (Ino, EntryImage);
@@ -45,21 +49,44 @@ struct Addition {
     other_links: Vec<Link>,
 }
 
+/// What a walk does with a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    Copy,
+    /// Collects the names of hard links, which a former master had in memory.
+    Links,
+    /// The same in its whole subtree.
+    LinksBelow,
+}
+
+/// The part of a directory whose walk would repeat a task.
+#[derive(Clone, Copy, Debug)]
+struct Scope {
+    dir: CopiedDirectory,
+    from: Cookie,
+    mode: Mode,
+}
+
+type Job = (Scope, Task);
+
+/// The job that starts the walk of a directory.
+const fn walk(dir: CopiedDirectory, from: Cookie, mode: Mode) -> Job {
+    (Scope { dir, from, mode }, Task::List(None))
+}
+
 /// One request, with what its successors need.
 #[derive(Clone, Debug)]
 enum Task {
     /// Reserves a directory's number.
     Reserve(Link, Bucket),
-    List {
-        dir: Pair,
-        parent: Ino,
-        from: Cookie,
-        created: Option<NewDirectory>,
-    },
+    /// Reads a page of the scope. Until the directory is created it reads the first page, which has the inode.
+    List(Option<NewDirectory>),
     /// Creates a directory's fragments from a place on. The tasks wait for the last.
-    Create(NewDirectory, Place, Vec<Self>),
+    Create(NewDirectory, Place, Vec<Job>),
     Add(Ino, Vec<Addition>),
     /// Reads a file that was listed without its inode.
+    Probe(EntryImage),
+    /// Reads a file with hard links, whose names are all known.
     Read(Ino, Vec<Link>),
     ReadLayout(Pair, u64),
     AddLayout(Pair, Layout),
@@ -82,11 +109,16 @@ pub struct TreeCopy {
     snapshot: VolumeEra,
     clone: VolumeId,
     /// A stack, so that few pages are in memory.
-    ready: Vec<Task>,
-    in_flight: SortedMap<u64, Task>,
+    ready: Vec<Job>,
+    in_flight: SortedMap<u64, Job>,
     last_id: u64,
-    /// The names of files with hard links, or whose inode is in another region. They wait until all names are known.
+    /// The names of files with hard links. They wait until all names are known.
     links: SortedMap<Ino, Vec<Link>>,
+    /// The directories of those names; `None` if there are too many.
+    linked: Option<SortedSet<CopiedDirectory>>,
+    /// The directories in which this copy has resumed. The walks of their parents skip them.
+    resumed: SortedSet<CopiedDirectory>,
+    root: CopiedDirectory,
     is_walked: bool,
     /// `None` if another copy finished first.
     borrowed: Option<BTreeSet<VolumeEra>>,
@@ -97,26 +129,68 @@ impl TreeCopy {
     /// Starts at the snapshot's root.
     #[must_use]
     pub fn new(snapshot: VolumeEra, root: Ino, clone: VolumeId) -> Self {
-        let dir = Pair {
+        let root = CopiedDirectory {
             source: root,
             target: clone.root(),
+            parent: clone.root(),
         };
         Self {
             snapshot,
             clone,
-            ready: vec![Task::List {
-                dir,
-                parent: dir.target,
-                from: Cookie::START,
-                created: None,
-            }],
+            ready: vec![walk(root, Cookie::START, Mode::Copy)],
             in_flight: SortedMap::new(),
             last_id: 0,
             links: SortedMap::new(),
+            linked: Some(SortedSet::new()),
+            resumed: SortedSet::new(),
+            root,
             is_walked: false,
             borrowed: Some(BTreeSet::new()),
             random: SplitMix64::seed_from_u64(clone.0.into()),
         }
+    }
+
+    /// Makes a new copy continue where an earlier one of the same clone was.
+    pub fn resume(&mut self, progress: &CopyProgress) {
+        self.ready = match &progress.linked {
+            _ if planted!("resumed_clone_forgets_links") => Vec::new(),
+            Some(dirs) => Vec::from_iter(
+                dirs.iter()
+                    .map(|dir| walk(*dir, Cookie::START, Mode::Links)),
+            ),
+            None => vec![walk(self.root, Cookie::START, Mode::LinksBelow)],
+        };
+        for &(dir, from) in &progress.pending {
+            self.ready.push(walk(dir, from, Mode::Copy));
+            self.resumed.insert(dir);
+        }
+        self.linked = progress
+            .linked
+            .as_ref()
+            .map(|it| it.iter().copied().collect());
+        self.borrowed = Some(progress.borrowed.clone());
+    }
+
+    /// Where another copy could resume. `None` while that is too large to store, or if another copy has finished.
+    #[must_use]
+    pub fn progress(&self) -> Option<CopyProgress> {
+        let mut pending = SortedMap::<CopiedDirectory, Cookie>::new();
+        let sent = self
+            .in_flight
+            .values()
+            .filter(|_| !planted!("clone_progress_omits_requests"));
+        for (scope, _) in self.ready.iter().chain(sent) {
+            if scope.mode == Mode::Copy {
+                let from = pending.entry(scope.dir).or_insert(scope.from);
+                *from = scope.from.min(*from);
+            }
+        }
+        let progress = CopyProgress {
+            pending: pending.into_iter().collect(),
+            linked: self.linked.as_ref().map(|it| it.iter().copied().collect()),
+            borrowed: self.borrowed.clone()?,
+        };
+        (progress.pending.len() <= DIRECTORIES_MAX).then_some(progress)
     }
 
     /// The next request to send. If there is none and none is in flight, the copy is done.
@@ -125,16 +199,17 @@ impl TreeCopy {
             return None;
         }
         self.is_walked |= self.ready.is_empty() && self.in_flight.is_empty();
-        let task = match self.ready.pop() {
-            None if self.is_walked => self
-                .links
-                .pop_first()
-                .map(|(ino, links)| Task::Read(ino, links)),
-            next => next,
-        }?;
-        let (place, body) = self.request(&task);
+        let job = match self.ready.pop() {
+            None if self.is_walked => {
+                let (ino, links) = self.links.pop_first()?;
+                let (scope, _) = walk(self.root, Cookie::START, Mode::LinksBelow);
+                (scope, Task::Read(ino, links))
+            }
+            next => next?,
+        };
+        let (place, body) = self.request(&job);
         self.last_id += 1;
-        self.in_flight.insert(self.last_id, task);
+        self.in_flight.insert(self.last_id, job);
         Some(CopyRequest {
             id: self.last_id,
             place,
@@ -145,14 +220,14 @@ impl TreeCopy {
     /// Handles the result from a region that held `held`, or `None` after a timeout or refusal. A request that has failed
     /// is polled again, so the driver should pause first.
     pub fn on_reply(&mut self, id: u64, response: Option<(Result<MetaReply, FsError>, Places)>) {
-        let Some(task) = self.in_flight.remove(&id) else {
+        let Some((scope, task)) = self.in_flight.remove(&id) else {
             return;
         };
         match (task, response) {
-            (task, Some((Ok(reply), held))) => self.advance(task, reply, held),
+            (task, Some((Ok(reply), held))) => self.advance(scope, task, reply, held),
             (_, Some((Err(FsError::ReadOnly), _))) => self.borrowed = None,
-            (Task::Reserve(link, tried), Some(_)) => self.reserve(link, tried),
-            (task, _) => self.ready.push(task),
+            (Task::Reserve(link, tried), Some(_)) => self.reserve(scope, link, tried),
+            (task, _) => self.ready.push((scope, task)),
         }
     }
 
@@ -162,7 +237,7 @@ impl TreeCopy {
         self.borrowed
     }
 
-    fn request(&self, task: &Task) -> (Place, RequestBody) {
+    fn request(&self, (scope, task): &Job) -> (Place, RequestBody) {
         let snapshot = self.snapshot;
         let export = |query: CloneQuery| {
             (
@@ -187,16 +262,18 @@ impl TreeCopy {
                     buckets: vec![*bucket],
                 }),
             ),
-            Task::List { dir, from, .. } => export(CloneQuery::Directory {
+            Task::List(created) => export(CloneQuery::Directory {
                 snapshot,
-                dir: dir.source,
-                from: *from,
+                dir: scope.dir.source,
+                from: created.as_ref().map_or(Cookie::START, |_| scope.from),
             }),
-            Task::Read(ino, _) => export(CloneQuery::Inode {
-                snapshot,
-                ino: *ino,
-                from: 0,
-            }),
+            Task::Read(ino, _) | Task::Probe(EntryImage { child: ino, .. }) => {
+                export(CloneQuery::Inode {
+                    snapshot,
+                    ino: *ino,
+                    from: 0,
+                })
+            }
             Task::ReadLayout(file, from) => export(CloneQuery::Inode {
                 snapshot,
                 ino: file.source,
@@ -217,43 +294,45 @@ impl TreeCopy {
         }
     }
 
-    fn advance(&mut self, task: Task, reply: MetaReply, held: Places) {
+    fn advance(&mut self, scope: Scope, task: Task, reply: MetaReply, held: Places) {
         match (task, reply) {
             (Task::Reserve(link, tried), MetaReply::Reserved(numbers)) => match numbers.first() {
-                Some(target) => self.link(link, *target),
+                Some(target) => self.link(scope, link, *target),
                 // A split has divided the bucket.
-                None => self.reserve(link, tried),
+                None => self.reserve(scope, link, tried),
             },
-            (
-                Task::List {
-                    dir,
-                    parent,
-                    created,
-                    ..
-                },
-                MetaReply::Clone(CloneReply::Directory(page)),
-            ) => self.listed(dir, parent, created, page),
+            (Task::List(created), MetaReply::Clone(CloneReply::Directory(page))) => {
+                self.listed(scope, created, page)
+            }
             (Task::Create(new, _, waiting), _) if held.end < new.ino.bucket().places().end => {
-                self.ready.push(Task::Create(new, Place(held.end), waiting));
+                self.ready
+                    .push((scope, Task::Create(new, Place(held.end), waiting)));
             }
             (Task::Create(_, _, waiting), _) => self.ready.extend(waiting),
             (Task::Add(dir, additions), MetaReply::Reserved(targets)) => {
                 let mut rest = additions.into_iter();
                 for (target, addition) in targets.into_iter().zip(&mut rest) {
-                    self.added(dir, addition, target);
+                    self.added(scope, dir, addition, target);
                 }
                 if !rest.as_slice().is_empty() {
-                    self.ready.push(Task::Add(dir, rest.collect()));
+                    self.ready.push((scope, Task::Add(dir, rest.collect())));
+                }
+            }
+            (Task::Probe(entry), MetaReply::Clone(CloneReply::Inode(image))) => {
+                if image.inode.nlink != 1 {
+                    self.defer(scope.dir, entry);
+                } else if scope.mode == Mode::Copy {
+                    self.add_linked(scope, entry.child, vec![(scope.dir.target, entry)], image);
                 }
             }
             (Task::Read(source, links), MetaReply::Clone(CloneReply::Inode(image))) => {
-                self.add_linked(source, links, image)
+                self.add_linked(scope, source, links, image)
             }
-            (Task::ReadLayout(file, _), MetaReply::Clone(CloneReply::Inode(image))) => {
-                self.ready.push(Task::AddLayout(file, image.layout))
-            }
-            (Task::AddLayout(file, layout), _) => self.layout_added(file, &layout),
-            (task, _) => self.ready.push(task),
+            (Task::ReadLayout(file, _), MetaReply::Clone(CloneReply::Inode(image))) => self
+                .ready
+                .push((scope, Task::AddLayout(file, image.layout))),
+            (Task::AddLayout(file, layout), _) => self.layout_added(scope, file, &layout),
+            (task, _) => self.ready.push((scope, task)),
         }
     }
 
@@ -261,123 +340,128 @@ impl TreeCopy {
         Bucket(bucket.0 ^ (self.random.next_u32() & NEARBY))
     }
 
-    fn reserve(&mut self, link: Link, tried: Bucket) {
+    fn reserve(&mut self, scope: Scope, link: Link, tried: Bucket) {
         let bucket = self.nearby(tried);
-        self.ready.push(Task::Reserve(link, bucket));
+        self.ready.push((scope, Task::Reserve(link, bucket)));
     }
 
-    fn link(&mut self, (dir, mut entry): Link, target: Ino) {
+    fn link(&mut self, scope: Scope, (dir, mut entry): Link, target: Ino) {
         let source = core::mem::replace(&mut entry.child, target);
-        self.ready.push(Task::Add(
-            dir,
-            vec![Addition {
-                entry,
-                source,
-                other_links: Vec::new(),
-            }],
-        ));
+        let addition = Addition {
+            entry,
+            source,
+            other_links: Vec::new(),
+        };
+        self.ready.push((scope, Task::Add(dir, vec![addition])));
     }
 
-    fn listed(&mut self, dir: Pair, parent: Ino, created: Option<NewDirectory>, page: Listing) {
+    /// Keeps a name of a file with hard links until the end of the walk.
+    fn defer(&mut self, dir: CopiedDirectory, entry: EntryImage) {
+        let names = self.links.entry(entry.child).or_default();
+        names.push((dir.target, entry));
+        self.linked
+            .take_if(|it| it.insert(dir) && it.len() > DIRECTORIES_MAX);
+    }
+
+    fn listed(&mut self, scope: Scope, created: Option<NewDirectory>, page: Listing) {
         let Listing {
             image,
             times,
             entries,
             next,
         } = page;
+        let (dir, at) = (scope.dir, |from: Cookie| Scope { from, ..scope });
         let is_current = created.as_ref().is_some_and(|it| it.times >= times);
         let Some(mut new) = created.or(image.map(|image| NewDirectory {
             ino: dir.target,
-            parent,
+            parent: dir.parent,
             image,
             times,
         })) else {
-            return self.ready.push(Task::List {
-                dir,
-                parent,
-                from: Cookie::START,
-                created: None,
-            });
+            return self.ready.push((scope, Task::List(None)));
         };
         new.times = new.times.max(times);
-        let mut tasks = Vec::from_iter(next.map(|from| Task::List {
-            dir,
-            parent,
-            from,
-            created: Some(new.clone()),
-        }));
-        let mut files = Vec::new();
-        for entry in entries {
-            let source = entry.child;
+        // In cookie order, so that a directory's progress is one cookie.
+        let (mut jobs, mut files) = (Vec::new(), Vec::new());
+        for entry in entries.into_iter().filter(|it| it.cookie >= scope.from) {
+            let (source, own) = (entry.child, at(entry.cookie));
             if entry.kind == FileKind::Directory {
-                tasks.push(Task::Reserve(
-                    (dir.target, entry),
-                    self.nearby(source.bucket()),
-                ));
+                if scope.mode != Mode::Links {
+                    let bucket = self.nearby(source.bucket());
+                    jobs.push((own, Task::Reserve((dir.target, entry), bucket)));
+                }
             } else if entry.image.is_some() {
                 files.push(Addition {
                     entry,
                     source,
                     other_links: Vec::new(),
                 });
+            } else if self.links.contains_key(&source) {
+                self.defer(dir, entry);
             } else {
-                self.links
-                    .entry(source)
-                    .or_default()
-                    .push((dir.target, entry));
+                jobs.push((own, Task::Probe(entry)));
             }
         }
-        if !files.is_empty() {
-            tasks.push(Task::Add(dir.target, files));
+        jobs.extend(next.map(|from| (at(from.max(scope.from)), Task::List(Some(new.clone())))));
+        jobs.reverse();
+        if !files.is_empty() && scope.mode == Mode::Copy {
+            jobs.push((scope, Task::Add(dir.target, files)));
         }
         match is_current {
-            true => self.ready.extend(tasks),
+            true => self.ready.extend(jobs),
             false => self
                 .ready
-                .push(Task::Create(new, dir.target.place(), tasks)),
+                .push((scope, Task::Create(new, dir.target.place(), jobs))),
         }
     }
 
     /// Every copy creates the inode under the same one of its names, so that it is created once.
-    fn add_linked(&mut self, source: Ino, mut other_links: Vec<Link>, image: Box<InodeImage>) {
+    fn add_linked(
+        &mut self,
+        scope: Scope,
+        source: Ino,
+        mut other_links: Vec<Link>,
+        image: Box<InodeImage>,
+    ) {
         other_links.compact_sort_by_key(|(dir, entry)| (*dir, entry.cookie));
+        other_links.dedup_by_key(|(dir, entry)| (*dir, entry.cookie));
         let (dir, mut entry) = other_links.pop().expect("a listed file has a name");
         entry.image = Some(image);
-        self.ready.push(Task::Add(
-            dir,
-            vec![Addition {
-                entry,
-                source,
-                other_links,
-            }],
-        ));
+        let addition = Addition {
+            entry,
+            source,
+            other_links,
+        };
+        self.ready.push((scope, Task::Add(dir, vec![addition])));
     }
 
-    fn added(&mut self, parent: Ino, addition: Addition, target: Ino) {
-        let pair = Pair {
-            source: addition.source,
-            target,
-        };
+    fn added(&mut self, scope: Scope, parent: Ino, addition: Addition, target: Ino) {
+        let source = addition.source;
         if addition.entry.kind == FileKind::Directory {
-            self.ready.push(Task::List {
-                dir: pair,
+            let dir = CopiedDirectory {
+                source,
+                target,
                 parent,
-                from: Cookie::START,
-                created: None,
-            });
+            };
+            if scope.mode != Mode::Copy || !self.resumed.contains(&dir) {
+                self.ready.push(walk(dir, Cookie::START, scope.mode));
+            }
         } else if let Some(image) = addition.entry.image {
-            self.layout_added(pair, &image.layout);
+            self.layout_added(scope, Pair { source, target }, &image.layout);
         }
         for link in addition.other_links {
-            self.link(link, target);
+            self.link(scope, link, target);
         }
     }
 
-    fn layout_added(&mut self, file: Pair, layout: &Layout) {
+    fn layout_added(&mut self, scope: Scope, file: Pair, layout: &Layout) {
         if let Some(borrowed) = &mut self.borrowed {
             borrowed.extend(layout.bases.iter().map(|base| base.origin.snapshot));
         }
-        self.ready
-            .extend(layout.next.map(|from| Task::ReadLayout(file, from)));
+        self.ready.extend(
+            layout
+                .next
+                .map(|from| (scope, Task::ReadLayout(file, from))),
+        );
     }
 }

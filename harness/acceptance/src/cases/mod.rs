@@ -35,6 +35,7 @@ mod links;
 mod live;
 mod load;
 mod locks;
+mod maintenance_memory;
 mod memory;
 mod metrics;
 mod mirrors;
@@ -235,6 +236,7 @@ pub(crate) const LONG: &[&TestCase] = &[
     &elastic::LARGE,
     &scale::REGIONS,
     &scale::MILLION,
+    &maintenance_memory::PEAKS,
     &memory::BUDGET,
     &mirrors::LARGE,
     &mirrors::S3_CLEANUP,

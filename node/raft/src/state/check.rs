@@ -3,7 +3,9 @@
 //! Each step takes its own view, because a long-lived one keeps space from being reused.
 
 use polyfs_net::runtime::{Lane, Runtime};
+use polyfs_schema::ids::GroupId;
 use polyfs_schema::limits::PAGE_BYTES;
+use polyfs_schema::scrub::ScrubPosition;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{StateView, StoreError};
 
@@ -19,6 +21,28 @@ const CHUNKS: usize = 8;
 pub struct Checked {
     in_chunks: bool,
     from: Vec<u8>,
+}
+
+impl Checked {
+    /// Where a scrub continues in this group: at its start, unless `position` is in it.
+    #[must_use]
+    pub fn at(position: &ScrubPosition, group: GroupId) -> Self {
+        let (in_chunks, from) = match position {
+            ScrubPosition::Records(id, from) if *id == group => (false, from.clone()),
+            ScrubPosition::Chunks(id, from) if *id == group => (true, from.clone()),
+            _ => return Self::default(),
+        };
+        Self { in_chunks, from }
+    }
+
+    /// The inverse of [`Self::at`].
+    #[must_use]
+    pub fn position(self, group: GroupId) -> ScrubPosition {
+        match self.in_chunks {
+            true => ScrubPosition::Chunks(group, self.from),
+            false => ScrubPosition::Records(group, self.from),
+        }
+    }
 }
 
 /// The position after a step, unless it was the last, and the bytes that it read.

@@ -9,6 +9,7 @@ use polyfs_master::volume::{CopyRequest, Sweep, TreeCopy};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
+use polyfs_schema::level::Level;
 use polyfs_schema::place::Places;
 use polyfs_schema::request::MetaReply;
 use polyfs_schema::snapshot::VolumeEra;
@@ -18,6 +19,8 @@ use crate::master::leader::MasterLeader;
 
 /// The pause before a failed request is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How often the progress is recorded.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until the clone is finished or removed, or this node is no longer the master.
 pub(super) async fn run<R: Runtime>(
@@ -29,6 +32,12 @@ pub(super) async fn run<R: Runtime>(
         TreeCopy::new(origin, origin.volume.root(), id),
         FuturesUnordered::new(),
     );
+    if let Some(progress) = master.state()?.catalog.copy_progress(id) {
+        tracing::info!(clone = %id, "resuming the copy of a clone");
+        copy.resume(progress);
+    }
+    let now = || master.context.runtime().now().mono;
+    let mut recorded = now();
     loop {
         while let Some(request) = copy.poll_request() {
             in_flight.push(send(master, request));
@@ -43,6 +52,13 @@ pub(super) async fn run<R: Runtime>(
         }
         copy.on_reply(request, response);
         is_wanted(master, id)?;
+        if now().since(recorded) >= PROGRESS_INTERVAL {
+            if let Some(entry) = progress_entry(master, id, &copy) {
+                // After a failure, the earlier progress is still valid.
+                let _ = master.propose_dated(&[entry]).await;
+            }
+            recorded = now();
+        }
     }
     let state = master.state()?;
     let mut seal = state.catalog.import_seal(state.header.last_volume);
@@ -59,6 +75,17 @@ pub(super) async fn run<R: Runtime>(
         .propose_dated(&[Entry::Clone(CloneEntry::Copied(id, copy.into_borrowed()))])
         .await
         .map(drop)
+}
+
+fn progress_entry<R: Runtime>(
+    master: &MasterLeader<R>,
+    id: VolumeId,
+    copy: &TreeCopy,
+) -> Option<Entry> {
+    let state = master.state().filter(|it| it.level >= Level::OPERATIONS)?;
+    let progress = copy.progress()?;
+    let is_new = state.catalog.copy_progress(id) != Some(&progress);
+    is_new.then_some(Entry::Clone(CloneEntry::Progress(id, progress)))
 }
 
 fn is_wanted<R: Runtime>(master: &MasterLeader<R>, id: VolumeId) -> Option<()> {

@@ -125,6 +125,7 @@ pub(super) async fn respond<R: Runtime>(
                     .collect(),
             )
         }),
+        VolumeRequest::Clone(polyfs_schema::clone::CloneEntry::Progress(..)) => None,
         VolumeRequest::Clone(entry) => {
             let Reply::VolumeChanged(result) = master.propose_dated(&[Entry::Clone(entry)]).await?
             else {

@@ -273,8 +273,13 @@ impl<R: Runtime> ShardStore<R> {
             .map_err(table::read_error)
     }
 
-    pub(super) fn scrub_damage(&self) -> u64 {
+    pub(crate) fn scrub_damage(&self) -> u64 {
         self.scrub_damage.load(Ordering::Relaxed)
+    }
+
+    /// Restores that count for a scrub that resumes.
+    pub(crate) fn set_scrub_damage(&self, shards: u64) {
+        self.scrub_damage.store(shards, Ordering::Relaxed);
     }
 
     /// Verifies a few shards from the key `from` on. Returns the next key and the bytes read, or `None` at the end.
