@@ -290,9 +290,6 @@ fn check(Entry { kind, metadata, .. }: &Entry) -> io::Result<()> {
         Kind::Symlink(target) if is_invalid(target) || target.len() > SYMLINK_BYTES_MAX => Err(
             invalid("the link target is empty, contains NUL or exceeds 4095 bytes"),
         ),
-        _ if metadata.uid == u32::MAX || metadata.gid == u32::MAX => {
-            Err(invalid("4294967295 is not a valid user or group ID"))
-        }
         _ if metadata.xattrs.keys().any(|name| is_invalid(name)) => {
             Err(invalid("an extended attribute has an invalid name"))
         }

@@ -252,7 +252,9 @@ impl Inode<'_> {
     }
 
     fn set_owner(self, uid: Option<u32>, gid: u32) -> Result<(), Errno> {
-        let (uid, gid) = (uid.map(Uid::from_raw), Some(Gid::from_raw(gid)));
+        // As for chown(2), the highest ID leaves the present one.
+        let [uid, gid] = [uid, Some(gid)].map(|id| id.filter(|it| *it != u32::MAX));
+        let (uid, gid) = (uid.map(Uid::from_raw), gid.map(Gid::from_raw));
         match self {
             Self::Open(fd) => fs::fchown(fd, uid, gid),
             Self::Named(dir, name) => fs::chownat(dir, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW),
