@@ -10,6 +10,8 @@ use fuser::{
     ReplyDirectoryPlus, ReplyEntry, ReplyOpen,
 };
 use polyfs_client::snapshot_numbers::{DIRECTORY, era_of, is_virtual};
+use polyfs_schema::attr::without_set_id;
+use polyfs_schema::error::FsError;
 use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::vfs::{Call, Handle, Reply};
 
@@ -25,6 +27,8 @@ pub(crate) const NAME: &str = ".snapshots";
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Entries that do not fit the kernel's buffer are fetched again.
 const ENTRIES_PER_READ: u32 = 128;
+/// The kernel adds this flag to the OPEN of execve(2).
+const FMODE_EXEC: i32 = 0x20;
 
 pub(crate) const fn contains(number: INodeNo) -> bool {
     is_virtual(Ino(number.0))
@@ -97,7 +101,16 @@ pub(crate) fn getattr(cx: &Context, caller: Caller, number: INodeNo, reply: Repl
 }
 
 /// OPEN and OPENDIR.
-pub(crate) fn open(cx: &Context, caller: Caller, number: INodeNo, flags: i32, reply: ReplyOpen) {
+pub(crate) fn open(
+    cx: &Arc<Context>,
+    caller: Caller,
+    number: INodeNo,
+    flags: i32,
+    reply: ReplyOpen,
+) {
+    if flags & FMODE_EXEC != 0 {
+        return open_program(Arc::clone(cx), caller, number, reply);
+    }
     let (ino, flags) = (Ino(number.0), convert::open_flags(flags));
     cx.call(
         caller,
@@ -107,6 +120,23 @@ pub(crate) fn open(cx: &Context, caller: Caller, number: INodeNo, flags: i32, re
             other => reply.error(failure(other)),
         },
     );
+}
+
+/// Refuses a program that would gain privileges, since no administrator can fix or remove it.
+fn open_program(cx: Arc<Context>, caller: Caller, number: INodeNo, reply: ReplyOpen) {
+    let (ino, name) = (Ino(number.0), b"security.capability".to_vec());
+    Arc::clone(&cx).call(caller, Call::GetAttr { ino }, move |outcome| {
+        let Ok(Reply::Attr(attr)) = outcome else {
+            return reply.error(failure(outcome));
+        };
+        let is_plain = without_set_id(attr.kind, attr.mode) == attr.mode;
+        let capabilities = Call::GetXattr { ino, name };
+        Arc::clone(&cx).call(caller, capabilities, move |outcome| match outcome {
+            Err(FsError::NoData) if is_plain => open(&cx, caller, number, libc::O_RDONLY, reply),
+            Ok(_) | Err(FsError::NoData) => reply.error(Errno::EACCES),
+            other => reply.error(failure(other)),
+        });
+    });
 }
 
 pub(crate) fn read(

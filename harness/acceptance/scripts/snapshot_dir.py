@@ -79,6 +79,7 @@ def undelete() -> None:
     os.link(LIVE / "dir/small", LIVE / "hard")
     os.symlink("dir/small", LIVE / "soft")
     run("cp", "/bin/echo", LIVE / "echo")
+    run("install", "-m4755", "/bin/true", LIVE / "setuid")
     run(BINARY, "sync", LIVE)
     fails(errno.ENOENT, os.stat, SNAPSHOTS)
     polyfs("snapshot create db@one")
@@ -131,6 +132,7 @@ def system_calls() -> None:
     fails(errno.ENOENT, os.stat, ONE / ".snapshots")
     fails(errno.ENOENT, os.stat, LIVE / "dir/.snapshots")
     assert run(ONE / "echo", "runs") == "runs\n"
+    fails(errno.EACCES, run, ONE / "setuid")
     with big.open("rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as mapping:
         assert mapping[:] == BIG
         assert os.lseek(file.fileno(), 0, os.SEEK_HOLE) == len(BIG)
