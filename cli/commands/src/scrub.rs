@@ -204,7 +204,7 @@ fn checksum_text(scrubs: &Scrubs) -> String {
         .any(|node| !node.damaged.is_empty());
     let end = match (is_damaged, is_clean(scrubs)) {
         (true, _) => {
-            "damaged replicas are replaced from their peers, if they have any; see polyfs status"
+            "damaged replicas are repaired or replaced from their peers, if they have any; see polyfs status"
         }
         (false, true) => CLEAN,
         (false, false) => "run it again when all nodes are reachable",

@@ -8,6 +8,7 @@ extern crate alloc;
 extern crate std;
 
 pub mod ballot;
+pub mod catch_up;
 pub mod congestion;
 pub mod failover;
 pub mod fork_guard;

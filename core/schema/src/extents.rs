@@ -58,6 +58,15 @@ pub struct PageMapRecord {
     pub pieces: Vec<Piece>,
 }
 
+/// A page map with the stamp of the log entry that last changed the chunk. Level 9.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StampedPageMap {
+    /// Version 1 of the record.
+    pub map: PageMapRecord,
+    /// Equal on all replicas; 0 if the chunk has not changed at level 9.
+    pub stamp: u64,
+}
+
 /// A run of contiguous 4 KiB blocks in one data file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BlockRun {

@@ -105,6 +105,12 @@ pub trait KvRead {
         let bytes = u32::try_from(CHUNK_BYTES).expect("a chunk is small");
         Ok(self.read_old_pages(old, 0, bytes)?.is_some())
     }
+
+    /// If a read has met damaged file data, requests its repair and returns true. The caller must then discard what it
+    /// read, and may retry later. Without this call, the damage fails the replica.
+    fn request_repair(&self) -> bool {
+        false
+    }
 }
 
 /// Write access to region state. The changes of one log entry become durable atomically.

@@ -14,6 +14,7 @@ pub mod acl;
 pub mod admin;
 pub mod attr;
 pub mod batch;
+pub mod catch_up;
 pub mod clone;
 pub mod codec;
 pub mod command;

@@ -62,6 +62,18 @@ impl PageMask {
         from(pages.start).without(from(pages.end))
     }
 
+    /// One page.
+    #[must_use]
+    pub fn single(page: u16) -> Self {
+        Self::of(page.into()..u32::from(page) + 1)
+    }
+
+    /// Whether it has a page.
+    #[must_use]
+    pub fn contains(self, page: u16) -> bool {
+        self.within(Self::single(page)) != Self::NONE
+    }
+
     /// The pages whose bits are set, from the lowest bit of the first word on.
     #[must_use]
     pub const fn from_words([a, b, c, d]: [u64; 4]) -> Self {

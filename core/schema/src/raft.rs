@@ -10,7 +10,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::catch_up::{CatchUpRequest, CatchUpResponse};
 use super::ids::{GroupId, NodeId, ReplicaId};
+use super::old_pages::PageMask;
+use super::place::Places;
+use super::request::Space;
 
 /// A value that can be part of a message.
 pub trait Field: Clone + fmt::Debug + Eq + Serialize + DeserializeOwned {}
@@ -105,12 +109,50 @@ pub enum RaftCall<R: RaftTypes> {
         from_leader: R::Vote,
         /// Identifies the snapshot.
         meta: R::SnapshotMeta,
-        /// The number of pieces, so that a delayed message cannot install a later, incomplete transfer.
+        /// The number of pieces, so that a delayed message cannot install a later, incomplete transfer. For a
+        /// difference, the ID of its pass.
         pieces: u64,
+    },
+    /// Begins a pass of catch-up by difference, which `SnapshotEnd` ends. Level 9.
+    CatchUpBegin {
+        /// The current leader's vote.
+        from_leader: R::Vote,
+        /// Identifies the leader's state.
+        meta: R::SnapshotMeta,
+        /// A random ID.
+        pass: u64,
+        /// The region's range in that state.
+        region: (Space, Places),
+    },
+    /// A request within a pass. Level 9.
+    CatchUp {
+        /// The ID of the pass.
+        pass: u64,
+        /// The request. The pages of a patch are in the payload.
+        request: CatchUpRequest,
+    },
+    /// Reads pages that are damaged at the sender. Level 9.
+    ReadPages {
+        /// The chunk's key.
+        key: Bytes,
+        /// At most 16 pages.
+        pages: PageMask,
     },
 }
 
 impl<R: RaftTypes> RaftCall<R> {
+    /// Whether it carries a part of a snapshot, and so yields to other traffic.
+    pub const fn is_bulk(&self) -> bool {
+        matches!(
+            self,
+            Self::SnapshotPiece(_)
+                | Self::CatchUp {
+                    request: CatchUpRequest::Stage(_),
+                    ..
+                }
+        )
+    }
+
     /// The leadership that a response to this request confirms.
     pub fn confirms(&self) -> Option<R::Vote> {
         match self {
@@ -120,7 +162,10 @@ impl<R: RaftTypes> RaftCall<R> {
             | Self::PreVote(_)
             | Self::Transfer { .. }
             | Self::SnapshotBegin { .. }
-            | Self::SnapshotPiece(_) => None,
+            | Self::SnapshotPiece(_)
+            | Self::CatchUpBegin { .. }
+            | Self::CatchUp { .. }
+            | Self::ReadPages { .. } => None,
         }
     }
 }
@@ -234,6 +279,15 @@ pub enum RaftReply<R: RaftTypes> {
     SnapshotAt(u64),
     /// The snapshot is installed. Carries the replica's vote.
     SnapshotDone(R::Vote),
+    /// The response within a pass of catch-up by difference. Level 9.
+    CatchUp(CatchUpResponse),
+    /// The response to `ReadPages`. Level 9.
+    Pages {
+        /// The applied index at which they were read.
+        applied: u64,
+        /// The pages, concatenated.
+        content: Bytes,
+    },
 }
 
 /// Why an append stream ends.

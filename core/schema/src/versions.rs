@@ -70,6 +70,8 @@ stored! {
     Option<scrub::ScrubPass> => "scrub pass",
     scrub::Bookmark => "scrub bookmark",
     extents::PageMapRecord => "page map",
+    Vec<super::catch_up::StagedDifference> => "list of staged differences",
+    super::old_pages::PageMask => "page mask",
     waypoint::Claim => "bootstrap record",
     Level => "feature level",
     ReplicaId => "replica ID",
@@ -125,6 +127,26 @@ impl<T: Field> Stored for node::HistoryRecord<T> {
 
 impl<T: Field> Stored for node::SetAsideList<T> {
     const NAME: &'static str = "list of set-aside replicas";
+}
+
+/// Version 1 has no stamp, and is written while that is 0.
+impl Stored for extents::StampedPageMap {
+    const NAME: &'static str = "page map";
+    const VERSION: u8 = 2;
+
+    fn upgrade(_: u8, body: &[u8]) -> Result<Self, DecodeError> {
+        Ok(Self {
+            map: codec::decode(Self::NAME, body)?,
+            stamp: 0,
+        })
+    }
+
+    fn encode_at(&self, _: Level) -> Vec<u8> {
+        match self.stamp {
+            0 => self.map.to_stored(),
+            _ => codec::encode_versioned(Self::VERSION, self),
+        }
+    }
 }
 
 /// Version 1 had only the held locks. Every feature level reads version 2.

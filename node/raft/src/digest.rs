@@ -39,6 +39,7 @@ struct Comparison<R: Runtime> {
 pub struct Digests<R: Runtime>(Mutex<SortedMap<u64, Comparison<R>>>);
 
 fn pin<R: Runtime>(state: &GroupState<R>) -> Option<(ReplicaRecord, View<R>)> {
+    state.gate.version()?;
     let view = state.shared.db().view().ok()?;
     let record = ReplicaRecord::decode(&view.get_group(state.group).ok()??).ok()?;
     let holding = record.holding();

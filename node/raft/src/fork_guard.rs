@@ -114,6 +114,9 @@ impl<R: Runtime> ForkGuard<R> {
                 self.announce(conn, ends, Role::Candidate { last });
             }
             RaftCall::Append(AppendHead { vote, .. })
+            | RaftCall::CatchUpBegin {
+                from_leader: vote, ..
+            }
             | RaftCall::SnapshotBegin {
                 from_leader: vote, ..
             } => self.before_append(conn, ends, *vote),
@@ -208,13 +211,18 @@ impl<R: Runtime> ForkGuard<R> {
             }
             RaftCall::Append(head) => self.admits_append(replica, head),
             RaftCall::SnapshotBegin { from_leader, meta }
+            | RaftCall::CatchUpBegin {
+                from_leader, meta, ..
+            }
             | RaftCall::SnapshotEnd {
                 from_leader, meta, ..
             } => self.admits_leader(replica, *from_leader, meta.last_log_id, None),
             RaftCall::Transfer { from, last, .. } => {
                 self.admits_leader(replica, *from, None, *last)
             }
-            RaftCall::SnapshotPiece(_) => true,
+            RaftCall::SnapshotPiece(_) | RaftCall::CatchUp { .. } | RaftCall::ReadPages { .. } => {
+                true
+            }
         }
     }
 

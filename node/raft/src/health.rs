@@ -62,8 +62,20 @@ pub struct Damage {
     pub reported_by_leader: Option<ReplicaId>,
 }
 
+/// The most chunks under repair. Further ones are reported again by the next read.
+const REPAIRS_MAX: usize = 16;
+
+/// A damaged chunk that a peer may be able to supply.
+struct Repair {
+    error: StoreError,
+    /// A client has tried to read it here.
+    is_needed: bool,
+    is_begun: bool,
+}
+
 #[derive(Default)]
 struct State {
+    repairs: BTreeMap<(GroupId, Vec<u8>), Repair>,
     damage: BTreeMap<(GroupId, Option<ReplicaId>), String>,
     /// Damage that was found while reading a snapshot. No client needs those bytes from this replica.
     snapshot_damage: BTreeMap<GroupId, String>,
@@ -151,8 +163,59 @@ impl Health {
         }
     }
 
-    /// Reports a failure to read a snapshot. The group already lacks a replica, and may need this one's vote.
-    pub(crate) fn source_failed(&self, group: GroupId, error: &StoreError) {
+    /// Reports a failure to read a chunk's pages. `is_needed` is set if a client waits for them.
+    pub(crate) fn chunk_failed(
+        &self,
+        group: GroupId,
+        key: &[u8],
+        error: &StoreError,
+        is_needed: bool,
+    ) {
+        if !is_damage(error) {
+            return self.node_failed(error);
+        }
+        let mut state = self.inner.state.lock();
+        if state.repairs.len() < REPAIRS_MAX {
+            let repair = state
+                .repairs
+                .entry((group, key.to_vec()))
+                .or_insert_with(|| {
+                    tracing::warn!(%group, %error, "found a damaged chunk");
+                    Repair {
+                        error: error.clone(),
+                        is_needed,
+                        is_begun: false,
+                    }
+                });
+            repair.is_needed |= is_needed;
+        }
+        drop(state);
+        self.inner.news.notify();
+    }
+
+    /// Returns the damaged chunks that were reported since the last call. Each needs an [`Self::end_repair`].
+    pub fn begin_repairs(&self) -> Vec<(GroupId, Vec<u8>)> {
+        let mut new = Vec::new();
+        for (chunk, repair) in &mut self.inner.state.lock().repairs {
+            if !std::mem::replace(&mut repair.is_begun, true) {
+                new.push(chunk.clone());
+            }
+        }
+        new
+    }
+
+    /// Ends a chunk's repair. If it has failed, the whole replica counts as damaged.
+    pub fn end_repair(&self, group: GroupId, key: Vec<u8>, is_repaired: bool) {
+        let repair = self.inner.state.lock().repairs.remove(&(group, key));
+        match repair.filter(|_| !is_repaired) {
+            Some(repair) if repair.is_needed => self.store_failed(group, &repair.error),
+            Some(repair) => self.source_failed(group, &repair.error),
+            None => {}
+        }
+    }
+
+    /// Reports a failed read that no client waits for, as of a snapshot. The group may need this replica's vote.
+    pub fn source_failed(&self, group: GroupId, error: &StoreError) {
         if !is_damage(error) {
             return self.node_failed(error);
         }

@@ -7,8 +7,11 @@ use std::cell::{RefCell, RefMut};
 use bytes::Bytes;
 use polyfs_region::inode_usage;
 use polyfs_region::old_pages::{OldChunk, PageMask};
+use polyfs_replication::catch_up;
+use polyfs_schema::ids::GroupId;
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
+use polyfs_schema::level::Level;
 use polyfs_schema::place::Places;
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::volume::Tally;
@@ -71,6 +74,10 @@ pub struct BatchKv<'b, D: Dir> {
     holding: Holding,
     /// Where the log keeps the payload of the entry being applied, if in an extent.
     extent: Option<ExtentRef>,
+    /// The stamp of the entry being applied. Changes outside the log get one that no entry has.
+    stamp: u64,
+    /// The region is known to have reached the level of stamps.
+    is_stamped: bool,
     /// The batch's change to each volume's usage.
     inodes: Tally,
 }
@@ -83,6 +90,8 @@ impl<'b, D: Dir> BatchKv<'b, D> {
             first_error: FirstError::default(),
             state: RefCell::new(state),
             extent: None,
+            stamp: u64::MAX,
+            is_stamped: false,
             inodes: Tally::default(),
         }
     }
@@ -130,9 +139,18 @@ impl<'b, D: Dir> BatchKv<'b, D> {
         self.first_error.0.borrow().clone()
     }
 
-    /// Sets the extent that holds the next entry's payload.
-    pub(super) fn next_entry(&mut self, extent: Option<ExtentRef>) {
-        self.extent = extent;
+    /// Sets the next entry's position, and the extent that holds its payload.
+    pub(super) fn next_entry(&mut self, group: GroupId, index: u64, extent: Option<ExtentRef>) {
+        (self.stamp, self.extent) = (catch_up::stamp(group, index), extent);
+    }
+
+    /// Must precede each change of pages. The entry itself may have raised the region's level.
+    fn stamp_changes(&mut self) -> Result<(), KvError> {
+        self.is_stamped = self.is_stamped || polyfs_region::level(&*self)? >= Level::OPERATIONS;
+        if self.is_stamped {
+            self.state.get_mut().stamp_with(self.stamp);
+        }
+        Ok(())
     }
 }
 
@@ -191,6 +209,7 @@ impl<D: Dir> Kv for BatchKv<'_, D> {
         offset: u32,
         payload: &Bytes,
     ) -> Result<(), KvError> {
+        self.stamp_changes()?;
         let (key, offset) = (chunk_key(chunk), u64::from(offset));
         self.change(&key, |state| match self.extent {
             Some(extent) => {
@@ -201,6 +220,7 @@ impl<D: Dir> Kv for BatchKv<'_, D> {
     }
 
     fn zero_chunk(&mut self, chunk: &ChunkName, offset: u32, len: u32) -> Result<(), KvError> {
+        self.stamp_changes()?;
         let key = chunk_key(chunk);
         self.change(&key, |state| {
             state.zero(&key, u64::from(offset), length(len))
@@ -218,6 +238,7 @@ impl<D: Dir> Kv for BatchKv<'_, D> {
         pages: PageMask,
         kept: PageMask,
     ) -> Result<(), KvError> {
+        self.stamp_changes()?;
         let (from, to) = (chunk_key(&old.chunk), key::old_chunk(old));
         self.change(&from, |state| state.move_pages(&from, &to, pages, kept))
     }
@@ -228,6 +249,7 @@ impl<D: Dir> Kv for BatchKv<'_, D> {
         to: &OldChunk,
         pages: PageMask,
     ) -> Result<(), KvError> {
+        self.stamp_changes()?;
         let [from, to] = [from, to].map(key::old_chunk);
         self.change(&from, |state| {
             state.move_pages(&from, &to, pages, PageMask::NONE)
@@ -240,12 +262,18 @@ impl<D: Dir> Kv for BatchKv<'_, D> {
     }
 }
 
+/// A chunk's key, and its damage.
+type ChunkError = (Vec<u8>, StoreError);
+
 /// A view of one replica's applied state.
 pub struct ViewKv<'v, D: Dir> {
     view: &'v StateView<D>,
     holding: Holding,
     waiting: &'v Waiting,
     first_error: FirstError,
+    /// The chunks whose pages could not be read. They fail the replica, unless their repair is requested.
+    damaged: RefCell<Vec<ChunkError>>,
+    repairs: RefCell<Vec<ChunkError>>,
 }
 
 impl<'v, D: Dir> ViewKv<'v, D> {
@@ -255,13 +283,36 @@ impl<'v, D: Dir> ViewKv<'v, D> {
             view,
             holding,
             waiting,
+            damaged: RefCell::default(),
+            repairs: RefCell::default(),
             first_error: FirstError::default(),
         }
     }
 
     /// The store's first error, if any.
     pub(super) fn failure(&self) -> Option<StoreError> {
-        self.first_error.0.borrow().clone()
+        let damage = || {
+            self.damaged
+                .borrow()
+                .first()
+                .map(|(_, error)| error.clone())
+        };
+        self.first_error.0.borrow().clone().or_else(damage)
+    }
+
+    /// Takes the damaged chunks whose repair was requested.
+    pub(super) fn take_repairs(&self) -> Vec<ChunkError> {
+        self.repairs.take()
+    }
+
+    fn chunk_failed(&self, key: &[u8], error: StoreError) -> KvError {
+        if !matches!(error, StoreError::Corrupt { .. }) {
+            return self.first_error.note(error);
+        }
+        self.damaged
+            .borrow_mut()
+            .push((key.to_vec(), error.clone()));
+        failed(error)
     }
 
     fn read(&self, key: Vec<u8>, offset: u32, len: u32) -> Result<Option<Bytes>, KvError> {
@@ -284,13 +335,14 @@ impl<'v, D: Dir> ViewKv<'v, D> {
         let read = self
             .view
             .read_chunk(part.lineage, &part.key, part.offset, part.len);
-        read.map(Some).map_err(|error| self.first_error.note(error))
+        read.map(Some)
+            .map_err(|error| self.chunk_failed(&part.key, error))
     }
 
     fn verify(&self, key: &[u8]) -> Result<bool, KvError> {
         let lineage = self.holding.lineage_of(key);
         let there = lineage.map_or(Ok(false), |lineage| self.view.verify_chunk(lineage, key));
-        there.map_err(|error| self.first_error.note(error))
+        there.map_err(|error| self.chunk_failed(key, error))
     }
 }
 
@@ -344,5 +396,12 @@ impl<D: Dir> KvRead for ViewKv<'_, D> {
 
     fn verify_old_pages(&self, old: &OldChunk) -> Result<bool, KvError> {
         self.verify(&key::old_chunk(old))
+    }
+
+    fn request_repair(&self) -> bool {
+        let damaged = self.damaged.take();
+        let is_damaged = !damaged.is_empty();
+        self.repairs.borrow_mut().extend(damaged);
+        is_damaged
     }
 }

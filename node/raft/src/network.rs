@@ -6,6 +6,7 @@
 mod append_stream;
 mod backlog;
 mod chain;
+mod difference_sender;
 pub mod fetch;
 mod snapshot_sender;
 
@@ -235,7 +236,7 @@ impl<R: Runtime> Network<R> {
             self.leader_contact.sends(vote.leader_id.term, now);
         }
         let deadline = deadline + conn.stats().round_trip * 2;
-        let is_bulk = matches!(body, RaftCall::SnapshotPiece(_));
+        let is_bulk = body.is_bulk();
         let asked = conn.call(
             Call::Raft {
                 ends: self.ends,

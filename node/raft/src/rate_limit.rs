@@ -49,7 +49,7 @@ impl RateLimiter {
         }
     }
 
-    /// Waits until this many bytes of shards may be sent.
+    /// Waits until this many bytes may be sent.
     pub async fn admit(&self, runtime: &impl Runtime, bytes: usize) {
         let mut slot = self.reserve(bytes, runtime.now().mono);
         while let Some(pause) = self.pause(&mut slot, runtime.now().mono) {

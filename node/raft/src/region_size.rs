@@ -105,6 +105,7 @@ impl<R: Runtime> GroupState<R> {
         // The view is taken last: an entry that it lacks must cause another measurement.
         self.scale.changed.store(0, Ordering::Relaxed);
         let (group, holding, region) = (self.group, self.holding(), self.descriptor());
+        let version = self.gate.version()?;
         let view = self.shared.db().view().ok()?;
         let runtime = self.log.runtime();
         let walked = runtime.blocking(Lane::Read, move || {
@@ -120,7 +121,7 @@ impl<R: Runtime> GroupState<R> {
             Ok((shares, records, space))
         });
         let walked = walked.await;
-        if self.holding() != holding {
+        if self.holding() != holding || self.gate.version() != Some(version) {
             return None;
         }
         let failed = |error: &StoreError| self.log.health().store_failed(self.group, error);

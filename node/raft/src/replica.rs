@@ -38,6 +38,7 @@ use super::confirmations::Confirmations;
 use super::consensus::{Consensus, Metrics, Parts, Raft};
 use super::fork_guard::ForkGuard;
 use super::hold::Hold;
+use super::inbound::{Inbound, may_acknowledge};
 use super::leader_contact::LeaderContact;
 use super::log::GroupLog;
 use super::log_driver::SharedLog;
@@ -45,9 +46,8 @@ use super::network::{Backlogs, Networks, append_request};
 use super::overload::{Append, until_overloaded};
 use super::quiescence::{Quiescent, QuiescentGroups};
 use super::rate_limit::RateLimiter;
-use super::snapshot::{ALL_PIECES, Snapshot, SnapshotOf, SnapshotReceiver};
 use super::state::{GroupState, Machine, ReplicaRecord, SharedState};
-use super::types::{LogId, SnapshotMeta, TypeConfig, Vote};
+use super::types::{LogId, TypeConfig};
 use super::vote_observer::{Granted, VoteObserver};
 
 /// The sending end of a stream of appends.
@@ -100,7 +100,7 @@ pub struct Replica<R: Runtime> {
     id: ReplicaId,
     pub(super) consensus: Arc<Consensus<R>>,
     state: GroupState<R>,
-    stage: Arc<SnapshotReceiver<R>>,
+    inbound: Arc<Inbound<R>>,
     runtime: R,
     /// Before this no vote is granted (P2).
     no_votes_before: Instant,
@@ -124,7 +124,7 @@ impl<R: Runtime> Clone for Replica<R> {
             id: self.id,
             consensus: Arc::clone(&self.consensus),
             state: self.state.clone(),
-            stage: Arc::clone(&self.stage),
+            inbound: Arc::clone(&self.inbound),
             runtime: self.runtime.clone(),
             no_votes_before: self.no_votes_before,
             hold: Arc::clone(&self.hold),
@@ -225,16 +225,13 @@ impl<R: Runtime> Replica<R> {
         let guarded = !(is_new || alone || planted!("votes_after_restart"));
         let no_votes_before = if guarded { settled } else { now };
         let runtime = context.runtime.clone();
-        let stage = Arc::new(SnapshotReceiver::new(
-            context.state.clone(),
-            runtime.clone(),
-        ));
+        let inbound = Arc::new(Inbound::new(&state));
         Ok(Self {
             group,
             id,
             consensus: Arc::new(consensus),
             state,
-            stage,
+            inbound,
             runtime,
             no_votes_before,
             hold,
@@ -439,6 +436,11 @@ impl<R: Runtime> Replica<R> {
         if self.is_broken() || !self.fork_guard.admits_call(self, &call) {
             return Reply::Refused(Refused::Stopping);
         }
+        if let RaftCall::ReadPages { key, pages } = call {
+            let read = crate::repair::serve(&self.state, key, pages).await;
+            let read = read.filter(|_| self.is_trusted());
+            return read.map_or(Reply::Refused(Refused::PayloadUnavailable), Reply::Raft);
+        }
         if !matches!(call, RaftCall::PreVote(_)) {
             self.wake(RAFT_ELECTION_MIN);
         } else if self.honours_lease(self.runtime.now().mono) {
@@ -499,25 +501,7 @@ impl<R: Runtime> Replica<R> {
                     |taken| Ok(RaftReply::Transfer(taken.map_err(transfer_refusal))),
                 )
             }
-            RaftCall::SnapshotBegin { meta, .. } if self.has_applied(&meta) => {
-                Ok(RaftReply::SnapshotAt(ALL_PIECES))
-            }
-            RaftCall::SnapshotBegin { from_leader, meta } => {
-                let there = self.stage.begin(from_leader, &meta).await;
-                there.map(RaftReply::SnapshotAt).ok_or(Refused::NoReplica)
-            }
-            RaftCall::SnapshotPiece(piece) => match self.stage.piece(piece, payload).await {
-                Ok(pieces) => Ok(RaftReply::SnapshotAt(pieces)),
-                Err(error) => {
-                    tracing::warn!(%error, "snapshot piece rejected");
-                    Err(Refused::Stopping)
-                }
-            },
-            RaftCall::SnapshotEnd {
-                from_leader,
-                meta,
-                pieces,
-            } => self.install(from_leader, meta, pieces).await,
+            call => self.inbound.handle(&raft, call, payload).await,
         };
         if self.is_broken() {
             return Reply::Refused(Refused::Stopping);
@@ -537,76 +521,18 @@ impl<R: Runtime> Replica<R> {
 
     /// The bytes received of an incomplete snapshot.
     pub fn received_bytes(&self) -> u64 {
-        self.stage.received()
+        self.inbound.received()
     }
 
     /// Whether a snapshot for this replica has recently failed for lack of disk space.
     #[must_use]
     pub fn snapshot_lacks_space(&self) -> bool {
-        self.stage.lacks_space()
+        self.inbound.lacks_space()
     }
 
     /// Deletes any incomplete snapshot, because the replica is being destroyed.
     pub async fn drop_staged(&self) {
-        self.stage.close().await;
-    }
-
-    /// Whether it has already applied a snapshot's content. A leader that resumes from hibernation does not know its
-    /// followers' progress. If its log is empty, openraft has no entry to probe with, so it offers each a snapshot and
-    /// commits nothing meanwhile.
-    fn has_applied(&self, meta: &SnapshotMeta) -> bool {
-        self.state.record().applied >= meta.last_log_id && !planted!("snapshot_for_who_has_it")
-    }
-
-    /// A snapshot of a prefix of the log only advances the commit index (Raft, section 7). Installing it would set back
-    /// openraft's record of how far the log is written.
-    async fn commit_if_logged(&self, vote: Vote, last: Option<LogId>) -> Result<(), Refused> {
-        let logged = self.metrics().borrow_watched().last_log_index;
-        if logged > last.map(|id| id.index()) && !planted!("snapshot_behind_log_installed") {
-            let commit = AppendEntriesRequest {
-                vote,
-                prev_log_id: last,
-                entries: Vec::new(),
-                leader_commit: last,
-            };
-            // Installing also detects a conflicting entry or a later leader.
-            self.raft()
-                .append_entries(commit)
-                .await
-                .map_err(|_| Refused::Stopping)?;
-        }
-        Ok(())
-    }
-
-    async fn install(
-        &self,
-        from: Vote,
-        meta: SnapshotMeta,
-        pieces: u64,
-    ) -> Result<RaftReply, Refused> {
-        let last = meta.last_log_id;
-        self.commit_if_logged(from, last).await?;
-        let staged = match self.stage.end(meta.clone(), pieces).await {
-            Some(staged) => staged,
-            // openraft notes its leader, and ignores the snapshot.
-            None if self.has_applied(&meta) => SnapshotOf::<R> {
-                meta,
-                snapshot: Snapshot::Known,
-            },
-            None => return Err(Refused::NoReplica),
-        };
-        let lineage = staged.snapshot.staged();
-        let installed = self.raft().install_full_snapshot(from, staged).await;
-        let response = installed.map_err(|_| Refused::Stopping)?;
-        // openraft has now installed the snapshot, or ignored it because it is not newer than the state.
-        if let Some(lineage) = lineage.filter(|lineage| *lineage != self.state.record().lineage) {
-            self.stage.forget(lineage);
-        }
-        // Another copy of the snapshot may still be installing, and must not be acknowledged yet.
-        if response.vote == from && !may_acknowledge(&self.state, last).await {
-            return Err(Refused::Stopping);
-        }
-        Ok(RaftReply::SnapshotDone(response.vote))
+        self.inbound.close().await;
     }
 
     async fn append(
@@ -617,7 +543,7 @@ impl<R: Runtime> Replica<R> {
         let prev = request.prev_log_id;
         self.hold
             .note_commit(request.vote.leader_id.term, request.leader_commit);
-        request.leader_commit = self.state.log.to_apply(self.group, request.leader_commit);
+        request.leader_commit = self.state.to_apply(request.leader_commit);
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let raft = self.raft();
         let appending = std::pin::pin!(raft.append_entries(request));
@@ -660,7 +586,7 @@ impl<R: Runtime> Replica<R> {
             follower.wake(RAFT_ELECTION_MIN);
             leader_contact.heard_from(request.vote.leader_id.term, log.runtime().now().mono);
             hold.note_commit(request.vote.leader_id.term, request.leader_commit);
-            request.leader_commit = log.to_apply(group, request.leader_commit);
+            request.leader_commit = follower.state.to_apply(request.leader_commit);
             let mut promised = latest.lock();
             *promised = acknowledged.max(*promised);
             request
@@ -725,14 +651,6 @@ impl<R: Runtime> Replica<R> {
         // Removes it from the coalesced heartbeats.
         self.wake(Duration::ZERO);
         self.consensus.close().await;
-    }
-}
-
-/// Only durable entries are acknowledged (P1).
-async fn may_acknowledge<R: Runtime>(state: &GroupState<R>, matching: Option<LogId>) -> bool {
-    match matching {
-        Some(id) => state.is_durable(id).await.unwrap_or(false),
-        None => true,
     }
 }
 

@@ -31,7 +31,7 @@ pub type SnapshotOf<R> = openraft::storage::Snapshot<LeaderTerm, u64, (), Snapsh
 
 /// Where a snapshot's content is.
 pub enum Snapshot<R: Runtime> {
-    /// Nowhere: only its metadata counts.
+    /// Nowhere: only its metadata counts. When it is installed, it stands for a staged difference.
     Known,
     /// In a view of this node's state. Damage is reported to the `Health`.
     Pinned(Arc<StateView<R::Dir>>, Holding, Health),
@@ -84,7 +84,7 @@ pub(super) const PIECES_AHEAD_MAX: u64 = 5;
 /// A piece that has overtaken its predecessor at the receiver checks for it this often.
 const REORDER_PAUSE: Duration = Duration::from_millis(5);
 /// A piece that found the disk full is remembered this long, which spans the start of the sender's next attempt.
-const DISK_FULL_KEPT: Duration = Duration::from_secs(20);
+pub(super) const DISK_FULL_KEPT: Duration = Duration::from_secs(20);
 /// The most key-value pairs in one piece.
 const PAIRS_MAX: usize = 256;
 /// Their most bytes, since they travel in a frame's header. One pair is far smaller.
@@ -287,6 +287,14 @@ impl<R: Runtime> SnapshotReceiver<R> {
         let mut staging = self.staging.lock().await;
         self.closed.store(true, Ordering::Relaxed);
         if let Some(staged) = staging.take() {
+            self.forget(staged.lineage);
+        }
+    }
+
+    /// Deletes the staged snapshot.
+    pub(super) async fn abandon(&self) {
+        if let Some(staged) = self.staging.lock().await.take() {
+            self.received.store(0, Ordering::Relaxed);
             self.forget(staged.lineage);
         }
     }

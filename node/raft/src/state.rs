@@ -11,6 +11,7 @@ mod defrag;
 mod fetched;
 pub mod gone;
 mod holes;
+mod install;
 mod misses;
 mod reads;
 
@@ -58,6 +59,7 @@ pub use defrag::DefragPacer;
 pub use fetched::{Fetched, Part, Waiting};
 pub use gone::Gone;
 pub use holes::Spare;
+pub(crate) use install::is_current;
 pub(crate) use misses::Scan;
 pub use reads::ChunkPart;
 pub use replay::{replay, unused_lineage};
@@ -110,6 +112,7 @@ struct Inner<R: Runtime> {
     /// One for each [`Scan`].
     scans: [futures::lock::Mutex<()>; 2],
     pending_children: children::PendingChildren,
+    remnants: Mutex<crate::staging::Remnants>,
 }
 
 impl<R: Runtime> Clone for SharedState<R> {
@@ -160,6 +163,7 @@ impl<R: Runtime> SharedState<R> {
             misses: misses::RecentMisses::default(),
             scans: Default::default(),
             pending_children: children::PendingChildren::default(),
+            remnants: Mutex::default(),
         };
         Ok(Self {
             inner: Arc::new(inner),
@@ -460,6 +464,7 @@ pub struct GroupState<R: Runtime> {
     pub(super) scale: Arc<SizeTracker>,
     /// The running comparisons with other replicas.
     pub digests: Arc<Digests<R>>,
+    pub(super) gate: Arc<install::InstallGate>,
     shape: Arc<reads::KnownShape>,
     waiting: Arc<Waiting>,
     in_use: Arc<AtomicBool>,
@@ -478,6 +483,7 @@ impl<R: Runtime> Clone for GroupState<R> {
             inodes: Arc::clone(&self.inodes),
             scale: Arc::clone(&self.scale),
             digests: Arc::clone(&self.digests),
+            gate: Arc::clone(&self.gate),
             shape: Arc::clone(&self.shape),
             waiting: Arc::clone(&self.waiting),
             in_use: Arc::clone(&self.in_use),
@@ -506,6 +512,7 @@ impl<R: Runtime> GroupState<R> {
             inodes: Arc::default(),
             scale: Arc::default(),
             digests: Arc::new(Digests::new()),
+            gate: Arc::default(),
             shape: Arc::default(),
             waiting: Arc::default(),
             in_use: Arc::default(),
@@ -563,6 +570,12 @@ impl<R: Runtime> GroupState<R> {
         self.log.is_durable(self.group, id).await
     }
 
+    /// As much of a leader's commit index as this replica may apply now.
+    pub(super) fn to_apply(&self, committed: Option<LogId>) -> Option<LogId> {
+        let committed = committed.filter(|_| !self.gate.is_offered());
+        self.log.to_apply(self.group, committed)
+    }
+
     /// Whether it failed to open because the disk is full.
     pub(super) fn lacks_space(&self) -> bool {
         self.lacks_space.load(Ordering::Acquire) && !planted!("full_disk_prevents_start")
@@ -581,7 +594,7 @@ impl<R: Runtime> GroupState<R> {
     }
 
     /// Must be called under the commit lock, which the record's deletion takes too.
-    fn not_ended(&self) -> io::Result<()> {
+    pub(super) fn not_ended(&self) -> io::Result<()> {
         if self.ended.load(Ordering::Acquire) {
             return Err(io::Error::other(REPLICA_DESTROYED));
         }
@@ -642,38 +655,7 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for GroupState<R> {
         meta: &SnapshotMeta,
         snapshot: Snapshot<R>,
     ) -> Result<(), io::Error> {
-        let lineage = snapshot
-            .staged()
-            .ok_or_else(|| io::Error::other("the snapshot was not staged here"))?;
-        let old;
-        {
-            let _turn = self.shared.turn().await;
-            self.not_ended()?;
-            let mut record = self.record();
-            old = record.holding();
-            (record.lineage, record.share) = (lineage, None);
-            record.applied = meta.last_log_id;
-            record.membership = meta.last_membership.clone();
-            let failed = |error| self.failed(error);
-            let mut batch = self.shared.db().begin().map_err(failed)?;
-            let set = batch.set_group(self.group, record.applied_index(), &record.encode());
-            set.map_err(failed)?;
-            batch.commit().map_err(failed)?;
-            let mut by_snapshot = self.shared.inner.by_snapshot.lock();
-            by_snapshot.insert(self.group, record.applied_index());
-            *self.record.lock() = record;
-            self.inodes.forget();
-            self.scale.forget();
-            self.shared.mark_changed();
-        }
-        // openraft purges the log once this returns, so the snapshot must be durable.
-        let wanted = || !self.ended.load(Ordering::Acquire) && !self.log.is_leaving();
-        self.shared
-            .checkpoint_in_time(&self.log, wanted)
-            .await
-            .map_err(io::Error::other)?;
-        old.lineages().for_each(|old| self.shared.sweep_later(old));
-        Ok(())
+        install::install(self, meta, snapshot).await
     }
 
     async fn get_current_snapshot(

@@ -99,7 +99,7 @@ pub struct Found {
     pub retired: Marked,
     /// Replicas under which a sync failed, before an earlier start.
     pub suspect: Marked,
-    /// Groups whose log is damaged, and how.
+    /// Groups whose log or half-merged difference is damaged, and how.
     pub logs: BTreeMap<GroupId, String>,
     /// Lineages whose state or file data is damaged, and how.
     pub lineages: BTreeMap<Lineage, String>,
@@ -283,6 +283,8 @@ impl<R: Runtime> Store<R> {
         if found.poisoned.is_some() {
             found.lineages.extend(opened.db.view()?.verify()?);
         }
+        let unusable = crate::staging::finish_merges(&opened.db, &found.lineages)?;
+        found.logs.extend(unusable);
         found.lost_tail =
             member && has_lost_tail(&*dir, &opened.db, &recovery.report, accept_loss)?;
         let torn = torn || found.lost_tail;

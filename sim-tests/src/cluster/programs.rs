@@ -304,7 +304,7 @@ async fn tell(
     }
 }
 
-async fn purge(node: &Node<SimRuntime>) {
+pub(super) async fn purge(node: &Node<SimRuntime>) {
     for group in node.groups() {
         group.replica().rouse().await;
         let raft = group.replica().raft();

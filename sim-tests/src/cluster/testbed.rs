@@ -16,6 +16,11 @@ use super::checkers::{expected_alarms, orphans, replicas};
 pub use super::snapshots::process::Process;
 use super::{Cluster, Fault, Plan, atlas, programs};
 
+/// Purges all applied entries from a node's logs.
+pub async fn purge_logs(node: &Node<SimRuntime>) {
+    programs::purge(node).await;
+}
+
 /// A cluster without mounts. Nodes are numbered from 0, by their machines.
 pub struct Testbed {
     cluster: Cluster,
@@ -103,6 +108,13 @@ impl Testbed {
     #[must_use]
     pub fn can_spare(&self, nodes: &BTreeSet<usize>) -> bool {
         atlas::keep_majorities(nodes, &self.cluster.shared)
+    }
+
+    /// Has the running nodes purge their logs soon.
+    pub fn purge_logs(&self) {
+        for node in self.nodes().into_keys() {
+            self.cluster.order(node, programs::Order::Purge);
+        }
     }
 
     /// Cuts a node's power now.

@@ -11,6 +11,7 @@ use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::volume::{Quota, Usage};
 use polyfs_sim_tests::cluster::Fault;
 
+use super::absence;
 use super::clock_jump;
 use super::cluster::Cluster;
 use super::feature::Feature;
@@ -79,6 +80,7 @@ pub(super) const ACTIONS: &[Action] = actions![
     forward,               Some(Feature::Forwarding),  1, 0, false;
     split,                 Some(Feature::Splits),      1, 1, true;
     roll_back,             Some(Feature::Rollbacks),   1, 0, false;
+    absence::catch_up,     Some(Feature::Absences),    1, 0, false;
     maintenance::roll,     Some(Feature::Maintenance), 1, 0, false;
     maintenance::stop_beside_slow_link, Some(Feature::SlowLinks), 1, 0, false;
     exclusive::take_over,  Some(Feature::Exclusive),   2, 1, false;

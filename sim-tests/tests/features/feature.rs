@@ -38,6 +38,7 @@ pub(super) enum Feature {
     SlowLinks,
     UnequalDisks,
     ClockJumps,
+    Absences,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
@@ -74,6 +75,7 @@ const MORE_ODDS: &[(Feature, u64)] = &[
     (Feature::SlowLinks, 15),
     (Feature::UnequalDisks, 20),
     (Feature::ClockJumps, 30),
+    (Feature::Absences, 35),
 ];
 
 /// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.
@@ -166,6 +168,10 @@ pub(super) const MARKS: &Table = &[
         ],
     ),
     ("session ends", &["session fenced lazily"]),
+    (
+        "absences",
+        &["difference received", "power cut during a difference"],
+    ),
     ("forwarding", &["payload forwarded"]),
     (
         "splits",

@@ -6,6 +6,7 @@
 //! To add a feature, give it a variant and marks in [`feature`], and rows in [`actions::ACTIONS`]. An action updates the
 //! [model], against which every later read is checked.
 
+mod absence;
 mod actions;
 mod admin;
 mod appends;

@@ -5,6 +5,7 @@
 mod support;
 
 mod bursts;
+mod catch_up;
 mod commits;
 mod digests;
 mod disk_faults;

@@ -131,7 +131,7 @@ fn old_pages_survive_splits_new_replicas_and_power_failures() {
 }
 
 #[test]
-fn fsck_finds_damaged_old_pages_and_the_replica_is_rebuilt() {
+fn fsck_finds_damaged_old_pages_and_they_are_repaired() {
     once(async || {
         let mut cluster = Cluster::bootstrap(81).await;
         grow(&mut cluster).await;
@@ -151,12 +151,18 @@ fn fsck_finds_damaged_old_pages_and_the_replica_is_rebuilt() {
         }
         let report = fsck::run(access(&cluster), &|_| {})
             .await
-            .expect("other replicas take over");
+            .expect("peers supply the pages");
         assert_eq!(report.findings, []);
+        // fsck reads only leaders, so the scrub finds nothing left in the regions that this node leads.
+        let node = &cluster.nodes[&victim];
+        node.scrub(true);
+        sleep(Duration::from_secs(5)).await;
+        let scrub = node.scrub(false);
         assert!(
-            !cluster.nodes[&victim].lost().is_empty(),
+            scrub.is_complete && !scrub.damaged.contains_key(&polyfs_schema::ids::GroupId(3)),
             "fsck read no old pages"
         );
+        assert!(node.lost().is_empty(), "a replica was retired");
         let config = ClientConfig {
             volume: "default".into(),
             read_only: true,
@@ -170,7 +176,6 @@ fn fsck_finds_damaged_old_pages_and_the_replica_is_rebuilt() {
         for file in 0..FILES {
             assert!(reader.read_only(root, &file.to_string()).await == vec![BYTE; FILE_BYTES]);
         }
-        sleep(Duration::from_secs(200)).await;
         assert_eq!(intact_versions(&cluster, victim, snapshot), FILES);
     });
 }

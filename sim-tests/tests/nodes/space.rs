@@ -123,12 +123,9 @@ fn a_retired_replica_is_deleted_when_its_group_is_repaired() {
         time::sleep(Duration::from_secs(60)).await;
         let all = || used(&cluster).iter().sum::<u64>();
         let (before, victim) = (all(), cluster.leader(GroupId(3)).expect("it is led"));
-        let (dir, node) = (&cluster.dirs[&victim], &cluster.nodes[&victim]);
-        for (page, bytes) in dir.image("data-0000").chunks(4096).enumerate() {
-            if bytes[..64] == [b'R'; 64] {
-                dir.flip("data-0000", page * 4096 + 10, 1);
-            }
-        }
+        let node = &cluster.nodes[&victim];
+        node.health()
+            .corrupt(GroupId(3), "a record, which no peer can repair");
         let mount = cluster.mount(1).await;
         let read_all = async || {
             for number in 0..8 {

@@ -524,6 +524,14 @@ impl Allocator {
         pin.holders += 1;
     }
 
+    /// How many blocks of a run no page map has.
+    pub(crate) fn unmapped(&self, run: BlockRun) -> u64 {
+        let bits = self.mapped.get(&run.file).filter(|_| self.exists(run));
+        bits.map_or(0, |bits| {
+            run.blocks().filter(|block| !bits.has(*block)).count() as u64
+        })
+    }
+
     /// Whether an extent is pinned.
     pub(crate) fn is_pinned(&self, run: BlockRun) -> bool {
         self.pins

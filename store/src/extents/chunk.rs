@@ -154,6 +154,29 @@ impl<D: Dir, M: PageMaps> ChunkPages<'_, D, M> {
         Ok(true)
     }
 
+    /// The pages of a chunk that fail their checksums on the disk.
+    pub(crate) fn damaged(&self, key: &[u8]) -> Result<PageMask, StoreError> {
+        let map = self.maps.load(key)?.unwrap_or_default();
+        let sum = PageSum::new(self.maps.lineage(), key);
+        let mut damaged = PageMask::NONE;
+        for piece in map.parts(0..PAGES_PER_CHUNK) {
+            let mut buffer = vec![0; piece.pages().len() * PAGE_BYTES];
+            let exists = self
+                .files
+                .read_blocks(piece.run(), IoMode::Direct, &mut buffer)?;
+            for ((page, crc), bytes) in piece
+                .pages()
+                .zip(&piece.crcs)
+                .zip(buffer.chunks(PAGE_BYTES))
+            {
+                if !exists || sum.of(page, bytes) != *crc {
+                    damaged = damaged.with(PageMask::single(page));
+                }
+            }
+        }
+        Ok(damaged)
+    }
+
     fn corrupt(&self, key: &[u8], piece: &Piece, page: u16) -> StoreError {
         StoreError::Corrupt {
             lineage: self.maps.lineage(),

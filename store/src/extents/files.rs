@@ -462,6 +462,11 @@ impl<D: Dir> DataFiles<D> {
         }
     }
 
+    /// The bytes of a log record's extent that purging the record would free.
+    pub fn kept_by(&self, extent: &ExtentRef) -> u64 {
+        run_of(extent).map_or(0, |run| self.space().unmapped(run) * BLOCK)
+    }
+
     /// The bytes that are free on the disk or inside the files.
     ///
     /// # Errors

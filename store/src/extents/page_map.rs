@@ -7,10 +7,11 @@
 use std::ops::Range;
 
 use polyfs_schema::codec::DecodeError;
-use polyfs_schema::extents::PageMapRecord;
 pub use polyfs_schema::extents::Piece;
+use polyfs_schema::extents::{PageMapRecord, StampedPageMap};
 use polyfs_schema::ids::Lineage;
 use polyfs_schema::limits::{CHUNK_BYTES, PAGE_BYTES};
+use polyfs_schema::old_pages::PageMask;
 use polyfs_schema::stored::Stored;
 
 use super::checksum::Crc;
@@ -50,6 +51,7 @@ impl Page {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PageMap {
     pages: Vec<Page>,
+    stamp: u64,
 }
 
 impl PageMap {
@@ -58,7 +60,60 @@ impl PageMap {
     pub fn of(pieces: &[Piece]) -> Self {
         Self {
             pages: pieces.iter().flat_map(pages_of).collect(),
+            stamp: 0,
         }
+    }
+
+    /// Identifies the log entry that last changed the chunk; 0 if that is unknown.
+    #[must_use]
+    pub const fn stamp(&self) -> u64 {
+        self.stamp
+    }
+
+    pub(crate) const fn set_stamp(&mut self, stamp: u64) {
+        self.stamp = stamp;
+    }
+
+    /// The pages that it has.
+    #[must_use]
+    pub fn mask(&self) -> PageMask {
+        let mut words = [0; 4];
+        for it in &self.pages {
+            words[usize::from(it.page / 64)] |= 1_u64 << (it.page % 64);
+        }
+        PageMask::from_words(words)
+    }
+
+    /// The number and the checksum of each page, in order.
+    pub fn checksums(&self) -> impl Iterator<Item = (u8, [u8; 4])> {
+        self.pages.iter().map(|it| (it.page, it.crc))
+    }
+
+    /// The map without the pages outside `pages`.
+    #[must_use]
+    pub fn only(&self, pages: PageMask) -> Self {
+        let mut map = self.clone();
+        map.pages.retain(|it| pages.contains(it.page.into()));
+        map
+    }
+
+    /// The map that the chunk `key` has in another lineage. Damage to its pages stays detectable.
+    #[must_use]
+    pub fn moved(&self, key: &[u8], from: Lineage, to: Lineage) -> Self {
+        // The prefixes have the same length, so all checksums change by the same bits.
+        let change = PageSum::new(from, key).convert(&PageSum::new(to, key), 0, [0; 4]);
+        let mut map = self.clone();
+        for page in &mut map.pages {
+            page.crc = (u32::from_le_bytes(page.crc) ^ u32::from_le_bytes(change)).to_le_bytes();
+        }
+        map
+    }
+
+    /// Adds the pages of `other` that it lacks.
+    pub fn absorb(&mut self, other: &Self) {
+        let lacking = other.only(PageMask::ALL.without(self.mask()));
+        self.pages.extend(lacking.pages);
+        self.pages.sort_unstable_by_key(|it| it.page);
     }
 
     /// Its pieces, in order. Pages in consecutive blocks form one piece.
@@ -146,10 +201,11 @@ impl PageMap {
     /// The stored form.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let stored = PageMapRecord {
+        let map = PageMapRecord {
             pieces: self.pieces(),
         };
-        stored.to_stored()
+        let stamp = self.stamp;
+        StampedPageMap { map, stamp }.to_stored()
     }
 
     /// Decodes the stored form.
@@ -157,7 +213,7 @@ impl PageMap {
     /// # Errors
     /// If the bytes are invalid, or pieces are out of order or outside the chunk.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let stored = PageMapRecord::from_stored(bytes)?;
+        let StampedPageMap { map: stored, stamp } = StampedPageMap::from_stored(bytes)?;
         let mut end = 0;
         for piece in &stored.pieces {
             let fits = piece.crcs.len() <= usize::from(PAGES_PER_CHUNK) - usize::from(piece.page);
@@ -170,7 +226,10 @@ impl PageMap {
             }
             end = piece.pages().end;
         }
-        Ok(Self::of(&stored.pieces))
+        Ok(Self {
+            stamp,
+            ..Self::of(&stored.pieces)
+        })
     }
 }
 
@@ -315,6 +374,7 @@ mod tests {
         let pieces: Vec<_> = pieces.collect();
         let mut map = PageMap::default();
         map.replace(&(0..256), pieces.clone());
+        map.set_stamp(u64::MAX);
         assert_eq!((map.pieces(), map.pieces_count()), (pieces, 256));
         assert!(
             map.encode().len() + 64 <= 4096 - 256,

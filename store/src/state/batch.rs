@@ -73,6 +73,7 @@ impl<'a, D: Dir> StateBatch<'a, D> {
             changes: &mut self.changes,
             failed: &mut self.failed,
             is_dry_run: false,
+            stamp: None,
         })
     }
 
@@ -188,6 +189,7 @@ pub struct LineageState<'b, D: Dir> {
     failed: &'b mut bool,
     /// Changes of chunks only read what they would need.
     is_dry_run: bool,
+    stamp: Option<u64>,
 }
 
 /// Runs `work` on rows that are then discarded. It takes no lock and allocates no block.
@@ -204,6 +206,7 @@ pub(super) fn dry_run<D: Dir>(
         changes: &mut Changes::default(),
         failed: &mut false,
         is_dry_run: true,
+        stamp: None,
     });
 }
 
@@ -240,6 +243,7 @@ struct BatchMaps<'p, D: Dir> {
     layer_set: &'p LayerSet,
     lineage: Lineage,
     own: &'p mut Tables,
+    stamp: Option<u64>,
 }
 
 impl<D: Dir> PageMaps for BatchMaps<'_, D> {
@@ -258,7 +262,10 @@ impl<D: Dir> PageMaps for BatchMaps<'_, D> {
 }
 
 impl<D: Dir> PageMapsMut for BatchMaps<'_, D> {
-    fn store(&mut self, key: &[u8], map: PageMap) -> Result<(), StoreError> {
+    fn store(&mut self, key: &[u8], mut map: PageMap) -> Result<(), StoreError> {
+        if let Some(stamp) = self.stamp {
+            map.set_stamp(stamp);
+        }
         self.inner.fragmentation.note_map(self.lineage, key, &map);
         set::<Pages>(
             self.own,
@@ -288,6 +295,11 @@ impl<D: Dir> LineageState<'_, D> {
         self.lineage = lineage;
     }
 
+    /// Sets the stamp of the chunks that it changes from now on. By default they keep theirs.
+    pub const fn stamp_with(&mut self, stamp: u64) {
+        self.stamp = Some(stamp);
+    }
+
     /// Whether a key exists.
     ///
     /// # Errors
@@ -303,6 +315,7 @@ impl<D: Dir> LineageState<'_, D> {
             layer_set: self.layer_set,
             lineage: self.lineage,
             own: self.own,
+            stamp: self.stamp,
         }
     }
 
@@ -334,6 +347,7 @@ impl<D: Dir> LineageState<'_, D> {
             layer_set: self.layer_set,
             lineage: self.lineage,
             own: self.own,
+            stamp: self.stamp,
         };
         let mut chunks = ChunkPages {
             files: &*self.inner.data,
@@ -420,6 +434,40 @@ impl<D: Dir> LineageState<'_, D> {
                 .and_then(|()| self.prefetch(to, &[]));
         }
         self.change(|chunks, changes| chunks.move_pages(changes, [from, to], pages, kept))
+    }
+
+    /// Makes all other pages of a chunk holes. Creates the chunk if it does not exist.
+    ///
+    /// # Errors
+    /// `Corrupt` if its page map is; I/O errors.
+    pub fn keep_pages(&mut self, chunk: &[u8], kept: PageMask) -> Result<(), StoreError> {
+        let old = self.maps().load(chunk)?.unwrap_or_default();
+        let dropped = old.only(PageMask::ALL.without(kept));
+        self.changes.dropped.extend(dropped.runs());
+        self.maps().store(chunk, old.only(kept))
+    }
+
+    /// Moves a chunk here from another lineage, without reading or writing pages. Of the chunk that it replaces, the pages
+    /// `kept` remain in its holes. If the other lineage lacks the chunk, it is deleted here.
+    ///
+    /// # Errors
+    /// `Corrupt` if a page map is; I/O errors.
+    pub fn adopt_chunk(
+        &mut self,
+        from: Lineage,
+        chunk: &[u8],
+        kept: PageMask,
+    ) -> Result<(), StoreError> {
+        let Some(new) = self.layers().load_map(from, chunk)? else {
+            return self.delete_chunk(chunk);
+        };
+        self.keep_pages(chunk, kept.without(new.mask()))?;
+        let old = self.maps().load(chunk)?.unwrap_or_default();
+        // The blocks stay mapped, so the allocator is not involved.
+        let mut map = new.moved(chunk, from, self.lineage);
+        map.absorb(&old);
+        set::<Pages>(self.own, &StoredKey::new(from, chunk), None);
+        self.maps().store(chunk, map)
     }
 
     /// Deletes a chunk.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes as Content;
 use polyfs_schema::ids::{GroupId, Lineage};
+use polyfs_schema::old_pages::PageMask;
 
 use super::batch::{self, LineageState};
 use super::db::Inner;
@@ -169,6 +170,14 @@ impl<D: Dir> StateView<D> {
     /// `Corrupt`, I/O errors.
     pub fn verify_chunk(&self, lineage: Lineage, chunk: &[u8]) -> Result<bool, StoreError> {
         self.chunks(lineage).verify(chunk)
+    }
+
+    /// The pages of a chunk that fail their checksums on the disk.
+    ///
+    /// # Errors
+    /// `Corrupt` if the page map is; I/O errors.
+    pub fn damaged_pages(&self, lineage: Lineage, chunk: &[u8]) -> Result<PageMask, StoreError> {
+        self.chunks(lineage).damaged(chunk)
     }
 
     /// Whether reading these bytes would probably block on the disk.

@@ -13,6 +13,7 @@ use super::group::{GroupLog, Release};
 use super::index::{Found, LogIndex, Pressure, Queued, look};
 use super::record::{LogEntry, Record};
 use super::segment::SegmentId;
+use crate::extent_ref::ExtentRef;
 
 /// Idle groups together hold at most this fraction of a segment: a few hundred entries, each of which may cost a read.
 const IDLE_PART: u64 = 512;
@@ -90,6 +91,25 @@ impl LogIndex {
             carried <= self.segment_bytes / IDLE_PART
         });
         heavy.map(|(group, _, upto)| (group, upto)).collect()
+    }
+
+    /// The bytes of each group's entries, and how many bytes the log can always carry forward.
+    #[must_use]
+    pub fn entry_bytes(&self) -> (Vec<(u64, GroupId)>, u64) {
+        let bytes = |log: &GroupLog| {
+            log.slots
+                .values()
+                .map(|it| u64::from(it.bytes))
+                .sum::<u64>()
+        };
+        let all = self.groups.iter().map(|(id, log)| (bytes(log), *id));
+        (all.collect(), self.segment_bytes / 32)
+    }
+
+    /// The extents of a group's entries.
+    pub fn extents_of(&self, group: GroupId) -> impl Iterator<Item = ExtentRef> {
+        let log = self.groups.get(&group).into_iter();
+        log.flat_map(|log| log.extents.values().copied())
     }
 
     /// Plans the copies that free the oldest segment. Load the plan's entries, and pass both to [`Self::carry`]. `None`

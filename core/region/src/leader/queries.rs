@@ -93,7 +93,12 @@ fn run_data(
     query: Query,
     asked: &DataQuery,
 ) -> Result<(), KvError> {
-    match query::data(cx.state, asked)? {
+    let found = query::data(cx.state, asked);
+    if cx.state.request_repair() {
+        cx.env.refuse(query.asker, Refusal::Busy);
+        return Ok(());
+    }
+    match found? {
         DataFound::Reply(reply, payload) => {
             let term = cx.env.config.term;
             let reply = match (asked, cx.env.position) {

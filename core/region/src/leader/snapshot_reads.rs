@@ -10,8 +10,8 @@ use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::limits::PREFETCH_FILES_MAX;
 use polyfs_schema::request::{
-    Answer, DataQuery, Header, LeaseKind, LeaseSerial, MetaQuery, MetaReply, NameView, RequestBody,
-    Views,
+    Answer, DataQuery, Header, LeaseKind, LeaseSerial, MetaQuery, MetaReply, NameView, Refusal,
+    RequestBody, Views,
 };
 use polyfs_schema::security::policy::{Target, requirement};
 use polyfs_schema::snapshot::VolumeEra;
@@ -35,8 +35,12 @@ pub(super) fn respond(
     let state = cx.state;
     let is_removed = era::of(state, id.volume)?.is_removed(id.era);
     let RequestBody::MetaQuery(query) = body else {
-        let found = read_data(state, id, body, is_removed)?;
-        let (answer, payload) = match found {
+        let found = read_data(state, id, body, is_removed);
+        if state.request_repair() {
+            cx.env.refuse(asker, Refusal::Busy);
+            return Ok(());
+        }
+        let (answer, payload) = match found? {
             DataFound::Reply(reply, bytes) => (Answer::Data(Ok(reply)), bytes),
             DataFound::Error(error) => (Answer::Data(Err(error)), Bytes::new()),
             DataFound::Refused(refusal) => (Answer::Refused(refusal), Bytes::new()),

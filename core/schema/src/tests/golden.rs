@@ -43,6 +43,7 @@ fn stored_types(sampler: &mut Sampler) {
     record::<handover::ClientRecord>(sampler);
     record::<records::Fragment>(sampler);
     record::<records::LockRecord>(sampler);
+    record::<extents::StampedPageMap>(sampler);
     record::<node::VoteRecord<u8>>(sampler);
     record::<node::MembershipRecord<u8>>(sampler);
     record::<node::HistoryRecord<u8>>(sampler);

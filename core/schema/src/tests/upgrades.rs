@@ -78,3 +78,12 @@ fn newer_versions_are_distinguished_from_damage() {
         );
     }
 }
+
+#[test]
+fn a_page_map_has_version_2_only_with_a_stamp() {
+    use crate::extents::StampedPageMap;
+    for (bytes, stamp) in [(&[1_u8, 0][..], 0), (&[2, 0, 7], 7)] {
+        let map = StampedPageMap::from_stored(bytes).unwrap();
+        assert_eq!((map.stamp, &map.to_stored()[..]), (stamp, bytes));
+    }
+}

@@ -1,4 +1,4 @@
-//! Acceptance test for latent corruption: a scrub finds it, and the replica is rebuilt from its peers.
+//! Acceptance test for latent corruption: a scrub finds it, and the page is repaired from its peers.
 
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -18,12 +18,13 @@ const FILES: Files = Files {
     average: 100_000,
 };
 pub(super) const BLOCK: usize = 4096;
-const REPAIR_LIMIT: Duration = Duration::from_secs(180);
+/// The scrub that finds the damage repairs it, so the next one is clean.
+const REPAIR_LIMIT: Duration = Duration::from_secs(20);
 
 /// See the module.
 pub(super) const SCRUB: TestCase = TestCase {
     id: "scrub",
-    title: "flipped bytes in a follower's data file: polyfs scrub names the node, and the replica is replaced",
+    title: "flipped bytes in a follower's data file: polyfs scrub names the node, and the page is repaired",
     requires: Requires::Mount,
     packages: up::PACKAGES,
     limit: Duration::from_secs(600),
@@ -109,7 +110,7 @@ fn scrub(context: &Context) -> Result<Measurement> {
         "one replica on n{id} is damaged; scrub ends with {code:?} and says {found:?}"
     );
     let mended = until_clean(&cluster, REPAIR_LIMIT).context("after the damage was found")?;
-    // The new replica is needed for a majority now.
+    // The repaired replica is needed for a majority now.
     let other = (index + 1) % NODES;
     cluster.kill(other)?;
     let fresh = cluster.mount("fresh")?;

@@ -13,7 +13,7 @@ use polyfs_schema::time::Instant;
 
 use super::fragment::{Fragmenter, frame_bytes};
 use crate::runtime::Frame;
-use crate::wire::{Call, Message, RaftCall, Refused};
+use crate::wire::{Call, Message, Refused};
 
 /// A sequence of bulk frames that stay in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,13 +114,9 @@ impl Outbox {
                 (is_large || self.position(channel).is_some()).then_some(channel)
             }
             Message::Call {
-                body:
-                    Call::Raft {
-                        body: RaftCall::SnapshotPiece(_),
-                        ..
-                    },
+                body: Call::Raft { body, .. },
                 ..
-            } => Some(Channel::Snapshots),
+            } if body.is_bulk() => Some(Channel::Snapshots),
             Message::Call { .. } | Message::Batch(_) if payload >= BULK_BYTES_MIN => {
                 Some(Channel::Calls)
             }

@@ -1,4 +1,4 @@
-//! Sends a snapshot to a follower, piece by piece.
+//! Sends a snapshot to a follower, piece by piece. Regions at level 9 are sent by difference instead.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use polyfs_schema::level::Level;
 use polyfs_schema::planted;
 use polyfs_store::state::{StateView, StoreError};
 
+use super::difference_sender::{Pass, region_of};
 use super::{Network, unreachable_because};
 use crate::health::Health;
 use crate::holding::Holding;
@@ -27,13 +28,13 @@ use crate::snapshot::{
 use crate::types::{SnapshotMeta, TypeConfig, Vote};
 
 /// The pause before an interrupted transfer resumes.
-const RETRY: Duration = Duration::from_millis(200);
+pub(super) const RETRY: Duration = Duration::from_millis(200);
 
 /// A transfer is abandoned after this many retries without progress, and openraft starts again with a newer view. A
 /// view retains all space that is freed after it, so a receiver with a full disk would otherwise fill the sender's too.
-const STALLED_RETRIES_MAX: u32 = 10;
+pub(super) const STALLED_RETRIES_MAX: u32 = 10;
 /// It is abandoned at its first interruption if more than this is retained, and more than the disk has free.
-const RETAINED_BYTES_MIN: u64 = 16 << 20;
+pub(super) const RETAINED_BYTES_MIN: u64 = 16 << 20;
 
 /// Sends a snapshot piece by piece, resuming after interruptions, until it is installed or openraft cancels it.
 pub(super) async fn send<R: Runtime>(
@@ -62,6 +63,13 @@ async fn transfer<R: Runtime>(
     holding: Holding,
     health: &Health,
 ) -> Result<Vote, String> {
+    let region = region_of(network.ends.group, view, holding);
+    let region = region.inspect_err(|error| health.source_failed(network.ends.group, error));
+    if let Some(region) = region.map_err(|error| error.to_string())? {
+        return Pass::new(network, Arc::clone(view), holding)
+            .run(vote, meta, region)
+            .await;
+    }
     let (mut reached, mut stalled_retries) = (0, 0);
     loop {
         let begin = RaftCall::SnapshotBegin {
@@ -194,7 +202,7 @@ async fn send_pieces<R: Runtime>(
 }
 
 /// How many pieces may be unanswered when the next is sent. An older receiver rejects pieces that get out of order.
-fn pieces_ahead<R: Runtime>(network: &Network<R>) -> u64 {
+pub(super) fn pieces_ahead<R: Runtime>(network: &Network<R>) -> u64 {
     if !network
         .conn()
         .is_ok_and(|conn| conn.peer_knows(Level::RESILIENCE))

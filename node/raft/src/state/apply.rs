@@ -249,7 +249,7 @@ impl<R: Runtime> GroupState<R> {
                     due.extend(self.split(kv, &split, record)?);
                     return Ok(GroupApplied::Nothing);
                 }
-                kv.next_entry(command.extent);
+                kv.next_entry(self.group, entry.log_id.index(), command.extent);
                 let applied = self
                     .machine
                     .apply_after(kv, command, previous, entry.log_id);

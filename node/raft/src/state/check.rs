@@ -43,6 +43,18 @@ impl Checked {
             false => ScrubPosition::Records(group, self.from),
         }
     }
+
+    /// The chunks of the step that begins here.
+    pub(crate) fn chunks<D: Dir>(
+        &self,
+        view: &StateView<D>,
+        holding: Holding,
+    ) -> Result<Vec<Vec<u8>>, StoreError> {
+        match self.in_chunks {
+            true => holding.chunk_keys(view, &self.from, CHUNKS),
+            false => Ok(Vec::new()),
+        }
+    }
 }
 
 /// The position after a step, unless it was the last, and the bytes that it read.
@@ -60,7 +72,7 @@ impl<R: Runtime> GroupState<R> {
 fn step<D: Dir>(view: &StateView<D>, holding: Holding, at: &Checked) -> Result<Step, StoreError> {
     let (mut last, mut bytes) = (None, 0);
     if at.in_chunks {
-        for key in holding.chunk_keys(view, &at.from, CHUNKS)? {
+        for key in at.chunks(view, holding)? {
             view.verify_chunk(holding.lineage, &key)?;
             let map = view.chunk_map(holding.lineage, &key)?;
             let pieces = map.iter().flat_map(|map| map.pieces());

@@ -16,7 +16,7 @@ use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use super::{GroupState, SharedState};
-use crate::kv::{BatchKv, ViewKv, failed};
+use crate::kv::BatchKv;
 use crate::types::Entry;
 
 /// How long the database counts as cold after a miss.
@@ -87,16 +87,10 @@ impl<R: Runtime> GroupState<R> {
         &self,
         read: impl FnOnce(&dyn KvRead) -> Result<T, KvError> + Send + 'static,
     ) -> Result<oneshot::Receiver<Result<T, KvError>>, KvError> {
-        let (holding, view) = (self.holding(), self.shared.db().view().map_err(failed)?);
+        let (view, holding) = self.view()?;
         let (state, (done, result)) = (self.clone(), oneshot::channel());
         self.log.runtime().look_up(Box::new(move || {
-            let kv = ViewKv::new(&view, holding, &state.waiting);
-            let mut read = read(&kv);
-            if let Some(failure) = kv.failure() {
-                state.log.health().store_failed(state.group, &failure);
-                read = Err(failed(failure));
-            }
-            let _ = done.send(read);
+            let _ = done.send(state.read_in(&view, holding, read));
         }));
         Ok(result)
     }

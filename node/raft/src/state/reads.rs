@@ -46,6 +46,14 @@ impl ChunkPart {
     }
 }
 
+/// Discards a result that has met damaged file data, and has that repaired.
+fn unless_damaged<T>(state: &dyn KvRead, result: Result<T, KvError>) -> Result<T, KvError> {
+    match state.request_repair() {
+        true => Err(KvError::Failed("a chunk is being repaired".into())),
+        false => result,
+    }
+}
+
 impl<R: Runtime> GroupState<R> {
     /// Reads the applied state.
     ///
@@ -64,11 +72,37 @@ impl<R: Runtime> GroupState<R> {
         configure: fn(StateView<R::Dir>) -> StateView<R::Dir>,
         read: impl FnOnce(&dyn KvRead) -> Result<T, KvError>,
     ) -> Result<T, KvError> {
-        let holding = self.holding();
-        let view = self.shared.db().view().map(configure);
+        let (view, holding) = self.view()?;
+        self.read_in(&configure(view), holding, read)
+    }
+
+    /// Pins the current state, unless a difference is being merged into it.
+    pub(super) fn view(&self) -> Result<(StateView<R::Dir>, Holding), KvError> {
+        let (version, holding) = (self.gate.version(), self.holding());
+        let view = self.shared.db().view();
+        if version.is_none() || self.gate.version() != version {
+            return Err(KvError::Failed(
+                "the replica is installing a snapshot".into(),
+            ));
+        }
         let view = view.map_err(|error| KvError::Failed(error.to_string()))?;
-        let kv = ViewKv::new(&view, holding, &self.waiting);
+        Ok((view, holding))
+    }
+
+    /// Reads a view, and reports the damage that it meets.
+    pub(super) fn read_in<T>(
+        &self,
+        view: &StateView<R::Dir>,
+        holding: Holding,
+        read: impl FnOnce(&dyn KvRead) -> Result<T, KvError>,
+    ) -> Result<T, KvError> {
+        let kv = ViewKv::new(view, holding, &self.waiting);
         let read = read(&kv);
+        for (key, error) in kv.take_repairs() {
+            self.log
+                .health()
+                .chunk_failed(self.group, &key, &error, true);
+        }
         if let Some(failure) = kv.failure() {
             self.log.health().store_failed(self.group, &failure);
             return Err(failed(failure));
@@ -92,7 +126,10 @@ impl<R: Runtime> GroupState<R> {
         let (holding, applied) = (self.holding(), self.applied_entry());
         // Other reads fill the page cache, since the group's task may repeat them and must not wait for the disk.
         let read = self.read_view(StateView::streaming, |state| {
-            region::replica_read::respond(state, applied, rights, request)
+            unless_damaged(
+                state,
+                region::replica_read::respond(state, applied, rights, request),
+            )
         });
         read.ok()?.filter(|_| self.still_holds(holding))
     }
@@ -103,7 +140,9 @@ impl<R: Runtime> GroupState<R> {
         read: impl FnOnce(&dyn KvRead) -> Result<T, KvError>,
     ) -> Option<T> {
         let holding = self.holding();
-        self.read(read).ok().filter(|_| self.still_holds(holding))
+        self.read(|state| unless_damaged(state, read(state)))
+            .ok()
+            .filter(|_| self.still_holds(holding))
     }
 
     /// After a snapshot, a split or the replica's removal, the keys that a read saw may have been partly deleted.
@@ -124,7 +163,11 @@ impl<R: Runtime> GroupState<R> {
 
     fn shape<T>(&self, take: impl FnOnce(&Shape) -> T) -> Option<T> {
         let (holding, mut known) = (self.holding(), self.shape.lock());
-        if self.group != GroupId::MASTER && known.as_ref().is_none_or(|(of, _)| *of != holding) {
+        // During an installation the region keeps its former shape.
+        if self.group != GroupId::MASTER
+            && self.gate.version().is_some()
+            && known.as_ref().is_none_or(|(of, _)| *of != holding)
+        {
             let read = self.read(|state| Ok((region::descriptor(state)?, split::last(state)?)));
             *known = read.ok().map(|shape| (holding, shape));
         }

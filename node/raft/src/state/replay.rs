@@ -97,7 +97,7 @@ fn apply<D: Dir>(
     let (mut batch, machine) = (db.begin()?, machines::of_group(group));
     let mut kv = BatchKv::new(batch.lineage(record.lineage)?, record.holding());
     let mut children = Vec::new();
-    kv.next_entry(extent);
+    kv.next_entry(group, entry.log_id.index(), extent);
     record.applied = Some(entry.log_id);
     match entry.payload {
         EntryPayload::Blank => {}

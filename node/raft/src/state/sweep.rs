@@ -67,7 +67,14 @@ impl<R: Runtime> SharedState<R> {
         let records = records
             .map(|(_, record)| record)
             .chain(kept.map(|it| it.record));
-        Ok(records.map(|record| record.holding()).collect())
+        let mut all: Vec<_> = records.map(|record| record.holding()).collect();
+        all.extend(
+            self.differences()?
+                .iter()
+                .flat_map(crate::staging::holdings),
+        );
+        all.extend(self.remnants().lock().holdings());
+        Ok(all)
     }
 
     /// Deletes the unheld keys of a lineage, in small commits. Returns false if that failed.

@@ -93,6 +93,10 @@ impl<K: Disk> Image<K> {
         let log = open_log(&*dir, config, &mut damage, &mut defects)?;
         let extents = log.as_ref().map_or(&[][..], |log| &log.report.extents);
         let (opened, is_padded) = open_state(&dir, config, extents)?;
+        defects.extend(polyfs_raft::staging::finish_merges(
+            &opened.db,
+            &BTreeMap::new(),
+        )?);
         let before = opened.db.view()?;
         let level = match before.get_node(LEVEL)? {
             Some(bytes) => Stored::from_stored(&bytes)?,

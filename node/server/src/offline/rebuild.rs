@@ -216,6 +216,8 @@ fn rebuild<D: Dir>(
         wal::recover(&**dir, &config.log)?.ok_or(OfflineError::NoStore("the log is missing"))?;
     let opened = StateDb::open(Arc::clone(dir), config.state, &log.report.extents)?;
     let db = &opened.db;
+    // The plan was made from an image, which has reported any merge that fails.
+    polyfs_raft::staging::finish_merges(db, &[].into())?;
     step(1);
     let save = |identity: StoreIdentity| {
         sealed_file::with_reserve(db.reserve(), || identity::write(&**dir, &identity))

@@ -51,6 +51,9 @@ impl<R: Runtime> Checkpointer<R> {
             match self.context.checkpoint().await {
                 Ok(()) => {
                     compactor.compact().await;
+                    if let Err(error) = replicas.state.discard_void_differences().await {
+                        self.context.health().node_failed(&error);
+                    }
                     if let Err(error) = replicas.state.give_back_spare(&mut spare).await {
                         self.context.health().node_failed(&error);
                     }

@@ -1,6 +1,8 @@
 //! Responds to corruption and to failures of the disk (P1, P10).
 //!
-//! A damaged replica is retired permanently and its data is kept, while the other replicas keep running. The node stops
+//! Damaged pages are repaired from peers if possible.
+//!
+//! Otherwise the replica is retired permanently and its data is kept, while the other replicas keep running. The node stops
 //! instead if the replica is its group's only voter, or if a sync has failed. Replicas that pass verification after a
 //! failed sync are suspect: they serve, but abstain from elections for a while. The master replaces retired and suspect
 //! replicas under new IDs.
@@ -22,6 +24,7 @@ use polyfs_store::disk::DiskError;
 use crate::context::Context;
 use crate::error::NodeError;
 use crate::groups::Groups;
+use crate::replicas::chunk_repair::ChunkRepairs;
 use crate::replicas::marks::ReplicaMarks;
 use crate::replicas::replica_gc::ReplicaGc;
 use crate::replicas::shutdown;
@@ -136,6 +139,7 @@ impl<R: Runtime> DiskFaults<R> {
 
     /// Handles the faults that replicas report, until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
+        let repairs = ChunkRepairs::new(&self.context, &self.groups);
         while !self.context.is_stopped() {
             if self
                 .context
@@ -153,6 +157,7 @@ impl<R: Runtime> DiskFaults<R> {
                     reason,
                 ));
             }
+            repairs.start();
             for damage in self.context.health().take_damage() {
                 self.on_damage(damage).await;
             }
@@ -172,7 +177,7 @@ impl<R: Runtime> DiskFaults<R> {
         let Some(replica) = held.filter(|id| !self.marks.is_suspect(group, *id)) else {
             return;
         };
-        tracing::warn!(%group, %replica, what, "found damage while sending a snapshot; this replica will be replaced from its peers");
+        tracing::warn!(%group, %replica, what, "found damage that cannot be repaired; this replica will be replaced from its peers");
         if let Err(error) = self.marks.mark_suspect((group, replica), what).await {
             tracing::warn!(%group, %error, "cannot record that the replica is suspect");
         }

@@ -2,7 +2,7 @@
 //!
 //! openraft purges entries that are durable in the state, and the log then drops their segments.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use openraft_rt::watch::WatchReceiver as _;
 use polyfs_net::replica::LogId;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::full::FullNodes;
+use polyfs_raft::log_space;
 use polyfs_raft::types::TypeConfig;
 use polyfs_raft::wakeups::WakeReason;
 use polyfs_replication::forwarding::LOG_RETENTION;
@@ -142,17 +143,21 @@ impl<R: Runtime> LogCompactor<R> {
     }
 
     /// Purges entries that a checkpoint has made unnecessary: those of long logs, those that would make the node's log
-    /// grow, and all of them if the log is short of space or holds much dead file data.
+    /// grow, and, when space is short, all entries of the groups that pin it.
     pub(super) async fn compact(&mut self) {
-        let kept = self.context.state().kept_by_log();
-        let tight = self.context.log().pressure() > Pressure::None
-            || kept > KEPT_BYTES_HARD_MAX
-            || kept > 0 && self.context.state().reserve_only();
-        if tight {
+        let (log, kept) = (self.context.log(), self.context.state().kept_by_log());
+        let (pressure, is_disk_full) = (log.pressure(), self.context.state().reserve_only());
+        let lacks_data_space = kept > KEPT_BYTES_HARD_MAX || kept > 0 && is_disk_full;
+        if pressure > Pressure::None || lacks_data_space {
             self.marks.drop_lost_logs().await;
         }
         // Purge before the disk is full, since writers would then get ENOSPC.
         let can_keep = kept < self.context.room().free && !planted!("follower_purges_at_once");
+        let allowance = if is_disk_full { 0 } else { KEPT_BYTES_MAX / 2 };
+        let pinning_data = (lacks_data_space || !can_keep && kept > KEPT_BYTES_MAX)
+            .then(|| log_space::pinning_data(log, allowance));
+        let pinning_segments =
+            (pressure > Pressure::None).then(|| log_space::pinning_segments(log));
         let (now, mut reached) = (self.context.runtime().now().mono, BTreeMap::new());
         let keep = match self.context.links().uplink().is_forwarding(now) {
             true => LOG_RETENTION,
@@ -169,17 +174,23 @@ impl<R: Runtime> LogCompactor<R> {
             };
             let span = Span::of(&replica.metrics().borrow_watched(), &is_full);
             reached.insert(id, span.applied);
-            let spare = span.spare(match kept > KEPT_BYTES_MAX {
-                true => span.applied,
-                false => in_the_way.get(&id).copied().unwrap_or(0),
-            });
+            let is_among =
+                |groups: &BTreeSet<GroupId>| groups.contains(&id) || planted!("idle_logs_purged");
+            let pins_data = pinning_data.as_ref().is_some_and(is_among);
+            let tight = pressure == Pressure::Full
+                || pinning_segments.as_ref().is_some_and(is_among)
+                || pins_data && lacks_data_space;
+            let spare = span.spare(
+                match kept > KEPT_BYTES_MAX && log_space::has_extents(log, id) {
+                    true => span.applied,
+                    false => in_the_way.get(&id).copied().unwrap_or(0),
+                },
+            );
             let spare = match span.slowest {
                 _ if tight => span.applied,
                 None if can_keep => spare.min(self.history.settled(now, keep, id)),
                 // Otherwise one full or dead member would fill the leader's disk too, and the quorum would lack space.
-                Some(_) if !can_keep && kept > KEPT_BYTES_MAX => {
-                    spare.max(span.needed_by_no_healthy_member())
-                }
+                Some(_) if pins_data => spare.max(span.needed_by_no_healthy_member()),
                 None | Some(_) => spare,
             };
             if spare > span.purged && replica.is_shelved() {

@@ -1,6 +1,7 @@
 //! The components that manage a node's replicas and its disk. Each holds only the components that it calls.
 
 pub(crate) mod checkpoints;
+mod chunk_repair;
 pub(crate) mod coalesced_heartbeats;
 pub(crate) mod database_check;
 pub(crate) mod directives;

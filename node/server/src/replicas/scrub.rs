@@ -1,6 +1,8 @@
 //! The scrub: reads all data on this node and verifies its checksums.
 //!
-//! A damaged replica becomes suspect, and is replaced as soon as its peers can do without it (P10). It is not retired,
+//! Damaged pages are repaired from peers.
+//!
+//! Otherwise the replica becomes suspect, and is replaced as soon as its peers can do without it (P10). It is not retired,
 //! because no read has needed the damaged bytes and its vote may be needed. [`crate::compare`] compares replicas with
 //! each other.
 
@@ -13,6 +15,7 @@ use polyfs_master::operator::{Answer, Request};
 use polyfs_master::settings::{self, SCRUB_RATE_SCHEDULED};
 use polyfs_net::notify::Notify;
 use polyfs_net::runtime::Runtime;
+use polyfs_raft::repair::Repairer;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::state::Checked;
 use polyfs_schema::ids::GroupId;
@@ -271,7 +274,7 @@ impl<R: Runtime> Scrubber<R> {
         let mut next = Some(Checked::at(&pass.record.position, replica.group()));
         while let Some(so_far) = next {
             let bytes;
-            (next, bytes) = match replica.state().check_more(so_far).await {
+            (next, bytes) = match self.check_or_repair(replica, so_far).await {
                 Ok(step) => step,
                 Err(error) => return self.found_damaged(replica, &error).await.map(|()| true),
             };
@@ -328,6 +331,25 @@ impl<R: Runtime> Scrubber<R> {
             runtime.sleep(pause.min(PAUSE_MAX)).await;
         }
         false
+    }
+
+    /// Verifies a step. Damage that peers can repair is reported, and is no error.
+    async fn check_or_repair(
+        &self,
+        replica: &Replica<R>,
+        step: Checked,
+    ) -> Result<(Option<Checked>, u64), StoreError> {
+        let checked = replica.state().check_more(step.clone()).await;
+        let repairer = Repairer::new(replica.state(), self.context.links());
+        if checked.is_ok() || !repairer.repair_step(&step).await {
+            return checked;
+        }
+        let what = "file data failed its checksum, and was repaired from a peer";
+        self.status
+            .lock()
+            .damaged
+            .insert(replica.group(), what.to_owned());
+        replica.state().check_more(step).await
     }
 
     async fn found_damaged(&self, it: &Replica<R>, error: &StoreError) -> Result<(), NodeError> {

@@ -85,10 +85,8 @@ impl Cluster {
         receiver.restart();
         let receives = || {
             let nodes = self.shared.nodes.lock();
-            let staged = nodes
-                .get(&number)
-                .and_then(|node| node.unused_lineages().ok());
-            staged.is_some_and(|staged| !staged.is_empty())
+            let groups = nodes.get(&number).map(|node| node.groups());
+            (groups.iter().flatten()).any(|it| it.replica().received_bytes() > 0)
         };
         if self.soon(5, receives).await {
             let victim = match self.below(3) {

@@ -107,6 +107,35 @@ impl Mount {
         wrote.and(synced).map(drop)
     }
 
+    /// Writes into an existing file of the root directory, and syncs it.
+    pub(crate) async fn overwrite(&self, name: &str, offset: usize, content: &[u8]) {
+        let (dir, name) = (self.root, name.into());
+        let found = self.call(Call::Lookup { dir, name }).await;
+        let Ok(Reply::Attr(attr)) = found else {
+            panic!("lookup: {found:?}")
+        };
+        let (ino, flags) = (attr.ino, read_write());
+        let opened = self.call(Call::Open { ino, flags }).await;
+        let Ok(Reply::Opened(handle)) = opened else {
+            panic!("open: {opened:?}")
+        };
+        let write = Call::Write {
+            ino,
+            handle,
+            offset: Some(offset as u64),
+            data: Bytes::copy_from_slice(content),
+            mapped: false,
+        };
+        self.call(write).await.expect("write succeeds");
+        let sync = Call::Sync {
+            ino,
+            handle: Some(handle),
+            data_only: false,
+        };
+        self.call(sync).await.expect("fsync succeeds");
+        self.release(ino, handle).await;
+    }
+
     /// Makes the first bytes of a file a hole.
     pub(crate) async fn punch(&self, dir: Ino, name: &str, len: u64) {
         let name = name.into();

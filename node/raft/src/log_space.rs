@@ -1,0 +1,54 @@
+//! Finds the groups whose logs pin space, so that the others can keep their entries for an absent member.
+
+use std::collections::BTreeSet;
+
+use polyfs_net::runtime::Runtime;
+use polyfs_schema::ids::GroupId;
+
+use crate::log_driver::SharedLog;
+
+/// Whether a group's log refers to file data.
+pub fn has_extents<R: Runtime>(log: &SharedLog<R>, group: GroupId) -> bool {
+    log.log_state().index.extents_of(group).next().is_some()
+}
+
+/// The groups that must be purged so that the log can carry the others forward.
+pub fn pinning_segments<R: Runtime>(log: &SharedLog<R>) -> BTreeSet<GroupId> {
+    let (weights, allowance) = log.log_state().index.entry_bytes();
+    heaviest(weights, allowance)
+}
+
+/// The groups that must be purged so that the logs keep at most `allowance` bytes of overwritten or deleted file data.
+pub fn pinning_data<R: Runtime>(log: &SharedLog<R>, allowance: u64) -> BTreeSet<GroupId> {
+    let (mut weights, _) = log.log_state().index.entry_bytes();
+    for (bytes, group) in &mut weights {
+        let extents: Vec<_> = log.log_state().index.extents_of(*group).collect();
+        *bytes = extents.iter().map(|it| log.data().kept_by(it)).sum();
+    }
+    heaviest(weights, allowance)
+}
+
+/// All groups but the lightest ones that together weigh at most `allowance`.
+fn heaviest(mut weights: Vec<(u64, GroupId)>, allowance: u64) -> BTreeSet<GroupId> {
+    weights.sort_unstable();
+    let mut spared = 0;
+    let heavy = weights.into_iter().skip_while(|(bytes, _)| {
+        spared += bytes;
+        spared <= allowance
+    });
+    heavy.map(|(_, group)| group).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn light_groups_are_spared_within_the_allowance() {
+        let weights = [90, 0, 4, 3].map(|bytes| (bytes, GroupId(bytes)));
+        for (allowance, purged) in [(0, vec![3, 4, 90]), (6, vec![4, 90]), (7, vec![90])] {
+            let purged: BTreeSet<_> = purged.into_iter().map(GroupId).collect();
+            assert_eq!(heaviest(weights.to_vec(), allowance), purged);
+        }
+    }
+}

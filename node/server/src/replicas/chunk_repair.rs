@@ -1,0 +1,87 @@
+//! Runs the repairs of the damaged chunks that reads and transfers report (P10).
+//!
+//! A replica with a second damaged chunk is verified whole, since its disk has probably lost more.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
+use polyfs_net::runtime::Runtime;
+use polyfs_raft::repair::Repairer;
+use polyfs_raft::replica::Replica;
+use polyfs_raft::state::Checked;
+use polyfs_schema::ids::GroupId;
+
+use crate::context::Context;
+use crate::groups::Groups;
+
+/// A replica is verified after this many repairs.
+const REPAIRS_BEFORE_VERIFYING: u64 = 2;
+
+/// The chunk repairs of one node.
+pub(super) struct ChunkRepairs<R: Runtime> {
+    context: Arc<Context<R>>,
+    groups: Arc<Groups<R>>,
+    /// The repairs of each group since its replica was last verified here.
+    counts: Mutex<SortedMap<GroupId, u64>>,
+}
+
+impl<R: Runtime> ChunkRepairs<R> {
+    pub(super) fn new(context: &Arc<Context<R>>, groups: &Arc<Groups<R>>) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(context),
+            groups: Arc::clone(groups),
+            counts: Mutex::default(),
+        })
+    }
+
+    /// Starts a repair for each new report.
+    pub(super) fn start(self: &Arc<Self>) {
+        for (group, key) in self.context.health().begin_repairs() {
+            self.context.spawn(Arc::clone(self).repair(group, key));
+        }
+    }
+
+    /// Whether a replica is still its group's. Its damage must not be blamed on a successor.
+    fn is_open(&self, replica: &Replica<R>) -> bool {
+        let open = self.groups.replica(replica.group());
+        open.is_some_and(|it| it.id() == replica.id())
+    }
+
+    async fn repair(self: Arc<Self>, group: GroupId, key: Vec<u8>) {
+        let health = self.context.health();
+        let Some(replica) = self.groups.replica(group) else {
+            // The node is still opening it, or it is gone. The next read reports the damage again.
+            return health.end_repair(group, key, true);
+        };
+        let repairer = Repairer::new(replica.state(), self.context.links());
+        let is_repaired = repairer.repair(&key).await;
+        health.end_repair(group, key, is_repaired || !self.is_open(&replica));
+        if is_repaired && self.count(group) == REPAIRS_BEFORE_VERIFYING {
+            self.verify(&replica, &repairer).await;
+            self.counts.lock().remove(&group);
+        }
+    }
+
+    fn count(&self, group: GroupId) -> u64 {
+        let mut counts = self.counts.lock();
+        let count = counts.entry(group).or_default();
+        *count += 1;
+        *count
+    }
+
+    async fn verify(&self, replica: &Replica<R>, repairer: &Repairer<'_, R>) {
+        let mut next = Some(Checked::default());
+        while let Some(step) = next.take() {
+            let mut checked = replica.state().check_more(step.clone()).await;
+            if checked.is_err() && repairer.repair_step(&step).await {
+                checked = replica.state().check_more(step).await;
+            }
+            match checked {
+                _ if !self.is_open(replica) => {}
+                Ok((after, _)) => next = after,
+                Err(error) => self.context.health().source_failed(replica.group(), &error),
+            }
+        }
+    }
+}
