@@ -280,11 +280,7 @@ impl<R: Runtime> Store<R> {
         }
         let what = |lineage| (lineage, "a page map in state.redb".to_owned());
         found.lineages = opened.damaged.into_iter().map(what).collect();
-        if found.poisoned.is_some() {
-            found.lineages.extend(opened.db.view()?.verify()?);
-        }
-        let unusable = crate::staging::finish_merges(&opened.db, &found.lineages)?;
-        found.logs.extend(unusable);
+        prepare_state(&opened.db, &mut found)?;
         found.lost_tail =
             member && has_lost_tail(&*dir, &opened.db, &recovery.report, accept_loss)?;
         let torn = torn || found.lost_tail;
@@ -314,6 +310,16 @@ impl<R: Runtime> Store<R> {
             taken,
         })
     }
+}
+
+/// Verifies the state after a failed sync, and completes interrupted merges.
+fn prepare_state<D: Dir>(db: &StateDb<D>, found: &mut Found) -> Result<(), StoreError> {
+    if found.poisoned.is_some() {
+        found.lineages.extend(db.view()?.verify()?);
+    }
+    let unusable = crate::staging::finish_merges(db, &found.lineages)?;
+    found.logs.extend(unusable);
+    Ok(())
 }
 
 /// Refuses a truncated log or, if the loss is accepted, extends it with zeros.

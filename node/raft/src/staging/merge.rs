@@ -22,6 +22,7 @@ const STEP: [(Table, usize); 2] = [(Table::Records, 256), (Table::Chunks, 64)];
 const PENDING_BYTES_MAX: usize = 16 << 20;
 
 /// A merge in progress.
+#[derive(Clone)]
 pub(crate) struct Merge {
     staged: StagedDifference,
     /// The last merged key of each table.
@@ -36,6 +37,19 @@ impl Merge {
         }
     }
 
+    /// Reads what the next step will read, so that it is cached.
+    pub(crate) fn prefetch<D: Dir>(&self, db: &StateDb<D>) -> Result<(), StoreError> {
+        let view = db.view()?;
+        for ((table, limit), cursor) in STEP.into_iter().zip(&self.cursors) {
+            for key in next_keys(&view, &self.staged, table, cursor, limit)? {
+                if let (Table::Chunks, Some(base)) = (table, base_of(&self.staged)) {
+                    view.chunk_map(base.lineage, &key)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Merges the next keys, and returns whether they were the last. `view` must show the state before `batch`.
     pub(crate) fn step<D: Dir>(
         &mut self,
@@ -46,16 +60,7 @@ impl Merge {
         // Without a base, the lineage of the changes becomes the replica's.
         if let Some(base) = base_of(&staged) {
             for ((table, limit), cursor) in STEP.into_iter().zip(&mut self.cursors) {
-                let mut next = keys(
-                    view,
-                    whole(staged.changes),
-                    table,
-                    (&cursor[..], None),
-                    limit,
-                )?;
-                next.extend(masked_keys(view, staged.masks, table, cursor, limit)?);
-                next.sort_unstable();
-                next.dedup();
+                let next = next_keys(view, &staged, table, cursor, limit)?;
                 is_complete &= next.len() < limit;
                 for key in next.into_iter().take(limit) {
                     let target = base.lineage_of(&key);
@@ -70,6 +75,21 @@ impl Merge {
         }
         Ok(is_complete)
     }
+}
+
+/// At least the next `limit` keys that are changed or deleted, unless fewer are left.
+fn next_keys<D: Dir>(
+    view: &StateView<D>,
+    staged: &StagedDifference,
+    table: Table,
+    from: &[u8],
+    limit: usize,
+) -> Result<Vec<Vec<u8>>, StoreError> {
+    let mut next = keys(view, whole(staged.changes), table, (from, None), limit)?;
+    next.extend(masked_keys(view, staged.masks, table, from, limit)?);
+    next.sort_unstable();
+    next.dedup();
+    Ok(next)
 }
 
 fn merge_key<D: Dir>(

@@ -91,6 +91,9 @@ pub(super) async fn install<R: Runtime>(
     while let Some(merge) = rest {
         drop(turn);
         state.log.runtime().sleep(MERGE_PAUSE).await;
+        let next = merge.clone();
+        let prefetch = move |shared: &SharedState<R>| drop(next.prefetch(shared.db()));
+        state.shared.warm(Box::new(prefetch)).await;
         turn = state.shared.turn().await;
         state.not_ended()?;
         rest = merge_more(&state.shared, merge).map_err(|error| state.failed(error))?;
