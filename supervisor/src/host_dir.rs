@@ -166,13 +166,22 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> Result<()> {
     if fs::read(path).is_ok_and(|old| old == content) {
         return Ok(());
     }
+    replace_with(path, &|file| file.write_all(content), mode)
+}
+
+/// As [`replace`], with the content that `fill` writes.
+pub(crate) fn replace_with(
+    path: &Path,
+    fill: &dyn Fn(&mut File) -> io::Result<()>,
+    mode: u32,
+) -> Result<()> {
     let write = || {
         let parent = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
         fs::create_dir_all(parent)?;
         let temporary = path.with_added_extension("new");
         let mut file = File::create(&temporary)?;
         file.set_permissions(Permissions::from_mode(mode))?;
-        file.write_all(content)?;
+        fill(&mut file)?;
         file.sync_all()?;
         // A binary that is open for writing cannot be executed.
         drop(file);

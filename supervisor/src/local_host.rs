@@ -242,6 +242,19 @@ impl Maintenance {
         Ok(aside)
     }
 
+    /// As [`Self::save_for_recovery`], with the content that `fill` writes.
+    ///
+    /// # Errors
+    /// If the host directory is not writable, or `fill` fails.
+    pub fn write_for_recovery(
+        &self,
+        name: &str,
+        fill: &dyn Fn(&mut File) -> std::io::Result<()>,
+    ) -> Result<()> {
+        host_dir::replace_with(&self.dir.path(Entry::Recovery).join(name), fill, 0o600)?;
+        Ok(File::open(&self.dir.0)?.sync_all()?)
+    }
+
     /// Durably stores a file in [`LocalHost::recovery_dir`].
     ///
     /// # Errors

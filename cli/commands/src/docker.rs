@@ -3,6 +3,7 @@
 mod exchange;
 pub(crate) mod maintenance;
 pub(crate) mod recover;
+mod report;
 mod survivors;
 
 use anyhow::{Context as _, bail};

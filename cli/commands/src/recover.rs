@@ -143,17 +143,20 @@ fn inventories(paths: &BTreeSet<PathBuf>, reporter: &Reporter) -> anyhow::Result
     Ok(all)
 }
 
-/// The inventory of one stopped node in `paths`, with the addresses that any of them knows, and their report file.
-pub(crate) fn own_report(paths: &BTreeSet<PathBuf>) -> anyhow::Result<(Inventory, Vec<u8>)> {
+/// The inventory of one stopped node in `paths`, with the addresses that any of them knows. Writes their report to `file`.
+pub(crate) fn own_report(
+    paths: &BTreeSet<PathBuf>,
+    file: &mut dyn Write,
+) -> anyhow::Result<Inventory> {
     let locks = paths.iter().map(|path| stopped_nodes::lock(path));
     let _locks = locks.collect::<Result<Vec<_>, _>>()?;
-    let (local, mut bytes) = (inventories(paths, &Reporter::text())?, Vec::<u8>::new());
-    write_report(&local, &mut bytes)?;
+    let local = inventories(paths, &Reporter::text())?;
+    write_report(&local, file)?;
     let mut all = local.inventories().to_vec();
     let mut own = all.pop().context("there is no node")?;
     own.addresses
         .extend(all.into_iter().flat_map(|it| it.addresses));
-    Ok((own, bytes))
+    Ok(own)
 }
 
 fn failed(error: io::Error) -> KvError {

@@ -2,6 +2,7 @@
 //!
 //! It uses the stopped node's port, which the firewall already allows, and TLS with the cluster secret.
 
+use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,12 +17,12 @@ use polyfs_schema::wire::Frame;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::report::Report;
 use super::survivors::{self, Summary, Survivors};
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// For one frame, on a slow link.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
-const CHUNK_BYTES: usize = 256 << 10;
 
 /// Empty until this host has read its data directory.
 pub(super) type Shared = Arc<Mutex<Option<Survivors>>>;
@@ -61,15 +62,16 @@ async fn respond(
     let prepared = shared.lock().as_ref().map(|survivors| {
         let response = survivors.summary();
         let is_wanted = !request.reports.contains(&response.address);
-        (response, is_wanted.then(|| survivors.own_report().to_vec()))
+        (response, is_wanted.then(|| survivors.own_report()))
     });
     let summary = prepared.as_ref().map(|(summary, _)| summary);
     send(&mut sender, survivors::encode(summary)).await?;
     let Some((response, report)) = prepared else {
         return Ok(());
     };
-    for chunk in report.unwrap_or_default().chunks(CHUNK_BYTES) {
-        send(&mut sender, chunk.into()).await?;
+    let (report, mut offset) = (report.unwrap_or_default(), 0);
+    while let Some(chunk) = report.next_chunk(&mut offset)? {
+        send(&mut sender, chunk).await?;
     }
     // The peer closes the connection when it has everything.
     let _closed = timeout(FRAME_TIMEOUT, receiver.receive()).await?;
@@ -97,13 +99,18 @@ async fn request(address: &str, shared: &Shared) -> anyhow::Result<Contact> {
     };
     let mut report = None;
     if !request.reports.contains(&response.address) {
-        let bytes = report.insert(Vec::new());
+        let bytes = report.insert(Report::default());
         while bytes.len() < response.report_bytes {
-            bytes.extend_from_slice(&timeout(FRAME_TIMEOUT, receiver.receive()).await??.header);
+            let frame = timeout(FRAME_TIMEOUT, receiver.receive()).await??;
+            if let Err(error) = bytes.write_all(&frame.header) {
+                // The recovery must wait for this survivor, not leave it out.
+                tracing::warn!(address, %error, "cannot store a survivor's report");
+                return Ok(Contact::Preparing);
+            }
         }
     }
     if let Some(survivors) = &mut *shared.lock() {
-        survivors.exchanged(&request, &response, report);
+        survivors.exchanged(&request, &response, report.map(Arc::new));
     }
     Ok(Contact::Other)
 }

@@ -21,6 +21,7 @@ use polyfs_supervisor::local_host::{LocalHost, Maintenance};
 
 use super::exchange::{self, Contact, Shared};
 use super::maintenance;
+use super::report::Report;
 use super::survivors::{Members, Survivors};
 use crate::reporter::Reporter;
 use crate::{cluster, recover, stopped_nodes};
@@ -157,10 +158,13 @@ async fn agree(
     let shared = Shared::default();
     let search = async {
         let paths = paths.clone();
-        let (own, report) =
-            tokio::task::spawn_blocking(move || recover::own_report(&paths)).await??;
+        let (own, report) = tokio::task::spawn_blocking(move || {
+            let mut report = Report::default();
+            recover::own_report(&paths, &mut report).map(|own| (own, report))
+        })
+        .await??;
         let members = load(host, MEMBERS)?.unwrap_or_default();
-        *shared.lock() = Some(Survivors::new(host.node_address()?, members, report));
+        *shared.lock() = Some(Survivors::new(host.node_address()?, members, report.into()));
         search(host, maintenance, &own, &shared).await
     };
     tokio::select! {
@@ -231,7 +235,7 @@ fn survivor_of(node_address: &str) -> String {
 fn commit(maintenance: &Maintenance, survivors: &mut Survivors) -> anyhow::Result<()> {
     if survivors.members().len() > 1 {
         for (address, report) in survivors.reports() {
-            maintenance.save_for_recovery(&report_name(address), report)?;
+            maintenance.write_for_recovery(&report_name(address), &|file| report.copy_to(file))?;
         }
         maintenance.save_for_recovery(COMMITTED, &recovery::to_file(survivors.members()))?;
     }

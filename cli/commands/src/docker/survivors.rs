@@ -4,9 +4,12 @@
 //! It recovers only when every other survivor has committed to the same set, and knows of its commitment.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use anyhow::bail;
 use polyfs_schema::codec;
+
+use super::report::Report;
 
 /// No frame of a node starts with this. The last byte is the version.
 const MAGIC: &[u8] = b"\xffpolyfs-recover\x01";
@@ -60,7 +63,7 @@ pub(super) fn decode(bytes: &[u8]) -> anyhow::Result<Option<Summary>> {
 pub(super) struct Survivors {
     own: String,
     members: Members,
-    reports: BTreeMap<String, Vec<u8>>,
+    reports: BTreeMap<String, Arc<Report>>,
     is_committed: bool,
     /// The survivors that have committed, and know that this one has.
     agreed: Members,
@@ -70,7 +73,7 @@ pub(super) struct Survivors {
 
 impl Survivors {
     /// `members` are those that an interrupted run had found.
-    pub(super) fn new(own: String, mut members: Members, report: Vec<u8>) -> Self {
+    pub(super) fn new(own: String, mut members: Members, report: Arc<Report>) -> Self {
         members.insert(own.clone());
         Self {
             members,
@@ -86,12 +89,12 @@ impl Survivors {
         &self.members
     }
 
-    pub(super) const fn reports(&self) -> &BTreeMap<String, Vec<u8>> {
+    pub(super) const fn reports(&self) -> &BTreeMap<String, Arc<Report>> {
         &self.reports
     }
 
-    pub(super) fn own_report(&self) -> &[u8] {
-        &self.reports[&self.own]
+    pub(super) fn own_report(&self) -> Arc<Report> {
+        Arc::clone(&self.reports[&self.own])
     }
 
     pub(super) fn summary(&self) -> Summary {
@@ -118,7 +121,7 @@ impl Survivors {
         &mut self,
         sent: &Summary,
         received: &Summary,
-        report: Option<Vec<u8>>,
+        report: Option<Arc<Report>>,
     ) {
         let peer = &received.address;
         for address in received.members.iter().chain([peer]) {
@@ -169,14 +172,14 @@ mod tests {
     use super::*;
 
     fn survivor(number: u8) -> Survivors {
-        Survivors::new(format!("n{number}"), Members::new(), vec![number])
+        Survivors::new(format!("n{number}"), Members::new(), Arc::default())
     }
 
     fn exchange(all: &mut [Survivors], client: usize, server: usize) {
         let [client, server] = all.get_disjoint_mut([client, server]).unwrap();
         let (request, response) = (client.summary(), server.summary());
         server.exchanged(&response, &request, None);
-        client.exchanged(&request, &response, Some(server.own_report().into()));
+        client.exchanged(&request, &response, Some(server.own_report()));
     }
 
     fn is_done(survivor: &Survivors) -> bool {
@@ -202,7 +205,14 @@ mod tests {
             for done in all.iter().filter(|it| is_done(it)) {
                 finished += usize::from(done.members.len() > 1);
                 for other in all.iter().filter(|it| done.members.contains(&it.own)) {
-                    assert!(other.is_committed && other.reports == done.reports);
+                    let reports = |it: &Survivors| {
+                        Vec::from_iter(
+                            it.reports
+                                .iter()
+                                .map(|(at, report)| (at.clone(), Arc::as_ptr(report))),
+                        )
+                    };
+                    assert!(other.is_committed && reports(other) == reports(done));
                 }
             }
         }

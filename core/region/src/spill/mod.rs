@@ -172,6 +172,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_file_that_returns_other_bytes_is_an_error() {
+        let shifted = Scratch::new(64 << 10, || Ok(alloc::boxed::Box::new(vec![0_u8])));
+        let mut map = SpillMap::new(&shifted);
+        for key in 0..100_u8 {
+            map.insert(&[key], &[key; 1000]).unwrap();
+        }
+        assert!(map.get(&[0]).is_err());
+    }
+
+    #[test]
     fn it_behaves_like_a_map_in_memory() {
         // Long keys make the index deep.
         let key = |number: usize| format!("{number:04}{:200}", "").into_bytes();

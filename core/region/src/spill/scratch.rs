@@ -58,7 +58,8 @@ impl Scratch {
         self.buffer_bytes
     }
 
-    pub(super) fn create(&self) -> Result<Box<dyn ScratchFile>, KvError> {
+    /// A new, empty file.
+    pub fn create(&self) -> Result<Box<dyn ScratchFile>, KvError> {
         (self.create)()
     }
 }

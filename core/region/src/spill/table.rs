@@ -1,7 +1,7 @@
 //! An immutable B-tree in a temporary file. Only its root is in memory.
 //!
 //! A block is a sequence of keys and values, each after its length. An index block maps the last key of each child to that
-//! child's offset and length.
+//! child's offset, length and checksum.
 
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
@@ -18,6 +18,21 @@ const LENGTH_BYTES: usize = size_of::<u32>();
 fn length(bytes: &[u8]) -> [u8; LENGTH_BYTES] {
     let length = u32::try_from(bytes.len()).expect("records are bounded");
     length.to_le_bytes()
+}
+
+/// A recovery would take a record that it cannot find for lost. Every lookup hashes its blocks, so SipHash is too slow.
+fn checksum(block: &[u8]) -> u64 {
+    let mix = |sum: u64, word: u64| {
+        (sum ^ word)
+            .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+            .rotate_left(29)
+    };
+    let (words, rest) = block.as_chunks::<8>();
+    let sum = words
+        .iter()
+        .fold(1, |sum, word| mix(sum, u64::from_le_bytes(*word)));
+    rest.iter()
+        .fold(sum, |sum, byte| mix(sum, u64::from(*byte)))
 }
 
 /// The first field, and the rest.
@@ -69,11 +84,11 @@ impl Writer {
 
     fn flush(&mut self, level: usize) -> Result<(), KvError> {
         let block = &mut self.levels[level];
-        let pointer = [&self.written.to_le_bytes()[..], &length(block)].concat();
+        let pointer = [self.written, block.len() as u64, checksum(block)].map(u64::to_le_bytes);
         self.file.append(block)?;
         self.written += block.len() as u64;
         block.clear();
-        self.add(level + 1, &pointer)
+        self.add(level + 1, pointer.as_flattened())
     }
 
     pub(super) fn finish(mut self) -> Result<Table, KvError> {
@@ -110,12 +125,16 @@ impl Table {
     }
 
     fn block(&self, pointer: &[u8]) -> Result<Vec<u8>, KvError> {
-        let parts = pointer.first_chunk().zip(pointer.last_chunk());
-        let (offset, length) =
-            parts.ok_or_else(|| KvError::Failed("a temporary file is damaged".into()))?;
-        let mut block = vec![0; u32::from_le_bytes(*length) as usize];
-        self.file.read(u64::from_le_bytes(*offset), &mut block)?;
-        Ok(block)
+        let (words, _) = pointer.as_chunks::<8>();
+        let [offset, length, sum] = [words[0], words[1], words[2]].map(u64::from_le_bytes);
+        let mut block = vec![0; usize::try_from(length).expect("a block was in memory")];
+        self.file.read(offset, &mut block)?;
+        match checksum(&block) == sum {
+            true => Ok(block),
+            false => Err(KvError::Failed(
+                "a temporary file is damaged; set TMPDIR to another disk".into(),
+            )),
+        }
     }
 }
 

@@ -154,9 +154,7 @@ impl<R: Runtime> Scrubber<R> {
         let is_requested = *self.demand.lock() == Demand::Waiting;
         let mut mark = match self
             .context
-            .read_record(BOOKMARK_RECORD)
-            .ok()
-            .flatten()
+            .read_record(BOOKMARK_RECORD)?
             .filter(|_| !is_requested)
         {
             Some(bytes) => Bookmark::from_stored(&bytes).map_err(StoreError::from)?,
@@ -212,7 +210,7 @@ impl<R: Runtime> Scrubber<R> {
     async fn finish(&self) -> Result<(), NodeError> {
         let now = self.context.runtime().now().wall;
         self.bookmark(now, GroupId::MASTER).await?;
-        if self.has_pass_records() {
+        if self.context.read_record(PASS_RECORD)?.is_some() {
             let none = None::<ScrubPass>.to_stored();
             self.context.write_record(PASS_RECORD, &none).await?;
             // After a crash, the next request must not join what is left of this pass.
