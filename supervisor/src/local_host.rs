@@ -249,7 +249,7 @@ impl Maintenance {
     pub fn write_for_recovery(
         &self,
         name: &str,
-        fill: &dyn Fn(&mut File) -> std::io::Result<()>,
+        fill: &dyn Fn(&mut File) -> io::Result<()>,
     ) -> Result<()> {
         host_dir::replace_with(&self.dir.path(Entry::Recovery).join(name), fill, 0o600)?;
         Ok(File::open(&self.dir.0)?.sync_all()?)
