@@ -37,6 +37,7 @@ use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::kv::{Kv, KvError};
 use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
 use polyfs_store::state::{Reserve, SpaceLevel, StateDb, StoreError};
 use polyfs_store::wal::{LogError, Pressure};
 use thiserror::Error;
@@ -108,6 +109,7 @@ struct Inner<R: Runtime> {
     by_snapshot: Mutex<SortedMap<GroupId, u64>>,
     /// The recorded number of log segments. A start that finds fewer has lost some.
     log_segments: AtomicUsize,
+    opened: Instant,
     misses: misses::RecentMisses,
     /// One for each [`Scan`].
     scans: [futures::lock::Mutex<()>; 2],
@@ -146,6 +148,7 @@ impl<R: Runtime> SharedState<R> {
             durable.insert(group, ReplicaRecord::decode(&record)?);
         }
         let inner = Inner {
+            opened: runtime.now().mono,
             runtime,
             db,
             turn: futures::lock::Mutex::new(()),

@@ -21,6 +21,8 @@ use crate::types::Entry;
 
 /// How long the database counts as cold after a miss.
 const COLD_FOR: Duration = Duration::from_secs(60);
+/// Measurements read all page maps, so they leave the disk to elections and clients for this long after a start.
+const SIZE_SCAN_DELAY: Duration = Duration::from_secs(10);
 /// So few unread pages cannot delay a heartbeat for long.
 const FEW_PAGES: usize = 32;
 
@@ -60,6 +62,13 @@ impl<R: Runtime> SharedState<R> {
 
     /// Waits for the turn to scan a whole replica. After a start all are scanned, which would occupy every read thread.
     pub(crate) async fn scan_turn(&self, scan: Scan) -> Option<futures::lock::MutexGuard<'_, ()>> {
+        if matches!(scan, Scan::Size) && self.db().unverified_pages() > FEW_PAGES {
+            let age = self.inner.runtime.now().mono.since(self.inner.opened);
+            self.inner
+                .runtime
+                .sleep(SIZE_SCAN_DELAY.saturating_sub(age))
+                .await;
+        }
         match self.is_cold() {
             true => Some(self.inner.scans[scan as usize].lock().await),
             false => None,
