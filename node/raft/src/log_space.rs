@@ -7,9 +7,25 @@ use polyfs_schema::ids::GroupId;
 
 use crate::log_driver::SharedLog;
 
+/// Replaying less overwritten data than this is cheaper than comparing a region.
+pub const OVERWRITTEN_BYTES_MIN: u64 = 4 << 20;
+/// The overwritten part of a log is estimated from about this many extents.
+const SAMPLES: usize = 64;
+
+/// Whether most of the file data in a group's entries from an index on has since been overwritten or deleted.
+pub fn is_mostly_overwritten<R: Runtime>(log: &SharedLog<R>, group: GroupId, from: u64) -> bool {
+    let extents: Vec<_> = log.log_state().index.extents_of(group, from).collect();
+    let (step, mut all, mut dead) = (1 + extents.len() / SAMPLES, 0, 0);
+    for extent in extents.iter().step_by(step) {
+        all += u64::from(extent.bytes);
+        dead += log.data().kept_by(extent);
+    }
+    2 * dead >= all && dead * step as u64 >= OVERWRITTEN_BYTES_MIN
+}
+
 /// Whether a group's log refers to file data.
 pub fn has_extents<R: Runtime>(log: &SharedLog<R>, group: GroupId) -> bool {
-    log.log_state().index.extents_of(group).next().is_some()
+    log.log_state().index.extents_of(group, 0).next().is_some()
 }
 
 /// The groups that must be purged so that the log can carry the others forward.
@@ -22,7 +38,7 @@ pub fn pinning_segments<R: Runtime>(log: &SharedLog<R>) -> BTreeSet<GroupId> {
 pub fn pinning_data<R: Runtime>(log: &SharedLog<R>, allowance: u64) -> BTreeSet<GroupId> {
     let (mut weights, _) = log.log_state().index.entry_bytes();
     for (bytes, group) in &mut weights {
-        let extents: Vec<_> = log.log_state().index.extents_of(*group).collect();
+        let extents: Vec<_> = log.log_state().index.extents_of(*group, 0).collect();
         *bytes = extents.iter().map(|it| log.data().kept_by(it)).sum();
     }
     heaviest(weights, allowance)

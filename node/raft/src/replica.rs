@@ -438,7 +438,7 @@ impl<R: Runtime> Replica<R> {
         }
         if let RaftCall::ReadPages { key, pages } = call {
             let read = crate::repair::serve(&self.state, key, pages).await;
-            let read = read.filter(|_| self.is_trusted());
+            let read = read.filter(|_| !self.is_held_back());
             return read.map_or(Reply::Refused(Refused::PayloadUnavailable), Reply::Raft);
         }
         if !matches!(call, RaftCall::PreVote(_)) {

@@ -8,7 +8,7 @@ use polyfs_raft::replica::Replica;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::key::{self, Kind};
-use polyfs_schema::level::Levels;
+use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::vfs::Call;
 use polyfs_sim_tests::cluster::testbed::purge_logs;
 
@@ -34,7 +34,11 @@ fn pages(byte: u8, bytes: usize) -> Vec<u8> {
 
 /// Three nodes that all have "file", a mount on node 2, and the file's region.
 async fn with_file(content: &[u8]) -> (Cluster, Mount, GroupId) {
-    let cluster = three_nodes(1, Levels::BUILD).await;
+    with_file_at(Levels::BUILD, content).await
+}
+
+async fn with_file_at(levels: Levels, content: &[u8]) -> (Cluster, Mount, GroupId) {
+    let cluster = three_nodes(1, levels).await;
     let mount = cluster.mount(2).await;
     mount.write(mount.root, "file", content).await;
     wait(3).await;
@@ -213,9 +217,28 @@ fn the_children_of_a_missed_split_keep_their_data() {
 }
 
 #[test]
+fn overwritten_data_is_not_replayed() {
+    once(async || {
+        let (mut cluster, mount, _) = with_file(&pages(1, 2 * MIB)).await;
+        cluster.kill(3).await;
+        for round in 2..10 {
+            mount.overwrite("file", 0, &pages(round, MIB)).await;
+        }
+        wait(4).await;
+        let before = sent(&cluster);
+        cluster.start(3).await;
+        assert_equal(&cluster).await;
+        let bytes = sent(&cluster) - before;
+        assert!(bytes < 2 * MIB, "too much was sent: {bytes}");
+    });
+}
+
+#[test]
 fn only_the_logs_that_pin_space_are_purged() {
     once(async || {
-        let (mut cluster, mount, busy) = with_file(&pages(1, MIB)).await;
+        // At level 9 the overwritten data would be purged before space is short.
+        let levels = Levels::BUILD.up_to(Level::INTEGRITY);
+        let (mut cluster, mount, busy) = with_file_at(levels, &pages(1, MIB)).await;
         cluster.kill(3).await;
         let purged = |group| {
             let leader = replica(&cluster, cluster.leader(group)?, group);

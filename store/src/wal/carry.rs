@@ -106,10 +106,10 @@ impl LogIndex {
         (all.collect(), self.segment_bytes / 32)
     }
 
-    /// The extents of a group's entries.
-    pub fn extents_of(&self, group: GroupId) -> impl Iterator<Item = ExtentRef> {
+    /// The extents of a group's entries from an index on.
+    pub fn extents_of(&self, group: GroupId, from: u64) -> impl Iterator<Item = ExtentRef> {
         let log = self.groups.get(&group).into_iter();
-        log.flat_map(|log| log.extents.values().copied())
+        log.flat_map(move |log| log.extents.range(from..).map(|(_, extent)| *extent))
     }
 
     /// Plans the copies that free the oldest segment. Load the plan's entries, and pass both to [`Self::carry`]. `None`

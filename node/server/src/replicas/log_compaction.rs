@@ -13,10 +13,12 @@ use polyfs_net::replica::LogId;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::full::FullNodes;
 use polyfs_raft::log_space;
+use polyfs_raft::replica::Replica;
 use polyfs_raft::types::TypeConfig;
 use polyfs_raft::wakeups::WakeReason;
 use polyfs_replication::forwarding::LOG_RETENTION;
 use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::level::Level;
 use polyfs_schema::limits::FOLLOWER_KEEPS_LOG;
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
@@ -142,6 +144,23 @@ impl<R: Runtime> LogCompactor<R> {
         }
     }
 
+    /// The index up to which a leader purges because its absent members would receive less by difference than from the log.
+    fn not_worth_replaying(&self, replica: &Replica<R>, span: &Span) -> Option<u64> {
+        let (slowest, group, links) = (span.slowest?, replica.group(), self.context.links());
+        let (answering, mut upto) = (replica.answering(), span.applied);
+        let members = replica.metrics().borrow_watched().replication.clone()?;
+        for (member, matched) in members {
+            let node = links.node_of(group, ReplicaId(member));
+            if answering.contains(&member) || node.is_some_and(|node| links.reaches(node)) {
+                upto = upto.min(matched.map_or(0, |id| id.index()));
+            }
+        }
+        let is_wasteful = slowest < upto
+            && links.gate().level() >= Some(Level::OPERATIONS)
+            && log_space::is_mostly_overwritten(self.context.log(), group, slowest + 1);
+        (is_wasteful && !planted!("overwritten_data_replayed")).then_some(upto)
+    }
+
     /// Purges entries that a checkpoint has made unnecessary: those of long logs, those that would make the node's log
     /// grow, and, when space is short, all entries of the groups that pin it.
     pub(super) async fn compact(&mut self) {
@@ -192,6 +211,11 @@ impl<R: Runtime> LogCompactor<R> {
                 // Otherwise one full or dead member would fill the leader's disk too, and the quorum would lack space.
                 Some(_) if pins_data => spare.max(span.needed_by_no_healthy_member()),
                 None | Some(_) => spare,
+            };
+            let is_active = || self.history.settled(now, keep, id) < span.applied;
+            let spare = match kept >= log_space::OVERWRITTEN_BYTES_MIN && is_active() {
+                true => spare.max(self.not_worth_replaying(replica, &span).unwrap_or(0)),
+                false => spare,
             };
             if spare > span.purged && replica.is_shelved() {
                 // It is purged after the next checkpoint.
