@@ -280,7 +280,7 @@ impl<R: Runtime> Store<R> {
         }
         let what = |lineage| (lineage, "a page map in state.redb".to_owned());
         found.lineages = opened.damaged.into_iter().map(what).collect();
-        prepare_state(&opened.db, &mut found)?;
+        prepare_state(&*dir, &opened.db, &mut found)?;
         found.lost_tail =
             member && has_lost_tail(&*dir, &opened.db, &recovery.report, accept_loss)?;
         let torn = torn || found.lost_tail;
@@ -313,11 +313,19 @@ impl<R: Runtime> Store<R> {
 }
 
 /// Verifies the state after a failed sync, and completes interrupted merges.
-fn prepare_state<D: Dir>(db: &StateDb<D>, found: &mut Found) -> Result<(), StoreError> {
+fn prepare_state<D: Dir>(
+    dir: &D,
+    db: &StateDb<D>,
+    found: &mut Found,
+) -> Result<(), StoreOpenError> {
     if found.poisoned.is_some() {
         found.lineages.extend(db.view()?.verify()?);
     }
-    let unusable = crate::staging::finish_merges(db, &found.lineages)?;
+    let unusable = crate::staging::finish_merges(db, &found.lineages);
+    let unusable = unusable.map_err(|error| match error {
+        StoreError::Disk(error) => record_failure(dir, error).into(),
+        error => StoreOpenError::from(error),
+    })?;
     found.logs.extend(unusable);
     Ok(())
 }
