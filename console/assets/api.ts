@@ -25,7 +25,7 @@ export interface Status {
     unmeasured_regions: number;
   } | null;
   mirrors: { volume: string; target: string; state: string; lag_seconds: number | null }[] | null;
-  backups: { volume: string; target: string; state: string; age_seconds: number | null }[] | null;
+  backups: { volume: string; target: string; state: string; age_seconds: number | null; error: string | null }[] | null;
   moves: { group: number; from: number | null; to: number; why: string; bytes_left: number; seconds_left: number }[];
   events: { time: string; what: string; why: string; more: number }[];
 }

@@ -217,10 +217,10 @@ function mirrors(all) {
 
 /** @param {NonNullable<Status["backups"]>} all */
 function backups(all) {
-  const rows = all.map(({ volume, target, state, age_seconds }) => [
+  const rows = all.map(({ volume, target, state, age_seconds, error }) => [
     volume,
     target,
-    h("div", badge(state === "failing" || state === "overdue" ? "warning" : "good", state)),
+    h("div", [badge(state === "failing" || state === "overdue" ? "warning" : "good", state), error && h("p.note", error)]),
     age_seconds === null ? "none" : `${duration(Math.max(age_seconds, 1))} ago`,
   ]);
   return table(["Volume", "Target", "State", "Last backup"], rows);

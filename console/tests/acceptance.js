@@ -68,6 +68,9 @@ async function healthy() {
   await shows("Volumes", "4 MiB of 64 MiB", "of 5,000", "of 32 MiB", "before-upgrade", html("client"), html("path"));
   await shows("Space", "before replication", "4 MiB");
   await shows("Backups", "default", html("target"), "unscheduled", / ago$/);
+  await writeFile("guess", "guess", { mode: 0o600 });
+  await assert.rejects(polyfs("backup", "create", "default", html("target"), "--passphrase-file=guess"));
+  await shows("Backups", "failing", "wrong passphrase");
   await shows("Events", /n\d|uploads/);
   await page.getByRole("img", { name: /Throughput.*peak of [1-9]/ }).waitFor();
   await page.getByRole("img", { name: /Latency.*peak of [0.]*[1-9]/ }).waitFor();

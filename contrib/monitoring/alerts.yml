@@ -119,7 +119,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The backup of {{ $labels.volume }} on {{ $labels.target }} is late or failing."
+          summary: "The backup of {{ $labels.volume }} on {{ $labels.target }} is late or failing, or its prune or verification failed."
           description: "Run `polyfs status` for its age and last error. `polyfs backup forget` drops backups that are no longer made."
       - alert: PolyFSMountStalled
         expr: max by (job, volume, host, mountpoint) (polyfs_mount_oldest_operation_seconds) > 5

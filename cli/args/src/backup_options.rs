@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{ArgAction, ArgGroup, Args, Subcommand};
 use polyfs_schema::schedule::Schedule;
 
+use crate::backup_flags::{all_flag, bandwidth_flag, exclude_flag, verify_flag};
 use crate::extra_flag::extra_flag;
 use crate::volume_options::name;
 use crate::{CommonOptions, schedule_options, units};
@@ -14,8 +15,10 @@ use crate::{CommonOptions, schedule_options, units};
 #[derive(Subcommand, Debug)]
 pub enum BackupCommand {
     /// Back up a volume as it is now, also while it is in use. The first backup on a target sets its passphrase.
+    #[command(args = [exclude_flag(), bandwidth_flag()])]
     Create(Create),
-    /// Keep running, back up volumes regularly, and remove expired backups.
+    /// Keep running, back up volumes regularly, remove expired backups, and verify the others.
+    #[command(args = [exclude_flag(), bandwidth_flag(), verify_flag()])]
     Schedule(ScheduleBackups),
     /// List the backups on a target, oldest first. Needs no cluster.
     List {
@@ -26,10 +29,12 @@ pub enum BackupCommand {
         volume: Option<String>,
     },
     /// Check every byte that the backups need, and name the files that are lost. Needs no cluster.
+    #[command(arg = bandwidth_flag())]
     Verify(Verify),
     /// Remove backups, and delete the data that earlier runs found unused. Needs no cluster.
     Prune(Prune),
     /// Restore a backup to a new volume or a directory. If it is interrupted, run it again to continue.
+    #[command(arg = bandwidth_flag())]
     Restore(Restore),
     /// Stop tracking a volume's backups on a target: drop their status, and the snapshot kept for the next one.
     ///
@@ -48,9 +53,27 @@ pub enum BackupCommand {
     /// Without PATH, --backup or --recursive, it lists the backups, as `list` does.
     Ls(Ls),
     /// Write a file from a backup, or a directory as tar, to standard output. Needs no cluster.
+    #[command(arg = bandwidth_flag())]
     Dump(Dump),
     /// Change the passphrase of all backups on a target. Needs no cluster.
     Passphrase(ChangePassphrase),
+    /// Keep a backup, whatever the retention rules say. Needs no cluster.
+    Pin(Pin),
+    /// Let a pinned backup expire again. Needs no cluster.
+    Unpin(Pin),
+}
+
+#[derive(Args, Debug)]
+#[non_exhaustive]
+pub struct Pin {
+    #[command(flatten)]
+    pub location: Location,
+    /// The backup, from `polyfs backup list`.
+    #[arg(value_parser = id, required_unless_present = "backup")]
+    pub id: Option<String>,
+    /// The same, written as for the other commands.
+    #[arg(long, value_name = "ID", value_parser = id, conflicts_with = "id")]
+    pub backup: Option<String>,
 }
 
 #[derive(Args, Debug)]
@@ -139,7 +162,7 @@ pub struct Prune {
 }
 
 #[derive(Args, Debug)]
-#[command(group = ArgGroup::new("destination").required(true).args(["to_volume", "to_dir"]))]
+#[command(group = ArgGroup::new("destination").required(true).args(["to_volume", "to_dir", "all"]), arg = all_flag())]
 pub struct Restore {
     #[command(flatten)]
     pub location: Location,

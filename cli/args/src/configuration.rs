@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 use anyhow::{Context as _, bail};
 use clap::Arg;
 
-use crate::{data_options, output_format};
+use crate::{backup_flags, data_options, output_format};
 
 /// Far above any real configuration. It bounds the read of an endless file such as `/dev/zero`.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -61,6 +61,7 @@ pub fn flags_of_text(
         let wrong = || format!("{} has an invalid value for {key}", file.display());
         let values = match value {
             toml::Value::Array(items) if key == "data" && !items.is_empty() => items.as_slice(),
+            toml::Value::Array(items) if key == backup_flags::EXCLUDE => items.as_slice(),
             _ => std::slice::from_ref(value),
         };
         let generated = values
@@ -110,8 +111,11 @@ pub fn before_operands(typed: &[OsString]) -> impl Iterator<Item = &OsString> {
 }
 
 fn find_flag(command: &clap::Command, key: &str) -> Option<Arg> {
-    // In a file, `wait` is the duration of `polyfs mount`.
-    if matches!((command.get_name(), key), ("drain" | "ok-to-stop", "wait")) {
+    // In a file, `wait` is the duration of `polyfs mount`, and `all` belongs to the listings.
+    if matches!(
+        (command.get_name(), key),
+        ("drain" | "ok-to-stop", "wait") | ("restore", "all")
+    ) {
         return None;
     }
     let mut arguments = command.get_arguments();
@@ -281,6 +285,19 @@ mod tests {
         ] {
             assert_eq!(generated(line), ["--json"], "{line}");
         }
+    }
+
+    #[test]
+    fn a_file_lists_exclusions_but_never_restores_all_volumes() {
+        let generated = |command| {
+            flags(
+                b"all = true\nexclude = ['a,b', 'c']",
+                &["polyfs", "backup", command],
+            )
+            .unwrap()
+        };
+        assert_eq!(generated("create"), ["--exclude=a,b", "--exclude=c"]);
+        assert!(generated("restore").is_empty());
     }
 
     #[test]

@@ -63,6 +63,8 @@ polyfs backup list s3://backups/polyfs
 polyfs backup ls s3://backups/polyfs /etc --volume db
 polyfs backup dump s3://backups/polyfs /etc/app.conf --volume db
 polyfs backup restore s3://backups/polyfs --volume db --to-volume db-restored
+polyfs backup restore s3://backups/polyfs --all
+polyfs backup pin s3://backups/polyfs 3f9c2a71b0de
 polyfs backup prune s3://backups/polyfs --keep daily:7 --dry-run
 polyfs mirror uploads sftp://me@host/uploads
 polyfs mirror uploads /srv/copy --once

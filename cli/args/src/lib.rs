@@ -3,6 +3,7 @@
 //! The doc comments of variants and fields are the help texts. A configuration file supplies the flags that the command line
 //! lacks.
 
+pub mod backup_flags;
 pub mod backup_options;
 pub mod briefcase_options;
 pub mod configuration;
@@ -72,6 +73,8 @@ pub struct Invocation {
     // Must precede `command`, whose parser consumes the matches.
     #[command(flatten)]
     pub format: OutputFormat,
+    #[command(flatten)]
+    pub backup: backup_flags::BackupFlags,
     #[command(flatten)]
     pub restore_paths: backup_options::RestorePaths,
     #[command(flatten)]

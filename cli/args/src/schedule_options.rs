@@ -46,7 +46,7 @@ pub fn schedule(text: &str) -> Result<Schedule, String> {
     schedule.check().map(|()| schedule)
 }
 
-fn interval(text: &str) -> Result<Interval, String> {
+pub(crate) fn interval(text: &str) -> Result<Interval, String> {
     let text = text.trim();
     if text.ends_with('M') {
         return Err(format!(

@@ -6,17 +6,22 @@ mod key;
 mod maintain;
 mod reader;
 mod restore;
+mod restore_all;
 mod schedule;
+mod snapshots;
 mod verify;
+mod volume_options;
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context as _;
 use indicatif::ProgressBar;
 use parking_lot::Mutex;
+use polyfs_args::backup_flags::BackupFlags;
 use polyfs_args::backup_options::{BackupCommand, Location};
 use polyfs_backup::{Error, Repository, Summary};
 use polyfs_briefcase::Passphrase;
@@ -47,27 +52,40 @@ pub(crate) const fn connects(command: &BackupCommand) -> bool {
         BackupCommand::Create(_) | BackupCommand::Schedule(_) | BackupCommand::Forget { .. } => {
             true
         }
-        BackupCommand::Restore(options) => options.to_volume.is_some(),
+        BackupCommand::Restore(options) => options.to_dir.is_none(),
+        BackupCommand::Pin(_) | BackupCommand::Unpin(_) => false,
         BackupCommand::List { .. } | BackupCommand::Verify(_) | BackupCommand::Prune(_) => false,
         BackupCommand::Ls(_) | BackupCommand::Dump(_) | BackupCommand::Passphrase(_) => false,
     }
 }
 
-pub(crate) fn run(command: &BackupCommand, paths: &[OsString]) -> anyhow::Result<()> {
+pub(crate) fn run(
+    command: &BackupCommand,
+    paths: &[OsString],
+    flags: &BackupFlags,
+) -> anyhow::Result<()> {
     // A core dump would leave the key on this machine.
     nix::sys::prctl::set_dumpable(false)?;
     let (location, result) = match command {
-        BackupCommand::Create(options) => (&options.location, create::run(options)),
-        BackupCommand::Schedule(options) => return schedule::run(options),
+        BackupCommand::Create(options) => (&options.location, create::run(options, flags)),
+        BackupCommand::Schedule(options) => return schedule::run(options, flags),
         BackupCommand::List { location, volume } => {
             return maintain::list(location, volume.as_deref());
         }
-        BackupCommand::Verify(options) => return verify::run(options),
+        BackupCommand::Verify(options) => return verify::run(options, flags),
         BackupCommand::Ls(options) => return browse::ls(options),
-        BackupCommand::Dump(options) => return browse::dump(options),
+        BackupCommand::Dump(options) => return browse::dump(options, flags),
         BackupCommand::Passphrase(options) => (&options.location, key::change_passphrase(options)),
         BackupCommand::Prune(options) => (&options.location, maintain::prune(options)),
-        BackupCommand::Restore(options) => (&options.location, restore::run(options, paths)),
+        BackupCommand::Pin(options) => (&options.location, maintain::pin(options, true)),
+        BackupCommand::Unpin(options) => (&options.location, maintain::pin(options, false)),
+        BackupCommand::Restore(options) => match (&options.to_dir, &options.to_volume) {
+            (None, None) => (
+                &options.location,
+                restore_all::run(&options.location, flags),
+            ),
+            _ => (&options.location, restore::run(options, paths, flags)),
+        },
         BackupCommand::Forget {
             volume,
             target,
@@ -85,6 +103,7 @@ struct Site {
     target: Target,
     remote: Arc<dyn Remote>,
     passphrase: String,
+    bandwidth_limit: Option<NonZeroU64>,
 }
 
 impl Site {
@@ -101,7 +120,13 @@ impl Site {
                 },
             )?,
             target,
+            bandwidth_limit: None,
         })
+    }
+
+    fn limited(mut self, flags: &BackupFlags) -> Self {
+        self.bandwidth_limit = flags.bandwidth_limit;
+        self
     }
 
     /// What a thread needs to open the repository.
@@ -112,6 +137,7 @@ impl Site {
     fn open(&self) -> Result<Repository, Error> {
         let (remote, passphrase) = self.credentials();
         Repository::open(remote, &passphrase)
+            .map(|it| it.with_bandwidth_limit(self.bandwidth_limit))
     }
 
     /// Describes a failure of `action`, which reads as in "cannot ACTION TARGET".

@@ -153,7 +153,9 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Sync { mountpoint } => sync(&mountpoint)?,
         Command::Status(options) => return status::run(&options),
         Command::Mirror(options) => return mirror::run(options),
-        Command::Backup(command) => backup::run(&command, &invocation.restore_paths.0)?,
+        Command::Backup(command) => {
+            backup::run(&command, &invocation.restore_paths.0, &invocation.backup)?
+        }
         Command::Fsck(options) => return fsck::run(&options),
         Command::Doctor(options) => return doctor::run(&options),
         Command::Scrub(options) => return scrub::run(&options),

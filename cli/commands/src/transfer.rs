@@ -31,7 +31,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) code: &'static str,
-    message: String,
+    pub(crate) message: String,
     /// Further keys for `--json`.
     pub(crate) details: Vec<(&'static str, serde_json::Value)>,
 }

@@ -105,6 +105,12 @@ impl Baseline {
         Ok(baseline)
     }
 
+    /// Whether the repository has a finished backup of the volume.
+    #[must_use]
+    pub const fn has_backup(&self) -> bool {
+        self.sequence > 0
+    }
+
     /// The snapshots whose removal would make the next backup read more.
     #[must_use]
     pub fn useful_snapshots(&self) -> Vec<VolumeEra> {

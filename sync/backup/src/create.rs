@@ -1,14 +1,14 @@
 //! Makes a backup: reads the changed data, uploads the packs, and commits the manifest.
 
 use std::cmp::Reverse;
-use std::sync::atomic::Ordering;
 
 use polyfs_schema::planted;
 
 use crate::baseline::Baseline;
 use crate::delta::{self, Planner, Step};
 use crate::error::{Error, Result};
-use crate::format::{Journal, Manifest, Pack, SnapshotId, Summary};
+use crate::exclude::Exclude;
+use crate::format::{Extras, Journal, Manifest, Pack, SnapshotId, Summary};
 use crate::packer::{Buffers, FilledPack, Packer};
 use crate::parallel;
 use crate::repository::{ManifestName, Repository, cipher_failure, dir};
@@ -39,7 +39,28 @@ pub struct Progress {
 pub fn create(
     repository: &Repository,
     baseline: Baseline,
+    summary: Summary,
+    reader: &dyn SnapshotReader,
+    report: &(dyn Fn(Progress) + Sync),
+) -> Result<(Summary, Progress)> {
+    create_with(
+        repository,
+        baseline,
+        summary,
+        Extras::default(),
+        &[],
+        reader,
+        report,
+    )
+}
+
+/// Like [`create`], but omits the paths that match `exclude`, and records those patterns with the other `extras`.
+pub fn create_with(
+    repository: &Repository,
+    baseline: Baseline,
     mut summary: Summary,
+    mut extras: Extras,
+    exclude: &[Exclude],
     reader: &dyn SnapshotReader,
     report: &(dyn Fn(Progress) + Sync),
 ) -> Result<(Summary, Progress)> {
@@ -52,15 +73,14 @@ pub fn create(
         mut journals,
         ..
     } = baseline;
-    let sent_bytes = || repository.store.sent_bytes.load(Ordering::Relaxed);
-    let sent_before = sent_bytes();
+    let sent_before = repository.sent_bytes();
     let with_sent = |progress: Progress| Progress {
-        sent_bytes: sent_bytes() - sent_before,
+        sent_bytes: repository.sent_bytes() - sent_before,
         ..progress
     };
     let report = |progress| report(with_sent(progress));
     let snapshot = summary.snapshot;
-    let mut planner = Planner::new(reader, snapshot.era, &chunks, &packs);
+    let mut planner = Planner::new(reader, snapshot.era, &chunks, &packs, exclude);
     let load = |job: Result<Vec<Step>>| delta::load(reader, job?);
     let buffers = Buffers::default();
     let upload = |pack: Result<FilledPack>| upload(repository, &series, snapshot, pack?, &buffers);
@@ -97,6 +117,10 @@ pub fn create(
         sequence: Reverse(millis.max(sequence.saturating_add(1))),
         id: manifest.summary.id.clone(),
     };
+    extras.exclude = exclude.iter().map(|it| it.as_str().into()).collect();
+    if extras != Extras::default() {
+        repository.write(&Repository::extras_path(&name.id), &extras)?;
+    }
     journals.push(commit(repository, &name, &manifest)?);
     if let Err(error) = repository.store.remove(&journals) {
         tracing::warn!(%error, "cannot remove the journals of a finished backup; prune will");

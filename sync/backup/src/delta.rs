@@ -15,6 +15,7 @@ use polyfs_schema::snapshot::{Era, VolumeEra};
 
 use crate::baseline::KnownChunks;
 use crate::error::{Error, Result};
+use crate::exclude::Exclude;
 use crate::format::{
     Blob, CHUNK_BYTES, ChunkRecord, ChunkSource, Compressed, PAGE_BYTES, Pack, PackId, Record,
     byte_ranges,
@@ -106,11 +107,12 @@ impl<'a> Planner<'a> {
         snapshot: VolumeEra,
         known: &'a KnownChunks,
         packs: &'a BTreeMap<PackId, Pack>,
+        exclude: &'a [Exclude],
     ) -> Self {
         Self {
             reader,
             snapshot,
-            walker: Walker::new(reader, snapshot),
+            walker: Walker::new(reader, snapshot, exclude),
             known,
             packs,
             planned: VecDeque::new(),

@@ -77,6 +77,9 @@ pub enum Error {
     /// The target works, but cannot read this file of the repository.
     #[error("{0} is unreadable: {1}")]
     Unreadable(String, #[source] io::Error),
+    /// This backup cannot be removed.
+    #[error("backup {0} is pinned; run `polyfs backup unpin` first")]
+    Pinned(String),
 }
 
 impl Error {

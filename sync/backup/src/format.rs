@@ -274,6 +274,34 @@ pub struct VolumeOptions {
     pub schedule: Schedule,
 }
 
+/// What a backup records beside its manifest, which release 67875bb could not read with more fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Extras {
+    /// The limit on the bytes of the volume's snapshots.
+    pub snapshot_limit: Option<u64>,
+    /// The `--uid` with which the volume was created. A repeated `volume create` must agree with it.
+    pub uid: u32,
+    /// Its `--gid`.
+    pub gid: u32,
+    /// Its `--mode`.
+    pub mode: u16,
+    /// The patterns of the paths that the backup omits.
+    pub exclude: Vec<String>,
+}
+
+impl Default for Extras {
+    fn default() -> Self {
+        Self {
+            snapshot_limit: None,
+            uid: 0,
+            gid: 0,
+            mode: 0o755,
+            exclude: Vec::new(),
+        }
+    }
+}
+
 /// The description of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -441,6 +469,17 @@ impl Document for PackList {
     }
 }
 
+impl Document for Extras {
+    fn write(&self, out: &mut Vec<u8>) {
+        put(out, self);
+    }
+
+    /// A later release may append frames.
+    fn read(input: &mut &[u8]) -> Decoded<Self> {
+        take(&mut std::mem::take(input))
+    }
+}
+
 /// The owner of a repository.
 impl Document for ClusterId {
     fn write(&self, out: &mut Vec<u8>) {
@@ -465,6 +504,7 @@ pub fn exercise_decoders(bytes: &[u8]) {
     round_trip::<Manifest>(bytes);
     round_trip::<Journal>(bytes);
     round_trip::<PackList>(bytes);
+    round_trip::<Extras>(bytes);
     round_trip::<ClusterId>(bytes);
     for record in decode_segment(bytes).unwrap_or_default() {
         if let Record::Chunk(chunk) = &record {

@@ -15,7 +15,8 @@ use crate::error::{Error, Result};
 use crate::format::{PackId, PackList, Summary};
 use crate::repository::{ManifestName, Repository, dir};
 use crate::retention::{Retention, Sieve};
-use crate::store::STAGING_DIR;
+use crate::store::{STAGING_DIR, THREADS};
+use crate::{parallel, pins};
 
 /// A shorter grace period does not apply to the files of a backup that may still be running.
 const ABANDONED_AFTER_MIN: Duration = Duration::from_secs(3600);
@@ -28,7 +29,7 @@ pub struct PruneOptions {
     pub retention: Option<Retention>,
     /// The volumes to which `retention` applies; if empty, all.
     pub volumes: Vec<String>,
-    /// The IDs of backups to remove in any case.
+    /// The IDs of backups to remove in any case. A pinned one is an error.
     pub remove: Vec<String>,
     /// How long retired packs stay.
     pub grace: Duration,
@@ -59,10 +60,12 @@ struct Pruner<'a> {
     now: Timestamp,
     /// The packs that are in use.
     live: BTreeSet<PackId>,
-    /// The packs of the files in `obsolete`.
+    /// The packs of the files in `obsolete` and `expired`.
     released: BTreeSet<PackId>,
     /// The files to remove once their packs are retired.
     obsolete: Vec<String>,
+    /// The same for manifests.
+    expired: Vec<ManifestName>,
     /// The manifests that have been read.
     seen: BTreeSet<ManifestName>,
     result: Pruned,
@@ -77,6 +80,7 @@ pub fn prune(repository: &Repository, options: &PruneOptions, now: Timestamp) ->
         live: BTreeSet::new(),
         released: BTreeSet::new(),
         obsolete: Vec::new(),
+        expired: Vec::new(),
         seen: BTreeSet::new(),
         result: Pruned::default(),
     };
@@ -89,6 +93,7 @@ impl Pruner<'_> {
         let repository = self.repository;
         let exclusions = self.lists(dir::EXCLUDED)?;
         let mut sizes = repository.pack_sizes()?;
+        let extras = repository.files(dir::EXTRAS)?;
         self.survey_journals()?;
         self.survey_pins()?;
         self.survey_manifests()?;
@@ -119,11 +124,7 @@ impl Pruner<'_> {
             if !retiring.is_empty() {
                 repository.write_list(dir::RETIRED, self.now, retiring)?;
             }
-            // A copy that outlived its manifest would look like damage.
-            let obsolete = BTreeSet::from_iter(&self.obsolete);
-            let removed = self.seen.iter().filter(|it| obsolete.contains(&it.path()));
-            let copies = Vec::from_iter(removed.map(ManifestName::copy_path));
-            repository.store.remove(&copies)?;
+            self.expire(&extras)?;
             repository.store.remove(&self.obsolete)?;
             self.delete(&mut deleting)?;
         }
@@ -137,8 +138,13 @@ impl Pruner<'_> {
                     .then_some(path),
             );
         }
-        let staged = repository.files(STAGING_DIR)?.into_iter();
-        spent.extend(staged.filter(|it| self.is_abandoned(&it.1)).map(|it| it.0));
+        let needed =
+            BTreeSet::from_iter(self.seen.iter().map(|it| Repository::extras_path(&it.id)));
+        for (path, entry) in [repository.files(STAGING_DIR)?, extras].concat() {
+            if self.is_abandoned(&entry) && !needed.contains(&path) {
+                spent.push(path);
+            }
+        }
         if !self.options.dry_run {
             repository.store.remove(&spent)?;
         }
@@ -211,6 +217,10 @@ impl Pruner<'_> {
         if let Some(id) = options.remove.iter().find(is_unknown) {
             return Err(Error::NoBackup(format!(" {id}")));
         }
+        let pinned = pins::pinned(repository)?;
+        if let Some(id) = options.remove.iter().find(|id| pinned.contains(*id)) {
+            return Err(Error::Pinned(id.clone()));
+        }
         let chosen = Vec::from_iter(options.volumes.iter().map(|it| repository.series(it)));
         let mut sieves = BTreeMap::new();
         repository.with_manifests(&names, |manifests| {
@@ -219,7 +229,7 @@ impl Pruner<'_> {
                 let is_named = options.remove.contains(&name.id);
                 let manifest = match manifest {
                     Err(Error::DamagedManifest(_)) if is_named => {
-                        self.obsolete.push(name.path());
+                        self.expired.push(name.clone());
                         continue;
                     }
                     manifest => manifest?,
@@ -237,13 +247,37 @@ impl Pruner<'_> {
                         sieve.keeps(manifest.summary.created, volume)
                     });
                 let packs = manifest.packs.iter().map(|it| it.id);
-                if is_kept {
+                if is_kept || pinned.contains(&name.id) {
                     self.live.extend(packs);
                     self.result.kept += 1;
                 } else {
                     self.released.extend(packs);
-                    self.obsolete.push(name.path());
+                    self.expired.push(name.clone());
                     self.result.removed.push(manifest.summary);
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Removes the expired manifests. One that was pinned since the survey stays, and the next run finds its packs in use.
+    fn expire(&mut self, extras: &[(String, Entry)]) -> Result<()> {
+        let (repository, expired) = (self.repository, std::mem::take(&mut self.expired));
+        let expire =
+            |name: ManifestName| pins::expire(repository, &name).map(|is_gone| (name.id, is_gone));
+        parallel::map(THREADS / 2, &mut expired.into_iter(), &expire, |results| {
+            for result in results {
+                match result? {
+                    (id, true) => {
+                        let path = Repository::extras_path(&id);
+                        if extras.iter().any(|it| it.0 == path) {
+                            self.obsolete.push(path);
+                        }
+                    }
+                    (id, false) => {
+                        self.result.removed.retain(|it| it.id != id);
+                        self.result.kept += 1;
+                    }
                 }
             }
             Ok(())

@@ -40,7 +40,7 @@ pub(crate) fn repair(
         repository.write_list(dir::EXCLUDED, now, unusable)?;
     }
     // A backup checks again if its pin has gone, and prune retires packs again.
-    let expendable = dir::TRANSIENT.map(bad_in).concat();
+    let expendable = dir::EXPENDABLE.map(bad_in).concat();
     repository.store.remove(&expendable)?;
     repaired.extend(expendable);
     let copies = BTreeSet::from_iter(repository.files(dir::COPIES)?.into_iter().map(|it| it.0));

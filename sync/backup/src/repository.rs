@@ -3,7 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use polyfs_briefcase::{Cipher, MacKey, Passphrase};
 use polyfs_mirror::{CONTROL_DIR, Entry, Remote};
@@ -12,10 +15,11 @@ use polyfs_schema::recovery::supersedes;
 use polyfs_schema::time::Timestamp;
 
 use crate::error::{Error, Result, unless_damaged};
-use crate::format::{Document, Manifest, PackId, PackList, Summary};
+use crate::format::{Document, Extras, Manifest, PackId, PackList, Summary};
 use crate::keys::{self, KeyFiles};
 use crate::parallel::{self, Stream};
 use crate::store::{KEY_FILES, Store, THREADS};
+use crate::throttle::Throttle;
 
 /// Names that a new filesystem, or an interrupted creation, leaves in an empty target.
 const IGNORED_NAMES: [&str; 2] = ["lost+found", CONTROL_DIR];
@@ -34,8 +38,13 @@ pub(crate) mod dir {
     pub(crate) const RETIRED: &str = "retired";
     /// Packs that no new backup may use: they are being deleted, or are damaged.
     pub(crate) const EXCLUDED: &str = "excluded";
-    /// Those whose files no finished backup needs.
-    pub(crate) const TRANSIENT: [&str; 4] = [JOURNALS, PINS, RETIRED, EXCLUDED];
+    /// The backups that an operator has pinned.
+    pub(crate) const KEPT: &str = "kept";
+    pub(crate) const EXTRAS: &str = "extras";
+    /// The last pack that a schedule has verified.
+    pub(crate) const VERIFIED: &str = "verified";
+    /// Those without which every backup's files can still be restored.
+    pub(crate) const EXPENDABLE: [&str; 6] = [JOURNALS, PINS, RETIRED, EXCLUDED, EXTRAS, VERIFIED];
 }
 
 /// The name of a manifest's file. Names sort by series, and then newest first.
@@ -153,6 +162,19 @@ impl Repository {
             Error::NotARepository => Error::NotEmpty,
             error => error,
         })
+    }
+
+    /// Limits the bytes per second that are read and written together.
+    #[must_use]
+    pub fn with_bandwidth_limit(mut self, limit: Option<NonZeroU64>) -> Self {
+        self.store.throttle = limit.map(|it| Throttle::new(it, Instant::now()));
+        self
+    }
+
+    /// The size of the files that were created since it was opened.
+    #[must_use]
+    pub fn sent_bytes(&self) -> u64 {
+        self.store.sent_bytes.load(Ordering::Relaxed)
     }
 
     /// Releases the target until [`Self::reconnect`], so that it can be unmounted.
@@ -416,6 +438,15 @@ impl Repository {
             listing.backups.sort_by(|a, b| a.volume.cmp(&b.volume));
             Ok(listing)
         })
+    }
+
+    pub(crate) fn extras_path(id: &str) -> String {
+        format!("{}/{id}", dir::EXTRAS)
+    }
+
+    /// The extras of the backup with an ID. One without that file has the defaults.
+    pub fn extras(&self, id: &str) -> Result<Extras> {
+        Ok(self.read(&Self::extras_path(id))?.unwrap_or_default())
     }
 
     /// Whether a volume has a backup, intact or not.

@@ -10,6 +10,7 @@ use polyfs_mirror::{Attributes, Entry, Remote, Rename, TreePath, Upload, Writes}
 
 use crate::error::{Error, Result};
 use crate::parallel;
+use crate::throttle::{Paced, Throttle};
 
 /// Only from inside the control directory does every target rename without replacing.
 pub(crate) const STAGING_DIR: &str = ".polyfs-mirror/backup";
@@ -27,6 +28,7 @@ pub(crate) struct Store {
     /// Until the target has responded once, a failure is more likely a mistake than an outage.
     has_responded: AtomicBool,
     pub(crate) sent_bytes: AtomicU64,
+    pub(crate) throttle: Option<Throttle>,
 }
 
 fn tree_path(path: &str) -> TreePath {
@@ -53,6 +55,7 @@ impl Store {
             remote,
             has_responded: AtomicBool::new(false),
             sent_bytes: AtomicU64::new(0),
+            throttle: None,
         }
     }
 
@@ -147,6 +150,9 @@ impl Store {
         range: Range<u64>,
     ) -> Result<Option<Vec<u8>>> {
         let range = range.start.min(entry.size)..range.end.min(entry.size);
+        if let Some(throttle) = &self.throttle {
+            throttle.wait(range.end.saturating_sub(range.start));
+        }
         self.retry("read", path, &|| {
             let file = tree_path(path);
             if_exists(self.remote.read_range(&file, entry, range.clone()))
@@ -197,7 +203,10 @@ impl Store {
             ..Upload::file(bytes.len() as u64)
         };
         self.with_parents(path, &|| {
-            self.remote.write(path, &upload, &mut &*bytes).map(drop)
+            let throttle = self.throttle.as_ref();
+            self.remote
+                .write(path, &upload, &mut Paced { bytes, throttle })
+                .map(drop)
         })
     }
 

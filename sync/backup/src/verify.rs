@@ -1,7 +1,6 @@
 //! Checks every byte that the backups in a repository need, or a share of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use polyfs_schema::time::Timestamp;
 
@@ -103,25 +102,17 @@ pub fn verify(
     Verifier::new(repository).run(&names, None, repair, report)
 }
 
-/// Like [`verify`] for all backups, but divides the packs into `of` fixed parts, and reads only the parts in `share`. It also
-/// reads the packs that have the wrong size or that a repair has marked, so known damage is reported each time.
-pub fn verify_share(
+/// Decides whether a pack is read. It is called in the order of the IDs, just before each read.
+type Choice<'a> = &'a mut (dyn FnMut(&Pack) -> bool + Send);
+
+/// Like [`verify`] for all backups with a repair, but reads only some packs, and no file list. It finds no `impacts`.
+pub(crate) fn verify_share(
     repository: &Repository,
-    share: Range<u64>,
-    of: u64,
-    repair: Option<Timestamp>,
-    report: &dyn Fn(u64, u64),
+    is_due: Choice<'_>,
+    now: Timestamp,
 ) -> Result<Verification> {
-    let (names, sizes) = (repository.manifest_names()?, repository.pack_sizes()?);
-    let marked = repository.listed_packs(dir::EXCLUDED)?;
-    let is_due = |pack: &Pack| {
-        let hash = blake3::hash(pack.id.name().as_bytes());
-        let hash = u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("it has 32 bytes"));
-        share.contains(&(hash % of.max(1)))
-            || marked.contains(&pack.id)
-            || sizes.get(&pack.id) != Some(&pack.file_bytes)
-    };
-    Verifier::new(repository).run(&names, Some(&is_due), repair, report)
+    let names = repository.manifest_names()?;
+    Verifier::new(repository).run(&names, Some(is_due), Some(now), &|_, _| {})
 }
 
 struct Verifier<'a> {
@@ -143,7 +134,7 @@ impl<'a> Verifier<'a> {
     fn run(
         mut self,
         names: &[ManifestName],
-        share: Option<&dyn Fn(&Pack) -> bool>,
+        share: Option<Choice<'_>>,
         repair: Option<Timestamp>,
         report: &dyn Fn(u64, u64),
     ) -> Result<Verification> {
@@ -158,8 +149,8 @@ impl<'a> Verifier<'a> {
             }
             Ok::<_, Error>(())
         })?;
-        packs.retain(|_, pack| share.is_none_or(|is_due| is_due(pack)));
-        self.check_packs(&packs, report)?;
+        let reads_trees = share.is_none();
+        self.check_packs(&packs, share, report)?;
         packs.retain(|id, _| self.faults.contains_key(id));
         for fault in unfinished.iter().filter_map(|it| self.faults.get(&it.id)) {
             if !matches!(fault, Error::Missing(_)) {
@@ -168,13 +159,15 @@ impl<'a> Verifier<'a> {
         }
         let mut assessor = Assessor::new(repository, &packs);
         for name in names.iter().rev() {
-            match self.check_backup(name, &mut assessor, share.is_none())? {
+            match self.check_backup(name, &mut assessor, reads_trees)? {
                 Some(impact) if impact == Impact::default() => {
                     self.found.intact.push(name.id.clone())
                 }
                 Some(impact) => {
                     self.found.affected.push(name.id.clone());
-                    self.found.impacts.insert(name.id.clone(), impact);
+                    if reads_trees {
+                        self.found.impacts.insert(name.id.clone(), impact);
+                    }
                 }
                 None => {}
             }
@@ -198,7 +191,7 @@ impl<'a> Verifier<'a> {
             found.missing.insert(Repository::owner_path(1));
         }
         let mut paths = Vec::new();
-        for dir in dir::TRANSIENT {
+        for dir in dir::EXPENDABLE {
             paths.extend(repository.files(dir)?.into_iter().map(|it| it.0));
         }
         let read = |path: String| match path.starts_with(dir::JOURNALS) {
@@ -217,6 +210,7 @@ impl<'a> Verifier<'a> {
     fn check_packs(
         &mut self,
         packs: &BTreeMap<PackId, Pack>,
+        mut share: Option<Choice<'_>>,
         report: &dyn Fn(u64, u64),
     ) -> Result<()> {
         let repository = self.repository;
@@ -230,22 +224,19 @@ impl<'a> Verifier<'a> {
             });
             (pack, checked)
         };
-        parallel::map(
-            PACK_THREADS,
-            &mut packs.values().copied(),
-            &check,
-            |results| {
-                for (pack, checked) in results {
-                    match checked {
-                        Err(error) if error.is_damage() => drop(self.faults.insert(pack.id, error)),
-                        checked => checked?,
-                    }
-                    self.found.bytes += pack.file_bytes;
-                    report(self.found.bytes, total);
+        let is_due = |pack: &Pack| share.as_mut().is_none_or(|is_due| is_due(pack));
+        let mut due = packs.values().copied().filter(is_due);
+        parallel::map(PACK_THREADS, &mut due, &check, |results| {
+            for (pack, checked) in results {
+                match checked {
+                    Err(error) if error.is_damage() => drop(self.faults.insert(pack.id, error)),
+                    checked => checked?,
                 }
-                Ok(())
-            },
-        )
+                self.found.bytes += pack.file_bytes;
+                report(self.found.bytes, total);
+            }
+            Ok(())
+        })
     }
 
     /// `None` if it was pruned meanwhile, and may thus have lost its packs.
@@ -278,8 +269,13 @@ impl<'a> Verifier<'a> {
                 .filter_map(|it| self.faults.get(&it.id)),
         );
         faults.iter().for_each(|it| found.add(it));
-        if faults.is_empty() && !reads_tree {
-            return Ok(Some(Impact::default()));
+        if !reads_tree {
+            let is_bad = |id: PackId| self.faults.contains_key(&id);
+            let has_loss = manifest
+                .packs
+                .iter()
+                .any(|it| is_bad(it.id) && it.id.twin().is_none_or(is_bad));
+            return Ok(Some(if has_loss { unknown } else { Impact::default() }));
         }
         let impact = unless_damaged(assessor.assess(&manifest))?.unwrap_or(unknown);
         if impact.lacks_names && faults.is_empty() {

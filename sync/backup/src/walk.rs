@@ -19,6 +19,7 @@ use polyfs_schema::time::Timestamp;
 use polyfs_transfer::EntryPath;
 
 use crate::error::{Error, Result};
+use crate::exclude::Exclude;
 use crate::format::{CHUNK_BYTES, EntryKind, EntryRecord, PAGE_BYTES, Record};
 use crate::source::{Pending, SnapshotReader, unexpected};
 use crate::table::{Table, key_of};
@@ -238,6 +239,7 @@ fn entry_record(path: &EntryPath, image: &InodeImage) -> EntryRecord {
 
 pub(crate) struct Walker<'a> {
     snapshot: Snapshot<'a>,
+    exclude: &'a [Exclude],
     /// A stack of the directories that are still to be listed.
     directories: Vec<Directory>,
     /// The directory whose first page has been read and whose last has not.
@@ -250,9 +252,14 @@ pub(crate) struct Walker<'a> {
 }
 
 impl<'a> Walker<'a> {
-    pub(crate) fn new(reader: &'a dyn SnapshotReader, id: VolumeEra) -> Self {
+    pub(crate) fn new(
+        reader: &'a dyn SnapshotReader,
+        id: VolumeEra,
+        exclude: &'a [Exclude],
+    ) -> Self {
         Self {
             snapshot: Snapshot { reader, id },
+            exclude,
             directories: vec![Directory::new(EntryPath::default(), id.volume.root())],
             current: None,
             children: VecDeque::new(),
@@ -316,7 +323,15 @@ impl<'a> Walker<'a> {
         for entry in page.entries {
             let path = dir.path.clone().join(&entry.name).map_err(io::Error::other);
             let (path, ino) = (path.map_err(failed(&dir.path))?, entry.child);
-            if entry.kind == FileKind::Directory {
+            let is_directory = entry.kind == FileKind::Directory;
+            if self
+                .exclude
+                .iter()
+                .any(|it| it.matches(&path, is_directory))
+            {
+                continue;
+            }
+            if is_directory {
                 self.directories.push(Directory::new(path, ino));
                 continue;
             }

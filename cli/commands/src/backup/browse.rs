@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, IsTerminal as _};
 use std::os::fd::AsFd as _;
 
+use polyfs_args::backup_flags::BackupFlags;
 use polyfs_args::backup_options::{Dump, Ls};
 use polyfs_backup::Restore;
 use polyfs_cli_support::format::utc;
@@ -133,13 +134,14 @@ fn to_json(
     })
 }
 
-pub(super) fn dump(options: &Dump) -> anyhow::Result<()> {
+pub(super) fn dump(options: &Dump, flags: &BackupFlags) -> anyhow::Result<()> {
     if options.location.common.json {
         return Err(usage(
             "--json does not apply, because the data goes to standard output",
         ));
     }
-    let (path, site) = (parse_path(&options.path)?, Site::new(&options.location)?);
+    let path = parse_path(&options.path)?;
+    let site = Site::new(&options.location)?.limited(flags);
     let action = format!("dump {path} from");
     let failed = |error| site.failure(&action, &error);
     let repository = site.open().map_err(failed)?;

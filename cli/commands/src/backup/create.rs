@@ -4,62 +4,86 @@ use std::ffi::OsStr;
 use std::sync::Arc;
 
 use polyfs_access::snapshot;
-use polyfs_access::volume::{self, backups, erasure, history};
+use polyfs_access::volume::{self, backups};
 use polyfs_args::CommonOptions;
+use polyfs_args::backup_flags::BackupFlags;
 use polyfs_args::backup_options::{Create, Location};
-use polyfs_backup::{Baseline, Error, Progress, Repository, SnapshotId, Summary, VolumeOptions};
+use polyfs_backup::{Baseline, Error, Exclude, Extras, Progress, Repository, SnapshotId, Summary};
 use polyfs_cli_support::format::bytes;
 use polyfs_cli_support::paths::real;
 use polyfs_cli_support::signals::{self, ShutdownSignals};
 use polyfs_cli_support::{container, output};
 use polyfs_connect::client;
 use polyfs_connect::snapshot_queries::SnapshotQueries;
-use polyfs_net::runtime::Runtime as _;
 use polyfs_remotes::Target;
 use polyfs_schema::level::Level;
 use polyfs_schema::schedule::Interval;
-use polyfs_schema::snapshot::SnapshotInfo;
+use polyfs_schema::snapshot::{SnapshotError, SnapshotInfo};
 use polyfs_schema::volume::VolumeInfo;
 use polyfs_schema::volume::backup::{
-    BackupEntry, BackupKey, BackupRecord, FinishedBackup, TEXT_BYTES_MAX,
+    BackupEntry, BackupInfo, BackupKey, BackupRecord, FinishedBackup, TEXT_BYTES_MAX,
 };
 use serde_json::json;
 
 use super::reader::ClusterReader;
-use super::{Interrupted, Meter, Outcome, Site, on_thread, parse_target, to_json};
+use super::snapshots::Snapshots;
+use super::{Interrupted, Meter, Outcome, Site, on_thread, parse_target, to_json, volume_options};
 use crate::cluster::{self, ClusterAccess};
 use crate::passphrase;
 use crate::transfer::{Session, failure};
 
 /// A concurrent backup holds its snapshot within this many seconds of taking it.
 const UNHELD_SECONDS_MAX: i64 = 60;
+/// How long the snapshot for a disk that was swapped out stays, so that its next backup reads only the changes.
+const SWAPPED_OUT_SECONDS_MAX: i64 = 32 * 86_400;
+/// A failed attempt that has sent less is not worth its snapshot.
+const RESUMABLE_BYTES_MIN: u64 = 4 << 20;
 
-pub(super) fn run(options: &Create) -> Outcome {
-    let site = Site::new(&options.location)?;
+pub(super) fn run(options: &Create, flags: &BackupFlags) -> Outcome {
+    let exclude = parse_excludes(flags)?;
+    let site = Site::new(&options.location)?.limited(flags);
     cluster::block_on(async {
         let access = cluster::reach(&options.location.common.cluster).await?;
         let volume = volume::find(&access, &options.volume).await?;
-        let mut runner = Runner::new(&site, &options.location, access)?;
+        let mut runner = Runner::new(&site, &options.location, access, exclude)?;
         (runner.take_over, runner.read_all) = (options.take_over, options.read_all);
         runner.back_up(&volume).await
     })
 }
 
-fn clip(text: &str) -> String {
+pub(super) fn parse_excludes(flags: &BackupFlags) -> anyhow::Result<Vec<Exclude>> {
+    let parse = |text: &String| {
+        Exclude::parse(text)
+            .map_err(|why| output::usage(format!("invalid --exclude {text:?}: {why}")))
+    };
+    flags.exclude.iter().map(parse).collect()
+}
+
+pub(super) fn clip(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_BYTES_MAX)].into()
 }
 
-fn host_name() -> String {
+pub(super) fn host_name() -> String {
     let name = nix::unistd::gethostname().unwrap_or_default();
-    name.to_string_lossy().into_owned()
+    clip(&name.to_string_lossy())
 }
 
 /// A target as the master knows it. The same path on two machines names two targets.
-fn label(target: &Target) -> String {
+pub(super) fn label(target: &Target) -> String {
     clip(&match target.directory() {
         Some(_) => format!("{}:{target}", host_name()),
         None => target.to_string(),
     })
+}
+
+/// The master's records of the backups on a target.
+pub(super) async fn tracked(
+    access: &ClusterAccess,
+    target: &Target,
+) -> anyhow::Result<Vec<BackupInfo>> {
+    let (target, mut all) = (label(target), backups::list(access).await?);
+    all.retain(|it| it.key.target == target);
+    Ok(all)
 }
 
 /// Makes backups on one target.
@@ -72,8 +96,11 @@ pub(super) struct Runner<'a> {
     repository: Option<Arc<Repository>>,
     take_over: bool,
     read_all: bool,
+    exclude: Vec<Exclude>,
     /// Set by a schedule.
     pub(super) interval: Option<Interval>,
+    /// Why the schedule's prune or verification failed. A successful backup does not clear it.
+    pub(super) problem: Option<String>,
     /// Whether the last attempt has failed in a way that only the operator can fix.
     pub(super) is_refused: bool,
 }
@@ -83,6 +110,7 @@ impl<'a> Runner<'a> {
         site: &'a Site,
         location: &'a Location,
         access: ClusterAccess,
+        exclude: Vec<Exclude>,
     ) -> anyhow::Result<Self> {
         site.target
             .directory()
@@ -103,7 +131,9 @@ impl<'a> Runner<'a> {
             repository: None,
             take_over: false,
             read_all: false,
+            exclude,
             interval: None,
+            problem: None,
             is_refused: false,
         })
     }
@@ -127,18 +157,32 @@ impl<'a> Runner<'a> {
 
     /// Connects to the repository, which is created if need be, and checks that this cluster owns it.
     pub(super) async fn connect(&mut self) -> anyhow::Result<Arc<Repository>> {
-        let repository = match self.repository.clone() {
-            Some(known) => self.call(move || known.reconnect().map(|()| known)).await?,
-            None => Arc::new(self.open().await?),
-        };
-        self.repository = Some(Arc::clone(&repository));
         let (cluster, take_over) = (self.access.cluster(), self.take_over);
-        self.call(move || repository.claim(cluster, take_over).map(|()| repository))
-            .await
+        if let Some(known) = self.repository.clone() {
+            let resume = move || match known.reconnect() {
+                Ok(()) => known.claim(cluster, take_over).map(|()| Some(known)),
+                // The disk may have been swapped. Otherwise, opening it fails for the same reason.
+                Err(_) => Ok(None),
+            };
+            if let Some(known) = self.call(resume).await? {
+                return Ok(known);
+            }
+        }
+        let opened = match self.open().await {
+            Ok(new) => {
+                let new = Arc::new(new.with_bandwidth_limit(self.site.bandwidth_limit));
+                self.call(move || new.claim(cluster, take_over).map(|()| new))
+                    .await
+            }
+            Err(error) => Err(error),
+        };
+        // A wrong disk does not end a running schedule, because the right one may return.
+        self.is_refused &= self.repository.is_none();
+        Ok(Arc::clone(self.repository.insert(opened?)))
     }
 
     pub(super) fn disconnect(&self) {
-        self.repository.iter().for_each(|it| it.disconnect());
+        self.site.remote.end();
     }
 
     async fn open(&mut self) -> anyhow::Result<Repository> {
@@ -150,11 +194,8 @@ impl<'a> Runner<'a> {
         if let Some(repository) = self.call(open).await? {
             return Ok(repository);
         }
-        let (target, all) = (label(&self.site.target), backups::list(&self.access).await?);
-        if all
-            .iter()
-            .any(|it| it.key.target == target && it.record.last.is_some())
-        {
+        let all = tracked(&self.access, &self.site.target).await?;
+        if self.repository.is_some() || all.iter().any(|it| it.record.last.is_some()) {
             let text = format!("{} had backups, and now has none", self.site.target);
             // Nobody would notice that a schedule fills the disk below a mount point.
             if self.interval.is_some() {
@@ -186,7 +227,7 @@ impl<'a> Runner<'a> {
             created: summary.created,
             snapshot_prefix,
         };
-        self.report(volume, Some(last), None).await;
+        self.report(volume, Some(last), self.problem.clone()).await;
         let json = json!({
             "done": true,
             "backup": to_json(&summary),
@@ -211,11 +252,15 @@ impl<'a> Runner<'a> {
             || (backups::list(&self.access).await)
                 .is_ok_and(|all| all.iter().any(|it| it.key == key));
         if is_tracked {
-            let text = output::explain(error);
-            let prefix = format!("cannot back up to {}: ", self.site.target);
-            self.report(volume, None, Some(clip(text.trim_start_matches(&prefix))))
-                .await;
+            self.report(volume, None, Some(self.cause(error))).await;
         }
+    }
+
+    /// The text of an error for `polyfs status`, which shows the target beside it.
+    pub(super) fn cause(&self, error: &anyhow::Error) -> String {
+        let text = output::explain(error);
+        let parts = text.split_once(&format!(" {}: ", self.site.target));
+        clip(parts.map_or(text.as_str(), |(_, cause)| cause))
     }
 
     fn key(&self, volume: &VolumeInfo) -> BackupKey {
@@ -233,7 +278,7 @@ impl<'a> Runner<'a> {
     ) {
         let attempt = Some(BackupRecord {
             last,
-            host: clip(&host_name()),
+            host: host_name(),
             interval: self.interval,
             error,
         });
@@ -258,8 +303,11 @@ impl<'a> Runner<'a> {
         // A failure here must leave no snapshot, since only the baseline shows which ones the next attempt may remove.
         let baseline = self.load_baseline(&repository, volume, is_incremental);
         let baseline = baseline.await?;
-        let options = options_of(access, volume).await?;
-        let name = format!("{prefix}{:08x}", access.runtime().random() >> 32);
+        let (options, extras) = volume_options::read(access, volume).await?;
+        let snapshots = Snapshots::new(access, volume, &label(&self.site.target));
+        self.release_other_repositories(&snapshots, volume, &prefix, baseline.has_backup())
+            .await?;
+        let name = snapshots.new_name(&prefix);
         let taken = tokio::select! {
             taken = snapshot::create(access, volume.id, &name) => taken?,
             () = self.signals.wait() => return Err(Interrupted.into()),
@@ -267,10 +315,11 @@ impl<'a> Runner<'a> {
         // Failed attempts must not pile up snapshots.
         let useful = baseline.useful_snapshots();
         let is_useless = |it: &SnapshotInfo| {
-            it.created.seconds + UNHELD_SECONDS_MAX < taken.created.seconds
+            it.name.starts_with(&prefix)
+                && it.created.seconds + UNHELD_SECONDS_MAX < taken.created.seconds
                 && !useful.contains(&it.id)
         };
-        remove_snapshots(access, volume, &prefix, &is_useless).await;
+        snapshots.clean_up(&is_useless).await;
         // The session keeps the snapshot from being removed.
         let config = Session::config(&volume.record.name, true);
         let session = Session::open(client::open_snapshot(access.clone(), config, name)).await?;
@@ -280,14 +329,50 @@ impl<'a> Runner<'a> {
             taken.created,
             options,
         );
-        let result = self.copy(repository, volume, summary, baseline).await;
+        let sent_before = repository.sent_bytes();
+        let result = self
+            .copy(Arc::clone(&repository), volume, summary, extras, baseline)
+            .await;
         session.close().await;
-        let is_obsolete = |it: &SnapshotInfo| match is_incremental {
-            true => result.is_ok() && it.id < taken.id,
-            false => it.id <= taken.id,
+        let is_resumable = repository.sent_bytes() - sent_before >= RESUMABLE_BYTES_MIN;
+        let is_obsolete = |it: &SnapshotInfo| {
+            it.name.starts_with(&prefix)
+                && match (is_incremental, result.is_ok()) {
+                    (true, true) => it.id < taken.id,
+                    (true, false) => it.id == taken.id && !is_resumable,
+                    (false, _) => it.id <= taken.id,
+                }
         };
-        remove_snapshots(access, volume, &prefix, &is_obsolete).await;
+        snapshots.clean_up(&is_obsolete).await;
         result.map(|(summary, done)| (summary, done, prefix))
+    }
+
+    /// Removes the snapshots for the repositories that the target held earlier. If the present one already has a backup,
+    /// several disks take turns, so the others keep theirs for a while.
+    async fn release_other_repositories(
+        &self,
+        snapshots: &Snapshots<'_>,
+        volume: &VolumeInfo,
+        prefix: &str,
+        has_backup: bool,
+    ) -> anyhow::Result<()> {
+        let mut all = tracked(&self.access, &self.site.target).await?.into_iter();
+        let last = all
+            .find(|it| it.key.volume == volume.id)
+            .and_then(|it| it.record.last);
+        let is_released = |it: &SnapshotInfo| {
+            let is_recent = |last: &FinishedBackup| {
+                last.created.seconds - it.created.seconds < SWAPPED_OUT_SECONDS_MAX
+            };
+            match snapshots.is_tagged(it) {
+                _ if it.name.starts_with(prefix) => false,
+                true => !(has_backup && last.as_ref().is_some_and(is_recent)),
+                // Nothing identifies it once the master's record is replaced.
+                false => is_of_series(it, last.as_ref()),
+            }
+        };
+        snapshots.clean_up(&is_released).await;
+        Ok(())
     }
 
     fn id_of(&self, snapshot: &SnapshotInfo) -> SnapshotId {
@@ -319,11 +404,12 @@ impl<'a> Runner<'a> {
         repository: Arc<Repository>,
         volume: &VolumeInfo,
         summary: Summary,
+        extras: Extras,
         baseline: Baseline,
     ) -> anyhow::Result<(Summary, Progress)> {
         let meter = Meter::new("backing up", self.location.common.json);
         let reader = ClusterReader(SnapshotQueries::new(self.access.clone()));
-        let total = volume.usage.bytes;
+        let (total, exclude) = (volume.usage.bytes, self.exclude.clone());
         let work = move || {
             let show = |done: Progress| {
                 let detail = || {
@@ -335,40 +421,22 @@ impl<'a> Runner<'a> {
                 };
                 meter.show(done.bytes, total, &detail);
             };
-            polyfs_backup::create(&repository, baseline, summary, &reader, &show)
+            polyfs_backup::create_with(
+                &repository,
+                baseline,
+                summary,
+                extras,
+                &exclude,
+                &reader,
+                &show,
+            )
         };
         self.call(work).await
     }
 }
 
-async fn options_of(access: &ClusterAccess, volume: &VolumeInfo) -> anyhow::Result<VolumeOptions> {
-    let mut options = VolumeOptions::default();
-    options.quota = volume.record.quota;
-    options.schedule =
-        (volume::schedule::list(access).await?.remove(&volume.id)).unwrap_or_default();
-    options.settings = (volume::settings(access).await?.remove(&volume.id)).unwrap_or_default();
-    options.erasure_after = erasure::policies(access).await?.remove(&volume.id);
-    Ok(options)
-}
-
-/// Removes some snapshots of a series, also from the volumes that a restore has replaced. Returns whether all went. One that
-/// another backup holds stays for the next time.
-async fn remove_snapshots(
-    access: &ClusterAccess,
-    volume: &VolumeInfo,
-    prefix: &str,
-    is_chosen: &dyn Fn(&SnapshotInfo) -> bool,
-) -> bool {
-    let Ok(all) = history::list(access, volume).await else {
-        return false;
-    };
-    let mut is_complete = true;
-    for it in all.iter().map(|it| &it.snapshot) {
-        if it.name.starts_with(prefix) && is_chosen(it) {
-            is_complete &= snapshot::remove(access, it.id).await.is_ok();
-        }
-    }
-    is_complete
+fn is_of_series(snapshot: &SnapshotInfo, last: Option<&FinishedBackup>) -> bool {
+    last.is_some_and(|it| snapshot.name.starts_with(&it.snapshot_prefix))
 }
 
 pub(super) async fn forget(name: &str, target: &OsStr, common: &CommonOptions) -> Outcome {
@@ -378,23 +446,29 @@ pub(super) async fn forget(name: &str, target: &OsStr, common: &CommonOptions) -
     let canonical = parse_target(target).ok().map(|it| label(&it));
     let all = backups::list(access).await?.into_iter();
     let mut series = all.filter(|it| it.key.volume == volume.id);
-    let Some(found) =
-        series.find(|it| *target == *it.key.target || canonical.as_ref() == Some(&it.key.target))
-    else {
-        let text = format!("volume {name} has no backups on that target; see `polyfs status`");
-        return Err(failure("not_found", text));
-    };
-    if let Some(last) = &found.record.last
-        && !remove_snapshots(access, &volume, &last.snapshot_prefix, &|_| true).await
-    {
-        let text = format!("a backup of volume {name} is running; stop it first");
-        return Err(failure("mounted", text));
+    let found =
+        series.find(|it| *target == *it.key.target || canonical.as_ref() == Some(&it.key.target));
+    // A first backup that was killed has a snapshot, but no record.
+    let label = found.as_ref().map(|it| it.key.target.clone()).or(canonical);
+    let target = label.unwrap_or_else(|| target.to_string_lossy().into_owned());
+    let snapshots = Snapshots::new(access, &volume, &target);
+    let last = found.as_ref().and_then(|it| it.record.last.as_ref());
+    let is_ours = |it: &SnapshotInfo| snapshots.is_tagged(it) || is_of_series(it, last);
+    match snapshots.remove(&is_ours).await {
+        Ok(0) if found.is_none() => {
+            let text = format!("volume {name} has no backups on that target; see `polyfs status`");
+            return Err(failure("not_found", text));
+        }
+        Ok(_) => {}
+        Err(error) if matches!(error.downcast_ref(), Some(SnapshotError::InUse { .. })) => {
+            let text = format!("a backup of volume {name} is running; stop it first");
+            return Err(failure("mounted", text));
+        }
+        Err(error) => return Err(error),
     }
-    let text = format!(
-        "the backups of volume {name} on {} are no longer tracked",
-        found.key.target
-    );
-    let (key, attempt) = (found.key, None);
+    let text = format!("the backups of volume {name} on {target} are no longer tracked");
+    let (volume, attempt) = (volume.id, None);
+    let key = BackupKey { volume, target };
     backups::report(access, BackupEntry { key, attempt }).await?;
     Ok((json!({ "done": true }), text))
 }

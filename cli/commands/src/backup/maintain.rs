@@ -1,6 +1,6 @@
-//! `polyfs backup list` and `prune`, which need only the target.
+//! `polyfs backup list`, `pin` and `prune`, which need only the target.
 
-use polyfs_args::backup_options::{Location, Prune};
+use polyfs_args::backup_options::{Location, Pin, Prune};
 use polyfs_backup::{Error, PruneOptions, Pruned, Retention};
 use polyfs_cli_support::format::{bytes, table, utc};
 use polyfs_cli_support::output;
@@ -14,15 +14,21 @@ pub(super) fn list(location: &Location, volume: Option<&str>) -> anyhow::Result<
     let mut damage = None;
     let result = Site::new(location).and_then(|site| {
         let failed = |error| site.failure("list the backups on", &error);
-        let listing = site.open().and_then(|it| it.list(volume)).map_err(failed)?;
+        let repository = site.open().map_err(failed)?;
+        let listing = repository.list(volume).map_err(failed)?;
+        let pinned = polyfs_backup::pinned(&repository).map_err(failed)?;
         damage = listing
             .damaged
             .first()
             .map(|id| failed(Error::DamagedManifest(id.clone())));
         let mut table = table(&["backup", "volume", "created", "entries", "size", "added"]);
+        let mut rows = Vec::new();
         for it in &listing.backups {
+            let (mut row, is_pinned) = (to_json(it), pinned.contains(&it.id));
+            row["pinned"] = is_pinned.into();
+            rows.push(row);
             table.add_row([
-                it.id.clone(),
+                it.id.clone() + if is_pinned { " (pinned)" } else { "" },
                 it.volume.clone(),
                 utc(it.created),
                 it.entries.to_string(),
@@ -30,13 +36,29 @@ pub(super) fn list(location: &Location, volume: Option<&str>) -> anyhow::Result<
                 bytes(it.added_bytes),
             ]);
         }
-        Ok((
-            listing.backups.iter().map(to_json).collect(),
-            table.to_string(),
-        ))
+        Ok((Value::from(rows), table.to_string()))
     });
     report(&location.common, result)?;
     damage.map_or(Ok(()), Err)
+}
+
+pub(super) fn pin(options: &Pin, is_pinned: bool) -> Outcome {
+    let site = Site::new(&options.location)?;
+    let id = options
+        .id
+        .as_ref()
+        .or(options.backup.as_ref())
+        .expect("the parser demands an ID");
+    let changed = site.open().and_then(|repository| match is_pinned {
+        true => polyfs_backup::pin(&repository, id),
+        false => polyfs_backup::unpin(&repository, id),
+    });
+    changed.map_err(|error| site.failure("change a pin on", &error))?;
+    let text = match is_pinned {
+        true => format!("backup {id} is pinned, and no prune removes it"),
+        false => format!("backup {id} is not pinned, and the next prune may remove it"),
+    };
+    Ok((json!({ "done": true, "id": id, "pinned": is_pinned }), text))
 }
 
 pub(super) fn prune(flags: &Prune) -> Outcome {

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use polyfs_access::volume::erasure::{self, ErasureError};
 use polyfs_access::volume::{self, staging};
+use polyfs_args::backup_flags::BackupFlags;
 use polyfs_args::backup_options::Restore as Options;
-use polyfs_backup::{Error, Repository, Restore};
+use polyfs_backup::{Error, Extras, Repository, Restore, Summary};
 use polyfs_cli_support::container;
 use polyfs_cli_support::format::{bytes, utc};
 use polyfs_cli_support::output;
@@ -22,7 +22,7 @@ use polyfs_schema::volume::{Setting, VolumeError, VolumeInfo, VolumeOptions};
 use polyfs_transfer::{EntryPath, Problems, Resumable, Totals, directory};
 use serde_json::json;
 
-use super::{Meter, Outcome, Site, on_thread, parse_path, to_json};
+use super::{Meter, Outcome, Site, on_thread, parse_path, to_json, volume_options};
 use crate::cluster::{self, ClusterAccess};
 use crate::transfer::{Session, failure, local_failure, problems};
 
@@ -30,24 +30,62 @@ use crate::transfer::{Session, failure, local_failure, problems};
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 /// Half a mount's buffer, which leaves memory for the packs.
 const WRITE_BACK_BYTES: usize = 32 << 20;
-const ACTION: &str = "restore from";
+pub(super) const ACTION: &str = "restore from";
 
 /// A restore that is ready to run.
-struct Job {
+pub(super) struct Job {
     repository: Arc<Repository>,
-    problems: Problems,
+    pub(super) problems: Problems,
     restore: Restore,
+    extras: Extras,
     is_json: bool,
 }
 
 impl Job {
-    fn new(repository: Arc<Repository>, restore: Restore, is_json: bool) -> Self {
-        Self {
+    pub(super) fn new(
+        repository: Arc<Repository>,
+        restore: Restore,
+        is_json: bool,
+    ) -> Result<Self, Error> {
+        let Summary { id, volume, .. } = restore.summary();
+        let extras = match repository.extras(id) {
+            Err(error) if error.is_damage() => {
+                output::notice(&format!(
+                    "warning: the snapshot limit and the excluded paths of volume {volume} are unknown: {error}"
+                ));
+                Extras::default()
+            }
+            extras => extras?,
+        };
+        if !extras.exclude.is_empty() {
+            output::notice(&format!(
+                "backup {id} of volume {volume} excludes {}",
+                extras.exclude.join(", ")
+            ));
+        }
+        Ok(Self {
             repository,
             problems: problems::collector(),
             restore,
+            extras,
             is_json,
-        }
+        })
+    }
+
+    pub(super) const fn summary(&self) -> &Summary {
+        self.restore.summary()
+    }
+
+    /// Gives a restored volume the original's options.
+    pub(super) async fn apply_options(
+        &self,
+        access: &ClusterAccess,
+        restored: &VolumeInfo,
+    ) -> anyhow::Result<()> {
+        let Summary {
+            volume, options, ..
+        } = self.summary();
+        volume_options::apply(access, restored, volume, options, &self.extras).await
     }
 
     fn run(&self, sink: &mut dyn Resumable) -> Result<(), Error> {
@@ -76,19 +114,19 @@ impl Job {
     fn warn_of_incomplete(&self, what: &str) {
         let id = &self.restore.summary().id;
         output::notice(&format!(
-            "warning: {what} is incomplete; the same command with --backup {id} continues it"
+            "warning: {what} is incomplete; restoring backup {id} again continues it"
         ));
     }
 }
 
-pub(super) fn run(options: &Options, paths: &[OsString]) -> Outcome {
+pub(super) fn run(options: &Options, paths: &[OsString], flags: &BackupFlags) -> Outcome {
     let paths = paths.iter().map(|it| parse_path(it));
     let paths = paths.collect::<anyhow::Result<Vec<_>>>()?;
     options
         .to_dir
         .as_deref()
         .map_or(Ok(()), container::require_persistent)?;
-    let site = Site::new(&options.location)?;
+    let site = Site::new(&options.location)?.limited(flags);
     let job = prepare(&site, options, &paths).map_err(|error| site.failure(ACTION, &error))?;
     let job = Arc::new(job);
     let destination = match (&options.to_dir, &options.to_volume) {
@@ -130,7 +168,7 @@ fn prepare(site: &Site, options: &Options, paths: &[EntryPath]) -> Result<Job, E
         (result, _) => result,
     }?;
     let is_json = options.location.common.json;
-    Ok(Job::new(Arc::new(repository), restore, is_json))
+    Job::new(Arc::new(repository), restore, is_json)
 }
 
 fn to_directory(site: &Site, job: &Job, dir: &Path) -> anyhow::Result<()> {
@@ -150,7 +188,7 @@ fn to_directory(site: &Site, job: &Job, dir: &Path) -> anyhow::Result<()> {
 }
 
 /// How filling a staged volume ended.
-enum Filled {
+pub(super) enum Filled {
     Complete,
     /// An earlier attempt got as far as removing its marker.
     NotResumable,
@@ -165,17 +203,29 @@ async fn to_volume(
 ) -> anyhow::Result<()> {
     let access = &cluster::reach(&options.location.common.cluster).await?;
     access.await_level().await;
+    let staged = fill_staged(site, access, job, name, &mut signals::listen()?).await?;
+    job.apply_options(access, &staged).await?;
+    publish(access, &staged, name).await
+}
+
+/// Returns a staged volume for `name` with the backup's files.
+pub(super) async fn fill_staged(
+    site: &Site,
+    access: &ClusterAccess,
+    job: &Arc<Job>,
+    name: &str,
+    signals: &mut ShutdownSignals,
+) -> anyhow::Result<VolumeInfo> {
     // Only exclusivity keeps two equal commands from resuming the same volume.
     let is_exclusive = access.links().gate().level() >= Some(Level::INTEGRITY);
     let nonce = match is_exclusive {
         true => job.restore.stream_id(),
         false => access.runtime().random(),
     };
-    let mut signals = signals::listen()?;
     loop {
-        let staged = stage(access, name, nonce, is_exclusive).await?;
-        let error = match fill(access, job, &staged, &mut signals).await {
-            Ok(Filled::Complete) => return publish(access, job, &staged, name, is_exclusive).await,
+        let staged = stage(access, name, &job.extras, nonce, is_exclusive).await?;
+        let error = match fill(access, job, &staged, signals).await {
+            Ok(Filled::Complete) => return Ok(staged),
             Ok(Filled::NotResumable) => {
                 staging::discard(access, &staged).await?;
                 continue;
@@ -198,6 +248,7 @@ async fn to_volume(
 async fn stage(
     access: &ClusterAccess,
     name: &str,
+    extras: &Extras,
     nonce: u64,
     is_exclusive: bool,
 ) -> anyhow::Result<VolumeInfo> {
@@ -229,10 +280,16 @@ async fn stage(
         }
         result => result?,
     }
-    Ok(volume::create_with(access, &staged_name, &VolumeOptions::default(), &choices).await?)
+    let root = VolumeOptions {
+        uid: Some(extras.uid),
+        gid: Some(extras.gid),
+        mode: Some(extras.mode),
+        ..VolumeOptions::default()
+    };
+    Ok(volume::create_with(access, &staged_name, &root, &choices).await?)
 }
 
-async fn fill(
+pub(super) async fn fill(
     access: &ClusterAccess,
     job: &Arc<Job>,
     staged: &VolumeInfo,
@@ -262,45 +319,12 @@ async fn fill(
     })
 }
 
-/// Gives the volume the original's options, and then its name.
-async fn publish(
+/// Gives the volume its name.
+pub(super) async fn publish(
     access: &ClusterAccess,
-    job: &Job,
     staged: &VolumeInfo,
     name: &str,
-    knows_exclusive: bool,
 ) -> anyhow::Result<()> {
-    let options = &job.restore.summary().options;
-    let is_exclusive = options.settings.has(Setting::Exclusive);
-    if is_exclusive && !knows_exclusive {
-        output::notice("warning: the original volume was exclusive, which needs feature level 8");
-    }
-    let choices = [
-        (Setting::Exclusive, is_exclusive && knows_exclusive),
-        (
-            Setting::DeferredMetadata,
-            options.settings.has(Setting::DeferredMetadata),
-        ),
-    ];
-    match erasure::set(access, &staged.record.name, options.erasure_after).await {
-        Err(error @ (ErasureError::TooFewNodes(_) | ErasureError::Unsupported)) => {
-            output::notice(&format!(
-                "warning: the original volume had --erasure-after, but {error}"
-            ));
-        }
-        result => drop(result?),
-    }
-    let mut current = volume::find(access, &staged.record.name).await?;
-    if current.id != staged.id {
-        return Err(VolumeError::Conflict(name.into()).into());
-    }
-    current = volume::configure(access, &current, &choices).await?;
-    if options.quota.is_limited() {
-        current = volume::set_quota(access, &current, options.quota).await?;
-    }
-    if !options.schedule.0.is_empty() {
-        volume::schedule::set(access, &current, &options.schedule).await?;
-    }
     match staging::publish(access, staged, name).await {
         Err(VolumeError::NameTaken(_)) => {
             let other = format!("{name:.200}.restored-{}", staged.id.0);

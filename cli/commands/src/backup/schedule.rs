@@ -1,30 +1,37 @@
-//! `polyfs backup schedule`: backs up each volume once per period, and prunes.
+//! `polyfs backup schedule`: backs up each volume once per period, prunes, and verifies a share of the data.
 //!
-//! The backups themselves are the only stored progress, so a restart neither repeats nor skips one. Between backups, the
-//! target is left alone.
+//! The target holds all progress, so a restart neither repeats nor skips a backup. Between backups, the target
+//! is left alone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use polyfs_access::volume::{self, staging};
+use polyfs_args::backup_flags::BackupFlags;
 use polyfs_args::backup_options::ScheduleBackups;
-use polyfs_backup::{PruneOptions, Retention};
+use polyfs_backup::{Error, PruneOptions, Repository, Retention};
+use polyfs_cli_support::format::bytes;
 use polyfs_cli_support::output::{self, Usage};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::schedule::Interval;
-use polyfs_schema::volume::{Phase, VolumeInfo};
+use polyfs_schema::volume::{Phase, VolumeError, VolumeInfo};
 use serde::Serialize;
 use serde_json::json;
 
-use super::create::Runner;
-use super::{Interrupted, Outcome, Site, maintain, now};
+use super::create::{Runner, clip, parse_excludes, tracked};
+use super::{Interrupted, Outcome, Site, maintain, now, on_thread};
 use crate::cluster;
+use crate::transfer::failure;
 use crate::volume::code;
 
 /// The time between two looks for new volumes.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// The pause after a failed backup, unless the next period begins earlier.
 const RETRY_PAUSE: Duration = Duration::from_secs(300);
+/// The same after a failed prune or verification, which read every manifest.
+const MAINTENANCE_RETRY_PAUSE: Duration = Duration::from_secs(3600);
+/// A verification stops after half a period, so that it delays no backup, but gets at least this long.
+const VERIFICATION_TIME_MIN: Duration = Duration::from_secs(30);
 /// After so long without a master, the process exits. Its successor finds a cluster that was recovered.
 const OUTAGE_MAX: Duration = Duration::from_secs(600);
 
@@ -35,16 +42,32 @@ struct Attempt {
     retry_at: Option<Instant>,
 }
 
+#[derive(Clone, Copy)]
+enum Task<'a> {
+    /// With the volume's name.
+    Backup(&'a str),
+    Prune,
+    Verification,
+}
+
 struct Scheduler<'a> {
     options: &'a ScheduleBackups,
+    site: &'a Site,
     interval: Interval,
+    verify_every: Option<Duration>,
     runner: Runner<'a>,
     attempts: BTreeMap<VolumeId, Attempt>,
+    /// The names in `--volume` that have been reported as missing.
+    missing: BTreeSet<&'a str>,
+    /// The period of the last finished verification, and the damage that it found.
+    verified: Option<(i64, Option<String>)>,
+    /// When the next prune and verification are due. A backup makes them due at once.
+    maintain_at: Option<Instant>,
     has_failed: bool,
 }
 
-pub(super) fn run(options: &ScheduleBackups) -> anyhow::Result<()> {
-    match schedule(options) {
+pub(super) fn run(options: &ScheduleBackups, flags: &BackupFlags) -> anyhow::Result<()> {
+    match schedule(options, flags) {
         Err(error) if error.is::<Interrupted>() && !options.once => Ok(()),
         Err(error) if options.location.common.json => {
             print_failure_json(&error, None)?;
@@ -79,8 +102,11 @@ fn print_failure_json(error: &anyhow::Error, volume: Option<&str>) -> anyhow::Re
     output::print(&json!(report).to_string())
 }
 
-fn schedule(options: &ScheduleBackups) -> anyhow::Result<()> {
-    let site = Site::new(&options.location).map_err(permanent)?;
+fn schedule(options: &ScheduleBackups, flags: &BackupFlags) -> anyhow::Result<()> {
+    let exclude = parse_excludes(flags)?;
+    let site = Site::new(&options.location)
+        .map_err(permanent)?
+        .limited(flags);
     let interval = *options
         .keep
         .0
@@ -89,23 +115,54 @@ fn schedule(options: &ScheduleBackups) -> anyhow::Result<()> {
         .expect("the parser demands a rule");
     cluster::block_on(async {
         let access = cluster::reach(&options.location.common.cluster).await?;
-        for name in &options.volume {
-            volume::find(&access, name).await?;
-        }
-        let mut runner = Runner::new(&site, &options.location, access)?;
+        let mut runner = Runner::new(&site, &options.location, access, exclude)?;
         runner.interval = Some(interval);
         let mut scheduler = Scheduler {
             options,
             interval,
+            site: &site,
+            verify_every: flags.verify_every,
             runner,
             attempts: BTreeMap::new(),
+            missing: BTreeSet::new(),
+            verified: None,
+            maintain_at: None,
             has_failed: false,
         };
+        scheduler.check_names().await?;
         scheduler.run().await
     })
 }
 
 impl Scheduler<'_> {
+    /// Refuses a mistyped `--volume` in a new schedule: a name that neither the cluster nor the repository knows.
+    async fn check_names(&mut self) -> anyhow::Result<()> {
+        let (access, mut unknown) = (&self.runner.access, self.options.volume.clone());
+        if !unknown.is_empty() {
+            let volumes = volume::list(access).await?;
+            unknown.retain(|name| volumes.iter().all(|it| it.record.name != *name));
+        }
+        if unknown.is_empty() {
+            return Ok(());
+        }
+        let series = tracked(access, &self.site.target).await?;
+        let mut scheduled = series.iter().filter(|it| it.record.interval.is_some());
+        if scheduled.any(|it| self.options.volume.contains(&it.volume)) {
+            return Ok(());
+        }
+        let (remote, passphrase) = self.site.credentials();
+        let find = move || match Repository::open(remote, &passphrase) {
+            Ok(it) => unknown
+                .into_iter()
+                .find(|name| matches!(it.has_backups(name), Ok(false))),
+            Err(Error::NotARepository) => unknown.into_iter().next(),
+            // The first backup reports this.
+            Err(_) => None,
+        };
+        let mistyped = on_thread(&mut self.runner.signals, find).await?;
+        mistyped.map_or(Ok(()), |name| Err(VolumeError::NotFound(name).into()))
+    }
+
     async fn run(&mut self) -> anyhow::Result<()> {
         let mut reached = Instant::now();
         loop {
@@ -138,42 +195,119 @@ impl Scheduler<'_> {
     }
 
     async fn round(&mut self, mut volumes: Vec<VolumeInfo>, period: i64) -> anyhow::Result<()> {
-        let chosen = &self.options.volume;
+        let options = self.options;
         volumes.retain(|it| {
-            let is_due = self.attempts.get(&it.id).is_none_or(|last| {
-                last.period != period || last.retry_at.is_some_and(|at| at <= Instant::now())
-            });
-            is_due
-                && staging::shown_phase(&it.record) == Phase::Ready
-                && (chosen.is_empty() || chosen.contains(&it.record.name))
+            staging::shown_phase(&it.record) == Phase::Ready
+                && (options.volume.is_empty() || options.volume.contains(&it.record.name))
         });
-        let mut to_prune = Vec::new();
-        for volume in volumes {
-            let result = match self.is_covered(&volume, period).await {
-                Ok(true) => None,
-                Ok(false) => Some(self.runner.back_up(&volume).await),
-                Err(error) => {
-                    self.runner.report_failure(&volume, &error).await;
-                    Some(Err(error))
-                }
-            };
-            let has_failed = matches!(result, Some(Err(_)));
-            let retry_at = has_failed.then(|| Instant::now() + RETRY_PAUSE);
-            let attempt = Attempt { period, retry_at };
-            let previous = self.attempts.insert(volume.id, attempt);
-            let is_retry = previous.is_some_and(|it| it.period == period);
-            if let Some(result) = result {
-                self.print(Some(&volume.record.name), result)?;
-                // Only a prune frees a full target, or removes a damaged list of packs.
-                to_prune.extend((!has_failed || !is_retry).then_some(volume.record.name));
+        for name in &options.volume {
+            if volumes.iter().any(|it| it.record.name == *name) {
+                self.missing.remove(name.as_str());
+            } else if self.missing.insert(name) {
+                self.print(
+                    Task::Backup(name),
+                    Err(VolumeError::NotFound(name.clone()).into()),
+                )?;
             }
         }
-        if !to_prune.is_empty() {
-            let pruned = self.prune(to_prune).await;
-            self.print(None, pruned)?;
+        for volume in &volumes {
+            let is_due = self.attempts.get(&volume.id).is_none_or(|last| {
+                last.period != period || last.retry_at.is_some_and(|at| at <= Instant::now())
+            });
+            if is_due {
+                self.back_up(volume, period).await?;
+            }
+        }
+        // Without names, the rules would apply to every volume in the repository.
+        let is_due = !volumes.is_empty() && self.maintain_at.is_some_and(|at| at <= Instant::now());
+        if is_due {
+            self.maintain(&volumes, period).await?;
         }
         self.runner.disconnect();
+        if is_due || self.runner.problem.is_some() {
+            self.report_problem(&volumes, is_due).await;
+        }
         Ok(())
+    }
+
+    async fn back_up(&mut self, volume: &VolumeInfo, period: i64) -> anyhow::Result<()> {
+        let result = match self.is_covered(volume, period).await {
+            Ok(true) => None,
+            Ok(false) => Some(self.runner.back_up(volume).await),
+            Err(error) => {
+                self.runner.report_failure(volume, &error).await;
+                Some(Err(error))
+            }
+        };
+        let has_failed = matches!(result, Some(Err(_)));
+        let retry_at = has_failed.then(|| Instant::now() + RETRY_PAUSE);
+        let previous = self
+            .attempts
+            .insert(volume.id, Attempt { period, retry_at });
+        let is_retry = previous.is_some_and(|it| it.period == period);
+        let Some(result) = result else { return Ok(()) };
+        // Only a prune frees a full target, or removes a damaged list of packs.
+        if !has_failed || !is_retry {
+            self.maintain_at = Some(Instant::now());
+        }
+        self.print(Task::Backup(&volume.record.name), result)
+    }
+
+    /// Prunes and verifies. A failure of one does not stop the other.
+    async fn maintain(&mut self, volumes: &[VolumeInfo], period: i64) -> anyhow::Result<()> {
+        let mut problems = Vec::new();
+        let pruned = self
+            .prune(volumes.iter().map(|it| it.record.name.clone()).collect())
+            .await;
+        if let Err(error) = &pruned {
+            problems.push(format!("prune failed: {}", self.runner.cause(error)));
+        }
+        self.print(Task::Prune, pruned)?;
+        if let Some(cycle) = self.verify_every
+            && self
+                .verified
+                .as_ref()
+                .is_none_or(|(last, _)| *last != period)
+        {
+            match self.verify(cycle).await {
+                Ok(damage) => self.verified = Some((period, damage)),
+                Err(error) => {
+                    problems.push(format!(
+                        "verification failed: {}",
+                        self.runner.cause(&error)
+                    ));
+                    self.print(Task::Verification, Err(error))?;
+                }
+            }
+        }
+        self.maintain_at = (!problems.is_empty()).then(|| Instant::now() + MAINTENANCE_RETRY_PAUSE);
+        if let Some((_, Some(damage))) = &self.verified {
+            problems.push(format!("verification failed: {damage}"));
+        }
+        self.runner.problem = (!problems.is_empty()).then(|| clip(&problems.join("; ")));
+        Ok(())
+    }
+
+    /// Records the result of the prune and verification for each volume whose backup has succeeded. Unless the result
+    /// `is_new`, it replaces no other error. It is repeated because a manual backup clears it, and a report can be lost.
+    async fn report_problem(&self, volumes: &[VolumeInfo], is_new: bool) {
+        let (problem, series) = (
+            &self.runner.problem,
+            tracked(&self.runner.access, &self.site.target).await,
+        );
+        for info in series.unwrap_or_default() {
+            let (id, shown) = (info.key.volume, &info.record.error);
+            if shown != problem
+                && (is_new || shown.is_none())
+                && self
+                    .attempts
+                    .get(&id)
+                    .is_some_and(|it| it.retry_at.is_none())
+                && let Some(volume) = volumes.iter().find(|it| it.id == id)
+            {
+                self.runner.report(volume, None, problem.clone()).await;
+            }
+        }
     }
 
     /// Whether a process before this one has made the period's backup.
@@ -189,8 +323,18 @@ impl Scheduler<'_> {
                 && self.interval.period(it.created) == period
         });
         if is_covered {
+            // A restart must not hide a failed prune or verification, so it repeats them.
+            let mut series = tracked(&self.runner.access, &self.site.target)
+                .await?
+                .into_iter();
+            let error = series
+                .find(|it| it.key.volume == volume.id)
+                .and_then(|it| it.record.error);
+            if error.is_some() {
+                self.maintain_at = Some(Instant::now());
+            }
             // From now on, the master expects backups at this interval.
-            self.runner.report(volume, None, None).await;
+            self.runner.report(volume, None, error).await;
         }
         Ok(is_covered)
     }
@@ -203,11 +347,36 @@ impl Scheduler<'_> {
         options.grace = self.options.grace.grace;
         let repository = self.runner.connect().await?;
         let prune = move || polyfs_backup::prune(&repository, &options, now());
-        Ok(maintain::describe(&self.runner.call(prune).await?, false))
+        let pruned = on_thread(&mut self.runner.signals, prune).await?;
+        let pruned = pruned.map_err(|error| self.site.failure("prune", &error))?;
+        Ok(maintain::describe(&pruned, false))
     }
 
-    /// Prints the result of a volume's backup, or else of a prune. Fails only with an error that ends the schedule.
-    fn print(&mut self, volume: Option<&str>, result: Outcome) -> anyhow::Result<()> {
+    /// Verifies one period's share of the data, prints the result, and returns a description of any damage.
+    async fn verify(&mut self, cycle: Duration) -> anyhow::Result<Option<String>> {
+        let interval = Duration::from_secs(self.interval.0.into());
+        let shares = cycle.as_secs() / interval.as_secs().max(1);
+        let time_limit = (interval / 2).max(VERIFICATION_TIME_MIN);
+        let repository = self.runner.connect().await?;
+        let verify = move || polyfs_backup::verify_next(&repository, shares, time_limit, now());
+        let share = on_thread(&mut self.runner.signals, verify).await?;
+        let share = share.map_err(|error| self.site.failure("verify", &error))?;
+        if share.is_cut_short {
+            output::notice(
+                "warning: the target is too slow to verify all data within --verify-every",
+            );
+        }
+        let damage = share.found.problem();
+        match &damage {
+            Some(text) => self.print(Task::Verification, Err(failure("damaged", text)))?,
+            None if self.options.location.common.json => {}
+            None => output::print(&format!("verified {}", bytes(share.found.bytes)))?,
+        }
+        Ok(damage)
+    }
+
+    /// Prints a task's result. Fails only with an error that ends the schedule.
+    fn print(&mut self, task: Task<'_>, result: Outcome) -> anyhow::Result<()> {
         match result {
             Ok((json, _)) if self.options.location.common.json => output::print(&json.to_string()),
             Ok((_, text)) => output::print(&text),
@@ -215,10 +384,14 @@ impl Scheduler<'_> {
             Err(error) if self.runner.is_refused => Err(permanent(error)),
             Err(error) => {
                 self.has_failed = true;
+                let (subject, volume) = match task {
+                    Task::Backup(name) => (format!("volume {name}"), Some(name)),
+                    Task::Prune => ("prune".into(), None),
+                    Task::Verification => ("verification".into(), None),
+                };
                 if self.options.location.common.json {
                     print_failure_json(&error, volume)?;
                 }
-                let subject = volume.map_or_else(|| "prune".into(), |it| format!("volume {it}"));
                 output::notice(&format!("polyfs: {subject}: {}", output::explain(&error)));
                 Ok(())
             }

@@ -327,7 +327,7 @@ pub(super) fn backups(out: &mut Exposition, backups: &[BackupInfo]) {
         out.with(&[("volume", &backup.volume), ("target", &backup.key.target)]);
         out.flag(
             "backup_failing",
-            "Whether the last attempt failed.",
+            "Whether the last backup, prune or verification failed.",
             backup.record.error.is_some(),
         );
         out.gauge(

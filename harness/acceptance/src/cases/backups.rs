@@ -1,4 +1,4 @@
-//! Acceptance tests for backups. Each runs one case of `scripts/backups.py` or `scripts/backup_bench.py`.
+//! Acceptance tests for backups. Each runs one case of a script `scripts/backup*.py`.
 
 use std::time::Duration;
 
@@ -28,6 +28,27 @@ pub(super) const RECOVERY: TestCase = TestCase {
     title: "a recovered cluster keeps its target, and content that it lost fails the backup",
     run: |context| script(context, "backups.py", &["recovery"]),
     ..FAULTS
+};
+
+pub(super) const DISASTER: TestCase = TestCase {
+    id: "backup-disaster",
+    title: "a cluster with five volumes is destroyed, and one command restores all with their options and schedules",
+    run: |context| script(context, "backup_schedules.py", &["disaster"]),
+    ..TREE
+};
+
+pub(super) const OBSTACLES: TestCase = TestCase {
+    id: "backup-obstacles",
+    title: "`restore --all` continues after a kill, and overwrites no volume",
+    run: |context| script(context, "backup_schedules.py", &["obstacles"]),
+    ..TREE
+};
+
+pub(super) const SCHEDULE: TestCase = TestCase {
+    id: "backup-schedule",
+    title: "a schedule reports failed prunes and damage, outlasts removed volumes and swapped disks, and leaks no snapshot",
+    run: |context| script(context, "backup_schedules.py", &["schedule"]),
+    ..TREE
 };
 
 pub(super) const POSTGRES: TestCase = TestCase {

@@ -6,6 +6,7 @@ mod faults;
 mod format;
 mod recovery;
 mod retention;
+mod schedule;
 mod volume;
 
 use std::collections::BTreeMap;
@@ -22,8 +23,8 @@ use polyfs_transfer::{Entry, EntryPath, Kind, Resumable, Sink};
 use self::volume::{Tree, Volume};
 use crate::error::Result;
 use crate::{
-    Baseline, Progress, PruneOptions, Pruned, Repository, Restore, Retention, SnapshotId, Summary,
-    VolumeOptions,
+    Baseline, Exclude, Extras, Progress, PruneOptions, Pruned, Repository, Restore, Retention,
+    SnapshotId, Summary, VolumeOptions,
 };
 
 const CLUSTER: ClusterId = ClusterId(7 << 64);
@@ -87,6 +88,7 @@ struct Source {
     name: &'static str,
     cluster: ClusterId,
     snapshots: Vec<SnapshotId>,
+    exclude: Vec<Exclude>,
 }
 
 impl Source {
@@ -96,6 +98,7 @@ impl Source {
             name: NAME,
             cluster: CLUSTER,
             snapshots: Vec::new(),
+            exclude: Vec::new(),
         }
     }
 
@@ -129,7 +132,15 @@ impl Source {
         let baseline = Baseline::load(&repository, self.name, &self.snapshots)?;
         let created = time(era.era.0.cast_signed());
         let summary = Summary::new(self.name, snapshot, created, VolumeOptions::default());
-        crate::create(&repository, baseline, summary, &self.volume, &|_| {})
+        crate::create_with(
+            &repository,
+            baseline,
+            summary,
+            Extras::default(),
+            &self.exclude,
+            &self.volume,
+            &|_| {},
+        )
     }
 
     fn back_up(&mut self, target: &Arc<Memory>) -> (String, Progress) {

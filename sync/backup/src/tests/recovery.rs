@@ -244,25 +244,3 @@ fn a_gap_in_the_file_list_mixes_up_no_data() {
         assert!(sink.tree().len() + 1 >= expected.len(), "record {lost}");
     }
 }
-
-#[test]
-fn the_shares_cover_each_pack_once_and_keep_reporting_damage() {
-    let target = new_target(false);
-    Source::with_files(1).back_up(&target);
-    inject(
-        &target,
-        &paths(&target, "packs/0/")[0],
-        Fault::Flipped,
-        5000,
-    );
-    let repository = open(&target).unwrap();
-    let share =
-        |it: u64| crate::verify_share(&repository, it..it + 1, 3, None, &|_, _| {}).unwrap();
-    let shares = [0, 1, 2].map(share);
-    assert_eq!(shares.iter().filter(|it| it.problem().is_some()).count(), 1);
-    assert_eq!(
-        shares.iter().map(|it| it.bytes).sum::<u64>(),
-        repair(&repository).bytes
-    );
-    assert!([0, 1, 2].map(share).iter().all(|it| it.affected.len() == 1));
-}

@@ -1,0 +1,224 @@
+//! `polyfs backup restore --all`: restores the newest backup of each volume under its own name.
+//!
+//! The master records that backup as the restored volume's last one. By that record, a repeated command tells the volumes
+//! that it has restored from others with the same name.
+
+use std::sync::Arc;
+
+use polyfs_access::volume::{self, backups};
+use polyfs_args::backup_flags::BackupFlags;
+use polyfs_args::backup_options::Location;
+use polyfs_backup::{Error, Repository, Restore, Summary};
+use polyfs_cli_support::format::{bytes, utc};
+use polyfs_cli_support::output;
+use polyfs_cli_support::signals::{self, ShutdownSignals};
+use polyfs_schema::snapshot::Era;
+use polyfs_schema::volume::backup::{BackupEntry, BackupKey, BackupRecord, FinishedBackup};
+use polyfs_schema::volume::{VolumeError, VolumeInfo};
+use polyfs_transfer::EntryPath;
+use serde_json::{Value, json};
+
+use super::create::{host_name, label};
+use super::restore::{self, ACTION, Filled, Job};
+use super::{Interrupted, Outcome, Site, on_thread, to_json};
+use crate::cluster::{self, ClusterAccess};
+use crate::transfer::{Failure, failure, problems};
+use crate::volume::code;
+
+/// Every cluster has this volume, so it is filled in place.
+const DEFAULT: &str = "default";
+/// The snapshot prefix in the record of a restored volume. No snapshot has it.
+const RESTORED: &str = "backup-restored/";
+
+struct Restorer<'a> {
+    site: &'a Site,
+    repository: Arc<Repository>,
+    access: ClusterAccess,
+    signals: ShutdownSignals,
+    is_json: bool,
+}
+
+pub(super) fn run(location: &Location, flags: &BackupFlags) -> Outcome {
+    let site = Site::new(location)?.limited(flags);
+    let failed = |error| site.failure(ACTION, &error);
+    let repository = Arc::new(site.open().map_err(failed)?);
+    let listing = repository.list(None).map_err(failed)?;
+    if listing.backups.is_empty() && listing.damaged.is_empty() {
+        return Err(failed(Error::NoBackup(String::new())));
+    }
+    let (mut rows, mut codes) = (Vec::new(), Vec::new());
+    for id in &listing.damaged {
+        output::notice(&format!(
+            "error: the manifest of backup {id} is damaged, so a volume may be missing or come from an older backup"
+        ));
+        codes.push("damaged");
+    }
+    cluster::block_on(async {
+        let mut restorer = Restorer {
+            site: &site,
+            repository: Arc::clone(&repository),
+            access: cluster::reach(&location.common.cluster).await?,
+            signals: signals::listen()?,
+            is_json: location.common.json,
+        };
+        restorer.access.await_level().await;
+        for series in listing.backups.chunk_by(|a, b| a.volume == b.volume) {
+            let backup = restorer.choose(series);
+            let result = restorer.restore(backup).await;
+            codes.extend(result.as_ref().err().map(code));
+            rows.push(restorer.report(backup, result)?);
+        }
+        anyhow::Ok(())
+    })?;
+    let count = rows.len();
+    if let Some(code) = codes.first() {
+        let done = count + listing.damaged.len() - codes.len();
+        let failure = Failure {
+            code,
+            message: format!("{done} of {count} volumes are restored; see the errors above"),
+            details: vec![
+                ("volumes", rows.into()),
+                ("damaged", json!(listing.damaged)),
+            ],
+        };
+        return Err(failure.into());
+    }
+    let text = "all volumes are restored. If this cluster replaces the old one, run `polyfs backup create` once with --take-over, and start the backup schedule";
+    Ok((json!({ "done": true, "volumes": rows }), text.into()))
+}
+
+fn occupied(name: &str) -> anyhow::Error {
+    let remedy = if name == DEFAULT { "empty" } else { "remove" };
+    let text = format!(
+        "it already exists, and was left as it is; {remedy} it, or restore with --volume {name} --to-volume NEW"
+    );
+    failure("exists", text)
+}
+
+impl Restorer<'_> {
+    /// The newest backup, unless all that this cluster has made are empty and another cluster has one.
+    fn choose<'s>(&self, series: &'s [Summary]) -> &'s Summary {
+        let is_ours = |it: &Summary| it.snapshot.cluster == self.access.cluster();
+        match series.iter().rfind(|it| !is_ours(it) || it.entries > 1) {
+            Some(lost) if !is_ours(lost) => lost,
+            _ => series.last().expect("a series has a backup"),
+        }
+    }
+
+    /// Returns false if an earlier command has restored it.
+    async fn restore(&mut self, backup: &Summary) -> anyhow::Result<bool> {
+        let (access, name) = (&self.access.clone(), backup.volume.as_str());
+        let existing = match volume::find(access, name).await {
+            Err(VolumeError::NotFound(_)) => {
+                let job = self.prepare(backup).await?;
+                let staged =
+                    restore::fill_staged(self.site, access, &job, name, &mut self.signals).await?;
+                self.finish(&job, &staged).await?;
+                restore::publish(access, &staged, name).await?;
+                return problems::conclude(&job.problems, "restored").map(|()| true);
+            }
+            found => found?,
+        };
+        let is_this = |it: &FinishedBackup| it.id == backup.id && it.snapshot_prefix == RESTORED;
+        let mut all = backups::list(access).await?.into_iter();
+        let known = all.find(|it| {
+            it.key.volume == existing.id && it.record.last.as_ref().is_some_and(is_this)
+        });
+        match &known {
+            Some(it) if name != DEFAULT || it.record.error.is_none() => return Ok(false),
+            None if name != DEFAULT => return Err(occupied(name)),
+            _ => {}
+        }
+        let job = self.prepare(backup).await?;
+        if known.is_none() {
+            match restore::fill(access, &job, &existing, &mut self.signals).await? {
+                Filled::Complete => {}
+                Filled::NotResumable => return Err(occupied(name)),
+                Filled::Failed(error) => return Err(self.site.failure(ACTION, &error)),
+            }
+        }
+        self.finish(&job, &existing).await?;
+        problems::conclude(&job.problems, "restored").map(|()| true)
+    }
+
+    async fn prepare(&mut self, backup: &Summary) -> anyhow::Result<Arc<Job>> {
+        let (repository, id, is_json) = (
+            Arc::clone(&self.repository),
+            backup.id.clone(),
+            self.is_json,
+        );
+        let prepare = move || {
+            let restore = Restore::prepare(&repository, Some(&id), None, EntryPath::default())?;
+            Job::new(repository, restore, is_json).map(Arc::new)
+        };
+        let job = on_thread(&mut self.signals, prepare).await?;
+        job.map_err(|error| self.site.failure(ACTION, &error))
+    }
+
+    /// Gives a filled volume its options, and records it as restored unless it lacks files.
+    async fn finish(&self, job: &Job, volume: &VolumeInfo) -> anyhow::Result<()> {
+        if job.problems.count() > 0 {
+            return job.apply_options(&self.access, volume).await;
+        }
+        let report = |last, error| {
+            let key = BackupKey {
+                volume: volume.id,
+                target: label(&self.site.target),
+            };
+            let attempt = Some(BackupRecord {
+                last,
+                host: host_name(),
+                interval: None,
+                error,
+            });
+            backups::report(&self.access, BackupEntry { key, attempt })
+        };
+        let last = FinishedBackup {
+            id: job.summary().id.clone(),
+            era: Era(0),
+            created: job.summary().created,
+            snapshot_prefix: RESTORED.into(),
+        };
+        let pending = "`polyfs backup restore --all` has not set the volume's options yet";
+        report(Some(last), Some(pending.to_owned())).await?;
+        job.apply_options(&self.access, volume).await?;
+        report(None, None).await?;
+        Ok(())
+    }
+
+    /// Prints one volume's result, and returns it as JSON. Fails if the command was interrupted.
+    fn report(&self, backup: &Summary, result: anyhow::Result<bool>) -> anyhow::Result<Value> {
+        let (name, id) = (&backup.volume, &backup.id);
+        let mut row = json!({ "volume": name, "backup": to_json(backup), "state": "failed" });
+        match result {
+            Err(error) if error.is::<Interrupted>() => return Err(error),
+            Err(error) => {
+                let why = output::explain(&error);
+                output::notice(&format!("error: volume {name}: {why}"));
+                row["code"] = code(&error).into();
+                row["why"] = why.into();
+                for (key, value) in error
+                    .downcast_ref::<Failure>()
+                    .into_iter()
+                    .flat_map(|it| &it.details)
+                {
+                    row[*key] = value.clone();
+                }
+            }
+            Ok(is_new) => {
+                let (state, verb) = match is_new {
+                    true => ("restored", "restored"),
+                    false => ("present", "already restored"),
+                };
+                row["state"] = state.into();
+                if !self.is_json {
+                    let (size, created) = (bytes(backup.bytes), utc(backup.created));
+                    output::print(&format!(
+                        "{verb} volume {name} with {size}, from backup {id} at {created}"
+                    ))?;
+                }
+            }
+        }
+        Ok(row)
+    }
+}

@@ -1,0 +1,86 @@
+//! Reads a volume's options for a backup, and applies them to a restored volume.
+
+use polyfs_access::volume::erasure::{self, ErasureError};
+use polyfs_access::volume::{self, space};
+use polyfs_backup::{Extras, VolumeOptions};
+use polyfs_cli_support::output;
+use polyfs_schema::level::Level;
+use polyfs_schema::volume::{Setting, VolumeError, VolumeInfo};
+
+use crate::cluster::ClusterAccess;
+
+/// Each setting, with its flag and the feature level that it needs.
+const SETTINGS: [(Setting, &str, Level); 3] = [
+    (
+        Setting::DeferredMetadata,
+        "--metadata deferred",
+        Level::BATCHES,
+    ),
+    (Setting::Exclusive, "--exclusive", Level::INTEGRITY),
+    (Setting::SnapshotDir, "--snapshot-dir", Level::OPERATIONS),
+];
+
+pub(super) async fn read(
+    access: &ClusterAccess,
+    volume: &VolumeInfo,
+) -> anyhow::Result<(VolumeOptions, Extras)> {
+    let (id, root) = (&volume.id, volume.record.root);
+    let mut options = VolumeOptions::default();
+    options.quota = volume.record.quota;
+    options.schedule = (volume::schedule::list(access).await?.remove(id)).unwrap_or_default();
+    options.settings = (volume::settings(access).await?.remove(id)).unwrap_or_default();
+    options.erasure_after = erasure::policies(access).await?.remove(id);
+    let mut extras = Extras::default();
+    let space = space::status(access).await?;
+    extras.snapshot_limit = space.and_then(|it| it.volumes.get(id)?.snapshot_limit);
+    (extras.uid, extras.gid, extras.mode) = (root.uid, root.gid, root.mode);
+    Ok((options, extras))
+}
+
+/// An option of the volume `original` that this cluster cannot provide is a warning.
+pub(super) async fn apply(
+    access: &ClusterAccess,
+    restored: &VolumeInfo,
+    original: &str,
+    options: &VolumeOptions,
+    extras: &Extras,
+) -> anyhow::Result<()> {
+    let warn = |flag: &str, why: String| {
+        output::notice(&format!("warning: volume {original} had {flag}, but {why}"));
+    };
+    let is_supported = |flag: &str, level: Level| {
+        let is_reached = access.links().gate().level() >= Some(level);
+        if !is_reached {
+            warn(flag, format!("that needs feature level {level}"));
+        }
+        is_reached
+    };
+    let name = &restored.record.name;
+    match erasure::set(access, name, options.erasure_after).await {
+        Err(error @ (ErasureError::TooFewNodes(_) | ErasureError::Unsupported)) => {
+            warn("--erasure-after", error.to_string());
+        }
+        result => drop(result?),
+    }
+    let mut current = volume::find(access, name).await?;
+    if current.id != restored.id {
+        return Err(VolumeError::Conflict(name.clone()).into());
+    }
+    let choices = SETTINGS.map(|(setting, flag, level)| {
+        (
+            setting,
+            options.settings.has(setting) && is_supported(flag, level),
+        )
+    });
+    current = volume::configure(access, &current, &choices).await?;
+    if options.quota.is_limited() {
+        current = volume::set_quota(access, &current, options.quota).await?;
+    }
+    if extras.snapshot_limit.is_some() && is_supported("--snapshot-limit", Level::OPERATIONS) {
+        current = space::set_snapshot_limit(access, &current, extras.snapshot_limit).await?;
+    }
+    if !options.schedule.0.is_empty() {
+        volume::schedule::set(access, &current, &options.schedule).await?;
+    }
+    Ok(())
+}
