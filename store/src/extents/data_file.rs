@@ -5,10 +5,11 @@
 //! kernel submits many of them at once, while each direct write would wait for the disk.
 
 use std::sync::Mutex;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::aligned::{AlignedBuffer, BLOCK_BYTES};
 use crate::disk::{Dir, Disk, DiskError, OpenMode};
+use crate::state::{Poison, StoreError};
 
 /// How to read or write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +37,7 @@ pub(super) struct DataFile<F> {
     /// Whether buffered writes leave neighbouring blocks untouched.
     alone: bool,
     pub(super) dirty: AtomicBool,
-    pub(super) syncing: Mutex<()>,
+    syncing: Mutex<()>,
 }
 
 impl<F: Disk> DataFile<F> {
@@ -103,6 +104,19 @@ impl<F: Disk> DataFile<F> {
             _ if by == Writer::Checkpoint => self.disk.write_behind(offset, bytes),
             _ => self.disk.write_at(offset, bytes),
         }
+    }
+
+    /// Syncs the file, if it was written since its last sync.
+    pub(super) fn sync(&self, poison: &Poison) -> Result<(), StoreError> {
+        // A thread that finds the file clean has waited here for the sync that cleaned it.
+        let _turn = self.syncing.lock().expect("nothing panics under this lock");
+        // That sync may have failed.
+        poison.check()?;
+        if self.dirty.swap(false, Ordering::AcqRel) {
+            let synced = self.disk.sync_data();
+            synced.map_err(|error| poison.sync("sync of a data file", error))?;
+        }
+        Ok(())
     }
 
     /// Whether a buffered read would probably not block.

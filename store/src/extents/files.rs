@@ -309,7 +309,12 @@ impl<D: Dir> DataFiles<D> {
             create: false,
             direct: self.config.direct,
         };
-        let opened = DataFile::open(&*self.dir, &file_name(file), mode);
+        let open = || DataFile::open(&*self.dir, &file_name(file), mode);
+        let opened = open().or_else(|_| {
+            // Connections may have taken the last descriptors.
+            self.open_files().shrink_to(0);
+            open()
+        });
         let opened = opened.map_err(|error| self.poison.disk("opening a data file", error))?;
         Ok(self.open_files().insert(file, opened))
     }
@@ -382,14 +387,7 @@ impl<D: Dir> DataFiles<D> {
             let Some(file) = self.open_files().peek(number) else {
                 continue;
             };
-            // A thread that finds the file clean has waited here for the sync that cleaned it.
-            let _turn = file.syncing.lock().expect("nothing panics under this lock");
-            // That sync may have failed.
-            self.poison.check()?;
-            if file.dirty.swap(false, Ordering::AcqRel) {
-                let synced = file.disk.sync_data();
-                synced.map_err(|error| self.poison.sync("sync of a data file", error))?;
-            }
+            file.sync(&self.poison)?;
         }
         // A file may have been closed after another thread's failed sync.
         self.poison.check()
@@ -698,9 +696,8 @@ impl<D: Dir> DataFiles<D> {
             "blocks are written from aligned memory"
         );
         let file = self.file(run.file)?;
-        if !self.open_files().close_excess() {
-            self.sync_files()?;
-        }
+        let excess = self.open_files().shrink_to(OPEN_FILES_MAX);
+        excess.map_or(Ok(()), |oldest| oldest.sync(&self.poison))?;
         let mode = self.write_mode(run);
         let share = match by {
             Writer::Request => Share::Data,

@@ -48,22 +48,23 @@ impl<F> OpenFiles<F> {
             .entry(number)
             .or_insert_with(|| (Arc::new(file), 0));
         let file = self.get(number).expect("it was just inserted");
-        self.close_excess();
+        self.shrink_to(OPEN_FILES_MAX);
         file
     }
 
-    /// Returns false if too many files stay open, since they are in use or unsynced.
-    pub(super) fn close_excess(&mut self) -> bool {
-        while self.files.len() > OPEN_FILES_MAX {
+    /// Closes files until `count` are open. If that needs a sync, returns the least recently used unsynced file.
+    pub(super) fn shrink_to(&mut self, count: usize) -> Option<Arc<DataFile<F>>> {
+        while self.files.len() > count {
             let idle = self.files.iter_mut().filter_map(|(number, (file, used))| {
                 let is_dirty = Arc::get_mut(file)?.dirty.load(Ordering::Acquire);
-                (!is_dirty).then_some((*used, *number))
+                Some((is_dirty, *used, *number))
             });
-            let Some((_, oldest)) = idle.min() else {
-                return false;
-            };
+            let (is_dirty, _, oldest) = idle.min()?;
+            if is_dirty {
+                return self.peek(oldest);
+            }
             self.files.remove(&oldest);
         }
-        true
+        None
     }
 }

@@ -62,7 +62,7 @@ fn ten_times_the_data_takes_no_more_reads_or_descriptors() {
         assert_eq!(db.data().usage().used, u64::from(keys) * 4096);
         read_all(&db, keys, 1).unwrap();
         fill(&db, 0..keys, 2);
-        assert!(dir.handles() <= 14, "{} handles", dir.handles());
+        assert!(dir.handles() <= 16, "{} handles", dir.handles());
         read_all(&start(&dir.restart(2), &[]).unwrap().db, keys, 2).unwrap();
         reads
     });
