@@ -1,7 +1,7 @@
 //! Pins backups against retention. A pin is a file in `kept/` of which only the name counts, so damage unpins nothing.
 //!
 //! [`pin`] writes the file and then looks for the manifest. [`expire`] removes the manifest and then looks for the file.
-//! So either the pin fails, or the backup stays.
+//! So either the pin fails, or the backup stays, unless that prune is interrupted between its two steps.
 
 use std::collections::BTreeSet;
 

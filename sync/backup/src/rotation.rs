@@ -14,6 +14,9 @@ use crate::verify::{Verification, verify_share};
 /// Less would not be worth reading the manifests.
 const SHARE_BYTES_MIN: u64 = if cfg!(test) { 1 } else { 8 << 20 };
 
+/// The marked packs that each share reads again, to find whether their damage lasts. The others wait for their turn.
+const RECHECKS_MAX: usize = 64;
+
 /// The result of [`verify_next`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -43,6 +46,7 @@ pub fn verify_next(
         .div_ceil(shares.max(1))
         .max(SHARE_BYTES_MIN);
     let (mut started, mut has_more) = (None::<Instant>, false);
+    let mut rechecks = 0..RECHECKS_MAX;
     let mut is_due = |pack: &Pack| {
         if Some(pack.id) > last {
             has_more |= bytes_left == 0 || started.is_some_and(|it| it.elapsed() >= time_limit);
@@ -52,7 +56,8 @@ pub fn verify_next(
                 return true;
             }
         }
-        marked.contains(&pack.id) || sizes.get(&pack.id) != Some(&pack.file_bytes)
+        sizes.get(&pack.id) != Some(&pack.file_bytes)
+            || marked.contains(&pack.id) && rechecks.next().is_some()
     };
     let found = verify_share(repository, &mut is_due, now)?;
     if has_more && !planted!("verification_does_not_rotate") {

@@ -366,6 +366,11 @@ impl Scheduler<'_> {
                 "warning: the target is too slow to verify all data within --verify-every",
             );
         }
+        for path in &share.found.repaired {
+            output::notice(&format!(
+                "warning: {path} was damaged or missing, and is repaired; check the target's disk"
+            ));
+        }
         let damage = share.found.problem();
         match &damage {
             Some(text) => self.print(Task::Verification, Err(failure("damaged", text)))?,
