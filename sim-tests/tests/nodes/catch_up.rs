@@ -47,9 +47,13 @@ async fn with_file_at(levels: Levels, content: &[u8]) -> (Cluster, Mount, GroupI
         let found = replica(&cluster, 1, *group)
             .state()
             .read(|it| it.scan(&from, &to, 1));
-        *group != GroupId::MASTER && !found.unwrap().is_empty()
+        *group != GroupId::MASTER && !found.expect("it is readable").is_empty()
     };
-    let group = cluster.groups().into_iter().find(has_chunks).unwrap();
+    let group = cluster
+        .groups()
+        .into_iter()
+        .find(has_chunks)
+        .expect("the file has chunks");
     (cluster, mount, group)
 }
 
@@ -83,7 +87,7 @@ async fn purge(cluster: &Cluster) {
 /// All that nodes 1 and 2 have sent, also to each other.
 fn sent(cluster: &Cluster) -> usize {
     let bytes = [1, 2].map(|node| cluster.fabric.bytes_sent(&name(node)));
-    usize::try_from(bytes[0] + bytes[1]).unwrap()
+    usize::try_from(bytes[0] + bytes[1]).expect("it is small")
 }
 
 /// Purges the logs, starts node 3, and returns what was sent before.
@@ -278,7 +282,7 @@ fn damage(cluster: &Cluster, node: u64, byte: u8) {
 /// The number of replicas in which a scrub finds damage.
 async fn scrub(cluster: &Cluster, node: u64) -> usize {
     let node = &cluster.nodes[&node];
-    node.scrub(true);
+    assert!(node.scrub(true).is_running);
     until("the scrub ends", &|| node.scrub(false).is_complete).await;
     node.scrub(false).damaged.len()
 }

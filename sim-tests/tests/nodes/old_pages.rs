@@ -155,7 +155,7 @@ fn fsck_finds_damaged_old_pages_and_they_are_repaired() {
         assert_eq!(report.findings, []);
         // fsck reads only leaders, so the scrub finds nothing left in the regions that this node leads.
         let node = &cluster.nodes[&victim];
-        node.scrub(true);
+        assert!(node.scrub(true).is_running);
         sleep(Duration::from_secs(5)).await;
         let scrub = node.scrub(false);
         assert!(
