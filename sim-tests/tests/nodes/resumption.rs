@@ -33,7 +33,7 @@ fn a_scrub_keeps_to_its_rate_and_resumes_after_a_power_cut() {
         }
         wait(5).await;
         set_rate(&cluster, "50kB/s").await;
-        cluster.nodes[&1].scrub(true);
+        assert!(cluster.nodes[&1].scrub(true).is_running);
         wait(22).await;
         let before = cluster.nodes[&1].scrub(false);
         assert!((1_000_000..1_400_000).contains(&before.bytes), "{before:?}");
