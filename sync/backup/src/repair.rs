@@ -52,6 +52,10 @@ pub(crate) fn repair(
             {
                 let file = repository.seal(&path, &manifest)?;
                 repository.store.replace(&path, &file)?;
+                // The copy must not revive a backup that was pruned meanwhile.
+                if repository.store.stat(&name.path())?.is_none() {
+                    repository.store.remove(&[name.copy_path()])?;
+                }
                 repaired.insert(path);
             }
         }

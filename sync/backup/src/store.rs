@@ -117,7 +117,12 @@ impl Store {
 
     /// Blames a failed read on its file if the target works.
     fn blame(&self, path: &str, error: Error) -> Error {
-        let is_outage = |kind| matches!(kind, ErrorKind::NotConnected | ErrorKind::TimedOut);
+        let is_outage = |kind| match kind {
+            ErrorKind::NotConnected | ErrorKind::TimedOut => true,
+            // A server may fail for one object forever. A repair removes no pack, so a wrong guess about one is harmless.
+            ErrorKind::ResourceBusy => !path.starts_with("packs/"),
+            _ => false,
+        };
         match error {
             Error::Target(_, cause) if !is_outage(cause.kind()) && self.is_working() => {
                 Error::Unreadable(path.into(), cause)

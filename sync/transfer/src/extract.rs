@@ -44,6 +44,11 @@ pub(crate) trait Filesystem: Send + Sync + 'static {
     /// Creates a symbolic link, device, FIFO or socket.
     fn make_node(&self, dir: &Self::Dir, name: &[u8], entry: &Entry) -> io::Result<()>;
     fn link(&self, from: (&Self::Dir, &[u8]), dir: &Self::Dir, name: &[u8]) -> io::Result<()>;
+    /// Gives a file another name in its directory.
+    fn rename(&self, dir: &Self::Dir, from: &[u8], to: &[u8]) -> io::Result<()> {
+        self.link((dir, from), dir, to)?;
+        self.unlink(dir, from)
+    }
     /// Fails for a directory.
     fn unlink(&self, dir: &Self::Dir, name: &[u8]) -> io::Result<()>;
     /// Makes everything durable.
@@ -147,14 +152,23 @@ impl<F: Filesystem> Extractor<F> {
         self.pool.start(path, Box::new(job))
     }
 
-    fn remove_file(&mut self, path: &EntryPath) -> Result<(), Error> {
+    /// Renames a file to `rest`, or removes it.
+    fn vacate(&mut self, path: &EntryPath, rest: Option<&EntryPath>) -> Result<(), Error> {
         let names = path.names();
         let Some((name, parents)) = names.split_last() else {
             return Ok(());
         };
         let dir = self.enter(path, parents.len())?;
         self.pool.wait_for(path.as_bytes())?;
-        match self.filesystem.unlink(&dir, name) {
+        let (fs, problems) = (&*self.filesystem, self.pool.problems.as_ref());
+        let vacated = match rest.and_then(|it| it.names().pop()) {
+            // The name was refused, and may resolve to another file.
+            _ if problems.is_some_and(|it| it.is_absent(path)) => Ok(()),
+            Some(to) => replace(fs, &dir, to, || fs.rename(&dir, name, to))
+                .map_err(|cause| remove_incomplete(fs, &dir, name, cause)),
+            None => fs.unlink(&dir, name),
+        };
+        match vacated {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             result => result.map_err(Error::writing(path)),
         }
@@ -235,15 +249,7 @@ impl<F: Filesystem> Sink for Extractor<F> {
 
     /// Even a file that was not added may exist, from an interrupted attempt.
     fn withdraw(&mut self, file: &Entry, rest: Option<EntryPath>) -> Result<(), Error> {
-        if let Some(path) = rest {
-            let link = Entry {
-                path,
-                kind: Kind::HardLink(file.path.clone()),
-                metadata: Metadata::default(),
-            };
-            self.add(&link, &mut io::empty())?;
-        }
-        self.remove_file(&file.path)
+        self.vacate(&file.path, rest.as_ref())
             .or_else(|error| self.pool.absorb(error))
     }
 

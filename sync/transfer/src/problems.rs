@@ -157,9 +157,13 @@ impl Problems {
         Ok(())
     }
 
+    pub(crate) fn is_absent(&self, path: &EntryPath) -> bool {
+        self.state.lock().absent.contains(path)
+    }
+
     /// Records a hard link as skipped if its target was, and returns whether it did.
     pub(crate) fn skips_link(&self, path: &EntryPath, target: &EntryPath) -> bool {
-        let is_absent = self.state.lock().absent.contains(target);
+        let is_absent = self.is_absent(target);
         if is_absent {
             let cause = format!("it is a hard link to {target}");
             self.add(path.clone(), Loss::Entry, cause);

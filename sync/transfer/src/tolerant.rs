@@ -67,8 +67,11 @@ impl<'a> Tolerant<'a> {
         let rest = self.damaged_path(&entry.path).filter(|_| is_started);
         let loss = rest.clone().map_or(Loss::Entry, Loss::Data);
         let withdrawn = self.sink.withdraw(entry, rest);
-        self.problems
-            .add_damage(&entry.path, loss, cause.to_string());
+        // The destination may have refused the file altogether.
+        if !self.problems.is_absent(&entry.path) {
+            self.problems
+                .add_damage(&entry.path, loss, cause.to_string());
+        }
         withdrawn
     }
 }

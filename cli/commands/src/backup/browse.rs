@@ -135,11 +135,6 @@ fn to_json(
 }
 
 pub(super) fn dump(options: &Dump, flags: &BackupFlags) -> anyhow::Result<()> {
-    if options.location.common.json {
-        return Err(usage(
-            "--json does not apply, because the data goes to standard output",
-        ));
-    }
     let path = parse_path(&options.path)?;
     let site = Site::new(&options.location)?.limited(flags);
     let action = format!("dump {path} from");

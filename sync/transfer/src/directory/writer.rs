@@ -182,6 +182,11 @@ impl Filesystem for Destination {
         Ok(fs::linkat(&**from.0, from.1, &**dir, name, flags)?)
     }
 
+    /// Some filesystems have no hard links.
+    fn rename(&self, dir: &Self::Dir, from: &[u8], to: &[u8]) -> io::Result<()> {
+        Ok(fs::renameat(&**dir, from, &**dir, to)?)
+    }
+
     fn unlink(&self, dir: &Self::Dir, name: &[u8]) -> io::Result<()> {
         let exists = |name: &[u8]| fs::statat(&**dir, name, AtFlags::SYMLINK_NOFOLLOW).is_ok();
         if is_alias(name, exists, || names_in(dir))? {
