@@ -115,7 +115,7 @@ fn history(rng: &mut StdRng) -> (Arc<Memory>, Source, BTreeMap<String, Tree>) {
             .unwrap();
     }
     assert!(
-        dir::TRANSIENT
+        dir::EXPENDABLE
             .iter()
             .all(|it| !paths(&target, it).is_empty())
     );
