@@ -97,7 +97,6 @@ async fn prepare(
 ) -> Result<Vec<Assignment>> {
     let count = assignment::check_ports(options, directories.len())?;
     crate::memory::per_node(count)?;
-    crate::memory::per_node(count)?;
     let disks = probe::all(directories).await?;
     let is_usable = |index: &usize| disks[*index].content.is_usable();
     let mut usable = Vec::from_iter((0..disks.len()).filter(is_usable));
