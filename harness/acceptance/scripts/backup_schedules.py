@@ -39,12 +39,14 @@ VOLUMES = {
 OPTIONS = "state size files metadata exclusive root snapshot_limit snapshot_dir"
 
 
-def options() -> tuple[dict[str, Any], list[str]]:
+def options() -> tuple[dict[str, Any], list[Any]]:
     shown = {
         name: {key: volume[key] for key in OPTIONS.split()}
         for name, volume in volumes().items()
     }
-    return shown, sorted(run("snapshot schedule").splitlines())
+    rules = json.loads(run("snapshot schedule --json"))
+    assert len(rules) == 3, rules
+    return shown, sorted((r["volume"], r["every_seconds"], r["keep"]) for r in rules)
 
 
 def restore_all(code: int = 0) -> dict[str, str]:
