@@ -114,6 +114,10 @@ impl Disk for SimDisk {
         }
     }
 
+    fn is_at_hand(&self, _: u64, _: u64) -> bool {
+        !matches!(&self.0, Backend::Drive(file) if file.is_cold)
+    }
+
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         match &self.0 {
             Backend::Drive(file) => file.write_at(offset, bytes),

@@ -82,6 +82,8 @@ pub(crate) struct DriveFile {
     boot: u64,
     file: FileId,
     direct: bool,
+    /// Its reads count as misses of the page cache. That is so for the database in every second boot.
+    is_cold: bool,
 }
 
 fn assert_plain(name: &str) {
@@ -104,6 +106,7 @@ impl Dir for DriveDir {
             boot: self.boot,
             file,
             direct: mode.direct,
+            is_cold: name == "state.redb" && self.boot.is_multiple_of(2),
         })
     }
 

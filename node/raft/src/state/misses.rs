@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::kv::{KvError, KvRead};
-use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use super::{GroupState, SharedState};
@@ -44,8 +43,7 @@ impl<R: Runtime> SharedState<R> {
     /// Whether a read of the database is likely to wait for the disk.
     pub fn is_cold(&self) -> bool {
         let (db, now) = (self.db(), self.inner.runtime.now().mono);
-        (self.inner.misses.any(db.misses(), now) || db.unverified_pages() > FEW_PAGES)
-            && !planted!("miss_blocks_consensus")
+        self.inner.misses.any(db.misses(), now) || db.unverified_pages() > FEW_PAGES
     }
 
     /// Runs `read` on a lookup thread if the database is cold, so that the same reads are cached afterwards.
