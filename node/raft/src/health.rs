@@ -171,16 +171,16 @@ impl Health {
         error: &StoreError,
         is_needed: bool,
     ) {
-        if !is_damage(error) {
-            return self.node_failed(error);
-        }
+        let StoreError::Corrupt { what, .. } = error else {
+            return self.store_failed(group, error);
+        };
         let mut state = self.inner.state.lock();
         if state.repairs.len() < REPAIRS_MAX {
             let repair = state
                 .repairs
                 .entry((group, key.to_vec()))
                 .or_insert_with(|| {
-                    tracing::warn!(%group, %error, "found a damaged chunk");
+                    tracing::warn!(%group, %what, "found corrupt file data; asking peers for a copy");
                     Repair {
                         error: error.clone(),
                         is_needed,
