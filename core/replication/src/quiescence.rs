@@ -44,6 +44,14 @@ const OVERLOADED_QUIESCE_AFTER: Duration = Duration::from_secs(1);
 const PACED_QUIESCE_AFTER: Duration = RAFT_HEARTBEAT.saturating_mul(2);
 /// A follower that has found no leader for this long is parked, and waits as long for its next turn.
 pub const PARK_AFTER: Duration = Duration::from_secs(5);
+/// Up to this many awake replicas cause no overload, so none is suspended.
+const FEW_AWAKE: usize = 32;
+/// A timer this late shows a saturated executor. A heartbeat passes through its queue about ten times, and would time out.
+const SATURATED_DELAY: Duration = Duration::from_millis(40);
+/// A replica that cannot become quiescent is suspended after it has been awake for this long.
+const SUSPEND_AFTER: Duration = Duration::from_secs(10);
+/// The same on a saturated node.
+const SATURATED_SUSPEND_AFTER: Duration = Duration::from_secs(2);
 
 /// The recent activity of a leader without pending requests.
 #[derive(Clone, Copy, Debug)]
@@ -175,6 +183,8 @@ impl<L> Followed<L> {
 pub struct Quiescence<L> {
     replicas: usize,
     quiescent: usize,
+    /// The latest eight probes of the executor, with a bit set for each late one.
+    late_probes: u8,
     /// The groups that this node leads, by the nodes of their followers.
     led: BTreeMap<NodeId, Heartbeat<L>>,
     /// The groups that this node follows, by the nodes of their leaders.
@@ -188,6 +198,7 @@ impl<L> Default for Quiescence<L> {
         Self {
             replicas: 0,
             quiescent: 0,
+            late_probes: 0,
             led: BTreeMap::new(),
             followed: BTreeMap::new(),
             absent: BTreeMap::new(),
@@ -222,7 +233,38 @@ impl<L: Copy + Eq> Quiescence<L> {
     /// Whether too many replicas are awake.
     #[must_use]
     pub const fn is_overloaded(&self) -> bool {
-        self.replicas > self.quiescent + AWAKE_MAX
+        self.replicas > self.quiescent + AWAKE_MAX || self.is_saturated()
+    }
+
+    /// Whether enough replicas are awake for their timers to matter.
+    #[must_use]
+    pub fn can_shed_load(&self) -> bool {
+        self.is_paced()
+            && self.replicas > self.quiescent + FEW_AWAKE
+            && !planted!("load_never_shed")
+    }
+
+    /// Records how late a timer has fired.
+    pub fn record_delay(&mut self, delay: Duration) {
+        self.late_probes = (self.late_probes << 1) | u8::from(delay >= SATURATED_DELAY);
+    }
+
+    /// Whether two of the last three timers were late.
+    #[must_use]
+    pub const fn is_saturated(&self) -> bool {
+        (self.late_probes & 0b111).count_ones() >= 2
+    }
+
+    /// Whether a replica that has neither requests nor a way to become quiescent must stop its timers until its turn.
+    /// Otherwise late heartbeats cause elections, whose work makes more heartbeats late.
+    #[must_use]
+    pub fn must_suspend(&self, awake_for: Duration) -> bool {
+        let limit = if self.is_saturated() {
+            SATURATED_SUSPEND_AFTER
+        } else {
+            SUSPEND_AFTER
+        };
+        self.can_shed_load() && awake_for >= limit
     }
 
     /// How much later than usual a member may have acknowledged a leader that quiesces. Overload delays acknowledgements, and
@@ -427,6 +469,21 @@ mod tests {
         assert!(is_idle(5000, 5000, false, false) && !is_idle(5000, 4999, false, false));
         assert!(is_idle(5000, 400, true, false) && !is_idle(4999, 400, true, false));
         assert!(is_idle(1000, 1000, false, true) && !is_idle(999, 1000, false, true));
+    }
+
+    #[test]
+    fn repeated_delays_suspend_replicas_until_few_are_awake() {
+        let mut node = Quiescence::<u64>::default();
+        node.set_replica_count(100);
+        let suspends = [900, 0, 0, 50, 50, 0, 0].map(|delay| {
+            node.record_delay(Duration::from_millis(delay));
+            node.must_suspend(SATURATED_SUSPEND_AFTER)
+        });
+        assert_eq!(suspends, [false, false, false, false, true, true, false]);
+        while node.must_suspend(SUSPEND_AFTER) {
+            node.quiesced();
+        }
+        assert_eq!(node.quiescent, 100 - FEW_AWAKE);
     }
 
     #[test]

@@ -45,6 +45,23 @@ pub struct QuiescentGroups(Arc<Mutex<Quiescence<LogId>>>, Arc<Wakeups>);
 pub use QuiescentGroups as Lull;
 
 impl QuiescentGroups {
+    /// Whether enough replicas are awake for their timers to matter.
+    #[must_use]
+    pub fn can_shed_load(&self) -> bool {
+        self.0.lock().can_shed_load()
+    }
+
+    /// Records how late a timer has fired.
+    pub fn record_delay(&self, delay: Duration) {
+        self.0.lock().record_delay(delay);
+    }
+
+    /// Whether timers fire late.
+    #[must_use]
+    pub fn is_saturated(&self) -> bool {
+        self.0.lock().is_saturated()
+    }
+
     /// Those that wait to be woken.
     #[must_use]
     pub fn wakeups(&self) -> &Wakeups {
@@ -111,6 +128,8 @@ impl QuiescentGroups {
 pub(super) struct Quiescent {
     groups: QuiescentGroups,
     is_on: AtomicBool,
+    /// It is a leader that still has something to send, so it keeps its Raft instance.
+    is_suspended: AtomicBool,
     /// When it last became quiescent or woke.
     since: Mutex<Instant>,
     /// The reason for its last wake-up, if that was paced and no request has followed.
@@ -123,6 +142,7 @@ impl Quiescent {
         Self {
             groups,
             is_on: AtomicBool::new(false),
+            is_suspended: AtomicBool::new(false),
             since: Mutex::default(),
             reason: Mutex::default(),
             woken: Notify::default(),
@@ -175,7 +195,44 @@ impl<R: Runtime> Replica<R> {
         };
         if activity.is_idle() {
             self.quiesce_leader(|member| self.node_of(member));
+            self.shed_load(awake_for.min(idle_for));
         }
+    }
+
+    /// Stops its timers until its turn, whatever the state of its log, if the node must shed load. Replication continues.
+    fn shed_load(&self, awake_for: Duration) {
+        if self.is_quiet() || !self.quiet.groups.0.lock().must_suspend(awake_for) {
+            return;
+        }
+        let metrics = self.metrics().borrow_watched().clone();
+        let status = self.status(&metrics);
+        let committed = metrics.committed_membership_config.membership();
+        let is_changing = status.is_joint || committed.get_joint_config().len() > 1;
+        if is_changing
+            || status.has_transferred
+            || self.is_broken()
+            || self.group() == GroupId::MASTER
+        {
+            return;
+        }
+        tracing::debug!(group = %self.group(), "suspending a replica to shed load");
+        if !status.is_leader {
+            self.stop_timers(|_| {});
+            return self.lose_leader(RAFT_ELECTION_MIN);
+        }
+        let members = metrics.membership_config.membership().nodes();
+        let others = members.filter(|(id, ())| **id != self.id().0);
+        let followers: Vec<NodeId> = others.filter_map(|(id, ())| self.node_of(*id)).collect();
+        self.quiet.is_suspended.store(true, Ordering::Release);
+        self.stop_timers(|node| {
+            if let Some(last) = metrics
+                .last_applied
+                .filter(|id| plain_id(*id).term == status.term)
+            {
+                node.lead(self.group(), last, &followers);
+            }
+        });
+        self.wake_paced(WakeReason::CatchUp);
     }
 
     fn node_of(&self, member: u64) -> Option<NodeId> {
@@ -331,11 +388,15 @@ impl<R: Runtime> Replica<R> {
         parks
     }
 
-    /// Parks a follower whose campaigns have failed for [`PARK_AFTER`].
+    /// Parks a follower whose campaigns have failed for [`PARK_AFTER`]. To shed load it does so sooner, and also suspends a
+    /// leader that has yet to commit an entry.
     pub fn park_if_leaderless(&self, now: Instant) {
         let awake_for = now.since(*self.quiet.since.lock());
         if !self.is_quiet() && awake_for.min(self.leader_contact.silence(now)) >= PARK_AFTER {
             self.park(PARK_AFTER);
+        }
+        if self.is_leader() || self.leader_contact.silence(now) >= RAFT_ELECTION_MIN {
+            self.shed_load(awake_for);
         }
     }
 
@@ -461,12 +522,12 @@ impl<R: Runtime> Replica<R> {
     /// its whole log is applied and durable. Returns whether it did.
     pub async fn hibernate(&self) -> bool {
         let awaits_purge = *self.quiet.reason.lock() == Some(WakeReason::Purge);
-        let delay = if self.is_paced() && !awaits_purge {
+        let delay = if self.is_paced() && !awaits_purge && !self.quiet.groups.is_saturated() {
             PACED_HIBERNATE_AFTER
         } else {
             HIBERNATE_AFTER
         };
-        self.hibernate_after(delay).await
+        !self.quiet.is_suspended.load(Ordering::Acquire) && self.hibernate_after(delay).await
     }
 
     /// The interval at which a quiescent replica should try to [hibernate](Self::hibernate).
@@ -521,6 +582,7 @@ impl<R: Runtime> Replica<R> {
         }
         self.quiet.groups.0.lock().woke(self.group());
         self.quiet.groups.wakeups().cancel(self.group());
+        self.quiet.is_suspended.store(false, Ordering::Release);
         *self.quiet.since.lock() = self.now();
         *self.quiet.reason.lock() = None;
         self.campaign_delay.delay_by(patience);
@@ -534,6 +596,10 @@ impl<R: Runtime> Replica<R> {
     pub(super) fn honours_lease(&self, now: Instant) -> bool {
         if !self.is_quiet() {
             return false;
+        }
+        if self.is_leader() && self.quiet.groups.is_saturated() {
+            self.wake_paced(WakeReason::CatchUp);
+            return true;
         }
         if self.is_leader() {
             return self.wake_in_background(WakeReason::CatchUp, RAFT_ELECTION_MIN);

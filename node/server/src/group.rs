@@ -489,7 +489,7 @@ impl<R: Runtime> Driver<R> {
             (leads, leads && applied == Some(term), term)
         };
         // A late vote may elect a replica that has just been parked.
-        if leads && term != self.term {
+        if settled && term != self.term {
             self.replica.wake(RAFT_ELECTION_MIN);
         }
         // Another replica may have led between two terms of this one.

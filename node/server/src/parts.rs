@@ -260,6 +260,7 @@ impl<R: Runtime> Parts<R> {
             Arc::clone(groups),
             Arc::clone(master_client),
         ));
+        context.spawn(crate::replicas::wakeups::watch_load(Arc::clone(context)));
         context.spawn(crate::replicas::wakeups::run(
             Arc::clone(context),
             Arc::clone(groups),

@@ -131,6 +131,17 @@ fn regions_sleep_while_a_node_is_down_and_wake_in_turn() {
         for group in cluster.groups() {
             assert_eq!(cluster.assert_same(group).await, 3);
         }
+
+        // Leaders whose heartbeats are never acknowledged cannot become quiescent.
+        for group in cluster.nodes[&1].groups() {
+            group.replica().rouse().await;
+        }
+        cluster.fabric.freeze(&name(1));
+        time::sleep(Duration::from_secs(15)).await;
+        let awake = groups_on(&cluster, 1, |it| !it.is_quiet()).len();
+        assert!(awake <= 32 + AWAKE_MAX, "{awake} replicas shed no load");
+        cluster.fabric.thaw(&name(1));
+        cluster.until_ok(3).await;
     });
 }
 

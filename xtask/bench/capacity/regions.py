@@ -17,14 +17,17 @@ from .cluster import PATIENCE_SECONDS, Cluster, Figures
 # Longer than an idle replica takes to hibernate.
 SETTLE_SECONDS = 45
 WATCH_SECONDS = 10
+PAGES_PER_FILE = 256
 
 
 def grow(cluster: Cluster, wanted: int) -> None:
     """Writes pages 16 MiB apart, which hash to different places, and lets the regions split."""
-    with (cluster.point / f"sparse-{wanted}").open("wb", buffering=0) as file:
-        for page in range((wanted - cluster.regions()) * 9):
-            os.pwrite(file.fileno(), bytes(4096), page << 24)
-        os.fsync(file.fileno())
+    # Each write to a sparse file costs as much as its chunk map, so the files stay small.
+    for number in range((wanted - cluster.regions()) * 9 // PAGES_PER_FILE + 1):
+        with (cluster.point / f"sparse-{wanted}-{number}").open("wb", buffering=0) as file:
+            for page in range(PAGES_PER_FILE):
+                os.pwrite(file.fileno(), bytes(4096), page << 24)
+            os.fsync(file.fileno())
     cluster.set("moves_per_node", 64)
     cluster.set("region_size", "32KiB")
     wait_until(f"{wanted} regions", lambda: cluster.regions() >= wanted, PATIENCE_SECONDS, pause=1)

@@ -30,8 +30,8 @@ use crate::replicas::splits::Splits;
 /// The interval and the number of the checks for a completed purge.
 const PURGE_POLL: Duration = Duration::from_millis(20);
 const PURGE_POLLS_MAX: u32 = 100;
-/// The most quiescent replicas that one pass of the master wakes. It repeats the other directives.
-const WAKEUPS_MAX: usize = 32;
+/// The most directives of one pass that wake a replica or cause an election. The master repeats the others.
+const COSTLY_MAX: usize = 32;
 
 /// The group a directive is about.
 const fn group_of(directive: &Directive) -> GroupId {
@@ -133,17 +133,26 @@ impl<R: Runtime> Directives<R> {
 
     /// Starts executing directives. A directive is ignored while an earlier one for its group is running.
     pub(crate) fn start(self: &Arc<Self>, directives: Vec<Directive>) {
-        let mut woken = 0;
+        let is_saturated = self.context.replica_context().lull.is_saturated();
+        let limit = if is_saturated { 1 } else { COSTLY_MAX };
+        // Counted apart, because a child may have to wait for its parent, and must not hold up the other directives.
+        let (mut children, mut others) = (0, 0);
         for directive in directives {
             let group = group_of(&directive);
-            let wakes = self
-                .groups
-                .group(group)
-                .is_some_and(|it| it.replica().is_quiet());
-            if wakes && woken == WAKEUPS_MAX || !self.groups.reserve(group) {
+            let (count, is_costly) = match &directive {
+                Directive::CreateUnborn { .. } => (&mut children, true),
+                Directive::Split { .. } | Directive::TransferLeader { .. } => (&mut others, true),
+                _ => (
+                    &mut others,
+                    self.groups
+                        .group(group)
+                        .is_some_and(|it| it.replica().is_quiet()),
+                ),
+            };
+            if is_costly && *count == limit || !self.groups.reserve(group) {
                 continue;
             }
-            woken += usize::from(wakes);
+            *count += usize::from(is_costly);
             let node = Arc::clone(self);
             self.context.runtime().spawn(async move {
                 tracing::info!(?directive, "executing directive");

@@ -242,6 +242,10 @@ impl<R: Runtime> Splits<R> {
                 return;
             }
             self.context.runtime().sleep(CAMPAIGN_PAUSE).await;
+            // Each campaign discards the responses to the previous one, which are late then. The election timeout takes over.
+            if self.context.replica_context().lull.is_saturated() {
+                return;
+            }
         }
     }
 }

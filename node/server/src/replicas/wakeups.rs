@@ -1,17 +1,34 @@
-//! Wakes the replicas that [`polyfs_raft::wakeups`] has queued, as their turns come.
+//! Wakes the replicas that [`polyfs_raft::wakeups`] has queued, as their turns come, and measures the load that slows them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use polyfs_net::runtime::Runtime;
 use polyfs_replication::pacer::{Need, Progress};
-use polyfs_schema::limits::RAFT_ELECTION_MAX;
+use polyfs_schema::limits::{RAFT_ELECTION_MAX, RAFT_HEARTBEAT};
 
 use crate::context::Context;
 use crate::groups::Groups;
 
 /// The interval between polls while replicas wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The most polls that a saturated node skips in a row. Clients may keep it saturated indefinitely.
+const SKIPPED_POLLS_MAX: u32 = 20;
+/// The timer whose lateness is measured. It is too short to be aligned.
+const PROBE: Duration = Duration::from_millis(10);
+
+/// Measures the executor's delay while many replicas are awake, until the node stops.
+pub(crate) async fn watch_load<R: Runtime>(context: Arc<Context<R>>) {
+    let (runtime, lull) = (context.runtime(), &context.replica_context().lull);
+    while !context.is_stopped() {
+        runtime.rest(RAFT_HEARTBEAT).await;
+        let due = runtime.now().mono + PROBE;
+        if lull.can_shed_load() {
+            runtime.sleep(PROBE).await;
+        }
+        lull.record_delay(runtime.now().mono.since(due));
+    }
+}
 
 /// Runs until the node stops.
 pub(crate) async fn run<R: Runtime>(context: Arc<Context<R>>, groups: Arc<Groups<R>>) {
@@ -20,7 +37,12 @@ pub(crate) async fn run<R: Runtime>(context: Arc<Context<R>>, groups: Arc<Groups
     runtime.sleep(RAFT_ELECTION_MAX).await;
     while !context.is_stopped() {
         wakeups.pending().await;
-        runtime.sleep(POLL_INTERVAL).await;
+        for _ in 0..=SKIPPED_POLLS_MAX {
+            runtime.sleep(POLL_INTERVAL).await;
+            if !context.replica_context().lull.is_saturated() {
+                break;
+            }
+        }
         let ready = wakeups.poll(
             runtime.now().mono,
             &|id, reason| {
