@@ -13,7 +13,7 @@ from pathlib import Path
 POLYFS, FIRST, SECOND = sys.argv[1:]
 FILES = int(os.environ.get("POLYFS_FILES", "300000"))
 TREE, PER_DIRECTORY = 10_000, 500
-LIMIT_MB = 200
+LIMIT_MB = 150
 os.environ["POLYFS_WAYPOINT"] = FIRST
 
 

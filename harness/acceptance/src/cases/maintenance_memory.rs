@@ -10,7 +10,7 @@ use super::{Context, Measurement, Requires, TestCase};
 
 pub(super) const PEAKS: TestCase = TestCase {
     id: "maintenance-memory",
-    title: "fsck, recover and salvage of 300,000 files stay below 200 MB",
+    title: "fsck, recover and salvage of 300,000 files stay below 150 MB",
     requires: Requires::Mount,
     packages: &["fuse3", "python3"],
     limit: Duration::from_secs(3600),
