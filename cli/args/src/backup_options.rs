@@ -21,6 +21,7 @@ pub enum BackupCommand {
     #[command(args = [exclude_flag(), bandwidth_flag(), verify_flag()])]
     Schedule(ScheduleBackups),
     /// List the backups on a target, oldest first. Needs no cluster.
+    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         location: Location,
@@ -48,19 +49,6 @@ pub enum BackupCommand {
         #[command(flatten)]
         common: CommonOptions,
     },
-    /// List the files in a backup. Needs no cluster.
-    ///
-    /// Without PATH, --backup or --recursive, it lists the backups, as `list` does.
-    Ls(Ls),
-    /// Write a file from a backup, or a directory as tar, to standard output. Needs no cluster.
-    #[command(arg = bandwidth_flag())]
-    Dump(Dump),
-    /// Change the passphrase of all backups on a target. Needs no cluster.
-    Passphrase(ChangePassphrase),
-    /// Keep a backup, whatever the retention rules say. Needs no cluster.
-    Pin(Pin),
-    /// Let a pinned backup expire again. Needs no cluster.
-    Unpin(Pin),
 }
 
 #[derive(Args, Debug)]

@@ -196,15 +196,14 @@ fn flag(argument: &Arg, key: &str, value: &toml::Value) -> anyhow::Result<Option
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Invocation;
-    use clap::CommandFactory as _;
+    use crate::extra_commands::all_commands;
 
     fn flags(content: &[u8], typed: &[&str]) -> Result<Vec<OsString>, String> {
         let name = format!("polyfs-config-{}-{:x}", std::process::id(), sum(content));
         let file = std::env::temp_dir().join(name);
         std::fs::write(&file, content).expect("a file for the test");
         let typed: Vec<OsString> = typed.iter().map(Into::into).collect();
-        let flags = flags_not_typed(&file, &Invocation::command(), &typed);
+        let flags = flags_not_typed(&file, &all_commands(), &typed);
         std::fs::remove_file(&file).expect("the test's own file");
         flags.map_err(|error| format!("{error:#}"))
     }
@@ -302,7 +301,7 @@ mod tests {
 
     #[test]
     fn binary_and_endless_files_are_refused() {
-        let command = Invocation::command();
+        let command = all_commands();
         let endless = flags_not_typed(Path::new("/dev/zero"), &command, &[]);
         assert!(
             endless

@@ -1,8 +1,8 @@
 //! The layout of `--help`: groups of commands, and examples.
 
-use clap::{Command, CommandFactory as _};
+use clap::Command;
 
-use crate::Invocation;
+use crate::extra_commands::all_commands;
 
 /// The headings of `polyfs --help`, each with its commands.
 const GROUPS: &[(&str, &[&str])] = &[
@@ -84,7 +84,11 @@ polyfs completions bash > /etc/bash_completion.d/polyfs";
 
 /// The definition of the command line, with the groups and examples of its help.
 pub fn command() -> Command {
-    grouped(Invocation::command().mut_subcommands(|it| with_examples(it, "polyfs ")))
+    decorated(all_commands())
+}
+
+pub(crate) fn decorated(root: Command) -> Command {
+    grouped(root.mut_subcommands(|it| with_examples(it, "polyfs ")))
 }
 
 /// Adds examples to a command and its subcommands. `parents` is the command line before its name.
@@ -165,7 +169,8 @@ mod tests {
         let mut root = command().term_width(80);
         root.build();
         for example in EXAMPLES.lines() {
-            crate::parse_line(example.split(" > ").next().unwrap()).expect(example);
+            let words = example.split(' ').take_while(|it| *it != ">");
+            crate::parse_any(words.map(Into::into).collect()).expect(example);
             let mut command = &root;
             for word in example.split(' ').skip(1).take(2) {
                 command = command.find_subcommand(word).unwrap_or(command);

@@ -9,6 +9,7 @@ pub mod briefcase_options;
 pub mod configuration;
 pub mod data_options;
 pub mod docker_options;
+pub mod extra_commands;
 mod extra_flag;
 pub mod help;
 pub mod kubernetes_options;
@@ -38,6 +39,7 @@ use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches, Parser, Subcom
 use clap_complete::Shell;
 
 use crate::docker_options::DockerCommand;
+use crate::extra_commands::{Parsed, all_commands};
 use crate::mount_options::{CacheOptions, MountOptions};
 pub use crate::node_commands::{Drain, Forcible, NodeCommand, NodeTarget, OkToStop};
 use crate::output_format::{OutputFormat, json_flag};
@@ -525,9 +527,21 @@ const fn version() -> &'static str {
     concat!(env!("CARGO_PKG_VERSION"), " (", env!("POLYFS_COMMIT"), ")")
 }
 
-/// Parses the command line, with the configuration file's flags added.
+/// Like [`parse_any`], but without the [extra commands](extra_commands).
 pub fn parse(typed: Vec<OsString>) -> Result<Invocation, clap::Error> {
-    let invocation = parse_flags(&typed);
+    match parse_with(typed, || help::decorated(Invocation::command()))? {
+        Parsed::Standard(invocation) => Ok(invocation),
+        Parsed::Extra(_) => unreachable!("these commands include no extra one"),
+    }
+}
+
+/// Parses the command line, with the configuration file's flags added.
+pub fn parse_any(typed: Vec<OsString>) -> Result<Parsed, clap::Error> {
+    parse_with(typed, help::command)
+}
+
+fn parse_with(typed: Vec<OsString>, root: fn() -> clap::Command) -> Result<Parsed, clap::Error> {
+    let invocation = parse_flags(root(), &typed);
     // The file may supply a required argument.
     if let Err(error) = &invocation
         && error.kind() != ErrorKind::MissingRequiredArgument
@@ -538,7 +552,7 @@ pub fn parse(typed: Vec<OsString>) -> Result<Invocation, clap::Error> {
         return invocation;
     };
     let mut all = typed.clone();
-    match configuration::flags_not_typed(&file, &Invocation::command(), &typed) {
+    match configuration::flags_not_typed(&file, &all_commands(), &typed) {
         Ok(flags) => {
             let end = configuration::before_operands(&typed).count();
             all.splice(end..end, flags);
@@ -549,7 +563,7 @@ pub fn parse(typed: Vec<OsString>) -> Result<Invocation, clap::Error> {
         }
     }
     // The command line is valid, so any error comes from the file.
-    parse_flags(&all).map_err(|error| match error.kind() {
+    parse_flags(root(), &all).map_err(|error| match error.kind() {
         ErrorKind::MissingRequiredArgument => error,
         kind => {
             let text = error.render().to_string();
@@ -560,10 +574,9 @@ pub fn parse(typed: Vec<OsString>) -> Result<Invocation, clap::Error> {
 }
 
 /// Parses a command line without reading its configuration file.
-fn parse_flags(words: &[OsString]) -> Result<Invocation, clap::Error> {
-    let mut root = help::command();
+fn parse_flags(mut root: clap::Command, words: &[OsString]) -> Result<Parsed, clap::Error> {
     let matches = root.try_get_matches_from_mut(words)?;
-    Invocation::from_arg_matches(&matches).map_err(|error| {
+    Parsed::from_matches(&matches).map_err(|error| {
         // Show the usage of the selected command, as clap's own errors do.
         let path = std::iter::successors(matches.subcommand(), |(_, at)| at.subcommand());
         let selected = path.fold(&root, |at, (name, _)| {
@@ -580,7 +593,7 @@ fn parse_line(line: &str) -> Result<Invocation, clap::Error> {
 
 /// The value of `--config`, even if the rest of the command line is incomplete.
 fn file_of(typed: &[OsString]) -> Option<PathBuf> {
-    let lenient = Invocation::command().ignore_errors(true);
+    let lenient = all_commands().ignore_errors(true);
     let matches = lenient.try_get_matches_from(typed).ok()?;
     let mut levels = std::iter::successors(Some(&matches), |at| Some(at.subcommand()?.1));
     levels.find_map(|at: &ArgMatches| at.get_one::<PathBuf>("config").cloned())
@@ -589,7 +602,7 @@ fn file_of(typed: &[OsString]) -> Option<PathBuf> {
 /// The completion script for a shell.
 pub fn completions(shell: Shell) -> String {
     let mut script = Vec::new();
-    let mut command = Invocation::command();
+    let mut command = all_commands();
     clap_complete::generate(shell, &mut command, "polyfs", &mut script);
     String::from_utf8_lossy(&script).into_owned()
 }

@@ -23,8 +23,6 @@ pub enum NodeCommand {
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
     },
-    /// Exit with 0 if all data stays available while these nodes are stopped, and otherwise with 1.
-    OkToStop(OkToStop),
 }
 
 /// `polyfs node ok-to-stop`.

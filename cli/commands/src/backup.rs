@@ -23,6 +23,7 @@ use indicatif::ProgressBar;
 use parking_lot::Mutex;
 use polyfs_args::backup_flags::BackupFlags;
 use polyfs_args::backup_options::{BackupCommand, Location};
+use polyfs_args::extra_commands::ExtraBackupCommand;
 use polyfs_backup::{Error, Repository, Summary};
 use polyfs_briefcase::Passphrase;
 use polyfs_cli_support::format::{bytes, utc};
@@ -53,9 +54,7 @@ pub(crate) const fn connects(command: &BackupCommand) -> bool {
             true
         }
         BackupCommand::Restore(options) => options.to_dir.is_none(),
-        BackupCommand::Pin(_) | BackupCommand::Unpin(_) => false,
         BackupCommand::List { .. } | BackupCommand::Verify(_) | BackupCommand::Prune(_) => false,
-        BackupCommand::Ls(_) | BackupCommand::Dump(_) | BackupCommand::Passphrase(_) => false,
     }
 }
 
@@ -73,12 +72,7 @@ pub(crate) fn run(
             return maintain::list(location, volume.as_deref());
         }
         BackupCommand::Verify(options) => return verify::run(options, flags),
-        BackupCommand::Ls(options) => return browse::ls(options),
-        BackupCommand::Dump(options) => return browse::dump(options, flags),
-        BackupCommand::Passphrase(options) => (&options.location, key::change_passphrase(options)),
         BackupCommand::Prune(options) => (&options.location, maintain::prune(options)),
-        BackupCommand::Pin(options) => (&options.location, maintain::pin(options, true)),
-        BackupCommand::Unpin(options) => (&options.location, maintain::pin(options, false)),
         BackupCommand::Restore(options) => match (&options.to_dir, &options.to_volume) {
             (None, None) => (
                 &options.location,
@@ -94,6 +88,20 @@ pub(crate) fn run(
             let forgotten = cluster::block_on(create::forget(volume, target, common));
             return volume::report(common, forgotten);
         }
+    };
+    volume::report(&location.common, result)
+}
+
+/// Like [`run`]. None of these connects to a cluster.
+pub(crate) fn run_extra(command: &ExtraBackupCommand, flags: &BackupFlags) -> anyhow::Result<()> {
+    nix::sys::prctl::set_dumpable(false)?;
+    let (location, result) = match command {
+        ExtraBackupCommand::Ls(it) => return browse::ls(it),
+        ExtraBackupCommand::Dump(it) => return browse::dump(it, flags),
+        ExtraBackupCommand::Passphrase(it) => (&it.location, key::change_passphrase(it)),
+        ExtraBackupCommand::Pin(it) => (&it.location, maintain::pin(it, true)),
+        ExtraBackupCommand::Unpin(it) => (&it.location, maintain::pin(it, false)),
+        _ => unreachable!("every command has an arm"),
     };
     volume::report(&location.common, result)
 }

@@ -3,6 +3,7 @@
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 
+use polyfs_args::security_options::CredentialOptions;
 use polyfs_args::{Command, Invocation};
 use polyfs_cli_support::output::{self, usage};
 use polyfs_mount::{goes_to_background, kept_secret, worker};
@@ -51,8 +52,20 @@ pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
             kept_secret::keep(secret);
             Credentials::from_secret_file(kept_secret::resolve(secret))?
         }
-        (_, Some(secret), _) => Credentials::from_secret_file(kept_secret::resolve(secret))?,
-        (_, None, Some(_)) => {
+        _ => return install_secret(options),
+    };
+    credentials
+        .allowing_plaintext(options.allow_plaintext)
+        .install();
+    Ok(())
+}
+
+/// Like [`install`], for a command that connects and accepts no token.
+pub(crate) fn install_secret(options: &CredentialOptions) -> anyhow::Result<()> {
+    let credentials = match (&options.secret_file, &options.token_file) {
+        (None, None) => return Ok(()),
+        (Some(secret), _) => Credentials::from_secret_file(kept_secret::resolve(secret))?,
+        (None, Some(_)) => {
             return Err(usage(
                 "a token only permits `polyfs mount`; this command needs --secret-file",
             ));

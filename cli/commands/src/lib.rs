@@ -68,6 +68,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::error::ContextValue;
+use polyfs_args::extra_commands::{ExtraCommand, ExtraInvocation, ExtraNodeCommand, Parsed};
 use polyfs_args::security_options::SecretCommand;
 use polyfs_args::{Command, Invocation, Node};
 use polyfs_cli_support::output;
@@ -81,8 +82,9 @@ pub fn main() -> ExitCode {
     if mount_helper::is_invoked() {
         return mount_helper::run();
     }
-    let invocation = match polyfs_args::parse(std::env::args_os().collect()) {
-        Ok(invocation) => invocation,
+    let invocation = match polyfs_args::parse_any(std::env::args_os().collect()) {
+        Ok(Parsed::Standard(invocation)) => invocation,
+        Ok(Parsed::Extra(invocation)) => return exit_code(run_extra(&invocation)),
         Err(error) => {
             let text = error.to_string();
             let summary = text.lines().next().unwrap_or_default();
@@ -99,7 +101,11 @@ pub fn main() -> ExitCode {
         _ => invocation.log.clone(),
     };
     let done = logging::start(log.as_deref(), log_file.as_deref());
-    match done.and_then(|()| run(invocation)) {
+    exit_code(done.and_then(|()| run(invocation)))
+}
+
+fn exit_code(result: anyhow::Result<ExitCode>) -> ExitCode {
+    match result {
         Ok(code) => code,
         Err(error) => {
             worker::forward_error(&error);
@@ -122,6 +128,19 @@ fn exit_with_usage(mut error: clap::Error) -> ! {
     }
     output::notice(error.render().to_string().trim_end());
     std::process::exit(error.exit_code())
+}
+
+fn run_extra(invocation: &ExtraInvocation) -> anyhow::Result<ExitCode> {
+    logging::start(invocation.log.as_deref(), None)?;
+    match &invocation.command {
+        ExtraCommand::Node(ExtraNodeCommand::OkToStop(options)) => {
+            credentials::install_secret(&invocation.credentials)?;
+            cluster::block_on(stop_check::ok_to_stop(options))?;
+        }
+        ExtraCommand::Backup(command, flags) => backup::run_extra(command, flags)?,
+        _ => unreachable!("every command has an arm"),
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {

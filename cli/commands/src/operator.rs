@@ -41,7 +41,6 @@ pub(crate) fn node(command: &NodeCommand) -> anyhow::Result<()> {
             );
             order(&of.common, Order::Drain { node, force }, &done)
         }
-        NodeCommand::OkToStop(options) => cluster::block_on(stop_check::ok_to_stop(options)),
         NodeCommand::Release(options) => crate::rollback::release(options),
         NodeCommand::AcceptLogLoss { data } => crate::rollback::accept_log_loss(data),
         NodeCommand::Undrain(of) => {
