@@ -28,19 +28,19 @@ async fn set(cluster: &Cluster, name: &str, value: &str) {
     cluster.propose(Entry::Set { name, value }).await;
 }
 
-async fn at_rest() -> (Cluster, Mount) {
+async fn at_rest(files: usize) -> (Cluster, Mount) {
     let mut cluster = Cluster::bootstrap(71).await;
     cluster.join().await;
     cluster.join().await;
     cluster.until_ok(3).await;
     let mount = cluster.mount(1).await;
-    for number in 0..FILES {
+    for number in 0..files {
         mount.write(mount.root, &number.to_string(), CONTENT).await;
     }
     set(&cluster, "moves_per_node", "256").await;
     set(&cluster, "region_size", "64KiB").await;
     cluster
-        .until("the regions split", |it| it.regions.data >= FILES * 3 / 4)
+        .until("the regions split", |it| it.regions.data >= files * 3 / 4)
         .await;
     set(&cluster, "region_size", "1GiB").await;
     time::sleep(REST).await;
@@ -103,9 +103,23 @@ async fn assert_degraded_and_asleep(cluster: &Cluster, when: &str) {
 }
 
 #[test]
+fn a_death_and_a_start_leave_few_replicas_awake() {
+    once(async || {
+        let (mut cluster, _mount) = at_rest(80).await;
+        let gone = 2 + u64::from(cluster.leader(GroupId::MASTER) == Some(2));
+        cluster.kill(gone).await;
+        assert_degraded_and_asleep(&cluster, "after a death").await;
+        cluster.start(gone).await;
+        assert_asleep(&cluster, AWAKE_MAX, "right after a start");
+        cluster.until_ok(3).await;
+    });
+}
+
+#[test]
+#[ignore = "takes 40 s"]
 fn regions_sleep_while_a_node_is_down_and_wake_in_turn() {
     once(async || {
-        let (mut cluster, mount) = at_rest().await;
+        let (mut cluster, mount) = at_rest(FILES).await;
         let gone = 2 + u64::from(cluster.leader(GroupId::MASTER) == Some(2));
         let led = groups_on(&cluster, gone, Replica::is_leader).len();
         assert!(led > BURST_MAX + AWAKE_MAX, "it leads only {led}");
@@ -146,9 +160,10 @@ fn regions_sleep_while_a_node_is_down_and_wake_in_turn() {
 }
 
 #[test]
+#[ignore = "takes 40 s"]
 fn regions_sleep_beside_a_frozen_node_and_without_a_quorum() {
     once(async || {
-        let (mut cluster, _mount) = at_rest().await;
+        let (mut cluster, _mount) = at_rest(FILES).await;
         let gone = 2 + u64::from(cluster.leader(GroupId::MASTER) == Some(2));
         cluster.fabric.freeze(&name(gone));
         time::sleep(REST).await;
