@@ -51,6 +51,10 @@ const MEMBERS_AGE_MAX: core::time::Duration = core::time::Duration::from_secs(1)
 const SWEEP_RATE: u32 = 40;
 /// The regions that one node's deletions of chunks wake per second.
 const DELETE_RATE: u32 = 64;
+/// On a saturated node, both yield to clients for this long before they wake a region.
+const YIELD_BEFORE_WAKE: core::time::Duration = core::time::Duration::from_millis(250);
+/// The same for a region that is awake, which their retries would otherwise keep awake.
+const YIELD_BEFORE_VISIT: core::time::Duration = core::time::Duration::from_millis(30);
 
 /// The cluster's members at some time.
 type Members = (Instant, Vec<NodeId>);
@@ -435,7 +439,14 @@ impl<R: Runtime> Router<R> {
     /// Waits until background work may wake the region that holds a place.
     async fn pace(&self, pacer: &VisitPacer, space: Space, place: Place) -> Option<()> {
         let (group, runtime) = (self.line(space, place).await?.group, self.context.runtime());
-        let wait = pacer.reserve(runtime.now().mono, group);
+        let _turn = pacer.turn().await;
+        let mut wait = pacer.reserve(runtime.now().mono, group);
+        if self.context.replica_context().lull.is_saturated() {
+            wait = wait.max(match self.groups.group(group) {
+                Some(local) if !local.replica().is_quiet() => YIELD_BEFORE_VISIT,
+                Some(_) | None => YIELD_BEFORE_WAKE,
+            });
+        }
         if !wait.is_zero() {
             self.context.until_stopped(runtime.sleep(wait)).await?;
         }

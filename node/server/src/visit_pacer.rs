@@ -16,6 +16,7 @@ const BURST: u32 = 64;
 pub(crate) struct VisitPacer {
     interval: Duration,
     state: Mutex<State>,
+    turn: futures::lock::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -31,7 +32,13 @@ impl VisitPacer {
         Self {
             interval: Duration::from_secs(1) / regions_per_second,
             state: Mutex::default(),
+            turn: futures::lock::Mutex::new(()),
         }
+    }
+
+    /// Lets one visit wait at a time, so that each sees the current load.
+    pub(crate) async fn turn(&self) -> futures::lock::MutexGuard<'_, ()> {
+        self.turn.lock().await
     }
 
     /// Schedules a visit, and returns the time until it is due.

@@ -67,8 +67,9 @@ impl<R: Runtime> SessionEnds<R> {
             true => self.survey(&state).await?,
             false => self.all_open_regions()?,
         };
+        let is_saturated = self.leader.context.replica_context().lull.is_saturated();
         let due = self.leader.with_term(|it, now| {
-            let is_urgent = is_urgent(&state, &it.cuts);
+            let is_urgent = is_urgent(&state, &it.cuts) && !is_saturated;
             it.ends.pace(now.mono, &state, targets, is_urgent)
         })?;
         let mut calls = Vec::new();
