@@ -12,7 +12,7 @@ use polyfs_schema::planted;
 use polyfs_schema::time::Timestamp;
 
 use crate::error::{Error, Result};
-use crate::format::{PackId, PackList, Summary};
+use crate::format::{Pack, PackId, PackList, Summary};
 use crate::repository::{ManifestName, Repository, dir};
 use crate::retention::{Retention, Sieve};
 use crate::store::{STAGING_DIR, THREADS};
@@ -96,7 +96,7 @@ impl Pruner<'_> {
         let extras = repository.files(dir::EXTRAS)?;
         self.survey_journals()?;
         self.survey_pins()?;
-        self.survey_manifests()?;
+        self.survey_manifests(&sizes)?;
         let retired = self.lists(dir::RETIRED)?;
         let (mut waiting, mut due, mut spent) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
         for (path, _, list) in retired {
@@ -210,7 +210,7 @@ impl Pruner<'_> {
         Ok(())
     }
 
-    fn survey_manifests(&mut self) -> Result<()> {
+    fn survey_manifests(&mut self, sizes: &BTreeMap<PackId, u64>) -> Result<()> {
         let (repository, options) = (self.repository, self.options);
         let names = repository.manifest_names()?;
         let is_unknown = |id: &&String| names.iter().all(|it| it.id != **id);
@@ -222,6 +222,7 @@ impl Pruner<'_> {
             return Err(Error::Pinned(id.clone()));
         }
         let chosen = Vec::from_iter(options.volumes.iter().map(|it| repository.series(it)));
+        let is_stored = |it: &Pack| sizes.get(&it.id) == Some(&it.file_bytes);
         let mut sieves = BTreeMap::new();
         repository.with_manifests(&names, |manifests| {
             for (name, manifest) in manifests {
@@ -241,10 +242,15 @@ impl Pruner<'_> {
                 let is_kept = !is_named
                     && retention.is_none_or(|retention| {
                         let sieve = sieves.entry(&name.series);
-                        let sieve = sieve.or_insert_with(|| Sieve::new(retention));
+                        let (all, whole) =
+                            sieve.or_insert_with(|| (Sieve::new(retention), Sieve::new(retention)));
                         let snapshot = manifest.summary.snapshot;
                         let volume = (snapshot.cluster, snapshot.era.volume);
-                        sieve.keeps(manifest.summary.created, volume)
+                        let created = manifest.summary.created;
+                        // A backup that lacks packs must not displace one that can be restored.
+                        let is_needed =
+                            manifest.packs.iter().all(is_stored) && whole.keeps(created, volume);
+                        all.keeps(created, volume) || is_needed
                     });
                 let packs = manifest.packs.iter().map(|it| it.id);
                 if is_kept || pinned.contains(&name.id) {

@@ -209,6 +209,8 @@ impl Repository {
     pub fn change_passphrase(&self, passphrase: &Passphrase) -> Result<()> {
         let file = keys::wrap(&self.cipher, passphrase)?;
         self.check_key()?;
+        // Some servers remove a file before they replace it, so the other must be intact.
+        self.repair_key_files()?;
         for name in KEY_FILES.into_iter().rev() {
             self.store.replace(name, &file)?;
         }

@@ -346,3 +346,23 @@ fn a_change_of_the_passphrase_killed_at_any_write_leaves_one_that_works() {
         }
     }
 }
+
+#[test]
+fn a_change_of_the_passphrase_never_replaces_the_only_key() {
+    let target = new_target(true);
+    Source::with_files(1).back_up(&target);
+    target.delete("key");
+    let repository = open(&target).unwrap();
+    // The server removes the file, and then fails to replace it.
+    target.set_hook(
+        |call, path| match call == "write" && path.as_bytes() == b"key.bak" {
+            true => Err(io::Error::other("killed")),
+            false => Ok(()),
+        },
+    );
+    let new = Passphrase::from("new".to_owned());
+    repository.change_passphrase(&new).unwrap_err();
+    target.set_hook(|_, _| Ok(()));
+    target.delete("key.bak");
+    assert_eq!(ids(&target).len(), 1);
+}
