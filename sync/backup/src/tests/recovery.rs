@@ -90,6 +90,7 @@ fn history(rng: &mut StdRng) -> (Arc<Memory>, Source, BTreeMap<String, Tree>) {
     source.volume.write("a", MIB, b"a second chunk");
     source.volume.write("inline", 0, b"small");
     source.volume.link("b", "d/link");
+    source.exclude = vec![Exclude::parse("*.tmp").unwrap()];
     for _ in 0..2 {
         source
             .volume
@@ -108,7 +109,7 @@ fn history(rng: &mut StdRng) -> (Arc<Memory>, Source, BTreeMap<String, Tree>) {
     });
     source.try_back_up(&target).unwrap_err();
     target.set_hook(|_, _| Ok(()));
-    for dir in [dir::RETIRED, dir::EXCLUDED] {
+    for dir in [dir::RETIRED, dir::EXCLUDED, dir::VERIFIED] {
         open(&target)
             .unwrap()
             .write_list(dir, time(0), Vec::new())
