@@ -477,7 +477,7 @@ impl Engine {
             let written = || self.watched.written(&self.trees);
             if tree.is_volume()
                 && let Err(error) = self.replaced[side]
-                    .limit(tree, written)
+                    .limit(tree, || [written(), self.watched.recent()].concat())
                     .and_then(|()| eviction::keep_headroom(tree, written))
             {
                 tracing::warn!(%error, "cannot make space in the mirror's trash");

@@ -208,13 +208,14 @@ impl ReplacedVersions {
             return Ok(());
         }
         let mut trash = Evictable::list_labelled(tree, |label| label == "replaced")?;
+        let (bytes, files) = (trash.bytes(), trash.files.len() as u64);
         let needed = needed();
         trash.spare(|place| needed.contains(place));
         // Going an eighth below the limit postpones the next listing.
         let excess = |used: u64, max: u64| if used > max { used - max + max / 8 } else { 0 };
-        let for_files = trash.bytes_of(excess(trash.files.len() as u64, files_max));
-        trash.remove(excess(trash.bytes(), bytes_max).max(for_files))?;
-        self.estimate = Some((trash.bytes(), trash.files.len() as u64));
+        let for_files = trash.bytes_of(excess(files, files_max));
+        let (freed, count) = trash.remove(excess(bytes, bytes_max).max(for_files))?;
+        self.estimate = Some((bytes - freed, files - count));
         Ok(())
     }
 }

@@ -191,6 +191,16 @@ impl WatchList {
             .collect()
     }
 
+    /// For each path, the first version that was displaced so recently that a save may still be under way.
+    pub(crate) fn recent(&self) -> Vec<TreePath> {
+        let mut seen = BTreeSet::new();
+        let files = self.0.iter();
+        files
+            .filter(|(file, checks, _)| *checks < 2 && seen.insert((file.side, file.path.clone())))
+            .map(|(file, ..)| file.place.clone())
+            .collect()
+    }
+
     pub(crate) fn is_due(&self, now: Instant) -> bool {
         self.0.iter().any(|(_, _, due)| *due <= now)
     }

@@ -188,3 +188,17 @@ fn replaced_versions_keep_to_a_tenth_of_a_volumes_quota() {
         "{kept:?}"
     );
 }
+
+#[test]
+fn a_version_above_the_share_outlasts_the_round_that_replaced_it() {
+    let pair = Pair::new(true, Traits::default());
+    pair.quirks.lock().is_volume = true;
+    pair.quirks.lock().capacity = Some(9);
+    for version in [b"old", b"new"] {
+        pair.left.put("f", version);
+        pair.start().round(crate::Scope::Full, &()).unwrap();
+    }
+    assert_eq!(pair.right.trash().len(), 1);
+    pair.sync();
+    assert!(pair.right.trash().is_empty());
+}
