@@ -97,6 +97,9 @@ def check_obstacles() -> None:
     passed("a killed restore continues, and an existing volume stops no other")
     cluster.destroy()
 
+    abandoned = Cluster(4)
+    backup("create default target --take-over")
+    abandoned.destroy()
     cluster = Cluster(3, flags="--max-feature-level 8")
     backup("create default target --take-over")
     default = cluster.mount("default")
@@ -106,7 +109,7 @@ def check_obstacles() -> None:
     default.delete("new")
     assert restore_all()["default"] == "restored"
     assert_equal(expected["default"], default.root)
-    passed("`default` is filled only while empty, and not from its own empty backup")
+    passed("`default` is filled only while empty, and not from a later empty backup")
 
 
 def status() -> Any:

@@ -11,7 +11,7 @@ use polyfs_mirror::Entry;
 use polyfs_schema::planted;
 use polyfs_schema::time::Timestamp;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, unless_damaged};
 use crate::format::{Pack, PackId, PackList, Summary};
 use crate::repository::{ManifestName, Repository, dir};
 use crate::retention::{Retention, Sieve};
@@ -223,6 +223,8 @@ impl Pruner<'_> {
         }
         let chosen = Vec::from_iter(options.volumes.iter().map(|it| repository.series(it)));
         let is_stored = |it: &Pack| sizes.get(&it.id) == Some(&it.file_bytes);
+        let with_extras =
+            BTreeSet::from_iter(repository.files(dir::EXTRAS)?.into_iter().map(|it| it.0));
         let mut sieves = BTreeMap::new();
         repository.with_manifests(&names, |manifests| {
             for (name, manifest) in manifests {
@@ -239,6 +241,12 @@ impl Pruner<'_> {
                 let retention = options.retention.as_ref();
                 let retention =
                     retention.filter(|_| chosen.is_empty() || chosen.contains(&name.series));
+                let mut exclude = Vec::new();
+                if retention.is_some() && with_extras.contains(&Repository::extras_path(&name.id)) {
+                    // Unknown patterns differ from all others.
+                    let extras = unless_damaged(repository.extras(&name.id))?;
+                    exclude = extras.map_or_else(|| vec![name.id.clone()], |it| it.exclude);
+                }
                 let is_kept = !is_named
                     && retention.is_none_or(|retention| {
                         let sieve = sieves.entry(&name.series);
@@ -248,9 +256,9 @@ impl Pruner<'_> {
                         let volume = (snapshot.cluster, snapshot.era.volume);
                         let created = manifest.summary.created;
                         // A backup that lacks packs must not displace one that can be restored.
-                        let is_needed =
-                            manifest.packs.iter().all(is_stored) && whole.keeps(created, volume);
-                        all.keeps(created, volume) || is_needed
+                        let is_needed = manifest.packs.iter().all(is_stored)
+                            && whole.keeps(created, volume, &exclude);
+                        all.keeps(created, volume, &exclude) || is_needed
                     });
                 let packs = manifest.packs.iter().map(|it| it.id);
                 if is_kept || pinned.contains(&name.id) {

@@ -1,6 +1,6 @@
 //! Decides which backups of a volume are kept.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use polyfs_schema::ids::{ClusterId, VolumeId};
 use polyfs_schema::schedule::{Interval, Schedule};
@@ -21,11 +21,14 @@ pub struct Retention {
     pub last: u32,
 }
 
+/// For each period, the exclusion patterns of each backup that is kept for it.
+type Periods = BTreeMap<i64, Vec<Vec<String>>>;
+
 /// Applies a [`Retention`] to the backups of one volume name, newest first.
 pub(crate) struct Sieve {
     last: u32,
     /// With how many periods it keeps, and those that it has kept. A wrong clock can make a period recur.
-    rules: Vec<(Interval, u16, BTreeSet<i64>)>,
+    rules: Vec<(Interval, u16, Periods)>,
     /// The volumes whose last backup has been kept. A volume ID is unique only within its cluster.
     volumes: BTreeSet<(ClusterId, VolumeId)>,
 }
@@ -36,19 +39,34 @@ impl Sieve {
         Self {
             last: retention.last,
             rules: rules
-                .map(|(every, keep)| (*every, *keep, BTreeSet::new()))
+                .map(|(every, keep)| (*every, *keep, Periods::new()))
                 .collect(),
             volumes: BTreeSet::new(),
         }
     }
 
-    pub(crate) fn keeps(&mut self, created: Timestamp, volume: (ClusterId, VolumeId)) -> bool {
+    pub(crate) fn keeps(
+        &mut self,
+        created: Timestamp,
+        volume: (ClusterId, VolumeId),
+        exclude: &[String],
+    ) -> bool {
         let is_last_of_volume = self.volumes.insert(volume);
         let mut is_kept = is_last_of_volume || self.last > 0;
         self.last = self.last.saturating_sub(1);
         for (interval, keep, periods) in &mut self.rules {
-            is_kept |=
-                periods.len() < usize::from(*keep) && periods.insert(interval.period(created));
+            let period = interval.period(created);
+            if periods.len() < usize::from(*keep) || periods.contains_key(&period) {
+                let newer = periods.entry(period).or_default();
+                // A backup that omits more paths does not replace this one.
+                if newer
+                    .iter()
+                    .all(|patterns| patterns.iter().any(|it| !exclude.contains(it)))
+                {
+                    newer.push(exclude.to_vec());
+                    is_kept = true;
+                }
+            }
         }
         is_kept
     }
@@ -70,7 +88,7 @@ mod tests {
             nanos: 0,
         };
         let volume = |hour: i64| (ClusterId(1), VolumeId((101..200).contains(&hour).into()));
-        let is_kept = |hour: &i64| sieve.keeps(time(*hour), volume(*hour));
+        let is_kept = |hour: &i64| sieve.keeps(time(*hour), volume(*hour), &[]);
         Vec::from_iter(hours.iter().copied().filter(is_kept))
     }
 

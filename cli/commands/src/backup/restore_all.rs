@@ -63,7 +63,7 @@ pub(super) fn run(location: &Location, flags: &BackupFlags) -> Outcome {
         };
         restorer.access.await_level().await;
         for series in listing.backups.chunk_by(|a, b| a.volume == b.volume) {
-            let backup = restorer.choose(series);
+            let backup = choose(series);
             let result = restorer.restore(backup).await;
             codes.extend(result.as_ref().err().map(code));
             rows.push(restorer.report(backup, result)?);
@@ -95,16 +95,17 @@ fn occupied(name: &str) -> anyhow::Error {
     failure("exists", text)
 }
 
-impl Restorer<'_> {
-    /// The newest backup, unless all that this cluster has made are empty and another cluster has one.
-    fn choose<'s>(&self, series: &'s [Summary]) -> &'s Summary {
-        let is_ours = |it: &Summary| it.snapshot.cluster == self.access.cluster();
-        match series.iter().rfind(|it| !is_ours(it) || it.entries > 1) {
-            Some(lost) if !is_ours(lost) => lost,
-            _ => series.last().expect("a series has a backup"),
-        }
-    }
+/// The newest backup of the last cluster in which the volume had files. A new cluster may have backed it up empty.
+fn choose(series: &[Summary]) -> &Summary {
+    let filled = series.iter().rfind(|it| it.entries > 1);
+    let cluster = filled.map(|it| it.snapshot.cluster);
+    let newest = series
+        .iter()
+        .rfind(|it| cluster.is_none_or(|id| id == it.snapshot.cluster));
+    newest.expect("a series has a backup")
+}
 
+impl Restorer<'_> {
     /// Returns false if an earlier command has restored it.
     async fn restore(&mut self, backup: &Summary) -> anyhow::Result<bool> {
         let (access, name) = (&self.access.clone(), backup.volume.as_str());

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use polyfs_schema::schedule::{Interval, Schedule};
+
 use super::*;
 use crate::format::Document as _;
 use crate::{Error, pin, unpin, verify_next};
@@ -127,6 +129,25 @@ fn excluded_paths_are_not_read_and_return_without_the_patterns() {
     assert_restores(&target, &whole, &source.volume.tree());
     prune(&target, 1, 20_000).unwrap();
     assert!(paths(&target, "extras/").is_empty());
+}
+
+#[test]
+fn a_backup_with_exclusions_does_not_replace_a_full_one_of_its_period() {
+    let (target, mut source) = (new_target(true), Source::with_files(1));
+    let [_, full] = [(); 2].map(|()| source.back_up(&target).0);
+    source.exclude.push(Exclude::parse("d").unwrap());
+    let [_, partial] = [(); 2].map(|()| source.back_up(&target).0);
+    let remaining = |seconds| {
+        let rules = Schedule([(Interval(seconds), 1)].into());
+        let options = PruneOptions {
+            retention: Some(Retention { rules, last: 0 }),
+            ..PruneOptions::default()
+        };
+        crate::prune(&open(&target).unwrap(), &options, time(10)).unwrap();
+        ids(&target)
+    };
+    assert_eq!(remaining(3600), [full, partial.clone()]);
+    assert_eq!(remaining(1), [partial]);
 }
 
 #[test]
