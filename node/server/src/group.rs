@@ -450,7 +450,10 @@ impl<R: Runtime> Driver<R> {
     fn quiesce_if_idle(&self, now: Instant) {
         let idle_for = now.since(self.active_at);
         if self.leading.is_none() {
-            self.replica.park_if_leaderless(now);
+            let last_request = *self.last_request.lock();
+            if last_request.is_none_or(|at| now.since(at) > LEASE_TERM) {
+                self.replica.park_if_leaderless(now);
+            }
         } else if self.askers.is_empty() && idle_for >= RAFT_HEARTBEAT {
             let awake_for = now.since(self.led_since);
             self.replica
@@ -624,6 +627,10 @@ impl<R: Runtime> Driver<R> {
     /// Registers a pending request, or refuses it.
     fn admit(&mut self, answer: Answerer) -> Option<Asker> {
         let refusal = if self.leading.is_none() {
+            if self.replica.is_leader() {
+                // It may have been suspended before its first commit.
+                self.replica.wake(RAFT_ELECTION_MIN);
+            }
             self.replica.campaign_if_parked();
             self.not_leader()
         } else if self.askers.len() >= PENDING_REQUESTS_MAX {
