@@ -35,6 +35,10 @@ impl Sink for Unresumable<'_> {
         self.0.add(entry, data)
     }
 
+    fn tolerate(&mut self, problems: &Problems) {
+        self.0.tolerate(problems);
+    }
+
     fn finish(&mut self) -> Result<(), Error> {
         self.0.finish()
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use polyfs_schema::planted;
 use polyfs_schema::time::Timestamp;
 
-use crate::error::{Result, unless_damaged};
+use crate::error::{Error, Result, unless_damaged};
 use crate::format::{Pack, PackId};
 use crate::repository::{ManifestName, Repository, dir};
 use crate::store::KEY_FILES;
@@ -40,7 +40,11 @@ pub(crate) fn repair(
         repository.write_list(dir::EXCLUDED, now, unusable)?;
     }
     // A backup checks again if its pin has gone, and prune retires packs again.
-    let expendable = dir::EXPENDABLE.map(bad_in).concat();
+    let mut expendable = dir::EXPENDABLE.map(bad_in).concat();
+    // Extras have no copy, and an unreadable file may return.
+    expendable.retain(|it| {
+        !it.starts_with(dir::EXTRAS) || matches!(repository.unseal(it), Err(Error::Damaged(_)))
+    });
     repository.store.remove(&expendable)?;
     repaired.extend(expendable);
     let copies = BTreeSet::from_iter(repository.files(dir::COPIES)?.into_iter().map(|it| it.0));

@@ -26,6 +26,8 @@ pub(crate) trait Filesystem: Send + Sync + 'static {
     type File: Send + 'static;
     /// How many entries are stored at a time.
     const THREADS: usize;
+    /// Whether a resumable copy from a damaged source keeps its marker, so that it can be repeated.
+    const AWAITS_REPAIR: bool = false;
 
     fn root(&self) -> Self::Dir;
     /// Fails with `NotFound` or `NotADirectory`.
@@ -255,6 +257,15 @@ impl<F: Filesystem> Sink for Extractor<F> {
 
     fn finish(&mut self) -> Result<(), Error> {
         self.pool.wait_for_all()?;
+        let has_damage = self
+            .pool
+            .problems
+            .as_ref()
+            .is_some_and(Problems::has_damage);
+        if F::AWAITS_REPAIR && has_damage && self.marker.take().is_some() {
+            // Only a root that has stayed private is safe to continue in.
+            self.directories.remove(&EntryPath::default());
+        }
         // A path sorts after its parent, which therefore still allows access when the path is opened.
         while let Some((path, metadata)) = self.directories.pop_last() {
             if path.is_root() {

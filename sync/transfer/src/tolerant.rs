@@ -36,6 +36,23 @@ impl<'a> Tolerant<'a> {
         EntryPath::parse(&[stem, b".damaged-", self.tag.as_bytes()].concat()).ok()
     }
 
+    /// Removes what an earlier attempt kept of a file that is now whole. Shortened names are ambiguous, and stay.
+    fn remove_remains(&mut self, entry: &Entry, layout: &Layout) -> Result<(), Error> {
+        if layout.pieces(PIECE_BYTES).nth(1).is_some()
+            && let Some(path) = self.damaged_path(&entry.path)
+            && path.as_bytes().starts_with(entry.path.as_bytes())
+        {
+            self.sink.withdraw(
+                &Entry {
+                    path,
+                    ..entry.clone()
+                },
+                None,
+            )?;
+        }
+        Ok(())
+    }
+
     fn add_file(
         &mut self,
         entry: &Entry,
@@ -62,7 +79,7 @@ impl<'a> Tolerant<'a> {
             self.sink.add(entry, &mut start.chain(&mut data))?;
         }
         let Some(cause) = data.loss else {
-            return Ok(());
+            return self.remove_remains(entry, layout);
         };
         let rest = self.damaged_path(&entry.path).filter(|_| is_started);
         let loss = rest.clone().map_or(Loss::Entry, Loss::Data);

@@ -137,6 +137,17 @@ pub(super) fn run(options: &Options, paths: &[OsString], flags: &BackupFlags) ->
             format!("volume {name}")
         }
     };
+    if job.problems.has_damage() {
+        let advice = match options.to_dir {
+            Some(_) => format!(
+                "restore the same backup again. Until then, {destination} stays private; to use it as it is, delete .polyfs-incomplete-* in it, and set its owner and mode"
+            ),
+            None => {
+                "restore to another volume, or fetch single files with --path and --to-dir".into()
+            }
+        };
+        output::notice(&format!("if the lost data becomes readable, {advice}"));
+    }
     problems::conclude(&job.problems, &format!("restored to {destination}"))?;
     let (summary, totals) = (job.restore.summary(), job.restore.totals());
     let json = json!({

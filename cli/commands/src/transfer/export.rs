@@ -200,10 +200,17 @@ async fn execute(options: &Export, format: Format) -> anyhow::Result<(Value, Str
         ));
     }
     let (totals, found) = result?;
+    let mut done = "exported".to_owned();
     if let Some(temporary) = temporary {
-        persist(temporary, path).map_err(failed)?;
+        let mut kept = path.clone();
+        // An earlier attempt may have left its archive too.
+        while found.count() > 0 && (kept == *path || kept.exists()) {
+            kept.as_mut_os_string().push(".incomplete");
+        }
+        persist(temporary, &kept).map_err(failed)?;
+        done = format!("exported to {}", kept.display());
     }
-    problems::conclude(&found, "exported")?;
+    problems::conclude(&found, &done)?;
     Ok((
         json!({ "done": true, "entries": totals.entries, "bytes": totals.bytes }),
         format!("exported {} from volume {name}", describe(totals)),

@@ -33,6 +33,7 @@ const NAMESPACES: [&[u8]; 4] = [b"user.", b"trusted.", b"security.", b"system."]
 pub(super) struct Destination {
     root: Arc<OwnedFd>,
     is_private: bool,
+    is_resumed: bool,
 }
 
 impl Destination {
@@ -47,7 +48,11 @@ impl Destination {
         // Its previous owner may have added something since the first check.
         check_empty(&root)?;
         let root = Arc::new(root);
-        Ok(Self { root, is_private })
+        Ok(Self {
+            root,
+            is_private,
+            is_resumed: false,
+        })
     }
 
     /// Opens a root that is still as private as [`Self::open`] made it.
@@ -57,7 +62,11 @@ impl Destination {
         let is_private =
             stat.st_uid == nix::unistd::geteuid().as_raw() && stat.st_mode & 0o077 == 0;
         let root = Arc::new(root);
-        is_private.then_some(Self { root, is_private })
+        is_private.then_some(Self {
+            root,
+            is_private,
+            is_resumed: true,
+        })
     }
 }
 
@@ -101,6 +110,7 @@ impl Filesystem for Destination {
     type Dir = Arc<OwnedFd>;
     type File = File;
     const THREADS: usize = 4;
+    const AWAITS_REPAIR: bool = true;
 
     fn root(&self) -> Self::Dir {
         Arc::clone(&self.root)
@@ -109,6 +119,13 @@ impl Filesystem for Destination {
     fn open_dir(&self, dir: &Self::Dir, name: &[u8]) -> io::Result<Self::Dir> {
         match fs::openat(&**dir, name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty()) {
             Err(Errno::LOOP) => Err(ErrorKind::NotADirectory.into()),
+            Ok(opened) if self.is_resumed => {
+                // An earlier attempt may have finished it. It gets its metadata again, and a refusal is reported then.
+                let mode = Mode::from_raw_mode(fs::fstat(&opened)?.st_mode);
+                let _ = fs::fchmod(&opened, mode | Mode::RWXU);
+                let _ = fs::fremovexattr(&opened, AclKind::Default.xattr());
+                Ok(Arc::new(opened))
+            }
             opened => Ok(Arc::new(opened?)),
         }
     }
@@ -304,15 +321,26 @@ fn needs_root(error: Errno) -> bool {
 struct Refusals {
     errors: Vec<io::Error>,
     has_unexpected: bool,
+    /// An error of the whole filesystem.
+    failure: Option<io::Error>,
 }
 
 impl Refusals {
     fn add(&mut self, action: &str, error: Errno, is_expected: bool) {
-        self.errors.push(failed(action, error));
-        self.has_unexpected |= !is_expected;
+        match error {
+            Errno::IO | Errno::ROFS | Errno::STALE | Errno::NOTCONN | Errno::DQUOT => {
+                self.failure = Some(failed(action, error))
+            }
+            _ => self.errors.push(failed(action, error)),
+        }
+        // ext4 also returns ENOSPC for attributes that exceed one block, so it concerns only this inode.
+        self.has_unexpected |= !is_expected || error == Errno::NOSPC;
     }
 
     fn into_result(self) -> io::Result<()> {
+        if let Some(failure) = self.failure {
+            return Err(failure);
+        }
         let Some(first) = self.errors.first() else {
             return Ok(());
         };

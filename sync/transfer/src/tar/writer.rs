@@ -10,7 +10,7 @@ use super::acl;
 use super::header::{self, BLOCK_BYTES, Header, padding};
 use super::pax::{self, RecordWriter};
 use crate::stream::{PIECE_BYTES, read_piece};
-use crate::{Entry, EntryPath, Error, Kind, Layout, Metadata, Sink};
+use crate::{Entry, EntryPath, Error, Kind, Layout, Metadata, Problems, Sink};
 
 const BUFFER_BYTES: usize = 128 << 10;
 const BLOCK: u64 = BLOCK_BYTES as u64;
@@ -20,6 +20,7 @@ pub(super) struct TarWriter<W: Write> {
     on_skip: fn(&EntryPath),
     /// The paths that were left out. So are hard links to them.
     skipped: BTreeSet<EntryPath>,
+    problems: Option<Problems>,
     files: u64,
 }
 
@@ -29,6 +30,7 @@ impl<W: Write> TarWriter<W> {
             output: BufWriter::with_capacity(BUFFER_BYTES, output),
             on_skip,
             skipped: BTreeSet::new(),
+            problems: None,
             files: 0,
         }
     }
@@ -104,8 +106,15 @@ impl<W: Write + Send> Sink for TarWriter<W> {
         self.output.write_all(&headers.encode()).map_err(&failed)
     }
 
+    fn tolerate(&mut self, problems: &Problems) {
+        self.problems = Some(problems.clone());
+    }
+
+    /// An incomplete archive has no end marker. tar unpacks it, but an import refuses it.
     fn finish(&mut self) -> Result<(), Error> {
-        let written = self.zeros(2 * BLOCK).and_then(|()| self.output.flush());
+        let is_complete = self.problems.as_ref().is_none_or(|it| it.count() == 0);
+        let marker = if is_complete { 2 * BLOCK } else { 0 };
+        let written = self.zeros(marker).and_then(|()| self.output.flush());
         written.map_err(|cause| Error::Write(EntryPath::default(), cause))
     }
 }

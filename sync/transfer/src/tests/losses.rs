@@ -71,6 +71,8 @@ fn a_damaged_file_loses_its_name_in_a_directory_and_in_an_archive() {
     send_damaged(&mut *directory::writer(&direct).unwrap());
     assert_salvaged(&direct);
     send_damaged(&mut *tar::writer(Box::new(&mut archive), |_| {}));
+    assert!(decode(&archive).is_err(), "the archive looks complete");
+    archive.extend([0_u8; 1024]);
     let mut sink = directory::writer(&unpacked).unwrap();
     copy(&mut decode(&archive).unwrap(), &mut *sink, &|_| {}).unwrap();
     assert_salvaged(&unpacked);
@@ -117,4 +119,26 @@ fn a_refusal_costs_only_what_it_touches_and_ends_the_checkpoints() {
             (1, 0o750, 2_000_000)
         );
     }
+}
+
+#[test]
+fn a_copy_from_a_damaged_source_can_be_repeated() {
+    let (scratch, problems) = (tempfile::tempdir().unwrap(), Problems::new(|_| {}));
+    let open = || directory::resumable_writer(scratch.path(), 1).unwrap();
+    let mut first = open();
+    first
+        .add(&entry("", Kind::Directory).0, &mut io::empty())
+        .unwrap();
+    send_damaged(&mut *first);
+    let (mut second, (whole, data)) = (open(), file("b", &vec![1; 2 * MIB]));
+    let mut sink = Tolerant::new(&mut *second, &problems, "tag");
+    sink.add(&whole, &mut &data[..]).unwrap();
+    sink.finish().unwrap();
+    let mut names = Vec::from_iter(
+        fs::read_dir(scratch.path())
+            .unwrap()
+            .map(|it| it.unwrap().file_name()),
+    );
+    names.sort();
+    assert_eq!(names, ["b", "c"]);
 }

@@ -180,6 +180,26 @@ fn chunk_extents(file: &OpenFile, size: u64) -> io::Result<Vec<Range<u64>>> {
     Ok(extents)
 }
 
+fn start_read(file: &OpenFile, offset: u64, size: u32) -> Pending {
+    file.session.start(Call::Read {
+        ino: file.ino,
+        handle: file.handle,
+        offset,
+        size,
+    })
+}
+
+/// A page that is damaged on every replica times out as in an outage. The piece is lost only if it does so again although
+/// its region serves its first or last byte.
+fn read_again(file: &OpenFile, offset: u64, size: u32) -> io::Result<Bytes> {
+    let probe = |at: u64| start_read(file, at, 1).data();
+    probe(offset).or_else(|_| probe(offset + u64::from(size) - 1))?;
+    match start_read(file, offset, size).data() {
+        Err(error) if error.kind() == ErrorKind::TimedOut => Err(lost()),
+        piece => piece,
+    }
+}
+
 /// The bytes of some ranges of a file.
 struct FileData {
     file: OpenFile,
@@ -207,21 +227,20 @@ impl FileData {
     fn next_piece(&mut self) -> Option<(Range<u64>, io::Result<Bytes>)> {
         let wanted = READ_AHEAD - self.requests.len();
         for (offset, size) in self.unrequested.by_ref().take(wanted) {
-            let request = self.file.session.start(Call::Read {
-                ino: self.file.ino,
-                handle: self.file.handle,
-                offset,
-                size,
-            });
+            let request = start_read(&self.file, offset, size);
             self.requests.push_back((offset, size, request));
         }
         let (offset, size, request) = self.requests.pop_front()?;
-        let piece = request
-            .data()
-            .and_then(|piece| match piece.len() == size as usize {
-                true => Ok(piece),
-                false => Err(io::Error::other("the file is shorter than its size")),
-            });
+        let piece = match request.data() {
+            Err(error) if error.kind() == ErrorKind::TimedOut => {
+                read_again(&self.file, offset, size)
+            }
+            piece => piece,
+        };
+        let piece = piece.and_then(|piece| match piece.len() == size as usize {
+            true => Ok(piece),
+            false => Err(io::Error::other("the file is shorter than its size")),
+        });
         Some((offset..offset + u64::from(size), piece))
     }
 

@@ -1,8 +1,6 @@
 //! Blocking calls on a client.
 
 use std::io::{self, ErrorKind};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
@@ -13,25 +11,17 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, Outcome, Reply};
 
-/// The client returns EIO at once for lost content, and after its timeout for an outage or for a page that is damaged on
-/// every replica.
+/// The client returns EIO at once for lost content, and after its timeout for an outage.
 const LOSS_DELAY_MAX: Duration = Duration::from_secs(10);
-/// So many timeouts without any data between them mean an outage.
-const TIMEOUTS_MAX: u32 = 5;
 
 #[derive(Clone)]
 pub(super) struct Session {
     client: ClientHandle,
     pub(super) root: Ino,
-    /// The timeouts since the last successful read.
-    timeouts: Arc<AtomicU32>,
 }
 
 /// A call in flight.
-pub(super) struct Pending {
-    receiver: Receiver<Outcome>,
-    timeouts: Arc<AtomicU32>,
-}
+pub(super) struct Pending(Receiver<Outcome>);
 
 /// An open regular file, which is released when dropped.
 pub(super) struct OpenFile {
@@ -41,20 +31,15 @@ pub(super) struct OpenFile {
 }
 
 impl Session {
-    pub(super) fn new(client: ClientHandle, root: Ino) -> Self {
-        Self {
-            client,
-            root,
-            timeouts: Arc::default(),
-        }
+    pub(super) const fn new(client: ClientHandle, root: Ino) -> Self {
+        Self { client, root }
     }
 
     pub(super) fn start(&self, call: Call) -> Pending {
         let (sender, receiver) = sync_channel(1);
         let done = move |outcome| drop(sender.send(outcome));
         self.client.call(call, Box::new(done));
-        let timeouts = Arc::clone(&self.timeouts);
-        Pending { receiver, timeouts }
+        Pending(receiver)
     }
 
     pub(super) fn call(&self, call: Call) -> io::Result<Reply> {
@@ -84,10 +69,14 @@ impl Session {
 }
 
 impl Pending {
+    /// Lost content is `InvalidData`.
     fn reply(self) -> io::Result<Reply> {
         let start = Instant::now();
-        let outcome = self.receiver.recv().map_err(|_| to_io(FsError::Io))?;
-        classify(outcome, start.elapsed(), &self.timeouts)
+        match self.0.recv() {
+            Ok(Err(FsError::Io)) if start.elapsed() < LOSS_DELAY_MAX => Err(lost()),
+            Ok(Err(FsError::Io)) => Err(io::Error::new(ErrorKind::TimedOut, FsError::Io)),
+            outcome => outcome.unwrap_or(Err(FsError::Io)).map_err(to_io),
+        }
     }
 
     pub(super) fn data(self) -> io::Result<Bytes> {
@@ -106,21 +95,6 @@ impl Drop for OpenFile {
             owner: None,
         });
     }
-}
-
-/// Reports lost content as `InvalidData`, and an outage as another error.
-fn classify(outcome: Outcome, waited: Duration, timeouts: &AtomicU32) -> io::Result<Reply> {
-    match &outcome {
-        Ok(Reply::Data(_)) => timeouts.store(0, Ordering::Relaxed),
-        Err(FsError::Io)
-            if waited < LOSS_DELAY_MAX
-                || timeouts.fetch_add(1, Ordering::Relaxed) + 1 < TIMEOUTS_MAX =>
-        {
-            return Err(lost());
-        }
-        _ => {}
-    }
-    outcome.map_err(to_io)
 }
 
 pub(super) fn lost() -> io::Error {
@@ -142,23 +116,4 @@ fn to_io(error: FsError) -> io::Error {
         _ => ErrorKind::Other,
     };
     io::Error::new(kind, error)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_series_of_timeouts_is_an_outage() {
-        let timeouts = AtomicU32::new(0);
-        let is_loss = |seconds| {
-            let result = classify(Err(FsError::Io), Duration::from_secs(seconds), &timeouts);
-            result.is_err_and(|it| it.kind() == ErrorKind::InvalidData)
-        };
-        for _ in 0..2 {
-            assert!([30, 0, 30, 0, 0, 30, 30].into_iter().all(is_loss));
-            assert!(!is_loss(30));
-            classify(Ok(Reply::Data(Bytes::new())), Duration::ZERO, &timeouts).unwrap();
-        }
-    }
 }
