@@ -132,20 +132,21 @@ pub fn finish_merges<D: Dir>(
     db: &StateDb<D>,
     damaged: &BTreeMap<Lineage, String>,
 ) -> Result<BTreeMap<GroupId, String>, StoreError> {
-    let (all, mut unusable) = (list(&db.view()?)?, BTreeMap::new());
+    let (all, mut unusable) = (list(&db.view()?)?, BTreeMap::<GroupId, String>::new());
     for staged in all {
         let record = db.view()?.get_group(staged.group)?;
         let record = record.as_ref().map(ReplicaRecord::decode).transpose()?;
-        let is_due = staged.is_merging && record.is_some_and(|it| it.replica == staged.replica);
+        // Otherwise the replica was destroyed or set aside, and its damage does not concern the group.
+        let is_live = record.is_some_and(|it| it.replica == staged.replica);
         let needed = super::holdings(&staged).into_iter();
         let damage = needed
             .flat_map(|it| it.lineages())
             .find_map(|it| damaged.get(&it));
-        match (is_due, damage) {
-            (true, Some(what)) => drop(unusable.insert(staged.group, what.clone())),
+        match (staged.is_merging, damage) {
+            (true, Some(what)) => unusable.extend(is_live.then(|| (staged.group, what.clone()))),
             (true, None) => match finish(db, staged) {
                 Err(error @ (StoreError::Corrupt { .. } | StoreError::Decode(_))) => {
-                    unusable.insert(staged.group, error.to_string());
+                    unusable.extend(is_live.then(|| (staged.group, error.to_string())));
                 }
                 finished => finished?,
             },

@@ -9,7 +9,7 @@ use polyfs_net::runtime::Runtime;
 use polyfs_schema::catch_up::StagedDifference;
 use polyfs_store::state::StoreError;
 
-use super::{GroupState, ReplicaRecord, SharedState};
+use super::{GroupState, ReplicaRecord, SetAside, SharedState};
 use crate::holding::Holding;
 use crate::snapshot::Snapshot;
 use crate::staging::{self, Merge, Remnant, Remnants};
@@ -95,7 +95,16 @@ pub(super) async fn install<R: Runtime>(
         let prefetch = move |shared: &SharedState<R>| drop(next.prefetch(shared.db()));
         state.shared.warm(Box::new(prefetch)).await;
         turn = state.shared.turn().await;
-        state.not_ended()?;
+        // The merge outlives its replica, which may have been set aside, unless the difference was discarded.
+        if let Err(ended) = state.not_ended() {
+            let all = state.shared.differences().unwrap_or_default();
+            if !all
+                .iter()
+                .any(|it| Some(it.changes) == staged.map(|own| own.changes))
+            {
+                return Err(ended);
+            }
+        }
         rest = merge_more(&state.shared, merge).map_err(|error| state.failed(error))?;
     }
     state.inodes.forget();
@@ -103,6 +112,10 @@ pub(super) async fn install<R: Runtime>(
     state.gate.version.fetch_add(1, Ordering::SeqCst);
     *state.shape.lock() = None;
     drop(turn);
+    if state.not_ended().is_err() {
+        // The merge has held these keys against the sweep of a destroyed replica.
+        new.lineages().for_each(|it| state.shared.sweep_later(it));
+    }
     // openraft purges the log once this returns, so the snapshot must be durable.
     let wanted = || state.not_ended().is_ok() && !state.log.is_leaving();
     let durable = state.shared.checkpoint_in_time(&state.log, wanted).await;
@@ -178,8 +191,13 @@ impl<R: Runtime> SharedState<R> {
         staging::list(&self.db().view()?)
     }
 
-    /// Deletes a difference. The caller holds the commit lock.
+    /// Deletes a difference, unless a replica that is set aside needs its merge. The caller holds the commit lock.
     pub(crate) fn discard(&self, staged: &StagedDifference) -> Result<(), StoreError> {
+        let is_owner =
+            |it: &SetAside| (it.group, it.record.replica) == (staged.group, staged.replica);
+        if staged.is_merging && SetAside::all(self)?.iter().any(is_owner) {
+            return Ok(());
+        }
         let mut batch = self.db().begin()?;
         staging::set(&mut batch, staged.changes, None)?;
         batch.commit()?;
