@@ -4,12 +4,17 @@
 //! request that was sent after that.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::channel::oneshot;
 use parking_lot::Mutex;
 use polyfs_net::notify::Notify;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::session_ends::SessionSet;
+use polyfs_schema::time::Instant;
+
+/// A node whose last accepted heartbeat is older than this may be missing ends.
+const CONTACT_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// Orders the starts of a node's leaderships and its requests to the master.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,6 +32,8 @@ struct State {
     ended: Arc<SessionSet>,
     issued: Ticket,
     confirmed: Ticket,
+    /// When the last heartbeat that the master accepted was sent.
+    contact: Option<Instant>,
     waiting: Vec<(Ticket, oneshot::Sender<()>)>,
 }
 
@@ -47,6 +54,17 @@ impl SessionFence {
         if all != *state.ended {
             state.ended = Arc::new(all);
         }
+    }
+
+    /// The master has accepted a heartbeat that was sent at this time.
+    pub(crate) fn note_contact(&self, sent: Instant) {
+        self.state.lock().contact = Some(sent);
+    }
+
+    /// Whether the master would reach this node with a revocation.
+    pub(crate) fn has_contact(&self, now: Instant) -> bool {
+        let contact = self.state.lock().contact;
+        contact.is_some_and(|sent| now.since(sent) <= CONTACT_AGE_MAX)
     }
 
     /// A leadership has begun.

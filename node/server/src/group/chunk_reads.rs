@@ -47,7 +47,10 @@ fn respond<R: Runtime>(
     slow_part: Option<ChunkPart>,
 ) {
     let replica = group.replica();
-    if let Some((reply, bytes)) = read_directly(replica, &pending) {
+    let shared = &group.shared;
+    if (pending.rights.is_none() || shared.gate.allows_token_read(shared.runtime.now().mono))
+        && let Some((reply, bytes)) = read_directly(replica, &pending)
+    {
         return (pending.answer)(Reply::Answer(Answer::Data(Ok(reply))), bytes);
     }
     // A follower is about to refuse it.

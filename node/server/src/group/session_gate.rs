@@ -17,6 +17,7 @@ use polyfs_schema::level::Level;
 use polyfs_schema::planted;
 use polyfs_schema::request::{Refusal, Space};
 use polyfs_schema::session_ends::{FenceReport, FenceRole, SessionSet};
+use polyfs_schema::time::Instant;
 
 use super::{Driver, Event, PendingRequest, refuse, refuse_request};
 use crate::session_fence::{SessionFence, Ticket};
@@ -111,6 +112,11 @@ impl SessionGate {
 
     pub(super) fn refuses(&self, session: SessionId) -> bool {
         self.fence.refuses(session) && !planted!("node_admits_ended_session")
+    }
+
+    /// Whether a token's read may bypass the leader. No log entry would tell this replica of a revocation.
+    pub(super) fn allows_token_read(&self, now: Instant) -> bool {
+        self.fence.has_contact(now)
     }
 
     /// Checks a request to the leader. The leader ceases to be idle first, so a concurrent report cannot miss it.
