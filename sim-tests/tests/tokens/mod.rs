@@ -10,6 +10,11 @@ fn nodes_confine_a_token_to_its_rights() {
 }
 
 #[test]
+fn a_follower_without_the_master_serves_no_token() {
+    support::sweep(0..2, 1).run(tokens::check_cut_off_follower);
+}
+
+#[test]
 fn token_mounts_are_linearizable_under_faults() {
     let plan = Plan {
         mounts_outside: 3,

@@ -1,5 +1,6 @@
 //! Clusters whose clients hold tokens: a token must never hinder a correct mount, and never reach beyond its rights.
 
+mod cut_off;
 mod probe;
 mod shards;
 
@@ -26,6 +27,7 @@ use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::request::Refusal;
 use polyfs_schema::security::{NewToken, Principal, PublicKey, TokenRequest};
 
+pub use self::cut_off::check_cut_off_follower;
 use self::probe::{Contents, FILE, Probe, ask_master};
 use super::{Cluster, Fault, POLL_INTERVAL, Plan, Run, programs};
 use crate::file::File;
