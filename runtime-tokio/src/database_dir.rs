@@ -38,6 +38,11 @@ pub enum DatabaseDirError {
         "it was not last used with the log and database in {0}: one of the two is an older copy; use the current one, or start the node with an empty data directory"
     )]
     OlderCopy(PathBuf),
+    /// Either database may be the current one, since earlier releases ignore the link.
+    #[error(
+        "it has a state.redb of its own, and also links to {0}; if the log and database were moved back, remove database-dir and store-* from it"
+    )]
+    TwoDatabases(PathBuf),
     /// A copy would make bytes durable that the disk has refused.
     #[error(
         "a sync failed in its last run; start the node once without --database-dir, which verifies its data"
@@ -96,8 +101,16 @@ pub(crate) fn holds(name: &str) -> bool {
 pub fn linked(data: &Path) -> Option<PathBuf> {
     let link = data.join(LINK);
     link.symlink_metadata().ok()?;
+    if is_move_uncommitted(data) {
+        return None;
+    }
     // `cp -L` makes it a directory.
     Some(link.read_link().map_or(link, |target| data.join(target)))
+}
+
+fn is_move_uncommitted(data: &Path) -> bool {
+    data.join(DATABASE).exists()
+        && matches!(Stamp::read(data), Ok(Some(Stamp { generation: 0, .. })))
 }
 
 /// Checks that the database directory of `data`, if any, is there and belongs to it. Changes nothing.
@@ -109,6 +122,9 @@ pub fn check(data: &Path) -> Result<(), DatabaseDirError> {
 }
 
 fn check_pair(data: &Path, dir: &Path) -> Result<(), DatabaseDirError> {
+    if data.join(DATABASE).exists() {
+        return Err(DatabaseDirError::TwoDatabases(dir.into()));
+    }
     let read =
         |path: &Path| Stamp::read(path).map_err(|error| DatabaseDirError::Io(dir.into(), error));
     let found = read(dir)?.ok_or_else(|| DatabaseDirError::Missing(dir.into()))?;
@@ -122,7 +138,7 @@ fn check_pair(data: &Path, dir: &Path) -> Result<(), DatabaseDirError> {
 }
 
 /// Links the locked directory `data` to its directory in `parent`. If the log and database are still in `data`, they are
-/// copied first; the link commits that move. Call [`begin_run`] next.
+/// copied first; deleting the original database commits that move. Call [`begin_run`] next.
 ///
 /// # Errors
 /// When they are in neither place, or cannot be copied. `data` is then as usable as before.
@@ -164,7 +180,11 @@ pub fn attach(data: &Path, parent: &Path, store: StoreId) -> Result<(), Database
     let _ = fs::remove_file(&new);
     symlink(&dir, &new).map_err(failed)?;
     fs::rename(&new, data.join(LINK)).map_err(failed)?;
-    sync(data).map_err(failed)
+    sync(data).map_err(failed)?;
+    if is_move_uncommitted(data) {
+        fs::remove_file(data.join(DATABASE)).map_err(failed)?;
+    }
+    Ok(())
 }
 
 /// Checks the database directory of `data`, if any, completes a move, and raises the generation. The caller has locked
@@ -174,6 +194,10 @@ pub fn attach(data: &Path, parent: &Path, store: StoreId) -> Result<(), Database
 /// As [`check`], or when a disk fails.
 pub fn begin_run(data: &Path) -> Result<(), DatabaseDirError> {
     let Some(dir) = linked(data) else {
+        // The copy of an interrupted move is about to become stale.
+        if is_move_uncommitted(data) {
+            let _ = fs::remove_file(data.join(LINK));
+        }
         return Ok(());
     };
     check_pair(data, &dir)?;
@@ -285,6 +309,7 @@ mod tests {
         let (_root, data, ssd) = node();
         let dir = ssd.join(STORE.to_string());
         copy_all(&data, &dir, STORE).unwrap();
+        symlink(&dir, data.join(LINK)).unwrap();
         fs::write(data.join(DATABASE), "newer").unwrap();
         attach(&data, &ssd, STORE).unwrap();
         fs::remove_file(data.join("log-0001")).unwrap();
@@ -293,6 +318,11 @@ mod tests {
         assert_eq!(fs::read(dir.join(DATABASE)).unwrap(), b"newer");
         assert_eq!(fs::read(dir.join("log-0001")).unwrap(), b"log-0001");
         assert!(!data.join(DATABASE).exists() && data.join("data-0000").exists());
+        fs::write(data.join(DATABASE), "moved back").unwrap();
+        assert!(matches!(
+            begin_run(&data),
+            Err(DatabaseDirError::TwoDatabases(_))
+        ));
     }
 
     #[test]
