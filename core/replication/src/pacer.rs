@@ -12,6 +12,8 @@ use polyfs_schema::time::Instant;
 
 /// The most woken replicas that work at a time. It bounds the delay of all other work on the node.
 pub const WORKING_MAX: usize = 16;
+/// The same for a queue that was empty. It rises while the node keeps up.
+const WORKING_AT_FIRST: usize = 4;
 /// The most woken replicas that have not hibernated again. It bounds memory and Raft heartbeats.
 pub const RESIDENT_MAX: usize = 128;
 /// After this time, a replica waits for a peer or a transfer, and no longer counts as working.
@@ -59,13 +61,40 @@ struct Woken {
 }
 
 /// One queue of replicas that wait to be woken.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Pacer {
     waiting: BTreeMap<GroupId, Waiting>,
     woken: Vec<Woken>,
+    /// Twice the number of replicas that may work.
+    window: usize,
+}
+
+impl Default for Pacer {
+    fn default() -> Self {
+        Self {
+            waiting: BTreeMap::new(),
+            woken: Vec::new(),
+            window: 2 * WORKING_AT_FIRST,
+        }
+    }
 }
 
 impl Pacer {
+    /// Halves the pace while the node is saturated, and otherwise raises it slowly. Call it at each heartbeat interval.
+    pub fn adapt(&mut self, is_saturated: bool) {
+        let most = if self.is_empty() {
+            WORKING_AT_FIRST
+        } else {
+            WORKING_MAX
+        };
+        let window = if is_saturated {
+            self.window / 2
+        } else {
+            self.window + 1
+        };
+        self.window = window.clamp(2, 2 * most);
+    }
+
     /// Queues a replica, unless it waits already. It wakes no sooner than `due`, and preferred ones go first.
     pub fn request(&mut self, group: GroupId, due: Instant, is_preferred: bool) {
         let waiting = Waiting { due, is_preferred };
@@ -126,7 +155,7 @@ impl Pacer {
         });
         let works = |it: &&Woken| !it.has_finished && now.since(it.at) < WORKING_TIMEOUT;
         let working = self.woken.iter().filter(works).count();
-        WORKING_MAX
+        (self.window / 2)
             .saturating_sub(working)
             .min(RESIDENT_MAX - self.woken.len())
     }
@@ -144,6 +173,7 @@ mod tests {
         for group in 0..count {
             pacer.request(GroupId(group), START, group % 2 == 1);
         }
+        (0..2 * WORKING_MAX).for_each(|_| pacer.adapt(false));
         pacer
     }
 
@@ -167,6 +197,16 @@ mod tests {
             [WORKING_MAX, RESIDENT_MAX - WORKING_MAX, 1000 - RESIDENT_MAX]
         );
         assert!(pacer.is_empty());
+    }
+
+    #[test]
+    fn saturation_slows_the_queue_to_one_replica_at_a_time() {
+        let mut pacer = with_waiting(1000);
+        let counts = [true, false].map(|is_saturated| {
+            (0..40).for_each(|_| pacer.adapt(is_saturated));
+            woken(&mut pacer, Duration::ZERO, Progress::Working)
+        });
+        assert_eq!(counts, [1, WORKING_MAX - 1]);
     }
 
     #[test]

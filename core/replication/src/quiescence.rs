@@ -185,6 +185,8 @@ pub struct Quiescence<L> {
     quiescent: usize,
     /// The latest eight probes of the executor, with a bit set for each late one.
     late_probes: u8,
+    /// The groups whose replicas are not quiescent, or are closed.
+    awake: BTreeSet<GroupId>,
     /// The groups that this node leads, by the nodes of their followers.
     led: BTreeMap<NodeId, Heartbeat<L>>,
     /// The groups that this node follows, by the nodes of their leaders.
@@ -199,6 +201,7 @@ impl<L> Default for Quiescence<L> {
             replicas: 0,
             quiescent: 0,
             late_probes: 0,
+            awake: BTreeSet::new(),
             led: BTreeMap::new(),
             followed: BTreeMap::new(),
             absent: BTreeMap::new(),
@@ -309,6 +312,21 @@ impl<L: Copy + Eq> Quiescence<L> {
         self.followed_on(leader).groups.insert(group, last);
     }
 
+    /// Records whether the timers of a group's replica run.
+    pub fn set_awake(&mut self, group: GroupId, is_awake: bool) {
+        if is_awake {
+            self.awake.insert(group);
+        } else {
+            self.awake.remove(&group);
+        }
+    }
+
+    /// The groups whose replicas are not quiescent, or are closed.
+    #[must_use]
+    pub const fn awake(&self) -> &BTreeSet<GroupId> {
+        &self.awake
+    }
+
     /// Counts a replica whose timers have stopped.
     pub const fn quiesced(&mut self) {
         self.quiescent += 1;
@@ -321,6 +339,7 @@ impl<L: Copy + Eq> Quiescence<L> {
     pub fn woke(&mut self, group: GroupId) {
         assert!(self.quiescent > 0, "only a quiescent replica wakes");
         self.quiescent -= 1;
+        self.set_awake(group, true);
         for groups in self.led.values_mut() {
             groups.remove(&group);
         }

@@ -54,6 +54,13 @@ impl QuiescentGroups {
     /// Records how late a timer has fired.
     pub fn record_delay(&self, delay: Duration) {
         self.0.lock().record_delay(delay);
+        self.1.adapt(self.is_saturated());
+    }
+
+    /// The groups whose replicas are not quiescent, or are closed.
+    #[must_use]
+    pub fn awake(&self) -> BTreeSet<GroupId> {
+        self.0.lock().awake().clone()
     }
 
     /// Whether timers fire late.
@@ -138,7 +145,8 @@ pub(super) struct Quiescent {
 }
 
 impl Quiescent {
-    pub(super) fn new(groups: QuiescentGroups) -> Self {
+    pub(super) fn new(groups: QuiescentGroups, group: GroupId) -> Self {
+        groups.0.lock().set_awake(group, true);
         Self {
             groups,
             is_on: AtomicBool::new(false),
@@ -514,6 +522,7 @@ impl<R: Runtime> Replica<R> {
         *self.quiet.since.lock() = self.now();
         if !self.quiet.is_on.swap(true, Ordering::AcqRel) {
             node.quiesced();
+            node.set_awake(self.group(), false);
         }
         self.raft().runtime_config().tick(false);
     }

@@ -240,7 +240,7 @@ impl<R: Runtime> Replica<R> {
             leader_contact,
             confirmations,
             links: context.links.clone(),
-            quiet: Arc::new(Quiescent::new(context.lull.clone())),
+            quiet: Arc::new(Quiescent::new(context.lull.clone(), group)),
             broken: Arc::default(),
             alone,
             witness: context.witness.clone(),

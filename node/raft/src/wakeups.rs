@@ -45,7 +45,15 @@ impl Wakeups {
         }
     }
 
-    fn is_empty(&self) -> bool {
+    pub(super) fn adapt(&self, is_saturated: bool) {
+        for pacer in self.pacers.lock().iter_mut() {
+            pacer.adapt(is_saturated);
+        }
+    }
+
+    /// Whether no replica waits.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
         self.pacers.lock().iter().all(Pacer::is_empty)
     }
 

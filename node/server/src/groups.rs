@@ -147,7 +147,7 @@ impl<R: Runtime> Groups<R> {
             group.replica().campaign_if_parked();
         }
         // The other groups may stay quiescent.
-        let is_concerned = |group: &&Group<R>| {
+        let is_concerned = |group: &Group<R>| {
             let replica = group.replica();
 
             (frame.regions.contains(&replica.group()) || group.needs_all_lease_frames(now))
@@ -157,7 +157,9 @@ impl<R: Runtime> Groups<R> {
                     .is_none_or(|region| region.space == Space::Meta)
                 && replica.is_leader()
         };
-        let groups: Vec<_> = self.lock().values().filter(is_concerned).cloned().collect();
+        let awake = self.context.replica_context().lull.awake();
+        let candidates = awake.union(&frame.regions).filter_map(|id| self.group(*id));
+        let groups: Vec<_> = candidates.filter(is_concerned).collect();
         let confirmed = Arc::new(Mutex::new(Vec::new()));
         let heard = Arc::clone(&confirmed);
         let done = move |_| {

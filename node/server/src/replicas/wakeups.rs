@@ -17,13 +17,13 @@ const SKIPPED_POLLS_MAX: u32 = 20;
 /// The timer whose lateness is measured. It is too short to be aligned.
 const PROBE: Duration = Duration::from_millis(10);
 
-/// Measures the executor's delay while many replicas are awake, until the node stops.
+/// Measures the executor's delay while many replicas are awake or any waits, until the node stops.
 pub(crate) async fn watch_load<R: Runtime>(context: Arc<Context<R>>) {
     let (runtime, lull) = (context.runtime(), &context.replica_context().lull);
     while !context.is_stopped() {
         runtime.rest(RAFT_HEARTBEAT).await;
         let due = runtime.now().mono + PROBE;
-        if lull.can_shed_load() {
+        if lull.can_shed_load() || !lull.wakeups().is_empty() {
             runtime.sleep(PROBE).await;
         }
         lull.record_delay(runtime.now().mono.since(due));
