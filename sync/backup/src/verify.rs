@@ -140,7 +140,7 @@ impl<'a> Verifier<'a> {
     ) -> Result<Verification> {
         let repository = self.repository;
         // The next backup would take up the packs of unfinished ones too.
-        let unfinished = self.check_small_files(!names.is_empty())?;
+        let unfinished = self.check_small_files(names)?;
         let mut packs = BTreeMap::from_iter(unfinished.iter().map(|it| (it.id, *it)));
         repository.with_manifests(names, |manifests| {
             for (_, manifest) in manifests {
@@ -182,18 +182,20 @@ impl<'a> Verifier<'a> {
     }
 
     /// Returns the packs of the journals.
-    fn check_small_files(&mut self, has_backups: bool) -> Result<Vec<Pack>> {
+    fn check_small_files(&mut self, names: &[ManifestName]) -> Result<Vec<Pack>> {
         let (repository, found) = (self.repository, &mut self.found);
         let bad_keys = KeyFiles::read(&repository.store)?.bad;
         found.damaged.extend(bad_keys.into_iter().map(String::from));
         let owner = found.check(repository.owner(repository.owner_number()?))?;
-        if owner == Some(None) && has_backups {
+        if owner == Some(None) && !names.is_empty() {
             found.missing.insert(Repository::owner_path(1));
         }
         let mut paths = Vec::new();
         for dir in dir::EXPENDABLE {
             paths.extend(repository.files(dir)?.into_iter().map(|it| it.0));
         }
+        let extras = BTreeSet::from_iter(names.iter().map(|it| Repository::extras_path(&it.id)));
+        paths.retain(|it| !it.starts_with(dir::EXTRAS) || extras.contains(it));
         let read = |path: String| match path.starts_with(dir::JOURNALS) {
             true => repository.read::<Journal>(&path).map(|it| Some(it?.pack)),
             false => repository.unseal(&path).map(|_| None),

@@ -161,7 +161,9 @@ fn any_bad_object_costs_only_named_files_and_a_repair_heals_it() {
                 }
                 let (id, _) = source.clone().back_up(&target);
                 assert_restores(&target, &id, &source.volume.tree());
-                let only = is_data_pack(&path).then_some(&*id);
+                // A repair keeps what has no copy and may become readable, so its older backup still reports it.
+                let is_kept = path.starts_with(dir::EXTRAS) && fault == Fault::Unreadable;
+                let only = (is_data_pack(&path) || is_kept).then_some(&*id);
                 let after = crate::verify(&repository, only, None, &|_, _| {}).unwrap();
                 assert!(after.is_clean(), "{after:?}");
             }
