@@ -258,6 +258,13 @@ impl<L: Copy + Eq> Quiescence<L> {
         (self.late_probes & 0b111).count_ones() >= 2
     }
 
+    /// Whether a region may campaign only in its turn or for a request. Elections that time out would otherwise repeat, wake
+    /// the other voters, and sustain the overload. This outlasts the overload by a few probes.
+    #[must_use]
+    pub fn is_throttled(&self) -> bool {
+        self.is_paced() && (self.is_overloaded() || self.late_probes.count_ones() >= 2)
+    }
+
     /// Whether a replica that has neither requests nor a way to become quiescent must stop its timers until its turn.
     /// Otherwise late heartbeats cause elections, whose work makes more heartbeats late.
     #[must_use]
@@ -499,6 +506,9 @@ mod tests {
             node.must_suspend(SATURATED_SUSPEND_AFTER)
         });
         assert_eq!(suspends, [false, false, false, false, true, true, false]);
+        assert!(node.is_throttled());
+        (0..5).for_each(|_| node.record_delay(Duration::ZERO));
+        assert!(!node.is_throttled());
         while node.must_suspend(SUSPEND_AFTER) {
             node.quiesced();
         }

@@ -5,13 +5,17 @@
 //! optimisation, since a pre-vote is not binding (Raft dissertation, 9.6). After a start, it also honours the lease
 //! that the previous process granted (P2).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant as _};
 use parking_lot::Mutex;
 use polyfs_net::runtime::Runtime;
-use polyfs_schema::ids::ReplicaId;
+use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::limits::RAFT_ELECTION_MAX;
 use polyfs_schema::planted;
+
+use super::wakeups::Wakeups;
 
 /// A live candidate has requested the vote by then. This covers its sync, and round trips are added.
 const YIELD_TIME: Duration = Duration::from_millis(200);
@@ -19,7 +23,13 @@ const YIELD_TIME: Duration = Duration::from_millis(200);
 type Moment<R> = <<R as Runtime>::Async as AsyncRuntime>::Instant;
 
 /// Until when a replica does not campaign, and in whose favour.
-pub(super) struct CampaignDelay<R: Runtime>(Mutex<Option<Delay<R>>>);
+pub(super) struct CampaignDelay<R: Runtime> {
+    delay: Mutex<Option<Delay<R>>>,
+    group: GroupId,
+    wakeups: Arc<Wakeups>,
+    /// Until when it may campaign on a throttled node.
+    permit: Mutex<Option<Moment<R>>>,
+}
 
 struct Delay<R: Runtime> {
     until: Moment<R>,
@@ -27,13 +37,38 @@ struct Delay<R: Runtime> {
     to: Option<ReplicaId>,
 }
 
-impl<R: Runtime> Default for CampaignDelay<R> {
-    fn default() -> Self {
-        Self(Mutex::default())
-    }
-}
-
 impl<R: Runtime> CampaignDelay<R> {
+    pub(super) fn new(group: GroupId, wakeups: Arc<Wakeups>) -> Self {
+        Self {
+            delay: Mutex::default(),
+            group,
+            wakeups,
+            permit: Mutex::default(),
+        }
+    }
+
+    /// Its turn has come, or a client waits for its group.
+    pub(super) fn permit(&self) {
+        *self.permit.lock() = Some(Moment::<R>::now() + RAFT_ELECTION_MAX);
+    }
+
+    /// Whether it must not campaign, because its node is throttled.
+    pub(super) fn lacks_permit(&self) -> bool {
+        let permit = *self.permit.lock();
+        self.wakeups.is_throttled()
+            && self.group != GroupId::MASTER
+            && permit.is_none_or(|until| until <= Moment::<R>::now())
+    }
+
+    /// How long to wait for a vote. A late one costs a throttled node less than another election.
+    pub(super) fn vote_deadline(&self, usual: Duration) -> Duration {
+        if self.wakeups.is_throttled() {
+            usual.max(RAFT_ELECTION_MAX)
+        } else {
+            usual
+        }
+    }
+
     /// The replica has granted a pre-vote.
     pub(super) fn yield_to(&self, to: ReplicaId, round_trip: Duration) {
         self.extend(YIELD_TIME + round_trip * 3, Some(to));
@@ -45,7 +80,7 @@ impl<R: Runtime> CampaignDelay<R> {
     }
 
     fn extend(&self, span: Duration, to: Option<ReplicaId>) {
-        let (mut delay, until) = (self.0.lock(), Moment::<R>::now() + span);
+        let (mut delay, until) = (self.delay.lock(), Moment::<R>::now() + span);
         if delay.as_ref().is_none_or(|delay| delay.until <= until) {
             *delay = Some(Delay { until, to });
         }
@@ -53,7 +88,7 @@ impl<R: Runtime> CampaignDelay<R> {
 
     /// Whether it must let others campaign first.
     pub(super) fn is_yielding(&self) -> bool {
-        let delay = self.0.lock();
+        let delay = self.delay.lock();
         let lasts = |delay: &Delay<R>| Moment::<R>::now() < delay.until;
         delay.as_ref().is_some_and(lasts) && !planted!("turns_ignored")
     }
@@ -61,7 +96,7 @@ impl<R: Runtime> CampaignDelay<R> {
     /// Whether `me`, whose pre-vote is under way, gives up. Of two candidates whose pre-votes have crossed, the higher
     /// ID continues.
     pub(super) fn is_overtaken(&self, me: ReplicaId) -> bool {
-        let to = self.0.lock().as_ref().and_then(|delay| delay.to);
+        let to = self.delay.lock().as_ref().and_then(|delay| delay.to);
         to > Some(me) && self.is_yielding() && !planted!("crossing_campaigns_go_on")
     }
 }

@@ -407,6 +407,7 @@ impl<R: Runtime> Network<R> {
         binds: bool,
         deadline: Duration,
     ) -> Result<VoteResponse<Config<R>>, RPCError<Config<R>>> {
+        let deadline = self.campaign_delay.vote_deadline(deadline);
         let body = if binds {
             tracing::info!(group = %self.ends.group, term = ask.vote.leader_id.term, "requesting a vote");
             RaftCall::Vote(ask)
@@ -611,7 +612,7 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         request: VoteRequest<Config<R>>,
         option: RPCOption,
     ) -> Result<VoteResponse<Config<R>>, RPCError<Config<R>>> {
-        if self.campaign_delay.is_yielding() {
+        if self.campaign_delay.is_yielding() || self.campaign_delay.lacks_permit() {
             return Err(unreachable_rpc("yielding to another candidate"));
         }
         if self.leader_may_be_late() {

@@ -54,7 +54,8 @@ impl QuiescentGroups {
     /// Records how late a timer has fired.
     pub fn record_delay(&self, delay: Duration) {
         self.0.lock().record_delay(delay);
-        self.1.adapt(self.is_saturated());
+        let is_throttled = self.0.lock().is_throttled();
+        self.1.adapt(self.is_saturated(), is_throttled);
     }
 
     /// The groups whose replicas are not quiescent, or are closed.
@@ -71,7 +72,7 @@ impl QuiescentGroups {
 
     /// Those that wait to be woken.
     #[must_use]
-    pub fn wakeups(&self) -> &Wakeups {
+    pub fn wakeups(&self) -> &Arc<Wakeups> {
         &self.1
     }
 
@@ -207,11 +208,15 @@ impl<R: Runtime> Replica<R> {
         }
     }
 
-    /// Stops its timers until its turn, whatever the state of its log, if the node must shed load. Replication continues.
     fn shed_load(&self, awake_for: Duration) {
-        if self.is_quiet() || !self.quiet.groups.0.lock().must_suspend(awake_for) {
-            return;
+        let must_suspend = self.quiet.groups.0.lock().must_suspend(awake_for);
+        if must_suspend && !self.is_quiet() {
+            self.suspend();
         }
+    }
+
+    /// Stops its timers until its turn, whatever the state of its log. Replication continues.
+    fn suspend(&self) {
         let metrics = self.metrics().borrow_watched().clone();
         let status = self.status(&metrics);
         let committed = metrics.committed_membership_config.membership();
@@ -412,6 +417,8 @@ impl<R: Runtime> Replica<R> {
     pub async fn park_at_start(&self) {
         if self.park(Duration::ZERO) {
             self.hibernate_after(Duration::ZERO).await;
+        } else if self.is_paced() {
+            self.suspend();
         }
     }
 
@@ -431,6 +438,7 @@ impl<R: Runtime> Replica<R> {
 
     /// Starts an election at once if it is parked, because a client waits for its group.
     pub fn campaign_if_parked(&self) {
+        self.campaign_delay.permit();
         if self.need_to_wake(WakeReason::Election) == Need::Ready
             && !planted!("request_waits_its_turn")
         {
@@ -466,6 +474,7 @@ impl<R: Runtime> Replica<R> {
 
     /// Wakes it now that its turn has come.
     pub fn wake_for(&self, reason: WakeReason) {
+        self.campaign_delay.permit();
         if reason != WakeReason::Election {
             self.wake_in_background(reason, RAFT_ELECTION_MIN);
         } else if self.wake_in_background(reason, Duration::ZERO) {

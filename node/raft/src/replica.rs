@@ -187,7 +187,10 @@ impl<R: Runtime> Replica<R> {
         restored.map_err(|error| refused(error.to_string()))?;
         let fork_guard = ForkGuard::open(&context.links, &state, id);
         let hold = Arc::new(Hold::default());
-        let campaign_delay = Arc::new(CampaignDelay::default());
+        let campaign_delay = Arc::new(CampaignDelay::new(
+            group,
+            Arc::clone(context.lull.wakeups()),
+        ));
         // The leases that the previous process granted run out while the store is being read.
         let settled = context.started + RAFT_ELECTION_MAX;
         if !is_new && !planted!("campaigns_at_start") {

@@ -1,5 +1,7 @@
 //! A node's queues of paced wake-ups: one [`Pacer`] for each reason, so that long transfers delay no election.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use parking_lot::Mutex;
 use polyfs_net::notify::Notify;
 use polyfs_replication::pacer::{Need, Pacer, Progress};
@@ -25,6 +27,7 @@ const REASONS: [WakeReason; 3] = [WakeReason::Election, WakeReason::CatchUp, Wak
 pub struct Wakeups {
     pacers: Mutex<[Pacer; REASONS.len()]>,
     requested: Notify,
+    is_throttled: AtomicBool,
 }
 
 impl Wakeups {
@@ -45,7 +48,14 @@ impl Wakeups {
         }
     }
 
-    pub(super) fn adapt(&self, is_saturated: bool) {
+    /// Whether the node is or was just overloaded, so that work that no client waits for must yield.
+    #[must_use]
+    pub fn is_throttled(&self) -> bool {
+        self.is_throttled.load(Ordering::Acquire)
+    }
+
+    pub(super) fn adapt(&self, is_saturated: bool, is_throttled: bool) {
+        self.is_throttled.store(is_throttled, Ordering::Release);
         for pacer in self.pacers.lock().iter_mut() {
             pacer.adapt(is_saturated);
         }

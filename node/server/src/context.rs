@@ -133,6 +133,11 @@ impl<R: Runtime> Context<R> {
         self.log().anything_stands_still()
     }
 
+    /// Whether to skip work that the master repeats. An overloaded node does an eighth of it, so that none starves.
+    pub(crate) fn must_defer(&self) -> bool {
+        self.replicas.lull.wakeups().is_throttled() && !self.runtime().random().is_multiple_of(8)
+    }
+
     /// Whether the shutdown has begun.
     pub(crate) fn is_stopped(&self) -> bool {
         self.is_stopped.load(Ordering::Acquire)

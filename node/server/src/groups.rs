@@ -222,6 +222,10 @@ impl<R: Runtime> Groups<R> {
             Ok(over)
         });
         let over = over.unwrap_or_default();
+        let is_in_use = group.needs_all_lease_frames(self.context.runtime().now().mono);
+        if !is_in_use && self.context.must_defer() {
+            return over;
+        }
         for session in sessions.iter().filter(|session| !over.contains(session)) {
             group.session_over(*session);
         }

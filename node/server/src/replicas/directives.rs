@@ -133,26 +133,30 @@ impl<R: Runtime> Directives<R> {
 
     /// Starts executing directives. A directive is ignored while an earlier one for its group is running.
     pub(crate) fn start(self: &Arc<Self>, directives: Vec<Directive>) {
-        let is_saturated = self.context.replica_context().lull.is_saturated();
-        let limit = if is_saturated { 1 } else { COSTLY_MAX };
+        let limit = match self.context.replica_context().lull.wakeups().is_throttled() {
+            true => usize::from(!self.context.must_defer()),
+            false => COSTLY_MAX,
+        };
         // Counted apart, because a child may have to wait for its parent, and must not hold up the other directives.
         let (mut children, mut others) = (0, 0);
         for directive in directives {
             let group = group_of(&directive);
-            let (count, is_costly) = match &directive {
-                Directive::CreateUnborn { .. } => (&mut children, true),
-                Directive::Split { .. } | Directive::TransferLeader { .. } => (&mut others, true),
-                _ => (
-                    &mut others,
-                    self.groups
-                        .group(group)
-                        .is_some_and(|it| it.replica().is_quiet()),
-                ),
+            let wakes = || {
+                self.groups
+                    .group(group)
+                    .is_some_and(|it| it.replica().is_quiet())
             };
-            if is_costly && *count == limit || !self.groups.reserve(group) {
+            let (count, cost) = match &directive {
+                _ if group == GroupId::MASTER => (&mut others, 0),
+                Directive::CreateUnborn { .. } => (&mut children, 1),
+                Directive::Split { births, .. } => (&mut others, births.len()),
+                Directive::TransferLeader { .. } => (&mut others, 1),
+                _ => (&mut others, usize::from(wakes())),
+            };
+            if cost > 0 && *count >= limit || !self.groups.reserve(group) {
                 continue;
             }
-            *count += usize::from(is_costly);
+            *count += cost;
             let node = Arc::clone(self);
             self.context.runtime().spawn(async move {
                 tracing::info!(?directive, "executing directive");
