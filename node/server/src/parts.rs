@@ -148,11 +148,8 @@ impl<R: Runtime> Parts<R> {
             &lifecycle,
             &splits,
         );
-        let shard_store = ShardStore::new(
-            context.runtime().clone(),
-            context.state().clone(),
-            context.log().clone(),
-        );
+        let (runtime, state, log) = (context.runtime(), context.state(), context.log());
+        let shard_store = ShardStore::new(runtime.clone(), state.clone(), log.clone());
         let shard_reporter = ShardReporter::new(&context, &groups, &master_client, &seal_exchange);
         let leader = MasterLeader::new(&context, &groups, &master_client, &router, &sessions);
         let controller = ControllerDriver::new(
