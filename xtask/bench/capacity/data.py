@@ -29,8 +29,9 @@ def measure(cluster: Cluster, figures: Figures) -> None:
     figures["descriptors"] = len(list(Path(f"/proc/{cluster.servers[NODE].pid}/fd").iterdir()))
     figures["database (MB)"] = (cluster.data / NODE / "state.redb").stat().st_blocks * 512 / 1e6
     cluster.kill(NODE)
+    hot = cluster.point / f"hot-{time.monotonic_ns()}"
     for _ in range(REWRITES):
-        write(cluster.point / "hot", CHANGED_MIB)
+        write(hot, CHANGED_MIB)
     wait_until("the node to be down", lambda: not cluster.is_up(NODE))
     (calls, size), received, began = cluster.database_reads(NODE), cluster.received_bytes(NODE), time.monotonic()
     cluster.start_node(NODE)
