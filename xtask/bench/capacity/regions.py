@@ -1,4 +1,4 @@
-"""The cost of ordinary events with many regions. A region of 32 KiB stands for a full one."""
+"""The cost of ordinary events with many regions. A region of one page stands for a full one."""
 
 import collections
 import contextlib
@@ -17,19 +17,19 @@ from .cluster import PATIENCE_SECONDS, Cluster, Figures
 # Longer than an idle replica takes to hibernate.
 SETTLE_SECONDS = 45
 WATCH_SECONDS = 10
-PAGES_PER_FILE = 256
+PAGES_PER_FILE = 128
 
 
 def grow(cluster: Cluster, wanted: int) -> None:
     """Writes pages 16 MiB apart, which hash to different places, and lets the regions split."""
     # Each write to a sparse file costs as much as its chunk map, so the files stay small.
-    for number in range((wanted - cluster.regions()) * 9 // PAGES_PER_FILE + 1):
+    for number in range((wanted - cluster.regions()) * 11 // 10 // PAGES_PER_FILE + 1):
         with (cluster.point / f"sparse-{wanted}-{number}").open("wb", buffering=0) as file:
             for page in range(PAGES_PER_FILE):
                 os.pwrite(file.fileno(), bytes(4096), page << 24)
             os.fsync(file.fileno())
     cluster.set("moves_per_node", 64)
-    cluster.set("region_size", "32KiB")
+    cluster.set("region_size", "5KiB")
     wait_until(f"{wanted} regions", lambda: cluster.regions() >= wanted, PATIENCE_SECONDS, pause=1)
     cluster.set("region_size", "1GiB")
     cluster.set("moves_per_node", 4)
