@@ -195,7 +195,9 @@ impl<R: Runtime> LogCompactor<R> {
             reached.insert(id, span.applied);
             let is_among =
                 |groups: &BTreeSet<GroupId>| groups.contains(&id) || planted!("idle_logs_purged");
-            let pins_data = pinning_data.as_ref().is_some_and(is_among);
+            // A deletion reaches the groups in turn, and the disk may no longer count as full for the last ones.
+            let pins_data = pinning_data.as_ref().is_some_and(is_among)
+                || is_disk_full && kept > 0 && log_space::has_extents(log, id);
             let tight = pressure == Pressure::Full
                 || pinning_segments.as_ref().is_some_and(is_among)
                 || pins_data && lacks_data_space;
