@@ -65,7 +65,11 @@ pub fn run(seed: u64) -> Run {
         let formed = cluster.form().await;
         cluster.disturbed.lock().insert(WRITERS);
         let (exposed, victims) = mpsc::unbounded();
-        let board = Arc::new(Board::new(programs::waypoints(&cluster.plan), exposed));
+        let board = Arc::new(Board::new(
+            programs::waypoints(&cluster.plan),
+            cluster.shared.clone(),
+            exposed,
+        ));
         let theirs = Arc::clone(&board);
         let (admin, writers) = (&cluster.machines.guests[0], &cluster.machines.guests[1..]);
         admin.start(move |runtime| writer::administer(runtime, Arc::clone(&theirs)));

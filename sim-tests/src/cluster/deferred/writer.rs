@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::channel::mpsc::UnboundedSender;
+use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use polyfs_access::Access;
 use polyfs_access::volume;
@@ -16,11 +17,12 @@ use polyfs_net::Runtime as _;
 use polyfs_net::find::Finder;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::error::FsError;
+use polyfs_schema::ids::GroupId;
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::Call;
 use polyfs_schema::volume::{Setting, VolumeOptions};
 
-use crate::cluster::{POLL_INTERVAL, programs};
+use crate::cluster::{POLL_INTERVAL, Shared, programs};
 use crate::workload::ask;
 
 const VOLUME: &str = "bursts";
@@ -38,6 +40,7 @@ pub(super) enum Stage {
 /// Shared between the programs and the test.
 pub(super) struct Board {
     waypoints: Vec<String>,
+    shared: Shared,
     /// Names the writer that the next fault should hit.
     exposed: UnboundedSender<usize>,
     pub(super) state: Mutex<State>,
@@ -57,6 +60,8 @@ pub(super) struct State {
     /// The current mount of each writer.
     mounts: BTreeMap<usize, ClientId>,
     partitioned: BTreeSet<ClientId>,
+    /// The master's term when a writer last crashed.
+    crash_term: Option<u64>,
 }
 
 impl State {
@@ -71,7 +76,11 @@ impl State {
 }
 
 impl Board {
-    pub(super) fn new(waypoints: Vec<String>, exposed: UnboundedSender<usize>) -> Self {
+    pub(super) fn new(
+        waypoints: Vec<String>,
+        shared: Shared,
+        exposed: UnboundedSender<usize>,
+    ) -> Self {
         let state = Mutex::new(State {
             stage: Stage::Prepare,
             is_deferred: true,
@@ -83,9 +92,11 @@ impl Board {
             stats: BTreeMap::new(),
             mounts: BTreeMap::new(),
             partitioned: BTreeSet::new(),
+            crash_term: None,
         });
         Self {
             waypoints,
+            shared,
             exposed,
             state,
         }
@@ -102,6 +113,7 @@ impl Board {
         if state.stats[&id].queued > 0 {
             state.marks.note("mount died with deferred changes");
         }
+        state.crash_term = Some(self.master_term());
         state.history.died(id);
         state.history.may_lose_tail(id, true);
     }
@@ -110,6 +122,15 @@ impl Board {
         let mut state = self.state.lock();
         let id = state.mounts[&writer];
         state.partitioned.insert(id);
+    }
+
+    fn master_term(&self) -> u64 {
+        let nodes = self.shared.nodes.lock();
+        let groups = nodes
+            .values()
+            .filter_map(|node| node.group(GroupId::MASTER));
+        let terms = groups.map(|it| it.replica().metrics().borrow_watched().current_term);
+        terms.max().unwrap_or(0)
     }
 
     fn take_call(&self, writer: usize) -> bool {
@@ -187,6 +208,7 @@ impl Mount {
             .lock()
             .history
             .invoke(self.id, call.clone());
+        let term = self.board.master_term();
         let outcome = ask(&self.client, call.clone()).await;
         program.learn(&call, &outcome);
         let mut state = self.board.state.lock();
@@ -194,6 +216,10 @@ impl Mount {
         match (&call, &outcome) {
             (_, Err(FsError::Io)) | (Call::Read { .. }, Err(FsError::Stale))
                 if state.partitioned.contains(&self.id) => {}
+            // A crashed mount holds its directories until its session ends, and each new master must give that session
+            // a full term (P8). Three of those exceed a call's timeout.
+            (_, Err(FsError::Io))
+                if state.crash_term == Some(term) && self.board.master_term() >= term + 3 => {}
             (_, Err(FsError::Io)) => state.errors.push(format!(
                 "EIO on {:?}: {:.120}",
                 self.id,
