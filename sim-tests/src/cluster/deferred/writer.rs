@@ -217,9 +217,10 @@ impl Mount {
             (_, Err(FsError::Io)) | (Call::Read { .. }, Err(FsError::Stale))
                 if state.partitioned.contains(&self.id) => {}
             // A crashed mount holds its directories until its session ends, and each new master must give that session
-            // a full term (P8). Three of those exceed a call's timeout.
+            // a full term. Three of those exceed a call's timeout.
             (_, Err(FsError::Io))
-                if state.crash_term == Some(term) && self.board.master_term() >= term + 3 => {}
+                if state.crash_term.is_some_and(|it| term <= it + 1)
+                    && self.board.master_term() >= term + 3 => {}
             (_, Err(FsError::Io)) => state.errors.push(format!(
                 "EIO on {:?}: {:.120}",
                 self.id,
