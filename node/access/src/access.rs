@@ -9,10 +9,12 @@
 //! ```
 
 use std::sync::{Arc, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
+use futures::future::BoxFuture;
 use openraft_rt::{AsyncRuntime, Select2};
 use parking_lot::Mutex;
 use polyfs_net::conn::Answerer;
@@ -28,6 +30,7 @@ use polyfs_schema::lease::LeaseFrame;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{CLIENT_RETRY, REQUEST_DEADLINE};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::planted;
 use polyfs_schema::request::Request;
 use polyfs_schema::time::Instant;
 
@@ -277,31 +280,48 @@ impl<R: Runtime> Access<R> {
         R::Async::timeout(within, wait).await.ok()?.ok()
     }
 
-    /// Sends a request to the master. Tries the last known master, then redirects, then all nodes, for 500 ms each.
-    /// `None` if none responds before the request's deadline; the request may still have been executed.
+    /// Sends a request to the master. Tries the last known master, then redirects, then all nodes. After 500 ms without a
+    /// response it also asks the next one. `None` if none responds before the request's deadline; the request may still
+    /// have been executed.
     pub async fn ask_master(&self, request: MasterRequest) -> Option<MasterReply> {
-        let give_up = self.inner.runtime.now().mono + self.links().deadline(REQUEST_DEADLINE);
+        let within = self.links().deadline(REQUEST_DEADLINE);
+        self.ask_master_within(request, within).await
+    }
+
+    /// A node that has yet to respond is not asked again: a slow master would repeat the work, and never be in time.
+    pub(crate) async fn ask_master_within(&self, request: MasterRequest, within: Duration) -> Option<MasterReply> {
+        let give_up = self.inner.runtime.now().mono + within;
         let mut others = None;
         let mut next = *self.inner.master.lock();
+        let mut attempts: Vec<Attempt<'_>> = Vec::new();
         loop {
             let left = give_up.since(self.inner.runtime.now().mono);
             if left.is_zero() {
                 self.renew_soon();
                 return None;
             }
-            let asked = match next.take() {
-                Some(node) => node,
-                None => match others.get_or_insert_with(|| self.shuffled_nodes()).pop() {
-                    Some(node) => node,
-                    None => {
-                        self.renew_soon();
-                        self.inner.runtime.sleep(PAUSE.min(left)).await;
-                        others = None;
-                        continue;
-                    }
-                },
+            let target = next.take().or_else(|| others.get_or_insert_with(|| self.shuffled_nodes()).pop());
+            let wait = match target {
+                Some(node) if attempts.iter().any(|it| it.0 == node) => continue,
+                Some(node) => {
+                    attempts.push((node, Box::pin(self.ask_as_master(node, &request, left))));
+                    self.links().deadline(CLIENT_RETRY)
+                }
+                None => {
+                    self.renew_soon();
+                    others = None;
+                    PAUSE
+                }
             };
-            match self.ask_as_master(asked, &request, left).await {
+            let first = std::future::poll_fn(|context| poll_attempts(&mut attempts, context));
+            let response = R::Async::timeout(wait.min(left), first).await.ok();
+            if planted!("late_master_response_dropped") {
+                attempts.clear();
+            }
+            let Some((asked, reply)) = response.or(target.map(|node| (node, None))) else {
+                continue;
+            };
+            match reply {
                 Some(Reply::Master(reply)) => {
                     *self.inner.master.lock() = Some(asked);
                     return Some(reply);
@@ -326,9 +346,8 @@ impl<R: Runtime> Access<R> {
         &self,
         node: NodeId,
         request: &MasterRequest,
-        left: Duration,
+        within: Duration,
     ) -> Option<Reply> {
-        let within = self.links().deadline(CLIENT_RETRY).min(left);
         let Some(here) = self.here(node) else {
             let call = Call::Master(request.clone());
             return Some(self.call(node, call, vec![], within).await?.0);
@@ -545,6 +564,19 @@ impl<R: Runtime> Drop for Inner<R> {
             self.refresher.notify();
         }
     }
+}
+
+/// A pending request to a node that may be the master.
+type Attempt<'a> = (NodeId, BoxFuture<'a, Option<Reply>>);
+
+/// Removes an attempt that has finished, and returns its result.
+fn poll_attempts(attempts: &mut Vec<Attempt<'_>>, context: &mut std::task::Context<'_>) -> Poll<(NodeId, Option<Reply>)> {
+    for index in 0..attempts.len() {
+        if let Poll::Ready(reply) = attempts[index].1.as_mut().poll(context) {
+            return Poll::Ready((attempts.remove(index).0, reply));
+        }
+    }
+    Poll::Pending
 }
 
 /// Whether an idle mount makes this call too.

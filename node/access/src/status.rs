@@ -10,6 +10,7 @@ use polyfs_master::operator::{Answer, Request};
 use polyfs_master::status::ClusterStatus;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::{ClusterId, GroupId, NodeId};
+use polyfs_schema::limits::REQUEST_DEADLINE;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::messages::{HealthReason, List};
 
@@ -100,7 +101,8 @@ pub async fn operate<R: Runtime>(access: &Access<R>, request: &Request) -> Optio
     let now = || access.runtime().now().mono;
     let give_up = now() + COMMAND_WAIT;
     while now() < give_up {
-        let asked = access.ask_master(MasterRequest::Operator(request.clone()));
+        let within = access.links().deadline(ELECTION_WAIT);
+let asked = access.ask_master_within(MasterRequest::Operator(request.clone()), within);
         if let Some(MasterReply::Operator(answer)) = asked.await {
             return Some(answer);
         }
@@ -115,7 +117,8 @@ pub async fn look<R: Runtime>(access: &Access<R>) -> ClusterView {
     // When a master first responded, and its latest report.
     let mut latest = None;
     while now() < give_up {
-        let Some(MasterReply::Status(status)) = access.ask_master(MasterRequest::Status).await
+        let within = give_up.since(now()).max(access.links().deadline(REQUEST_DEADLINE));
+let Some(MasterReply::Status(status)) = access.ask_master_within(MasterRequest::Status, within).await
         else {
             continue;
         };
