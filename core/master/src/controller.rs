@@ -151,6 +151,8 @@ pub struct Controller {
     newly_led: SortedMap<GroupId, Instant>,
     /// When a group last got a leader other than by a requested transfer. This master's own election counts.
     last_election: Instant,
+    /// The groups that had no leader in the last pass, and since when.
+    leaderless: SortedMap<GroupId, Instant>,
     overdue: leaders::OverduePeriod,
     /// The setting, as of the last pass.
     dead_after: Duration,
@@ -211,6 +213,7 @@ impl Controller {
             transferred: SortedMap::new(),
             newly_led: SortedMap::new(),
             last_election: now.mono,
+leaderless: SortedMap::new(),
             overdue: leaders::OverduePeriod::NONE,
             dead_after: DEAD_AFTER,
             dead_or_removed: BTreeSet::new(),
@@ -356,7 +359,9 @@ impl Controller {
         // These come first, because the plan's last entries raise the versions of groups.
         let (mut outputs, rebuilds) = self.shortages.plan(&survey);
         outputs.extend(planned);
+let leaderless = survey.leaderless();
         (self.lag, self.stalls) = (self.lag.next(&survey), self.stalls.next(&survey));
+self.leaderless = leaderless;
         self.shortages.commit(rebuilds);
         (self.faults, self.receiving, self.outputs) = (faults, receiving, outputs.into());
         for (group, target) in transferred {

@@ -128,8 +128,18 @@ impl Survey<'_> {
         most > 1 && most * 2 >= machines.count()
     }
 
-    /// Whether a request would make a leaderless region elect a leader. That is assumed only while the paced elections of its
-    /// nodes make progress, so a region that cannot elect one is reported once the others have.
+    /// The groups without a leader, and since when.
+    pub(super) fn leaderless(&self) -> SortedMap<GroupId, Instant> {
+        let groups = self.groups.iter().filter(|info| info.leader.is_none());
+        groups.map(|info| (info.id, self.leaderless_since(info.id))).collect()
+    }
+
+    fn leaderless_since(&self, group: GroupId) -> Instant {
+        *self.controller.leaderless.get(&group).unwrap_or(&self.now)
+    }
+
+    /// Whether a request would make a leaderless region elect a leader. That is assumed while heartbeats may not show the new
+    /// leader yet, and while paced elections make progress. A region that cannot elect one is reported once the others have.
     fn awaits_paced_election(&self, info: &GroupSurvey<'_>) -> bool {
         let voters = || info.replicas.iter().filter(|held| held.role == Role::Voter);
         let can_vote = |held: &&ReplicaSurvey<'_>| {
@@ -138,8 +148,9 @@ impl Survey<'_> {
                 && !held.is_blocked
                 && !self.nodes[held.site].is_stalled()
         };
+        let progress = self.leaderless_since(info.id).max(self.controller.last_election);
         info.id != GroupId::MASTER
-            && self.now.since(self.controller.last_election) < ALIVE_WITHIN * 2
+            && self.now.since(progress) < ALIVE_WITHIN * 2
             && voters().filter(can_vote).count() * 2 > voters().count()
             && voters().any(|held| self.nodes[held.site].placed > UNPACED_REPLICAS_MAX)
     }
