@@ -12,7 +12,7 @@ use openraft_rt::{AsyncRuntime, Instant as _};
 use parking_lot::Mutex;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::{GroupId, ReplicaId};
-use polyfs_schema::limits::RAFT_ELECTION_MAX;
+use polyfs_schema::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
 use polyfs_schema::planted;
 
 use super::wakeups::Wakeups;
@@ -67,6 +67,11 @@ impl<R: Runtime> CampaignDelay<R> {
         } else {
             usual
         }
+    }
+
+    /// How long a leader waits for the response to a heartbeat. On a throttled node, any that still renews its lease counts.
+    pub(super) fn heartbeat_deadline(&self) -> Duration {
+        if self.wakeups.is_throttled() { RAFT_ELECTION_MIN } else { RAFT_HEARTBEAT * 2 }
     }
 
     /// The replica has granted a pre-vote.

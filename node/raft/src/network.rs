@@ -38,7 +38,7 @@ use polyfs_net::wire::{
 use polyfs_replication::ballot::{Grant, Round};
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::ids::{GroupId, ReplicaId};
-use polyfs_schema::limits::{DISTANT, RAFT_ELECTION_MIN, RAFT_HEARTBEAT, REQUEST_DEADLINE};
+use polyfs_schema::limits::{DISTANT, RAFT_ELECTION_MIN, REQUEST_DEADLINE};
 use polyfs_schema::planted;
 
 use self::append_stream::AppendStream;
@@ -274,7 +274,8 @@ impl<R: Runtime> Network<R> {
             now - (RAFT_ELECTION_MIN + round_trip * 2),
         );
         if round_trip < DISTANT || !self.confirmations.is_following(self.ends.to, term, lately) {
-            return self.await_heartbeat(&request, RAFT_HEARTBEAT * 2).await;
+            let deadline = self.campaign_delay.heartbeat_deadline();
+return self.await_heartbeat(&request, deadline).await;
         }
         self.confirmations.note_provisional(now);
         let (network, matching) = (self.clone(), request.prev_log_id);

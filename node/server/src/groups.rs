@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::ServerState;
@@ -23,6 +24,7 @@ use polyfs_schema::session_ends::{FenceReport, SessionSet};
 
 use crate::context::Context;
 use crate::group::{AllOf, Group};
+use crate::scan_interval::{FEW_GROUPS, scan_interval};
 use crate::session_fence::SessionFence;
 
 /// The leader's report on its group; `None` if this replica does not lead.
@@ -120,6 +122,21 @@ impl<R: Runtime> Groups<R> {
     /// All groups that have replicas here.
     pub(crate) fn all(&self) -> Vec<Group<R>> {
         self.lock().values().cloned().collect()
+    }
+
+    /// As [`Self::all`], but a node with many groups omits the quiescent ones that are not `wanted`.
+    pub(crate) fn awake_and(&self, wanted: impl IntoIterator<Item = GroupId>) -> Vec<Group<R>> {
+        if self.lock().len() <= FEW_GROUPS {
+            return self.all();
+        }
+        let mut ids = self.context.replica_context().lull.awake();
+        ids.extend(wanted);
+        ids.into_iter().filter_map(|id| self.group(id)).collect()
+    }
+
+    /// The least time between two scans of all groups.
+    pub(crate) fn scan_interval(&self) -> Duration {
+        scan_interval(self.lock().len())
     }
 
     /// As [`Self::all`], without touching the memory of the `skipped` groups.

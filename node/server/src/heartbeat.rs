@@ -7,7 +7,7 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use openraft_rt::AsyncRuntime as _;
+use openraft_rt::{AsyncRuntime as _, Select2};
 use polyfs_master::controller::{
     LeaderReport, NodeReport, ReplicaReport, ReplicaTerms, SpaceShortage, Weight,
 };
@@ -17,7 +17,8 @@ use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 pub use polyfs_schema::heartbeat::{Heard, Heartbeat};
 use polyfs_schema::level::Level;
-use polyfs_schema::limits::{FAST_RATE, PAGE_BYTES};
+use polyfs_schema::limits::{FAST_RATE, PAGE_BYTES, RAFT_HEARTBEAT};
+use polyfs_schema::ids::NodeId;
 use polyfs_schema::time::Instant;
 
 use crate::context::Context;
@@ -128,10 +129,11 @@ impl<R: Runtime> Heartbeats<R> {
         if self.context.links().gate().level() < Some(Level::INTEGRITY) {
             return None;
         }
-        let (waiting, groups) = (
-            self.context.log().groups_waiting_for_space(),
-            self.groups.all(),
-        );
+        let waiting = self.context.log().groups_waiting_for_space();
+        let groups = match self.context.is_full() {
+            true => self.groups.all(),
+            false => self.groups.awake_and(waiting.iter().copied()),
+        };
         let replicas = groups.iter().map(Group::replica);
         let blocked: BTreeSet<_> = replicas
             .filter(|replica| waiting.contains(&replica.group()) || replica.snapshot_lacks_space())
@@ -200,26 +202,56 @@ impl<R: Runtime> Heartbeats<R> {
     /// Sends heartbeats until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         while !self.context.is_stopped() {
+            let master = self.master_client.master_node();
             self.send().await;
             let now = self.context.runtime().now().mono;
             if self.master_client.contact().expects_changes(now) {
                 self.context.runtime().sleep(FORMING_HEARTBEAT_EVERY).await;
                 continue;
             }
-            let rest = self.context.runtime().rest(
-                match self.context.replica_context().lull.is_mostly_quiescent() {
-                    true => QUIET_HEARTBEAT_EVERY,
-                    false => HEARTBEAT_EVERY,
-                },
-            );
-            R::Async::select2(rest, self.master_client.contact().hurried()).await;
+            self.pause(master).await;
+        }
+    }
+
+    /// Waits until the next heartbeat is due. With many groups, only a successor of `master` gets one early.
+    async fn pause(&self, master: Option<NodeId>) {
+        let runtime = self.context.runtime();
+        let began = runtime.now().mono;
+        let least = self.groups.scan_interval();
+        if !least.is_zero() {
+            let woken = R::Async::select2(self.successor_of(master), runtime.rest(least)).await;
+            if matches!(woken, Select2::First(())) {
+                return;
+            }
+        }
+        let interval = match self.context.replica_context().lull.is_mostly_quiescent() {
+            true => QUIET_HEARTBEAT_EVERY,
+            false => HEARTBEAT_EVERY,
+        };
+        let rest = runtime.rest((began + interval).since(runtime.now().mono));
+        R::Async::select2(rest, self.master_client.contact().hurried()).await;
+    }
+
+    /// Completes when a node with many groups knows another master. Other nodes send the next heartbeat soon enough.
+    async fn successor_of(&self, master: Option<NodeId>) {
+        if self.groups.scan_interval().is_zero() {
+            return std::future::pending().await;
+        }
+        loop {
+            self.context.runtime().rest(RAFT_HEARTBEAT).await;
+            let current = self.master_client.master_node();
+            if current.is_some() && current != master {
+                return;
+            }
         }
     }
 
     async fn send(&self) {
         let me = self.context.identity().node;
         let mut target = self.master_client.master_node();
-        for _ in 0..REDIRECTS_MAX {
+        // Each attempt reports on every group.
+        let attempts = if self.groups.scan_interval().is_zero() { REDIRECTS_MAX } else { 2 };
+        for _ in 0..attempts {
             let Some(node) = target.or_else(|| self.master_client.guess_master()) else {
                 return;
             };
@@ -233,9 +265,11 @@ impl<R: Runtime> Heartbeats<R> {
                 Some(self.receive(heartbeat, extras))
             } else {
                 let call = call_for(heartbeat, extras);
-                match self.master_client.ask_node(node, call).await {
-                    Some(Reply::Heard(heard)) => Some(heard),
-                    _ => None,
+                let replaced = self.successor_of(self.master_client.master_node());
+                match R::Async::select2(self.master_client.ask_node(node, call), replaced).await {
+                    Select2::First(Some(Reply::Heard(heard))) => Some(heard),
+                    Select2::First(_) => None,
+                    Select2::Second(()) => return,
                 }
             };
             let Some(heard) = heard else {

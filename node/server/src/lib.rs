@@ -30,6 +30,7 @@ pub mod rollback;
 pub mod router;
 pub mod server;
 mod session_fence;
+mod scan_interval;
 pub mod shard;
 pub mod shard_health;
 mod space_reporter;

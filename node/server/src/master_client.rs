@@ -188,7 +188,9 @@ impl<R: Runtime> MasterClient<R> {
             let (reply, _) = conn.call(call, vec![]).await.ok()?;
             Some(reply)
         };
-        R::Async::timeout(self.context.links().deadline(REQUEST_DEADLINE), asked)
+        // Heartbeats and surveys take longer with many groups, and repeating one costs as much again.
+        let deadline = REQUEST_DEADLINE + self.groups.scan_interval();
+        R::Async::timeout(self.context.links().deadline(deadline), asked)
             .await
             .ok()?
     }
@@ -239,7 +241,11 @@ impl<R: Runtime> MasterClient<R> {
                 .links()
                 .node_of(replica.group(), ReplicaId(leader))
         };
-        let groups = self.groups.all();
+        // Every mount polls this, but only a status without a master shows the leaderless groups.
+        let groups = match self.contact.is_recent(self.context.runtime().now().mono) {
+            true => self.groups.awake_and([]),
+            false => self.groups.all(),
+        };
         // A replica names a dead leader until another is elected.
         let is_led = |group: &Group<R>| match leader(group) {
             None => false,

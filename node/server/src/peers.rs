@@ -37,13 +37,19 @@ impl<R: Runtime> PeerStore<R> {
     pub(crate) async fn learn(&self, news: &Peers) -> Result<(), NodeError> {
         {
             let mut peers = self.known.lock();
-            let before = peers.clone();
+            let before = peers.addresses.clone();
             peers.addresses.extend(news.addresses.clone());
-            peers
-                .replicas
-                .extend(news.replicas.iter().map(|(at, node)| (*at, *node)));
-            self.update_links(&peers);
-            if *peers == before {
+            let mut changes = Peers {
+                addresses: peers.addresses.clone(),
+                ..Peers::default()
+            };
+            for (at, node) in &news.replicas {
+                if peers.replicas.insert(*at, *node) != Some(*node) {
+                    changes.replicas.insert(*at, *node);
+                }
+            }
+            self.update_links(&changes);
+            if changes.replicas.is_empty() && peers.addresses == before {
                 return Ok(());
             }
         }

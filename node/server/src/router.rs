@@ -34,6 +34,7 @@ use polyfs_schema::volume::VolumeOp;
 use crate::context::Context;
 use crate::groups::Groups;
 use crate::master_client::MasterClient;
+use crate::scan_interval::scan_interval;
 use crate::visit_pacer::VisitPacer;
 
 /// The attempts for one request.
@@ -458,7 +459,7 @@ impl<R: Runtime> Router<R> {
         let runtime = self.context.runtime();
         let (now, mut next) = (runtime.now().mono, self.next_refresh.lock());
         if now >= *next {
-            *next = now + PAUSE;
+            *next = now + PAUSE + scan_interval(self.lines.lock().len());
             let router = self.clone();
             runtime.spawn(async move { router.fetch().await });
         }

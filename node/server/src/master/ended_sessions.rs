@@ -49,7 +49,8 @@ pub(super) async fn run<R: Runtime>(master: Arc<MasterLeader<R>>) {
                 owned.groups.fence().confirm(ticket, &ended);
             }
         });
-        let pause = if attempts < QUICK_ATTEMPTS {
+        let is_saturated = context.replica_context().lull.is_saturated();
+let pause = if attempts < QUICK_ATTEMPTS && !is_saturated {
             RETRY
         } else {
             SLOW_RETRY

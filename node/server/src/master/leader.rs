@@ -27,9 +27,12 @@ use crate::groups::Groups;
 use crate::master::term_state::TermState;
 use crate::master_client::MasterClient;
 use crate::router::Router;
+use crate::scan_interval::scan_interval;
 
 /// A status request reports group 0 as not committing after this time, which is well below the client's timeout.
 const COMMIT_TIMEOUT: core::time::Duration = core::time::Duration::from_millis(600);
+/// The same where the regions' work may delay a commit.
+const BUSY_COMMIT_TIMEOUT: core::time::Duration = core::time::Duration::from_millis(2500);
 
 /// Sessions are checked several times a second. A gap this long means that the master was suspended, paused or
 /// partitioned.
@@ -142,9 +145,17 @@ impl<R: Runtime> MasterLeader<R> {
             session: SessionId::CLUSTER,
         };
         let round_trip = self.replica().map(|replica| replica.round_trip());
-        let timeout = COMMIT_TIMEOUT + round_trip.unwrap_or_default() * 2;
+        let is_throttled = self.context.replica_context().lull.wakeups().is_throttled();
+        let base = if is_throttled || !self.scan_interval().is_zero() { BUSY_COMMIT_TIMEOUT } else { COMMIT_TIMEOUT };
+        let timeout = base + round_trip.unwrap_or_default() * 2;
         let committed = R::Async::timeout(timeout, self.propose(no_op)).await;
         matches!(committed, Ok(Some(_)))
+    }
+
+    /// The least time between two scans of the cluster's groups; zero if this node does not lead.
+    pub(super) fn scan_interval(&self) -> core::time::Duration {
+        let state = self.replica().filter(Replica::is_leader).and_then(|_| self.state());
+        scan_interval(state.map_or(0, |it| it.groups.len()))
     }
 
     pub(super) async fn read_index(&self) -> Option<()> {

@@ -64,6 +64,8 @@ pub struct Master<R: Runtime> {
     controller: Arc<ControllerDriver<R>>,
     ends: Arc<SessionEnds<R>>,
     rounds: Arc<ReadRounds<R>>,
+/// Paces the requests for a large region map, which a mount repeats for as long as any of its requests fails.
+map_rounds: Arc<ReadRounds<R>>,
 }
 
 impl<R: Runtime> Master<R> {
@@ -80,7 +82,8 @@ impl<R: Runtime> Master<R> {
             leader: Arc::clone(leader),
             controller: Arc::clone(controller),
             ends: Arc::clone(ends),
-            rounds: ReadRounds::new(leader),
+rounds: ReadRounds::new(leader),
+map_rounds: ReadRounds::new(leader),
         })
     }
 
@@ -181,7 +184,11 @@ impl<R: Runtime> Master<R> {
                 Some(MasterReply::Closed)
             }
             MasterRequest::Map => {
-                self.leader.read_index().await?;
+                // A mount of release 0.2.0 waits for only 500 ms.
+                match self.leader.scan_interval() / 3 {
+                    interval if interval.is_zero() => self.leader.read_index().await?,
+                    interval => self.map_rounds.confirm_every(interval).await?,
+                }
                 self.map_since(0)
             }
             MasterRequest::MapSince { version } => {
@@ -350,9 +357,14 @@ impl<R: Runtime> Master<R> {
             since
         };
         let (version, mut lines) = state.map_since(since);
+        self.leader.with_term(|term_state, now| {
+            for line in &mut lines {
+                let reported = term_state.controller.leader(now.mono, line.group);
+                line.leader = reported.map(|(node, ..)| node);
+            }
+        });
         for line in &mut lines {
-            let reported = self.leader.reported_leader(line.group);
-            line.leader = reported.or_else(|| self.groups.leader_of(line.group));
+            line.leader = line.leader.or_else(|| self.groups.leader_of(line.group));
         }
         Some(MasterReply::Map { version, lines })
     }

@@ -38,6 +38,11 @@ impl<R: Runtime> ReadRounds<R> {
 
     /// Waits for the next round; `None` if it does not confirm this node as the master.
     pub(super) async fn confirm(self: &Arc<Self>) -> Option<()> {
+        self.confirm_every(INTERVAL).await
+    }
+
+    /// As [`Self::confirm`], with at least `interval` until the following round.
+    pub(super) async fn confirm_every(self: &Arc<Self>, interval: Duration) -> Option<()> {
         let (sender, confirmed) = oneshot::channel();
         let start = {
             let mut next = self.next.lock();
@@ -46,19 +51,19 @@ impl<R: Runtime> ReadRounds<R> {
         };
         if let Some(start) = start {
             let runtime = self.leader.context().runtime();
-            runtime.spawn(Arc::clone(self).run_round(start));
+            runtime.spawn(Arc::clone(self).run_round(start, interval));
         }
         confirmed.await.ok()
     }
 
-    async fn run_round(self: Arc<Self>, start: Instant) {
+    async fn run_round(self: Arc<Self>, start: Instant, interval: Duration) {
         let runtime = self.leader.context().runtime();
         let pause = start.since(runtime.now().mono);
         if !pause.is_zero() {
             runtime.sleep(pause).await;
         }
         let following = NextRound {
-            not_before: runtime.now().mono + INTERVAL,
+            not_before: runtime.now().mono + interval,
             waiting: Vec::new(),
         };
         let round = std::mem::replace(&mut *self.next.lock(), following);

@@ -21,6 +21,7 @@ use polyfs_schema::volume::Phase;
 
 use crate::master::cuts::Cuts;
 use crate::master::leader::MasterLeader;
+use crate::scan_interval::scan_interval;
 
 /// The time between passes while no further session ends.
 const INTERVAL: Duration = Duration::from_millis(400);
@@ -52,7 +53,11 @@ impl<R: Runtime> SessionEnds<R> {
         while !context.is_stopped() {
             R::Async::select2(context.runtime().rest(INTERVAL), self.has_ended.notified()).await;
             if self.pass().await == Some(true) {
-                context.runtime().sleep(PAUSE).await;
+                // Each pass surveys all regions that still wait for their election.
+                let open = self.leader.with_term(|it, _| it.ends.open_regions().len());
+                let has_surveys = context.links().gate().level() >= Some(Level::OPERATIONS);
+                let surveyed = open.filter(|_| has_surveys).unwrap_or(0);
+                context.runtime().sleep(PAUSE + scan_interval(surveyed) * 2).await;
             }
         }
     }

@@ -38,7 +38,7 @@ impl<R: Runtime> CoalescedHeartbeats<R> {
         while !self.context.is_stopped() {
             let before = self.context.runtime().now().mono;
             self.context.runtime().rest(RAFT_HEARTBEAT).await;
-            if self.context.runtime().now().mono.since(before) > RAFT_ELECTION_MAX {
+            if self.context.runtime().now().mono.since(before) > RAFT_ELECTION_MAX + self.grace() {
                 // The process was paused, and other replicas may lead by now. Only an awake leader finds that out.
                 let led = self
                     .context
@@ -50,6 +50,12 @@ impl<R: Runtime> CoalescedHeartbeats<R> {
             }
             self.send(&mut disconnected);
         }
+    }
+
+    /// How much longer a node with many groups tolerates a pause of its own or of a peer, before it queues them all for a
+    /// wake-up. An election for a request does not wait for this.
+    fn grace(&self) -> Duration {
+        self.groups.scan_interval() * 2
     }
 
     /// `disconnected` has the peers whose loss has been handled.
@@ -82,7 +88,7 @@ impl<R: Runtime> CoalescedHeartbeats<R> {
                 }
             }
         }
-        let expired = replicas.lull.expired(now);
+        let expired = replicas.lull.expired(now - self.grace());
         if !expired.is_empty() && !planted!("quiet_group_never_wakes") {
             tracing::debug!(name: LogEvent::QuiescentGroupsWoken.name(), "waking quiescent groups: their leader's node is unreachable");
             self.lose_leaders(expired, Duration::ZERO);

@@ -185,7 +185,11 @@ impl<R: Runtime> LogCompactor<R> {
         // Creating a segment costs as much I/O as writing one, and every start reads it.
         let in_the_way = self.context.log().in_the_way();
         let full_nodes = self.full_nodes.all(now);
-        for group in self.groups.all() {
+        let groups = match pressure > Pressure::None || is_disk_full || kept > KEPT_BYTES_MAX {
+            true => self.groups.all(),
+            false => self.groups.awake_and(in_the_way.keys().copied()),
+        };
+        for group in groups {
             let (id, replica) = (group.replica().group(), group.replica());
             let is_full = |member| {
                 let node = || self.context.links().node_of(id, member);

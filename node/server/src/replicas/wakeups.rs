@@ -13,7 +13,7 @@ use crate::groups::Groups;
 /// The interval between polls while replicas wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The most polls that a saturated node skips in a row. Clients may keep it saturated indefinitely.
-const SKIPPED_POLLS_MAX: u32 = 20;
+const SKIPPED_POLLS_MAX: u32 = 2;
 /// The timer whose lateness is measured. It is too short to be aligned.
 const PROBE: Duration = Duration::from_millis(10);
 
