@@ -213,7 +213,7 @@ impl Controller {
             transferred: SortedMap::new(),
             newly_led: SortedMap::new(),
             last_election: now.mono,
-leaderless: SortedMap::new(),
+            leaderless: SortedMap::new(),
             overdue: leaders::OverduePeriod::NONE,
             dead_after: DEAD_AFTER,
             dead_or_removed: BTreeSet::new(),
@@ -359,9 +359,9 @@ leaderless: SortedMap::new(),
         // These come first, because the plan's last entries raise the versions of groups.
         let (mut outputs, rebuilds) = self.shortages.plan(&survey);
         outputs.extend(planned);
-let leaderless = survey.leaderless();
+        let leaderless = survey.leaderless();
         (self.lag, self.stalls) = (self.lag.next(&survey), self.stalls.next(&survey));
-self.leaderless = leaderless;
+        self.leaderless = leaderless;
         self.shortages.commit(rebuilds);
         (self.faults, self.receiving, self.outputs) = (faults, receiving, outputs.into());
         for (group, target) in transferred {

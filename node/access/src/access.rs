@@ -289,7 +289,11 @@ impl<R: Runtime> Access<R> {
     }
 
     /// A node that has yet to respond is not asked again: a slow master would repeat the work, and never be in time.
-    pub(crate) async fn ask_master_within(&self, request: MasterRequest, within: Duration) -> Option<MasterReply> {
+    pub(crate) async fn ask_master_within(
+        &self,
+        request: MasterRequest,
+        within: Duration,
+    ) -> Option<MasterReply> {
         let give_up = self.inner.runtime.now().mono + within;
         let mut others = None;
         let mut next = *self.inner.master.lock();
@@ -300,7 +304,9 @@ impl<R: Runtime> Access<R> {
                 self.renew_soon();
                 return None;
             }
-            let target = next.take().or_else(|| others.get_or_insert_with(|| self.shuffled_nodes()).pop());
+            let target = next
+                .take()
+                .or_else(|| others.get_or_insert_with(|| self.shuffled_nodes()).pop());
             let wait = match target {
                 Some(node) if attempts.iter().any(|it| it.0 == node) => continue,
                 Some(node) => {
@@ -570,7 +576,10 @@ impl<R: Runtime> Drop for Inner<R> {
 type Attempt<'a> = (NodeId, BoxFuture<'a, Option<Reply>>);
 
 /// Removes an attempt that has finished, and returns its result.
-fn poll_attempts(attempts: &mut Vec<Attempt<'_>>, context: &mut std::task::Context<'_>) -> Poll<(NodeId, Option<Reply>)> {
+fn poll_attempts(
+    attempts: &mut Vec<Attempt<'_>>,
+    context: &mut std::task::Context<'_>,
+) -> Poll<(NodeId, Option<Reply>)> {
     for index in 0..attempts.len() {
         if let Poll::Ready(reply) = attempts[index].1.as_mut().poll(context) {
             return Poll::Ready((attempts.remove(index).0, reply));

@@ -102,7 +102,7 @@ pub async fn operate<R: Runtime>(access: &Access<R>, request: &Request) -> Optio
     let give_up = now() + COMMAND_WAIT;
     while now() < give_up {
         let within = access.links().deadline(ELECTION_WAIT);
-let asked = access.ask_master_within(MasterRequest::Operator(request.clone()), within);
+        let asked = access.ask_master_within(MasterRequest::Operator(request.clone()), within);
         if let Some(MasterReply::Operator(answer)) = asked.await {
             return Some(answer);
         }
@@ -117,8 +117,12 @@ pub async fn look<R: Runtime>(access: &Access<R>) -> ClusterView {
     // When a master first responded, and its latest report.
     let mut latest = None;
     while now() < give_up {
-        let within = give_up.since(now()).max(access.links().deadline(REQUEST_DEADLINE));
-let Some(MasterReply::Status(status)) = access.ask_master_within(MasterRequest::Status, within).await
+        let within = give_up
+            .since(now())
+            .max(access.links().deadline(REQUEST_DEADLINE));
+        let Some(MasterReply::Status(status)) = access
+            .ask_master_within(MasterRequest::Status, within)
+            .await
         else {
             continue;
         };

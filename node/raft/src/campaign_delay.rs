@@ -71,7 +71,11 @@ impl<R: Runtime> CampaignDelay<R> {
 
     /// How long a leader waits for the response to a heartbeat. On a throttled node, any that still renews its lease counts.
     pub(super) fn heartbeat_deadline(&self) -> Duration {
-        if self.wakeups.is_throttled() { RAFT_ELECTION_MIN } else { RAFT_HEARTBEAT * 2 }
+        if self.wakeups.is_throttled() {
+            RAFT_ELECTION_MIN
+        } else {
+            RAFT_HEARTBEAT * 2
+        }
     }
 
     /// The replica has granted a pre-vote.

@@ -275,7 +275,7 @@ impl<R: Runtime> Network<R> {
         );
         if round_trip < DISTANT || !self.confirmations.is_following(self.ends.to, term, lately) {
             let deadline = self.campaign_delay.heartbeat_deadline();
-return self.await_heartbeat(&request, deadline).await;
+            return self.await_heartbeat(&request, deadline).await;
         }
         self.confirmations.note_provisional(now);
         let (network, matching) = (self.clone(), request.prev_log_id);

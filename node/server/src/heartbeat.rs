@@ -16,9 +16,9 @@ use polyfs_master::status::Vitals;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 pub use polyfs_schema::heartbeat::{Heard, Heartbeat};
+use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{FAST_RATE, PAGE_BYTES, RAFT_HEARTBEAT};
-use polyfs_schema::ids::NodeId;
 use polyfs_schema::time::Instant;
 
 use crate::context::Context;
@@ -250,7 +250,11 @@ impl<R: Runtime> Heartbeats<R> {
         let me = self.context.identity().node;
         let mut target = self.master_client.master_node();
         // Each attempt reports on every group.
-        let attempts = if self.groups.scan_interval().is_zero() { REDIRECTS_MAX } else { 2 };
+        let attempts = if self.groups.scan_interval().is_zero() {
+            REDIRECTS_MAX
+        } else {
+            2
+        };
         for _ in 0..attempts {
             let Some(node) = target.or_else(|| self.master_client.guess_master()) else {
                 return;

@@ -4,6 +4,7 @@
 //! generator seeded by a process-wide counter) and a sleep that registers one timer (madsim's adds one at each poll
 //! and cancels none). tokio's other channels are deterministic and used as they are.
 
+pub(crate) mod cpu;
 mod instant;
 mod rng;
 mod sleep;
@@ -71,7 +72,8 @@ impl AsyncRuntime for SimAsync {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        JoinHandle(madsim::task::spawn(future))
+        let task = cpu::Scheduled::<T::Output>::new(Box::pin(future));
+        JoinHandle(madsim::task::spawn(task))
     }
 
     fn sleep(duration: Duration) -> Sleep {

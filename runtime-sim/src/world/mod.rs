@@ -156,6 +156,12 @@ impl World {
         Sleep::truly(span).await;
     }
 
+    /// Makes the spawned tasks of all machines share one processor, on which each poll takes `micros` microseconds. By
+    /// default computation takes no time.
+    pub fn set_poll_micros(&self, micros: u64) {
+        crate::executor::cpu::set_poll_nanos(micros * 1000);
+    }
+
     /// 64 random bits of the seed, for what a test itself draws.
     #[must_use]
     pub fn random(&self) -> u64 {

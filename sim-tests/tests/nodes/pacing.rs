@@ -3,15 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use polyfs_access::Access;
+use polyfs_access::status::{ClusterView, look};
 use polyfs_master::controller::health::Verdict;
 use polyfs_master::entry::Entry;
 use polyfs_raft::replica::Replica;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::{GroupId, Renewal, SessionId};
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 
 use crate::nodes::support::cluster::{Cluster, name};
 use crate::nodes::support::mount::Mount;
-use crate::nodes::support::{once, time};
+use crate::nodes::support::{each, once, seeds, set_poll_micros, time};
 
 const FILES: usize = 200;
 /// More than a region holds.
@@ -100,6 +103,81 @@ async fn assert_degraded_and_asleep(cluster: &Cluster, when: &str) {
     let status = cluster.status().await.expect("the master responds");
     assert_eq!(status.health, Verdict::Degraded, "{when}");
     assert_asleep(cluster, AWAKE_MAX, when);
+}
+
+#[test]
+fn a_slow_master_is_asked_once_and_its_late_response_counts() {
+    once(async || {
+        let mut cluster = Cluster::bootstrap(71).await;
+        cluster.join().await;
+        cluster.join().await;
+        cluster.until_ok(3).await;
+        time::sleep(Duration::from_secs(5)).await;
+        let master = cluster.leader(GroupId::MASTER).expect("it is healthy");
+        let entries = || {
+            cluster.nodes[&master].status().replicas[0]
+                .last
+                .expect("it has a log")
+        };
+        let before = entries();
+        (1..=3).for_each(|node| cluster.fabric.stall_disk(&name(node)));
+        let access = Access::inside(cluster.nodes[&master].clone());
+        let Some(MasterReply::Status(status)) = access.ask_master(MasterRequest::Status).await
+        else {
+            panic!("the late response was dropped");
+        };
+        assert_eq!(status.health, Verdict::Unavailable);
+        assert_eq!(entries(), before + 1, "each request proposes an entry");
+        (1..=3).for_each(|node| cluster.fabric.resume_disk(&name(node)));
+    });
+}
+
+/// Writes and polls the status until the cluster is healthy, and most replicas are quiescent.
+async fn assert_serves_until_settled(cluster: &Cluster, mount: &Mount, when: &str) {
+    let access = Access::inside(cluster.nodes[&1].clone());
+    for round in 0..120 {
+        let ClusterView::Cluster(status) = look(&access).await else {
+            panic!("{when}, overload has collapsed the master");
+        };
+        let awake = groups_on(cluster, 1, |it| !it.is_quiet()).len();
+        println!("{when}, round {round}: {awake} awake, {:?}", status.why);
+        assert_ne!(
+            status.health,
+            Verdict::Unavailable,
+            "{when}, overload has collapsed regions"
+        );
+        mount
+            .write(mount.root, &format!("{when} {round}"), CONTENT)
+            .await;
+        if status.health == Verdict::Ok && awake <= BURST_MAX {
+            return;
+        }
+        time::sleep(Duration::from_secs(1)).await;
+    }
+    panic!("{when}, the overload sustains itself");
+}
+
+/// The processor can run the timers of only a fraction of the groups. Later seeds make it slower.
+#[test]
+fn a_starved_cluster_serves_while_all_regions_wake_or_elect() {
+    each(seeds(0..1), async |seed: u64| {
+        let (mut cluster, mount) = at_rest(80).await;
+        set_poll_micros(100 + seed % 4 * 50);
+        for group in cluster.nodes.values().flat_map(|it| it.groups()) {
+            group.replica().wake(Duration::from_secs(1));
+        }
+        time::sleep(Duration::from_secs(1)).await;
+        assert_serves_until_settled(&cluster, &mount, "after a wake-up").await;
+        for node in 1..=3 {
+            cluster.kill(node).await;
+        }
+        for node in 1..=3 {
+            cluster.start(node).await;
+        }
+        let mount = cluster.mount(1).await;
+        assert_serves_until_settled(&cluster, &mount, "after a restart").await;
+        assert_eq!(mount.read(mount.root, "0").await, CONTENT);
+    });
 }
 
 #[test]

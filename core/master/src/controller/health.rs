@@ -131,7 +131,9 @@ impl Survey<'_> {
     /// The groups without a leader, and since when.
     pub(super) fn leaderless(&self) -> SortedMap<GroupId, Instant> {
         let groups = self.groups.iter().filter(|info| info.leader.is_none());
-        groups.map(|info| (info.id, self.leaderless_since(info.id))).collect()
+        groups
+            .map(|info| (info.id, self.leaderless_since(info.id)))
+            .collect()
     }
 
     fn leaderless_since(&self, group: GroupId) -> Instant {
@@ -148,7 +150,9 @@ impl Survey<'_> {
                 && !held.is_blocked
                 && !self.nodes[held.site].is_stalled()
         };
-        let progress = self.leaderless_since(info.id).max(self.controller.last_election);
+        let progress = self
+            .leaderless_since(info.id)
+            .max(self.controller.last_election);
         info.id != GroupId::MASTER
             && self.now.since(progress) < ALIVE_WITHIN * 2
             && voters().filter(can_vote).count() * 2 > voters().count()

@@ -50,7 +50,7 @@ pub(super) async fn run<R: Runtime>(master: Arc<MasterLeader<R>>) {
             }
         });
         let is_saturated = context.replica_context().lull.is_saturated();
-let pause = if attempts < QUICK_ATTEMPTS && !is_saturated {
+        let pause = if attempts < QUICK_ATTEMPTS && !is_saturated {
             RETRY
         } else {
             SLOW_RETRY

@@ -146,7 +146,11 @@ impl<R: Runtime> MasterLeader<R> {
         };
         let round_trip = self.replica().map(|replica| replica.round_trip());
         let is_throttled = self.context.replica_context().lull.wakeups().is_throttled();
-        let base = if is_throttled || !self.scan_interval().is_zero() { BUSY_COMMIT_TIMEOUT } else { COMMIT_TIMEOUT };
+        let base = if is_throttled || !self.scan_interval().is_zero() {
+            BUSY_COMMIT_TIMEOUT
+        } else {
+            COMMIT_TIMEOUT
+        };
         let timeout = base + round_trip.unwrap_or_default() * 2;
         let committed = R::Async::timeout(timeout, self.propose(no_op)).await;
         matches!(committed, Ok(Some(_)))
@@ -154,7 +158,10 @@ impl<R: Runtime> MasterLeader<R> {
 
     /// The least time between two scans of the cluster's groups; zero if this node does not lead.
     pub(super) fn scan_interval(&self) -> core::time::Duration {
-        let state = self.replica().filter(Replica::is_leader).and_then(|_| self.state());
+        let state = self
+            .replica()
+            .filter(Replica::is_leader)
+            .and_then(|_| self.state());
         scan_interval(state.map_or(0, |it| it.groups.len()))
     }
 

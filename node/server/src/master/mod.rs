@@ -64,8 +64,8 @@ pub struct Master<R: Runtime> {
     controller: Arc<ControllerDriver<R>>,
     ends: Arc<SessionEnds<R>>,
     rounds: Arc<ReadRounds<R>>,
-/// Paces the requests for a large region map, which a mount repeats for as long as any of its requests fails.
-map_rounds: Arc<ReadRounds<R>>,
+    /// Paces the requests for a large region map, which a mount repeats for as long as any of its requests fails.
+    map_rounds: Arc<ReadRounds<R>>,
 }
 
 impl<R: Runtime> Master<R> {
@@ -82,8 +82,8 @@ impl<R: Runtime> Master<R> {
             leader: Arc::clone(leader),
             controller: Arc::clone(controller),
             ends: Arc::clone(ends),
-rounds: ReadRounds::new(leader),
-map_rounds: ReadRounds::new(leader),
+            rounds: ReadRounds::new(leader),
+            map_rounds: ReadRounds::new(leader),
         })
     }
 

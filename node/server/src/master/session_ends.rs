@@ -57,7 +57,10 @@ impl<R: Runtime> SessionEnds<R> {
                 let open = self.leader.with_term(|it, _| it.ends.open_regions().len());
                 let has_surveys = context.links().gate().level() >= Some(Level::OPERATIONS);
                 let surveyed = open.filter(|_| has_surveys).unwrap_or(0);
-                context.runtime().sleep(PAUSE + scan_interval(surveyed) * 2).await;
+                context
+                    .runtime()
+                    .sleep(PAUSE + scan_interval(surveyed) * 2)
+                    .await;
             }
         }
     }

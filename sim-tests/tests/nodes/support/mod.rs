@@ -66,6 +66,11 @@ thread_local! {
     static WORLD: RefCell<Option<World>> = const { RefCell::new(None) };
 }
 
+/// See [`World::set_poll_micros`].
+pub(crate) fn set_poll_micros(micros: u64) {
+    WORLD.with_borrow(|world| world.as_ref().expect("a test runs").set_poll_micros(micros));
+}
+
 /// An empty disk.
 pub(crate) fn disk(seed: u64) -> MemoryDir {
     MemoryDir::new(seed)
