@@ -500,8 +500,9 @@ impl<T> Inode<T> {
                 if !cx.may_delay_write {
                     needs = Needs::default();
                 }
-                bytes.map_or(Then::Fail(range.start), |bytes| {
-                    Then::Apply(Effect::Extend, range.start + bytes)
+                bytes.map_or(Then::Fail(range.start), |bytes| match is_append {
+                    true => Then::Apply(Effect::Extend, range.start + bytes),
+                    false => Then::Apply(Effect::SharedExtend, range.start + bytes),
                 })
             }
             Access::Allocate { range, extends, .. } => {

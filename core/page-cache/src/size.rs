@@ -6,6 +6,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::Handle;
 
@@ -45,6 +46,8 @@ pub(crate) enum Effect {
     GuardedExtend,
     /// It raises its size.
     Extend,
+    /// The same for a direct write that may share the inode's lock. It can extend a file that another mount has truncated.
+    SharedExtend,
     /// It sets its size under the inode's lock.
     Set,
     /// It sets its size while it opens this handle.
@@ -164,8 +167,14 @@ impl KernelSize {
             self.visible = self.visible.min(size);
         } else {
             self.settled.low = self.settled.low.max(size);
-            // The requests of one write(2) take effect together.
-            let earlier = self.pending.extract_if(.., |it| !it.effect.sets());
+            let is_parallel = |it: &Pending| {
+                [effect, it.effect] == [Effect::SharedExtend; 2]
+                    && it.thread != thread
+                    && now < it.until
+                    && !planted!("parallel_writes_confirmed_together")
+            };
+            // The requests of one write(2) take effect together, and after those of the lock's previous holder.
+            let earlier = self.pending.extract_if(.., |it| !it.effect.sets() && !is_parallel(it));
             size = earlier.fold(size, |size, it| size.max(it.size));
         }
         self.may_rise_to(size);
@@ -184,7 +193,7 @@ impl KernelSize {
             // With a handle, the caller holds the inode's lock.
             Effect::Set => caller.handle.is_some(),
             Effect::SetOnOpen(handle) => caller.handle == Some(handle),
-            Effect::Extend | Effect::GuardedExtend => false,
+            Effect::Extend | Effect::SharedExtend | Effect::GuardedExtend => false,
         });
     }
 
@@ -244,5 +253,22 @@ impl KernelSize {
             self.settled.high = found.max(others);
             self.may_fall_to(found);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_parallel_write_is_pending_until_its_own_thread_has_run() {
+        let (mut size, now) = (KernelSize::new(Bounds::exactly(0)), Instant(0));
+        size.apply(now, 1, Effect::SharedExtend, 100);
+        size.apply(now, 2, Effect::SharedExtend, 60);
+        let caller = |thread| Caller { thread, handle: None };
+        size.confirm_by_caller(now, caller(2));
+        assert!(size.visible() <= 60, "the other writer may not have woken");
+        size.confirm_by_caller(now, caller(1));
+        assert_eq!(size.visible(), 100);
     }
 }

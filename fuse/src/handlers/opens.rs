@@ -50,6 +50,9 @@ fn register(
     cx.pages.handle(ino, event);
     let mut reply = FopenFlags::empty();
     reply.set(FopenFlags::FOPEN_DIRECT_IO, is_direct);
+    // Each O_DIRECT write waits for its commit, which parallel ones share.
+    let is_parallel = flags.direct && flags.write && cx.features().has_parallel_writes;
+    reply.set(FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES, is_parallel);
     reply.set(FopenFlags::FOPEN_KEEP_CACHE, keeps_pages);
     reply
 }

@@ -9,7 +9,7 @@ use polyfs_page_cache::{Access, Caller, Event, OpenMode, Report};
 use crate::client::{Change, within};
 use crate::index;
 use crate::inode::Linux;
-use crate::marks::Race;
+use crate::marks::{Mark, Race};
 use crate::pages::{ALL, PAGE_BYTES};
 use crate::world::World;
 
@@ -56,6 +56,11 @@ impl File {
         let (handle, keeps_pages) = world.serve_open(thread, mode, truncates).await;
         caller.handle = Some(handle);
         world.tasks.pause().await;
+        if mode.can_dirty {
+            // `fuse_file_cached_io_open`
+            world.inode.caching_handles.update(|it| it + 1);
+            world.tasks.until(|| world.inode.parallel_writes.get() == 0).await;
+        }
         if truncates {
             world.inode.invalidate_attributes();
             world.inode.size.set(0);
@@ -78,12 +83,14 @@ impl File {
     pub(crate) async fn close(self) {
         self.sync().await;
         let (caller, handle) = (self.caller, self.caller.handle.expect("it is open"));
+        let caching = u32::from(self.mode.can_dirty);
         self.world.spawn("RELEASE", async move |world| {
             let reads = &world.mapping.reading_ahead;
             world
                 .tasks
                 .until(|| !reads.borrow().values().any(|it| *it == caller))
                 .await;
+            world.inode.caching_handles.update(|it| it - caching);
             world.dispatch(Event::Released(handle));
         });
     }
@@ -97,6 +104,33 @@ impl File {
         self.world.tasks.lock(&self.world.inode.lock).await;
         let result = body.await;
         self.world.inode.lock.set(false);
+        result
+    }
+
+    /// `fuse_dio_lock`: takes the inode's lock for a write, shared if possible.
+    async fn with_write_lock<T>(&self, write: &Write, body: impl Future<Output = T>) -> T {
+        let (world, inode) = (&self.world, &self.world.inode);
+        let end = write.offset.map(|offset| offset + write.data.len() as u64);
+        let may_share = || {
+            self.mode.writes_directly
+                && world.linux > Linux::V6_1
+                && inode.caching_handles.get() == 0
+                && end.is_some_and(|end| end <= inode.size.get())
+        };
+        let is_shared = || inode.parallel_writes.get() > 0;
+        if may_share() {
+            world.tasks.pause().await;
+            world.tasks.until(|| is_shared() || !inode.lock.get()).await;
+        }
+        if !may_share() {
+            return self.with_inode_lock(body).await;
+        }
+        world.mark_if(is_shared(), Mark::ParallelWrites);
+        inode.lock.set(true);
+        inode.parallel_writes.update(|it| it + 1);
+        let result = body.await;
+        inode.parallel_writes.update(|it| it - 1);
+        inode.lock.set(is_shared());
         result
     }
 
@@ -240,7 +274,7 @@ impl File {
 
     /// Returns how many bytes the client has accepted.
     pub(crate) async fn write(&self, write: &Write) -> u64 {
-        self.with_inode_lock(async {
+        self.with_write_lock(write, async {
             self.trace(format_args!("{write:?}"));
             let start = write.offset.unwrap_or(self.world.inode.size.get());
             let range = start..start + write.data.len() as u64;

@@ -14,7 +14,7 @@ use crate::world::World;
 pub(crate) enum Linux {
     /// Direct I/O ignores the page cache, and direct handles cannot be mapped.
     V6_1,
-    /// Direct I/O flushes and drops its range. An extension zeroes the cache from the old size on.
+    /// Direct I/O flushes and drops its range, and overwrites run in parallel. An extension zeroes the cache from the old size on.
     V6_12,
     /// Write-back uses the page itself, so an invalidation waits for it.
     V7_3,
@@ -36,6 +36,11 @@ pub(crate) struct Inode {
     pub(crate) is_unstable: Cell<bool>,
     /// `i_rwsem`
     pub(crate) lock: Cell<bool>,
+    /// The direct writes that share that lock.
+    pub(crate) parallel_writes: Cell<u32>,
+    /// The handles that prevent such writes (`iocachectr`). Readers do not count, because they also stand for splice and
+    /// private mappings, which fill the cache through a direct handle.
+    pub(crate) caching_handles: Cell<u32>,
     /// The thread that has a SETATTR reply and waits for a CPU, or 0.
     pub(crate) woken: Cell<u32>,
     has_attributes: Cell<bool>,

@@ -61,7 +61,7 @@ fn run(workload: Workload, rare: &[Mark]) {
 
 #[test]
 fn locked_writers_see_a_local_file() {
-    run(Workload::Locked, &[Mark::AppendMisplaced]);
+    run(Workload::Locked, &[Mark::AppendMisplaced, Mark::ParallelWrites]);
 }
 
 #[test]
@@ -87,6 +87,7 @@ fn followers_read_what_was_appended() {
             Mark::WriteBackMasked,
             Mark::WriteBackDrained,
             Mark::WriteBackHeldByTruncation,
+            Mark::ParallelWrites,
         ],
     );
 }

@@ -25,6 +25,7 @@ marks! {
     AppendMisplaced,
     RollbackIgnored,
     FillDuringRecall,
+    ParallelWrites,
 }
 
 /// A race inside the kernel that spoils one unlocked read of a growing file.
