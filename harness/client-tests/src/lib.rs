@@ -18,6 +18,7 @@ mod locks;
 mod mkdir;
 mod posix;
 mod reads;
+mod recalls;
 mod rng;
 mod snapshots;
 mod splits;

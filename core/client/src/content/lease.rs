@@ -194,10 +194,31 @@ pub(super) fn drive_recall(cx: &mut ContentContext<'_>, ino: Ino) {
         next_flush: None,
         ..recall
     });
+    if recall.want == RecallKind::Flush && release_if_closed(cx, ino, recall.serial) {
+        return;
+    }
     send::report_lease(&mut cx.request_context(), done);
     if next.is_some() {
         drive_recall(cx, ino);
     }
+}
+
+/// Acknowledges a flush by returning the lease if the file is no longer in use, and returns whether it did. Otherwise each
+/// lookup and stat of the other mount would recall it again. The kernel's pages stay: the next open validates them.
+fn release_if_closed(cx: &mut ContentContext<'_>, ino: Ino, serial: LeaseSerial) -> bool {
+    let now = cx.env.now.mono;
+    let is_used = cx.files.is_open(cx.tasks, ino) && !planted!("open_file_released_at_flush")
+        || cx.files.deferred.contains(&ino);
+    let file = cx.files.file(ino);
+    if is_used || file.lease.held.is_none_or(|held| held.serial != serial) {
+        return false;
+    }
+    // An earlier grant may still be in flight.
+    file.lease.revoked = file.lease.revoked.max(serial);
+    file.lease.lapsed = None;
+    file.idle_since = now;
+    release(cx, ino);
+    true
 }
 
 /// Returns a file's lease without a recall.

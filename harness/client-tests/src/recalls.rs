@@ -1,0 +1,75 @@
+//! The requests that it takes to pass a file from one mount to another.
+
+use bytes::Bytes;
+use polyfs_schema::level::Level;
+use polyfs_schema::request::RecallKind;
+use polyfs_schema::vfs::{Call, OpenFlags};
+
+use crate::calls::{self, File};
+use crate::cluster::{Cluster, Config, ROOT};
+
+/// Mount 0 has the file open.
+fn setup() -> (Cluster, File) {
+    let mut cluster = Cluster::new(Config::two_mounts(Level::OPERATIONS));
+    let file = calls::created(cluster.call(calls::create(ROOT, "log")));
+    (cluster, file)
+}
+
+fn append(cluster: &mut Cluster, mount: usize, file: File) {
+    let write = calls::write(file, None, Bytes::from_static(b"x"));
+    cluster.call_on(mount, write).unwrap();
+}
+
+/// The kernel's calls for an open, an append and a close. Returns the size that the path walk saw.
+fn take_turn(cluster: &mut Cluster, mount: usize) -> u64 {
+    let lookup = Call::Lookup { dir: ROOT, name: "log".into() };
+    let found = calls::attr(cluster.call_on(mount, lookup));
+    let (ino, flags) = (found.ino, OpenFlags::READ_WRITE);
+    cluster.call_on(mount, Call::GetAttr { ino }).unwrap();
+    let handle = calls::opened(cluster.call_on(mount, Call::Open { ino, flags }));
+    append(cluster, mount, (ino, handle));
+    cluster.call_on(mount, calls::release((ino, handle))).unwrap();
+    found.size
+}
+
+#[test]
+fn a_closed_file_changes_mounts_in_five_requests() {
+    let (mut cluster, file) = setup();
+    cluster.call(calls::release(file)).unwrap();
+    for turn in 0..8 {
+        cluster.trace.clear();
+        assert_eq!(take_turn(&mut cluster, turn % 2), turn as u64);
+        // The first turns introduce the sessions.
+        if turn >= 3 {
+            assert_eq!(cluster.trace.recalls, [RecallKind::Flush, RecallKind::View]);
+            // The lookup, the open, their two acknowledgements, and the write.
+            assert_eq!(cluster.trace.sent.len(), 5, "{:?}", cluster.trace.sent);
+        }
+    }
+}
+
+#[test]
+fn an_open_file_keeps_its_lease_when_another_mount_stats_it() {
+    let (mut cluster, file @ (ino, _)) = setup();
+    append(&mut cluster, 0, file);
+    assert_eq!(calls::attr(cluster.call_on(1, Call::GetAttr { ino })).size, 1);
+    cluster.trace.clear();
+    append(&mut cluster, 0, file);
+    assert_eq!(cluster.trace.queries(), 0, "the lease was returned although a mapping may be dirty");
+}
+
+#[test]
+fn a_closed_file_keeps_its_pages_until_another_mount_writes() {
+    for is_written in [false, true] {
+        let (mut cluster, file @ (ino, _)) = setup();
+        append(&mut cluster, 0, file);
+        cluster.call(calls::release(file)).unwrap();
+        cluster.call_on(1, Call::GetAttr { ino }).unwrap();
+        if is_written {
+            take_turn(&mut cluster, 1);
+        }
+        let flags = OpenFlags::READ_WRITE;
+        let handle = calls::opened(cluster.call(Call::Open { ino, flags }));
+        assert_eq!(cluster.clients[0].keeps_pages(cluster.now, handle), !is_written);
+    }
+}
