@@ -22,4 +22,5 @@ mod recalls;
 mod rng;
 mod snapshots;
 mod splits;
+mod syncs;
 mod tails;

@@ -242,6 +242,7 @@ fn submit(parts: &mut Parts, id: TaskId, body: RequestBody) {
     match parts
         .metadata
         .cached_response(&parts.regions, &parts.session, &parts.env, &body)
+        .or_else(|| attr_during_write_back(parts, &body))
     {
         Some(answer) => {
             // Update the hints too, or a task that needs one would loop.
@@ -256,6 +257,20 @@ fn submit(parts: &mut Parts, id: TaskId, body: RequestBody) {
             send::submit(&mut parts.request_context(), owner, body, Bytes::new());
         }
     }
+}
+
+/// Serves a stat while the file's write-back waits for its region. That commits only what the reply merges in anyway.
+fn attr_during_write_back(parts: &Parts, body: &RequestBody) -> Option<Answer> {
+    let RequestBody::MetaQuery(MetaQuery::GetAttr { ino }) = *body else {
+        return None;
+    };
+    let now = parts.env.now.mono;
+    let before = parts.metadata.views.attr_before_write_back(ino, now)?;
+    // A lookup may have shown the result already.
+    let later = parts.files.cached_attr(ino).filter(|it| it.change > before.change);
+    let attr = later.unwrap_or(before).clone();
+    (parts.session.is_valid(now) && parts.files.is_sole_writer(ino, now))
+        .then_some(Answer::Meta(Ok(MetaReply::Inode { attr, grant: None })))
 }
 
 fn record_attr_query(parts: &mut Parts, id: TaskId, body: &RequestBody) {

@@ -414,6 +414,12 @@ impl ContentCache {
         (file.is_dirty() && !is_fenced || file.content.number > attr.change).then_some(file)
     }
 
+    /// Whether attributes get this mount's uncommitted writes merged in, and no other mount can write.
+    pub(crate) fn is_sole_writer(&self, ino: Ino, now: Instant) -> bool {
+        let file = self.by_ino.get(&ino);
+        file.is_some_and(|file| file.is_dirty() && file.allows(LeaseKind::Exclusive, now))
+    }
+
     /// The number of local content changes so far.
     pub(crate) const fn write_count(&self) -> u64 {
         self.writes

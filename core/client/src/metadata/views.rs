@@ -54,6 +54,8 @@ struct Item<T> {
     value: Option<T>,
     /// The inode has no extended attribute. Unlike the value, this outlasts local writes and attribute changes.
     no_xattrs: bool,
+    /// The value predates a running write-back, and is current only together with the buffered writes.
+    is_writing_back: bool,
     /// Only responses to later messages may update it.
     after: MessageId,
     /// The region that granted it.
@@ -69,6 +71,7 @@ impl<T> Item<T> {
         Self {
             value: None,
             no_xattrs: false,
+            is_writing_back: false,
             after,
             group: GroupId(0),
             age: 0,
@@ -78,6 +81,7 @@ impl<T> Item<T> {
 
     fn learn(&mut self, value: T, route: &Route, age: u64) {
         self.value = Some(value);
+        self.is_writing_back = false;
         self.group = route.group;
         self.age = age;
         self.requested = route.sent;
@@ -156,7 +160,13 @@ impl Views {
     }
 
     fn known<'a, T>(&self, item: &'a Item<T>, now: Instant) -> Option<&'a T> {
-        item.value.as_ref().filter(|_| self.is_leased(item, now))
+        item.value.as_ref().filter(|_| !item.is_writing_back && self.is_leased(item, now))
+    }
+
+    /// A file's attributes, if nothing but its running write-back can have changed them.
+    pub(crate) fn attr_before_write_back(&self, ino: Ino, now: Instant) -> Option<&Attr> {
+        let item = self.attrs.get(&ino)?;
+        item.value.as_ref().filter(|_| item.is_writing_back && self.is_leased(item, now))
     }
 
     fn is_leased<T>(&self, item: &Item<T>, now: Instant) -> bool {
@@ -389,9 +399,7 @@ impl Views {
             match view_key {
                 ViewKey::Attr(ino) => {
                     self.kernel.drop(*ino);
-                    if let Some(item) = self.attrs.get_mut(ino) {
-                        item.value = None;
-                    }
+                    self.forget_attr(*ino);
                 }
                 ViewKey::Part(dir, cells) => self.invalidate_parts(*dir, *cells),
                 ViewKey::Name(dir, name) => {
@@ -403,9 +411,30 @@ impl Views {
         }
     }
 
+    /// [`Self::begin_mutation`] for a step of a file's write-back, which keeps [`Self::attr_before_write_back`].
+    pub(crate) fn begin_write_back(&mut self, ino: Ino, keys: &[ViewKey]) {
+        let before = self.attrs.get_mut(&ino).and_then(|item| item.value.take());
+        self.begin_mutation(keys);
+        if let Some(item) = self.attrs.get_mut(&ino) {
+            (item.value, item.is_writing_back) = (before, true);
+        }
+    }
+
+    /// A mutation is about to change an inode's attributes.
+    pub(crate) fn forget_attr(&mut self, ino: Ino) {
+        if let Some(item) = self.attrs.get_mut(&ino)
+            && !(item.is_writing_back && planted!("write_back_view_outlives_change"))
+        {
+            item.value = None;
+        }
+    }
+
     /// Allows a finished mutation's own response to be cached. [`Self::changed`] must follow.
     pub(crate) fn end_mutation(&mut self, keys: &[ViewKey]) {
         for view_key in keys {
+            if let ViewKey::Attr(ino) = view_key {
+                self.forget_attr(*ino);
+            }
             if let Some(count) = self.aside.get_mut(view_key) {
                 *count -= 1;
                 if *count == 0 {

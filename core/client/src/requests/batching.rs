@@ -163,6 +163,7 @@ fn join(cx: &mut RequestContext<'_>, ino: Ino, follow_up: FollowUp, follower: Fo
     let mut added: Vec<_> = cx.metadata.affected_by(cx.regions, cx.env, op);
     added.retain(|key| !pending.aside.contains(key));
     cx.metadata.views.begin_mutation(&added);
+    cx.metadata.views.forget_attr(ino);
     pending.aside.extend(added);
     let deadline = cx.env.deadlines.of(follower.call());
     let deadline = deadline.unwrap_or(cx.env.now.mono + cx.env.deadlines.timeout());

@@ -67,7 +67,11 @@ pub(crate) fn submit_at(
         | RequestBody::AtSnapshot(..)
         | RequestBody::Txn(_) => Vec::new(),
     };
-    cx.metadata.views.begin_mutation(&aside);
+    if let (Owner::Job(ino, None), RequestBody::MetaOp(_)) = (owner, &body) {
+        cx.metadata.views.begin_write_back(ino, &aside);
+    } else {
+        cx.metadata.views.begin_mutation(&aside);
+    }
     if !keeps_xattrs(&body) {
         cx.metadata.views.forget_xattrs(&aside);
     }

@@ -38,6 +38,15 @@ pub(super) const COHERENCE: TestCase = TestCase {
     run: coherence,
 };
 
+pub(super) const HELD_SYNC: TestCase = TestCase {
+    id: "kernel-held-sync",
+    title: "fstat passes a held fsync, SEEK_END a held write-back, and O_DIRECT writes each other",
+    requires: Requires::Mount,
+    packages: PACKAGES,
+    limit: Duration::from_secs(300),
+    run: held_sync,
+};
+
 pub(super) const MOUNT_CRASH: TestCase = TestCase {
     id: "kernel-mount-crash",
     title: "per-write sync flags, replaced files, polyfs sync and --sync-on-close survive a killed mount",
@@ -84,6 +93,16 @@ fn coherence(context: &Context) -> Result<Measurement> {
     )?;
     one.stop()?;
     two.stop()?;
+    Ok(figure)
+}
+
+fn held_sync(context: &Context) -> Result<Measurement> {
+    let cluster = Cluster::start(&context.binary, &context.scratch, 1)?;
+    let mount = cluster.mount("m1")?;
+    let node = cluster.process_id(0)?.to_string();
+    let script = include_str!("../../scripts/held_sync.py");
+    let figure = run_script(context, script, &[&mount.point, Path::new(&node)])?;
+    mount.stop()?;
     Ok(figure)
 }
 
