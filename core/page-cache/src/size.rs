@@ -174,7 +174,9 @@ impl KernelSize {
                     && !planted!("parallel_writes_confirmed_together")
             };
             // The requests of one write(2) take effect together, and after those of the lock's previous holder.
-            let earlier = self.pending.extract_if(.., |it| !it.effect.sets() && !is_parallel(it));
+            let earlier = self
+                .pending
+                .extract_if(.., |it| !it.effect.sets() && !is_parallel(it));
             size = earlier.fold(size, |size, it| size.max(it.size));
         }
         self.may_rise_to(size);
@@ -265,7 +267,10 @@ mod tests {
         let (mut size, now) = (KernelSize::new(Bounds::exactly(0)), Instant(0));
         size.apply(now, 1, Effect::SharedExtend, 100);
         size.apply(now, 2, Effect::SharedExtend, 60);
-        let caller = |thread| Caller { thread, handle: None };
+        let caller = |thread| Caller {
+            thread,
+            handle: None,
+        };
         size.confirm_by_caller(now, caller(2));
         assert!(size.visible() <= 60, "the other writer may not have woken");
         size.confirm_by_caller(now, caller(1));

@@ -57,7 +57,9 @@ pub(crate) struct Waiter<T> {
 impl<T> Waiter<T> {
     /// Whether it is a direct read or write, which may occupy one of the kernel's background slots.
     pub(crate) fn is_direct_io(&self) -> bool {
-        matches!(self.then, Then::Apply(Effect::Extend | Effect::SharedExtend, _) | Then::Fail(_))
-            || !self.needs.written.is_empty()
+        matches!(
+            self.then,
+            Then::Apply(Effect::Extend | Effect::SharedExtend, _) | Then::Fail(_)
+        ) || !self.needs.written.is_empty()
     }
 }

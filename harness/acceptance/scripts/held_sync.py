@@ -85,9 +85,14 @@ def parallel_direct_writes(path: Path, node: int) -> None:
     pages = [bytes([1 + index]) * PAGE for index in range(WRITERS)]
     os.write(fd, bytes(WRITERS * PAGE))
     with stopped(node) as pool:
-        writes = [pool.submit(os.pwrite, fd, page, index * PAGE) for index, page in enumerate(pages)]
+        writes = [
+            pool.submit(os.pwrite, fd, page, index * PAGE)
+            for index, page in enumerate(pages)
+        ]
         until(lambda: open_requests() == WRITERS)
-        assert not any(it.done() for it in writes), "a write returned before it was durable"
+        assert not any(it.done() for it in writes), (
+            "a write returned before it was durable"
+        )
     assert all(it.result() == PAGE for it in writes)
     assert path.read_bytes() == b"".join(pages)
     os.close(fd)

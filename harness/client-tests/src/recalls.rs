@@ -22,13 +22,18 @@ fn append(cluster: &mut Cluster, mount: usize, file: File) {
 
 /// The kernel's calls for an open, an append and a close. Returns the size that the path walk saw.
 fn take_turn(cluster: &mut Cluster, mount: usize) -> u64 {
-    let lookup = Call::Lookup { dir: ROOT, name: "log".into() };
+    let lookup = Call::Lookup {
+        dir: ROOT,
+        name: "log".into(),
+    };
     let found = calls::attr(cluster.call_on(mount, lookup));
     let (ino, flags) = (found.ino, OpenFlags::READ_WRITE);
     cluster.call_on(mount, Call::GetAttr { ino }).unwrap();
     let handle = calls::opened(cluster.call_on(mount, Call::Open { ino, flags }));
     append(cluster, mount, (ino, handle));
-    cluster.call_on(mount, calls::release((ino, handle))).unwrap();
+    cluster
+        .call_on(mount, calls::release((ino, handle)))
+        .unwrap();
     found.size
 }
 
@@ -52,10 +57,17 @@ fn a_closed_file_changes_mounts_in_five_requests() {
 fn an_open_file_keeps_its_lease_when_another_mount_stats_it() {
     let (mut cluster, file @ (ino, _)) = setup();
     append(&mut cluster, 0, file);
-    assert_eq!(calls::attr(cluster.call_on(1, Call::GetAttr { ino })).size, 1);
+    assert_eq!(
+        calls::attr(cluster.call_on(1, Call::GetAttr { ino })).size,
+        1
+    );
     cluster.trace.clear();
     append(&mut cluster, 0, file);
-    assert_eq!(cluster.trace.queries(), 0, "the lease was returned although a mapping may be dirty");
+    assert_eq!(
+        cluster.trace.queries(),
+        0,
+        "the lease was returned although a mapping may be dirty"
+    );
 }
 
 #[test]
@@ -70,6 +82,9 @@ fn a_closed_file_keeps_its_pages_until_another_mount_writes() {
         }
         let flags = OpenFlags::READ_WRITE;
         let handle = calls::opened(cluster.call(Call::Open { ino, flags }));
-        assert_eq!(cluster.clients[0].keeps_pages(cluster.now, handle), !is_written);
+        assert_eq!(
+            cluster.clients[0].keeps_pages(cluster.now, handle),
+            !is_written
+        );
     }
 }

@@ -35,12 +35,17 @@ fn stat_and_seek_wait_for_no_step_of_a_sync() {
     // This one waits for buffer space.
     cluster.start(write_pages(file, 0, FILE_PAGES));
     cluster.trace.clear();
-    cluster.until(|cluster| {
-        for call in [Call::GetAttr { ino }, Call::Revalidate { ino, handle }] {
-            assert_eq!(calls::attr(cluster.call(call)).size, FILE_PAGES * PAGE_BYTES);
-        }
-        cluster.take_outcome(sync)
-    }).unwrap();
+    cluster
+        .until(|cluster| {
+            for call in [Call::GetAttr { ino }, Call::Revalidate { ino, handle }] {
+                assert_eq!(
+                    calls::attr(cluster.call(call)).size,
+                    FILE_PAGES * PAGE_BYTES
+                );
+            }
+            cluster.take_outcome(sync)
+        })
+        .unwrap();
     assert_eq!((cluster.trace.waits, cluster.trace.queries()), (0, 0));
 }
 
@@ -61,28 +66,41 @@ fn await_commit() -> (Cluster, File) {
 fn stat_during_a_sync_shows_an_unlink() {
     for mount in [0, 1] {
         let (mut cluster, (ino, _)) = await_commit();
-        cluster.call_on(mount, calls::unlink(ROOT, "table")).unwrap();
+        cluster
+            .call_on(mount, calls::unlink(ROOT, "table"))
+            .unwrap();
         let attr = calls::attr(cluster.call(Call::GetAttr { ino }));
         assert_eq!(attr.nlink, 0, "the attributes predate the unlink");
     }
 }
 
-#[test]
-fn eight_direct_writers_share_their_commits() {
-    let (mut cluster, (ino, _), sync) = start_sync(Config::two_mounts(Level::OPERATIONS));
+/// How many serial commits it takes `threads` to write 32 pages with O_DIRECT.
+fn direct_rounds(threads: usize) -> u128 {
+    let request_latency = 5 * MILLISECOND;
+    let (mut cluster, (ino, _), sync) = start_sync(Config {
+        request_latency,
+        ..Config::two_mounts(Level::OPERATIONS)
+    });
     cluster.finish(sync).unwrap();
-    let flags = OpenFlags { direct: true, ..OpenFlags::READ_WRITE };
+    let flags = OpenFlags {
+        direct: true,
+        ..OpenFlags::READ_WRITE
+    };
     let file = (ino, calls::opened(cluster.call(Call::Open { ino, flags })));
     let mut writes = (0..32).map(|page| write_pages(file, 2 * page, 1));
     let (begun, mut running) = (cluster.now.mono, Vec::new());
     cluster.until(|cluster| {
         running.retain(|id| cluster.take_outcome(*id).transpose().unwrap().is_none());
-        for write in writes.by_ref().take(8 - running.len()) {
+        for write in writes.by_ref().take(threads - running.len()) {
             running.push(cluster.start(write));
         }
         running.is_empty().then_some(())
     });
-    // A round trip takes a millisecond.
-    let rounds = cluster.now.mono.since(begun).as_millis();
-    assert!(rounds <= 8, "{rounds} serial commits");
+    cluster.now.mono.since(begun).as_millis() / request_latency.as_millis()
+}
+
+#[test]
+fn direct_writers_share_their_commits() {
+    assert_eq!(direct_rounds(8), 5, "only the first write commits alone");
+    assert_eq!(direct_rounds(1), 32, "a lone writer waits for no other");
 }

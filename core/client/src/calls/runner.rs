@@ -267,7 +267,10 @@ fn attr_during_write_back(parts: &Parts, body: &RequestBody) -> Option<Answer> {
     let now = parts.env.now.mono;
     let before = parts.metadata.views.attr_before_write_back(ino, now)?;
     // A lookup may have shown the result already.
-    let later = parts.files.cached_attr(ino).filter(|it| it.change > before.change);
+    let later = parts
+        .files
+        .cached_attr(ino)
+        .filter(|it| it.change > before.change);
     let attr = later.unwrap_or(before).clone();
     (parts.session.is_valid(now) && parts.files.is_sole_writer(ino, now))
         .then_some(Answer::Meta(Ok(MetaReply::Inode { attr, grant: None })))

@@ -562,6 +562,8 @@ fn written_back(cx: &mut ContentContext<'_>, ino: Ino, upto: u64, error: Option<
     let now = cx.env.now.mono;
     let file = cx.files.file(ino);
     let in_flight = file.back.in_flight.take();
+    let writers = file.back.waiting_writers();
+    file.back.group_commit.on_finished(now, writers);
     let bytes = file.has_bytes();
     // Writes discarded meanwhile are already counted.
     file.back.committed = file.back.committed.max(upto);

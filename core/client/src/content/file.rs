@@ -14,6 +14,7 @@ use polyfs_schema::vfs::{Handle, LockOwner, OpenFlags, Reply};
 
 use super::dirty::Dirty;
 use super::fsync_predictor::FsyncPredictor;
+use super::group_commit::GroupCommit;
 use super::inode::Content;
 use super::job::Job;
 use super::lease_state::{LeaseState, RecallStage, Recalling};
@@ -68,9 +69,16 @@ pub(super) struct WriteBack {
     pub(super) after_reads: bool,
     pub(super) syncs: Vec<SyncWaiter>,
     pub(super) fsync_predictor: FsyncPredictor,
+    pub(super) group_commit: GroupCommit,
 }
 
 impl WriteBack {
+    /// How many synchronous writes wait for a commit. Zero if any other call does.
+    pub(super) fn waiting_writers(&self) -> usize {
+        let has_others = self.syncs.iter().any(|it| it.of_all || it.is_mapped);
+        if has_others { 0 } else { self.syncs.len() }
+    }
+
     /// Requests a commit of the writes up to `target`, with an approximate mtime unless `data_only`.
     pub(super) fn want(&mut self, target: u64, data_only: bool) {
         self.wanted = self.wanted.max(target);

@@ -20,6 +20,7 @@ mod file;
 pub(super) mod follow_up;
 mod fsync_predictor;
 pub(super) mod grant;
+mod group_commit;
 pub(super) mod handles;
 mod inode;
 pub(super) mod io;

@@ -96,7 +96,8 @@ fn run_queue(cx: &mut ContentContext<'_>, ino: Ino) -> Option<LeaseKind> {
             continue;
         }
         // SEEK_END does not depend on calls that have changed nothing yet, and those may wait for a write-back.
-        let overtakes = matches!(call, ContentCall::Revalidate { .. }) && file.partial_call.is_none();
+        let overtakes =
+            matches!(call, ContentCall::Revalidate { .. }) && file.partial_call.is_none();
         if blocked && !overtakes {
             index += 1;
             continue;

@@ -199,12 +199,18 @@ pub(super) fn start_write_back(cx: &mut ContentContext<'_>, ino: Ino) -> bool {
     if file.lacks_bases() {
         return false;
     }
+    let (writers, bytes) = (file.back.waiting_writers(), file.back.dirty.len());
+    if let Some(until) = file.back.group_commit.delay(now, writers, bytes) {
+        cx.env.timers.set(until, Wake::File(ino));
+        return false;
+    }
     file.back.after_reads = file.reads > 0 && !planted!("write_back_under_reads");
     if file.back.after_reads {
         return false;
     }
     file.back.in_flight = file.back.dirty.take();
     file.back.since = None;
+    file.back.group_commit.on_started(now);
     let upto = file.back.writes;
     // An overwrite in a sparse file may fill a hole, which its commit must report.
     let may_fill = cx.env.level >= Level::VOLUMES

@@ -160,13 +160,17 @@ impl Views {
     }
 
     fn known<'a, T>(&self, item: &'a Item<T>, now: Instant) -> Option<&'a T> {
-        item.value.as_ref().filter(|_| !item.is_writing_back && self.is_leased(item, now))
+        item.value
+            .as_ref()
+            .filter(|_| !item.is_writing_back && self.is_leased(item, now))
     }
 
     /// A file's attributes, if nothing but its running write-back can have changed them.
     pub(crate) fn attr_before_write_back(&self, ino: Ino, now: Instant) -> Option<&Attr> {
         let item = self.attrs.get(&ino)?;
-        item.value.as_ref().filter(|_| item.is_writing_back && self.is_leased(item, now))
+        item.value
+            .as_ref()
+            .filter(|_| item.is_writing_back && self.is_leased(item, now))
     }
 
     fn is_leased<T>(&self, item: &Item<T>, now: Instant) -> bool {

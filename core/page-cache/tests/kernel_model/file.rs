@@ -59,7 +59,10 @@ impl File {
         if mode.can_dirty {
             // `fuse_file_cached_io_open`
             world.inode.caching_handles.update(|it| it + 1);
-            world.tasks.until(|| world.inode.parallel_writes.get() == 0).await;
+            world
+                .tasks
+                .until(|| world.inode.parallel_writes.get() == 0)
+                .await;
         }
         if truncates {
             world.inode.invalidate_attributes();

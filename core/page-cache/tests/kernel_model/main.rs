@@ -61,7 +61,10 @@ fn run(workload: Workload, rare: &[Mark]) {
 
 #[test]
 fn locked_writers_see_a_local_file() {
-    run(Workload::Locked, &[Mark::AppendMisplaced, Mark::ParallelWrites]);
+    run(
+        Workload::Locked,
+        &[Mark::AppendMisplaced, Mark::ParallelWrites],
+    );
 }
 
 #[test]
