@@ -203,6 +203,8 @@ fn is_here(places: Places, body: &CommandBody) -> bool {
             | DataOp::ClearTail { chunk, .. }
             | DataOp::Append { chunk, .. }
             | DataOp::RaiseFence { chunk, .. } => places.contains(chunk.place()),
+            // The others are checked after the slot, which may show that they were written before a split.
+            DataOp::ScatterChunks { chunk, .. } => places.contains(chunk.place()),
             DataOp::Erasure(op) => op.chunks().iter().all(|it| places.contains(it.place())),
             DataOp::Delete { chunks } | DataOp::DeleteInEras { chunks, .. } => {
                 chunks.iter().all(|chunk| places.contains(chunk.place()))

@@ -87,6 +87,7 @@ pub(super) fn change_with(
         }
         // Intermediate steps, with no visible effect.
         ContentOp::Allocate { size: None, .. }
+        | ContentOp::AllocateRanges { .. }
         | ContentOp::ToChunks
         | ContentOp::Unshare { .. }
         | ContentOp::CutDone { .. }
@@ -135,6 +136,7 @@ fn grows(inode: &Inode, change: &ContentOp) -> bool {
         | ContentOp::CutDone { .. }
         | ContentOp::TailCleared { .. }
         | ContentOp::CloseTail { .. }
+        | ContentOp::AllocateRanges { .. }
         | ContentOp::Free { .. } => false,
     }
 }
@@ -184,6 +186,7 @@ fn execute(
             }
             allocate(state, ino, inode, *first, *count).map(Ok)
         }
+        ContentOp::AllocateRanges { ranges } => allocate_ranges(state, ino, inode, ranges),
         ContentOp::Commit { written, size, .. } => {
             if *size > FILE_BYTES_MAX {
                 return Ok(Err(FsError::TooLarge));
@@ -290,6 +293,30 @@ fn allocate(
         run.count = end - run.first;
     }
     Ok(reported)
+}
+
+/// Allocates all ranges, or none if one is invalid.
+fn allocate_ranges(
+    state: &mut dyn Kv,
+    ino: Ino,
+    inode: &mut Inode,
+    ranges: &[(u64, u64)],
+) -> Result<ReplyRuns, KvError> {
+    let mut end = 0;
+    for &(first, count) in ranges {
+        if first < end || count == 0 {
+            return Ok(Err(FsError::Invalid));
+        }
+        end = first.saturating_add(count);
+    }
+    if end > CHUNKS_MAX {
+        return Ok(Err(FsError::TooLarge));
+    }
+    let mut reported = Vec::new();
+    for &(first, count) in ranges {
+        reported.extend(allocate(state, ino, inode, first, count)?);
+    }
+    Ok(Ok(reported))
 }
 
 fn mark_written(state: &mut dyn Kv, ino: Ino, first: u64, count: u64) -> Result<(), KvError> {
@@ -481,6 +508,19 @@ mod tests {
         let (inode, runs) = after(file(CHUNK_BYTES, 1, 1));
         assert_eq!(inode.cut, None, "the end is the end of a chunk");
         assert_eq!(runs, vec![(0, 1, true)]);
+    }
+
+    #[test]
+    fn ranges_are_allocated_together_or_not_at_all() {
+        let mut state = file(CHUNK_BYTES, 1, 0);
+        let mut inode = inode::expect(&state, FILE).unwrap();
+        let mut allocate = |ranges: &[(u64, u64)]| {
+            let runs = allocate_ranges(&mut state, FILE, &mut inode, ranges).unwrap();
+            (runs.map(|it| it.len()), inode.mapped)
+        };
+        assert_eq!(allocate(&[(2, 2), (3, 1)]), (Err(FsError::Invalid), 1));
+        assert_eq!(allocate(&[(2, 2), (9, u64::MAX)]), (Err(FsError::TooLarge), 1));
+        assert_eq!(allocate(&[(0, 2), (9, 3)]), (Ok(3), 5));
     }
 
     /// A client that defers an mtime update may not know of another client's chmod.

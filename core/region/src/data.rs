@@ -84,10 +84,12 @@ pub(super) fn apply(
             let Some(pieces) = split_payload(payload, parts) else {
                 return Ok(Answer::Data(Err(FsError::Invalid)));
             };
-            under_fence(state, chunk, *fence, parts, Fill::Payload, |state| {
-                let mut pieces = pieces.iter();
-                pieces.try_for_each(|(offset, piece)| state.write_chunk(chunk, *offset, piece))
-            })
+            write_pieces(state, chunk, *fence, parts, &pieces)
+        }
+        DataOp::ScatterChunks { chunk, fence, parts, others } => {
+            let mut writes = Vec::from([(chunk, parts.as_slice())]);
+            writes.extend(others.iter().map(|(name, parts)| (name, parts.as_slice())));
+            scatter_chunks(state, &writes, *fence, payload)
         }
         DataOp::Unshare {
             chunk: name, fence, ..
@@ -126,6 +128,63 @@ fn write(
     under_fence(state, name, fence, &parts, Fill::Payload, |state| {
         state.write_chunk(name, offset, payload)
     })
+}
+
+fn write_pieces(
+    state: &mut dyn Kv,
+    name: &ChunkName,
+    fence: Fence,
+    parts: &[(u32, u32)],
+    pieces: &[(u32, Bytes)],
+) -> Result<Answer, KvError> {
+    under_fence(state, name, fence, parts, Fill::Payload, |state| {
+        let mut pieces = pieces.iter();
+        pieces.try_for_each(|(offset, piece)| state.write_chunk(name, *offset, piece))
+    })
+}
+
+/// A chunk, and the offsets and lengths that are written to it.
+type ChunkParts<'a> = (&'a ChunkName, &'a [(u32, u32)]);
+
+/// Writes one or more chunks. A refusal changes none. Only EIO from a chunk with lost bytes leaves earlier ones written.
+fn scatter_chunks(
+    state: &mut dyn Kv,
+    writes: &[ChunkParts<'_>],
+    fence: Fence,
+    payload: &Bytes,
+) -> Result<Answer, KvError> {
+    let all: Vec<(u32, u32)> = writes.iter().flat_map(|it| it.1).copied().collect();
+    // A token's rights were checked for the first chunk.
+    let file_of = |it: &ChunkParts<'_>| (it.0.ino, it.0.volume());
+    let is_one_file = writes.iter().all(|it| file_of(it) == file_of(&writes[0]))
+        || planted!("scatter_crosses_volumes");
+    let is_valid = is_one_file && all.iter().all(|it| ChunkName::has_room_for(it.0, it.1));
+    let Some(pieces) = split_payload(payload, &all).filter(|_| is_valid) else {
+        return Ok(Answer::Data(Err(FsError::Invalid)));
+    };
+    let places = record::descriptor(state)?.places;
+    for &(name, _) in writes {
+        if !places.contains(name.place()) && !planted!("scatter_ignores_split") {
+            return Ok(Answer::Refused(Refusal::Changed));
+        }
+        let before = chunk(state, name)?;
+        if is_fenced(state, name, before, fence)? && !planted!("scatter_fences_checked_late") {
+            return Ok(Answer::Refused(Refusal::Fenced));
+        }
+        if before.is_some_and(|it| it.stage == Stage::Sealed) && !planted!("scatter_ignores_seal") {
+            return Ok(Answer::Refused(Refusal::Changed));
+        }
+    }
+    let mut rest = pieces.as_slice();
+    for &(name, parts) in writes {
+        let (own, later) = rest.split_at(parts.len());
+        let answer = write_pieces(state, name, fence, parts, own)?;
+        if !matches!(answer, Answer::Data(Ok(_))) {
+            return Ok(answer);
+        }
+        rest = later;
+    }
+    Ok(Answer::Data(Ok(DataReply::Done)))
 }
 
 /// The bytes and their end are one entry, so no crash separates them (P17).
@@ -214,6 +273,25 @@ fn split_payload(payload: &Bytes, parts: &[(u32, u32)]) -> Option<Vec<(u32, Byte
     (rest.is_empty() && payload.len() < EXTENT_PAYLOAD_BYTES_MIN).then_some(pieces)
 }
 
+/// Whether the chunk with this record is deleted, or has seen a higher fence.
+fn is_fenced(
+    state: &dyn KvRead,
+    name: &ChunkName,
+    stored: Option<Chunk>,
+    fence: Fence,
+) -> Result<bool, KvError> {
+    if state.get(&key::chunk(Kind::Tombstone, name))?.is_some() {
+        return Ok(true);
+    }
+    let seen = stored.map_or(Fence(0), |chunk| chunk.fence);
+    let lifts_guard = seen == lost::GUARD_FENCE && lost::is_tracked(state, name)?;
+    if fence < seen && !lifts_guard && !planted!("chunk_fence_unchecked") {
+        return Ok(true);
+    }
+    // A block that snapshots keep outlives its chunk's tombstone.
+    Ok(!stored.is_some_and(|it| it.written) && sealed::block(state, name)?.is_some())
+}
+
 /// Changes a chunk, unless it is deleted or the writer is fenced.
 fn under_fence(
     state: &mut dyn Kv,
@@ -227,22 +305,12 @@ fn under_fence(
     if !parts.iter().all(fits) {
         return Ok(Answer::Data(Err(FsError::Invalid)));
     }
-    if state.get(&key::chunk(Kind::Tombstone, name))?.is_some() {
-        return Ok(Answer::Refused(Refusal::Fenced));
-    }
     let before = chunk(state, name)?;
-    let seen = before.map_or(Fence(0), |chunk| chunk.fence);
-    let is_tracked = lost::is_tracked(state, name)?;
-    let lifts_guard = is_tracked && seen == lost::GUARD_FENCE;
-    if fence < seen && !lifts_guard && !planted!("chunk_fence_unchecked") {
-        return Ok(Answer::Refused(Refusal::Fenced));
-    }
-    // A block that snapshots keep outlives its chunk's tombstone.
-    if !before.is_some_and(|it| it.written) && sealed::block(state, name)?.is_some() {
+    if is_fenced(state, name, before, fence)? {
         return Ok(Answer::Refused(Refusal::Fenced));
     }
     // A placeholder is never sealed, so nothing below refuses the write.
-    if is_tracked && !lost::record_write(state, name, parts)? {
+    if lost::is_tracked(state, name)? && !lost::record_write(state, name, parts)? {
         return Ok(Answer::Data(Err(FsError::Io)));
     }
     let mut missed = lost::MissedRanges::of(state, name)?;
@@ -376,6 +444,52 @@ mod tests {
         );
         let found = state.read_chunk(&CHUNK, 0, 10).expect("memory");
         assert_eq!(found.as_deref(), Some(&b"ab\0\0\0\0\0\0\0c"[..]));
+    }
+
+    /// Writes to [`CHUNK`] and `other` under fence 1, after `prepare`. Returns the response, and whether the first changed.
+    fn scattered(other: ChunkName, offset: u32, prepare: Option<DataOp>) -> (Answer, bool) {
+        let (mut state, time) = (MemKv::default(), Timestamp::default());
+        let descriptor = polyfs_schema::command::Descriptor {
+            space: polyfs_schema::request::Space::Data,
+            places: Places::ALL,
+            epoch: polyfs_schema::ids::Epoch(1),
+        };
+        crate::bootstrap(&mut state, &descriptor, None).unwrap();
+        if let Some(op) = prepare {
+            apply(&mut state, time, &op, &Bytes::new()).unwrap();
+        }
+        let op = DataOp::ScatterChunks {
+            chunk: CHUNK,
+            fence: Fence(1),
+            parts: [(0, 1)].into(),
+            others: Vec::from([(other, Vec::from([(offset, 2)]))]),
+        };
+        let answer = apply(&mut state, time, &op, &Bytes::from_static(b"abc")).unwrap();
+        (answer, chunk(&state, &CHUNK).unwrap().is_some())
+    }
+
+    #[test]
+    fn one_fenced_chunk_refuses_a_write_to_several() {
+        let other = ChunkName { number: 5, ..CHUNK };
+        assert_eq!(scattered(other, 0, None), (Answer::Data(Ok(DataReply::Done)), true));
+        let raise = DataOp::RaiseFence { chunk: other, fence: Fence(2) };
+        for op in [raise, DataOp::delete([other].into(), &[])] {
+            let refused = (Answer::Refused(Refusal::Fenced), false);
+            assert_eq!(scattered(other, 0, Some(op)), refused, "a fenced writer changed a chunk");
+        }
+    }
+
+    #[test]
+    fn a_write_to_several_chunks_stays_in_its_file_and_volume() {
+        let version = polyfs_schema::volume::chunk_version(polyfs_schema::ids::VolumeId(9), 1);
+        for (other, offset) in [
+            (ChunkName { version, ..CHUNK }, 0),
+            (ChunkName { ino: Ino(8), ..CHUNK }, 0),
+            (ChunkName { number: 5, ..CHUNK }, u32::MAX),
+        ] {
+            let invalid = (Answer::Data(Err(FsError::Invalid)), false);
+            assert_eq!(scattered(other, offset, None), invalid, "an invalid write was applied");
+        }
     }
 
     /// Large files are deleted one after the other.

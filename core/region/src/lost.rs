@@ -121,6 +121,9 @@ pub(crate) fn is_written_by(op: &DataOp) -> bool {
         | DataOp::Scatter { chunk, .. }
         | DataOp::Copy { chunk, .. }
         | DataOp::Unshare { chunk, .. } => is_placeholder(chunk),
+        DataOp::ScatterChunks { chunk, others, .. } => {
+            is_placeholder(chunk) || others.iter().any(|(other, _)| is_placeholder(other))
+        }
         DataOp::RaiseFence { .. }
         | DataOp::Delete { .. }
         | DataOp::DeleteInEras { .. }

@@ -29,6 +29,9 @@ pub(super) fn list(
     to: u64,
     limit: usize,
 ) -> Result<Vec<Run>, KvError> {
+    // A short range must not read a whole page of the runs behind it.
+    let chunks = usize::try_from(to.saturating_sub(from)).unwrap_or(usize::MAX);
+    let limit = limit.min(chunks.max(1));
     let mut runs = Vec::new();
     let (_, end) = key::prefix(&key::of_inode(key::Kind::Run, ino));
     let mut next = key::run(ino, from);

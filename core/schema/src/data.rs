@@ -228,6 +228,15 @@ pub enum DataOp {
         offset: u32,
         mtime: Timestamp,
     },
+    /// A [`Self::Scatter`] whose payload continues with the parts of `others`, which are chunks of the same file and
+    /// volume. No chunk changes if one is fenced. If one is sealed or lies in another region, the response is
+    /// `Refusal::Changed`, and the client writes them separately. Level 9.
+    ScatterChunks {
+        chunk: ChunkName,
+        fence: Fence,
+        parts: Vec<(u32, u32)>,
+        others: Vec<(ChunkName, Vec<(u32, u32)>)>,
+    },
 }
 
 impl DataOp {

@@ -333,6 +333,8 @@ const fn level_of(change: &ContentOp) -> Level {
         ContentOp::TailCleared { .. } | ContentOp::OpenTail | ContentOp::CloseTail { .. }
     ) {
         Level::INTEGRITY
+    } else if matches!(change, ContentOp::AllocateRanges { .. }) {
+        Level::OPERATIONS
     } else {
         Level::FIRST
     }
@@ -340,7 +342,7 @@ const fn level_of(change: &ContentOp) -> Level {
 
 const fn needs_space(change: &ContentOp) -> bool {
     match change {
-        ContentOp::Allocate { .. } | ContentOp::WriteInline { .. } | ContentOp::ToChunks => true,
+        ContentOp::Allocate { .. } | ContentOp::AllocateRanges { .. } | ContentOp::WriteInline { .. } | ContentOp::ToChunks => true,
         // A commit only records data that is already stored.
         ContentOp::Commit { .. }
         | ContentOp::Times { .. }

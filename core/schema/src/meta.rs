@@ -275,6 +275,8 @@ pub enum ContentOp {
     OpenTail,
     /// Commits the size and the time of those appends. They are acknowledged, so no quota refuses it. Level 8.
     CloseTail { size: u64, mtime: Timestamp },
+    /// A [`Self::Allocate`] without a size for each range, as first and count. They ascend and are disjoint. Level 9.
+    AllocateRanges { ranges: Vec<(u64, u64)> },
 }
 
 /// The effects of a [`ContentOp`] on the inode that only the client knows. Ranges are in bytes, as start and end.

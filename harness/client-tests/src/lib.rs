@@ -20,6 +20,7 @@ mod posix;
 mod reads;
 mod recalls;
 mod rng;
+mod scatter;
 mod snapshots;
 mod splits;
 mod syncs;

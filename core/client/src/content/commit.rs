@@ -2,7 +2,6 @@
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +13,7 @@ use polyfs_schema::open_tail::TailId;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::request::{
-    Answer, ChunkName, ContentOp, DataOp, LeaseKind, MetaOp, MetaReply, OpBatch, Refusal,
+    Answer, ContentOp, DataOp, LeaseKind, MetaOp, MetaReply, OpBatch, Refusal,
     RequestBody,
 };
 use polyfs_schema::vfs::Reply;
@@ -27,9 +26,10 @@ use super::inode::{Content, Reservation};
 use super::job::{Failed, Finish, Job};
 use super::lease_state::Held;
 use super::pipeline::{Pipeline, Watermark};
-use super::plan::{Piece, PieceWhat, Plan, Step, cut_up, drop_serials, join};
+use super::plan::{Piece, PieceWhat, Plan, Step, cut_up, drop_serials, join, merge_allocations};
 use super::prefetch_state::Head;
 use super::queued::ContentCall;
+use super::scatter::write_op;
 use super::{borrowed, copy, follow_up, lease, pages, queue, replies, tail};
 use crate::notices::LossCause;
 use crate::ops::single::Single;
@@ -46,30 +46,6 @@ const LONG_ROUND_TRIP: Duration = Duration::from_millis(20);
 /// With less unsaved data, writes wait for the running job and then share one commit.
 const PIPELINE_BYTES_MIN: usize = 256 << 10;
 
-fn write_op(chunk: ChunkName, fence: Fence, mut parts: Vec<(u32, Bytes)>) -> (DataOp, Bytes) {
-    if let [(offset, bytes)] = &mut parts[..] {
-        let (offset, bytes) = (*offset, core::mem::take(bytes));
-        let op = DataOp::Write {
-            chunk,
-            fence,
-            offset,
-        };
-        return (op, bytes);
-    }
-    let bytes: Vec<u8> = parts
-        .iter()
-        .flat_map(|(_, part)| part.iter().copied())
-        .collect();
-    let len = |part: &Bytes| u32::try_from(part.len()).expect("small parts");
-    let parts = parts.iter().map(|(offset, part)| (*offset, len(part)));
-    let op = DataOp::Scatter {
-        chunk,
-        fence,
-        parts: parts.collect(),
-    };
-    (op, Bytes::from(bytes))
-}
-
 fn data_op(
     content: &Content,
     fence: Fence,
@@ -78,9 +54,10 @@ fn data_op(
 ) -> Option<(DataOp, Bytes)> {
     let (chunk, _) = content.chunk(piece.chunk)?;
     Some(match piece.what {
-        PieceWhat::Write(parts) => write_op(chunk, fence, parts),
+        PieceWhat::Write(parts) => write_op(chunk, fence, &parts, &[]),
+PieceWhat::Combined(parts, others) => write_op(chunk, fence, &parts, &others),
         PieceWhat::Row(offset, parts) => {
-            write_op(chunk, fence, Vec::from([(offset, join(&parts))]))
+            write_op(chunk, fence, &[(offset, join(&parts))], &[])
         }
         PieceWhat::Append(offset, parts, _, mtime) => (
             DataOp::Append {
@@ -135,7 +112,7 @@ fn data_op(
 pub(super) fn start_job(cx: &mut ContentContext<'_>, ino: Ino, mut plan: Plan, finish: Finish) {
     if cx.env.level < Level::INTEGRITY {
         drop_serials(&mut plan);
-    }
+    } else if cx.env.level >= Level::OPERATIONS { merge_allocations(&mut plan); }
     let file = cx.files.file(ino);
     assert!(file.job.is_none(), "a file has one job at a time");
     debug_assert!(
@@ -169,11 +146,15 @@ pub(super) fn start_job(cx: &mut ContentContext<'_>, ino: Ino, mut plan: Plan, f
         Finish::WriteBack(writes) => Pipeline::from_tail(&mut plan, writes),
         Finish::Call(_) => Pipeline::default(),
     };
+    let combines = cx.env.level >= Level::OPERATIONS
+        && matches!(finish, Finish::WriteBack(_))
+        && !core::mem::take(&mut file.back.separates_chunks);
     file.job = Some(Job {
         plan,
         pipeline,
         is_pipelining: false,
         pieces: VecDeque::new(),
+combines,
         op: None,
         sets_attr: false,
         append,
@@ -236,8 +217,8 @@ fn drive_job(cx: &mut ContentContext<'_>, ino: Ino) {
             return;
         };
         let fence = content.attr.as_ref().map_or(Fence(0), |attr| attr.fence);
-        if running.outstanding < pieces_max
-            && let Some((owner, piece)) = running.next_piece(ino, content)
+        if running.outstanding < pieces_max + u32::from(running.op.is_some())
+            && let Some((owner, piece)) = running.next_piece(ino, content, cx.regions)
         {
             match data_op(content, fence, tail.id(), piece) {
                 None => running.fail(Failed::Error(FsError::Io)),
@@ -255,7 +236,7 @@ fn drive_job(cx: &mut ContentContext<'_>, ino: Ino) {
         }
         if running.is_pipelining
             && running.op.is_none()
-            && let Some(change) = running.pipeline.next_change(content)
+            && let Some(change) = running.pipeline.next_change(content, cx.env.level)
         {
             return submit_change(cx, ino, fence, change);
         }
@@ -333,6 +314,7 @@ pub(crate) fn on_response(
         job,
         content,
         tail,
+back,
         saved: last_saved,
         ..
     } = &mut **file;
@@ -379,6 +361,10 @@ pub(crate) fn on_response(
             running.fail(Failed::Error(error));
         }
         Answer::Refused(Refusal::Fenced | Refusal::NoLease) => running.fail(Failed::Lost),
+        Answer::Refused(Refusal::Changed) if running.combines => {
+            back.separates_chunks = true;
+            running.fail(Failed::Declined);
+        }
         Answer::Refused(_) | Answer::Viewed(..) => {
             running.fail(Failed::Error(FsError::Io));
         }

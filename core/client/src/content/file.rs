@@ -67,6 +67,8 @@ pub(super) struct WriteBack {
     pub(super) owed: u64,
     /// Write-back is waiting for running reads, which must not see a later write without an earlier one. New reads wait.
     pub(super) after_reads: bool,
+    /// A region has declined a write to several chunks, so the next write-back sends each chunk separately.
+    pub(super) separates_chunks: bool,
     pub(super) syncs: Vec<SyncWaiter>,
     pub(super) fsync_predictor: FsyncPredictor,
     pub(super) group_commit: GroupCommit,

@@ -118,7 +118,7 @@ impl Content {
             }
             ContentOp::Truncate { size } => self.truncated(*size),
             ContentOp::CutDone { .. } | ContentOp::TailCleared { .. } => self.cut = None,
-            ContentOp::Times { .. } | ContentOp::OpenTail | ContentOp::CloseTail { .. } => {}
+            ContentOp::AllocateRanges { .. } | ContentOp::Times { .. } | ContentOp::OpenTail | ContentOp::CloseTail { .. } => {}
             ContentOp::Free { first, count } => self.map.remove(*first, first + count),
         }
         for run in runs {
@@ -206,6 +206,7 @@ impl Content {
             ContentOp::WriteInline { content, mtime } => (content.len() as u64, *mtime),
             ContentOp::Times { mtime } => (before.size, *mtime),
             ContentOp::Allocate { .. }
+            | ContentOp::AllocateRanges { .. }
             | ContentOp::ToChunks
             | ContentOp::Unshare { .. }
             | ContentOp::CutDone { .. }

@@ -10,8 +10,10 @@ use super::inode::Content;
 use super::pipeline::Pipeline;
 use super::plan::{Piece, Plan};
 use super::queued::ContentCall;
+use super::scatter;
 use super::tail::End;
 use crate::requests::pending::Owner;
+use crate::routing::RegionMap;
 
 /// What a job is for.
 #[derive(Clone, Debug)]
@@ -30,6 +32,8 @@ pub(super) struct Job {
     pub(super) pipeline: Pipeline,
     pub(super) is_pipelining: bool,
     pub(super) pieces: VecDeque<Piece>,
+    /// Small writes to several chunks may share a request.
+    pub(super) combines: bool,
     pub(super) op: Option<ContentOp>,
     /// A change of attributes was sent with that operation.
     pub(super) sets_attr: bool,
@@ -43,11 +47,14 @@ pub(super) struct Job {
 }
 
 impl Job {
-    pub(super) fn next_piece(&mut self, ino: Ino, content: &Content) -> Option<(Owner, Piece)> {
+    pub(super) fn next_piece(&mut self, ino: Ino, content: &Content, regions: &RegionMap) -> Option<(Owner, Piece)> {
+let regions = self.combines.then_some(regions);
         if !self.is_pipelining {
-            return Some((self.owner(ino), self.pieces.pop_front()?));
+let mut piece = self.pieces.pop_front()?;
+if let Some(regions) = regions { scatter::combine(&mut piece, &mut self.pieces, content, regions); }
+return Some((self.owner(ino), piece));
         }
-        let (batch, piece) = self.pipeline.next_piece(content)?;
+        let (batch, piece) = self.pipeline.next_piece(content, regions)?;
         Some((Owner::Batch(ino, batch), piece))
     }
 
@@ -61,7 +68,8 @@ impl Job {
     }
 
     pub(super) fn fail(&mut self, failed: Failed) {
-        self.failed.get_or_insert(failed);
+        // A mere repetition must not hide another request's failure.
+        if matches!(self.failed, None | Some(Failed::Declined)) { self.failed = Some(failed); }
         self.pieces.clear();
         self.plan.clear();
         self.pipeline = Pipeline::default();
@@ -79,7 +87,7 @@ impl Job {
 pub(super) enum Failed {
     /// The lease is gone: acquire it again.
     Lost,
-    /// The tail was not opened: write back in the ordinary way.
+    /// The tail was not opened, or a combined write was refused: write back in the ordinary way.
     Declined,
     Error(FsError),
 }

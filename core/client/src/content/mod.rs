@@ -46,6 +46,7 @@ pub(super) mod recall;
 mod redate;
 pub(super) mod renewal;
 pub(super) mod replies;
+mod scatter;
 pub(super) mod snapshot;
 mod tail;
 pub(super) mod timeouts;

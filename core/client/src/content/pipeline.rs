@@ -7,13 +7,15 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use polyfs_schema::level::Level;
 use polyfs_schema::planted;
 use polyfs_schema::request::ContentOp;
 use polyfs_schema::time::Timestamp;
 
 use super::inode::Content;
-use super::plan;
-use super::plan::{Piece, Plan, Step};
+use super::plan::{Piece, Plan, Step, append_runs};
+use super::{plan, scatter};
+use crate::routing::RegionMap;
 
 const BATCHES_MAX: usize = 16;
 
@@ -31,7 +33,8 @@ struct Batch {
     mark: Watermark,
     /// The chunks that it writes, as (first, count).
     chunks: Vec<(u64, u64)>,
-    is_allocated: bool,
+    /// Its allocations are done or queued.
+    is_planned: bool,
     unsent: VecDeque<Piece>,
     unacknowledged: usize,
 }
@@ -43,6 +46,8 @@ pub(super) struct Pipeline {
     committing: Option<Watermark>,
     /// Allocations and commits take turns.
     allocated_last: bool,
+    /// The remaining allocations of the batches that are marked as planned.
+    allocations: Plan,
 }
 
 impl Pipeline {
@@ -80,18 +85,23 @@ impl Pipeline {
         self.batches.push_back(Batch {
             mark,
             chunks: plan::chunks_touched(&pieces),
-            is_allocated: false,
+            is_planned: false,
             unacknowledged: pieces.len(),
             unsent: pieces,
         });
     }
 
-    /// The next piece to send, and its batch.
-    pub(super) fn next_piece(&mut self, content: &Content) -> Option<(u64, Piece)> {
+    /// The next piece to send, and its batch. With `regions`, small writes are combined.
+    pub(super) fn next_piece(&mut self, content: &Content, regions: Option<&RegionMap>) -> Option<(u64, Piece)> {
         let batch = self.batches.iter_mut().find(|it| !it.unsent.is_empty())?;
-        let piece = batch
+        let mut piece = batch
             .unsent
             .pop_front_if(|it| content.map.find(it.chunk).is_some())?;
+        if let Some(regions) = regions {
+            let queued = batch.unsent.len();
+            scatter::combine(&mut piece, &mut batch.unsent, content, regions);
+            batch.unacknowledged -= queued - batch.unsent.len();
+        }
         Some((batch.mark.writes, piece))
     }
 
@@ -102,10 +112,10 @@ impl Pipeline {
     }
 
     /// The next metadata operation. None may be in flight.
-    pub(super) fn next_change(&mut self, content: &Content) -> Option<ContentOp> {
+    pub(super) fn next_change(&mut self, content: &Content, level: Level) -> Option<ContentOp> {
         let change = match self.allocated_last {
-            true => self.commit().or_else(|| self.allocation(content)),
-            false => self.allocation(content).or_else(|| self.commit()),
+            true => self.commit().or_else(|| self.allocation(content, level)),
+            false => self.allocation(content, level).or_else(|| self.commit()),
         }?;
         self.allocated_last = self.committing.is_none();
         Some(change)
@@ -120,20 +130,22 @@ impl Pipeline {
         self.batches.is_empty()
     }
 
-    fn allocation(&mut self, content: &Content) -> Option<ContentOp> {
-        let mut chunks = Vec::new();
-        for batch in self.batches.iter().filter(|batch| !batch.is_allocated) {
-            append_runs(&mut chunks, &batch.chunks);
+    fn allocation(&mut self, content: &Content, level: Level) -> Option<ContentOp> {
+        if self.allocations.is_empty() {
+            let mut chunks = Vec::new();
+            for batch in self.batches.iter_mut().filter(|batch| !batch.is_planned) {
+                append_runs(&mut chunks, &batch.chunks);
+                batch.is_planned = true;
+            }
+            plan::allocate(content, &chunks, &mut self.allocations);
+            if level >= Level::OPERATIONS {
+                plan::merge_allocations(&mut self.allocations);
+            }
         }
-        let mut steps = Plan::new();
-        plan::allocate(content, &chunks, &mut steps);
-        if let Some(Step::Content(change)) = steps.pop_front() {
-            return Some(change);
+        match self.allocations.pop_front()? {
+            Step::Content(change) => Some(change),
+            Step::Data(_) | Step::Overwrite(..) => unreachable!("an allocation has no data"),
         }
-        for batch in &mut self.batches {
-            batch.is_allocated = true;
-        }
-        None
     }
 
     /// One commit for all leading batches whose data is acknowledged.
@@ -147,21 +159,15 @@ impl Pipeline {
             append_runs(&mut written, &batch.chunks);
             self.committing = Some(batch.mark);
         }
+        if self.batches.is_empty() {
+            // An allocation ahead has covered them.
+            self.allocations.clear();
+        }
         let Watermark { size, mtime, .. } = self.committing?;
         Some(ContentOp::Commit {
             written,
             size,
             mtime,
         })
-    }
-}
-
-/// Appends ascending runs, merging those that touch.
-fn append_runs(runs: &mut Vec<(u64, u64)>, later: &[(u64, u64)]) {
-    for &(first, count) in later {
-        match runs.last_mut() {
-            Some((start, len)) if first <= *start + *len => *len = first + count - *start,
-            Some(_) | None => runs.push((first, count)),
-        }
     }
 }

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use polyfs_schema::limits::{CHUNK_BYTES, EXTENT_PAYLOAD_BYTES_MIN, INLINE_BYTES_MAX};
 use polyfs_schema::planted;
-use polyfs_schema::request::{ChunkRange, ContentOp};
+use polyfs_schema::request::{ChunkName, ChunkRange, ContentOp};
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::AllocateMode;
 
@@ -21,8 +21,13 @@ const AHEAD: u64 = 16;
 pub(super) const PRIVILEGES: u16 = 0o6000;
 /// The largest piece of data in one request.
 const PIECE_BYTES_MAX: u64 = CHUNK_BYTES;
-/// Small writes to one chunk that go in one request.
-const PARTS_MAX: usize = 256;
+/// Small writes that go in one request.
+pub(super) const PARTS_MAX: usize = 256;
+/// Holes that one entry allocates. Its response lists them, and is stored in a slot.
+const HOLES_MAX: usize = 512;
+
+/// Small writes to one chunk, each with its offset.
+pub(super) type Parts = Vec<(u32, Bytes)>;
 
 /// An operation on part of one chunk.
 #[derive(Clone, Debug)]
@@ -51,7 +56,9 @@ impl Piece {
 #[derive(Clone, Debug)]
 pub(super) enum PieceWhat {
     /// Bytes, each at its offset: a request costs the same whether it has one such part or many small ones.
-    Write(Vec<(u32, Bytes)>),
+    Write(Parts),
+    /// A [`Self::Write`], with those to other chunks of its region. It is formed only when it is sent.
+    Combined(Parts, Vec<(ChunkName, Parts)>),
     /// Contiguous buffers from an offset on. They are joined only when sent: copying all dirty data first would idle the
     /// disks and double the memory.
     Row(u32, Vec<Bytes>),
@@ -167,6 +174,35 @@ pub(super) fn drop_serials(plan: &mut Plan) {
             && let PieceWhat::ClearTail(offset, len, _) = *what
         {
             *what = PieceWhat::Zero(offset, len);
+        }
+    }
+}
+
+/// Merges consecutive allocations, which must ascend. It needs feature level 9.
+pub(super) fn merge_allocations(plan: &mut Plan) {
+    let mut steps = core::mem::take(plan);
+    while !steps.is_empty() {
+        let mut ranges = Vec::new();
+        while ranges.len() < HOLES_MAX
+            && let Some(&Step::Content(ContentOp::Allocate { first, count, size: None })) = steps.front()
+        {
+            append_runs(&mut ranges, &[(first, count)]);
+            steps.pop_front();
+        }
+        plan.extend(match ranges[..] {
+            [] => steps.pop_front(),
+            [(first, count)] => Some(Step::Content(ContentOp::Allocate { first, count, size: None })),
+            _ => Some(Step::Content(ContentOp::AllocateRanges { ranges })),
+        });
+    }
+}
+
+/// Appends ascending runs, merging those that touch.
+pub(super) fn append_runs(runs: &mut Vec<(u64, u64)>, later: &[(u64, u64)]) {
+    for &(first, count) in later {
+        match runs.last_mut() {
+            Some((start, len)) if first <= *start + *len => *len = (*len).max(first + count - *start),
+            Some(_) | None => runs.push((first, count)),
         }
     }
 }

@@ -107,6 +107,9 @@ fn route(parts: &mut Parts, cx: &mut LeaseContext<'_>, incoming: Incoming) -> Re
         {
             cx.env.refuse(asker, Refusal::Busy);
         }
+        RequestBody::DataOp(DataOp::ScatterChunks { .. }) if cx.env.level < Level::OPERATIONS => {
+            cx.env.refuse(asker, Refusal::Busy);
+        }
         // Apply could not record which bytes are still lost.
         RequestBody::DataOp(ref op)
             if cx.env.level < Level::INTEGRITY && lost::is_written_by(op) =>

@@ -38,6 +38,13 @@ impl UnsealGate {
         state: &dyn KvRead,
         write: Incoming,
     ) -> Result<Option<Incoming>, KvError> {
+        // It starts no unseal, since apply declines it on a sealed chunk. It must not overtake the waiting writes either.
+        if let RequestBody::DataOp(DataOp::ScatterChunks { chunk, others, .. }) = &write.request.body
+            && (self.0.contains_key(chunk) || others.iter().any(|it| self.0.contains_key(&it.0)))
+        {
+            env.refuse(write.asker, Refusal::Busy);
+            return Ok(None);
+        }
         let RequestBody::DataOp(
             op @ (DataOp::Write { chunk, .. }
             | DataOp::Append { chunk, .. }

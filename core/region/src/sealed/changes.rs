@@ -123,6 +123,7 @@ pub fn must_unseal(
         | DataOp::Delete { .. }
         | DataOp::DeleteInEras { .. }
         | DataOp::Unshare { .. }
+        | DataOp::ScatterChunks { .. }
         | DataOp::Erasure(_) => return Ok(None),
     };
     if !data::chunk(state, chunk)?.is_some_and(|it| it.stage == Stage::Sealed && it.fence <= *fence)

@@ -168,9 +168,10 @@ pub fn requirement(body: &RequestBody) -> (Access, Target) {
         RequestBody::DataQuery(DataQuery::Read { chunk, .. }) => {
             (Access::Read, Target::Chunk(*chunk))
         }
+        // Apply confines the other chunks of a scattered write to the volume of the first.
         RequestBody::DataOp(
             DataOp::Write { chunk, .. }
-            | DataOp::Scatter { chunk, .. }
+            | DataOp::Scatter { chunk, .. } | DataOp::ScatterChunks { chunk, .. }
             | DataOp::Copy { chunk, .. }
             | DataOp::Unshare { chunk, .. }
             | DataOp::Zero { chunk, .. }

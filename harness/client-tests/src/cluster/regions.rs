@@ -156,7 +156,11 @@ impl Cluster {
 
     /// Splits a metadata region. The master learns of that only through [`Self::publish_map`].
     pub(crate) fn split(&mut self, places: &[Place]) {
-        let parent = self.group_at(Space::Meta, places[0]);
+        self.split_in(Space::Meta, places);
+    }
+
+    pub(crate) fn split_in(&mut self, space: Space, places: &[Place]) {
+        let parent = self.group_at(space, places[0]);
         let children = (self.regions.len() as u64..).map(|number| Birth {
             group: GroupId(number),
             seats: vec![Seat {

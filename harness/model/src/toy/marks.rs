@@ -218,7 +218,7 @@ fn of_command(body: &CommandBody) -> Option<&'static str> {
             ContentOp::CutDone { .. } | ContentOp::TailCleared { .. } => "cut carried out",
             ContentOp::Truncate { .. } => "truncated",
             ContentOp::Free { .. } => "chunks freed",
-            ContentOp::Allocate { .. } => "chunks named",
+            ContentOp::Allocate { .. } | ContentOp::AllocateRanges { .. } => "chunks named",
             ContentOp::Commit { .. } => "chunks committed",
             ContentOp::WriteInline { .. } => "inline written",
             ContentOp::Times { .. } => "time told later",
@@ -384,7 +384,7 @@ fn of_refusal(body: &CommandBody, applied: &Applied) -> Option<&'static str> {
         (Refusal::Epoch { .. }, _) => "entry outlived by a split",
         (Refusal::OldSequence, _) => "copy from the past refused",
         (Refusal::SessionEnded, _) => "entry of an ended session refused",
-        (Refusal::Fenced, CommandBody::Data(DataOp::Write { .. } | DataOp::Scatter { .. })) => {
+        (Refusal::Fenced, CommandBody::Data(DataOp::Write { .. } | DataOp::Scatter { .. } | DataOp::ScatterChunks { .. })) => {
             "session fenced with writes in flight"
         }
         (

@@ -23,7 +23,7 @@ pub(super) struct Stalls {
 
 impl Stalls {
     pub(super) fn sent(&mut self, client: ClientId, message: MessageId, body: &RequestBody) {
-        if let RequestBody::DataOp(DataOp::Write { chunk, .. } | DataOp::Scatter { chunk, .. }) =
+        if let RequestBody::DataOp(DataOp::Write { chunk, .. } | DataOp::Scatter { chunk, .. } | DataOp::ScatterChunks { chunk, .. }) =
             body
         {
             self.writes.insert((client, message), chunk.ino);

@@ -13,7 +13,7 @@ use polyfs_region::offline;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::command::CommandBody;
 use polyfs_schema::feed::{FeedOp, FeedQuery, FeedReply, LoggedChange};
-use polyfs_schema::ids::{ClusterId, Renewal, SessionId, VolumeId};
+use polyfs_schema::ids::{ClusterId, Fence, Renewal, SessionId, VolumeId};
 use polyfs_schema::key;
 use polyfs_schema::kv::{KvError, KvRead as _};
 use polyfs_schema::limits::CHUNK_BYTES;
@@ -186,7 +186,7 @@ impl Watcher {
     fn check_write(&mut self, world: &World, request: &Request) {
         let RequestBody::DataOp(
             DataOp::Write { chunk, fence, .. }
-            | DataOp::Scatter { chunk, fence, .. }
+            | DataOp::Scatter { chunk, fence, .. } | DataOp::ScatterChunks { chunk, fence, .. }
             | DataOp::Append {
                 chunk,
                 tail: polyfs_schema::open_tail::TailId { fence, .. },
@@ -196,12 +196,21 @@ impl Watcher {
         else {
             return;
         };
+        self.check_mark(world, request, chunk, *fence);
+        if let RequestBody::DataOp(DataOp::ScatterChunks { others, .. }) = &request.body {
+            for (other, _) in others {
+                self.check_mark(world, request, other, *fence);
+            }
+        }
+    }
+
+    fn check_mark(&mut self, world: &World, request: &Request, chunk: &ChunkName, fence: Fence) {
         let state = state_at(world, Space::Meta, chunk.ino.place());
         let runs =
             offline::chunk_runs(state, chunk.ino, chunk.number, chunk.number + 1).expect(IN_MEMORY);
         let is_current = offline::inode(state, chunk.ino)
             .expect(IN_MEMORY)
-            .is_some_and(|it| it.attr.fence == *fence);
+            .is_some_and(|it| it.attr.fence == fence);
         if is_current
             && runs
                 .iter()

@@ -181,6 +181,33 @@ fn an_unseal_does_not_revive_a_deleted_chunk() {
 }
 
 #[test]
+fn a_write_to_several_chunks_is_declined_while_one_is_sealed() {
+    let mut region = Region::with_blocks(1);
+    let scatter = |region: &mut Region| {
+        let op = DataOp::ScatterChunks {
+            chunk: chunk(1),
+            fence: Fence(0),
+            parts: vec![(0, 1)],
+            others: vec![(chunk(0), vec![(5, 1)])],
+        };
+        let Input::Request { request, .. } = request_of(RequestBody::DataOp(op)) else {
+            unreachable!("it builds a request");
+        };
+        region.give(Input::request(Asker(1), None, request, "xr".into()))
+    };
+    assert_eq!(scatter(&mut region), [BUSY], "it needs level 9");
+    region.0.set_level(Level::OPERATIONS);
+    let declined = Answer::Refused(Refusal::Changed);
+    assert_eq!(scatter(&mut region), [declined], "it would be retried forever");
+    assert_eq!(region.1.read_chunk(&chunk(1), 0, 1), Ok(None));
+    assert_eq!(region.write(Some(0), 0, 0, "h"), []);
+    assert_eq!(scatter(&mut region), [BUSY]);
+    assert_eq!(region.block_is(Some(BLOCK)), [DONE]);
+    assert_eq!(scatter(&mut region), [DONE]);
+    assert_eq!(region.content(0), "healer");
+}
+
+#[test]
 fn unseals_are_bounded() {
     let limit = u8::try_from(UNSEALS_MAX).unwrap();
     let mut region = Region::with_blocks(limit + 1);
