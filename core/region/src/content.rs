@@ -519,7 +519,10 @@ mod tests {
             (runs.map(|it| it.len()), inode.mapped)
         };
         assert_eq!(allocate(&[(2, 2), (3, 1)]), (Err(FsError::Invalid), 1));
-        assert_eq!(allocate(&[(2, 2), (9, u64::MAX)]), (Err(FsError::TooLarge), 1));
+        assert_eq!(
+            allocate(&[(2, 2), (9, u64::MAX)]),
+            (Err(FsError::TooLarge), 1)
+        );
         assert_eq!(allocate(&[(0, 2), (9, 3)]), (Ok(3), 5));
     }
 

@@ -86,7 +86,12 @@ pub(super) fn apply(
             };
             write_pieces(state, chunk, *fence, parts, &pieces)
         }
-        DataOp::ScatterChunks { chunk, fence, parts, others } => {
+        DataOp::ScatterChunks {
+            chunk,
+            fence,
+            parts,
+            others,
+        } => {
             let mut writes = Vec::from([(chunk, parts.as_slice())]);
             writes.extend(others.iter().map(|(name, parts)| (name, parts.as_slice())));
             scatter_chunks(state, &writes, *fence, payload)
@@ -471,11 +476,21 @@ mod tests {
     #[test]
     fn one_fenced_chunk_refuses_a_write_to_several() {
         let other = ChunkName { number: 5, ..CHUNK };
-        assert_eq!(scattered(other, 0, None), (Answer::Data(Ok(DataReply::Done)), true));
-        let raise = DataOp::RaiseFence { chunk: other, fence: Fence(2) };
+        assert_eq!(
+            scattered(other, 0, None),
+            (Answer::Data(Ok(DataReply::Done)), true)
+        );
+        let raise = DataOp::RaiseFence {
+            chunk: other,
+            fence: Fence(2),
+        };
         for op in [raise, DataOp::delete([other].into(), &[])] {
             let refused = (Answer::Refused(Refusal::Fenced), false);
-            assert_eq!(scattered(other, 0, Some(op)), refused, "a fenced writer changed a chunk");
+            assert_eq!(
+                scattered(other, 0, Some(op)),
+                refused,
+                "a fenced writer changed a chunk"
+            );
         }
     }
 
@@ -484,11 +499,21 @@ mod tests {
         let version = polyfs_schema::volume::chunk_version(polyfs_schema::ids::VolumeId(9), 1);
         for (other, offset) in [
             (ChunkName { version, ..CHUNK }, 0),
-            (ChunkName { ino: Ino(8), ..CHUNK }, 0),
+            (
+                ChunkName {
+                    ino: Ino(8),
+                    ..CHUNK
+                },
+                0,
+            ),
             (ChunkName { number: 5, ..CHUNK }, u32::MAX),
         ] {
             let invalid = (Answer::Data(Err(FsError::Invalid)), false);
-            assert_eq!(scattered(other, offset, None), invalid, "an invalid write was applied");
+            assert_eq!(
+                scattered(other, offset, None),
+                invalid,
+                "an invalid write was applied"
+            );
         }
     }
 

@@ -301,7 +301,10 @@ fn named(change: &Change) -> Vec<Ino> {
 /// Deferred changes bypass the quota, so they may allocate only this much.
 fn leaves_first_chunk(change: &ContentOp, effects: &ContentEffects) -> bool {
     matches!(change, ContentOp::Allocate { first, count, .. } if first.saturating_add(*count) > 1)
-        || matches!(change, ContentOp::OpenTail | ContentOp::CloseTail { .. } | ContentOp::AllocateRanges { .. })
+        || matches!(
+            change,
+            ContentOp::OpenTail | ContentOp::CloseTail { .. } | ContentOp::AllocateRanges { .. }
+        )
         || effects.filled.iter().any(|(_, end)| *end > CHUNK_BYTES)
 }
 

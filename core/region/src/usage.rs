@@ -82,7 +82,10 @@ pub(crate) fn hole_write(state: &dyn KvRead, op: &MetaOp) -> Result<Option<HoleW
     {
         (HoleWrite::Allocate, Some(*first))
     } else if let ContentOp::AllocateRanges { ranges } = change {
-        (HoleWrite::Allocate, ranges.iter().map(|(first, _)| *first).min())
+        (
+            HoleWrite::Allocate,
+            ranges.iter().map(|(first, _)| *first).min(),
+        )
     } else if let ContentOp::Commit { written, .. } = change {
         (HoleWrite::Commit, written.first().map(|(first, _)| *first))
     } else {

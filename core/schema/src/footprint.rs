@@ -342,7 +342,10 @@ const fn level_of(change: &ContentOp) -> Level {
 
 const fn needs_space(change: &ContentOp) -> bool {
     match change {
-        ContentOp::Allocate { .. } | ContentOp::AllocateRanges { .. } | ContentOp::WriteInline { .. } | ContentOp::ToChunks => true,
+        ContentOp::Allocate { .. }
+        | ContentOp::AllocateRanges { .. }
+        | ContentOp::WriteInline { .. }
+        | ContentOp::ToChunks => true,
         // A commit only records data that is already stored.
         ContentOp::Commit { .. }
         | ContentOp::Times { .. }

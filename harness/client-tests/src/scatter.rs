@@ -15,7 +15,9 @@ use crate::cluster::{Cluster, Config, Packet, ROOT};
 fn sparse_file(level: Level, chunks: u64) -> (Cluster, File) {
     let mut cluster = Cluster::new(Config::two_mounts(level));
     let file = calls::created(cluster.call(calls::create(ROOT, "table")));
-    cluster.call(calls::truncate(file.0, chunks * CHUNK_BYTES)).unwrap();
+    cluster
+        .call(calls::truncate(file.0, chunks * CHUNK_BYTES))
+        .unwrap();
     cluster.trace.clear();
     (cluster, file)
 }
@@ -54,16 +56,22 @@ fn verify(cluster: &mut Cluster, (ino, _): File, chunks: &[u64], generation: u8)
     for &chunk in chunks {
         let read = calls::read((ino, handle), chunk * CHUNK_BYTES, PAGE_BYTES as u32);
         let found = calls::data(cluster.call_on(1, read));
-        assert!(found == page(chunk, generation), "chunk {chunk} lacks its write");
+        assert!(
+            found == page(chunk, generation),
+            "chunk {chunk} lacks its write"
+        );
     }
 }
 
 fn allocations(cluster: &Cluster) -> usize {
     let allocates = |entry: &&CommandBody| {
-        matches!(entry, CommandBody::Meta(MetaOp::TrackedContent {
-            change: ContentOp::Allocate { .. } | ContentOp::AllocateRanges { .. },
-            ..
-        }))
+        matches!(
+            entry,
+            CommandBody::Meta(MetaOp::TrackedContent {
+                change: ContentOp::Allocate { .. } | ContentOp::AllocateRanges { .. },
+                ..
+            })
+        )
     };
     cluster.trace.entries.iter().filter(allocates).count()
 }
@@ -100,7 +108,10 @@ fn below_level_9_each_chunk_has_its_own_entries() {
 /// Write-back starts at 8 MiB or less, so most of these pages join a running pipeline.
 #[test]
 fn a_growing_sparse_file_needs_few_allocations() {
-    let mut cluster = Cluster::new(Config { write_back_bytes_max: 64 << 20, ..Config::two_mounts(Level::OPERATIONS) });
+    let mut cluster = Cluster::new(Config {
+        write_back_bytes_max: 64 << 20,
+        ..Config::two_mounts(Level::OPERATIONS)
+    });
     let file = calls::created(cluster.call(calls::create(ROOT, "table")));
     let chunks = distant(5000);
     save(&mut cluster, file, &chunks, 1);

@@ -50,7 +50,8 @@ pub fn is_accepted(body: &RequestBody) -> bool {
         RequestBody::DataOp(op) => match op {
             DataOp::Write { .. }
             | DataOp::Append { .. }
-            | DataOp::Scatter { .. } | DataOp::ScatterChunks { .. }
+            | DataOp::Scatter { .. }
+            | DataOp::ScatterChunks { .. }
             | DataOp::Copy { .. }
             | DataOp::Unshare { .. } => false,
             DataOp::Erasure(op) => !matches!(op, ErasureOp::Unseal { .. }),

@@ -19,8 +19,8 @@ use super::model::{CHUNK, Edit};
 use super::mount::{Mode, Mount};
 use super::workload::{SEALABLE, SMALL, WIDE_QUOTA, Workload};
 use super::{
-    appends, backup, default_metadata, dormancy, exclusive, import, locks, maintenance, outage,
-    walk,
+    appends, backup, database, default_metadata, dormancy, exclusive, import, locks, maintenance,
+    outage, walk,
 };
 
 /// These bound the cost of a run.
@@ -93,6 +93,11 @@ pub(super) const ACTIONS: &[Action] = actions![
     appends::leave_open,   Some(Feature::Appends),     3, 1, true;
     appends::interrupt,    Some(Feature::Appends),     2, 0, false;
     clock_jump::and_back,  Some(Feature::ClockJumps),  1, 0, false;
+    database::checkpoint,  Some(Feature::Databases),   2, 1, true;
+    database::crash_in_checkpoint,  Some(Feature::Databases), 1, 0, false;
+    database::write_concurrently,   Some(Feature::Databases), 1, 0, false;
+    database::read_between_commits, Some(Feature::Databases), 1, 0, true;
+    database::commit_beside_copy,   Some(Feature::Databases), 1, 0, true;
 ];
 
 /// The actions of the run's features for one phase, in random order.

@@ -39,6 +39,7 @@ pub(super) enum Feature {
     UnequalDisks,
     ClockJumps,
     Absences,
+    Databases,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
@@ -76,6 +77,7 @@ const MORE_ODDS: &[(Feature, u64)] = &[
     (Feature::UnequalDisks, 20),
     (Feature::ClockJumps, 30),
     (Feature::Absences, 35),
+    (Feature::Databases, 35),
 ];
 
 /// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.
@@ -244,6 +246,19 @@ pub(super) const MARKS: &Table = &[
             "clock behind",
             "region clock ahead",
             "file from the future written",
+        ],
+    ),
+    (
+        "databases",
+        &[
+            "checkpoint of a sealed file",
+            "checkpoint of a cloned file",
+            "writer crashed in a checkpoint",
+            "concurrent synced writes",
+            "writer crashed among synced writes",
+            "reads between commits beside a node",
+            "commits beside a copy",
+            "commits beside another volume's copy",
         ],
     ),
     ("default metadata", &["volume deferred by default"]),

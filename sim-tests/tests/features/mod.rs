@@ -15,6 +15,7 @@ mod backup;
 mod clock_jump;
 mod cluster;
 mod cut_off_master;
+mod database;
 mod default_metadata;
 mod disk_cache;
 mod dormancy;

@@ -22,6 +22,8 @@ pub(super) type FileId = u32;
 pub(super) enum Edit {
     Create(String),
     Write(usize, Bytes),
+    /// Several writes, of which the model keeps one state.
+    Pages(Vec<(usize, Bytes)>),
     Append(Bytes),
     Punch(Range<usize>),
     Truncate(usize),
@@ -34,6 +36,11 @@ impl fmt::Debug for Edit {
         match self {
             Self::Create(path) => write!(f, "create {path}"),
             Self::Write(offset, bytes) => write!(f, "write {offset}..{}", offset + bytes.len()),
+            Self::Pages(pages) => write!(
+                f,
+                "write at {:?}",
+                Vec::from_iter(pages.iter().map(|it| it.0))
+            ),
             Self::Append(bytes) => write!(f, "append {}", bytes.len()),
             Self::Punch(range) => write!(f, "punch {range:?}"),
             Self::Truncate(size) => write!(f, "truncate to {size}"),
@@ -99,6 +106,7 @@ fn edited(state: Option<State>, edit: &Edit) -> Option<State> {
     let content = Rc::make_mut(&mut state.bytes);
     match edit {
         Edit::Write(offset, bytes) => overwrite(content, *offset, bytes),
+        Edit::Pages(pages) => pages.iter().for_each(|it| overwrite(content, it.0, &it.1)),
         Edit::Append(bytes) => overwrite(content, size, bytes),
         Edit::Punch(range) => content[range.start.min(size)..range.end.min(size)].fill(0),
         Edit::Truncate(size) => content.resize(*size, 0),

@@ -295,8 +295,15 @@ impl Mount {
     }
 
     pub(super) async fn open_file(&self, path: &str) -> Result<OpenFile, FsError> {
-        self.open_inode(self.resolve(path).await?, OpenFlags::READ_WRITE)
-            .await
+        self.open_with(path, OpenFlags::READ_WRITE).await
+    }
+
+    pub(super) async fn open_with(
+        &self,
+        path: &str,
+        flags: OpenFlags,
+    ) -> Result<OpenFile, FsError> {
+        self.open_inode(self.resolve(path).await?, flags).await
     }
 
     pub(super) async fn fsync(&self, file: OpenFile) -> Result<(), FsError> {
@@ -333,6 +340,12 @@ impl Mount {
         let call = match edit {
             Edit::Create(_) => return Ok(()),
             Edit::Write(offset, data) => write(Some(*offset as u64), data),
+            Edit::Pages(pages) => {
+                for (offset, data) in pages {
+                    self.call(write(Some(*offset as u64), data)).await?;
+                }
+                return Ok(());
+            }
             Edit::Append(data) => write(None, data),
             Edit::Punch(range) => Call::Allocate {
                 ino,

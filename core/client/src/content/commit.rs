@@ -13,8 +13,7 @@ use polyfs_schema::open_tail::TailId;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::request::{
-    Answer, ContentOp, DataOp, LeaseKind, MetaOp, MetaReply, OpBatch, Refusal,
-    RequestBody,
+    Answer, ContentOp, DataOp, LeaseKind, MetaOp, MetaReply, OpBatch, Refusal, RequestBody,
 };
 use polyfs_schema::vfs::Reply;
 
@@ -55,10 +54,8 @@ fn data_op(
     let (chunk, _) = content.chunk(piece.chunk)?;
     Some(match piece.what {
         PieceWhat::Write(parts) => write_op(chunk, fence, &parts, &[]),
-PieceWhat::Combined(parts, others) => write_op(chunk, fence, &parts, &others),
-        PieceWhat::Row(offset, parts) => {
-            write_op(chunk, fence, &[(offset, join(&parts))], &[])
-        }
+        PieceWhat::Combined(parts, others) => write_op(chunk, fence, &parts, &others),
+        PieceWhat::Row(offset, parts) => write_op(chunk, fence, &[(offset, join(&parts))], &[]),
         PieceWhat::Append(offset, parts, _, mtime) => (
             DataOp::Append {
                 chunk,
@@ -112,7 +109,9 @@ PieceWhat::Combined(parts, others) => write_op(chunk, fence, &parts, &others),
 pub(super) fn start_job(cx: &mut ContentContext<'_>, ino: Ino, mut plan: Plan, finish: Finish) {
     if cx.env.level < Level::INTEGRITY {
         drop_serials(&mut plan);
-    } else if cx.env.level >= Level::OPERATIONS { merge_allocations(&mut plan); }
+    } else if cx.env.level >= Level::OPERATIONS {
+        merge_allocations(&mut plan);
+    }
     let file = cx.files.file(ino);
     assert!(file.job.is_none(), "a file has one job at a time");
     debug_assert!(
@@ -154,7 +153,7 @@ pub(super) fn start_job(cx: &mut ContentContext<'_>, ino: Ino, mut plan: Plan, f
         pipeline,
         is_pipelining: false,
         pieces: VecDeque::new(),
-combines,
+        combines,
         op: None,
         sets_attr: false,
         append,
@@ -314,7 +313,7 @@ pub(crate) fn on_response(
         job,
         content,
         tail,
-back,
+        back,
         saved: last_saved,
         ..
     } = &mut **file;
@@ -361,6 +360,7 @@ back,
             running.fail(Failed::Error(error));
         }
         Answer::Refused(Refusal::Fenced | Refusal::NoLease) => running.fail(Failed::Lost),
+        Answer::Refused(Refusal::Changed) if planted!("declined_scatter_dropped") => {}
         Answer::Refused(Refusal::Changed) if running.combines => {
             back.separates_chunks = true;
             running.fail(Failed::Declined);

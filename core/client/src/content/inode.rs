@@ -118,7 +118,10 @@ impl Content {
             }
             ContentOp::Truncate { size } => self.truncated(*size),
             ContentOp::CutDone { .. } | ContentOp::TailCleared { .. } => self.cut = None,
-            ContentOp::AllocateRanges { .. } | ContentOp::Times { .. } | ContentOp::OpenTail | ContentOp::CloseTail { .. } => {}
+            ContentOp::AllocateRanges { .. }
+            | ContentOp::Times { .. }
+            | ContentOp::OpenTail
+            | ContentOp::CloseTail { .. } => {}
             ContentOp::Free { first, count } => self.map.remove(*first, first + count),
         }
         for run in runs {

@@ -47,12 +47,19 @@ pub(super) struct Job {
 }
 
 impl Job {
-    pub(super) fn next_piece(&mut self, ino: Ino, content: &Content, regions: &RegionMap) -> Option<(Owner, Piece)> {
-let regions = self.combines.then_some(regions);
+    pub(super) fn next_piece(
+        &mut self,
+        ino: Ino,
+        content: &Content,
+        regions: &RegionMap,
+    ) -> Option<(Owner, Piece)> {
+        let regions = self.combines.then_some(regions);
         if !self.is_pipelining {
-let mut piece = self.pieces.pop_front()?;
-if let Some(regions) = regions { scatter::combine(&mut piece, &mut self.pieces, content, regions); }
-return Some((self.owner(ino), piece));
+            let mut piece = self.pieces.pop_front()?;
+            if let Some(regions) = regions {
+                scatter::combine(&mut piece, &mut self.pieces, content, regions);
+            }
+            return Some((self.owner(ino), piece));
         }
         let (batch, piece) = self.pipeline.next_piece(content, regions)?;
         Some((Owner::Batch(ino, batch), piece))
@@ -69,7 +76,9 @@ return Some((self.owner(ino), piece));
 
     pub(super) fn fail(&mut self, failed: Failed) {
         // A mere repetition must not hide another request's failure.
-        if matches!(self.failed, None | Some(Failed::Declined)) { self.failed = Some(failed); }
+        if matches!(self.failed, None | Some(Failed::Declined)) {
+            self.failed = Some(failed);
+        }
         self.pieces.clear();
         self.plan.clear();
         self.pipeline = Pipeline::default();

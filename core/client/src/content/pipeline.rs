@@ -92,7 +92,11 @@ impl Pipeline {
     }
 
     /// The next piece to send, and its batch. With `regions`, small writes are combined.
-    pub(super) fn next_piece(&mut self, content: &Content, regions: Option<&RegionMap>) -> Option<(u64, Piece)> {
+    pub(super) fn next_piece(
+        &mut self,
+        content: &Content,
+        regions: Option<&RegionMap>,
+    ) -> Option<(u64, Piece)> {
         let batch = self.batches.iter_mut().find(|it| !it.unsent.is_empty())?;
         let mut piece = batch
             .unsent

@@ -184,14 +184,22 @@ pub(super) fn merge_allocations(plan: &mut Plan) {
     while !steps.is_empty() {
         let mut ranges = Vec::new();
         while ranges.len() < HOLES_MAX
-            && let Some(&Step::Content(ContentOp::Allocate { first, count, size: None })) = steps.front()
+            && let Some(&Step::Content(ContentOp::Allocate {
+                first,
+                count,
+                size: None,
+            })) = steps.front()
         {
             append_runs(&mut ranges, &[(first, count)]);
             steps.pop_front();
         }
         plan.extend(match ranges[..] {
             [] => steps.pop_front(),
-            [(first, count)] => Some(Step::Content(ContentOp::Allocate { first, count, size: None })),
+            [(first, count)] => Some(Step::Content(ContentOp::Allocate {
+                first,
+                count,
+                size: None,
+            })),
             _ => Some(Step::Content(ContentOp::AllocateRanges { ranges })),
         });
     }
@@ -201,7 +209,9 @@ pub(super) fn merge_allocations(plan: &mut Plan) {
 pub(super) fn append_runs(runs: &mut Vec<(u64, u64)>, later: &[(u64, u64)]) {
     for &(first, count) in later {
         match runs.last_mut() {
-            Some((start, len)) if first <= *start + *len => *len = (*len).max(first + count - *start),
+            Some((start, len)) if first <= *start + *len => {
+                *len = (*len).max(first + count - *start)
+            }
             Some(_) | None => runs.push((first, count)),
         }
     }

@@ -65,7 +65,14 @@ pub(super) fn write_op(
 ) -> (DataOp, Bytes) {
     if let ([(offset, bytes)], []) = (parts, others) {
         let offset = *offset;
-        return (DataOp::Write { chunk, fence, offset }, bytes.clone());
+        return (
+            DataOp::Write {
+                chunk,
+                fence,
+                offset,
+            },
+            bytes.clone(),
+        );
     }
     let mut payload: Vec<u8> = Vec::new();
     let mut pack = |parts: &[(u32, Bytes)]| {
@@ -77,10 +84,22 @@ pub(super) fn write_op(
         ranges
     };
     let parts = pack(parts);
-    let others: Vec<_> = others.iter().map(|(name, parts)| (*name, pack(parts))).collect();
+    let others: Vec<_> = others
+        .iter()
+        .map(|(name, parts)| (*name, pack(parts)))
+        .collect();
     let op = match others.is_empty() {
-        true => DataOp::Scatter { chunk, fence, parts },
-        false => DataOp::ScatterChunks { chunk, fence, parts, others },
+        true => DataOp::Scatter {
+            chunk,
+            fence,
+            parts,
+        },
+        false => DataOp::ScatterChunks {
+            chunk,
+            fence,
+            parts,
+            others,
+        },
     };
     (op, payload.into())
 }

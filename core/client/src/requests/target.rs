@@ -55,7 +55,8 @@ fn data_op_place(op: &DataOp) -> Place {
     match op {
         DataOp::Write { chunk, .. }
         | DataOp::Append { chunk, .. }
-        | DataOp::Scatter { chunk, .. } | DataOp::ScatterChunks { chunk, .. }
+        | DataOp::Scatter { chunk, .. }
+        | DataOp::ScatterChunks { chunk, .. }
         | DataOp::Copy { chunk, .. }
         | DataOp::Unshare { chunk, .. }
         | DataOp::Zero { chunk, .. }

@@ -663,7 +663,7 @@ impl Cluster {
                 inode.inline = Some(content.clone());
             }
             ContentOp::Unshare { .. } => panic!("the mock has no clones"),
-ContentOp::AllocateRanges { .. } => panic!("the mock is below level 9"),
+            ContentOp::AllocateRanges { .. } => panic!("the mock is below level 9"),
             ContentOp::OpenTail | ContentOp::CloseTail { .. } => panic!("the mock has no tails"),
             ContentOp::ToChunks => {
                 inode.inline = None;

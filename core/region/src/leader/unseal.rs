@@ -39,7 +39,8 @@ impl UnsealGate {
         write: Incoming,
     ) -> Result<Option<Incoming>, KvError> {
         // It starts no unseal, since apply declines it on a sealed chunk. It must not overtake the waiting writes either.
-        if let RequestBody::DataOp(DataOp::ScatterChunks { chunk, others, .. }) = &write.request.body
+        if let RequestBody::DataOp(DataOp::ScatterChunks { chunk, others, .. }) =
+            &write.request.body
             && (self.0.contains_key(chunk) || others.iter().any(|it| self.0.contains_key(&it.0)))
         {
             env.refuse(write.asker, Refusal::Busy);

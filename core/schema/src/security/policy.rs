@@ -171,7 +171,8 @@ pub fn requirement(body: &RequestBody) -> (Access, Target) {
         // Apply confines the other chunks of a scattered write to the volume of the first.
         RequestBody::DataOp(
             DataOp::Write { chunk, .. }
-            | DataOp::Scatter { chunk, .. } | DataOp::ScatterChunks { chunk, .. }
+            | DataOp::Scatter { chunk, .. }
+            | DataOp::ScatterChunks { chunk, .. }
             | DataOp::Copy { chunk, .. }
             | DataOp::Unshare { chunk, .. }
             | DataOp::Zero { chunk, .. }

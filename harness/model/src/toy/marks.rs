@@ -384,9 +384,12 @@ fn of_refusal(body: &CommandBody, applied: &Applied) -> Option<&'static str> {
         (Refusal::Epoch { .. }, _) => "entry outlived by a split",
         (Refusal::OldSequence, _) => "copy from the past refused",
         (Refusal::SessionEnded, _) => "entry of an ended session refused",
-        (Refusal::Fenced, CommandBody::Data(DataOp::Write { .. } | DataOp::Scatter { .. } | DataOp::ScatterChunks { .. })) => {
-            "session fenced with writes in flight"
-        }
+        (
+            Refusal::Fenced,
+            CommandBody::Data(
+                DataOp::Write { .. } | DataOp::Scatter { .. } | DataOp::ScatterChunks { .. },
+            ),
+        ) => "session fenced with writes in flight",
         (
             Refusal::Fenced | Refusal::NoLease,
             CommandBody::Data(DataOp::Zero { .. } | DataOp::ClearTail { .. })

@@ -23,8 +23,11 @@ pub(super) struct Stalls {
 
 impl Stalls {
     pub(super) fn sent(&mut self, client: ClientId, message: MessageId, body: &RequestBody) {
-        if let RequestBody::DataOp(DataOp::Write { chunk, .. } | DataOp::Scatter { chunk, .. } | DataOp::ScatterChunks { chunk, .. }) =
-            body
+        if let RequestBody::DataOp(
+            DataOp::Write { chunk, .. }
+            | DataOp::Scatter { chunk, .. }
+            | DataOp::ScatterChunks { chunk, .. },
+        ) = body
         {
             self.writes.insert((client, message), chunk.ino);
         }

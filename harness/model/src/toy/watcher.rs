@@ -186,7 +186,8 @@ impl Watcher {
     fn check_write(&mut self, world: &World, request: &Request) {
         let RequestBody::DataOp(
             DataOp::Write { chunk, fence, .. }
-            | DataOp::Scatter { chunk, fence, .. } | DataOp::ScatterChunks { chunk, fence, .. }
+            | DataOp::Scatter { chunk, fence, .. }
+            | DataOp::ScatterChunks { chunk, fence, .. }
             | DataOp::Append {
                 chunk,
                 tail: polyfs_schema::open_tail::TailId { fence, .. },

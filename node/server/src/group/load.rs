@@ -72,7 +72,8 @@ fn place_of(body: &RequestBody) -> Option<Place> {
         RequestBody::DataOp(
             DataOp::Write { chunk, .. }
             | DataOp::Append { chunk, .. }
-            | DataOp::Scatter { chunk, .. } | DataOp::ScatterChunks { chunk, .. }
+            | DataOp::Scatter { chunk, .. }
+            | DataOp::ScatterChunks { chunk, .. }
             | DataOp::Copy { chunk, .. }
             | DataOp::Unshare { chunk, .. },
         ) => Some(chunk.place()),

@@ -198,7 +198,11 @@ fn a_write_to_several_chunks_is_declined_while_one_is_sealed() {
     assert_eq!(scatter(&mut region), [BUSY], "it needs level 9");
     region.0.set_level(Level::OPERATIONS);
     let declined = Answer::Refused(Refusal::Changed);
-    assert_eq!(scatter(&mut region), [declined], "it would be retried forever");
+    assert_eq!(
+        scatter(&mut region),
+        [declined],
+        "it would be retried forever"
+    );
     assert_eq!(region.1.read_chunk(&chunk(1), 0, 1), Ok(None));
     assert_eq!(region.write(Some(0), 0, 0, "h"), []);
     assert_eq!(scatter(&mut region), [BUSY]);
