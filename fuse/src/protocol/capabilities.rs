@@ -18,8 +18,8 @@ pub(crate) struct Features {
     pub(crate) marks_unprivileged: bool,
     /// An invalidation waits for write-back that is under way. Older kernels write from a copy of the page.
     pub(crate) awaits_write_back: bool,
-    /// Direct writes can safely share the inode's lock (Linux 6.9). Earlier kernels allow that even beside a shared mapping,
-    /// although each such write may call `fuse_set_nowrite`, which needs the exclusive lock.
+    /// Direct writes can safely share the inode's lock (Linux 6.16). On earlier kernels, two that meet a mapping's
+    /// write-back both call `fuse_set_nowrite`, and the second hits a `BUG_ON`.
     pub(crate) has_parallel_writes: bool,
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn negotiate(config: &mut KernelConfig) -> Features {
     Features {
         maps_direct_files: maps.is_ok(),
         awaits_write_back: config.kernel_abi().1 >= 46,
-        has_parallel_writes: config.kernel_abi().1 >= 40,
+        has_parallel_writes: config.kernel_abi().1 >= 44,
         marks_unprivileged: config
             .capabilities()
             .contains(InitFlags::FUSE_HANDLE_KILLPRIV_V2),

@@ -100,7 +100,7 @@ def parallel_direct_writes(path: Path, node: int) -> None:
 
 def main() -> None:
     tests = [held_metadata, held_data]
-    if [int(it) for it in re.findall(r"\d+", os.uname().release)[:2]] >= [6, 9]:
+    if [int(it) for it in re.findall(r"\d+", os.uname().release)[:2]] >= [6, 16]:
         tests.append(parallel_direct_writes)
     for test in tests:
         for attempt in range(1, ATTEMPTS + 1):

@@ -116,7 +116,7 @@ impl File {
         let end = write.offset.map(|offset| offset + write.data.len() as u64);
         let may_share = || {
             self.mode.writes_directly
-                && world.linux > Linux::V6_1
+                && world.linux == Linux::V7_3
                 && inode.caching_handles.get() == 0
                 && end.is_some_and(|end| end <= inode.size.get())
         };

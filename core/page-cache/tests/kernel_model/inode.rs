@@ -14,9 +14,9 @@ use crate::world::World;
 pub(crate) enum Linux {
     /// Direct I/O ignores the page cache, and direct handles cannot be mapped.
     V6_1,
-    /// Direct I/O flushes and drops its range, and overwrites run in parallel. An extension zeroes the cache from the old size on.
+    /// Direct I/O flushes and drops its range. An extension zeroes the cache from the old size on.
     V6_12,
-    /// Write-back uses the page itself, so an invalidation waits for it.
+    /// Write-back uses the page itself, so an invalidation waits for it. Direct overwrites run in parallel.
     V7_3,
 }
 

@@ -197,9 +197,14 @@ impl Programs {
         let maps_direct = world.linux > Linux::V6_1;
         let appends = self.workload == Workload::Log;
         let writes_directly = writes && (world.tasks.one_in(2) || (appends && maps_direct));
+        // Writes run in parallel only while every writer is direct, and none has a mapping.
+        let is_parallel =
+            writes && world.linux == Linux::V7_3 && self.favourites[0].is_multiple_of(4);
         let mode = OpenMode {
-            writes_directly,
-            can_dirty: writes && (!writes_directly || (maps_direct && world.tasks.one_in(2))),
+            writes_directly: writes_directly || is_parallel,
+            can_dirty: writes
+                && !is_parallel
+                && (!writes_directly || (maps_direct && world.tasks.one_in(2))),
             ..OpenMode::default()
         };
         File::open(world, thread, mode, truncates).await

@@ -278,7 +278,6 @@ pub(crate) const DEFERRED: &[&TestCase] = &[
     &posix::EXTENSIONS,
     &kernel::PAGE_CACHE,
     &kernel::OWN_WRITES,
-    &kernel::HELD_SYNC,
     &keeper::UPGRADE,
     &faults::KILL,
     &snapshots::POSTGRES,
