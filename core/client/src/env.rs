@@ -26,7 +26,8 @@ pub struct ClientConfig {
     pub volume: String,
     /// Changes are refused with `ReadOnly`.
     pub read_only: bool,
-    /// The limit on buffered dirty bytes, beyond which writers wait. One write is always accepted.
+    /// The limit on buffered dirty bytes, beyond which writers wait. One write is always accepted, and files with little
+    /// unsaved data may add an eighth.
     pub write_back_bytes_max: usize,
 }
 

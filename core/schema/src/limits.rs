@@ -117,6 +117,8 @@ pub const FRAME_HEADER_BYTES_MAX: usize = 2 << 20;
 pub const FRAME_PAYLOAD_BYTES_MAX: usize = 8 << 20;
 /// A frame that carries at least this much is bulk data: it is sent in fragments, and control frames overtake it.
 pub const BULK_BYTES_MIN: usize = 16 << 10;
+/// A read or write up to this size is short: it may belong to a commit, and overtakes longer ones.
+pub const SHORT_BYTES_MAX: usize = 256 << 10;
 /// Bytes of bulk data, and of control frames, that may wait to be sent on one connection.
 pub const SEND_QUEUE_BYTES_MAX: usize = 64 << 20;
 /// A connection is closed when a response is outstanding and the peer has sent nothing for this long.
@@ -137,7 +139,7 @@ pub const SLOTS_PER_SESSION: u8 = 64;
 pub const ATTR_KEPT: Duration = Duration::from_millis(20);
 /// The most inodes whose attributes the kernel may cache at a time.
 pub const KEPT_MAX: usize = 4096;
-/// A mount's dirty data in memory is at most this much.
+/// A mount's dirty data in memory is at most this much, plus an eighth for files that have little.
 pub const WRITE_BACK_BYTES_MAX: usize = 64 << 20;
 /// The longest name of a directory entry, in bytes (NAME_MAX).
 pub const NAME_BYTES_MAX: usize = 255;

@@ -25,6 +25,10 @@ use crate::timers::Wake;
 
 /// Write-back starts at this many dirty bytes, before the writer runs out of buffer space.
 const WRITE_BACK_SOON: usize = 8 << 20;
+/// Each reserve is the mount's buffer divided by this: 4 MiB.
+const RESERVE_PART: usize = 16;
+/// A file may use a reserve up to the buffer divided by this: 512 KiB.
+const FILE_PART: usize = 128;
 
 /// The result of trying to start a queued call.
 pub(super) enum Started {
@@ -144,7 +148,22 @@ fn has_buffer_space(
     if has_backlog && !mapped {
         limit = limit.min(requests.buffer_limit());
     }
-    files.dirty_bytes == 0 || files.dirty_bytes + bytes <= limit
+    files.dirty_bytes == 0 || files.dirty_bytes + bytes <= limit || fits_reserve(files, env, ino, bytes)
+}
+
+/// Files with little unsaved data do not wait for the buffer that a copy fills. Those that have been written back before,
+/// such as a database's log, have their own reserve, which a copy of many small files cannot take.
+fn fits_reserve(files: &ContentCache, env: &Env, ino: Ino, bytes: usize) -> bool {
+    let buffer = env.config.write_back_bytes_max;
+    let unsaved = |file: &FileState| file.back.dirty.len() + file.back.in_flight.len();
+    let is_new = |file: &FileState| file.back.committed == 0;
+    let own = &files.by_ino[&ino];
+    if unsaved(own) + bytes > buffer / FILE_PART || planted!("copy_takes_whole_buffer") {
+        return false;
+    }
+    let peers = files.by_ino.values().filter(|it| is_new(it) == is_new(own));
+    let used = peers.map(|it| unsaved(it)).filter(|it| *it <= buffer / FILE_PART);
+    used.sum::<usize>() + bytes <= buffer / RESERVE_PART
 }
 
 /// Memory is full: everything dirty is written back.

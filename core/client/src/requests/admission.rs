@@ -2,7 +2,7 @@
 
 use super::context::RequestContext;
 use super::pending::is_unfenced;
-use super::slots::Full;
+use super::slots::{Full, LONG_WRITES_MAX};
 use crate::ids::RequestId;
 
 /// Flow control has admitted a request.
@@ -21,8 +21,8 @@ pub(super) fn on_admitted(cx: &mut RequestContext<'_>, id: RequestId) {
 
 /// Starts the transfers that fit their window.
 pub(crate) fn admit_transfers(cx: &mut RequestContext<'_>) {
-    for is_write in [false, true] {
-        while let Some(id) = cx.requests.window(is_write).admit() {
+    for (is_write, long_max) in [(false, usize::MAX), (true, LONG_WRITES_MAX)] {
+        while let Some(id) = cx.requests.window(is_write).admit(long_max) {
             let progress = cx.requests.window(is_write).last_completion();
             if let Some(pending) = cx.requests.open.get_mut(&id) {
                 pending.retry.progress = progress;

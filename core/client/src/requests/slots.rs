@@ -11,6 +11,9 @@ use polyfs_schema::request::SlotUse;
 /// The most slots for one region. An unavailable region holds them until its calls time out (P11).
 const SHARE: usize = SLOTS_PER_SESSION as usize / 4 * 3;
 
+/// Long writes leave some of any region's share to commits.
+pub(super) const LONG_WRITES_MAX: usize = SHARE - 8;
+
 /// Why there is no slot now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Full {

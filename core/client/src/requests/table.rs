@@ -11,6 +11,7 @@ use bytes::Bytes;
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal};
+use polyfs_schema::limits::SHORT_BYTES_MAX;
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, MetaOp, Refusal, RequestBody, Space};
@@ -23,7 +24,7 @@ use super::pending::{
 use super::probes::Probes;
 use super::slot_queue::SlotQueue;
 use super::slots::Slots;
-use super::window::{BULK_BYTES_MIN, Window};
+use super::window::Window;
 use crate::env::Env;
 use crate::ids::RequestId;
 use crate::port::{CallId, MessageId};
@@ -195,17 +196,18 @@ impl Requests {
         !is_served
     }
 
-    /// The renewal number to send. A small request overtakes bulk writes, and a newer number in it would make the leader
+    /// The renewal number to send. A short request overtakes longer writes, and a newer number in it would make the leader
     /// refuse those as too old (P8).
     pub(super) fn renewal_for(&self, id: RequestId, group: GroupId, current: Renewal) -> Renewal {
         let pending = &self.open[&id];
-        let overtakes = pending.space == Space::Data && pending.payload.len() < BULK_BYTES_MIN;
+        let overtakes = pending.space == Space::Data && pending.payload.len() <= SHORT_BYTES_MAX;
         if !overtakes || pending.retry.attempt > 0 {
             return current;
         }
-        let last_flight = |id| self.flights.get(self.open.get(&id)?.retry.messages.last()?);
-        let overtaken = self.writes.admitted().filter_map(last_flight);
-        overtaken
+        let writes = self.writes.admitted().filter_map(|id| self.open.get(&id));
+        writes
+            .filter(|other| other.payload.len() > pending.payload.len())
+            .filter_map(|other| self.flights.get(other.retry.messages.last()?))
             .filter(|flight| flight.group == group)
             .fold(current, |oldest, flight| oldest.min(flight.renewal))
     }

@@ -8,12 +8,15 @@ use alloc::collections::VecDeque;
 use core::time::Duration;
 
 use polyfs_collections::SortedMap;
+use polyfs_schema::limits::SHORT_BYTES_MAX;
 use polyfs_schema::time::Instant;
 
 use crate::ids::RequestId;
 
 /// Smaller transfers bypass the window, so a database's commits do not queue behind a copy.
 pub(super) const BULK_BYTES_MIN: usize = 64 << 10;
+/// So many short transfers at a time may pass a window that long ones fill.
+const OVERTAKING_MAX: usize = 4;
 /// The queueing delay that a full window causes. Well above a commit's latency at a 300 ms round trip.
 const HORIZON: Duration = Duration::from_secs(2);
 /// A request that takes this long was limited by the path.
@@ -32,6 +35,7 @@ const BUFFER_INITIAL: usize = 32 << 20;
 pub(super) struct Window {
     size: usize,
     in_flight: usize,
+    /// The bytes that each occupies; none if it has overtaken.
     admitted: SortedMap<RequestId, usize>,
     waiting: VecDeque<(RequestId, usize)>,
     last_completion: Instant,
@@ -43,10 +47,21 @@ impl Window {
         self.waiting.push_back((id, bytes));
     }
 
-    /// The next waiting request, if it fits.
-    pub(super) fn admit(&mut self) -> Option<RequestId> {
-        let free = self.size.saturating_sub(self.in_flight);
-        let (id, bytes) = self.waiting.pop_front_if(|(_, bytes)| *bytes <= free)?;
+    /// The next waiting request, if it fits and leaves at most `long_max` long ones in flight, or else a short one behind it.
+    pub(super) fn admit(&mut self, long_max: usize) -> Option<RequestId> {
+        let &(_, first) = self.waiting.front()?;
+        let is_long = |bytes: usize| bytes > SHORT_BYTES_MAX;
+        let occupied = || self.admitted.values().copied();
+        let fits = first <= self.size.saturating_sub(self.in_flight)
+            && (!is_long(first) || occupied().filter(|it| is_long(*it)).count() < long_max);
+        let (id, bytes) = if fits {
+            self.waiting.pop_front()?
+        } else if occupied().any(is_long) && occupied().filter(|it| *it == 0).count() < OVERTAKING_MAX {
+            let at = self.waiting.iter().position(|(_, it)| !is_long(*it))?;
+            (self.waiting.remove(at)?.0, 0)
+        } else {
+            return None;
+        };
         self.in_flight += bytes;
         self.admitted.insert(id, bytes);
         Some(id)

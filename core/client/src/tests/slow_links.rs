@@ -4,14 +4,16 @@ use alloc::vec;
 use core::time::Duration;
 
 use bytes::Bytes;
+use polyfs_schema::attr::FileKind;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::limits::{CALL_DEADLINE, PROGRESS_ROUND, WRITE_BACK_BYTES_MAX};
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::Space;
 use polyfs_schema::time::Instant;
-use polyfs_schema::vfs::{Call, Handle, Reply};
+use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply};
 
-use super::content::{create, start_sync};
+use super::cluster::{ROOT, kind_of};
+use super::content::{create, start_sync, write};
 use super::harness::Net;
 use crate::LinkSample;
 use crate::port::{CallId, Input};
@@ -232,4 +234,28 @@ fn a_slow_unmount_reports_progress_to_a_recall_and_saves_everything() {
     assert_eq!(net.cluster.flushed, [PROGRESS_ROUND; 2]);
     assert!(net.run_until(100 * SECOND, |net| net.gone == [0]));
     assert_eq!(net.cluster.inodes[&file.0].attr.size, 16 * MIB);
+}
+
+#[test]
+fn a_commit_waits_neither_for_the_buffer_nor_for_the_window_of_a_copy() {
+    const COMMIT_BYTES: usize = 128 << 10;
+    let (mut net, copied) = shaped(10, 2);
+    let create = Call::Create {
+        dir: ROOT,
+        name: b"log".to_vec(),
+        new: kind_of(FileKind::Regular),
+        flags: OpenFlags::READ_WRITE,
+    };
+    let Ok(Reply::Created(attr, handle)) = net.call(0, create) else {
+        panic!("not created");
+    };
+    // This fills the initial buffer. Its first MiB takes 840 ms.
+    copy(&mut net, copied, 32);
+    net.pass(SECOND / 10);
+    let (began, carried) = (net.now, net.bottleneck.carried);
+    write(&mut net, 0, (attr.ino, handle), 0, &vec![1; COMMIT_BYTES]);
+    assert!(net.now.since(began) < SECOND / 10, "the write waited");
+    start_sync(&mut net, attr.ino);
+    net.pass(SECOND / 10);
+    assert_eq!(net.bottleneck.carried - carried, COMMIT_BYTES as u64);
 }
