@@ -19,6 +19,11 @@ const FRAGMENT_BYTES_MIN: usize = 4 << 10;
 /// The queueing delay aimed at grows with the round trip, between these bounds.
 const TARGET_MIN: Duration = Duration::from_millis(30);
 const TARGET_MAX: Duration = Duration::from_millis(75);
+/// A yielding connection queues this long plus one round trip, or [`YIELDING_BYTES_MIN`] if that is more.
+const YIELDING_TARGET: Duration = Duration::from_millis(4);
+const YIELDING_BYTES_MIN: usize = 128 << 10;
+/// The shortest round trip is remembered this long.
+const SHORTEST_FOR: Duration = Duration::from_secs(10);
 /// After a round with a full queue, the window grows only slowly for so many rounds.
 const CAUTIOUS_ROUNDS: u32 = 3;
 /// A connection in use measures its round trip this often.
@@ -68,6 +73,9 @@ pub struct Window {
     last_data: Instant,
     /// The queueing delay of the last acknowledged fragment.
     delay: Duration,
+    is_yielding: bool,
+    /// The shortest recent round trip, and its time. Unlike `unloaded`, it outlasts the queues of other connections.
+    shortest: Option<(Duration, Instant)>,
 }
 
 fn scaled(bytes: usize, times: Duration, per: Duration) -> usize {
@@ -93,7 +101,24 @@ impl Window {
             interval: (Instant::default(), 0),
             last_data: now,
             delay: Duration::ZERO,
+            is_yielding: false,
+            shortest: None,
         }
+    }
+
+    /// Keeps the queue much shorter, for commits on the same link. A pause of either process then leaves the link idle.
+    pub fn set_yielding(&mut self, is_yielding: bool) {
+        self.is_yielding = is_yielding && !planted!("window_never_yields");
+    }
+
+    /// The most bytes in flight.
+    fn effective_limit(&self) -> usize {
+        let Some((round_trip, _)) = self.shortest.filter(|_| self.is_yielding) else {
+            return self.limit;
+        };
+        let peak = self.round.peak.max(self.previous_peak);
+        let bytes = scaled(peak, round_trip * 2 + YIELDING_TARGET, self.target());
+        self.limit.min(bytes.max(YIELDING_BYTES_MIN))
     }
 
     /// The recent round trip without this connection's own queueing; zero until measured.
@@ -110,7 +135,11 @@ impl Window {
     /// Whether the last acknowledged fragment waited in a queue on the path.
     #[must_use]
     pub fn met_queue(&self) -> bool {
-        self.delay >= self.target() / 3
+        let target = match self.effective_limit() < self.limit {
+            true => YIELDING_TARGET,
+            false => self.target(),
+        };
+        self.delay >= target / 3
     }
 
     /// Whether everything sent is acknowledged.
@@ -154,8 +183,9 @@ impl Window {
             self.limit = (self.limit >> halvings).max(self.limit.min(INITIAL_BYTES));
             self.last_data = now;
         }
-        (self.in_flight < self.limit && !self.must_drain(now))
-            .then(|| scaled(self.limit, target / 3, base + target).max(FRAGMENT_BYTES_MIN))
+        let limit = self.effective_limit();
+        (self.in_flight < limit && !self.must_drain(now))
+            .then(|| scaled(limit, target / 3, base + target).max(FRAGMENT_BYTES_MIN))
     }
 
     /// Records a fragment, or a ping of zero bytes.
@@ -180,6 +210,9 @@ impl Window {
             if took <= self.round_trip() + self.target() {
                 self.highest = self.limit;
             }
+        }
+        if self.shortest.is_none_or(|(least, at)| took <= least || now.since(at) >= SHORTEST_FOR) {
+            self.shortest = Some((self.round_trip(), now));
         }
         let delay = self.outbound_delay(took, i128::from(arrived.0) - i128::from(flight.sent.0));
         if flight.bytes > 0 {
@@ -344,5 +377,19 @@ mod tests {
         assert_eq!(window.acknowledged(late, Instant(u64::MAX)), Some(0));
         assert_eq!(window.round_trip(), TARGET_MIN);
         assert_eq!(window.acknowledged(late, late), None);
+    }
+
+    #[test]
+    fn a_yielding_window_fills_the_link_with_a_shorter_queue() {
+        for (mbit, one_way, queue_max) in [(200, 1, 15), (1000, 1, 15), (100, 150, 200)] {
+            let mut path = Path::new();
+            path.window.set_yielding(true);
+            path.run(4, mbit, one_way, one_way);
+            let (used, queue) = path.run(30, mbit, one_way, one_way);
+            assert!(
+                used >= 95 && queue <= queue_max,
+                "{mbit} Mbit/s, {one_way} ms: {used}% used, queue {queue} ms"
+            );
+        }
     }
 }

@@ -7,6 +7,7 @@
 mod fragment;
 mod large_map;
 mod outbox;
+mod stats;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -23,7 +24,7 @@ use polyfs_schema::codec::DecodeError;
 use polyfs_schema::extensions::Extensions;
 use polyfs_schema::handshake::MountInfo;
 use polyfs_schema::level::Level;
-use polyfs_schema::limits::{BULK_BYTES_MIN, CLIENT_RETRY, ROUND_TRIP_MAX, SILENCE_MAX};
+use polyfs_schema::limits::{BULK_BYTES_MIN, ROUND_TRIP_MAX, SILENCE_MAX};
 use polyfs_schema::request::Request;
 use polyfs_schema::security::Principal;
 use polyfs_schema::time::Instant;
@@ -32,6 +33,8 @@ pub use self::fragment::Reassembler;
 use self::fragment::frame_bytes;
 pub use self::outbox::Channel;
 use self::outbox::Outbox;
+pub use self::stats::LinkStats;
+use crate::commits::carries_commit;
 use crate::notify::Notify;
 use crate::replica::LogId;
 use crate::runtime::{Frame, FrameReceiver, FrameSender, NetError, Runtime, Shortcut, Tried};
@@ -72,27 +75,6 @@ pub(crate) struct Negotiated {
     pub level: Option<Level>,
     /// Measured by the side that dialled.
     pub round_trip: Option<Duration>,
-}
-
-/// Measurements of a connection.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LinkStats {
-    /// The recent round trip without queueing, at most [`ROUND_TRIP_MAX`]; zero until measured.
-    pub round_trip: Duration,
-    /// How long the peer has sent nothing while it owed a response. Pings keep this short while the peer runs.
-    pub silence: Duration,
-    /// Bulk bytes that the peer has acknowledged, plus bulk bytes received.
-    pub transferred: u64,
-    /// Bytes that wait to be sent.
-    pub queued: usize,
-}
-
-impl LinkStats {
-    /// Whether the peer shows signs of life, however long its responses take.
-    #[must_use]
-    pub fn is_responsive(&self) -> bool {
-        self.silence < CLIENT_RETRY + self.round_trip * 2
-    }
 }
 
 /// The sending side of an open connection.
@@ -311,6 +293,7 @@ impl Conn {
     /// # Errors
     /// `Stopping` if the connection is closed, `Overloaded` if the queue is full.
     pub fn send(&self, message: &Message, payload: Vec<Bytes>) -> Result<(), Refused> {
+        self.note_commit(message, payload.iter().map(Bytes::len).sum());
         let frame = message.frame(payload);
         let mut guard = self.out.lock();
         let out = guard.as_mut().ok_or(Refused::Stopping)?;
@@ -323,6 +306,14 @@ impl Conn {
         }
         self.flush(guard);
         Ok(())
+    }
+
+    fn note_commit(&self, message: &Message, payload_bytes: usize) {
+        if carries_commit(message, payload_bytes)
+            && let Some(path) = self.path.get()
+        {
+            path.commits().note((self.clock)());
+        }
     }
 
     /// Writes queued frames on this thread if the socket is idle, and leaves the rest to the sending task.
@@ -368,8 +359,10 @@ impl Conn {
     }
 
     fn next_frame(&self, out: &mut Out) -> Option<Frame> {
-        let awaited = out.awaits_peer();
-        let frame = out.outbox.pop((self.clock)())?;
+        let (awaited, now) = (out.awaits_peer(), (self.clock)());
+        let has_commits = self.path.get().is_some_and(|it| it.commits().exist(now));
+        out.outbox.set_yielding(has_commits);
+        let frame = out.outbox.pop(now)?;
         if !awaited && out.awaits_peer() {
             self.begin_waiting(out);
         }
@@ -742,6 +735,7 @@ impl Conn {
             }
             other => {
                 self.record_activity();
+                self.note_commit(&other, payload.len());
                 incoming.incoming(self, other, payload);
             }
         }

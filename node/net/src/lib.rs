@@ -3,6 +3,7 @@
 //! Servers and clients share this crate. It gets time, tasks, sockets and randomness only from the runtime.
 #![warn(missing_docs)]
 
+mod commits;
 pub mod conn;
 pub mod find;
 pub mod frame;

@@ -10,6 +10,7 @@ use polyfs_replication::uplink::UplinkMeter;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::time::Instant;
 
+use crate::commits::RecentCommits;
 use crate::conn::Peer;
 
 /// A peer counts as a writer for this long after its last large write.
@@ -41,6 +42,7 @@ pub struct Uplink {
     meter: Mutex<UplinkMeter>,
     writers: Mutex<SortedMap<Arc<Location>, Instant>>,
     forwarded: Mutex<Option<Instant>>,
+    commits: RecentCommits,
 }
 
 impl Uplink {
@@ -81,6 +83,11 @@ impl Uplink {
         self.meter.lock().is_busy(now)
     }
 
+    /// Whether this process has recently sent or received a small write.
+    pub fn has_commits(&self, now: Instant) -> bool {
+        self.commits.exist(now)
+    }
+
     /// Records that a peer has asked this node for payloads.
     pub fn note_forwarding(&self, now: Instant) {
         *self.forwarded.lock() = Some(now);
@@ -118,6 +125,10 @@ impl PeerPath {
         if writers.insert(Arc::clone(&self.peer), now).is_none() {
             writers.retain(|_, at| now.since(*at) < WRITER_FOR);
         }
+    }
+
+    pub(crate) fn commits(&self) -> &RecentCommits {
+        &self.uplink.commits
     }
 
     /// Whether the peer shares its uplink with a writer.

@@ -1,21 +1,26 @@
 //! The frames that wait to leave a connection, and their order.
 //!
 //! Control frames go first, in order. Bulk frames wait in channels, which take turns one fragment at a time as the
-//! congestion window allows. Knows no socket and reads no clock.
+//! congestion window allows. Channels in which a commit waits get most turns. Knows no socket and reads no clock.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_replication::congestion::Window;
-use polyfs_schema::limits::{BULK_BYTES_MIN, ENTRY_BYTES_MAX, SEND_QUEUE_BYTES_MAX};
+use polyfs_schema::limits::{BULK_BYTES_MIN, ENTRY_BYTES_MAX, SEND_QUEUE_BYTES_MAX, SHORT_BYTES_MAX};
+use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
 use super::fragment::{Fragmenter, frame_bytes};
+use crate::commits::carries_commit;
 use crate::runtime::Frame;
 use crate::wire::{Call, Message, Refused};
 
-/// A sequence of bulk frames that stay in order.
+/// After so many fragments for commits, one of another channel leaves.
+const URGENT_TURNS_MAX: u32 = 7;
+
+/// A sequence of bulk frames that stay in order, except that short requests and responses overtake long ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Channel {
     /// Requests with a large payload.
@@ -28,9 +33,13 @@ pub enum Channel {
     Stream(u64),
 }
 
-/// The frames of one channel; never empty.
+/// Frames of one channel; never empty.
 struct Queue {
     channel: Channel,
+    /// It has the channel's short requests or responses.
+    is_short: bool,
+    /// The number of leading frames that a commit waits for.
+    urgent: usize,
     frames: VecDeque<Fragmenter>,
 }
 
@@ -45,6 +54,8 @@ pub(super) struct Outbox {
     /// A frame counts in full until its last fragment leaves, so this also bounds the peer's reassembly buffers.
     bulk_bytes: usize,
     next_frame: u64,
+    /// The consecutive fragments that were sent for commits.
+    urgent_turns: u32,
     window: Window,
     ping_requested: bool,
 }
@@ -59,6 +70,7 @@ impl Outbox {
             bulk: VecDeque::new(),
             bulk_bytes: 0,
             next_frame: 0,
+            urgent_turns: 0,
             window,
             ping_requested: false,
         }
@@ -68,6 +80,11 @@ impl Outbox {
     pub(super) fn with_whole_frames(mut self, is_local: bool) -> Self {
         self.fragment_bytes_min = if is_local { ENTRY_BYTES_MAX } else { 0 };
         self
+    }
+
+    /// See [`Window::set_yielding`]. A local socket shares no link.
+    pub(super) fn set_yielding(&mut self, has_commits: bool) {
+        self.window.set_yielding(has_commits && self.fragment_bytes_min == 0);
     }
 
     pub(super) fn round_trip(&self) -> Duration {
@@ -92,8 +109,8 @@ impl Outbox {
         if !self.multiplexes {
             return self.control_bytes;
         }
-        let frames = self.position(channel).map(|at| &self.bulk[at].frames);
-        frames.into_iter().flatten().map(Fragmenter::bytes).sum()
+        let queues = self.bulk.iter().filter(|queue| queue.channel == channel);
+        queues.flat_map(|queue| &queue.frames).map(Fragmenter::bytes).sum()
     }
 
     fn position(&self, channel: Channel) -> Option<usize> {
@@ -141,13 +158,24 @@ impl Outbox {
             return Ok(());
         };
         self.next_frame += 1;
-        let frame = Fragmenter::new(self.next_frame, frame);
-        match self.position(channel) {
-            Some(at) => self.bulk[at].frames.push_back(frame),
-            None => self.bulk.push_back(Queue {
+        let payload_bytes = bytes - frame.header.len();
+        let is_short = matches!(channel, Channel::Calls | Channel::Replies)
+            && payload_bytes <= SHORT_BYTES_MAX
+            && !planted!("short_frames_wait_in_line");
+        let is_own = |it: &Queue| (it.channel, it.is_short) == (channel, is_short);
+        let at = self.bulk.iter().position(is_own).unwrap_or(self.bulk.len());
+        if at == self.bulk.len() {
+            self.bulk.push_back(Queue {
                 channel,
-                frames: [frame].into(),
-            }),
+                is_short,
+                urgent: 0,
+                frames: VecDeque::new(),
+            });
+        }
+        let queue = &mut self.bulk[at];
+        queue.frames.push_back(Fragmenter::new(self.next_frame, frame));
+        if carries_commit(message, payload_bytes) && !planted!("commits_get_no_extra_turns") {
+            queue.urgent = queue.frames.len();
         }
         Ok(())
     }
@@ -161,6 +189,7 @@ impl Outbox {
     /// Drops a channel's frames, except the first, which may be partly sent.
     pub(super) fn cancel(&mut self, channel: Channel) {
         if let Some(at) = self.position(channel) {
+            self.bulk[at].urgent = 0;
             let dropped = self.bulk[at].frames.drain(1..);
             self.bulk_bytes -= dropped.map(|frame| frame.bytes()).sum::<usize>();
         }
@@ -182,19 +211,33 @@ impl Outbox {
             self.control_bytes -= frame_bytes(&frame);
             return Some(frame);
         }
-        let frames = &mut self.bulk.front_mut()?.frames;
+        self.bulk.front()?;
         let allowed = self.window.allowance(now)?.max(self.fragment_bytes_min);
+        let mut queue = self.take_turn()?;
+        let frames = &mut queue.frames;
         let (fragment, bytes) = frames.front_mut()?.next(allowed);
         self.window.sent(now, bytes);
         if let Some(sent) = frames.pop_front_if(|frame| frame.is_done()) {
             self.bulk_bytes -= sent.bytes();
+            queue.urgent = queue.urgent.saturating_sub(1);
         }
-        if frames.is_empty() {
-            self.bulk.pop_front();
-        } else {
-            self.bulk.rotate_left(1);
+        if !queue.frames.is_empty() {
+            self.bulk.push_back(queue);
         }
         Some(fragment)
+    }
+
+    /// Removes the queue that sends the next fragment.
+    fn take_turn(&mut self) -> Option<Queue> {
+        let wants_urgent = self.urgent_turns < URGENT_TURNS_MAX;
+        let is_wanted = |it: &Queue| (it.urgent > 0) == wants_urgent;
+        let at = self.bulk.iter().position(is_wanted).unwrap_or(0);
+        let queue = self.bulk.remove(at)?;
+        self.urgent_turns = match queue.urgent {
+            0 => 0,
+            _ => self.urgent_turns.saturating_add(1),
+        };
+        Some(queue)
     }
 
     /// See [`Window::acknowledged`].
@@ -208,13 +251,17 @@ mod tests {
     use super::*;
     use crate::conn::Reassembler;
     use crate::replica::Vote;
-    use crate::wire::{AppendHead, Ends};
+    use crate::wire::{AppendHead, Ends, EntryHead, Reply};
     use polyfs_schema::ids::{GroupId, ReplicaId};
 
     const NOW: Instant = Instant(0);
     const MIB: usize = 1 << 20;
 
     fn append(outbox: &mut Outbox, stream: u64, bytes: usize) -> Result<(), Refused> {
+        append_entries(outbox, stream, bytes, Vec::new())
+    }
+
+    fn append_entries(outbox: &mut Outbox, stream: u64, bytes: usize, entries: Vec<EntryHead>) -> Result<(), Refused> {
         let message = Message::Append {
             ends: Ends {
                 group: GroupId::MASTER,
@@ -227,7 +274,7 @@ mod tests {
                 prev: None,
                 commit: None,
                 acknowledged: None,
-                entries: Vec::new(),
+                entries,
             },
         };
         outbox.push(&message, message.frame(vec![vec![7; bytes].into()]))
@@ -281,5 +328,41 @@ mod tests {
         append(&mut outbox, 2, 100).unwrap();
         outbox.cancel(Channel::Stream(1));
         assert_eq!(deliver(&mut outbox), [100, MIB]);
+    }
+
+    #[test]
+    fn a_stream_with_a_commit_gets_most_turns_but_not_all() {
+        let mut outbox = Outbox::new(true, Window::new(NOW, None));
+        for (stream, bytes) in [(1, MIB / 2), (2, BULK_BYTES_MIN), (3, MIB)] {
+            append(&mut outbox, stream, bytes).unwrap();
+        }
+        let commit = EntryHead {
+            term: 1,
+            index: 2,
+            head: Bytes::new(),
+            payload_bytes: 1,
+        };
+        append_entries(&mut outbox, 3, 1, vec![commit]).unwrap();
+        let mut streams = Vec::new();
+        for _ in 0..16 {
+            let queue = outbox.take_turn().unwrap();
+            streams.push(queue.channel);
+            outbox.bulk.push_back(queue);
+        }
+        let expected = [3, 3, 3, 3, 3, 3, 3, 1, 3, 3, 3, 3, 3, 3, 3, 2];
+        assert_eq!(streams, expected.map(Channel::Stream));
+        assert_eq!(deliver(&mut outbox).len(), 4);
+    }
+
+    #[test]
+    fn a_short_response_overtakes_long_ones() {
+        let mut outbox = Outbox::new(true, Window::new(NOW, None));
+        for (id, bytes) in [(1, MIB), (2, MIB - 1), (3, SHORT_BYTES_MAX)] {
+            let body = Reply::Refused(Refused::Stopping);
+            let message = Message::Reply { id, body };
+            let frame = message.frame(vec![vec![7; bytes].into()]);
+            outbox.push(&message, frame).unwrap();
+        }
+        assert_eq!(deliver(&mut outbox), [SHORT_BYTES_MAX, MIB, MIB - 1]);
     }
 }

@@ -50,6 +50,9 @@ const IDLE: Duration = Duration::from_secs(3600);
 const LARGE_BYTES: usize = 256 << 10;
 const MANY_ENTRIES: usize = 64;
 
+/// A stream does not rest for this long after a large request: the preferred follower may be behind with bulk data.
+const BUSY_FOR: Duration = Duration::from_secs(1);
+
 /// The most requests in flight.
 pub(super) const WINDOW: usize = 32;
 /// A stream with this much unsent waits for a response before it queues more.
@@ -131,6 +134,8 @@ pub(super) struct AppendStream<R: Runtime, S> {
     timers: BatchTimers,
     /// Set while no input is read, so that entries accumulate into one request.
     resting: Option<Rest<<R::Async as AsyncRuntime>::Instant>>,
+    /// When a request with [`LARGE_BYTES`] was last sent.
+    sent_bulk: Option<<R::Async as AsyncRuntime>::Instant>,
     backlog: Backlog,
     chain: ChainLink<R>,
     /// A request that waits for its route. Nothing may overtake it.
@@ -220,6 +225,7 @@ where
             input: Some(input),
             timers: BatchTimers::SHORTEST,
             resting: None,
+            sent_bulk: None,
             backlog: Backlog::new(network.backlogs.clone()),
             results,
             held: None,
@@ -466,6 +472,7 @@ where
         let mono = self.log.runtime().now().mono;
         let mut followers = self.followers.lock();
         let waits = now < end
+            && self.sent_bulk.is_none_or(|at| now >= at + BUSY_FOR)
             && followers.transferred != Some(self.vote)
             && followers.may_wait(self.id, &self.electorate(), mono);
         let unless_late =
@@ -528,6 +535,9 @@ where
             .is_none_or(|(committed, _)| committed < request.leader_commit)
         {
             self.commit_sent = Some((request.leader_commit, now));
+        }
+        if payload.iter().map(Bytes::len).sum::<usize>() >= LARGE_BYTES {
+            self.sent_bulk = Some(now);
         }
         self.leader_contact.sends(self.vote.leader_id.term, mono);
         self.sender

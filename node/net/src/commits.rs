@@ -1,0 +1,48 @@
+//! Recognises small writes, for which an application is probably waiting. Bulk data yields while they occur.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use polyfs_schema::request::RequestBody;
+use polyfs_schema::time::Instant;
+
+use crate::wire::{Call, Message};
+
+/// Shorter than the writes of cp(1), so that the pieces of a copy rarely count.
+const COMMIT_BYTES: std::ops::Range<usize> = 1..128 << 10;
+/// Further commits are expected for this long after each.
+const EXPECTED_FOR: Duration = Duration::from_secs(2);
+
+/// Whether the message requests or replicates a small write.
+pub(crate) fn carries_commit(message: &Message, payload_bytes: usize) -> bool {
+    match message {
+        Message::Call {
+            body: Call::Request(request),
+            ..
+        } => {
+            COMMIT_BYTES.contains(&payload_bytes)
+                && matches!(request.body.plain(), RequestBody::DataOp(_))
+        }
+        Message::Append { head, .. } | Message::ForwardedAppend { head, .. } => head
+            .entries
+            .iter()
+            .any(|entry| COMMIT_BYTES.contains(&(entry.payload_bytes as usize))),
+        _ => false,
+    }
+}
+
+/// The commits on all connections of a process.
+#[derive(Debug, Default)]
+pub(crate) struct RecentCommits {
+    expected_until: AtomicU64,
+}
+
+impl RecentCommits {
+    pub(crate) fn note(&self, now: Instant) {
+        self.expected_until.store((now + EXPECTED_FOR).0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn exist(&self, now: Instant) -> bool {
+        now.0 < self.expected_until.load(Ordering::Relaxed)
+    }
+}
