@@ -21,3 +21,4 @@ pub mod quiescence;
 mod rng;
 pub mod rollback;
 pub mod uplink;
+pub mod write_gate;

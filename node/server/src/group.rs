@@ -10,6 +10,7 @@
 //! ```
 
 mod all_of;
+mod bulk_writes;
 mod chunk_reads;
 mod disk_space;
 mod load;
@@ -36,6 +37,7 @@ use polyfs_net::wire::{Message, Refused, Reply};
 use polyfs_raft::consensus::{Metrics, Roles};
 use polyfs_raft::full::FullNodes;
 use polyfs_raft::leading::Leading;
+use polyfs_raft::log_driver::SharedLog;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::state::{Fetched, Machine};
 use polyfs_raft::types::{GroupApplied, GroupCommand};
@@ -50,6 +52,7 @@ use polyfs_schema::session_ends::{FenceReport, SessionSet};
 use polyfs_schema::time::Instant;
 
 pub(crate) use self::all_of::AllOf;
+use self::bulk_writes::BulkWrites;
 use self::load::Load;
 use self::reads::Reads;
 use self::session_gate::SessionGate;
@@ -106,6 +109,7 @@ enum Event {
 /// The parts of a node that its groups use.
 #[derive(Clone)]
 pub(crate) struct GroupServices<R: Runtime> {
+    pub(crate) log: SharedLog<R>,
     pub(crate) links: Links<R>,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) full_nodes: Arc<FullNodes>,
@@ -152,6 +156,7 @@ impl<R: Runtime> Group<R> {
         services: GroupServices<R>,
     ) -> Self {
         let GroupServices {
+            log,
             links,
             sessions,
             full_nodes,
@@ -164,6 +169,7 @@ impl<R: Runtime> Group<R> {
         let (inbox, events) = mpsc::unbounded();
         let last_request = Arc::default();
         let driver = Driver {
+            writes: BulkWrites::new(runtime.clone(), replica.group(), links.clone(), log),
             runtime: runtime.clone(),
             replica: replica.clone(),
             machine,
@@ -339,6 +345,7 @@ struct Driver<R: Runtime> {
     /// It has `leading` meanwhile.
     running_turn: Option<RunningTurn>,
     reads: Reads,
+    writes: BulkWrites<R>,
 }
 
 /// The timer that has expired.
@@ -384,7 +391,9 @@ impl<R: Runtime> Driver<R> {
                 Some(_) if self.replica.is_in_background() => RAFT_HEARTBEAT,
                 Some(_) => IDLE,
             };
-            let pause = wants.map_or(longest, |(at, _)| at.since(now).min(longest));
+            let timers = [wants.map(|(at, _)| at), self.writes.poll_timeout()];
+            let wake = timers.into_iter().flatten().min();
+            let pause = wake.map_or(longest, |at| at.since(now).min(longest));
             // The full metrics change several times per entry, so they are watched only while a leadership begins. A
             // change of roles is reported before the full metrics show it.
             let changed = async {
@@ -425,7 +434,10 @@ impl<R: Runtime> Driver<R> {
                 Select3::First(None) | Select3::Second(Err(_)) => break,
                 Select3::First(Some(events)) => self.take(events),
                 Select3::Second(Ok(())) => Ok(true),
-                Select3::Third(_) => self.feed(vec![Input::Tick]).map(|()| true),
+                Select3::Third(_) => {
+                    let (leadership, input) = (self.leadership, Input::Tick);
+                    self.take(vec![Event::Input { leadership, input }])
+                }
             };
             match self.await_turn().await.and(handled) {
                 Ok(true) => {}
@@ -562,6 +574,7 @@ impl<R: Runtime> Driver<R> {
         self.leadership += 1;
         self.proposals.clear();
         self.reads = Reads::default();
+        self.writes.refuse_all(refusal);
         for (_, answer) in std::mem::take(&mut self.askers) {
             // A proposal may still commit. The client retries with the same slot and sequence number (P6).
             refuse_request(answer, refusal.clone());
@@ -576,17 +589,8 @@ impl<R: Runtime> Driver<R> {
         for event in events {
             match event {
                 Event::Request(pending) => {
-                    let Some(pending) = session_gate::pass(self, pending) else {
-                        continue;
-                    };
-                    let (request, payload) = (pending.request, pending.payload);
-                    let answer = pending.answer;
-                    if let Some(refusal) = self.refusal_for_space(&request) {
-                        refuse_request(answer, refusal);
-                    } else if let Some(asker) = self.admit(answer) {
-                        fetched.extend(pending.fetched);
-                        inputs.push(Input::request(asker, pending.rights, request, payload));
-                    }
+                    let passed = self.writes.offer(pending);
+                    inputs.extend(passed.and_then(|it| self.start(it, &mut fetched)));
                 }
                 Event::Renew {
                     session,
@@ -618,10 +622,30 @@ impl<R: Runtime> Driver<R> {
                 Event::Stop => goes_on = false,
             }
         }
+        while let Some(pending) = self.writes.pop() {
+            inputs.extend(self.start(pending, &mut fetched));
+        }
         self.replica.state().offer(fetched);
         let fed = self.feed(inputs);
         self.replica.state().offer(Vec::new());
         fed.map(|()| goes_on)
+    }
+
+    /// The leader's input for a request, unless that is refused or waits for the ended sessions.
+    fn start(&mut self, pending: PendingRequest, fetched: &mut Vec<Fetched>) -> Option<Input> {
+        let pending = session_gate::pass(self, pending)?;
+        let write = bulk_writes::write_of(&pending);
+        if let Some(refusal) = self.refusal_for_space(&pending.request) {
+            refuse_request(pending.answer, refusal);
+            return None;
+        }
+        let asker = self.admit(pending.answer)?;
+        if let Some(write) = write {
+            self.writes.started(asker, write);
+        }
+        fetched.extend(pending.fetched);
+        let (request, payload) = (pending.request, pending.payload);
+        Some(Input::request(asker, pending.rights, request, payload))
     }
 
     /// Registers a pending request, or refuses it.
@@ -719,6 +743,7 @@ impl<R: Runtime> Driver<R> {
     }
 
     fn answer(&mut self, asker: Asker, reply: Reply, payload: Bytes) {
+        self.writes.finished(self.active_at, asker, &reply);
         let answer = self.askers.remove(&asker);
         answer.expect("a leader responds to each request once")(reply, payload);
     }

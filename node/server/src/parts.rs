@@ -112,6 +112,7 @@ impl<R: Runtime> Parts<R> {
         let master_client = MasterClient::new(&context, &groups);
         let router = Router::with(&context, &groups, &master_client, ShardClient::new(access));
         let services = GroupServices {
+            log: context.replica_context().log.clone(),
             links: context.links().clone(),
             sessions: Arc::clone(&sessions),
             full_nodes: Arc::clone(&full_nodes),

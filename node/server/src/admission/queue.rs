@@ -4,7 +4,10 @@ use std::collections::VecDeque;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::GroupId;
+use polyfs_schema::limits::SHORT_BYTES_MAX;
 
+/// Short requests do not wait while together they hold less than the limit divided by this.
+const SHORT_PART: usize = 8;
 /// A connection or group that stays within this much does not wait behind the others.
 const LIGHT_BYTES: usize = 256 << 10;
 
@@ -16,9 +19,17 @@ pub(super) struct Claim {
     pub(super) bytes: usize,
 }
 
+impl Claim {
+    const fn short_bytes(self) -> usize {
+        if self.bytes <= SHORT_BYTES_MAX { self.bytes } else { 0 }
+    }
+}
+
 pub(super) struct Queue<T> {
     limit: usize,
     used: usize,
+    /// The part of `used` that short requests hold.
+    short: usize,
     by_conn: SortedMap<u64, usize>,
     by_group: SortedMap<GroupId, usize>,
     pub(super) waiting: VecDeque<(Claim, T)>,
@@ -29,6 +40,7 @@ impl<T> Queue<T> {
         Self {
             limit,
             used: 0,
+            short: 0,
             by_conn: SortedMap::new(),
             by_group: SortedMap::new(),
             waiting: VecDeque::new(),
@@ -44,8 +56,10 @@ impl<T> Queue<T> {
         let fits = (is_next && self.used < self.limit && of_conn < self.limit / 2)
             || (is_light(of_conn) && self.used / 2 < self.limit)
             || (is_light(of_group) && of_conn < self.limit && self.used / 3 < self.limit)
-            || (is_light(of_group) && is_light(of_conn));
+            || (is_light(of_group) && is_light(of_conn))
+            || (claim.short_bytes() > 0 && self.short < self.limit / SHORT_PART);
         if fits {
+            self.short += claim.short_bytes();
             self.used += claim.bytes;
             self.by_conn.insert(claim.conn, of_conn + claim.bytes);
             self.by_group.insert(claim.group, of_group + claim.bytes);
@@ -71,6 +85,7 @@ impl<T> Queue<T> {
 
     pub(super) fn release(&mut self, claim: Claim) {
         self.used -= claim.bytes;
+        self.short -= claim.short_bytes();
         subtract(&mut self.by_conn, claim.conn, claim.bytes);
         subtract(&mut self.by_group, claim.group, claim.bytes);
     }
@@ -127,5 +142,18 @@ mod tests {
         assert!(!queue.admit(claim(2, 1)));
         assert_eq!(queue.admit_waiting(), [(claim(2, 1), ())]);
         assert_eq!(queue.waiting, [(claim(1, 1), ())]);
+    }
+
+    #[test]
+    fn a_few_short_requests_pass_the_copy_of_their_own_mount() {
+        let mut queue = Queue::new(8 * MIB);
+        assert_eq!(fill(&mut queue, claim(1, 1)), 4);
+        let short = Claim {
+            bytes: SHORT_BYTES_MAX,
+            ..claim(1, 1)
+        };
+        assert_eq!(fill(&mut queue, short), 4);
+        queue.release(short);
+        assert_eq!(fill(&mut queue, short), 1);
     }
 }
