@@ -211,7 +211,10 @@ impl Window {
                 self.highest = self.limit;
             }
         }
-        if self.shortest.is_none_or(|(least, at)| took <= least || now.since(at) >= SHORTEST_FOR) {
+        if self
+            .shortest
+            .is_none_or(|(least, at)| took <= least || now.since(at) >= SHORTEST_FOR)
+        {
             self.shortest = Some((self.round_trip(), now));
         }
         let delay = self.outbound_delay(took, i128::from(arrived.0) - i128::from(flight.sent.0));

@@ -138,7 +138,11 @@ impl<T> WriteGate<T> {
             return self.short.push((id, write));
         }
         // Beyond the window, a write starts only if those ahead no longer use the link.
-        let ahead = if self.has_room() { self.bulk_bytes() } else { 0 };
+        let ahead = if self.has_room() {
+            self.bulk_bytes()
+        } else {
+            0
+        };
         self.bulk.push(Running {
             id,
             write,
@@ -174,7 +178,10 @@ impl<T> WriteGate<T> {
     }
 
     fn bypasses(&self, write: Write) -> bool {
-        let own = self.short.iter().filter(|(_, it)| it.volume == write.volume);
+        let own = self
+            .short
+            .iter()
+            .filter(|(_, it)| it.volume == write.volume);
         write.is_short()
             && own.map(|(_, it)| it.bytes).sum::<u64>() + write.bytes <= SHORT_TOTAL_BYTES_MAX
     }
@@ -209,7 +216,8 @@ mod tests {
         const CHUNKS: u32 = 400;
         let (mut gate, mut commits) = (WriteGate::default(), VecDeque::new());
         gate.observe(true, round_trip, SYNC);
-        gate.waiting.extend((0..CHUNKS).map(|id| (CHUNK, u64::from(id))));
+        gate.waiting
+            .extend((0..CHUNKS).map(|id| (CHUNK, u64::from(id))));
         let sending = Duration::from_nanos(MIB * 8000 / mbit);
         let (mut now, mut free_at, mut longest) = (START, START, Duration::ZERO);
         loop {
@@ -233,9 +241,12 @@ mod tests {
 
     #[test]
     fn a_copy_fills_the_link_with_a_short_queue() {
-        for (mbit, round_trip_ms, queue_ms_max) in
-            [(200, 1, 45), (1000, 1, 40), (10_000, 1, 30), (100, 300, 600)]
-        {
+        for (mbit, round_trip_ms, queue_ms_max) in [
+            (200, 1, 45),
+            (1000, 1, 40),
+            (10_000, 1, 30),
+            (100, 300, 600),
+        ] {
             let (used, queue) = copy(mbit, Duration::from_millis(round_trip_ms));
             assert!(
                 used >= 90 && queue <= queue_ms_max,
@@ -270,7 +281,9 @@ mod tests {
         let passed = [1, 1, 1, 2].map(|volume| {
             let write = Write::new(VolumeId(volume), Ino(2), SHORT_BYTES_MAX as u64);
             let passed = gate.offer(write, 1);
-            passed.inspect(|id| gate.started(START, *id, write)).is_some()
+            passed
+                .inspect(|id| gate.started(START, *id, write))
+                .is_some()
         });
         assert_eq!(passed, [true, true, false, true]);
     }

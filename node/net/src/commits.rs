@@ -39,7 +39,8 @@ pub(crate) struct RecentCommits {
 
 impl RecentCommits {
     pub(crate) fn note(&self, now: Instant) {
-        self.expected_until.store((now + EXPECTED_FOR).0, Ordering::Relaxed);
+        self.expected_until
+            .store((now + EXPECTED_FOR).0, Ordering::Relaxed);
     }
 
     pub(crate) fn exist(&self, now: Instant) -> bool {

@@ -14,6 +14,7 @@ mod checkers;
 pub mod deferred;
 pub mod erasure;
 mod explain;
+pub mod fairness;
 mod faults;
 pub mod forwarding;
 mod operator;

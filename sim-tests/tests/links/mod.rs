@@ -1,5 +1,6 @@
 //! Clusters on slow and distant links. POLYFS_SEEDS=A..B runs other seeds.
 
+mod fairness;
 mod forwarding;
 
 use std::time::Duration;

@@ -148,7 +148,9 @@ fn has_buffer_space(
     if has_backlog && !mapped {
         limit = limit.min(requests.buffer_limit());
     }
-    files.dirty_bytes == 0 || files.dirty_bytes + bytes <= limit || fits_reserve(files, env, ino, bytes)
+    files.dirty_bytes == 0
+        || files.dirty_bytes + bytes <= limit
+        || fits_reserve(files, env, ino, bytes)
 }
 
 /// Files with little unsaved data do not wait for the buffer that a copy fills. Those that have been written back before,
@@ -162,7 +164,9 @@ fn fits_reserve(files: &ContentCache, env: &Env, ino: Ino, bytes: usize) -> bool
         return false;
     }
     let peers = files.by_ino.values().filter(|it| is_new(it) == is_new(own));
-    let used = peers.map(|it| unsaved(it)).filter(|it| *it <= buffer / FILE_PART);
+    let used = peers
+        .map(|it| unsaved(it))
+        .filter(|it| *it <= buffer / FILE_PART);
     used.sum::<usize>() + bytes <= buffer / RESERVE_PART
 }
 

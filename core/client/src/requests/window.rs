@@ -56,7 +56,9 @@ impl Window {
             && (!is_long(first) || occupied().filter(|it| is_long(*it)).count() < long_max);
         let (id, bytes) = if fits {
             self.waiting.pop_front()?
-        } else if occupied().any(is_long) && occupied().filter(|it| *it == 0).count() < OVERTAKING_MAX {
+        } else if occupied().any(is_long)
+            && occupied().filter(|it| *it == 0).count() < OVERTAKING_MAX
+        {
             let at = self.waiting.iter().position(|(_, it)| !is_long(*it))?;
             (self.waiting.remove(at)?.0, 0)
         } else {

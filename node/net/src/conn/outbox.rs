@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_replication::congestion::Window;
-use polyfs_schema::limits::{BULK_BYTES_MIN, ENTRY_BYTES_MAX, SEND_QUEUE_BYTES_MAX, SHORT_BYTES_MAX};
+use polyfs_schema::limits::{
+    BULK_BYTES_MIN, ENTRY_BYTES_MAX, SEND_QUEUE_BYTES_MAX, SHORT_BYTES_MAX,
+};
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
@@ -84,7 +86,8 @@ impl Outbox {
 
     /// See [`Window::set_yielding`]. A local socket shares no link.
     pub(super) fn set_yielding(&mut self, has_commits: bool) {
-        self.window.set_yielding(has_commits && self.fragment_bytes_min == 0);
+        self.window
+            .set_yielding(has_commits && self.fragment_bytes_min == 0);
     }
 
     pub(super) fn round_trip(&self) -> Duration {
@@ -110,7 +113,10 @@ impl Outbox {
             return self.control_bytes;
         }
         let queues = self.bulk.iter().filter(|queue| queue.channel == channel);
-        queues.flat_map(|queue| &queue.frames).map(Fragmenter::bytes).sum()
+        queues
+            .flat_map(|queue| &queue.frames)
+            .map(Fragmenter::bytes)
+            .sum()
     }
 
     fn position(&self, channel: Channel) -> Option<usize> {
@@ -173,7 +179,9 @@ impl Outbox {
             });
         }
         let queue = &mut self.bulk[at];
-        queue.frames.push_back(Fragmenter::new(self.next_frame, frame));
+        queue
+            .frames
+            .push_back(Fragmenter::new(self.next_frame, frame));
         if carries_commit(message, payload_bytes) && !planted!("commits_get_no_extra_turns") {
             queue.urgent = queue.frames.len();
         }
@@ -261,7 +269,12 @@ mod tests {
         append_entries(outbox, stream, bytes, Vec::new())
     }
 
-    fn append_entries(outbox: &mut Outbox, stream: u64, bytes: usize, entries: Vec<EntryHead>) -> Result<(), Refused> {
+    fn append_entries(
+        outbox: &mut Outbox,
+        stream: u64,
+        bytes: usize,
+        entries: Vec<EntryHead>,
+    ) -> Result<(), Refused> {
         let message = Message::Append {
             ends: Ends {
                 group: GroupId::MASTER,

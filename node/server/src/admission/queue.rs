@@ -21,7 +21,11 @@ pub(super) struct Claim {
 
 impl Claim {
     const fn short_bytes(self) -> usize {
-        if self.bytes <= SHORT_BYTES_MAX { self.bytes } else { 0 }
+        if self.bytes <= SHORT_BYTES_MAX {
+            self.bytes
+        } else {
+            0
+        }
     }
 }
 

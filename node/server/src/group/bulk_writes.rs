@@ -92,7 +92,8 @@ impl<R: Runtime> BulkWrites<R> {
         let now = self.runtime.now().mono;
         let has_commits = self.links.uplink().has_commits(now);
         let round_trip = self.links.round_trip_in(self.group);
-        self.gate.observe(has_commits, round_trip, self.log.write_time());
+        self.gate
+            .observe(has_commits, round_trip, self.log.write_time());
         now
     }
 }
