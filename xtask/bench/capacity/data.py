@@ -21,6 +21,15 @@ def grow(cluster: Cluster, mebibytes: int) -> None:
             write(path, FILE_MIB)
 
 
+def restart(cluster: Cluster) -> float:
+    """Starts the killed node, and returns the seconds until the master lists it as alive."""
+    wait_until("the node to be down", lambda: not cluster.is_up(NODE))
+    began = time.monotonic()
+    cluster.start_node(NODE)
+    wait_until("the node to be up", lambda: cluster.is_up(NODE), PATIENCE_SECONDS, pause=0.1)
+    return time.monotonic() - began
+
+
 def measure(cluster: Cluster, figures: Figures) -> None:
     cluster.await_health()
     # A checkpoint empties the log.
@@ -29,16 +38,20 @@ def measure(cluster: Cluster, figures: Figures) -> None:
     figures["descriptors"] = len(list(Path(f"/proc/{cluster.servers[NODE].pid}/fd").iterdir()))
     figures["database (MB)"] = (cluster.data / NODE / "state.redb").stat().st_blocks * 512 / 1e6
     cluster.kill(NODE)
+    calls, size = cluster.database_reads(NODE)
+    figures["start after a crash (s)"] = restart(cluster)
+    figures["database reads at that start"] = cluster.database_reads(NODE)[0] - calls
+    figures["their size (MB)"] = (cluster.database_reads(NODE)[1] - size) / 1e6
+    # Catch-up begins during the start, so its reads are counted in a second one.
+    cluster.await_health()
+    cluster.kill(NODE)
     hot = cluster.point / f"hot-{time.monotonic_ns()}"
     for _ in range(REWRITES):
         write(hot, CHANGED_MIB)
-    wait_until("the node to be down", lambda: not cluster.is_up(NODE))
-    (calls, size), received, began = cluster.database_reads(NODE), cluster.received_bytes(NODE), time.monotonic()
-    cluster.start_node(NODE)
-    wait_until("the node to be up", lambda: cluster.is_up(NODE), PATIENCE_SECONDS, pause=0.1)
-    figures["start after a crash (s)"] = time.monotonic() - began
-    figures["database reads at that start"] = cluster.database_reads(NODE)[0] - calls
-    figures["their size (MB)"] = (cluster.database_reads(NODE)[1] - size) / 1e6
+    calls, received = cluster.database_reads(NODE)[0], cluster.received_bytes(NODE)
+    restart(cluster)
+    cluster.await_health()
+    figures["database reads for a start and catch-up"] = cluster.database_reads(NODE)[0] - calls
     time.sleep(10)
     cluster.await_health()
     label = f"received after missing {REWRITES} rewrites of {CHANGED_MIB} MiB (MiB)"
