@@ -9,11 +9,18 @@ use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::{BootNumber, Epoch, GroupId, NodeId, SessionId};
 use polyfs_schema::planted;
 use polyfs_schema::request::Space;
+use polyfs_schema::security::PublicKey;
 use polyfs_schema::session_ends::{FenceReport, FenceRole, SessionSet};
 use polyfs_schema::time::Instant;
 
 use crate::state::MasterState;
 
+/// A node's followers serve tokens for this long after it has requested the ended sessions from the master.
+pub const TOKEN_READ_LEASE: Duration = Duration::from_secs(2);
+/// The same on the master's clock, with a margin for drift.
+const TOKEN_READ_WAIT: Duration = TOKEN_READ_LEASE.saturating_add(Duration::from_millis(100));
+/// A revocation that is polled after this time waits again.
+const REVOCATION_KEPT: Duration = Duration::from_secs(60);
 /// The most ended sessions in one message to a region.
 const ENDS_AT_ONCE: usize = 256;
 /// The period to which the next two limits apply.
@@ -54,6 +61,8 @@ pub struct EndTracker {
     woken: SortedSet<GroupId>,
     /// The nodes that have received `ended`, each with its boot at that time.
     informed: SortedMap<NodeId, BootNumber>,
+    /// When this master first saw each recent revocation committed.
+    revoked: SortedMap<PublicKey, Instant>,
     window_end: Instant,
     wake_ups: usize,
     is_awaited: bool,
@@ -87,6 +96,18 @@ impl EndTracker {
     /// A request waits for the current ends.
     pub const fn hurry(&mut self) {
         self.is_awaited = true;
+    }
+
+    /// Whether no follower can serve a token that `state` has revoked: every node knows the ended sessions, or every
+    /// [`TOKEN_READ_LEASE`] from before the revocation has expired.
+    pub fn followers_refuse(&mut self, now: Instant, state: &MasterState, token: PublicKey) -> bool {
+        self.revoked.retain(|_, at| now.since(*at) < REVOCATION_KEPT);
+        let since = self.revoked.get(&token).copied().unwrap_or(now);
+        self.revoked.insert(token, since);
+        let is_informed = |id: &NodeId| self.informed.contains_key(id);
+        self.ended == ended(state) && state.nodes.keys().all(is_informed)
+            || now.since(since) > TOKEN_READ_WAIT
+            || planted!("revocation_ignores_followers")
     }
 
     /// The regions that may still accept an ended session.
@@ -240,6 +261,27 @@ mod tests {
     use polyfs_schema::ids::ReplicaId;
 
     use super::*;
+
+    #[test]
+    fn a_revocation_waits_for_every_node_or_its_lease() {
+        let mut state = crate::state::tests::bootstrapped();
+        state.header.last_session = SessionId(1);
+        let refuse = |ends: &mut EndTracker, state: &MasterState, token, millis| {
+            let now = Instant::default() + Duration::from_millis(millis);
+            ends.followers_refuse(now, state, PublicKey([token; 32]))
+        };
+        let ends = &mut EndTracker::default();
+        ends.follow(&state);
+        for millis in [0, 2040] {
+            assert!(!refuse(ends, &state, 1, millis), "a lease outlives the revocation");
+        }
+        assert!(refuse(ends, &state, 1, 2200) && !refuse(ends, &state, 2, 2200));
+        let responses = Vec::from_iter(state.nodes.keys().map(|id| (*id, Vec::new())));
+        ends.on_reports(&state, &responses);
+        assert!(refuse(ends, &state, 2, 2200));
+        state.header.last_session = SessionId(2);
+        assert!(!refuse(ends, &state, 3, 2200), "no node knows this end");
+    }
 
     #[test]
     fn only_an_idle_leader_with_a_quorum_in_the_known_epoch_fences() {

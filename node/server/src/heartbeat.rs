@@ -287,7 +287,6 @@ impl<R: Runtime> Heartbeats<R> {
             };
             self.apply_response(&heard).await;
             if heard.master == Some(node) {
-                self.groups.fence().note_contact(told);
                 return self.master_client.contact().record_accepted(told);
             }
             target = heard.master;

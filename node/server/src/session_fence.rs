@@ -1,20 +1,21 @@
 //! The ended sessions that a node refuses in all its regions (P18).
 //!
 //! The set is not stored. Each new leadership takes a ticket, and trusts the set only once the master has responded to a
-//! request that was sent after that.
+//! request that was sent after that. Followers trust it for reads of tokens under a lease, which a revocation waits out.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::channel::oneshot;
 use parking_lot::Mutex;
+use polyfs_master::session_ends::TOKEN_READ_LEASE;
 use polyfs_net::notify::Notify;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::session_ends::SessionSet;
 use polyfs_schema::time::Instant;
 
-/// A node whose last accepted heartbeat is older than this may be missing ends.
-const CONTACT_AGE_MAX: Duration = Duration::from_secs(2);
+/// The lease is renewed for this long after a token's last request.
+const RENEWED_FOR: Duration = Duration::from_secs(60);
 
 /// Orders the starts of a node's leaderships and its requests to the master.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,6 +26,7 @@ pub(crate) struct Ticket(u64);
 pub(crate) struct SessionFence {
     state: Mutex<State>,
     has_issued: Notify,
+    has_token_request: Notify,
 }
 
 #[derive(Default)]
@@ -32,8 +34,10 @@ struct State {
     ended: Arc<SessionSet>,
     issued: Ticket,
     confirmed: Ticket,
-    /// When the last heartbeat that the master accepted was sent.
-    contact: Option<Instant>,
+    /// Until when followers may serve tokens.
+    lease_end: Instant,
+    /// Until when the lease is renewed.
+    lease_wanted: Instant,
     waiting: Vec<(Ticket, oneshot::Sender<()>)>,
 }
 
@@ -56,15 +60,27 @@ impl SessionFence {
         }
     }
 
-    /// The master has accepted a heartbeat that was sent at this time.
-    pub(crate) fn note_contact(&self, sent: Instant) {
-        self.state.lock().contact = Some(sent);
+    /// Takes the master's response to a request that was sent at this time.
+    pub(crate) fn renew_lease(&self, sent: Instant, ended: &SessionSet) {
+        self.learn(ended);
+        let mut state = self.state.lock();
+        state.lease_end = state.lease_end.max(sent + TOKEN_READ_LEASE);
     }
 
-    /// Whether the master would reach this node with a revocation.
-    pub(crate) fn has_contact(&self, now: Instant) -> bool {
-        let contact = self.state.lock().contact;
-        contact.is_some_and(|sent| now.since(sent) <= CONTACT_AGE_MAX)
+    /// Whether no revocation of this session's token can have returned. It also keeps the lease renewed.
+    pub(crate) fn allows_token_read(&self, now: Instant, session: SessionId) -> bool {
+        let mut state = self.state.lock();
+        state.lease_wanted = now + RENEWED_FOR;
+        self.has_token_request.notify();
+        now < state.lease_end && !state.ended.contains(session)
+    }
+
+    /// Waits for a token's request, unless there was one recently.
+    pub(crate) async fn lease_wanted(&self, now: Instant) {
+        let is_idle = self.state.lock().lease_wanted <= now;
+        if is_idle {
+            self.has_token_request.notified().await;
+        }
     }
 
     /// A leadership has begun.

@@ -11,7 +11,12 @@ fn nodes_confine_a_token_to_its_rights() {
 
 #[test]
 fn a_follower_without_the_master_serves_no_token() {
-    support::sweep(0..2, 1).run(tokens::check_cut_off_follower);
+    support::sweep(0..2, 1).run(|seed| tokens::check_cut_off_follower(seed, false));
+}
+
+#[test]
+fn a_revocation_is_in_force_on_an_isolated_follower_when_it_returns() {
+    support::sweep(0..2, 1).run(|seed| tokens::check_cut_off_follower(seed, true));
 }
 
 #[test]

@@ -47,8 +47,8 @@ fn respond<R: Runtime>(
     slow_part: Option<ChunkPart>,
 ) {
     let replica = group.replica();
-    let shared = &group.shared;
-    if (pending.rights.is_none() || shared.gate.allows_token_read(shared.runtime.now().mono))
+    let (shared, session) = (&group.shared, pending.request.header.session);
+    if (pending.rights.is_none() || shared.gate.allows_token_read(shared.runtime.now().mono, session))
         && let Some((reply, bytes)) = read_directly(replica, &pending)
     {
         return (pending.answer)(Reply::Answer(Answer::Data(Ok(reply))), bytes);

@@ -115,8 +115,8 @@ impl SessionGate {
     }
 
     /// Whether a token's read may bypass the leader. No log entry would tell this replica of a revocation.
-    pub(super) fn allows_token_read(&self, now: Instant) -> bool {
-        self.fence.has_contact(now) || planted!("cut_off_follower_serves_token")
+    pub(super) fn allows_token_read(&self, now: Instant, session: SessionId) -> bool {
+        self.fence.allows_token_read(now, session) || planted!("cut_off_follower_serves_token")
     }
 
     /// Checks a request to the leader. The leader ceases to be idle first, so a concurrent report cannot miss it.

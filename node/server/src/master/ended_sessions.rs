@@ -1,4 +1,4 @@
-//! Fetches the ended sessions from the master for a node's new region leaders (P18).
+//! Fetches the ended sessions from the master for a node's new region leaders, and for followers that serve tokens (P18).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,6 +56,19 @@ pub(super) async fn run<R: Runtime>(master: Arc<MasterLeader<R>>) {
             SLOW_RETRY
         };
         context.runtime().sleep(pause).await;
+    }
+}
+
+/// Renews the lease for reads of tokens while any are in use, until the node stops.
+pub(super) async fn renew_lease<R: Runtime>(master: Arc<MasterLeader<R>>) {
+    let (context, fence) = (master.context(), master.groups.fence());
+    while !context.is_stopped() {
+        fence.lease_wanted(context.runtime().now().mono).await;
+        let sent = context.runtime().now().mono;
+        if let Some(ended) = fetch(&master, true).await {
+            fence.renew_lease(sent, &ended);
+        }
+        context.runtime().sleep(session_ends::TOKEN_READ_LEASE / 4).await;
     }
 }
 

@@ -54,7 +54,14 @@ pub(super) async fn respond<R: Runtime>(
                 master.stop_renewing(session);
                 sessions_left += 1;
             }
-            master.with_term(|it, _| it.ends.hurry())?;
+            let followers_refuse = master.with_term(|it, now| {
+                it.ends.hurry();
+                it.ends.followers_refuse(now.mono, &state, token)
+            })?;
+            if sessions_left == 0 && !followers_refuse {
+                // The command polls until none is left.
+                sessions_left = 1;
+            }
             TokenResponse::Revoked { sessions_left }
         }
     };

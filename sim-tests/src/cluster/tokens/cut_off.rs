@@ -15,11 +15,12 @@ use polyfs_schema::time::Timestamp;
 use super::probe::Probe;
 use super::{Fault, OWN, Plan, READER, Secured, inspect};
 
-/// Reads from a follower before and after its link to the master fails.
+/// Reads from a follower before and after its link to the master fails. With `revokes` it loses all nodes, and the second
+/// read follows a revocation at once.
 ///
 /// # Panics
 /// Unless it serves only the first read.
-pub fn check_cut_off_follower(seed: u64) {
+pub fn check_cut_off_follower(seed: u64, revokes: bool) {
     World::run(seed, async move |world| {
         let secured = Secured::begin(world.clone(), Plan::of(Fault::LeaderCrash));
         secured.form().await;
@@ -79,14 +80,24 @@ pub fn check_cut_off_follower(seed: u64) {
                 matches!(reply, Reply::Answer(Answer::Data(Ok(_))))
             })
         };
+        // This request makes the node ask for a lease.
+        is_served().await;
+        world.sleep(Duration::from_secs(1)).await;
         assert!(is_served().await, "the follower serves no read at all");
-        world
-            .network()
-            .break_between(&machines[master], &machines[number]);
-        world
-            .network()
-            .reject_between(&machines[master], &machines[number]);
-        world.sleep(Duration::from_secs(3)).await;
+        for (other, machine) in machines.iter().enumerate() {
+            if other == master || revokes && other != number {
+                world.network().break_between(machine, &machines[number]);
+                world.network().reject_between(machine, &machines[number]);
+            }
+        }
+        if revokes {
+            let revoking = secured.run_as(Principal::Cluster, |access| async move {
+                polyfs_access::security::revoke(&access, READER).await
+            });
+            assert_eq!(revoking.await, Ok(()));
+        } else {
+            world.sleep(Duration::from_secs(3)).await;
+        }
         assert!(!is_served().await, "a cut-off follower serves a token");
     });
 }
