@@ -111,6 +111,7 @@ struct Inner<R: Runtime> {
     log_segments: AtomicUsize,
     opened: Instant,
     misses: misses::RecentMisses,
+    evictions: misses::Evictions,
     /// One for each [`Scan`].
     scans: [futures::lock::Mutex<()>; 2],
     pending_children: children::PendingChildren,
@@ -164,6 +165,7 @@ impl<R: Runtime> SharedState<R> {
             by_snapshot: Mutex::default(),
             log_segments: AtomicUsize::new(0),
             misses: misses::RecentMisses::default(),
+            evictions: misses::Evictions::default(),
             scans: Default::default(),
             pending_children: children::PendingChildren::default(),
             remnants: Mutex::default(),

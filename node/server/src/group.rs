@@ -61,6 +61,7 @@ use crate::node_metrics::NodeMetrics;
 use crate::quotas::Quotas;
 use crate::router::Router;
 use crate::session_fence::SessionFence;
+pub(crate) use self::session_gate::prefetch_fence_report;
 
 /// The most pending requests of one group. Further ones are refused.
 const PENDING_REQUESTS_MAX: usize = 4096;

@@ -204,12 +204,17 @@ impl<R: Runtime> Groups<R> {
     }
 
     /// Refuses these sessions from now on, and then reports on the replicas of `groups`. It wakes none (P18).
-    pub(crate) fn fence_sessions(
+    pub(crate) async fn fence_sessions(
         &self,
         ended: &SessionSet,
         groups: &[GroupId],
     ) -> Vec<FenceReport> {
         self.fence.learn(ended);
+        for id in groups {
+            if let Some(group) = self.group(*id) {
+                crate::group::prefetch_fence_report(group.replica()).await;
+            }
+        }
         let report = |id: &GroupId| self.group(*id)?.fence_report(ended);
         groups.iter().filter_map(report).collect()
     }

@@ -358,7 +358,9 @@ impl<R: Runtime> Server<R> {
                 Reply::Directed
             }
             Call::FenceSessions { ended, groups } => {
-                Reply::SessionsFenced(self.node.parts.groups.fence_sessions(&ended, &groups))
+                let all = Arc::clone(&self.node.parts.groups);
+                let reply = async move { Reply::SessionsFenced(all.fence_sessions(&ended, &groups).await) };
+                return self.reply_later(from, id, reply);
             }
             Call::EndedSessions { may_forward } => {
                 let master = Arc::clone(self.node.parts.master.leader());

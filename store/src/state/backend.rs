@@ -23,6 +23,8 @@ use crate::disk::{Dir, Disk, DiskError, OpenMode};
 use crate::extents::DataFiles;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
+/// A sample of this many blocks takes about 0.1 ms.
+const SAMPLE_BLOCKS: usize = 128;
 /// An empty file that makes the next start verify the whole database. The node would otherwise start, and fail again.
 pub(super) const DAMAGE_MARK: &str = "verify-database";
 
@@ -95,6 +97,12 @@ impl<D: Dir> Backend<D> {
 
     pub(super) fn misses(&self) -> u64 {
         self.misses.load(Ordering::Relaxed)
+    }
+
+    /// Stops at the first miss, for which the kernel starts a read.
+    pub(super) fn has_evicted_pages(&self, seed: u64) -> bool {
+        let offsets = self.sums.lock().sample(SAMPLE_BLOCKS, seed);
+        offsets.into_iter().any(|offset| !self.disk.is_at_hand(offset, BLOCK))
     }
 
     pub(super) fn unverified_pages(&self) -> usize {

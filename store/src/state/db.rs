@@ -311,6 +311,12 @@ impl<D: Dir> StateDb<D> {
         self.inner.backend.misses()
     }
 
+    /// Whether the page cache lacks one of a sample of the database's pages, which `seed` selects. It waits for no read.
+    #[must_use]
+    pub fn has_evicted_pages(&self, seed: u64) -> bool {
+        self.inner.backend.has_evicted_pages(seed)
+    }
+
     /// A lower bound for the database's pages that were not read since the start. It is 0 only if all were.
     #[must_use]
     pub fn unverified_pages(&self) -> usize {

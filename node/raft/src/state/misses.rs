@@ -1,7 +1,7 @@
 //! Keeps reads of the database off the consensus thread while they may have to wait for the disk.
 //!
 //! A change of threads costs more than a cached lookup, so it is made only while the database is *cold*: after a start,
-//! and for a while after any miss.
+//! for a while after any miss, and while the page cache lacks pages of a database on a slow disk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +20,10 @@ use crate::types::Entry;
 
 /// How long the database counts as cold after a miss.
 const COLD_FOR: Duration = Duration::from_secs(60);
+/// How long a sample of the page cache is trusted.
+const SAMPLE_AGE_MAX: Duration = Duration::from_secs(1);
+/// The log shares the database's disk. If it syncs faster than this, changes of threads would cost more than a rare miss.
+const SLOW_DISK: Duration = Duration::from_millis(2);
 /// Measurements read all page maps, so they leave the disk to elections and clients for this long after a start.
 const SIZE_SCAN_DELAY: Duration = Duration::from_secs(10);
 /// So few unread pages cannot delay a heartbeat for long.
@@ -39,6 +43,20 @@ impl RecentMisses {
     }
 }
 
+/// Whether the last sample of the page cache found an evicted page, and until when that holds.
+#[derive(Default)]
+pub(super) struct Evictions(Mutex<(bool, Instant)>);
+
+impl Evictions {
+    fn any(&self, now: Instant, sample: impl FnOnce() -> bool) -> bool {
+        let mut last = self.0.lock();
+        if now >= last.1 {
+            *last = (sample(), now + SAMPLE_AGE_MAX);
+        }
+        last.0
+    }
+}
+
 impl<R: Runtime> SharedState<R> {
     /// Whether a read of the database is likely to wait for the disk.
     pub fn is_cold(&self) -> bool {
@@ -46,16 +64,14 @@ impl<R: Runtime> SharedState<R> {
         self.inner.misses.any(db.misses(), now) || db.unverified_pages() > FEW_PAGES
     }
 
-    /// Runs `read` on a lookup thread if the database is cold, so that the same reads are cached afterwards.
+    /// Runs `read` on a lookup thread, so that the same reads are cached afterwards.
     pub async fn warm(&self, read: Box<dyn FnOnce(&Self) + Send>) {
-        if self.is_cold() {
-            let (state, (done, ended)) = (self.clone(), oneshot::channel::<()>());
-            self.inner.runtime.look_up(Box::new(move || {
-                read(&state);
-                drop(done);
-            }));
-            let _ = ended.await;
-        }
+        let (state, (done, ended)) = (self.clone(), oneshot::channel::<()>());
+        self.inner.runtime.look_up(Box::new(move || {
+            read(&state);
+            drop(done);
+        }));
+        let _ = ended.await;
     }
 
     /// Waits for the turn to scan a whole replica. After a start all are scanned, which would occupy every read thread.
@@ -81,9 +97,11 @@ pub(crate) enum Scan {
 }
 
 impl<R: Runtime> GroupState<R> {
-    /// See [`SharedState::is_cold`].
+    /// As [`SharedState::is_cold`], but on a slow disk it does not wait for the first miss.
     pub fn is_cold(&self) -> bool {
-        self.shared.is_cold()
+        let (shared, runtime) = (&self.shared, self.log.runtime());
+        let sample = || self.log.write_time() >= SLOW_DISK && shared.db().has_evicted_pages(runtime.random());
+        shared.is_cold() || shared.inner.evictions.any(runtime.now().mono, sample)
     }
 
     /// [`Self::read`] on a lookup thread, of the state as it is now.
@@ -133,6 +151,14 @@ impl<R: Runtime> GroupState<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_first_read_after_a_pause_samples_the_page_cache() {
+        let evictions = Evictions::default();
+        let any = |millis, found| evictions.any(Instant::default() + Duration::from_millis(millis), || found);
+        assert!(!any(0, false) && !any(999, true));
+        assert!(any(90_000, true) && any(90_999, false) && !any(91_000, false));
+    }
 
     #[test]
     fn each_miss_counts_for_a_minute() {

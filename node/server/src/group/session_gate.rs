@@ -53,6 +53,19 @@ pub(super) fn pass<R: Runtime>(
     None
 }
 
+/// Caches what a replica's [`FenceReport`] reads, if that may have to wait for the disk.
+pub(crate) async fn prefetch_fence_report<R: Runtime>(replica: &Replica<R>) {
+    let state = replica.state();
+    if replica.is_leader()
+        && state.is_cold()
+        && state.descriptor().is_some_and(|it| it.space == Space::Meta)
+        && let Ok(lookup) = state.read_off_thread(|kv| lazy_ends::is_affected(kv, &SessionSet::default()))
+    {
+        // The report repeats a failed read.
+        let _ = lookup.await;
+    }
+}
+
 /// What becomes of a request.
 enum Verdict {
     Admit,

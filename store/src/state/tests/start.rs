@@ -71,6 +71,18 @@ fn ten_times_the_data_takes_no_more_reads_or_descriptors() {
 }
 
 #[test]
+fn an_eviction_is_found_before_a_read_misses() {
+    let dir = crashed(600);
+    let db = start(&dir, &[]).unwrap().db;
+    db.verify_pages(1000).unwrap();
+    for is_evicted in [false, true] {
+        dir.set_cache_cold(is_evicted);
+        assert!((0..8).all(|seed| db.has_evicted_pages(seed) == is_evicted));
+    }
+    assert_eq!(db.misses(), 0);
+}
+
+#[test]
 fn verification_continues_while_pages_are_freed_and_reused() {
     let db = start(&crashed(600), &[]).unwrap().db;
     assert!(db.unverified_pages() > 0);
