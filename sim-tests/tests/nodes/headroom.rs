@@ -121,17 +121,7 @@ fn deletes_bring_back_a_follower_that_small_writes_filled() {
     once_serially(async || fill_follower_and_delete(0, 500, SMALL_FILE).await);
 }
 
-/// The state fits on the disk once, but not beside its older version.
-#[test]
-fn a_follower_without_space_for_a_snapshot_is_rebuilt() {
-    once_serially(async || {
-        let (mut cluster, mount) = three_nodes(75).await;
-        write_files(&mount, "old", 32, LARGE_FILE).await;
-        time::sleep(Duration::from_secs(10)).await;
-        cluster.kill(SMALL).await;
-        remove_files(&mount, "old", 32).await;
-        write_files(&mount, "kept", 28, LARGE_FILE).await;
-        time::sleep(Duration::from_secs(20)).await;
+async fn purge_logs(cluster: &Cluster) {
         for group in cluster
             .nodes
             .values()
@@ -145,6 +135,44 @@ fn a_follower_without_space_for_a_snapshot_is_rebuilt() {
             let purged = replica.raft().trigger().purge_log(applied).await;
             purged.expect("it runs");
         }
+}
+
+/// Every page has changed, and the node stays nearly full.
+#[test]
+fn a_nearly_full_follower_catches_up_with_wholly_rewritten_regions() {
+    once_serially(async || {
+        let (mut cluster, mount) = three_nodes(78).await;
+        write_files(&mount, "old", 32, LARGE_FILE).await;
+        time::sleep(Duration::from_secs(10)).await;
+        cluster.kill(SMALL).await;
+        remove_files(&mount, "old", 32).await;
+        write_files(&mount, "kept", 32, LARGE_FILE).await;
+        time::sleep(Duration::from_secs(20)).await;
+        purge_logs(&cluster).await;
+        limit_space(&cluster, SMALL, 3 * MIB / 2, HEADROOM);
+        cluster.start(SMALL).await;
+        time::sleep(Duration::from_secs(60)).await;
+        println!("{} bytes are free", cluster.nodes[&SMALL].room().free);
+        let is_replicated = |it: &ClusterStatus| it.regions.under_replicated == 0;
+        cluster.until("it has caught up", is_replicated).await;
+        for group in cluster.groups() {
+            assert_eq!(cluster.assert_same(group).await, 3, "{group}");
+        }
+    });
+}
+
+/// The state fits on the disk once, but not beside its older version.
+#[test]
+fn a_follower_without_space_for_a_snapshot_is_rebuilt() {
+    once_serially(async || {
+        let (mut cluster, mount) = three_nodes(75).await;
+        write_files(&mount, "old", 32, LARGE_FILE).await;
+        time::sleep(Duration::from_secs(10)).await;
+        cluster.kill(SMALL).await;
+        remove_files(&mount, "old", 32).await;
+        write_files(&mount, "kept", 28, LARGE_FILE).await;
+        time::sleep(Duration::from_secs(20)).await;
+        purge_logs(&cluster).await;
         limit_space(&cluster, SMALL, 2 * MIB, HEADROOM);
         cluster.start(SMALL).await;
         let before = replicas(&cluster, SMALL);

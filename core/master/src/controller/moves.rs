@@ -12,6 +12,7 @@ use polyfs_schema::planted;
 
 use super::Liveness;
 use super::decide::Plan;
+use super::shortages::REBUILD_MARGIN_PART;
 use super::survey::{GroupSurvey, NodeSurvey, ReplicaSurvey, Survey};
 use crate::entry::{Entry, Why};
 use crate::placement::{GroupInfo, Layout, NodeInfo, PlannedMove, Rules, scatter_width_max};
@@ -161,13 +162,34 @@ impl Plan<'_, '_> {
         });
         let mut has_placed = false;
         for load in lacking {
-            if let Some(to) = self.layout.pick(load, None) {
+            let to = match self.layout.pick(load, None) {
+                None if !has_placed => self.pick_nearly_full(load),
+                to => to,
+            };
+            if let Some(to) = to {
                 self.layout.add(load, to);
                 self.propose_replica(load, None, to, groups[load].why().0);
                 has_placed = true;
             }
         }
         has_placed
+    }
+
+    /// The last resort for replacing a lost replica: a node that it leaves nearly full, and that receives no other.
+    fn pick_nearly_full(&self, load: usize) -> Option<usize> {
+        let (survey, info) = (&self.survey, &self.survey.groups[load]);
+        if !info.has_unplaced_member() || !info.is_size_known() || planted!("nearly_full_node_not_refilled") {
+            return None;
+        }
+        let fits = |it: &Vitals| {
+            it.free_bytes() > info.bytes().saturating_add(it.headroom_bytes() / REBUILD_MARGIN_PART)
+        };
+        let mut sites = self.layout.nodes_short_of_space(load).into_iter();
+        sites.find(|site| {
+            let mut all = survey.groups.iter().flat_map(|other| &other.replicas);
+            survey.nodes[*site].vitals.is_some_and(fits)
+                && !all.any(|held| held.site == *site && held.is_catching_up())
+        })
     }
 
     /// Starts the moves for zones, full nodes and balance.

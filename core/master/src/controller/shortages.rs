@@ -14,6 +14,7 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::planted;
 use polyfs_schema::request::Space;
+use polyfs_schema::status::Vitals;
 use polyfs_schema::time::Instant;
 
 use super::survey::{GroupSurvey, ReplicaSurvey, Survey};
@@ -27,6 +28,9 @@ const FITS_FOR: Duration = Duration::from_secs(10);
 const REBUILD_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// The voters that remain must have sent a heartbeat this recently.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
+
+/// A replica that replaces a lost one may leave its node nearly full, down to the usual margin divided by this.
+pub(super) const REBUILD_MARGIN_PART: u64 = 8;
 
 /// The shortages that nodes report, and the rebuilds that this master has begun.
 pub(super) struct Shortages {
@@ -85,14 +89,13 @@ impl Shortages {
             };
             let since = self.rebuilds.fitting.get(node).copied().unwrap_or(now);
             fitting.insert(*node, since);
-            let is_full = survey.nodes[site]
-                .vitals
-                .is_some_and(|it| it.free_bytes() == 0);
-            if now.since(since) < FITS_FOR || !is_full {
+            let free = survey.nodes[site].vitals.map_or(0, Vitals::free_bytes);
+            if now.since(since) < FITS_FOR {
                 continue;
             }
             let layout = layout.get_or_insert_with(|| survey.layout());
-            let mut allowed = survey.settings.moves_per_node;
+            // A node deletes a difference that does not fit, so it is full only for a moment in each attempt.
+            let mut allowed = if free == 0 { survey.settings.moves_per_node } else { 1 };
             for (index, info) in survey.groups.iter().enumerate() {
                 let mut here = info.replicas.iter().filter(|held| held.site == site);
                 let Some(held) = here.find(|held| held.is_blocked && allowed > 0) else {
@@ -101,6 +104,7 @@ impl Shortages {
                 // The same replica is named again if the directive was lost.
                 let last = discarded.get(&(info.id, *node));
                 if last.is_some_and(|(replica, _)| *replica != held.replica)
+                    || free > info.bytes()
                     || !can_discard(survey, info, held)
                     || layout.has_target(index, Some(site))
                 {
@@ -124,7 +128,7 @@ fn is_data_region(info: &GroupSurvey<'_>) -> bool {
     matches!(info.group.region, Some((Space::Data, _)))
 }
 
-/// Whether a node could hold its data regions at their current sizes, and those that await a replica, without being nearly full.
+/// Whether a node could hold its data regions at their current sizes, and those that await a replica.
 fn data_fits(survey: &Survey<'_>, site: usize, shortage: &SpaceShortage) -> bool {
     let node = &survey.nodes[site];
     let Some(vitals) = node.vitals.filter(|_| node.is_alive() && node.is_usable) else {
@@ -136,7 +140,7 @@ fn data_fits(survey: &Survey<'_>, site: usize, shortage: &SpaceShortage) -> bool
             && (here.any(|held| held.stays) || info.staying() < info.target_replicas)
     };
     let mut regions = survey.groups.iter().filter(is_due_here);
-    let needed = regions.try_fold(vitals.headroom_bytes(), |sum, info| {
+    let needed = regions.try_fold(vitals.headroom_bytes() / REBUILD_MARGIN_PART, |sum, info| {
         Some(sum.saturating_add(info.weight?.bytes))
     });
     needed.is_some_and(|bytes| bytes <= shortage.limit_bytes) || planted!("discarded_without_space")

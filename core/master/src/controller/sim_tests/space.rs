@@ -87,6 +87,18 @@ fn a_blocked_replica_is_rebuilt_once_its_nodes_data_fits() {
     assert_eq!(world.health().under_replicated, 0);
 }
 
+/// The node has deleted the difference that filled it, and 2% are free.
+#[test]
+fn a_replica_that_fits_only_once_is_rebuilt_on_a_nearly_full_node() {
+    let (mut world, [(replica, node), _]) = with_blocked_follower(0);
+    let capacity = world.vitals(node).used_bytes * 102 / 100;
+    world.elastic.capacities.insert(node, capacity);
+    world.elastic.data_limits.insert(node, capacity);
+    world.run(150);
+    assert!(!world.created.contains_key(&replica), "it stays blocked");
+    assert_eq!(world.health().under_replicated, 0, "it was not replaced");
+}
+
 #[test]
 fn a_blocked_replica_is_kept_while_its_quorum_needs_it() {
     let (mut world, [(replica, _), (_, other)]) = with_blocked_follower(1 << 30);
