@@ -9,6 +9,7 @@ const KEYS: &[&str] = &[
     "POLYFS_CACHE_SIZE",
     "POLYFS_CAPACITY",
     "POLYFS_DATA",
+    "POLYFS_DATABASE_DIR",
     "POLYFS_FAILOVER",
     "POLYFS_HEADROOM",
     "POLYFS_HTTP",

@@ -49,6 +49,15 @@ fn database_flag() -> Arg {
         .help("Keep the log and database below this directory, such as on an SSD. An existing node moves them there")
 }
 
+/// `--database-dir` of the agents.
+pub(crate) fn host_database_flag() -> Arg {
+    let absolute = |text: &str| match text.starts_with('/') {
+        true => Ok(PathBuf::from(text)),
+        false => Err("it must be an absolute path on the host"),
+    };
+    database_flag().env("POLYFS_DATABASE_DIR").value_parser(absolute)
+}
+
 /// Lets `--data` of `polyfs node` be repeated, or replaced by a list.
 pub(crate) fn allow_several(node: Command) -> Command {
     node.arg(list_flag())

@@ -9,6 +9,7 @@ pub enum DockerCommand {
     /// Install the volume plugin on this host and keep it configured. Runs in a container of the PolyFS image.
     #[command(arg = crate::memory_options::memory_flag())]
     #[command(arg = crate::data_options::list_flag())]
+    #[command(arg = crate::data_options::host_database_flag())]
     Agent(Agent),
     /// Run the volume plugin. Only Docker starts this command.
     Plugin,

@@ -11,6 +11,7 @@ pub enum KubernetesCommand {
     /// Install this release on the node, serve CSI, and provision volumes. Runs in the DaemonSet polyfs-agent.
     #[command(arg = crate::memory_options::memory_flag())]
     #[command(arg = crate::data_options::list_flag())]
+    #[command(arg = crate::data_options::host_database_flag())]
     Agent(Agent),
     /// Run the node's waypoint, storage node and mounts. Runs in the DaemonSet polyfs-host.
     Host,

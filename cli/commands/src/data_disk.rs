@@ -25,10 +25,25 @@ pub(crate) fn has_node(data: &Path) -> bool {
     data.join(DATABASE).is_file() || database_dir::linked(data).is_some()
 }
 
+/// The flag by which an agent passes a directory of its host to `polyfs node`.
+pub(crate) fn database_flag(on_host: &Path) -> String {
+    format!("--database-dir={}", below(Path::new(HOST_ROOT), on_host).display())
+}
+
+/// Resolves the links in a path below [`HOST_ROOT`]. The kernel would follow absolute ones into the container.
+pub(crate) fn resolve_on_host(path: &Path) -> PathBuf {
+    let root = Path::new(HOST_ROOT);
+    host_path(path).map_or_else(|| path.to_owned(), |it| below(root, &resolve(root, &it)))
+}
+
 /// Checks the disk of `--database-dir` before a node first uses it. From then on, its stamp is checked.
 pub(crate) fn check_database(data: &Path, database: &Path) -> anyhow::Result<()> {
     if database_dir::linked(data).is_some() {
         return Ok(());
+    }
+    if let Some(path) = host_path(database) {
+        ensure!(database.is_dir(), "this host has no directory {}; create it, or correct POLYFS_DATABASE_DIR", path.display());
+        return check_mounted(Path::new(HOST_ROOT), HOST_MOUNTS, &path, true).context("POLYFS_DATABASE_DIR");
     }
     check_mounted(
         Path::new("/"),

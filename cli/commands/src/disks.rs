@@ -51,7 +51,8 @@ pub(crate) fn run(
         node::check_address(&options)?;
         return cluster::block_on(serve(options, data));
     }
-    run_one(&options, data.database.as_deref())
+    let database = data.database.as_deref().map(crate::data_disk::resolve_on_host);
+    run_one(&options, database.as_deref())
 }
 
 async fn serve(mut options: NodeOptions, data: &DataOptions) -> Result<()> {

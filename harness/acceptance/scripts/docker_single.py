@@ -211,12 +211,14 @@ def disks(host: Host) -> None:
         nodes = host.status().get("nodes", [])
         return [it["id"] for it in nodes if it["state"] == "alive"]
 
-    host.sh(f"""on_host mkdir /var/lib/{{a,b}}; on_host ln -s /var/lib/b /var/lib/link
+    host.sh(f"""on_host mkdir /var/lib/{{a,b,ssd}}; on_host ln -s /var/lib/b /var/lib/link
         {COMPOSE} down
         docker run -d --name agent --network host -v /var/lib:/host -v /var/run/docker.sock:/var/run/docker.sock \
+            -e POLYFS_DATABASE_DIR=/var/lib/ssd \
             -e POLYFS_DATA=/var/lib/a,/var/lib/link,/var/lib/absent polyfs docker agent""")
     until("a running plugin gets two more disks", lambda: alive() == [1, 2, 3])
-    assert (host.home / "lib/b/polyfs-node/state.redb").exists() and has_data(host)
+    assert (host.home / "lib/b/polyfs-node/identity").exists() and has_data(host)
+    assert len(list(host.home.glob("lib/ssd/*/state.redb"))) == 3
     assert "no directory /var/lib/absent" in (host.state / "plugin.log").read_text()
 
     host.sh("polyfs node ok-to-stop n3 --wait")
