@@ -55,7 +55,9 @@ pub(crate) fn host_database_flag() -> Arg {
         true => Ok(PathBuf::from(text)),
         false => Err("it must be an absolute path on the host"),
     };
-    database_flag().env("POLYFS_DATABASE_DIR").value_parser(absolute)
+    database_flag()
+        .env("POLYFS_DATABASE_DIR")
+        .value_parser(absolute)
 }
 
 /// Lets `--data` of `polyfs node` be repeated, or replaced by a list.

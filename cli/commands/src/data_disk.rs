@@ -27,7 +27,10 @@ pub(crate) fn has_node(data: &Path) -> bool {
 
 /// The flag by which an agent passes a directory of its host to `polyfs node`.
 pub(crate) fn database_flag(on_host: &Path) -> String {
-    format!("--database-dir={}", below(Path::new(HOST_ROOT), on_host).display())
+    format!(
+        "--database-dir={}",
+        below(Path::new(HOST_ROOT), on_host).display()
+    )
 }
 
 /// Resolves the links in a path below [`HOST_ROOT`]. The kernel would follow absolute ones into the container.
@@ -42,8 +45,13 @@ pub(crate) fn check_database(data: &Path, database: &Path) -> anyhow::Result<()>
         return Ok(());
     }
     if let Some(path) = host_path(database) {
-        ensure!(database.is_dir(), "this host has no directory {}; create it, or correct POLYFS_DATABASE_DIR", path.display());
-        return check_mounted(Path::new(HOST_ROOT), HOST_MOUNTS, &path, true).context("POLYFS_DATABASE_DIR");
+        ensure!(
+            database.is_dir(),
+            "this host has no directory {}; create it, or correct POLYFS_DATABASE_DIR",
+            path.display()
+        );
+        return check_mounted(Path::new(HOST_ROOT), HOST_MOUNTS, &path, true)
+            .context("POLYFS_DATABASE_DIR");
     }
     check_mounted(
         Path::new("/"),

@@ -51,7 +51,10 @@ pub(crate) fn run(
         node::check_address(&options)?;
         return cluster::block_on(serve(options, data));
     }
-    let database = data.database.as_deref().map(crate::data_disk::resolve_on_host);
+    let database = data
+        .database
+        .as_deref()
+        .map(crate::data_disk::resolve_on_host);
     run_one(&options, database.as_deref())
 }
 

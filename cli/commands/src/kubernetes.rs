@@ -48,7 +48,11 @@ fn config(data: DataOptions, options: Agent) -> agent::Config {
     config.fails_over = options.failover;
     config.node_flags = node_flags(options.capacity, options.headroom, options.http);
     config.node_flags.extend(crate::memory::node_flag());
-    config.node_flags.extend(data.database.as_deref().map(crate::data_disk::database_flag));
+    config.node_flags.extend(
+        data.database
+            .as_deref()
+            .map(crate::data_disk::database_flag),
+    );
     config.mount_flags = mount_flags(options.timeout, options.cache_size, HOST_DIR);
     config
 }

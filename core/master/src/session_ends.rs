@@ -100,8 +100,14 @@ impl EndTracker {
 
     /// Whether no follower can serve a token that `state` has revoked: every node knows the ended sessions, or every
     /// [`TOKEN_READ_LEASE`] from before the revocation has expired.
-    pub fn followers_refuse(&mut self, now: Instant, state: &MasterState, token: PublicKey) -> bool {
-        self.revoked.retain(|_, at| now.since(*at) < REVOCATION_KEPT);
+    pub fn followers_refuse(
+        &mut self,
+        now: Instant,
+        state: &MasterState,
+        token: PublicKey,
+    ) -> bool {
+        self.revoked
+            .retain(|_, at| now.since(*at) < REVOCATION_KEPT);
         let since = self.revoked.get(&token).copied().unwrap_or(now);
         self.revoked.insert(token, since);
         let is_informed = |id: &NodeId| self.informed.contains_key(id);
@@ -273,7 +279,10 @@ mod tests {
         let ends = &mut EndTracker::default();
         ends.follow(&state);
         for millis in [0, 2040] {
-            assert!(!refuse(ends, &state, 1, millis), "a lease outlives the revocation");
+            assert!(
+                !refuse(ends, &state, 1, millis),
+                "a lease outlives the revocation"
+            );
         }
         assert!(refuse(ends, &state, 1, 2200) && !refuse(ends, &state, 2, 2200));
         let responses = Vec::from_iter(state.nodes.keys().map(|id| (*id, Vec::new())));

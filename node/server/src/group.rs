@@ -56,12 +56,12 @@ use self::bulk_writes::BulkWrites;
 use self::load::Load;
 use self::reads::Reads;
 use self::session_gate::SessionGate;
+pub(crate) use self::session_gate::prefetch_fence_report;
 use self::turn::RunningTurn;
 use crate::node_metrics::NodeMetrics;
 use crate::quotas::Quotas;
 use crate::router::Router;
 use crate::session_fence::SessionFence;
-pub(crate) use self::session_gate::prefetch_fence_report;
 
 /// The most pending requests of one group. Further ones are refused.
 const PENDING_REQUESTS_MAX: usize = 4096;

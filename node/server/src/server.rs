@@ -359,7 +359,8 @@ impl<R: Runtime> Server<R> {
             }
             Call::FenceSessions { ended, groups } => {
                 let all = Arc::clone(&self.node.parts.groups);
-                let reply = async move { Reply::SessionsFenced(all.fence_sessions(&ended, &groups).await) };
+                let reply =
+                    async move { Reply::SessionsFenced(all.fence_sessions(&ended, &groups).await) };
                 return self.reply_later(from, id, reply);
             }
             Call::EndedSessions { may_forward } => {

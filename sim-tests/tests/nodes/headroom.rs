@@ -122,19 +122,19 @@ fn deletes_bring_back_a_follower_that_small_writes_filled() {
 }
 
 async fn purge_logs(cluster: &Cluster) {
-        for group in cluster
-            .nodes
-            .values()
-            .flat_map(polyfs_server::node::Node::groups)
-        {
-            let replica = group.replica();
-            let applied = replica.metrics().borrow_watched().last_applied;
-            let applied = applied.expect("it has entries").index();
-            replica.raft().trigger().snapshot().await.expect("it runs");
-            time::sleep(Duration::from_millis(50)).await;
-            let purged = replica.raft().trigger().purge_log(applied).await;
-            purged.expect("it runs");
-        }
+    for group in cluster
+        .nodes
+        .values()
+        .flat_map(polyfs_server::node::Node::groups)
+    {
+        let replica = group.replica();
+        let applied = replica.metrics().borrow_watched().last_applied;
+        let applied = applied.expect("it has entries").index();
+        replica.raft().trigger().snapshot().await.expect("it runs");
+        time::sleep(Duration::from_millis(50)).await;
+        let purged = replica.raft().trigger().purge_log(applied).await;
+        purged.expect("it runs");
+    }
 }
 
 /// Every page has changed, and the node stays nearly full.

@@ -102,7 +102,9 @@ impl<D: Dir> Backend<D> {
     /// Stops at the first miss, for which the kernel starts a read.
     pub(super) fn has_evicted_pages(&self, seed: u64) -> bool {
         let offsets = self.sums.lock().sample(SAMPLE_BLOCKS, seed);
-        offsets.into_iter().any(|offset| !self.disk.is_at_hand(offset, BLOCK))
+        offsets
+            .into_iter()
+            .any(|offset| !self.disk.is_at_hand(offset, BLOCK))
     }
 
     pub(super) fn unverified_pages(&self) -> usize {

@@ -67,7 +67,9 @@ impl Known {
         let step = self.sums.len().div_ceil(count).max(1);
         let blocks = (index(seed % step as u64)..self.sums.len()).step_by(step);
         let known = blocks.filter(|block| self.sums[*block] != 0);
-        known.map(|block| block as u64 * BLOCK_BYTES as u64).collect()
+        known
+            .map(|block| block as u64 * BLOCK_BYTES as u64)
+            .collect()
     }
 
     pub(super) fn is_unverified(&self, offset: u64) -> bool {

@@ -178,11 +178,17 @@ impl Plan<'_, '_> {
     /// The last resort for replacing a lost replica: a node that it leaves nearly full, and that receives no other.
     fn pick_nearly_full(&self, load: usize) -> Option<usize> {
         let (survey, info) = (&self.survey, &self.survey.groups[load]);
-        if !info.has_unplaced_member() || !info.is_size_known() || planted!("nearly_full_node_not_refilled") {
+        if !info.has_unplaced_member()
+            || !info.is_size_known()
+            || planted!("nearly_full_node_not_refilled")
+        {
             return None;
         }
         let fits = |it: &Vitals| {
-            it.free_bytes() > info.bytes().saturating_add(it.headroom_bytes() / REBUILD_MARGIN_PART)
+            it.free_bytes()
+                > info
+                    .bytes()
+                    .saturating_add(it.headroom_bytes() / REBUILD_MARGIN_PART)
         };
         let mut sites = self.layout.nodes_short_of_space(load).into_iter();
         sites.find(|site| {

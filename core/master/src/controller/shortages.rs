@@ -95,7 +95,11 @@ impl Shortages {
             }
             let layout = layout.get_or_insert_with(|| survey.layout());
             // A node deletes a difference that does not fit, so it is full only for a moment in each attempt.
-            let mut allowed = if free == 0 { survey.settings.moves_per_node } else { 1 };
+            let mut allowed = if free == 0 {
+                survey.settings.moves_per_node
+            } else {
+                1
+            };
             for (index, info) in survey.groups.iter().enumerate() {
                 let mut here = info.replicas.iter().filter(|held| held.site == site);
                 let Some(held) = here.find(|held| held.is_blocked && allowed > 0) else {
@@ -140,9 +144,10 @@ fn data_fits(survey: &Survey<'_>, site: usize, shortage: &SpaceShortage) -> bool
             && (here.any(|held| held.stays) || info.staying() < info.target_replicas)
     };
     let mut regions = survey.groups.iter().filter(is_due_here);
-    let needed = regions.try_fold(vitals.headroom_bytes() / REBUILD_MARGIN_PART, |sum, info| {
-        Some(sum.saturating_add(info.weight?.bytes))
-    });
+    let needed = regions.try_fold(
+        vitals.headroom_bytes() / REBUILD_MARGIN_PART,
+        |sum, info| Some(sum.saturating_add(info.weight?.bytes)),
+    );
     needed.is_some_and(|bytes| bytes <= shortage.limit_bytes) || planted!("discarded_without_space")
 }
 

@@ -100,7 +100,9 @@ impl<R: Runtime> GroupState<R> {
     /// As [`SharedState::is_cold`], but on a slow disk it does not wait for the first miss.
     pub fn is_cold(&self) -> bool {
         let (shared, runtime) = (&self.shared, self.log.runtime());
-        let sample = || self.log.write_time() >= SLOW_DISK && shared.db().has_evicted_pages(runtime.random());
+        let sample = || {
+            self.log.write_time() >= SLOW_DISK && shared.db().has_evicted_pages(runtime.random())
+        };
         shared.is_cold() || shared.inner.evictions.any(runtime.now().mono, sample)
     }
 
@@ -155,7 +157,9 @@ mod tests {
     #[test]
     fn the_first_read_after_a_pause_samples_the_page_cache() {
         let evictions = Evictions::default();
-        let any = |millis, found| evictions.any(Instant::default() + Duration::from_millis(millis), || found);
+        let any = |millis, found| {
+            evictions.any(Instant::default() + Duration::from_millis(millis), || found)
+        };
         assert!(!any(0, false) && !any(999, true));
         assert!(any(90_000, true) && any(90_999, false) && !any(91_000, false));
     }

@@ -48,7 +48,10 @@ fn respond<R: Runtime>(
 ) {
     let replica = group.replica();
     let (shared, session) = (&group.shared, pending.request.header.session);
-    if (pending.rights.is_none() || shared.gate.allows_token_read(shared.runtime.now().mono, session))
+    if (pending.rights.is_none()
+        || shared
+            .gate
+            .allows_token_read(shared.runtime.now().mono, session))
         && let Some((reply, bytes)) = read_directly(replica, &pending)
     {
         return (pending.answer)(Reply::Answer(Answer::Data(Ok(reply))), bytes);

@@ -59,7 +59,8 @@ pub(crate) async fn prefetch_fence_report<R: Runtime>(replica: &Replica<R>) {
     if replica.is_leader()
         && state.is_cold()
         && state.descriptor().is_some_and(|it| it.space == Space::Meta)
-        && let Ok(lookup) = state.read_off_thread(|kv| lazy_ends::is_affected(kv, &SessionSet::default()))
+        && let Ok(lookup) =
+            state.read_off_thread(|kv| lazy_ends::is_affected(kv, &SessionSet::default()))
     {
         // The report repeats a failed read.
         let _ = lookup.await;

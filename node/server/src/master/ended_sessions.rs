@@ -68,7 +68,10 @@ pub(super) async fn renew_lease<R: Runtime>(master: Arc<MasterLeader<R>>) {
         if let Some(ended) = fetch(&master, true).await {
             fence.renew_lease(sent, &ended);
         }
-        context.runtime().sleep(session_ends::TOKEN_READ_LEASE / 4).await;
+        context
+            .runtime()
+            .sleep(session_ends::TOKEN_READ_LEASE / 4)
+            .await;
     }
 }
 

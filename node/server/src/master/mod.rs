@@ -96,7 +96,8 @@ impl<R: Runtime> Master<R> {
         self.context.spawn(Arc::clone(&self.ends).run());
         self.context
             .spawn(ended_sessions::run(Arc::clone(&self.leader)));
-        self.context.spawn(ended_sessions::renew_lease(Arc::clone(&self.leader)));
+        self.context
+            .spawn(ended_sessions::renew_lease(Arc::clone(&self.leader)));
     }
 
     /// The state that the services share.

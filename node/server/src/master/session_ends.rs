@@ -121,7 +121,10 @@ impl<R: Runtime> SessionEnds<R> {
         groups: Vec<GroupId>,
     ) -> Option<(NodeId, Vec<FenceReport>)> {
         if node == self.leader.context.identity().node {
-            return Some((node, self.leader.groups.fence_sessions(&ended, &groups).await));
+            return Some((
+                node,
+                self.leader.groups.fence_sessions(&ended, &groups).await,
+            ));
         }
         let call = Call::FenceSessions { ended, groups };
         match self.leader.client().ask_node(node, call).await? {
