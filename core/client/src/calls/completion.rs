@@ -4,7 +4,7 @@ use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
-use polyfs_schema::request::{self, Answer, MetaOp, MetaQuery, MetaReply, RequestBody};
+use polyfs_schema::request::{self, Answer, DataReply, MetaOp, MetaQuery, MetaReply, RequestBody};
 
 use super::{batched, gather, locking, runner};
 use crate::content::{commit, grant, prefetch, queue, view_leases};
@@ -119,11 +119,18 @@ pub(crate) fn finish(
     {
         locking::on_delegation_response(parts, ino, number, &answer);
     }
-    if let (RequestBody::DataOp(_), Owner::Job(ino, _) | Owner::Batch(ino, _)) =
+    if let (RequestBody::DataOp(op), Owner::Job(ino, _) | Owner::Batch(ino, _)) =
         (&retired.body, retired.owner)
     {
-        parts.files.note_data_write(ino, route.as_ref());
+        parts.files.note_data_write(ino, (op, retired.payload_len), route.as_ref(), last);
     }
+    if let (Answer::Data(Ok(DataReply::Confirmed(at))), Some(route)) = (&answer, &route) {
+        parts.files.positions.confirm(route.message, *at);
+    }
+    deliver(parts, retired, answer, route);
+}
+
+fn deliver(parts: &mut Parts, retired: receive::Retired, answer: Answer, route: Option<Route>) {
     match retired.owner {
         Owner::Task(id, _) => runner::on_response(parts, id, answer, route),
         Owner::Part(id, cells, _) => gather::on_response(parts, id, cells, &answer, route.as_ref()),

@@ -10,7 +10,7 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::ids::Fence;
 use polyfs_schema::place::{Ino, Place, Places};
 use polyfs_schema::planted;
-use polyfs_schema::request::LeaseKind;
+use polyfs_schema::request::{DataOp, LeaseKind};
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Handle, LockOwner, OpenFlags, Outcome};
 use polyfs_schema::volume::Setting;
@@ -19,6 +19,7 @@ use super::disk_lookups::DiskLookups;
 use super::file::{FileState, SyncWaiter};
 use super::leader_table::Leaders;
 use super::pending_read::PendingRead;
+use super::positions::ConfirmedPositions;
 use super::prefetch_state::{Head, PrefetchState};
 use super::queued::ContentCall;
 use super::unsaved::UnsavedTracker;
@@ -95,6 +96,7 @@ pub(crate) struct ContentCache {
     pub(super) redate_after: Instant,
     pub(super) handles: SortedMap<Handle, OpenHandle>,
     pub(super) reads: SortedMap<u64, PendingRead>,
+    pub(crate) positions: ConfirmedPositions,
     pub(super) leaders: Leaders,
     pub(super) prefetch: PrefetchState,
     pub(crate) disk: DiskLookups,
@@ -158,12 +160,12 @@ impl ContentCache {
         }
     }
 
-    /// An operation on the file's chunks has ended. Later reads need a replica that has applied it.
-    pub(crate) fn note_data_write(&mut self, ino: Ino, route: Option<&Route>) {
+    /// An operation on the file's chunks has ended. Later reads of its ranges need a replica that has applied it.
+    pub(crate) fn note_data_write(&mut self, ino: Ino, op_and_len: (&DataOp, usize), route: Option<&Route>, last: MessageId) {
         if let Some(file) = self.by_ino.get_mut(&ino)
             && !planted!("position_ignores_writes")
         {
-            file.content.positions.raise(route);
+            file.content.positions.record(op_and_len, route, last);
         }
     }
 

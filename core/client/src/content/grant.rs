@@ -15,6 +15,7 @@ use super::file::FileState;
 use super::inode::{Content, Reservation};
 use super::lease_state::{Held, RecallStage};
 use super::map::ChunkMap;
+use super::positions::ReadPositions;
 use super::{commit, leaders, lease, outage, pages, queue, replies};
 use crate::requests::pending::Owner;
 use crate::requests::send;
@@ -157,6 +158,7 @@ fn install(cx: &mut ContentContext<'_>, ino: Ino, mut grant: Grant, route: &Rout
     file.own_writes.on_new_lease();
     let (serial, map_complete) = (grant.serial, grant.map_complete);
     replace_content(file, grant, is_reserved, is_fenced);
+    file.content.positions = ReadPositions::granted(cx.env.last_message());
     file.lease.mapping = !map_complete;
     supersede_recall(cx, ino, serial);
     if !map_complete {

@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::place::{Ino, Places};
-use polyfs_schema::request::{LeaseSerial, LogPosition};
+use polyfs_schema::place::Ino;
+use polyfs_schema::request::LeaseSerial;
 
 use super::queued::ContentCall;
 use crate::disk_cache::CacheRange;
@@ -34,8 +34,6 @@ pub(super) struct PendingRead {
     pub(super) lost: bool,
     /// The leaders that answered, and their terms.
     pub(super) led: Vec<(GroupId, u64)>,
-    /// The positions that leaders confirmed, and the ranges of their regions.
-    pub(super) positions: Vec<(LogPosition, Places)>,
     /// No job was running when it began, and none starts before it ends.
     pub(super) alone: bool,
 }

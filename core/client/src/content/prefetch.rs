@@ -4,12 +4,13 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use polyfs_collections::SortedMap;
+use polyfs_schema::ids::GroupId;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::INLINE_BYTES_MAX;
 use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::planted;
 use polyfs_schema::request::{
-    Answer, DataQuery, DataReply, Grant, LeaseKind, MetaQuery, MetaReply, RequestBody,
+    Answer, DataQuery, Grant, LeaseKind, MetaQuery, MetaReply, RequestBody, Space,
 };
 
 use super::context::ContentContext;
@@ -270,20 +271,42 @@ fn head_query(cx: &ContentContext<'_>, ino: Ino) -> Option<(usize, DataQuery)> {
     let (size, fence) = (file.content.size, file.content.attr.as_ref()?.fence);
     let end = head_end(size);
     let (_, len, query) =
-        read::chunk_queries(file, cx.regions, cx.env.level, fence, 0, end).pop()?;
+        read::chunk_queries(file, cx.regions, &cx.files.positions, cx.env.level, fence, 0, end).pop()?;
     (near(len) <= cx.files.prefetch.window()).then_some((near(len), query))
 }
 
+/// The region of a query that only lacks a log position to be served on this machine.
+fn unconfirmed_region(cx: &ContentContext<'_>, query: &DataQuery) -> Option<GroupId> {
+    let DataQuery::ReadAt { read, position: None } = query else {
+        return None;
+    };
+    let line = cx.regions.find(Space::Data, read.chunk.place())?;
+    let follower = cx.requests.local_replicas.choose(cx.env.now.mono, line, None);
+    // A snapshot needs no position, and a hit in the disk cache brings none.
+    let confirms = cx.env.era.snapshot().is_none() && head_range(cx, read.chunk.ino).is_none();
+    (follower.is_some() && confirms).then_some(line.group)
+}
+
+/// Beside a follower, one head comes from the leader. The others wait for its position, and then stay on this machine.
 fn request_heads(cx: &mut ContentContext<'_>) {
-    while let Some(&ino) = cx.files.prefetch.queued.front() {
+    let mut waiting = 0;
+    while let Some(&ino) = cx.files.prefetch.queued.get(waiting) {
         if let Some((len, query)) = head_query(cx, ino) {
             if len > cx.files.prefetch.free_bytes() {
                 return;
             }
+            let unconfirmed = unconfirmed_region(cx, &query);
+            if unconfirmed.is_some_and(|it| cx.files.prefetch.confirming.contains_key(&it)) {
+                waiting += 1;
+                continue;
+            }
             let id = submit(cx, Target::Head(ino), len, RequestBody::DataQuery(query));
             cx.files.file(ino).content.head = Head::InFlight(id);
+            if let Some(group) = unconfirmed {
+                cx.files.prefetch.confirming.insert(group, id);
+            }
         }
-        cx.files.prefetch.queued.pop_front();
+        cx.files.prefetch.queued.remove(waiting);
     }
 }
 
@@ -298,10 +321,7 @@ fn on_head(cx: &mut ContentContext<'_>, ino: Ino, id: u64, answer: &Answer, rout
         || planted!("prefetched_bytes_outlive_lease")
     {
         content.head = Head::Absent;
-        if let (Answer::Data(Ok(reply)), Some(route)) = (answer, route) {
-            if let DataReply::Confirmed(position) = reply {
-                content.positions.confirm(*position, route.places);
-            }
+        if let (Answer::Data(Ok(_)), Some(route)) = (answer, route) {
             cx.files.disk.store(range, &route.payload);
             content.head = Head::Ready(route.payload);
         }

@@ -5,6 +5,7 @@ use core::time::Duration;
 
 use bytes::Bytes;
 use polyfs_collections::SortedMap;
+use polyfs_schema::ids::GroupId;
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Instant;
 
@@ -69,6 +70,8 @@ pub(super) struct PrefetchState {
     last_decrease: Instant,
     /// Files whose first bytes have yet to be requested.
     pub(super) queued: VecDeque<Ino>,
+    /// For each data region, the prefetch whose log position queued files wait for.
+    pub(super) confirming: SortedMap<GroupId, u64>,
     /// Files that may have a [`Head`], oldest first.
     pub(super) heads: VecDeque<Ino>,
     /// Files that may hold a prefetched lease, oldest first.
@@ -107,6 +110,7 @@ impl PrefetchState {
             bytes,
             sent,
         } = self.in_flight.remove(&id)?;
+        self.confirming.retain(|_, it| *it != id);
         let queueing = now.since(sent).saturating_sub(round_trip * 2);
         if queueing < QUEUEING_MAX / 2 {
             self.window = (self.window + bytes).min(WINDOW_MAX);
@@ -125,6 +129,7 @@ impl Default for PrefetchState {
             window: WINDOW_INITIAL,
             last_decrease: Instant(0),
             queued: VecDeque::new(),
+            confirming: SortedMap::new(),
             heads: VecDeque::new(),
             leases: VecDeque::new(),
         }

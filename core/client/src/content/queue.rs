@@ -294,12 +294,8 @@ pub(crate) fn on_read_response(
     reading.outstanding -= 1;
     match answer {
         Answer::Data(Ok(reply)) => {
-            match (reply, &route) {
-                (DataReply::Read { term }, Some(route)) => reading.led.push((route.group, term)),
-                (DataReply::Confirmed(at), Some(route)) => {
-                    reading.positions.push((at, route.places))
-                }
-                (_, _) => {}
+            if let (DataReply::Read { term }, Some(route)) = (reply, &route) {
+                reading.led.push((route.group, term));
             }
             let mut payload = route.map(|route| route.payload).unwrap_or_default();
             let part = &mut reading.parts[part];

@@ -17,6 +17,7 @@ use super::disk_lookups::Reader;
 use super::file::FileState;
 use super::inode::Content;
 use super::pending_read::{Part, PendingRead, near};
+use super::positions::ConfirmedPositions;
 use super::queued::ContentCall;
 use super::{borrowed, replies};
 use crate::requests::send;
@@ -26,6 +27,7 @@ use crate::routing::RegionMap;
 pub(super) fn chunk_queries(
     file: &FileState,
     regions: &RegionMap,
+    confirmed: &ConfirmedPositions,
     level: Level,
     fence: Fence,
     from: u64,
@@ -63,7 +65,7 @@ pub(super) fn chunk_queries(
                         len,
                         absent_is_hole,
                     },
-                    position: group.and_then(|group| content.positions.get(group)),
+                    position: group.and_then(|group| content.positions.for_read(confirmed, (group, chunk.place()), &(at..end))),
                 }
             } else {
                 DataQuery::Read {
@@ -104,7 +106,7 @@ pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, call: ContentCall) {
     let len = usize::try_from(end.saturating_sub(offset)).expect("at most a u32");
     let fence = content.attr.as_ref().map_or(Fence(0), |attr| attr.fence);
     let from = offset.max(head.as_ref().map_or(0, |head| head.len() as u64));
-    let parts = chunk_queries(file, cx.regions, cx.env.level, fence, from, end);
+    let parts = chunk_queries(file, cx.regions, &cx.files.positions, cx.env.level, fence, from, end);
     let version = cx.files.disk.version(cx.env, file);
     let reading = PendingRead {
         ino,
@@ -129,7 +131,6 @@ pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, call: ContentCall) {
         told: false,
         lost: false,
         led: Vec::new(),
-        positions: Vec::new(),
         alone: file.job.is_none(),
     };
     file.reads += 1;
@@ -187,9 +188,6 @@ pub(super) fn finish(cx: &mut ContentContext<'_>, id: u64) {
     }
     if reading.alone {
         file.content.led.extend(reading.led.iter().copied());
-        for (position, places) in &reading.positions {
-            file.content.positions.confirm(*position, *places);
-        }
     }
     for part in &reading.parts {
         cx.files.disk.store(part.store_as, &part.bytes);

@@ -23,12 +23,15 @@ pub(super) struct LocalRead {
     pub(super) message: MessageId,
     pub(super) group: GroupId,
     pub(super) node: NodeId,
+    pub(super) position: Option<LogPosition>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Backoff {
     pause: Duration,
     until: Instant,
+    /// The lowest refused position. A replica that merely lags still serves those below it.
+    from: Option<LogPosition>,
 }
 
 /// The nodes on this machine, and their recent failures.
@@ -45,7 +48,7 @@ impl LocalReplicas {
     }
 
     /// The follower to read from. A local leader is better, because it never lags.
-    pub(super) fn choose(
+    pub(crate) fn choose(
         &self,
         now: Instant,
         line: &RegionLine,
@@ -56,7 +59,7 @@ impl LocalReplicas {
             || self
                 .refusing
                 .get(&line.group)
-                .is_some_and(|it| now < it.until)
+                .is_some_and(|it| now < it.until && position >= it.from)
         {
             return None;
         }
@@ -66,11 +69,11 @@ impl LocalReplicas {
     }
 
     pub(super) fn served(&mut self, now: Instant, read: LocalRead) {
-        if self
-            .refusing
-            .get(&read.group)
-            .is_some_and(|it| it.until <= now)
-        {
+        let Some(backoff) = self.refusing.get_mut(&read.group) else {
+            return;
+        };
+        backoff.pause = Duration::ZERO;
+        if backoff.until <= now {
             self.refusing.remove(&read.group);
         }
     }
@@ -81,7 +84,9 @@ impl LocalReplicas {
         if backoff.until <= now {
             backoff.pause = (backoff.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
             backoff.until = now + backoff.pause;
+            backoff.from = read.position;
         }
+        backoff.from = backoff.from.min(read.position);
     }
 
     pub(super) fn timed_out(&mut self, now: Instant, read: LocalRead) {

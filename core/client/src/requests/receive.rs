@@ -51,6 +51,7 @@ pub(crate) struct Retired {
     /// The response may be to a copy with a follow-up that `body` no longer has.
     pub(crate) had_follower: bool,
     pub(crate) body: RequestBody,
+    pub(crate) payload_len: usize,
     /// The views that it may have changed.
     pub(crate) affected: Vec<ViewKey>,
     /// No copy of it can take effect later.
@@ -264,6 +265,7 @@ pub(crate) fn retire(
         follower: pending.follower,
         had_follower: pending.had_follower,
         body: pending.body,
+        payload_len: pending.payload.len(),
         affected: pending.aside,
     })
 }

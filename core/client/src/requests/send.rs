@@ -168,6 +168,7 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
         message,
         group: line.group,
         node,
+        position: position.flatten(),
     });
     pending.retry.counted = Some(line.group);
     pending.retry.messages.push(message);

@@ -9,9 +9,10 @@ use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::request::{Answer, LeaseDone, MetaQuery, MetaReply, RequestBody};
 use polyfs_schema::vfs::{Call, DirEntry, Handle, Reply};
 
+use super::replicas::sent_reads;
 use super::{READER, ROUND_TRIP, WRITER, close, create, open, read, sent_by_reader, start, write};
 use crate::calls::new_inode;
-use crate::cluster::{Cluster, Packet, ROOT};
+use crate::cluster::{Cluster, FOLLOWER, Packet, ROOT};
 
 /// The writer's leases end within this time.
 const IDLE: Duration = Duration::from_secs(12);
@@ -121,6 +122,15 @@ fn reading_a_directory_waits_for_few_round_trips() {
         );
         assert_eq!(count(&cluster, |body| body.chunk_read().is_some()), 150);
     }
+}
+
+#[test]
+fn prefetched_files_share_a_position_and_come_from_the_local_follower() {
+    let (mut cluster, entries) = flat(300, &[9000]);
+    cluster.clients[READER].set_local_nodes(vec![FOLLOWER]);
+    grep(&mut cluster, ROOT, &entries);
+    let [remote, local] = sent_reads(&mut cluster);
+    assert!(remote <= 30 && remote + local == 300, "{remote} remote and {local} local reads");
 }
 
 #[test]

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use polyfs_schema::level::Level;
-use polyfs_schema::limits::CLIENT_RETRY;
+use polyfs_schema::limits::{CHUNK_BYTES, CLIENT_RETRY};
 
 use super::{
     Descriptor, READER, ROUND_TRIP, WRITER, create, open, read, sent_by_reader, start, write,
 };
+use crate::calls;
 use crate::cluster::{Cluster, FOLLOWER, Follower, LEADER, ROOT};
 
 /// The reader has read a file once.
@@ -26,6 +27,11 @@ fn reads(cluster: &mut Cluster, file: Descriptor, count: usize, expected: &str) 
     for _ in 0..count {
         assert_eq!(read(cluster, file, 1), expected);
     }
+    sent_reads(cluster)
+}
+
+/// The traced reads that went to the leader and to the follower.
+pub(super) fn sent_reads(cluster: &mut Cluster) -> [usize; 2] {
     cluster
         .trace
         .sent
@@ -83,4 +89,70 @@ fn a_failed_local_node_costs_at_most_one_timeout() {
         assert_eq!(reads(&mut cluster, file, 1000, "a"), [1000, tries]);
         assert!(cluster.now.mono.since(start) < ROUND_TRIP * 1020 + lost);
     }
+}
+
+/// Writes "bb" at each offset, and syncs once.
+fn commit(cluster: &mut Cluster, (mount, file): Descriptor, offsets: &[u64]) {
+    for offset in offsets {
+        let write = calls::write(file, Some(*offset), "bb".into());
+        cluster.call_on(mount, write).unwrap();
+    }
+    cluster.call_on(mount, calls::fsync(file.0, Some(file.1))).unwrap();
+}
+
+fn byte_at(cluster: &mut Cluster, (mount, file): Descriptor, offset: u64) -> u8 {
+    calls::data(cluster.call_on(mount, calls::read(file, offset, 1)))[0]
+}
+
+#[test]
+fn reads_between_commits_stay_on_a_follower_that_is_one_commit_behind() {
+    let (mut cluster, file) = after_first_read(Level::OPERATIONS);
+    for round in 0..100 {
+        cluster.stall_follower();
+        commit(&mut cluster, file, &[5000 + round * 2]);
+        // The follower refuses this read, which must not divert the others.
+        assert_eq!(byte_at(&mut cluster, file, 5000 + round * 2), b'b');
+        assert_eq!(reads(&mut cluster, file, 4, "a"), [0, 4]);
+    }
+}
+
+#[test]
+fn exactly_the_written_bytes_are_read_from_the_leader() {
+    for offsets in [&[10][..], &[10, 8000], &[10, 8000, CHUNK_BYTES + 20], &[CHUNK_BYTES - 1]] {
+        let (mut cluster, file) = after_first_read(Level::OPERATIONS);
+        write(&mut cluster, file, &vec![b'a'; (1 << 20) + 100]);
+        cluster.stall_follower();
+        commit(&mut cluster, file, offsets);
+        cluster.trace.sent.clear();
+        for offset in offsets {
+            let around = [0, 1, 2, 3].map(|it| byte_at(&mut cluster, file, offset - 1 + it));
+            assert_eq!(&around, b"abba");
+        }
+        assert_eq!(sent_reads(&mut cluster)[0], 2 * offsets.len());
+    }
+}
+
+#[test]
+fn a_write_stays_visible_after_many_later_ones() {
+    let (mut cluster, file) = after_first_read(Level::OPERATIONS);
+    cluster.stall_follower();
+    commit(&mut cluster, file, &[0]);
+    for _ in 0..100 {
+        commit(&mut cluster, file, &[5000]);
+        assert_eq!(byte_at(&mut cluster, file, 0), b'b');
+    }
+}
+
+#[test]
+fn one_position_serves_all_leases_that_were_granted_before_it() {
+    let (mut cluster, _) = after_first_read(Level::OPERATIONS);
+    let files = ["g", "h", "i"].map(|name| {
+        let ino = create(&mut cluster, ROOT, name, &[b'a'; 9000]);
+        let file = open(&mut cluster, READER, ino, false);
+        // A read at the end needs the lease, but no data.
+        cluster.call_on(READER, calls::read(file.1, 9000, 1)).unwrap();
+        file
+    });
+    let sent = files.map(|file| reads(&mut cluster, file, 1, "a"));
+    assert_eq!(sent, [[1, 0], [0, 1], [0, 1]]);
 }
