@@ -10,7 +10,7 @@ use polyfs_schema::attr::FileKind;
 use polyfs_schema::place::Cookie;
 use polyfs_schema::vfs::{Call, DirEntry, Reply};
 
-use crate::caches::listings::{Batch, ENTRIES_PER_READ, Listings};
+use crate::caches::listings::{Batch, Fetch, Listings};
 use crate::caches::placeholders;
 use crate::context::Context;
 use crate::handlers::attributes::hide_own_writes;
@@ -121,17 +121,18 @@ fn list(
         plus,
         batch,
     };
-    if let Some(rest) = cx.listings.take(fh, cookie, plus) {
-        return done(Ok(listed(rest)));
-    }
+    let limit = match cx.listings.take(fh, cookie, plus) {
+        Ok(rest) => return done(Ok(listed(rest))),
+        Err(Fetch(limit)) => limit,
+    };
     let call = Call::ReadDir {
         ino,
         handle: handle(fh),
         cookie,
-        limit: ENTRIES_PER_READ,
+        limit,
         plus,
     };
-    let this = Arc::clone(cx);
+    let (this, started) = (Arc::clone(cx), cx.client.now());
     cx.call(request, call, move |outcome| match outcome {
         Ok(Reply::Entries(mut entries)) => {
             for entry in &mut entries {
@@ -142,9 +143,7 @@ fn list(
                     hide_own_writes(&this, AttrRequest::Entry, attr);
                 }
             }
-            let ends = u32::try_from(entries.len()).is_ok_and(|len| len < ENTRIES_PER_READ);
-            let entries = entries.into();
-            done(Ok(listed(Batch { entries, ends })));
+            done(Ok(listed(Batch::new(entries, limit, this.client.now().since(started)))));
         }
         other => done(Err(failure(other))),
     });
