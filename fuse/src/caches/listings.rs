@@ -70,9 +70,16 @@ pub(crate) struct Listings(Mutex<HashMap<u64, Rest>>);
 
 impl Listings {
     /// The entries of a handle after a cookie, if they were fetched, with attributes if those are wanted.
-    pub(crate) fn take(&self, handle: FileHandle, after: Cookie, plus: bool) -> Result<Batch, Fetch> {
+    pub(crate) fn take(
+        &self,
+        handle: FileHandle,
+        after: Cookie,
+        plus: bool,
+    ) -> Result<Batch, Fetch> {
         let rest = self.lock().remove(&handle.0);
-        let rest = rest.filter(|it| it.after == after).ok_or(Fetch(ENTRIES_PER_READ))?;
+        let rest = rest
+            .filter(|it| it.after == after)
+            .ok_or(Fetch(ENTRIES_PER_READ))?;
         let fits = match rest.batch.entries.is_empty() {
             true => rest.batch.ends,
             false => rest.plus || !plus,
@@ -164,11 +171,13 @@ mod tests {
         let (listings, mut limits, mut shown) = (Listings::default(), Vec::new(), 0);
         loop {
             let after = Cookie(shown);
-            let batch = listings.take(HANDLE, after, plus).unwrap_or_else(|Fetch(limit)| {
-                limits.push(limit);
-                let entries = (shown + 1..=30_000).take(limit as usize).map(entry);
-                Batch::new(entries.collect(), limit, entry_time * limit)
-            });
+            let batch = listings
+                .take(HANDLE, after, plus)
+                .unwrap_or_else(|Fetch(limit)| {
+                    limits.push(limit);
+                    let entries = (shown + 1..=30_000).take(limit as usize).map(entry);
+                    Batch::new(entries.collect(), limit, entry_time * limit)
+                });
             listings.fill(HANDLE, (after, plus), batch, |entry| {
                 assert_eq!(entry.cookie.0, shown + 1);
                 let is_full = shown == after.0 + 100;
@@ -224,10 +233,7 @@ mod tests {
     fn who_goes_elsewhere_is_not_shown_the_rest() {
         let listings = Listings::default();
         fill(&listings, Cookie(0), five(false));
-        assert!(
-            listings.take(HANDLE, Cookie(0), true).is_err(),
-            "rewinddir"
-        );
+        assert!(listings.take(HANDLE, Cookie(0), true).is_err(), "rewinddir");
         assert!(
             listings.take(HANDLE, Cookie(2), true).is_err(),
             "it is gone"

@@ -143,7 +143,11 @@ fn list(
                     hide_own_writes(&this, AttrRequest::Entry, attr);
                 }
             }
-            done(Ok(listed(Batch::new(entries, limit, this.client.now().since(started)))));
+            done(Ok(listed(Batch::new(
+                entries,
+                limit,
+                this.client.now().since(started),
+            ))));
         }
         other => done(Err(failure(other))),
     });

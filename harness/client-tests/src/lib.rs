@@ -14,6 +14,7 @@ mod cluster;
 mod copy;
 mod deadlines;
 mod deferred;
+mod large_directories;
 mod locks;
 mod mkdir;
 mod posix;

@@ -72,7 +72,13 @@ pub(crate) fn finish(
     parts.metadata.views.end_mutation(&retired.affected);
     driver::admit_views(&mut parts.deferral, &mut parts.metadata.views, &answer);
     let last = parts.env.last_message();
-    if let (Some(route), Some(views)) = (&route, views.flatten()) {
+    if let (Some(route), Some(mut views)) = (&route, views.flatten()) {
+        if let (Owner::Prefetch(_), RequestBody::MetaQuery(MetaQuery::ReadDir { .. })) =
+            (retired.owner, &retired.body)
+        {
+            // A filter needs only the directory's view. Its names would evict those in use.
+            views.names.truncate(1);
+        }
         view_leases::on_grant(&mut parts.content_context(), route, views);
     }
     if !retired.is_settled && !retired.affected.is_empty() && !planted!("given_up_change_forgotten")
@@ -111,6 +117,13 @@ pub(crate) fn finish(
     {
         prefetch::on_stat_miss(&mut parts.content_context(), dir);
     }
+    if let RequestBody::MetaQuery(MetaQuery::Lookup {
+        dir, salt, name, ..
+    }) = &retired.body
+        && let (Answer::Meta(Err(FsError::NotFound)), Some(route)) = (&answer, &route)
+    {
+        prefetch::on_absent_name(&mut parts.content_context(), (*dir, *salt, name), route);
+    }
     if let RequestBody::MetaOp(MetaOp::SetLock {
         ino,
         delegate: Some(number),
@@ -122,7 +135,9 @@ pub(crate) fn finish(
     if let (RequestBody::DataOp(op), Owner::Job(ino, _) | Owner::Batch(ino, _)) =
         (&retired.body, retired.owner)
     {
-        parts.files.note_data_write(ino, (op, retired.payload_len), route.as_ref(), last);
+        parts
+            .files
+            .note_data_write(ino, (op, retired.payload_len), route.as_ref(), last);
     }
     if let (Answer::Data(Ok(DataReply::Confirmed(at))), Some(route)) = (&answer, &route) {
         parts.files.positions.confirm(route.message, *at);

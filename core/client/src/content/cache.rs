@@ -161,7 +161,13 @@ impl ContentCache {
     }
 
     /// An operation on the file's chunks has ended. Later reads of its ranges need a replica that has applied it.
-    pub(crate) fn note_data_write(&mut self, ino: Ino, op_and_len: (&DataOp, usize), route: Option<&Route>, last: MessageId) {
+    pub(crate) fn note_data_write(
+        &mut self,
+        ino: Ino,
+        op_and_len: (&DataOp, usize),
+        route: Option<&Route>,
+        last: MessageId,
+    ) {
         if let Some(file) = self.by_ino.get_mut(&ino)
             && !planted!("position_ignores_writes")
         {

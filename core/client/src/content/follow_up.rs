@@ -24,7 +24,7 @@ pub(super) fn on_submitted(cx: &mut ContentContext<'_>, ino: Ino) {
         && cx.env.level >= Level::BATCHES
         && !cx.session.is_low_on_space()
     {
-        batching::linger(cx.requests, cx.env, ino);
+        batching::linger(cx.requests, cx.env, ino, cx.regions.spans_regions(ino));
         advance(cx, ino);
     }
 }

@@ -35,7 +35,9 @@ impl ConfirmedPositions {
             return;
         }
         // Replicas refuse positions of another epoch or term.
-        known.retain(|(_, it)| (it.epoch, it.term) == (position.epoch, position.term) && it.index < position.index);
+        known.retain(|(_, it)| {
+            (it.epoch, it.term) == (position.epoch, position.term) && it.index < position.index
+        });
         if known.len() == CONFIRMED_MAX {
             known.pop_front();
         }
@@ -86,9 +88,13 @@ impl ReadPositions {
         (group, place): (GroupId, Place),
         range: &Range<u64>,
     ) -> Option<LogPosition> {
-        let mut position = confirmed.first_after(group, self.unlisted_until.unwrap_or(MessageId(0)))?;
+        let mut position =
+            confirmed.first_after(group, self.unlisted_until.unwrap_or(MessageId(0)))?;
         let overlaps = |it: &Range<u64>| it.start < range.end && range.start < it.end;
-        let recent = self.recent.iter().filter(|(_, ranges)| ranges.iter().any(overlaps));
+        let recent = self
+            .recent
+            .iter()
+            .filter(|(_, ranges)| ranges.iter().any(overlaps));
         let older = self.older.values().filter(|it| it.places.contains(place));
         for write in recent.map(|(write, _)| write).chain(older) {
             if (write.position.group, write.position.epoch) == (group, position.epoch) {
@@ -102,7 +108,12 @@ impl ReadPositions {
 
     /// An operation with a payload of `len` bytes has ended, when `ended` was the latest message. Without a route its
     /// outcome is unknown.
-    pub(super) fn record(&mut self, (op, len): (&DataOp, usize), route: Option<&Route>, ended: MessageId) {
+    pub(super) fn record(
+        &mut self,
+        (op, len): (&DataOp, usize),
+        route: Option<&Route>,
+        ended: MessageId,
+    ) {
         let listed = route.and_then(|route| {
             let write = Write {
                 position: codec::decode::<LogPosition>("log position", &route.payload).ok()?,
@@ -143,27 +154,40 @@ fn written_ranges(op: &DataOp, len: usize, places: Places) -> Option<Vec<Range<u
             let start = chunk.number * CHUNK_BYTES + u64::from(*offset);
             start..start + u64::from(*len)
         };
-        places.contains(chunk.place()).then(|| parts.iter().map(in_file).collect())
+        places
+            .contains(chunk.place())
+            .then(|| parts.iter().map(in_file).collect())
     };
     match op {
         DataOp::Write { chunk, offset, .. } | DataOp::Append { chunk, offset, .. } => {
             in_chunk(chunk, &[(*offset, u32::try_from(len).ok()?)])
         }
-        DataOp::Zero { chunk, offset, len, .. } | DataOp::ClearTail { chunk, offset, len, .. } => {
-            in_chunk(chunk, &[(*offset, *len)])
+        DataOp::Zero {
+            chunk, offset, len, ..
         }
+        | DataOp::ClearTail {
+            chunk, offset, len, ..
+        } => in_chunk(chunk, &[(*offset, *len)]),
         DataOp::Copy { chunk, .. } | DataOp::Unshare { chunk, .. } => {
             in_chunk(chunk, &[(0, u32::try_from(CHUNK_BYTES).ok()?)])
         }
         DataOp::Scatter { chunk, parts, .. } => in_chunk(chunk, parts),
-        DataOp::ScatterChunks { chunk, parts, others, .. } => {
+        DataOp::ScatterChunks {
+            chunk,
+            parts,
+            others,
+            ..
+        } => {
             let mut ranges = in_chunk(chunk, parts)?;
             for (chunk, parts) in others {
                 ranges.extend(in_chunk(chunk, parts)?);
             }
             Some(ranges)
         }
-        DataOp::RaiseFence { .. } | DataOp::Delete { .. } | DataOp::DeleteInEras { .. } | DataOp::Erasure(_) => None,
+        DataOp::RaiseFence { .. }
+        | DataOp::Delete { .. }
+        | DataOp::DeleteInEras { .. }
+        | DataOp::Erasure(_) => None,
     }
 }
 
@@ -175,10 +199,19 @@ mod tests {
     use polyfs_schema::time::Instant;
 
     const GROUP: GroupId = GroupId(4);
-    const CHUNK: ChunkName = ChunkName { ino: Ino(7), version: 2, number: 0 };
+    const CHUNK: ChunkName = ChunkName {
+        ino: Ino(7),
+        version: 2,
+        number: 0,
+    };
 
     fn at(epoch: u64, term: u64, index: u64) -> LogPosition {
-        LogPosition { group: GROUP, epoch: Epoch(epoch), term, index }
+        LogPosition {
+            group: GROUP,
+            epoch: Epoch(epoch),
+            term,
+            index,
+        }
     }
 
     /// Writes one byte. Without a position, the outcome is unknown.
@@ -192,7 +225,11 @@ mod tests {
             places: Places::ALL,
             payload: codec::encode(&position).into(),
         });
-        let op = DataOp::Write { chunk: CHUNK, fence: Fence(0), offset };
+        let op = DataOp::Write {
+            chunk: CHUNK,
+            fence: Fence(0),
+            offset,
+        };
         file.record((&op, 1), route.as_ref(), MessageId(ended));
     }
 

@@ -4,10 +4,11 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use polyfs_collections::SortedMap;
+use polyfs_schema::attr::Name;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::INLINE_BYTES_MAX;
-use polyfs_schema::place::{Cookie, Ino};
+use polyfs_schema::place::{Cookie, Ino, NameHash, Salt};
 use polyfs_schema::planted;
 use polyfs_schema::request::{
     Answer, DataQuery, Grant, LeaseKind, MetaQuery, MetaReply, RequestBody, Space,
@@ -32,6 +33,10 @@ const HEADS_MAX: usize = 128;
 const LEASES_MAX: usize = 6000;
 /// The estimated size of a listing.
 const LISTING_BYTES: usize = 8 << 10;
+/// The most names that one request adds to a filter.
+const NAMES_MAX: usize = 1024;
+/// The estimated size of a listed name and its view.
+const NAME_BYTES: usize = 128;
 
 /// A file or directory is being opened for reading, or listed from its start.
 pub(crate) fn on_open(cx: &mut ContentContext<'_>, ino: Ino) {
@@ -66,6 +71,43 @@ pub(crate) fn on_stat_miss(cx: &mut ContentContext<'_>, dir: Ino) {
             RequestBody::MetaQuery(query),
         );
     }
+}
+
+/// A lookup needed a query to find that a name is absent.
+pub(crate) fn on_absent_name(
+    cx: &mut ContentContext<'_>,
+    (dir, salt, name): (Ino, Salt, &Name),
+    route: &Route,
+) {
+    let (now, last) = (cx.env.now.mono, cx.env.last_message());
+    let Some(cookie) = cx
+        .metadata
+        .views
+        .missed((dir, salt, name), route, last, now)
+    else {
+        return;
+    };
+    let bytes = cx.files.prefetch.free_bytes().min(NAMES_MAX * NAME_BYTES);
+    if bytes < LISTING_BYTES || cx.files.prefetch.awaits_names(dir) {
+        return;
+    }
+    let query = MetaQuery::ReadDir {
+        dir,
+        cookie,
+        limit: u32::try_from(bytes / NAME_BYTES).expect("at most NAMES_MAX"),
+        plus: false,
+    };
+    let id = cx.files.fresh();
+    cx.files
+        .prefetch
+        .start(now, id, Target::Names(dir, cookie), bytes);
+    send::submit_at(
+        &mut cx.request_context(),
+        Owner::Prefetch(id),
+        NameHash::of(salt, name).place(dir),
+        RequestBody::MetaQuery(query),
+        Bytes::new(),
+    );
 }
 
 fn submit(cx: &mut ContentContext<'_>, target: Target, bytes: usize, body: RequestBody) -> u64 {
@@ -180,6 +222,14 @@ pub(crate) fn on_response(
                     .continue_after(dir, last.cookie);
             }
         }
+        (
+            Some(Target::Names(dir, after)),
+            Answer::Meta(Ok(MetaReply::Entries { entries, end })),
+            Some(route),
+        ) => {
+            let filters = &mut cx.metadata.views.filters;
+            filters.add_page((dir, after), &route, &entries, end);
+        }
         (Some(Target::Head(ino)), answer, route) => on_head(cx, ino, id, &answer, route),
         (_, _, _) => {}
     }
@@ -270,18 +320,33 @@ fn head_query(cx: &ContentContext<'_>, ino: Ino) -> Option<(usize, DataQuery)> {
     }
     let (size, fence) = (file.content.size, file.content.attr.as_ref()?.fence);
     let end = head_end(size);
-    let (_, len, query) =
-        read::chunk_queries(file, cx.regions, &cx.files.positions, cx.env.level, fence, 0, end).pop()?;
+    let (_, len, query) = read::chunk_queries(
+        file,
+        cx.regions,
+        &cx.files.positions,
+        cx.env.level,
+        fence,
+        0,
+        end,
+    )
+    .pop()?;
     (near(len) <= cx.files.prefetch.window()).then_some((near(len), query))
 }
 
 /// The region of a query that only lacks a log position to be served on this machine.
 fn unconfirmed_region(cx: &ContentContext<'_>, query: &DataQuery) -> Option<GroupId> {
-    let DataQuery::ReadAt { read, position: None } = query else {
+    let DataQuery::ReadAt {
+        read,
+        position: None,
+    } = query
+    else {
         return None;
     };
     let line = cx.regions.find(Space::Data, read.chunk.place())?;
-    let follower = cx.requests.local_replicas.choose(cx.env.now.mono, line, None);
+    let follower = cx
+        .requests
+        .local_replicas
+        .choose(cx.env.now.mono, line, None);
     // A snapshot needs no position, and a hit in the disk cache brings none.
     let confirms = cx.env.era.snapshot().is_none() && head_range(cx, read.chunk.ino).is_none();
     (follower.is_some() && confirms).then_some(line.group)

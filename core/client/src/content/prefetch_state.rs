@@ -6,7 +6,7 @@ use core::time::Duration;
 use bytes::Bytes;
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::place::Ino;
+use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::time::Instant;
 
 /// The window halves when a response takes this much longer than its round trips.
@@ -51,6 +51,8 @@ pub(super) enum Target {
     Listing(Ino),
     /// Entries of a directory whose files are being looked up.
     Page(Ino),
+    /// The names after this cookie, for a directory's filter.
+    Names(Ino, Cookie),
     Head(Ino),
 }
 
@@ -81,6 +83,12 @@ pub(super) struct PrefetchState {
 impl PrefetchState {
     pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
+    }
+
+    pub(super) fn awaits_names(&self, dir: Ino) -> bool {
+        self.in_flight
+            .values()
+            .any(|it| matches!(it.target, Target::Names(of, _) if of == dir))
     }
 
     pub(super) const fn window(&self) -> usize {

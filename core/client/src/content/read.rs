@@ -65,7 +65,11 @@ pub(super) fn chunk_queries(
                         len,
                         absent_is_hole,
                     },
-                    position: group.and_then(|group| content.positions.for_read(confirmed, (group, chunk.place()), &(at..end))),
+                    position: group.and_then(|group| {
+                        content
+                            .positions
+                            .for_read(confirmed, (group, chunk.place()), &(at..end))
+                    }),
                 }
             } else {
                 DataQuery::Read {
@@ -106,7 +110,15 @@ pub(super) fn start(cx: &mut ContentContext<'_>, ino: Ino, call: ContentCall) {
     let len = usize::try_from(end.saturating_sub(offset)).expect("at most a u32");
     let fence = content.attr.as_ref().map_or(Fence(0), |attr| attr.fence);
     let from = offset.max(head.as_ref().map_or(0, |head| head.len() as u64));
-    let parts = chunk_queries(file, cx.regions, &cx.files.positions, cx.env.level, fence, from, end);
+    let parts = chunk_queries(
+        file,
+        cx.regions,
+        &cx.files.positions,
+        cx.env.level,
+        fence,
+        from,
+        end,
+    );
     let version = cx.files.disk.version(cx.env, file);
     let reading = PendingRead {
         ino,

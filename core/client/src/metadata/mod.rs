@@ -4,6 +4,7 @@ pub(super) mod cache;
 pub(super) mod hints;
 pub(super) mod kernel_attrs;
 mod listings;
+mod name_filters;
 pub(super) mod open_predictor;
 pub(super) mod paths;
 mod stat_predictor;

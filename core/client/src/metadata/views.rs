@@ -19,12 +19,13 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::attr::{Attr, DirPart, FileKind, Name};
 use polyfs_schema::ids::{Epoch, GroupId};
 use polyfs_schema::limits::{ATTR_KEPT, CLOCK_DRIFT_PPM, VIEW_LIFE, VIEWS_MAX};
-use polyfs_schema::place::{Ino, Places};
+use polyfs_schema::place::{Cookie, Ino, Places, Salt};
 use polyfs_schema::planted;
 use polyfs_schema::request::{self, Aside, Leadership, LeaseSerial, Seen};
 use polyfs_schema::time::Instant;
 
 use super::kernel_attrs::{KernelAttrs, LATE};
+use super::name_filters::{NameFilters, ViewTerm};
 use crate::port::MessageId;
 use crate::routing::{Route, term_end};
 
@@ -145,6 +146,7 @@ pub(crate) struct Views {
     kernel: KernelAttrs,
     /// Directories of which all names are known.
     complete: CompleteDirs,
+    pub(crate) filters: NameFilters,
 }
 
 impl Views {
@@ -257,6 +259,11 @@ impl Views {
         if views.serial.number <= lease.floor || route.message <= not_before || is_late {
             return;
         }
+        if let Some(view) = views.names.first() {
+            let until = route.sent + life();
+            self.filters
+                .renew(view.dir, route, ViewTerm { age, until }, now);
+        }
         for view in views.names {
             let view_key = ViewKey::Name(view.dir, view.name.clone());
             if self.accepts(&view_key, route.message) {
@@ -316,6 +323,7 @@ impl Views {
         if !planted!("whole_kept_at_recall") {
             self.complete.remove(&ino);
         }
+        self.filters.remove(ino);
         // A recall may be a late duplicate. Keep rejecting the responses that the removed items rejected.
         let mut after = self.attrs.remove(&ino).map(|item| item.after);
         after = after.max(self.forget_parts(ino));
@@ -338,6 +346,7 @@ impl Views {
     pub(crate) fn invalidate_all(&mut self, last: MessageId) {
         self.kernel.drop_all();
         self.complete.clear();
+        self.filters = NameFilters::default();
         self.attrs.clear();
         self.names.clear();
         self.parts.clear();
@@ -464,6 +473,7 @@ impl Views {
                     false
                 }
                 ViewKey::Name(dir, name) => {
+                    self.filters.add_name(*dir, name);
                     let key = (*dir, name.clone());
                     let is_new = !self.names.contains_key(&key);
                     let item = self.names.entry(key).or_insert(Item::unknown(last));
@@ -573,9 +583,32 @@ impl Views {
     /// Whether a region's part of a directory has no such name.
     pub(super) fn absent(&self, dir: Ino, name: &Name, group: GroupId, now: Instant) -> bool {
         let key = (dir, name.clone());
-        self.is_complete(dir, group, now)
-            && !self.names.contains_key(&key)
-            && !self.aside.contains_key(&ViewKey::Name(key.0, key.1))
+        let is_filtered = |lease: &RegionLease| {
+            now < lease.until && self.filters.excludes((dir, group), name, lease.age, now)
+        };
+        let was_absent = (self.is_complete(dir, group, now) && !self.names.contains_key(&key))
+            || self.groups.get(&group).is_some_and(is_filtered);
+        was_absent && !self.aside.contains_key(&ViewKey::Name(key.0, key.1))
+    }
+
+    /// A query has found no such name. Returns where to continue the listing for the directory's filter, if that is due.
+    pub(crate) fn missed(
+        &mut self,
+        (dir, salt, name): (Ino, Salt, &Name),
+        route: &Route,
+        last: MessageId,
+        now: Instant,
+    ) -> Option<Cookie> {
+        let item = self.names.get(&(dir, name.clone()))?;
+        if item.group != route.group || self.groups.get(&item.group)?.epoch != route.epoch {
+            return None;
+        }
+        self.known(item, now)?;
+        let view = ViewTerm {
+            age: item.age,
+            until: item.requested + life(),
+        };
+        self.filters.missed((dir, salt), route, view, last, now)
     }
 
     fn is_complete(&self, dir: Ino, group: GroupId, now: Instant) -> bool {
@@ -703,6 +736,7 @@ impl Default for Views {
             not_before: MessageId(0),
             kernel: KernelAttrs::default(),
             complete: CompleteDirs::new(),
+            filters: NameFilters::default(),
         }
     }
 }

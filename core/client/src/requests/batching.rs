@@ -21,21 +21,25 @@ use crate::timers::Wake;
 
 /// The longest that a write-back started by close(2) waits for a follow-up.
 const LINGER: Duration = Duration::from_millis(2);
+/// The same in a split directory, where only some creates go to the file's region.
+const LINGER_IF_SPLIT: Duration = Duration::from_millis(50);
 /// Lingering requests occupy slots, so only this many may.
 const LINGERING_MAX: usize = 8;
 
 /// Lets the request that was just submitted for a file's write-back wait for a follow-up.
-pub(crate) fn linger(requests: &mut Requests, env: &mut Env, ino: Ino) {
-    if requests.lingering.len() >= LINGERING_MAX {
-        release_all(requests, env);
-    }
+pub(crate) fn linger(requests: &mut Requests, env: &mut Env, ino: Ino, is_split: bool) {
     if let Some((id, pending)) = requests.open.iter_mut().next_back()
         && pending.owner == Owner::Job(ino, None)
         && requests.ready.pop_back_if(|last| last == id).is_some()
     {
-        pending.retry.wake = env.now.mono + LINGER;
+        pending.retry.wake = env.now.mono + if is_split { LINGER_IF_SPLIT } else { LINGER };
         env.timers.set(pending.retry.wake, Wake::Request(*id));
         requests.lingering.insert(ino, *id);
+    }
+    if requests.lingering.len() > LINGERING_MAX
+        && let Some((&oldest, _)) = requests.lingering.iter().min_by_key(|(_, id)| **id)
+    {
+        release(requests, env, oldest);
     }
 }
 

@@ -130,7 +130,10 @@ fn prefetched_files_share_a_position_and_come_from_the_local_follower() {
     cluster.clients[READER].set_local_nodes(vec![FOLLOWER]);
     grep(&mut cluster, ROOT, &entries);
     let [remote, local] = sent_reads(&mut cluster);
-    assert!(remote <= 30 && remote + local == 300, "{remote} remote and {local} local reads");
+    assert!(
+        remote <= 30 && remote + local == 300,
+        "{remote} remote and {local} local reads"
+    );
 }
 
 #[test]

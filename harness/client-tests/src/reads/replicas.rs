@@ -97,7 +97,9 @@ fn commit(cluster: &mut Cluster, (mount, file): Descriptor, offsets: &[u64]) {
         let write = calls::write(file, Some(*offset), "bb".into());
         cluster.call_on(mount, write).unwrap();
     }
-    cluster.call_on(mount, calls::fsync(file.0, Some(file.1))).unwrap();
+    cluster
+        .call_on(mount, calls::fsync(file.0, Some(file.1)))
+        .unwrap();
 }
 
 fn byte_at(cluster: &mut Cluster, (mount, file): Descriptor, offset: u64) -> u8 {
@@ -118,7 +120,12 @@ fn reads_between_commits_stay_on_a_follower_that_is_one_commit_behind() {
 
 #[test]
 fn exactly_the_written_bytes_are_read_from_the_leader() {
-    for offsets in [&[10][..], &[10, 8000], &[10, 8000, CHUNK_BYTES + 20], &[CHUNK_BYTES - 1]] {
+    for offsets in [
+        &[10][..],
+        &[10, 8000],
+        &[10, 8000, CHUNK_BYTES + 20],
+        &[CHUNK_BYTES - 1],
+    ] {
         let (mut cluster, file) = after_first_read(Level::OPERATIONS);
         write(&mut cluster, file, &vec![b'a'; (1 << 20) + 100]);
         cluster.stall_follower();
@@ -150,7 +157,9 @@ fn one_position_serves_all_leases_that_were_granted_before_it() {
         let ino = create(&mut cluster, ROOT, name, &[b'a'; 9000]);
         let file = open(&mut cluster, READER, ino, false);
         // A read at the end needs the lease, but no data.
-        cluster.call_on(READER, calls::read(file.1, 9000, 1)).unwrap();
+        cluster
+            .call_on(READER, calls::read(file.1, 9000, 1))
+            .unwrap();
         file
     });
     let sent = files.map(|file| reads(&mut cluster, file, 1, "a"));
