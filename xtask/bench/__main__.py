@@ -11,6 +11,7 @@ from .capacity import run as capacity
 from .commands import Failure
 from .counts import measure
 from .options import executable
+from .topology import run as topology
 
 
 def main() -> int:
@@ -28,6 +29,7 @@ def main() -> int:
         ("idle", idle.__doc__, idle.add_options, idle.main),
         ("faults", faults.__doc__, faults.add_options, faults.main),
         ("capacity", capacity.__doc__, capacity.add_options, capacity.main),
+        ("topology", topology.__doc__, topology.add_options, topology.main),
     ):
         summary = (description or "").partition("\n")[0]
         tool = tools.add_parser(name, parents=[common], help=summary, description=description)

@@ -33,6 +33,18 @@ def positive(text: str) -> int:
     return int(text)
 
 
+def setting(names: Collection[str]) -> Callable[[str], tuple[str, int]]:
+    """NAME=N, with a positive N."""
+
+    def parse(text: str) -> tuple[str, int]:
+        name, value = assignment(text)
+        if name not in names:
+            raise argparse.ArgumentTypeError(f"unknown parameter {name!r}; choose from {', '.join(names)}")
+        return name, positive(value)
+
+    return parse
+
+
 def executable(text: str) -> Path:
     path = Path(text).absolute()
     if not shutil.which(path):

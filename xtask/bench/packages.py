@@ -16,6 +16,7 @@ DEBIAN = {
     "fio": ["fio"],
     "dbench": ["dbench"],
     "postgresql": ["postgresql"],
+    "mariadb": ["mariadb-server", "sysbench"],
     "perf": ["linux-perf"],
     "bindfs": ["bindfs"],
     "glusterfs": ["glusterfs-server", "glusterfs-client"],

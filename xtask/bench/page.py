@@ -6,7 +6,11 @@ from pathlib import Path
 from .commands import Failure
 
 DOCS = Path(__file__).parents[2] / "docs"
-PAGES = {"ratios": DOCS / "reference/performance.md", "counts": DOCS / "development/benchmarks.md"}
+PAGES = {
+    "topology": DOCS / "reference/performance.md",
+    "ratios": DOCS / "reference/performance.md",
+    "counts": DOCS / "development/benchmarks.md",
+}
 END = "<!-- end -->\n"
 
 

@@ -1,9 +1,6 @@
 """The sizes and durations of the workloads."""
 
-import argparse
 from dataclasses import dataclass, fields, replace
-
-from .options import assignment, positive
 
 
 @dataclass(frozen=True)
@@ -70,10 +67,3 @@ PROFILES = {
     ),
 }
 PARAMETERS = [parameter.name for parameter in fields(Profile)]
-
-
-def setting(text: str) -> tuple[str, int]:
-    name, value = assignment(text)
-    if name not in PARAMETERS:
-        raise argparse.ArgumentTypeError(f"unknown parameter {name!r}; choose from {', '.join(PARAMETERS)}")
-    return name, positive(value)

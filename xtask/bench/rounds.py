@@ -11,8 +11,8 @@ from . import filesystems
 from .commands import Failure, Timeout, progress
 from .filesystems.base import Filesystem
 from .filesystems.polyfs import PolyFs
-from .options import executable, pattern, positive
-from .profiles import PARAMETERS, PROFILES, Profile, setting
+from .options import executable, pattern, positive, setting
+from .profiles import PARAMETERS, PROFILES, Profile
 from .results import Results
 from .watchdog import time_limit
 from .workloads import STEPS
@@ -28,7 +28,9 @@ def add_options(parser: argparse.ArgumentParser, profile: str, deadline: float |
     parser.set_defaults(profile=profile)
     for name in ("quick", "full", "smoke"):
         parser.add_argument(f"--{name}", dest="profile", action="store_const", const=name, help=f"use the {name} profile")
-    parser.add_argument("--set", type=setting, action="append", default=[], metavar="NAME=N", help=", ".join(PARAMETERS))
+    parser.add_argument(
+        "--set", type=setting(PARAMETERS), action="append", default=[], metavar="NAME=N", help=", ".join(PARAMETERS)
+    )
     parser.add_argument("--deadline", type=float, default=deadline, help="begin no round after so many seconds")
     parser.add_argument("--limit", type=positive, help="begin no step after so many seconds")
     parser.add_argument("--skip", type=pattern, help="a pattern for steps to leave out")

@@ -26,10 +26,10 @@ pub(crate) struct Arguments {
     /// The harness's long profile instead of its quick one
     #[arg(long)]
     full: bool,
-    /// What to compare with; `deferred` and `tls` are further PolyFS clusters [default: glusterfs; for ratios also cephfs and moosefs]
+    /// What to compare with; `deferred` and `tls` are further PolyFS clusters [default: glusterfs; for topology also cephfs; for ratios also cephfs and moosefs]
     #[arg(long, value_delimiter = ',', value_parser = PEERS)]
     peers: Vec<String>,
-    /// Only these rows of the ratios, such as pgbench,untar,idle
+    /// Only these rows of `ratios` or `topology`, such as pgbench,untar,idle
     #[arg(long, value_name = "NAMES")]
     rows: Option<String>,
     /// Leave GlusterFS out
@@ -71,6 +71,8 @@ enum Tool {
     Faults,
     /// How costs grow with regions, file data and files
     Capacity,
+    /// Databases and copies on three emulated hosts, with network and sync delays
+    Topology,
 }
 
 impl Tool {
@@ -82,6 +84,7 @@ impl Tool {
             Self::Idle => "idle",
             Self::Faults => "faults",
             Self::Capacity => "capacity",
+            Self::Topology => "topology",
         }
     }
 }
@@ -102,6 +105,7 @@ impl Arguments {
             (false, _) => self.peers.iter().map(String::as_str).collect(),
             (true, Tool::Compare) => vec!["glusterfs"],
             (true, Tool::Ratios) => vec!["glusterfs", "cephfs", "moosefs"],
+            (true, Tool::Topology) => vec!["glusterfs", "cephfs"],
             (true, _) => return None,
         };
         peers.retain(|peer| *peer != "glusterfs" || !self.no_glusterfs);
@@ -145,7 +149,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     ensure!(
         !matches!(arguments.tool, Tool::Idle | Tool::Faults | Tool::Capacity)
             || !(arguments.report || arguments.write),
-        "--report and --write apply only to `compare`, `ratios` and `counts`"
+        "--report and --write apply only to `compare`, `ratios`, `counts` and `topology`"
     );
     if arguments.more.iter().any(|word| word == "--help") {
         return harness(&workspace, arguments.tool, &["--help".into()]);

@@ -48,6 +48,10 @@ class Filesystem:
             directory.mkdir(parents=True)
         self.servers: dict[str, subprocess.Popen[bytes]] = {}
         self.clients: dict[Path, subprocess.Popen[bytes]] = {}
+        # The address of each server.
+        self.hosts: dict[str, str] = {}
+        # Command prefixes that enter namespaces, by server. The key "mount" applies to new clients.
+        self.enter: dict[str, list[Word]] = {}
         self.peak_mb = {"server": 0.0, "client": 0.0}
 
     def start_servers(self) -> None:
@@ -80,12 +84,12 @@ class Filesystem:
 
     def serve(self, name: str, *command: Word) -> None:
         if name not in self.servers or self.servers[name].poll() is not None:
-            self.servers[name] = self.spawn(name, *command)
+            self.servers[name] = self.spawn(name, *self.enter.get(name, []), *command)
 
-    def mount(self, point: Path) -> None:
+    def mount(self, point: Path, *options: Word) -> None:
         if command := self.mount_command(point):
             point.mkdir(exist_ok=True)
-            client = self.clients[point] = self.spawn(f"mount-{point.name}", *command)
+            client = self.clients[point] = self.spawn(f"mount-{point.name}", *self.enter.get("mount", []), *command, *options)
             wait_until(f"the mount at {point}", lambda: is_mounted(point) or client.poll() is not None, pause=0.05)
             if client.poll() is not None:
                 raise Failure(f"the client of {self.name} exited with {client.returncode}; see {self.logs}")

@@ -9,8 +9,7 @@ from ..commands import Word, run, wait_until
 from .base import Fault, Filesystem
 
 FSID = "7a1f6d0e-3c55-4b0e-9f0a-0d5b1c2e4f60"
-HOSTS = {"a": "127.1.3.1", "b": "127.1.3.2", "c": "127.1.3.3"}
-MONITORS = {name: f"[v2:{host}:3300]" for name, host in HOSTS.items()}
+NAMES = ("a", "b", "c")
 SETTINGS = """\
 [global]
 fsid = {fsid}
@@ -56,6 +55,11 @@ crush_location = root=default host={name}
 
 
 class CephFs(Filesystem):
+    def __init__(self, name: str, home: Path, network: str = "127.1.3") -> None:
+        super().__init__(name, home)
+        for number, host in enumerate(NAMES):
+            self.hosts |= dict.fromkeys((f"mon.{host}", f"mds.{host}", f"osd.{number}"), f"{network}.{number + 1}")
+
     def command(self, program: str, *words: Word) -> list[Word]:
         return [program, "--conf", self.runtime / "ceph.conf", *words]
 
@@ -63,16 +67,17 @@ class CephFs(Filesystem):
         return run(*self.command("ceph", *words), timeout=60)
 
     def create_monitors(self) -> None:
-        monitors = " ".join(MONITORS.values())
+        addresses = {name: f"[v2:{self.hosts[f'mon.{name}']}:3300]" for name in NAMES}
+        monitors = " ".join(addresses.values())
         text = SETTINGS.format(fsid=FSID, monitors=monitors, runtime=self.runtime, logs=self.logs, data=self.data)
-        for number, (name, host) in enumerate(HOSTS.items()):
-            text += HOST_SETTINGS.format(number=number, name=name, host=host)
+        for number, name in enumerate(NAMES):
+            text += HOST_SETTINGS.format(number=number, name=name, host=self.hosts[f"osd.{number}"])
         (self.runtime / "ceph.conf").write_text(text)
         keyring, monitor_map = self.data / "keyring", self.data / "monmap"
         run("ceph-authtool", "--create-keyring", keyring, "--gen-key", "-n", "mon.", "--cap", "mon", "allow *")
-        members = [word for name, address in MONITORS.items() for word in ("--addv", name, address)]
+        members = [word for name, address in addresses.items() for word in ("--addv", name, address)]
         run("monmaptool", "--create", "--fsid", FSID, *members, monitor_map)
-        for name in HOSTS:
+        for name in NAMES:
             (self.data / f"mon.{name}").mkdir()
             run(*self.command("ceph-mon", "--mkfs", "-i", name, "--monmap", monitor_map, "--keyring", keyring))
 
@@ -86,10 +91,10 @@ class CephFs(Filesystem):
         is_new = not self.servers
         if is_new:
             self.create_monitors()
-        for name in HOSTS:
+        for name in NAMES:
             self.serve(f"mon.{name}", *self.command("ceph-mon", "-f", "-i", name))
         wait_until("a quorum of monitors", lambda: self.ceph("mon", "stat"), pause=2)
-        for number in range(len(HOSTS)):
+        for number in range(len(NAMES)):
             if is_new:
                 self.create_osd(number)
             self.serve(f"osd.{number}", *self.command("ceph-osd", "-f", "-i", number))
@@ -106,8 +111,11 @@ class CephFs(Filesystem):
     def mount_command(self, point: Path) -> list[Word]:
         return self.command("ceph-fuse", "-f", "--client_mountpoint=/", point)
 
+    def active_mds(self) -> str:
+        return "mds.a" if "0=a" in self.ceph("mds", "stat") else "mds.b"
+
     def faults(self) -> list[Fault]:
-        active = "mds.a" if "0=a" in self.ceph("mds", "stat") else "mds.b"
+        active = self.active_mds()
         return [
             Fault("kill -9 an OSD", ("osd.1",)),
             Fault("freeze an OSD", ("osd.1",), signal.SIGSTOP),

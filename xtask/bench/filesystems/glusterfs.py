@@ -8,10 +8,12 @@ from .. import packages
 from ..commands import Word, run, wait_until
 from .base import Fault, Filesystem
 
-HOSTS = {f"server{number}": f"127.1.1.{number}" for number in (1, 2, 3)}
-
 
 class GlusterFs(Filesystem):
+    def __init__(self, name: str, home: Path, network: str = "127.1.1") -> None:
+        super().__init__(name, home)
+        self.hosts = {f"server{number}": f"{network}.{number}" for number in (1, 2, 3)}
+
     def gluster(self, *words: Word) -> str:
         socket = self.runtime / "server1/glusterd.sock"
         return run("gluster", "--mode=script", "--wignore", f"--glusterd-sock={socket}", *words)
@@ -22,7 +24,7 @@ class GlusterFs(Filesystem):
             directory.mkdir(parents=True, exist_ok=True)
         settings = {
             "working-directory": data / "glusterd",
-            "transport.socket.bind-address": HOSTS[server],
+            "transport.socket.bind-address": self.hosts[server],
             "run-directory": runtime,
             "glusterd-sockfile": runtime / "glusterd.sock",
             "cluster-test-mode": logs,
@@ -37,21 +39,21 @@ class GlusterFs(Filesystem):
         is_new = not self.servers
         for directory in ("/var/log/glusterfs", "/run/gluster"):
             Path(directory).mkdir(exist_ok=True)
-        for server in HOSTS:
+        for server in self.hosts:
             self.start_daemon(server)
         wait_until("glusterd", lambda: self.gluster("pool", "list"))
         if is_new:
-            others = list(HOSTS.values())[1:]
+            others = list(self.hosts.values())[1:]
             wait_until("the other servers", lambda: all(self.gluster("peer", "probe", host) for host in others))
         wait_until("the pool", lambda: self.gluster("peer", "status").count("Peer in Cluster (Connected)") == 2)
         if is_new:
-            bricks = [f"{host}:{self.data}/{server}/brick" for server, host in HOSTS.items()]
+            bricks = [f"{host}:{self.data}/{server}/brick" for server, host in self.hosts.items()]
             self.gluster("volume", "create", "vol", "replica", 3, *bricks, "force")
         self.gluster("volume", "start", "vol", "force")
         wait_until("the bricks", lambda: self.gluster("volume", "status", "vol", "detail", "--xml").count("<status>1<") == 3)
 
     def mount_command(self, point: Path) -> list[Word]:
-        servers = [f"--volfile-server={host}" for host in HOSTS.values()]
+        servers = [f"--volfile-server={host}" for host in self.hosts.values()]
         return ["glusterfs", "--no-daemon", *servers, "--volfile-id=/vol", f"--log-file={self.logs}/client.log", point]
 
     def pids_of(self, server: str) -> list[int]:

@@ -35,8 +35,6 @@ class PolyFs(Filesystem):
         self.gateway = f"{network}.254"
         self.waypoint = f"{self.gateway}:{WAYPOINT_PORT}"
         self.secret: list[Word] = []
-        # Prefixes of the commands, which enter a network namespace.
-        self.enter: dict[str, list[Word]] = {}
         if has_secret:
             file = self.runtime / "secret"
             file.touch(0o600)
@@ -83,7 +81,7 @@ class PolyFs(Filesystem):
         host = self.hosts[node]
         http = ["--http", f"{host}:{HTTP_PORT}"] if self.has_metrics else []
         command = self.command("node", "--data", self.data / node, "--listen", f"{host}:{NODE_PORT}", *http)
-        self.serve(node, *self.enter.get(node, []), *command)
+        self.serve(node, *command)
 
     def start_servers(self) -> None:
         self.serve("waypoint", self.binary, "waypoint", "--listen", self.waypoint, *self.secret)
@@ -94,7 +92,7 @@ class PolyFs(Filesystem):
             self.set_metadata(self.metadata)
 
     def mount_command(self, point: Path) -> list[Word]:
-        return [*self.enter.get("mount", []), *self.command("mount", point, "--wait", "60s")]
+        return self.command("mount", point, "--wait", "60s")
 
     def faults(self) -> list[Fault]:
         master = (self.master(),)

@@ -37,11 +37,14 @@ class Postgres:
     def pgbench(self, *words: Word) -> list[Word]:
         return command("pgbench", "-h", self.runtime, "-U", "postgres", *words, "postgres")
 
+    def psql(self, *words: Word) -> list[Word]:
+        return command("psql", "-h", self.runtime, "-U", "postgres", "-XAtq", "-v", "ON_ERROR_STOP=1", *words)
+
     @contextlib.contextmanager
-    def running(self) -> Iterator[None]:
+    def running(self, options: str = "") -> Iterator[None]:
         own(self.runtime)
         control = command("pg_ctl", "-D", self.data, "-w", "-t", 120)
-        run(*control, "-o", f"-k '{self.runtime}' -h ''", "-l", self.runtime / "log", "start")
+        run(*control, "-o", f"-k '{self.runtime}' -h '' {options}", "-l", self.runtime / "log", "start")
         try:
             yield
         finally:

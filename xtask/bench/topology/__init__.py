@@ -1,0 +1,1 @@
+"""Databases and copies on three emulated hosts."""

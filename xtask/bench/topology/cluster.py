@@ -1,0 +1,119 @@
+"""What a row works with: one filesystem on the hosts, its mounts, and the conditions to measure under."""
+
+import contextlib
+import http.client
+import re
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from ..commands import Failure, run, wait_until
+from ..filesystems.base import Filesystem
+from ..filesystems.cephfs import CephFs
+from ..filesystems.glusterfs import GlusterFs
+from ..filesystems.polyfs import HTTP_PORT, PolyFs
+from .hosts import NETWORK, NUMBERS, Hosts, enter, enter_server, number_of
+from .profile import Profile
+
+Figures = dict[str, float]
+PEERS: dict[str, Callable[[str, Path, str], Filesystem]] = {"glusterfs": GlusterFs, "cephfs": CephFs}
+METRICS_CACHE_SECONDS = 1.2
+
+
+def create_filesystem(name: str, home: Path, binary: Path) -> Filesystem:
+    if name in PEERS:
+        return PEERS[name](name, home, NETWORK)
+    return PolyFs(name, home, binary, NETWORK, has_secret=True, has_metrics=True)
+
+
+def leaders(polyfs: PolyFs) -> dict[int, int]:
+    """How many regions each host leads."""
+    return {number_of(node["address"]): node["leaders"] for node in polyfs.status()["nodes"]}
+
+
+def next_host(number: int) -> int:
+    return number % len(NUMBERS) + 1
+
+
+class Cluster:
+    """`scratch` is a local directory that all clusters share."""
+
+    def __init__(self, filesystem: Filesystem, hosts: Hosts, profile: Profile, scratch: Path) -> None:
+        self.filesystem, self.hosts, self.profile, self.scratch = filesystem, hosts, profile, scratch
+        # The host of the measured mount.
+        self.host = NUMBERS[1]
+        self.inputs: dict[str, Path] = {}
+
+    def start(self) -> None:
+        """Mounts on the host after that of PolyFS's leaders or CephFS's active MDS."""
+        filesystem, syncs = self.filesystem, self.hosts.syncs()
+        filesystem.enter = {server: enter_server(number_of(address)) for server, address in filesystem.hosts.items()}
+        filesystem.start_servers()
+        if self.hosts.syncs() == syncs:
+            raise Failure("the servers' syncs are not intercepted; use a dynamically linked binary")
+        if isinstance(filesystem, PolyFs):
+            wait_until("the regions' leaders", lambda: sum(leaders(filesystem).values()) > len(NUMBERS))
+            led = leaders(filesystem)
+            self.host = next_host(max(led, key=led.__getitem__))
+        if isinstance(filesystem, CephFs):
+            self.host = next_host(number_of(filesystem.hosts[filesystem.active_mds()]))
+        filesystem.enter["mount"] = enter(self.host)
+        filesystem.mount(filesystem.point)
+
+    def recover(self) -> None:
+        """A failed row may have damaged its inputs."""
+        self.inputs.clear()
+        self.filesystem.recover()
+
+    def new_directory(self) -> Path:
+        directory = Path(tempfile.mkdtemp(dir=self.filesystem.point))
+        directory.chmod(0o755)
+        return directory
+
+    def input(self, name: str, create: Callable[[Path], object]) -> Path:
+        """A file or tree on the mount that rows share."""
+        if name not in self.inputs:
+            self.inputs[name] = self.new_directory() / name
+            create(self.inputs[name])
+            self.hosts.settle()
+        return self.inputs[name]
+
+    @contextlib.contextmanager
+    def second_mount(self, *, has_own_volume: bool = False) -> Iterator[Path]:
+        """A mount on another host. Only PolyFS gets a further volume."""
+        filesystem = self.filesystem
+        point = Path(tempfile.mkdtemp(dir=filesystem.point.parent))
+        options = []
+        if has_own_volume and isinstance(filesystem, PolyFs):
+            volume = f"tenant{time.monotonic_ns()}"
+            run(*filesystem.command("volume", "create", volume))
+            options = ["--volume", volume]
+        try:
+            filesystem.enter["mount"] = enter(next_host(self.host))
+            filesystem.mount(point, *options)
+        finally:
+            filesystem.enter["mount"] = enter(self.host)
+        yield point
+        filesystem.unmount(point)
+
+    def fast_links(self, extra_sync_ms: int = 0) -> contextlib.AbstractContextManager[None]:
+        return self.hosts.slowed(self.profile.round_trip_ms, self.profile.sync_ms + extra_sync_ms, self.profile.fast_mbit)
+
+    def slow_links(self) -> contextlib.AbstractContextManager[None]:
+        return self.hosts.slowed(self.profile.round_trip_ms, self.profile.sync_ms, self.profile.slow_mbit)
+
+    def remote_requests(self) -> int | None:
+        """How many requests the other hosts have served, if the filesystem reports it."""
+        if not isinstance(self.filesystem, PolyFs):
+            return None
+        time.sleep(METRICS_CACHE_SECONDS)
+        counts = []
+        for number in set(NUMBERS) - {self.host}:
+            with contextlib.closing(http.client.HTTPConnection(f"{NETWORK}.{number}", HTTP_PORT, timeout=20)) as connection:
+                connection.request("GET", "/metrics?scope=node")
+                text = connection.getresponse().read().decode()
+            counts += re.findall(r"node_request_duration_seconds_count\{.*\} (\d+)", text)
+        if not counts:
+            raise Failure("the nodes' metrics have no request counts")
+        return sum(map(int, counts))

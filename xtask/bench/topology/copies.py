@@ -1,0 +1,60 @@
+"""Rows with a bulk copy that fills the links."""
+
+import os
+import statistics
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+from .cluster import Cluster, Figures
+from .files import DATA, commit, fill, milliseconds, opened
+
+
+@dataclass(frozen=True)
+class Copied:
+    size: int
+    seconds: float
+
+    def figures(self) -> Figures:
+        return {"copy": self.size / self.seconds / 1e6}
+
+
+def copy(directory: Path, seconds: float) -> Copied:
+    """Writes a new file for so long, and then syncs it. The file stays, since deleting it would disturb the next row."""
+    began, size = time.monotonic(), 0
+    with opened(directory / f"copy{time.monotonic_ns()}", os.O_CREAT | os.O_WRONLY) as file:
+        while time.monotonic() - began < seconds:
+            size += os.write(file, DATA)
+        os.fsync(file)
+        return Copied(size, time.monotonic() - began)
+
+
+def alone(cluster: Cluster) -> Figures:
+    directory = cluster.new_directory()
+    with cluster.slow_links():
+        before = cluster.hosts.sent_bytes()
+        copied = copy(directory, cluster.profile.copy_s)
+        cluster.hosts.settle()
+        busiest = max(new - old for new, old in zip(cluster.hosts.sent_bytes(), before, strict=True))
+    return copied.figures() | {"copies": busiest / copied.size}
+
+
+def commit_beside(cluster: Cluster, directory: Path) -> Figures:
+    small = cluster.input("small", lambda path: fill(path, 1))
+    times: list[float] = []
+    with opened(small) as file, cluster.slow_links(), ThreadPoolExecutor(1) as pool:
+        commit(file, [0])
+        copying = pool.submit(copy, directory, cluster.profile.copy_s)
+        while not times or not copying.done():
+            times.append(milliseconds(lambda: commit(file, [0])))
+    return {"ms": statistics.mean(times), "worst": max(times)} | copying.result().figures()
+
+
+def commit_beside_copy(cluster: Cluster) -> Figures:
+    return commit_beside(cluster, cluster.new_directory())
+
+
+def commit_beside_tenant(cluster: Cluster) -> Figures:
+    with cluster.second_mount(has_own_volume=True) as point:
+        return commit_beside(cluster, point)
