@@ -2,11 +2,14 @@
 
 use std::ops::Range;
 
+use polyfs_client::port::Input;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{LEASE_RENEWAL, LEASE_TERM, VIEW_LIFE};
-use polyfs_schema::vfs::{Call, LockOwner};
+use polyfs_schema::place::Cookie;
+use polyfs_schema::request::Answer;
+use polyfs_schema::vfs::{Call, Handle, LockOwner};
 
 use crate::calls;
 use crate::cluster::{Cluster, Config, Packet, ROOT};
@@ -139,5 +142,29 @@ fn a_filter_hides_no_name_of_another_mount() {
         cluster.pass(LEASE_RENEWAL);
         cluster.call(make(11)).unwrap();
         assert!(exists(&mut cluster, 10));
+    }
+}
+
+#[test]
+fn the_names_of_a_split_directory_are_listed_without_views() {
+    for is_split in [false, true] {
+        let mut cluster = filtered();
+        if is_split {
+            cluster.split_root(&[255]);
+            cluster.call(make(10)).unwrap();
+        }
+        cluster.network.hold(Packet::is_response);
+        cluster.start(Call::ReadDir {
+            ino: ROOT,
+            handle: Handle(0),
+            cookie: Cookie::DOT_DOT,
+            limit: 5,
+            plus: false,
+        });
+        cluster.pass_millis(5);
+        let Some(Input::Answer { answer, .. }) = cluster.network.take_held().pop() else {
+            panic!("the listing is cached");
+        };
+        assert_eq!(matches!(answer, Answer::Viewed(..)), !is_split);
     }
 }

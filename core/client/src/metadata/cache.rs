@@ -8,8 +8,10 @@ use polyfs_schema::attr::{FileKind, Name};
 use polyfs_schema::error::FsError;
 use polyfs_schema::footprint::EntryKey;
 use polyfs_schema::ids::GroupId;
+use polyfs_schema::limits::VIEWS_MAX;
 use polyfs_schema::place::{Cookie, Ino, NameHash, Place, Salt};
 use polyfs_schema::request::{Answer, MetaOp, MetaQuery, MetaReply, RequestBody};
+use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::DirEntry;
 
 use super::hints::Hints;
@@ -99,7 +101,25 @@ impl MetadataCache {
         }
     }
 
-    /// Whether a complete directory lacks this name.
+    /// Whether a query lists only names, of a directory that can never be complete here. Their views would double the
+    /// response, and evict useful ones.
+    pub(crate) fn is_uncacheable_listing(
+        &self,
+        regions: &RegionMap,
+        now: Instant,
+        body: &RequestBody,
+    ) -> bool {
+        let RequestBody::MetaQuery(MetaQuery::ReadDir {
+            dir, plus: false, ..
+        }) = *body
+        else {
+            return false;
+        };
+        let entries = self.views.attr(dir, now).map_or(0, |attr| attr.size);
+        regions.spans_regions(dir) || entries > 2 * VIEWS_MAX as u64
+    }
+
+    /// Whether a directory is known to lack this name.
     pub(crate) fn is_absent(
         &self,
         regions: &RegionMap,

@@ -7,7 +7,7 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::limits::{CALL_DEADLINE, CLIENT_RETRY, REQUEST_DEADLINE};
 use polyfs_schema::place::Place;
 use polyfs_schema::planted;
-use polyfs_schema::request::{Header, LeaseDone, Request, RequestBody, Space};
+use polyfs_schema::request::{Aside, Header, LeaseDone, Request, RequestBody, Space};
 use polyfs_schema::time::Instant;
 
 use super::context::RequestContext;
@@ -175,6 +175,10 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
     pending.retry.wake = now + wait;
     cx.env.timers.set(now + wait, Wake::Request(id));
     cx.requests.slots.check_sent(pending.slot, pending.slotted);
+    let declines_views = matches!(pending.owner, Owner::Task(..))
+        && cx
+            .metadata
+            .is_uncacheable_listing(cx.regions, now, &pending.body);
     let header = Header {
         group: line.group,
         epoch: line.epoch,
@@ -182,7 +186,10 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
         renewal,
         slot: pending.slot,
         seen: cx.metadata.hints.latest_time(),
-        aside: cx.metadata.views.aside(&pending.aside),
+        aside: match declines_views {
+            true => Aside::default(),
+            false => cx.metadata.views.aside(&pending.aside),
+        },
     };
     let request = Request {
         header,
