@@ -17,7 +17,7 @@ use super::target::target;
 use super::{admission, batching, transfers};
 use crate::env::Env;
 use crate::ids::RequestId;
-use crate::metadata::cache::keeps_xattrs;
+use crate::metadata::cache::{MetadataCache, keeps_xattrs};
 use crate::port::{MessageId, Output};
 use crate::routing::RegionMap;
 use crate::timers::Wake;
@@ -175,10 +175,6 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
     pending.retry.wake = now + wait;
     cx.env.timers.set(now + wait, Wake::Request(id));
     cx.requests.slots.check_sent(pending.slot, pending.slotted);
-    let declines_views = matches!(pending.owner, Owner::Task(..))
-        && cx
-            .metadata
-            .is_uncacheable_listing(cx.regions, now, &pending.body);
     let header = Header {
         group: line.group,
         epoch: line.epoch,
@@ -186,16 +182,12 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
         renewal,
         slot: pending.slot,
         seen: cx.metadata.hints.latest_time(),
-        aside: match declines_views {
-            true => Aside::default(),
-            false => cx.metadata.views.aside(&pending.aside),
-        },
+        aside: aside(cx.metadata, cx.regions, now, pending),
     };
     let request = Request {
         header,
         body: cx.env.era.wrap(pending.body.clone()),
     };
-    let payload = pending.payload.clone();
     let flight = Flight {
         request: id,
         node,
@@ -210,8 +202,23 @@ pub(crate) fn transmit(cx: &mut RequestContext<'_>, id: RequestId) {
         message,
         node,
         request,
-        payload,
+        payload: pending.payload.clone(),
     });
+}
+
+/// The header's field for views. Its default requests none.
+fn aside(
+    metadata: &MetadataCache,
+    regions: &RegionMap,
+    now: Instant,
+    pending: &PendingRequest,
+) -> Aside {
+    if matches!(pending.owner, Owner::Task(..))
+        && metadata.is_uncacheable_listing(regions, now, &pending.body)
+    {
+        return Aside::default();
+    }
+    metadata.views.aside(&pending.aside)
 }
 
 fn forget_finished(messages: &mut Vec<MessageId>, flights: &SortedMap<MessageId, Flight>) {
