@@ -64,6 +64,8 @@ pub struct Window {
     /// The latest round trips with nothing in flight ahead, newest first.
     unloaded: [Option<Duration>; 3],
     measured: Instant,
+    /// The round trip of the last acknowledgement.
+    latest: Duration,
     /// The peer's arrival time minus our send time without queueing, in nanoseconds. Only changes in it mean anything.
     offset: i128,
     round: Round,
@@ -95,6 +97,7 @@ impl Window {
             flights: VecDeque::new(),
             unloaded: [handshake, None, None],
             measured: now,
+            latest: Duration::ZERO,
             offset: 0,
             round: Round::default(),
             previous_peak: 0,
@@ -146,6 +149,12 @@ impl Window {
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.flights.is_empty()
+    }
+
+    /// How long the last acknowledged fragment took to be queued and transmitted.
+    #[must_use]
+    pub fn transit(&self) -> Duration {
+        self.latest.saturating_sub(self.shortest.map_or(self.latest, |(least, _)| least))
     }
 
     /// Whether a ping should go out with the next frame: the round trip is unknown, old, or seems to have grown.
@@ -204,6 +213,7 @@ impl Window {
         let flight = self.flights.pop_front()?;
         self.in_flight -= flight.bytes;
         let took = now.since(flight.sent);
+        self.latest = took;
         if flight.ahead == 0 || took < self.round_trip() {
             self.unloaded = [Some(took), self.unloaded[0], self.unloaded[1]];
             self.measured = now;

@@ -1,14 +1,16 @@
-//! Chooses where a follower gets an append's payloads when its leader's uplink is slow.
+//! Chooses where a follower gets an append's payloads when its leader's uplink is slow or full.
 //!
 //! The followers form a chain. The leader sends payloads to the first, and refers each of the others to a peer that has already
 //! acknowledged them. Only the leader waits, so followers cannot wait for each other. No safety rule depends on the route: a
 //! follower verifies and stores the whole entry before it acknowledges.
 
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_schema::ids::ReplicaId;
-use polyfs_schema::limits::FAST_RATE;
+use polyfs_schema::limits::{FAST_RATE, RAFT_HEARTBEAT};
 use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
 
 /// An append with fewer payload bytes always goes directly.
 pub const PAYLOAD_BYTES_MIN: usize = 64 << 10;
@@ -20,6 +22,10 @@ pub const RATE_CHECK: Duration = Duration::from_secs(4);
 pub const SUSPENSION: Duration = Duration::from_secs(60);
 /// A forwarder keeps applied entries this long, for the rest of the chain.
 pub const LOG_RETENTION: Duration = Duration::from_secs(60);
+/// On a fast link, the leader itself supplies a follower that lags by this much: its source may be the slower one.
+const LAG_MAX: Duration = Duration::from_secs(2);
+/// On a fast link, a writer's node waits for a forwarder that lags by less than this.
+const AWAITED_LAG_MAX: Duration = Duration::from_millis(500);
 
 /// An uplink that is slow enough for forwarding, and the limits that follow from its rate.
 #[derive(Clone, Copy, Debug)]
@@ -58,6 +64,76 @@ impl SlowLink {
     #[must_use]
     pub fn required_rate(self, followers: usize) -> u64 {
         self.0 / (2 * followers.max(1) as u64)
+    }
+}
+
+/// An uplink whose leader forwards.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Bottleneck {
+    /// A second copy costs more than any hop.
+    Slow(SlowLink),
+    /// It is fast but full, at so many bytes per second. A second copy is better than a long wait.
+    Full(u64),
+}
+
+impl Bottleneck {
+    /// The bytes that one follower may be fetching at once.
+    #[must_use]
+    pub fn window_bytes(self) -> u64 {
+        match self {
+            Self::Slow(link) => link.window_bytes(),
+            Self::Full(rate) => (rate / 16).clamp(4 << 20, 16 << 20),
+        }
+    }
+
+    /// The chain bypasses a follower that owes an acknowledgement for this long.
+    #[must_use]
+    pub fn stall_timeout(self, round_trip: Duration) -> Duration {
+        match self {
+            Self::Slow(link) => link.stall_timeout(),
+            Self::Full(rate) => {
+                RAFT_HEARTBEAT + round_trip * 2 + SlowLink(rate.max(1)).time_for(8 << 20)
+            }
+        }
+    }
+
+    /// The bytes per second that a forwarder must deliver.
+    #[must_use]
+    pub fn required_rate(self, followers: usize) -> u64 {
+        match self {
+            Self::Slow(link) => link.required_rate(followers),
+            Self::Full(_) => SlowLink(FAST_RATE).required_rate(followers),
+        }
+    }
+}
+
+/// How long after their commit a follower is sent entries.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Lag {
+    /// A committed index that it has not been sent, and since when.
+    behind: Option<(u64, Instant)>,
+    /// How long the previous such index took.
+    previous: Option<Duration>,
+}
+
+impl Lag {
+    /// Records how far the follower has been sent the log, and how far that is committed.
+    pub fn update(&mut self, now: Instant, sent: u64, committed: u64) {
+        if let Some((_, since)) = self.behind.take_if(|(index, _)| *index <= sent) {
+            self.previous = Some(now.since(since));
+        }
+        match sent < committed {
+            true => self.behind = self.behind.or(Some((committed, now))),
+            false => self.previous = Some(Duration::ZERO),
+        }
+    }
+
+    /// The lag, which is unbounded until the follower has caught up once.
+    #[must_use]
+    pub fn get(&self, now: Instant) -> Duration {
+        let current = self.behind.map_or(Duration::ZERO, |(_, at)| now.since(at));
+        self.previous.unwrap_or(Duration::MAX).max(current)
     }
 }
 
@@ -135,6 +211,31 @@ pub fn route(followers: &[Follower], target: &Follower, last: u64) -> Route {
     }
 }
 
+/// As [`route`], for [`Bottleneck::Full`]. The append's commit waits for `needed` followers: none if it is committed.
+#[must_use]
+pub fn route_fast(
+    followers: &[Follower],
+    target: &Follower,
+    last: u64,
+    needed: usize,
+    lag: impl Fn(ReplicaId) -> Duration,
+) -> Route {
+    // No commit waits for a second hop. In a group of three, the first of the chain completes the quorum.
+    let ahead = followers.iter().filter(|peer| peer.position() < target.position());
+    let is_needed = needed > 1 && ahead.count() < needed && !planted!("quorum_waits_for_a_hop");
+    if is_needed || lag(target.id) >= LAG_MAX {
+        return Route::Direct;
+    }
+    // A writer's node does not forward. Unless it lets the others catch up, all keep getting their own copies.
+    let mut followers: Vec<Follower> = followers.to_vec();
+    for peer in &mut followers {
+        if peer.writer < target.writer && lag(peer.id) < AWAITED_LAG_MAX {
+            peer.sent = peer.sent.max(target.acknowledged);
+        }
+    }
+    route(&followers, target, last)
+}
+
 #[cfg(test)]
 mod tests {
     use super::Route::{Direct, Wait};
@@ -186,6 +287,41 @@ mod tests {
         }
     }
 
+    fn fast_routes(followers: [Follower; 3], needed: usize, lag: Duration) -> [Route; 3] {
+        followers.map(|it| route_fast(&followers, &it, it.sent + 1, needed, |_| lag))
+    }
+
+    #[test]
+    fn a_fast_leader_supplies_its_quorum_and_lagging_followers_itself() {
+        let level = chain([5, 5, 5]);
+        assert_eq!(fast_routes(level, 1, Duration::ZERO), [Direct, Wait, Wait]);
+        assert_eq!(fast_routes(level, 2, Duration::ZERO), [Direct, Direct, Wait]);
+        assert_eq!(fast_routes(level, 1, LAG_MAX), [Direct; 3]);
+    }
+
+    #[test]
+    fn a_writer_that_is_slightly_ahead_lets_the_others_pass() {
+        let mut followers = chain([8, 5, 5]);
+        followers[0].writer = WriterMatch::Address;
+        assert_eq!(fast_routes(followers, 1, Duration::ZERO), [Wait, Direct, Wait]);
+        assert_eq!(fast_routes(followers, 1, AWAITED_LAG_MAX)[0], Direct);
+    }
+
+    #[test]
+    fn the_lag_lasts_until_the_follower_has_caught_up() {
+        let (mut lag, at) = (Lag::default(), |it| Instant(0) + Duration::from_secs(it));
+        for (second, sent, committed, expected) in [
+            (0, 1, 5, u64::MAX),
+            (3, 5, 9, 3),
+            (7, 8, 12, 4),
+            (8, 12, 12, 0),
+            (99, 13, 14, 0),
+        ] {
+            lag.update(at(second), sent, committed);
+            assert_eq!(lag.get(at(second)).as_secs(), expected);
+        }
+    }
+
     #[test]
     fn some_follower_always_proceeds() {
         for case in 0..1 << 12 {
@@ -198,6 +334,8 @@ mod tests {
                 }
             }
             assert_ne!(routes(followers), [Wait; 3], "{followers:?}");
+            let fast = fast_routes(followers, 1, Duration::ZERO);
+            assert_ne!(fast, [Wait; 3], "{followers:?}");
         }
     }
 }

@@ -20,5 +20,6 @@ pub mod quiescence;
 #[cfg(test)]
 mod rng;
 pub mod rollback;
+pub mod saturation;
 pub mod uplink;
 pub mod write_gate;

@@ -667,6 +667,7 @@ impl Conn {
                 && let Some((path, is_congested)) = self.path.get().zip(out.outbox.is_congested())
             {
                 path.acknowledged(now, bytes, is_congested);
+                path.transmitted(now, bytes, out.outbox.transit());
             }
             if out.outbox.queued() > 0 {
                 self.wake_writer(out);

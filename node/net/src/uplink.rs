@@ -6,6 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use polyfs_collections::SortedMap;
 use polyfs_replication::forwarding::{LOG_RETENTION, WriterMatch};
+use polyfs_replication::saturation::SaturationMeter;
 use polyfs_replication::uplink::UplinkMeter;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::time::Instant;
@@ -40,6 +41,7 @@ impl Location {
 #[derive(Debug, Default)]
 pub struct Uplink {
     meter: Mutex<UplinkMeter>,
+    saturation: Mutex<SaturationMeter>,
     writers: Mutex<SortedMap<Arc<Location>, Instant>>,
     forwarded: Mutex<Option<Instant>>,
     commits: RecentCommits,
@@ -88,6 +90,11 @@ impl Uplink {
         self.commits.exist(now)
     }
 
+    /// See [`SaturationMeter::rate_if_full`].
+    pub fn rate_if_full(&self, now: Instant) -> Option<u64> {
+        self.saturation.lock().rate_if_full(now)
+    }
+
     /// Records that a peer has asked this node for payloads.
     pub fn note_forwarding(&self, now: Instant) {
         *self.forwarded.lock() = Some(now);
@@ -116,6 +123,16 @@ impl PeerPath {
         meter.acknowledged(now, self.peer.node, bytes as u64, is_congested);
         if meter.rate(now) != before {
             tracing::debug!(bytes_per_second = ?meter.rate(now), "uplink estimate changed");
+        }
+    }
+
+    /// See [`SaturationMeter::acknowledged`].
+    pub(crate) fn transmitted(&self, now: Instant, bytes: usize, transit: Duration) {
+        let mut meter = self.uplink.saturation.lock();
+        let was_full = meter.rate_if_full(now).is_some();
+        meter.acknowledged(now, bytes as u64, transit);
+        if !was_full && let Some(bytes_per_second) = meter.rate_if_full(now) {
+            tracing::debug!(bytes_per_second, "uplink is full");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Five nodes with limited uplinks, 60 ms apart. A mount on one of their machines copies a file while a forwarder fails.
+//! Five nodes with limited uplinks. A mount on one of their machines copies a file while a forwarder fails.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,14 +131,22 @@ fn inject(cluster: &Cluster, failure: Failure, leader: usize, forwarder: usize) 
     }
 }
 
-/// Runs a scenario.
+/// Runs a scenario with a round trip of 60 ms.
 ///
 /// # Panics
 /// If a call fails, the copy stalls, replicas differ afterwards, or the file reads back differently.
 pub async fn run(world: World, scenario: Scenario) -> Outcome {
+    run_at_distance(world, scenario, 60).await
+}
+
+/// As [`run`], with another round trip.
+///
+/// # Panics
+/// As [`run`].
+pub async fn run_at_distance(world: World, scenario: Scenario, round_trip_ms: u64) -> Outcome {
     let shape = |mbit| Shape {
         mbit,
-        round_trip_ms: 60,
+        round_trip_ms,
         shared_uplink: true,
     };
     let shaped = ShapedCluster::unstarted(world, shape(scenario.mbit), NODES);

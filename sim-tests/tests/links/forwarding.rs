@@ -60,10 +60,44 @@ fn an_unreachable_forwarder_is_bypassed() {
     check_seeds(slow(5, 20, Writer::Leader, Failure::Partition));
 }
 
+fn check_on_lan(mbit: u64, mib: usize, writer: Writer, failure: Failure) {
+    support::show_log();
+    let scenario = Scenario {
+        mbit,
+        ..slow(3, mib, writer, failure)
+    };
+    for seed in support::wanted(1..2) {
+        let outcome = World::run(seed, move |world| forwarding::run_at_distance(world, scenario, 1));
+        println!("seed {seed}: {scenario:?}: {outcome:.5?}");
+        assert!(!outcome.had_election, "a leader changed");
+        assert!(outcome.sent.iter().all(|it| *it <= 1.2), "a machine sent too much");
+        let percent_min = if failure == Failure::None { 70.0 } else { 50.0 };
+        assert!(outcome.link_percent >= percent_min, "the copy is slow");
+    }
+}
+
 #[test]
-fn a_fast_leader_sends_every_copy() {
+fn a_full_lan_link_carries_one_copy() {
+    check_on_lan(200, 40, Writer::Follower, Failure::None);
+}
+
+#[test]
+fn a_copy_on_a_lan_survives_a_power_cut_of_its_forwarder() {
+    check_on_lan(200, 40, Writer::Leader, Failure::PowerCut);
+}
+
+#[test]
+#[ignore = "copies 256 MiB"]
+fn a_full_gigabit_link_carries_one_copy() {
+    for writer in [Writer::Leader, Writer::Follower] {
+        check_on_lan(1000, 128, writer, Failure::None);
+    }
+}
+
+#[test]
+fn a_leader_with_spare_bandwidth_sends_every_copy() {
     let fast = Scenario {
-        mbit: 1000,
+        mbit: 10_000,
         ..slow(3, 16, Writer::Leader, Failure::None)
     };
     for seed in support::wanted(1..2) {

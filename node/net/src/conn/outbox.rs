@@ -99,6 +99,11 @@ impl Outbox {
         (self.fragment_bytes_min == 0).then(|| self.bulk_bytes > 0 && self.window.met_queue())
     }
 
+    /// See [`Window::transit`].
+    pub(super) fn transit(&self) -> Duration {
+        self.window.transit()
+    }
+
     pub(super) fn awaits_ack(&self) -> bool {
         !self.window.is_idle()
     }

@@ -360,8 +360,11 @@ where
         Ok(())
     }
 
-    /// Whether the other replicas form a quorum that has all committed entries.
+    /// Whether the other replicas form a quorum that has all committed entries. In a chain, they may depend on this one.
     fn is_spare(&self) -> bool {
+        if self.chain.is_uplink_full() {
+            return false;
+        }
         let (electorate, committed) = (self.electorate(), self.state.applied_index());
         self.followers
             .lock()
@@ -515,7 +518,8 @@ where
         };
         let (head, payload) = append_head(request, acknowledged);
         let mono = self.log.runtime().now().mono;
-        let last = head.entries.last().map_or(0, |entry| entry.index);
+        let last = request.entries.last().map(|entry| entry.log_id);
+        let last = last.or(request.prev_log_id).map_or(0, |id| id.index());
         let source = match self.chain.dispatch(mono, last, &payload) {
             Delivery::Direct => None,
             Delivery::Forwarded(source) => Some(source),

@@ -11,7 +11,7 @@ use polyfs_net::conn::{Appended, Channel, Conn};
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{AppendStop, Refused};
 use polyfs_replication::forwarding::{
-    self, Follower, PAYLOAD_BYTES_MIN, Route, SUSPENSION, SlowLink, TIMEOUT, WriterMatch,
+    self, Bottleneck, Follower, Lag, PAYLOAD_BYTES_MIN, Route, SUSPENSION, SlowLink, TIMEOUT, WriterMatch,
 };
 use polyfs_schema::ids::{NodeId, ReplicaId};
 use polyfs_schema::level::Level;
@@ -54,6 +54,11 @@ impl Chain {
         self.suspended.get(&follower).is_some_and(|end| *end > now)
     }
 
+    fn lag(&self, now: Instant, follower: ReplicaId) -> Duration {
+        let member = self.members.get(&follower);
+        member.map_or(Duration::MAX, |it| it.progress.lock().lag.get(now))
+    }
+
     /// A follower that took part in two failures probably reaches only its leader.
     fn is_isolated(&self, now: Instant, follower: ReplicaId) -> bool {
         let failures = self.failed_fetches.get(&follower);
@@ -75,6 +80,7 @@ struct Progress {
     in_flight: VecDeque<Option<(ReplicaId, u64)>>,
     /// When the oldest of them became the oldest.
     since: Instant,
+    lag: Lag,
 }
 
 /// What to do with an append.
@@ -123,6 +129,8 @@ impl<R: Runtime> ChainLink<R> {
     /// Routes the append that ends at index `last`. Unless it is deferred, the caller must send it.
     pub(super) fn dispatch(&mut self, now: Instant, last: u64, payloads: &[Bytes]) -> Delivery {
         let bytes: usize = payloads.iter().map(Bytes::len).sum();
+        let committed = self.network.state.applied_index();
+        self.progress.lock().lag.update(now, last, committed);
         let is_overdue = self
             .deferred_since
             .is_some_and(|at| now.since(at) >= TIMEOUT);
@@ -164,30 +172,43 @@ impl<R: Runtime> ChainLink<R> {
             && !network.state.shared.reserve_only()
     }
 
+    /// Whether the uplink is full, so that the chain decides which follower gets an entry first.
+    pub(super) fn is_uplink_full(&self) -> bool {
+        self.network.links.uplink().rate_if_full(self.now()).is_some() && self.may_forward()
+    }
+
     fn choose(&self, now: Instant, last: u64, payloads: &[Bytes], bytes: usize) -> Delivery {
         let (uplink, round_trip) = (self.network.links.uplink(), self.conn.stats().round_trip);
         let rate = uplink.rate(now);
-        let link = rate.and_then(SlowLink::new);
-        let may_be_slow = link.is_some() || (rate.is_none() && round_trip >= LAN_ROUND_TRIP);
-        if !may_be_slow || !self.may_forward() {
+        let full = uplink.rate_if_full(now).map(Bottleneck::Full);
+        let full = full.filter(|_| !planted!("full_uplink_sends_every_copy"));
+        let slow = rate.and_then(SlowLink::new).filter(|_| full.is_none());
+        let may_be_slow =
+            slow.is_some() || (full.is_none() && rate.is_none() && round_trip >= LAN_ROUND_TRIP);
+        if (full.is_none() && !may_be_slow) || !self.may_forward() {
             return Delivery::Direct;
         }
-        let direct = match self.conn.queued_in(self.channel) < QUEUED_BYTES_MAX {
-            true => Delivery::Direct,
-            false => Delivery::Deferred,
+        let direct = match may_be_slow && self.conn.queued_in(self.channel) >= QUEUED_BYTES_MAX {
+            true => Delivery::Deferred,
+            false => Delivery::Direct,
         };
-        let is_isolated = self
-            .network
-            .chain
-            .lock()
-            .is_isolated(now, self.network.ends.to);
-        let Some(link) = link.filter(|_| !is_isolated) else {
+        let ends = self.network.ends;
+        let is_isolated = self.network.chain.lock().is_isolated(now, ends.to);
+        let Some(link) = full.or(slow.map(Bottleneck::Slow)).filter(|_| !is_isolated) else {
             return direct;
         };
-        let (followers, ends) = (self.followers(now, link), self.network.ends);
-        let pays = uplink.is_busy(now) || link.is_worth_a_hop(bytes * followers.len(), round_trip);
+        let followers = self.followers(now, link.stall_timeout(round_trip));
+        let pays = uplink.is_busy(now)
+            || slow.is_none_or(|it| it.is_worth_a_hop(bytes * followers.len(), round_trip));
         let target = followers.iter().find(|it| pays && it.id == ends.to);
-        match target.map(|target| forwarding::route(&followers, target, last)) {
+        let route = target.map(|target| match slow {
+            Some(_) => forwarding::route(&followers, target, last),
+            None => {
+                let lag = |id| self.network.chain.lock().lag(now, id);
+                forwarding::route_fast(&followers, target, last, self.needed_for(last), lag)
+            }
+        });
+        match route {
             None | Some(Route::Direct) => direct,
             Some(Route::Peer(replica)) if self.fetching_bytes() < link.window_bytes() => {
                 Delivery::Forwarded(PayloadSource {
@@ -205,7 +226,16 @@ impl<R: Runtime> ChainLink<R> {
         }
     }
 
-    fn followers(&self, now: Instant, link: SlowLink) -> Vec<Follower> {
+    /// The number of followers that the commit of an entry waits for.
+    fn needed_for(&self, index: u64) -> usize {
+        let state = &self.network.state;
+        match index > state.applied_index() {
+            true => state.voters().len() / 2,
+            false => 0,
+        }
+    }
+
+    fn followers(&self, now: Instant, stall_timeout: Duration) -> Vec<Follower> {
         let (voters, leader) = (self.network.state.voters(), self.network.links.me().node);
         let chain = self.network.chain.lock();
         let describe = |(id, member): (&ReplicaId, &Member)| {
@@ -218,7 +248,7 @@ impl<R: Runtime> ChainLink<R> {
             let acknowledged = acknowledged.map_or(0, |it| it.index());
             let (conn, progress) = (&member.conn, member.progress.lock());
             let is_stalled =
-                !progress.in_flight.is_empty() && now.since(progress.since) >= link.stall_timeout();
+                !progress.in_flight.is_empty() && now.since(progress.since) >= stall_timeout;
             Follower {
                 id: *id,
                 can_forward: !is_stalled

@@ -34,10 +34,11 @@ pub enum Payloads {
 
 /// The CRC-32C of the concatenated payloads.
 pub(super) fn checksum(payloads: &[Bytes]) -> u32 {
-    match payloads {
-        [one] => crc_fast::crc32_iscsi(one),
-        _ => crc_fast::crc32_iscsi(&payloads.concat()),
+    let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
+    for payload in payloads {
+        digest.update(payload);
     }
+    u32::try_from(digest.finalize()).expect("a CRC-32C has 32 bits")
 }
 
 /// Completes the appends of one stream concurrently and passes them to Raft in order. Dropping it abandons them.
@@ -172,7 +173,10 @@ pub async fn read_payloads<R: Runtime>(
     let entries = log.read(first..end, FRAME_PAYLOAD_BYTES_MAX).await.ok()?;
     let is_complete = entries.first()?.log_id.index() == first && entries.last()?.log_id == last;
     let payloads: Vec<Bytes> = entries.iter().map(|entry| split_entry(entry).1).collect();
-    is_complete.then(|| payloads.concat().into())
+    is_complete.then(|| match &payloads[..] {
+        [one] => one.clone(),
+        all => all.concat().into(),
+    })
 }
 
 #[cfg(test)]

@@ -178,7 +178,9 @@ impl<R: Runtime> LogCompactor<R> {
         let pinning_segments =
             (pressure > Pressure::None).then(|| log_space::pinning_segments(log));
         let (now, mut reached) = (self.context.runtime().now().mono, BTreeMap::new());
-        let keep = match self.context.links().uplink().is_forwarding(now) {
+        // On a fast link, the overwrites of the whole retention would reach the hard limit.
+        let is_forwarding = self.context.links().uplink().is_forwarding(now);
+        let keep = match is_forwarding && kept < KEPT_BYTES_HARD_MAX / 8 {
             true => LOG_RETENTION,
             false => FOLLOWER_KEEPS_LOG,
         };
