@@ -13,6 +13,7 @@
 
 mod appends;
 mod bulk;
+mod lone;
 mod mark_timer;
 mod segments;
 mod stalls;
@@ -44,6 +45,7 @@ use polyfs_store::wal::{
 pub(super) use self::appends::{NewEntry, StagedEntry, Waiter};
 use self::appends::{Pins, Staged, Stored};
 use self::bulk::{in_log, write_extents};
+use self::lone::LonePayloads;
 use self::mark_timer::MarkTimer;
 use self::stalls::SpaceFor;
 use crate::alarm::Alarm;
@@ -100,6 +102,7 @@ pub(super) struct LogState<R: Runtime> {
     ready: VecDeque<Stored<R>>,
     pub(super) staged_entries: BTreeMap<GroupId, BTreeMap<u64, StagedEntry>>,
     next_stage: u64,
+    lone: LonePayloads,
     bulk: BTreeMap<(GroupId, u64), Bulk>,
     bulk_order: VecDeque<(GroupId, u64)>,
     bulk_bytes: usize,
@@ -198,6 +201,7 @@ impl<R: Runtime> SharedLog<R> {
             ready: VecDeque::new(),
             staged_entries: BTreeMap::new(),
             next_stage: 0,
+            lone: LonePayloads::default(),
             bulk: BTreeMap::new(),
             bulk_order: VecDeque::new(),
             bulk_bytes: 0,
@@ -267,9 +271,7 @@ impl<R: Runtime> SharedLog<R> {
         waiter: Waiter<R>,
     ) -> Result<(), LogError> {
         let mut log_state = self.log_state();
-        let large = entries
-            .iter()
-            .any(|entry| entry.payload.len() >= EXTENT_PAYLOAD_BYTES_MIN);
+        let large = log_state.needs_extents(&entries, || self.runtime().now().mono);
         // It must not overtake the group's staged entries.
         if large || log_state.staged_entries.contains_key(&group) {
             log_state.stage(group, entries, waiter);
@@ -289,6 +291,7 @@ impl<R: Runtime> SharedLog<R> {
                 self.inner.bulk_work.notify();
                 return Ok(());
             }
+            let bytes = entry.payload.len();
             let entry = LogEntry {
                 index: entry.index,
                 term: entry.term,
@@ -296,6 +299,9 @@ impl<R: Runtime> SharedLog<R> {
                 payload: in_log(entry.payload),
             };
             ticket = log_state.push(Record::Entry { group, entry })?;
+            if bytes >= EXTENT_PAYLOAD_BYTES_MIN {
+                log_state.lone.logged(bytes, ticket);
+            }
         }
         log_state.wait(ticket, waiter);
         drop(log_state);

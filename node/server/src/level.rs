@@ -23,6 +23,7 @@ pub(crate) fn load<R: Runtime>(context: &Context<R>) -> Result<(), NodeError> {
     let gate = context.links().gate();
     gate.known().check(level)?;
     gate.raise(level);
+    context.log().set_level(level);
     Ok(())
 }
 
@@ -32,6 +33,7 @@ pub(crate) async fn learn<R: Runtime>(context: &Context<R>, level: Level) {
     if gate.check(level).is_err() || !gate.raise(level) {
         return;
     }
+    context.log().set_level(level);
     let bytes = level.to_stored();
     if let Err(error) = context.write_record(LEVEL, &bytes).await {
         tracing::warn!(%error, "cannot save the feature level");

@@ -313,6 +313,11 @@ impl<R: Runtime> Node<R> {
         self.parts.peers.learn(news).await
     }
 
+    /// Records the cluster's feature level, as if the master had reported it.
+    pub async fn learn_level(&self, level: polyfs_schema::level::Level) {
+        crate::level::learn(&self.parts.context, level).await;
+    }
+
     /// The node that leads group 0, according to the local replica or else the last response.
     #[must_use]
     pub fn master_node(&self) -> Option<NodeId> {

@@ -99,7 +99,7 @@ async fn written_at_rest(cluster: &Cluster) -> usize {
 #[test]
 fn unaligned_appends_are_written_once() {
     once(async || {
-        const APPEND: usize = 250_001;
+        const APPEND: usize = 300_001;
         let mut cluster = Cluster::bootstrap(1).await;
         let (mount, content) = (cluster.mount(1).await, noise(16 * APPEND));
         let file = create(&mount, "log", &[]).await;

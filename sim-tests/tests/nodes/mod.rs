@@ -25,6 +25,7 @@ mod levels;
 mod log;
 mod log_space;
 mod log_tail;
+mod lone_payloads;
 mod master_state;
 mod memory;
 mod missing_files;

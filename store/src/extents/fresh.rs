@@ -22,8 +22,8 @@ use crate::state::StoreError;
 
 /// The most blocks in one write: 1 MiB.
 const WRITE_BLOCKS_MAX: u32 = 256;
-/// A longer run is written at once instead of being kept in memory.
-const RUN_BLOCKS_MAX: u32 = 16;
+/// A longer run is written at once instead of being kept in memory. The largest inline payload touches this many pages.
+const RUN_BLOCKS_MAX: u32 = 65;
 /// Writing up to this many unneeded blocks is cheaper than starting another write after them.
 const GAP_BLOCKS_MAX: u32 = 8;
 

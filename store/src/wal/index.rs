@@ -9,14 +9,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::limits::EXTENT_PAYLOAD_BYTES_MIN;
 
 use super::batch::BATCH_HEADER_BYTES;
 use super::carry::CarryInProgress;
 use super::error::{LogError, Poison};
 use super::group::{Content, GroupLog, Release, Slot};
 use super::live::Live;
-use super::record::{LogEntry, PayloadRef, Record};
+use super::record::{INLINE_PAYLOAD_BYTES_MAX, LogEntry, PayloadRef, Record};
 use super::segment::{Position, SegmentId};
 use super::{LogConfig, Ticket};
 use crate::extent_ref::ExtentRef;
@@ -187,6 +186,12 @@ impl LogIndex {
         self.layout.in_use.len() + self.layout.reusable
     }
 
+    /// The largest inline payload that the format allows, and that leaves space in a batch for its entry's head.
+    #[must_use]
+    pub fn inline_bytes_max(&self) -> usize {
+        INLINE_PAYLOAD_BYTES_MAX.min(self.config.batch_bytes_max / 2)
+    }
+
     pub(crate) fn new(config: LogConfig, segment_bytes: u64, poison: Poison) -> Self {
         Self {
             config,
@@ -237,7 +242,7 @@ impl LogIndex {
             && let PayloadRef::InLog(bytes) = &entry.payload
         {
             assert!(
-                bytes.len() < EXTENT_PAYLOAD_BYTES_MIN,
+                bytes.len() <= INLINE_PAYLOAD_BYTES_MAX,
                 "a large payload is written once, to an extent (P10)"
             );
         }

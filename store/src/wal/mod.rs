@@ -13,8 +13,8 @@
 //! One batch is in flight at a time. In each round the log lane calls [`LogIndex::plan_carry`] and, if there is a plan,
 //! loads it and calls [`LogIndex::carry`]. Otherwise it creates and adopts the segment that
 //! [`LogWriter::wants_segment`] asks for. It then writes [`LogIndex::take_batch`], or [`LogIndex::take_mark`] after a
-//! pause without a batch. A batch refused with `Full` is put back. Record contents are opaque, and payloads of 64
-//! KiB or more are stored in extents.
+//! pause without a batch. A batch refused with `Full` is put back. Record contents are opaque, and large
+//! payloads are stored in extents.
 
 mod batch;
 mod carry;

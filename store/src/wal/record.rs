@@ -6,7 +6,6 @@
 use bytes::Bytes;
 use crc_fast::crc32_iscsi;
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::limits::EXTENT_PAYLOAD_BYTES_MIN;
 
 use crate::aligned::AlignedBuffer;
 use crate::extent_ref::ExtentRef;
@@ -14,6 +13,8 @@ use crate::extent_ref::ExtentRef;
 /// Bytes of a record's header.
 pub(crate) const RECORD_HEADER_BYTES: usize = 44;
 const EXTENT_BYTES: usize = 20;
+/// The largest payload in a record. Releases below feature level 9 read only those under 64 KiB.
+pub(crate) const INLINE_PAYLOAD_BYTES_MAX: usize = 256 << 10;
 
 /// An extent that is on stable storage. The log takes no other (P10, ordering rule 1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +40,7 @@ pub enum PayloadRef {
     /// It has none.
     #[default]
     None,
-    /// In the log itself: less than [`EXTENT_PAYLOAD_BYTES_MIN`].
+    /// In the log itself: at most 256 KiB.
     InLog(Bytes),
     /// In a data file, synced before the record.
     Extent(SyncedExtent),
@@ -323,7 +324,7 @@ fn assemble(header: &[u8], group: GroupId, head: &[u8], payload: &[u8]) -> Optio
 fn decode_payload(kind: u8, bytes: &[u8]) -> Option<PayloadRef> {
     match kind {
         PAYLOAD_NONE if bytes.is_empty() => Some(PayloadRef::None),
-        PAYLOAD_IN_LOG if bytes.len() < EXTENT_PAYLOAD_BYTES_MIN => {
+        PAYLOAD_IN_LOG if bytes.len() <= INLINE_PAYLOAD_BYTES_MAX => {
             Some(PayloadRef::InLog(Bytes::copy_from_slice(bytes)))
         }
         PAYLOAD_EXTENT if bytes.len() == EXTENT_BYTES => {

@@ -1,4 +1,4 @@
-//! Stores entries' payloads: large ones in data files, others in the log.
+//! Stores entries' payloads: large ones in data files, small and [lone](super::lone) ones in the log.
 //!
 //! An extent is synced before the record that points to it (P10, rule 1).
 
@@ -8,16 +8,18 @@ use bytes::Bytes;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::command::{CommandBody, LoggedCommand};
 use polyfs_schema::ids::GroupId;
+use polyfs_schema::level::Level;
 use polyfs_schema::limits::{EXTENT_PAYLOAD_BYTES_MIN, PAGE_BYTES};
 use polyfs_schema::planted;
 use polyfs_schema::request::DataOp;
 use polyfs_schema::stored::Stored as _;
+use polyfs_schema::time::Instant;
 use polyfs_store::disk::DiskError;
 use polyfs_store::extents::DataFiles;
 use polyfs_store::state::StoreError;
-use polyfs_store::wal::{LogError, PayloadRef};
+use polyfs_store::wal::{LogError, PayloadRef, Pressure};
 
-use super::{Bulk, LogState, Pins, SharedLog, Staged};
+use super::{Bulk, LogState, NewEntry, Pins, SharedLog, Staged};
 use crate::memory::MemoryBudget;
 
 /// At least this many bytes of payloads share a sync, if that many wait.
@@ -27,6 +29,15 @@ impl<R: Runtime> SharedLog<R> {
     /// Sets the node's memory budget.
     pub fn set_memory(&self, memory: MemoryBudget) {
         self.log_state().memory = memory;
+    }
+
+    /// Enables the forms of records that the cluster's feature level allows.
+    pub fn set_level(&self, level: Level) {
+        if level >= Level::OPERATIONS || planted!("lone_payloads_at_any_level") {
+            let mut log_state = self.log_state();
+            let bytes_max = log_state.index.inline_bytes_max();
+            log_state.lone.allow(bytes_max);
+        }
     }
 
     /// The node's memory budget.
@@ -144,6 +155,17 @@ pub(super) fn in_log(payload: Bytes) -> PayloadRef {
 }
 
 impl<R: Runtime> LogState<R> {
+    /// Whether a new append has payloads that belong in extents.
+    pub(super) fn needs_extents(&mut self, entries: &[NewEntry], now: impl FnOnce() -> Instant) -> bool {
+        let sizes = entries.iter().map(|entry| entry.payload.len());
+        let bytes: usize = sizes.filter(|it| *it >= EXTENT_PAYLOAD_BYTES_MIN).sum();
+        if bytes == 0 {
+            return false;
+        }
+        let is_lone = self.lone.offer(now(), bytes, self.index.durable());
+        !is_lone || self.is_out_of_space || self.index.pressure() > Pressure::None
+    }
+
     /// Takes the next round of staged appends. The payloads of truncated or purged entries are dropped, so that they do
     /// not keep others waiting for space.
     pub(super) fn take_staged(&mut self) -> VecDeque<Staged<R>> {

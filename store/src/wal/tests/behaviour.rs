@@ -276,11 +276,11 @@ fn a_gap_in_a_groups_log_panics() {
 #[should_panic(expected = "written once, to an extent")]
 fn a_large_inline_payload_panics() {
     let config = LogConfig {
-        segment_bytes: 256 << 10,
-        batch_bytes_max: 128 << 10,
+        segment_bytes: 1 << 20,
+        batch_bytes_max: 512 << 10,
         ..small()
     };
-    let _ = Rig::new(config).push(entry(1, 1, 1, in_log(64 << 10, 1)));
+    let _ = Rig::new(config).push(entry(1, 1, 1, in_log((256 << 10) + 1, 1)));
 }
 
 #[test]
