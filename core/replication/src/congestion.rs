@@ -154,7 +154,8 @@ impl Window {
     /// How long the last acknowledged fragment took to be queued and transmitted.
     #[must_use]
     pub fn transit(&self) -> Duration {
-        self.latest.saturating_sub(self.shortest.map_or(self.latest, |(least, _)| least))
+        self.latest
+            .saturating_sub(self.shortest.map_or(self.latest, |(least, _)| least))
     }
 
     /// Whether a ping should go out with the next frame: the round trip is unknown, old, or seems to have grown.

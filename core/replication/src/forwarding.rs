@@ -221,7 +221,9 @@ pub fn route_fast(
     lag: impl Fn(ReplicaId) -> Duration,
 ) -> Route {
     // No commit waits for a second hop. In a group of three, the first of the chain completes the quorum.
-    let ahead = followers.iter().filter(|peer| peer.position() < target.position());
+    let ahead = followers
+        .iter()
+        .filter(|peer| peer.position() < target.position());
     let is_needed = needed > 1 && ahead.count() < needed && !planted!("quorum_waits_for_a_hop");
     if is_needed || lag(target.id) >= LAG_MAX {
         return Route::Direct;
@@ -295,7 +297,10 @@ mod tests {
     fn a_fast_leader_supplies_its_quorum_and_lagging_followers_itself() {
         let level = chain([5, 5, 5]);
         assert_eq!(fast_routes(level, 1, Duration::ZERO), [Direct, Wait, Wait]);
-        assert_eq!(fast_routes(level, 2, Duration::ZERO), [Direct, Direct, Wait]);
+        assert_eq!(
+            fast_routes(level, 2, Duration::ZERO),
+            [Direct, Direct, Wait]
+        );
         assert_eq!(fast_routes(level, 1, LAG_MAX), [Direct; 3]);
     }
 
@@ -303,7 +308,10 @@ mod tests {
     fn a_writer_that_is_slightly_ahead_lets_the_others_pass() {
         let mut followers = chain([8, 5, 5]);
         followers[0].writer = WriterMatch::Address;
-        assert_eq!(fast_routes(followers, 1, Duration::ZERO), [Wait, Direct, Wait]);
+        assert_eq!(
+            fast_routes(followers, 1, Duration::ZERO),
+            [Wait, Direct, Wait]
+        );
         assert_eq!(fast_routes(followers, 1, AWAITED_LAG_MAX)[0], Direct);
     }
 

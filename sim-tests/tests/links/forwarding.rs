@@ -67,10 +67,15 @@ fn check_on_lan(mbit: u64, mib: usize, writer: Writer, failure: Failure) {
         ..slow(3, mib, writer, failure)
     };
     for seed in support::wanted(1..2) {
-        let outcome = World::run(seed, move |world| forwarding::run_at_distance(world, scenario, 1));
+        let outcome = World::run(seed, move |world| {
+            forwarding::run_at_distance(world, scenario, 1)
+        });
         println!("seed {seed}: {scenario:?}: {outcome:.5?}");
         assert!(!outcome.had_election, "a leader changed");
-        assert!(outcome.sent.iter().all(|it| *it <= 1.2), "a machine sent too much");
+        assert!(
+            outcome.sent.iter().all(|it| *it <= 1.2),
+            "a machine sent too much"
+        );
         let percent_min = if failure == Failure::None { 70.0 } else { 50.0 };
         assert!(outcome.link_percent >= percent_min, "the copy is slow");
     }
@@ -87,10 +92,11 @@ fn a_copy_on_a_lan_survives_a_power_cut_of_its_forwarder() {
 }
 
 #[test]
-#[ignore = "copies 256 MiB"]
-fn a_full_gigabit_link_carries_one_copy() {
+#[ignore = "copies 400 MiB"]
+fn lan_links_of_other_rates_carry_one_copy() {
     for writer in [Writer::Leader, Writer::Follower] {
         check_on_lan(1000, 128, writer, Failure::None);
+        check_on_lan(100, 72, writer, Failure::None);
     }
 }
 

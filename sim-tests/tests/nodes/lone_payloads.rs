@@ -45,7 +45,10 @@ fn a_lone_commit_takes_one_sync_and_survives_a_power_cut() {
             sleep(10 * PAUSE).await;
             let before = sync_times(&cluster.nodes[&leader]).count();
             let put = cluster.put(key, key, vec![7; bytes].into());
-            assert!(timeout(5 * PAUSE, put).await.is_ok(), "it waits for an extent");
+            assert!(
+                timeout(5 * PAUSE, put).await.is_ok(),
+                "it waits for an extent"
+            );
             assert!(sync_times(&cluster.nodes[&leader]).count() <= before + 1);
         }
         let written = cluster.content(leader);

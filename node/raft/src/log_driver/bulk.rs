@@ -156,7 +156,11 @@ pub(super) fn in_log(payload: Bytes) -> PayloadRef {
 
 impl<R: Runtime> LogState<R> {
     /// Whether a new append has payloads that belong in extents.
-    pub(super) fn needs_extents(&mut self, entries: &[NewEntry], now: impl FnOnce() -> Instant) -> bool {
+    pub(super) fn needs_extents(
+        &mut self,
+        entries: &[NewEntry],
+        now: impl FnOnce() -> Instant,
+    ) -> bool {
         let sizes = entries.iter().map(|entry| entry.payload.len());
         let bytes: usize = sizes.filter(|it| *it >= EXTENT_PAYLOAD_BYTES_MIN).sum();
         if bytes == 0 {

@@ -11,7 +11,8 @@ use polyfs_net::conn::{Appended, Channel, Conn};
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{AppendStop, Refused};
 use polyfs_replication::forwarding::{
-    self, Bottleneck, Follower, Lag, PAYLOAD_BYTES_MIN, Route, SUSPENSION, SlowLink, TIMEOUT, WriterMatch,
+    self, Bottleneck, Follower, Lag, PAYLOAD_BYTES_MIN, Route, SUSPENSION, SlowLink, TIMEOUT,
+    WriterMatch,
 };
 use polyfs_schema::ids::{NodeId, ReplicaId};
 use polyfs_schema::level::Level;
@@ -174,7 +175,12 @@ impl<R: Runtime> ChainLink<R> {
 
     /// Whether the uplink is full, so that the chain decides which follower gets an entry first.
     pub(super) fn is_uplink_full(&self) -> bool {
-        self.network.links.uplink().rate_if_full(self.now()).is_some() && self.may_forward()
+        self.network
+            .links
+            .uplink()
+            .rate_if_full(self.now())
+            .is_some()
+            && self.may_forward()
     }
 
     fn choose(&self, now: Instant, last: u64, payloads: &[Bytes], bytes: usize) -> Delivery {
