@@ -50,12 +50,19 @@ fn save(cluster: &mut Cluster, file: File, chunks: &[u64], generation: u8) -> (u
 }
 
 /// Reads through the other mount.
-fn verify(cluster: &mut Cluster, (ino, _): File, chunks: &[u64], generation: u8) {
-    let flags = OpenFlags::READ_WRITE;
-    let handle = calls::opened(cluster.call_on(1, Call::Open { ino, flags }));
+fn verify(cluster: &mut Cluster, file: File, chunks: &[u64], generation: u8) {
+    verify_on(cluster, 1, file, chunks, generation);
+}
+
+fn verify_on(cluster: &mut Cluster, mount: usize, (ino, _): File, chunks: &[u64], generation: u8) {
+    let flags = OpenFlags {
+        write: false,
+        ..OpenFlags::READ_WRITE
+    };
+    let handle = calls::opened(cluster.call_on(mount, Call::Open { ino, flags }));
     for &chunk in chunks {
         let read = calls::read((ino, handle), chunk * CHUNK_BYTES, PAGE_BYTES as u32);
-        let found = calls::data(cluster.call_on(1, read));
+        let found = calls::data(cluster.call_on(mount, read));
         assert!(
             found == page(chunk, generation),
             "chunk {chunk} lacks its write"
@@ -96,6 +103,17 @@ fn scattered_overwrites_take_one_round_trip() {
     save(&mut cluster, file, &distant(128), 1);
     assert_eq!(save(&mut cluster, file, &distant(128), 2), (1, 9));
     verify(&mut cluster, file, &distant(128), 2);
+}
+
+#[test]
+fn a_snapshot_keeps_the_pages_of_every_chunk_in_an_entry() {
+    let (mut cluster, file) = sparse_file(Level::OPERATIONS, 16);
+    save(&mut cluster, file, &distant(8), 1);
+    cluster.snapshot("before");
+    assert_eq!(save(&mut cluster, file, &distant(8), 2).1, 1);
+    let snapshot = cluster.mount(Some("before"));
+    verify_on(&mut cluster, snapshot, file, &distant(8), 1);
+    verify(&mut cluster, file, &distant(8), 2);
 }
 
 #[test]
