@@ -427,7 +427,7 @@ impl Shortcut for Direct {
             return Tried::Refused;
         }
         let mut pieces = Vec::with_capacity(3);
-        if self.0.check().is_err() || lay_out(frame.clone(), &mut pieces).is_err() {
+        if self.0.check().is_err() || lay_out(&self.0, frame.clone(), &mut pieces).is_err() {
             return Tried::Refused;
         }
         let bytes = |pieces: &[Bytes]| pieces.iter().map(Bytes::len).sum::<usize>();
@@ -466,7 +466,7 @@ async fn write_frames(way: Arc<Way>, frames: Vec<Frame>) -> Result<(), NetError>
         // A large one is on its way while the next one's checksum is computed.
         for frame in frames.by_ref() {
             let is_large = is_large(&frame);
-            lay_out(frame, &mut pieces)?;
+            lay_out(&way, frame, &mut pieces)?;
             if is_large {
                 break;
             }
@@ -490,8 +490,12 @@ async fn write_all(way: &Way, pieces: &mut Vec<Bytes>) -> io::Result<()> {
 }
 
 /// Appends a frame as it is sent.
-fn lay_out(frame: Frame, pieces: &mut Vec<Bytes>) -> Result<(), NetError> {
-    let prefix = Prefix::of(&frame).map_err(unsendable)?;
+fn lay_out(way: &Way, frame: Frame, pieces: &mut Vec<Bytes>) -> Result<(), NetError> {
+    let prefix = match way.tls().is_some_and(Channel::omits_checksums) {
+        true => Prefix::without_payload_checksum(&frame),
+        false => Prefix::of(&frame),
+    };
+    let prefix = prefix.map_err(unsendable)?;
     pieces.push(Bytes::copy_from_slice(&prefix.encode()));
     pieces.push(frame.header);
     pieces.extend(frame.payload);
@@ -557,6 +561,9 @@ impl Reader {
                 .await
                 .map_err(|error| failed(&error))?;
             if channel.peer().is_some() {
+                if channel.omits_checksums() {
+                    self.decoder.skip_payload_checksums();
+                }
                 return Ok(());
             }
             self.ciphertext.reserve(READ_BYTES_SMALL);

@@ -70,12 +70,24 @@ impl Prefix {
     /// # Errors
     /// When the header or the payload exceeds its limit.
     pub fn of(frame: &Frame) -> Result<Self, FrameError> {
+        Self::new(frame, crc(frame.payload.iter().map(|piece| &piece[..])))
+    }
+
+    /// The prefix for a peer that [skips payload checksums](Decoder::skip_payload_checksums).
+    ///
+    /// # Errors
+    /// As [`Self::of`].
+    pub fn without_payload_checksum(frame: &Frame) -> Result<Self, FrameError> {
+        Self::new(frame, 0)
+    }
+
+    fn new(frame: &Frame, payload_crc: u32) -> Result<Self, FrameError> {
         let (header_bytes, payload_bytes) = Self::check(frame)?;
         let mut prefix = Self {
             header_bytes,
             payload_bytes,
             header_crc: 0,
-            payload_crc: crc(frame.payload.iter().map(|piece| &piece[..])),
+            payload_crc,
         };
         prefix.header_crc = prefix.crc_with(&frame.header);
         Ok(prefix)
@@ -231,9 +243,15 @@ pub struct Decoder {
     header: Option<Bytes>,
     /// The size limit of the next frame, if the peer has not completed its handshake.
     small: Option<usize>,
+    skips_payload_checksums: bool,
 }
 
 impl Decoder {
+    /// Stops verifying payloads, for a stream whose transport authenticates every byte.
+    pub fn skip_payload_checksums(&mut self) {
+        self.skips_payload_checksums = true;
+    }
+
     /// The next frame may have at most `bytes`, prefix included.
     pub fn expect_small(&mut self, bytes: usize) {
         self.small = Some(bytes);
@@ -279,7 +297,8 @@ impl Decoder {
             return Ok(None);
         }
         let payload = take(bytes, prefix.payload_len());
-        if crc(std::iter::once(&payload[..])) != prefix.payload_crc {
+        if !self.skips_payload_checksums && crc(std::iter::once(&payload[..])) != prefix.payload_crc
+        {
             return Err(FrameError::PayloadChecksum);
         }
         let header = self.header.take().expect("the header was taken above");
@@ -403,6 +422,17 @@ mod tests {
                 Ok(frames) => assert!(frames.is_empty(), "round {round} of seed 7: {damaged:?}"),
             }
         }
+    }
+
+    #[test]
+    fn a_payload_without_a_checksum_is_accepted_only_by_agreement() {
+        let mut bytes = BytesMut::from(&encode(&sample()).unwrap()[..]);
+        let prefix = Prefix::without_payload_checksum(&sample()).unwrap();
+        bytes[..PREFIX_BYTES].copy_from_slice(&prefix.encode());
+        assert_eq!(decode_all(&bytes), Err(FrameError::PayloadChecksum));
+        let mut decoder = Decoder::default();
+        decoder.skip_payload_checksums();
+        assert_eq!(decoder.next(&mut bytes), Ok(Some(joined(&sample()))));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use polyfs_net::runtime::NetError;
 use polyfs_schema::security::{Principal, PublicKey, TlsMode};
 use rustls::{AlertDescription, Connection, Error};
 
-use super::config::KeySet;
+use super::config::{KeySet, UNCHECKED_PAYLOADS};
 use super::credentials::Credentials;
 use super::keys::{Endorsement, is_endorsed, public_key_in};
 
@@ -56,7 +56,11 @@ impl From<HandshakeError> for NetError {
 #[derive(Clone, Copy, Debug)]
 enum Established {
     Plaintext,
-    Tls { peer: Principal, cluster: PublicKey },
+    Tls {
+        peer: Principal,
+        cluster: PublicKey,
+        omits_checksums: bool,
+    },
 }
 
 /// A connection of a process that has credentials.
@@ -106,6 +110,17 @@ impl Channel {
 
     pub(crate) fn is_encrypted(&self) -> bool {
         !matches!(self.established.get(), Some(Established::Plaintext))
+    }
+
+    /// Whether both ends have agreed to leave the integrity of payloads to TLS.
+    pub(crate) fn omits_checksums(&self) -> bool {
+        matches!(
+            self.established.get(),
+            Some(Established::Tls {
+                omits_checksums: true,
+                ..
+            })
+        )
     }
 
     /// `None` during the handshake.
@@ -195,8 +210,11 @@ impl Channel {
         } else {
             return Err(UNKNOWN);
         };
-        self.established
-            .get_or_init(|| Established::Tls { peer, cluster });
+        self.established.get_or_init(|| Established::Tls {
+            peer,
+            cluster,
+            omits_checksums: tls.alpn_protocol() == Some(UNCHECKED_PAYLOADS),
+        });
         Ok(())
     }
 

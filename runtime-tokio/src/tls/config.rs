@@ -23,6 +23,9 @@ use rustls::{
 use super::files::Token;
 use super::keys::{Key, public_key_in};
 
+/// The ALPN name of frames without payload checksums, which would repeat the work of TLS. Earlier releases ignore it.
+pub(super) const UNCHECKED_PAYLOADS: &[u8] = b"polyfs/2";
+
 /// The keys of a process at one time.
 #[derive(Debug)]
 pub(super) struct KeySet {
@@ -54,12 +57,14 @@ impl KeySet {
             .with_custom_certificate_verifier(Arc::new(PinnedServer(cluster[0])))
             .with_client_cert_resolver(Arc::new(resolver));
         client.resumption = Resumption::disabled();
+        client.alpn_protocols = vec![UNCHECKED_PAYLOADS.to_vec()];
         let named = |key: &Key| (server_name(key.public()), key.certified());
         let mut server = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
             .expect("the provider supports TLS 1.3")
             .with_client_cert_verifier(Arc::new(KeyPossession))
             .with_cert_resolver(Arc::new(ServerKeys(served.iter().map(named).collect())));
+        server.alpn_protocols = vec![UNCHECKED_PAYLOADS.to_vec()];
         server.send_tls13_tickets = 0;
         server.ignore_client_order = !has_hardware_aes();
         Self {
