@@ -76,6 +76,14 @@ impl KeySet {
         }
     }
 
+    /// The configuration of releases up to 0.2.0.
+    #[cfg(test)]
+    pub(super) fn without_alpn(mut self) -> Self {
+        Arc::make_mut(&mut self.client).alpn_protocols.clear();
+        Arc::make_mut(&mut self.server).alpn_protocols.clear();
+        self
+    }
+
     pub(super) fn connect(&self) -> Result<Connection, Error> {
         let name = ServerName::try_from(server_name(self.cluster[0]));
         let name = name.expect("hexadecimal digits are a valid label");

@@ -200,6 +200,16 @@ async fn a_key_that_the_cluster_has_not_signed_is_refused() {
 }
 
 #[tokio::test]
+async fn an_earlier_release_still_gets_payload_checksums() {
+    let earlier = Credentials::load("secret", file("").path(), |_| {
+        Ok(super::config::KeySet::of_secrets(&[Key::derive(OLD)]).without_alpn())
+    });
+    let (earlier, current) = (earlier.unwrap(), secret(OLD));
+    connect(&earlier, &current).await.unwrap();
+    connect(&current, &earlier).await.unwrap();
+}
+
+#[tokio::test]
 async fn frames_stay_in_order_between_the_shortcut_and_the_sender() {
     let ((mut sender, _open), (_, mut receiver)) =
         connect(&secret(OLD), &secret(OLD)).await.unwrap();
