@@ -9,6 +9,8 @@ from .cluster import PATIENCE_SECONDS, Cluster, Figures
 FILE_MIB = 32
 CHANGED_MIB, REWRITES = 8, 32
 NODE = "node3"
+# Reads count for this long after a node is up. Its background scans begin later.
+WATCH_SECONDS = 5
 
 
 def write(path: Path, mebibytes: int) -> None:
@@ -27,13 +29,15 @@ def restart(cluster: Cluster) -> float:
     began = time.monotonic()
     cluster.start_node(NODE)
     wait_until("the node to be up", lambda: cluster.is_up(NODE), PATIENCE_SECONDS, pause=0.1)
-    return time.monotonic() - began
+    seconds = time.monotonic() - began
+    time.sleep(WATCH_SECONDS)
+    return seconds
 
 
 def measure(cluster: Cluster, figures: Figures) -> None:
     cluster.await_health()
     # A checkpoint empties the log.
-    time.sleep(35)
+    time.sleep(10)
     figures |= {"regions": cluster.regions(), "idle memory (MB)": cluster.megabytes()}
     figures["descriptors"] = len(list(Path(f"/proc/{cluster.servers[NODE].pid}/fd").iterdir()))
     figures["database (MB)"] = (cluster.data / NODE / "state.redb").stat().st_blocks * 512 / 1e6
@@ -52,8 +56,6 @@ def measure(cluster: Cluster, figures: Figures) -> None:
     restart(cluster)
     cluster.await_health()
     figures["database reads for a start and catch-up"] = cluster.database_reads(NODE)[0] - calls
-    time.sleep(10)
-    cluster.await_health()
     label = f"received after missing {REWRITES} rewrites of {CHANGED_MIB} MiB (MiB)"
     figures[label] = (cluster.received_bytes(NODE) - received) / 2**20
     figures["fsck (MB)"] = cluster.fsck_megabytes()
