@@ -28,6 +28,8 @@ const SLOW_DISK: Duration = Duration::from_millis(2);
 const SIZE_SCAN_DELAY: Duration = Duration::from_secs(10);
 /// So few unread pages cannot delay a heartbeat for long.
 const FEW_PAGES: usize = 32;
+/// The page maps of this much file data take a few times that many pages.
+const LITTLE_DATA_BYTES: u64 = 128 << 20;
 
 /// The last count of misses, and until when it makes the database cold.
 #[derive(Default)]
@@ -76,7 +78,10 @@ impl<R: Runtime> SharedState<R> {
 
     /// Waits for the turn to scan a whole replica. After a start all are scanned, which would occupy every read thread.
     pub(crate) async fn scan_turn(&self, scan: Scan) -> Option<futures::lock::MutexGuard<'_, ()>> {
-        if matches!(scan, Scan::Size) && self.db().unverified_pages() > FEW_PAGES {
+        // An unread table counts as one page, however large it is.
+        let unread = self.db().unverified_pages();
+        let is_large = || self.db().data().usage().used > LITTLE_DATA_BYTES;
+        if matches!(scan, Scan::Size) && (unread > FEW_PAGES || unread > 0 && is_large()) {
             let age = self.inner.runtime.now().mono.since(self.inner.opened);
             self.inner
                 .runtime
