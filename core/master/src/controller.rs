@@ -46,7 +46,7 @@ pub use polyfs_schema::heartbeat::{
     Weight,
 };
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId, SessionId};
-use polyfs_schema::limits::DEAD_AFTER;
+use polyfs_schema::limits::{DEAD_AFTER, UNPACED_REPLICAS_MAX};
 use polyfs_schema::messages::{HealthReason, List};
 use polyfs_schema::planted;
 use polyfs_schema::request::Space;
@@ -66,7 +66,8 @@ pub use polyfs_schema::heartbeat::CATCH_UP_ENTRIES;
 pub const ALIVE_WITHIN: Duration = Duration::from_secs(5);
 /// The time between two passes. Each pass repeats the outputs that have had no effect yet.
 pub const PASS_INTERVAL: Duration = Duration::from_secs(1);
-/// The same after a pass without outputs, from [`MANY_GROUPS`] on. Passes are then most of an idle master's work.
+/// The same after a pass without outputs, from [`MANY_GROUPS`] on. Passes are then most of an idle master's work, and
+/// would slow a long queue of elections.
 const IDLE_PASS_INTERVAL: Duration = Duration::from_secs(3);
 const MANY_GROUPS: usize = 1000;
 /// A member is lost once its live node has not reported it for this long (P1). So is one that has been suspect for this long,
@@ -248,7 +249,7 @@ impl Controller {
                 .extend(absences.into_iter().map(Output::Propose));
             if state.groups.len() >= MANY_GROUPS
                 && self.outputs.is_empty()
-                && self.newly_led.is_empty()
+                && (self.newly_led.is_empty() || self.leaderless.len() > UNPACED_REPLICAS_MAX)
             {
                 self.next_pass = now.mono + IDLE_PASS_INTERVAL;
             }

@@ -142,7 +142,11 @@ impl<R: Runtime> Groups<R> {
     /// As [`Self::all`], without touching the memory of the `skipped` groups.
     pub(crate) fn all_except(&self, skipped: &BTreeSet<GroupId>) -> Vec<Group<R>> {
         let table = self.lock();
-        let wanted = table.iter().filter(|(id, _)| !skipped.contains(id));
+        let mut skipped = skipped.iter().copied().peekable();
+        let wanted = table.iter().filter(|(id, _)| {
+            while skipped.next_if(|it| *it < **id).is_some() {}
+            skipped.peek() != Some(*id)
+        });
         wanted.map(|(_, group)| group.clone()).collect()
     }
 

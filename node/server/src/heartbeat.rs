@@ -217,14 +217,19 @@ impl<R: Runtime> Heartbeats<R> {
     async fn pause(&self, master: Option<NodeId>) {
         let runtime = self.context.runtime();
         let began = runtime.now().mono;
-        let least = self.groups.scan_interval();
+        let lull = &self.context.replica_context().lull;
+        let least = match lull.is_saturated() || !lull.can_shed_load() {
+            // The node has no time to spare, or little to report. It still keeps its contact with the master.
+            true => self.groups.scan_interval() * 7 / 4,
+            false => self.groups.scan_interval(),
+        };
         if !least.is_zero() {
             let woken = R::Async::select2(self.successor_of(master), runtime.rest(least)).await;
             if matches!(woken, Select2::First(())) {
                 return;
             }
         }
-        let interval = match self.context.replica_context().lull.is_mostly_quiescent() {
+        let interval = match lull.is_mostly_quiescent() {
             true => QUIET_HEARTBEAT_EVERY,
             false => HEARTBEAT_EVERY,
         };

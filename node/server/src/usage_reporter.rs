@@ -107,7 +107,7 @@ fn measure<R: Runtime>(
     replica: &Replica<R>,
     data_regions: &mut BTreeSet<GroupId>,
 ) -> Option<(GroupId, LedRegion)> {
-    let state = replica.is_leader().then(|| replica.state())?;
+    let state = replica.state();
     // Read first: if an entry is applied meanwhile, the next report has a higher index and replaces this one.
     let index = state.record().applied?.index();
     let region = state.descriptor()?;
@@ -115,7 +115,9 @@ fn measure<R: Runtime>(
         data_regions.insert(replica.group());
         return None;
     }
-    let counter = Arc::clone(state.inode_counter());
+    let counter = replica
+        .is_leader()
+        .then(|| Arc::clone(state.inode_counter()))?;
     let volumes = counter.read(|tally| tally.volumes().collect())?;
     let reported = RegionUsage {
         epoch: region.epoch,

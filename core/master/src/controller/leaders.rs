@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_schema::ids::{GroupId, NodeId};
-use polyfs_schema::limits::{CLIENT_RETRY, LEASE_TERM, SESSION_TERM};
+use polyfs_schema::limits::{CLIENT_RETRY, LEASE_TERM, SESSION_TERM, UNPACED_REPLICAS_MAX};
 use polyfs_schema::messages::{Action, Cause};
 use polyfs_schema::request::Space;
 use polyfs_schema::time::Instant;
@@ -91,7 +91,10 @@ impl Plan<'_, '_> {
         let mut turns = vec![0; leads.len()];
         let mut given = vec![0; leads.len()];
         let (limits, pace) = (survey.split_limits(), survey.settings.moves_per_node);
-        let spreads = !survey.has_only_initial_regions() && survey.has_all_heartbeats();
+        // Queued elections will change the balance, and need the nodes' time.
+        let is_electing = survey.controller.leaderless.len() > UNPACED_REPLICAS_MAX;
+        let spreads =
+            !survey.has_only_initial_regions() && survey.has_all_heartbeats() && !is_electing;
         for info in &survey.groups {
             let Some(leader) = info.leader.filter(|leader| !leader.report.joint) else {
                 continue;
