@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use openraft::ServerState;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::{Mutex, MutexGuard};
@@ -26,6 +27,9 @@ use crate::context::Context;
 use crate::group::{AllOf, Group};
 use crate::scan_interval::{FEW_GROUPS, scan_interval};
 use crate::session_fence::SessionFence;
+
+/// Requests queue behind the lookups for fence reports.
+const LOOKUPS_AT_ONCE: usize = 32;
 
 /// The leader's report on its group; `None` if this replica does not lead.
 pub(crate) fn leader_report<R: Runtime>(replica: &Replica<R>) -> Option<LeaderReport> {
@@ -214,11 +218,17 @@ impl<R: Runtime> Groups<R> {
         groups: &[GroupId],
     ) -> Vec<FenceReport> {
         self.fence.learn(ended);
+        let mut lookups = Vec::new();
         for id in groups {
-            if let Some(group) = self.group(*id) {
-                crate::group::prefetch_fence_report(group.replica()).await;
+            lookups.extend(
+                self.group(*id)
+                    .and_then(|it| crate::group::prefetch_fence_report(it.replica())),
+            );
+            if lookups.len() == LOOKUPS_AT_ONCE {
+                join_all(std::mem::take(&mut lookups)).await;
             }
         }
+        join_all(lookups).await;
         let report = |id: &GroupId| self.group(*id)?.fence_report(ended);
         groups.iter().filter_map(report).collect()
     }

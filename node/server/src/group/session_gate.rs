@@ -13,6 +13,7 @@ use polyfs_net::wire::Refused;
 use polyfs_raft::replica::Replica;
 use polyfs_region::lazy_ends;
 use polyfs_schema::ids::{GroupId, ReplicaId, SessionId};
+use polyfs_schema::kv::KvError;
 use polyfs_schema::level::Level;
 use polyfs_schema::planted;
 use polyfs_schema::request::{Refusal, Space};
@@ -53,18 +54,17 @@ pub(super) fn pass<R: Runtime>(
     None
 }
 
-/// Caches what a replica's [`FenceReport`] reads, if that may have to wait for the disk.
-pub(crate) async fn prefetch_fence_report<R: Runtime>(replica: &Replica<R>) {
+/// Begins to cache what a replica's [`FenceReport`] reads, if that may have to wait for the disk.
+pub(crate) fn prefetch_fence_report<R: Runtime>(
+    replica: &Replica<R>,
+) -> Option<oneshot::Receiver<Result<bool, KvError>>> {
     let state = replica.state();
-    if replica.is_leader()
-        && state.is_cold()
-        && state.descriptor().is_some_and(|it| it.space == Space::Meta)
-        && let Ok(lookup) =
-            state.read_off_thread(|kv| lazy_ends::is_affected(kv, &SessionSet::default()))
-    {
-        // The report repeats a failed read.
-        let _ = lookup.await;
+    if !replica.is_leader() || !state.is_cold() || state.descriptor()?.space != Space::Meta {
+        return None;
     }
+    state
+        .read_off_thread(|kv| lazy_ends::is_affected(kv, &SessionSet::default()))
+        .ok()
 }
 
 /// What becomes of a request.
