@@ -26,7 +26,7 @@ pub(crate) struct Arguments {
     /// The harness's long profile instead of its quick one
     #[arg(long)]
     full: bool,
-    /// What to compare with; `deferred` and `tls` are further PolyFS clusters [default: glusterfs; for topology also cephfs; for ratios also cephfs and moosefs]
+    /// What to compare with; `deferred` and `tls` are further PolyFS clusters [default: glusterfs; for topology also glusterfs-db and cephfs; for ratios also cephfs and moosefs]
     #[arg(long, value_delimiter = ',', value_parser = PEERS)]
     peers: Vec<String>,
     /// Only these rows of `ratios` or `topology`, such as pgbench,untar,idle
@@ -105,21 +105,22 @@ impl Arguments {
             (false, _) => self.peers.iter().map(String::as_str).collect(),
             (true, Tool::Compare) => vec!["glusterfs"],
             (true, Tool::Ratios) => vec!["glusterfs", "cephfs", "moosefs"],
-            (true, Tool::Topology) => vec!["glusterfs", "cephfs"],
+            (true, Tool::Topology) => vec!["glusterfs", "glusterfs-db", "cephfs"],
             (true, _) => return None,
         };
-        peers.retain(|peer| *peer != "glusterfs" || !self.no_glusterfs);
+        peers.retain(|peer| !peer.starts_with("glusterfs") || !self.no_glusterfs);
         Some(peers)
     }
 }
 
 /// What the harness needs before it can fetch the other programs.
 const PACKAGES: [&str; 5] = ["python3", "iproute2", "gcc", "libc6-dev", "git"];
-const PEERS: [&str; 7] = [
+const PEERS: [&str; 8] = [
     "bindfs",
     "deferred",
     "tls",
     "glusterfs",
+    "glusterfs-db",
     "cephfs",
     "moosefs",
     "seaweedfs",

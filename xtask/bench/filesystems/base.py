@@ -45,7 +45,7 @@ class Filesystem:
         self.point = home / "mnt" / name
         self.data, self.runtime, self.logs = (home / part / name for part in ("data", "run", "log"))
         for directory in (self.point, self.data, self.runtime, self.logs):
-            directory.mkdir(parents=True)
+            directory.mkdir(parents=True, exist_ok=True)
         self.servers: dict[str, subprocess.Popen[bytes]] = {}
         self.clients: dict[Path, subprocess.Popen[bytes]] = {}
         # The address of each server.

@@ -9,9 +9,18 @@ from ..commands import Word, run, wait_until
 from .base import Fault, Filesystem
 
 
+def packaged(path: str) -> Path:
+    """A file outside /usr, whether its package is unpacked or installed."""
+    unpacked = packages.tree("glusterfs") / path
+    return unpacked if unpacked.exists() else Path("/", path)
+
+
 class GlusterFs(Filesystem):
-    def __init__(self, name: str, home: Path, network: str = "127.1.1") -> None:
+    """`group` names a set of volume options that GlusterFS ships."""
+
+    def __init__(self, name: str, home: Path, network: str = "127.1.1", group: str | None = None) -> None:
         super().__init__(name, home)
+        self.group = group
         self.hosts = {f"server{number}": f"{network}.{number}" for number in (1, 2, 3)}
 
     def gluster(self, *words: Word) -> str:
@@ -30,9 +39,7 @@ class GlusterFs(Filesystem):
             "cluster-test-mode": logs,
         }
         options = [f"--xlator-option=management.{name}={value}" for name, value in settings.items()]
-        unpacked = packages.tree("glusterfs") / "etc/glusterfs/glusterd.vol"
-        if unpacked.exists():
-            options.append(f"--volfile={unpacked}")
+        options.append(f"--volfile={packaged('etc/glusterfs/glusterd.vol')}")
         self.serve(server, "glusterd", "--no-daemon", f"--log-file={logs}/glusterd.log", *options)
 
     def start_servers(self) -> None:
@@ -49,6 +56,9 @@ class GlusterFs(Filesystem):
         if is_new:
             bricks = [f"{host}:{self.data}/{server}/brick" for server, host in self.hosts.items()]
             self.gluster("volume", "create", "vol", "replica", 3, *bricks, "force")
+            if self.group:
+                settings = packaged(f"var/lib/glusterd/groups/{self.group}").read_text()
+                self.gluster("volume", "set", "vol", *settings.replace("=", " ").split())
         self.gluster("volume", "start", "vol", "force")
         wait_until("the bricks", lambda: self.gluster("volume", "status", "vol", "detail", "--xml").count("<status>1<") == 3)
 

@@ -6,6 +6,7 @@ import re
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 from ..commands import Failure, run, wait_until
@@ -17,7 +18,11 @@ from .hosts import NETWORK, NUMBERS, Hosts, enter, enter_server, number_of
 from .profile import Profile
 
 Figures = dict[str, float]
-PEERS: dict[str, Callable[[str, Path, str], Filesystem]] = {"glusterfs": GlusterFs, "cephfs": CephFs}
+PEERS: dict[str, Callable[[str, Path, str], Filesystem]] = {
+    "glusterfs": GlusterFs,
+    "glusterfs-db": partial(GlusterFs, group="db-workload"),
+    "cephfs": CephFs,
+}
 METRICS_CACHE_SECONDS = 1.2
 
 

@@ -127,6 +127,8 @@ def build_mariadb(data: Path, runtime: Path, profile: Profile) -> None:
 def load_mariadb(data: Path, runtime: Path, profile: Profile) -> Iterator[Counter]:
     server = MariaDb(data, runtime, profile)
     buffers = [f"--innodb-buffer-pool-size={profile.buffers_mib}M", "--innodb-buffer-pool-load-at-startup=0"]
+    # The default would keep 24 MiB of so small a pool free.
+    buffers.append("--innodb-lru-scan-depth=100")
     with (
         server.running("--innodb-flush-method=O_DIRECT", "--innodb-flush-log-at-trx-commit=1", *buffers),
         Program(runtime / "mariadb.log", server.client()) as session,

@@ -123,6 +123,7 @@ def web_requests(cluster: Cluster) -> Figures:
         (first / script).parent.mkdir(parents=True, exist_ok=True)
         (first / script).write_bytes(DATA[: 10 * KIB])
     (first / "log").write_bytes(DATA[: 8 * KIB])
+    cluster.filesystem.remount()
 
     def request(root: Path) -> None:
         for script in scripts:

@@ -15,9 +15,9 @@ class Profile:
     slow_mbit: int = 200
     rounds: int = 1
     # How often a short operation is timed.
-    repeats: int = 24
-    load_s: int = 12
-    copy_s: int = 8
+    repeats: int = 16
+    load_s: int = 10
+    copy_s: int = 6
     warm_up_s: int = 2
     checkpoint_s: int = 3
     file_mib: int = 128

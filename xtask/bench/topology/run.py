@@ -68,7 +68,7 @@ def measure(table: Table, options: argparse.Namespace) -> None:
     rows = [row for row in ROWS if row in options.rows]
     if not names or not rows:
         raise Failure("the options leave nothing to measure")
-    home = sandbox.enter(options.disk, [*names, *(ROWS[row].needs for row in rows)])
+    home = sandbox.enter(options.disk, [name.removesuffix("-db") for name in names] + [ROWS[row].needs for row in rows])
     hosts, scratch, began = Hosts(home / "mnt"), home / "scratch", time.monotonic()
     scratch.mkdir()
     for name in names:

@@ -13,7 +13,7 @@ from .cluster import Figures
 from .profile import Profile
 from .rows import ROWS
 
-HEADINGS = {"polyfs": "PolyFS", "glusterfs": "GlusterFS", "cephfs": "CephFS"}
+HEADINGS = {"polyfs": "PolyFS", "glusterfs": "GlusterFS", "glusterfs-db": "GlusterFS tuned", "cephfs": "CephFS"}
 UNITS = {
     "tps": "transactions/s",
     "ms": "ms",
