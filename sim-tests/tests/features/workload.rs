@@ -21,6 +21,8 @@ use super::mount::{Mode, Mount};
 pub(super) const INLINE: Range<usize> = 3_000..4_000;
 pub(super) const SMALL: Range<usize> = 9_000..30_000;
 pub(super) const SEALABLE: Range<usize> = 265_000..300_000;
+/// Each replica decides whether a write of this size goes into its log or into an extent.
+const LONE: Range<usize> = 65_536..200_000;
 /// It leaves enough for deferred metadata.
 pub(super) const WIDE_QUOTA: Quota = Quota {
     bytes: Some(1 << 30),
@@ -242,6 +244,9 @@ impl Workload {
             3 => Edit::Truncate([0, offset, size + 5_000][cluster.within(0..3)]),
             4 => Edit::Punch(offset..offset + cluster.within(1..20_000)),
             5 | 6 => Edit::Append(cluster.bytes(1..9_000)),
+            7 | 8 if size >= LONE.end => {
+                Edit::Write(offset.min(size - LONE.end), cluster.bytes(LONE))
+            }
             _ => Edit::Write(offset, cluster.bytes(1..12_000)),
         };
         (id, vec![edit])
