@@ -66,6 +66,11 @@ fn check_on_lan(mbit: u64, mib: usize, writer: Writer, failure: Failure) {
         mbit,
         ..slow(3, mib, writer, failure)
     };
+    let (sent_max, percent_min) = match failure {
+        Failure::None => (1.2, 70.0),
+        // The forwarder fails with a third of the file, which it may not have passed on.
+        _ => (1.4, 50.0),
+    };
     for seed in support::wanted(1..2) {
         let outcome = World::run(seed, move |world| {
             forwarding::run_at_distance(world, scenario, 1)
@@ -73,10 +78,9 @@ fn check_on_lan(mbit: u64, mib: usize, writer: Writer, failure: Failure) {
         println!("seed {seed}: {scenario:?}: {outcome:.5?}");
         assert!(!outcome.had_election, "a leader changed");
         assert!(
-            outcome.sent.iter().all(|it| *it <= 1.2),
+            outcome.sent.iter().all(|it| *it <= sent_max),
             "a machine sent too much"
         );
-        let percent_min = if failure == Failure::None { 70.0 } else { 50.0 };
         assert!(outcome.link_percent >= percent_min, "the copy is slow");
     }
 }

@@ -28,7 +28,7 @@ use crate::types::Vote;
 /// A queued append cannot be rerouted, so a stream queues only this much on a link that is or may be slow.
 const QUEUED_BYTES_MAX: usize = 512 << 10;
 /// An unmeasured link with a shorter round trip is assumed to be fast.
-const LAN_ROUND_TRIP: Duration = Duration::from_millis(5);
+pub(super) const LAN_ROUND_TRIP: Duration = Duration::from_millis(5);
 
 /// The followers of one group that have an open stream.
 #[derive(Default)]
@@ -215,6 +215,10 @@ impl<R: Runtime> ChainLink<R> {
             }
         });
         match route {
+            // It would be discarded with the stream if that fetch fails, and cannot be stored before it ends.
+            Some(Route::Direct) if full.is_some() && self.has_doubtful_fetch(&followers) => {
+                Delivery::Deferred
+            }
             None | Some(Route::Direct) => direct,
             Some(Route::Peer(replica)) if self.fetching_bytes() < link.window_bytes() => {
                 Delivery::Forwarded(PayloadSource {
@@ -272,6 +276,17 @@ impl<R: Runtime> ChainLink<R> {
             }
         };
         chain.members.iter().map(describe).collect()
+    }
+
+    /// Whether the follower is fetching from a peer that the chain now skips.
+    fn has_doubtful_fetch(&self, followers: &[Follower]) -> bool {
+        let progress = self.progress.lock();
+        let mut fetches = progress.in_flight.iter().flatten();
+        fetches.any(|(source, _)| {
+            !followers
+                .iter()
+                .any(|it| it.id == *source && it.can_forward)
+        })
     }
 
     fn fetching_bytes(&self) -> u64 {

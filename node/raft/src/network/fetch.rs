@@ -1,6 +1,7 @@
 //! The followers' side of payload forwarding: fetches an append's payloads from a peer, and serves such requests from the log.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -18,9 +19,13 @@ use polyfs_schema::raft::PayloadSource;
 
 use super::append_request;
 use super::append_stream::WINDOW;
+use super::chain::LAN_ROUND_TRIP;
 use crate::log::GroupLog;
 use crate::replica::{AppendSender, Replica};
 use crate::types::{LogId, log_id, split_entry};
+
+/// How often a fetch checks on its source. If that has failed, commits wait until the fetch does.
+const CHECKS_PER_SECOND: u64 = 10;
 
 type PendingAppend = BoxFuture<'static, Result<(AppendHead, Bytes), &'static str>>;
 
@@ -134,17 +139,25 @@ async fn fetch<R: Runtime>(
         .ok_or("the source is unreachable")?;
     let mut response = std::pin::pin!(conn.call(call, vec![]));
     let mut transferred = conn.stats().transferred;
-    for second in 1..=TIMEOUT.as_secs() {
-        match R::Async::timeout(std::time::Duration::from_secs(1), &mut response).await {
+    for check in 1..=TIMEOUT.as_secs() * CHECKS_PER_SECOND {
+        match R::Async::timeout(
+            Duration::from_millis(1000 / CHECKS_PER_SECOND),
+            &mut response,
+        )
+        .await
+        {
             Ok(Ok((Reply::Payloads, payload))) => return verified(payload, source.checksum),
             Ok(_) => return Err("the source lacks the entries or has disconnected"),
             Err(_) => {}
         }
         let stats = conn.stats();
-        if stats.silence >= REQUEST_DEADLINE + stats.round_trip * 4 {
+        let is_near = stats.round_trip < LAN_ROUND_TRIP;
+        if (is_near && !stats.is_responsive())
+            || stats.silence >= REQUEST_DEADLINE + stats.round_trip * 4
+        {
             return Err("the source is unresponsive");
         }
-        if second.is_multiple_of(RATE_CHECK.as_secs()) {
+        if check.is_multiple_of(RATE_CHECK.as_secs() * CHECKS_PER_SECOND) {
             if (stats.transferred - transferred) / RATE_CHECK.as_secs() < source.required_rate {
                 return Err("the source is too slow");
             }
