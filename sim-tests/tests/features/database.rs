@@ -1,6 +1,7 @@
 //! What a database does to a large sparse file: checkpoints, concurrent synced writes, and commits among reads and copies.
 
 use std::cell::RefCell;
+use std::cmp::Reverse;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -115,10 +116,13 @@ impl Table {
     }
 
     /// Any of the unacknowledged pages may survive, but none may appear after the first read.
+    /// The first may have grown the file alone, which leaves holes at the others.
     async fn crash(self, workload: &mut Workload, pages: Vec<Page>) {
+        let first = Edit::Pages(pages.iter().take(1).cloned().collect());
         let (volume, id, edit) = (self.volume, self.id, Edit::Pages(pages));
         tracing::info!("crashed in {volume:?}: f{id}: {edit:?}");
         drop(self);
+        workload.volume(volume).tree.apply_perhaps(id, &first);
         workload.volume(volume).tree.apply_perhaps(id, &edit);
         workload.verify(volume).await;
     }
@@ -192,13 +196,19 @@ pub(super) async fn write_concurrently(workload: &mut Workload) {
         }
     });
     let is_done = is_done_within(&cluster, 300, join_all(writers)).await;
-    table.record(workload, durable.take());
+    let durable = durable.take();
+    let mut in_flight: Vec<Page> = pages
+        .chunks(pages.len() / WRITERS)
+        .filter_map(|own| own.iter().find(|page| !durable.contains(page)).cloned())
+        .collect();
+    in_flight.sort_by_key(|page| Reverse(page.0));
+    table.record(workload, durable);
     if is_done {
         cluster.journal.mark("concurrent synced writes");
         table.close(workload).await;
     } else {
         cluster.journal.mark("writer crashed among synced writes");
-        table.crash(workload, pages).await;
+        table.crash(workload, in_flight).await;
     }
 }
 
