@@ -6,6 +6,7 @@ import itertools
 import mmap
 import os
 import statistics
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -88,6 +89,8 @@ def reads_between_commits(cluster: Cluster) -> Figures:
     """A read counts as remote if its host receives at least its size meanwhile."""
     path, size = large_file(cluster), 8 * KIB
     cluster.filesystem.remount()
+    # A new mount takes a moment to find the servers on its own host.
+    time.sleep(cluster.profile.warm_up_s)
     times, remote = [], 0
 
     def read(offset: int) -> float:
@@ -95,7 +98,7 @@ def reads_between_commits(cluster: Cluster) -> Figures:
 
     with opened(path) as file, cluster.fast_links():
         os.posix_fadvise(file, 0, 0, os.POSIX_FADV_RANDOM)
-        for index, offset in enumerate(spread(cluster, 5 * cluster.profile.repeats)):
+        for index, offset in enumerate(spread(cluster, 20 * cluster.profile.repeats)):
             if index % 5 == 0:
                 commit(file, [offset])
                 continue
