@@ -70,15 +70,15 @@ fn a_stream_of_small_extents_stays_out_of_the_log() {
     once(async || {
         let (cluster, payload) = (&cluster(1).await, &Bytes::from(vec![7; 128 * KIB]));
         let before = Vec::from_iter((1..=NODES).map(|node| logged(cluster, node)));
-        let writers = (0..3).map(|key| async move {
-            for value in 0..32 {
-                cluster.put(key, value, payload.clone()).await;
-            }
+        let writers = (0..128).map(|number| async move {
+            // As from a link of 1 Gbit/s: each is an append of its own.
+            sleep(Duration::from_millis(number)).await;
+            cluster.put(number % 3, number, payload.clone()).await;
         });
         join_all(writers).await;
         cluster.converge().await;
         for (node, before) in (1..).zip(before) {
-            let percent = (logged(cluster, node) - before) * 100 / (96 * payload.len());
+            let percent = (logged(cluster, node) - before) * 100 / (128 * payload.len());
             println!("node {node} logged {percent}% of the stream");
             assert!(percent <= 15, "the stream was written twice");
         }
