@@ -30,12 +30,9 @@ fn check(scenario: Scenario, (mean_ms, worst_ms): (u128, u128), link_percent: f6
     }
 }
 
-/// Until it has measured its uplink, a leader sends two copies.
-const COPY_PERCENT: f64 = 42.0;
-
 #[test]
 fn commits_pass_a_copy_on_their_own_mount() {
-    check(beside(Load::OwnCopy, 48), (70, 200), COPY_PERCENT);
+    check(beside(Load::OwnCopy, 48), (50, 160), 60.0);
 }
 
 #[test]
@@ -45,12 +42,12 @@ fn large_commits_pass_a_copy_on_a_gigabit_link() {
         commit_bytes: 64 << 10,
         ..beside(Load::OwnCopy, 48)
     };
-    check(scenario, (40, 100), COPY_PERCENT);
+    check(scenario, (30, 80), 50.0);
 }
 
 #[test]
 fn commits_pass_the_copy_of_another_volume() {
-    check(beside(Load::TenantCopy, 32), (70, 200), COPY_PERCENT);
+    check(beside(Load::TenantCopy, 32), (50, 160), 60.0);
 }
 
 #[test]
