@@ -59,14 +59,17 @@ def sizes_during_sync(path: Path, size: int, node: int) -> None:
     fd = unsaved(path, size)
     with stopped(node) as pool:
         # A close starts write-back. Unlike fsync, it leaves the inode's lock free, which SEEK_END takes.
-        os.close(os.dup(fd))
+        close = pool.submit(os.close, os.dup(fd))
+        # It also waits for that while the mount believes that space is low.
+        until(lambda: close.done() or open_requests() == 1)
         seek = pool.submit(os.lseek, fd, 0, os.SEEK_END)
         until(seek.done)
         sync = pool.submit(os.fsync, fd)
-        until(lambda: open_requests() == 1)
+        until(lambda: open_requests() == (1 if close.done() else 2))
         stat = pool.submit(os.fstat, fd)
         until(stat.done)
         assert not sync.done(), "the sync was not held up"
+    close.result()
     sync.result()
     assert seek.result() == stat.result().st_size == size
     os.close(fd)
