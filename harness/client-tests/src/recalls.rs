@@ -47,7 +47,7 @@ fn a_closed_file_changes_mounts_in_five_requests() {
         // The first turns introduce the sessions.
         if turn >= 3 {
             assert_eq!(cluster.trace.recalls, [RecallKind::Flush, RecallKind::View]);
-            // The lookup, the open, their two acknowledgements, and the write.
+            // The lookup, the request for the lease, their two acknowledgements, and the write.
             assert_eq!(cluster.trace.sent.len(), 5, "{:?}", cluster.trace.sent);
         }
     }
@@ -79,12 +79,34 @@ fn a_closed_file_keeps_its_pages_until_another_mount_writes() {
         cluster.call_on(1, Call::GetAttr { ino }).unwrap();
         if is_written {
             take_turn(&mut cluster, 1);
+            cluster.call(Call::GetAttr { ino }).unwrap();
         }
-        let flags = OpenFlags::READ_WRITE;
+        let flags = OpenFlags {
+            write: false,
+            ..OpenFlags::READ_WRITE
+        };
         let handle = calls::opened(cluster.call(Call::Open { ino, flags }));
         assert_eq!(
             cluster.clients[0].keeps_pages(cluster.now, handle),
             !is_written
         );
     }
+}
+
+#[test]
+fn a_file_that_is_opened_from_its_view_outlives_an_unlink() {
+    let (mut cluster, file @ (ino, _)) = setup();
+    cluster.call(calls::release(file)).unwrap();
+    take_turn(&mut cluster, 1);
+    cluster.call(Call::GetAttr { ino }).unwrap();
+    cluster.trace.clear();
+    let flags = OpenFlags::READ_WRITE;
+    let handle = calls::opened(cluster.call(Call::Open { ino, flags }));
+    assert_eq!(cluster.trace.queries(), 0);
+    cluster.call_on(1, calls::unlink(ROOT, "log")).unwrap();
+    cluster.pass_millis(30_000);
+    assert_eq!(
+        calls::data(cluster.call(calls::read((ino, handle), 0, 9))),
+        "x"
+    );
 }

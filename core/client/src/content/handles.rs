@@ -96,7 +96,7 @@ pub(crate) fn open_file(cx: &mut ContentContext<'_>, call: CallId, ino: Ino, fla
         file.content.attr.clone().filter(|_| usable)
     });
     let opening = Opening::of(Some(ino), flags);
-    match known {
+    match known.or_else(|| written_elsewhere(cx, ino).filter(|_| flags.write)) {
         Some(attr) => {
             finish_open(cx, call, opening, attr, None, None);
         }
@@ -105,6 +105,20 @@ pub(crate) fn open_file(cx: &mut ContentContext<'_>, call: CallId, ino: Ino, fla
             Single::open(ino, lease_for(flags)),
         ),
     }
+}
+
+/// The view of a file that has been written since this mount returned its lease. The writer's view would make the leader
+/// deny the exclusive lease to an open, which recalls nothing. So only the first access requests it.
+fn written_elsewhere(cx: &ContentContext<'_>, ino: Ino) -> Option<Attr> {
+    let now = cx.env.now.mono;
+    let file = cx
+        .files
+        .by_ino
+        .get(&ino)
+        .filter(|file| file.lease.held.is_none() && file.is_idle())?;
+    let view = cx.metadata.views.attr(ino, now)?;
+    (cx.session.is_valid(now) && view.mtime != file.content.attr.as_ref()?.mtime)
+        .then(|| view.clone())
 }
 
 /// Completes an open or create whose inode is known.
