@@ -14,7 +14,7 @@ use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 
 use crate::nodes::support::cluster::{Cluster, name};
 use crate::nodes::support::mount::Mount;
-use crate::nodes::support::{each, once, seeds, set_poll_micros, time};
+use crate::nodes::support::{once, set_poll_micros, time};
 
 const FILES: usize = 200;
 /// More than a region holds.
@@ -157,12 +157,12 @@ async fn assert_serves_until_settled(cluster: &Cluster, mount: &Mount, when: &st
     panic!("{when}, the overload sustains itself");
 }
 
-/// The processor can run the timers of only a fraction of the groups. Later seeds make it slower.
+/// The processor can run the timers of only a fraction of the groups. Without load shedding, the cluster collapses.
 #[test]
 fn a_starved_cluster_serves_while_all_regions_wake_or_elect() {
-    each(seeds(0..1), async |seed: u64| {
+    once(async || {
         let (mut cluster, mount) = at_rest(80).await;
-        set_poll_micros(100 + seed % 4 * 50);
+        set_poll_micros(250);
         for group in cluster.nodes.values().flat_map(|it| it.groups()) {
             group.replica().wake(Duration::from_secs(1));
         }
