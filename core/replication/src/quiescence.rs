@@ -36,9 +36,11 @@ pub const HIBERNATE_AFTER: Duration = RAFT_ELECTION_MAX.saturating_mul(3);
 pub const PACED_HIBERNATE_AFTER: Duration = RAFT_ELECTION_MIN.saturating_add(RAFT_HEARTBEAT);
 /// With more awake replicas than this, their heartbeats take a fifth of a core, and the node counts as overloaded.
 const AWAKE_MAX: usize = 256;
+/// From this many awake replicas on, work that no client waits for wakes few others, which leaves headroom for requests.
+const CROWDED_AWAKE: usize = 96;
 /// An idle leader becomes quiescent after this time, which exceeds any pause within an operation of its state machine.
 const QUIESCE_AFTER: Duration = Duration::from_secs(5);
-/// The same for a data region on an overloaded node. Its leader does no work of its own.
+/// The same for a data region on a busy node. Its leader does no work of its own.
 const OVERLOADED_QUIESCE_AFTER: Duration = Duration::from_secs(1);
 /// After a paced wake-up, a leader stays awake for this long, so that its followers learn the commit index.
 const PACED_QUIESCE_AFTER: Duration = RAFT_HEARTBEAT.saturating_mul(2);
@@ -62,7 +64,7 @@ pub struct Activity {
     pub awake_for: Duration,
     /// Whether only an election or a catch-up woke it.
     pub is_background: bool,
-    /// Whether it leads a data region on an overloaded node.
+    /// Whether it leads a data region on a node that [quiesces early](Quiescence::quiesces_early).
     pub must_shed_load: bool,
 }
 
@@ -237,6 +239,18 @@ impl<L: Copy + Eq> Quiescence<L> {
     #[must_use]
     pub const fn is_overloaded(&self) -> bool {
         self.replicas > self.quiescent + AWAKE_MAX || self.is_saturated()
+    }
+
+    /// Whether background work must yield. Late timers would show that only after it has woken too many replicas.
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        self.can_shed_load() && self.replicas >= self.quiescent + CROWDED_AWAKE
+    }
+
+    /// Whether idle data regions quiesce early. That begins before the node is crowded, so background work keeps its pace.
+    #[must_use]
+    pub const fn quiesces_early(&self) -> bool {
+        self.replicas > self.quiescent + UNPACED_REPLICAS_MAX || self.is_saturated()
     }
 
     /// Whether enough replicas are awake for their timers to matter.

@@ -47,6 +47,10 @@ impl<R: Runtime> CampaignDelay<R> {
         }
     }
 
+    pub(super) fn is_throttled(&self) -> bool {
+        self.wakeups.is_throttled()
+    }
+
     /// Its turn has come, or a client waits for its group.
     pub(super) fn permit(&self) {
         *self.permit.lock() = Some(Moment::<R>::now() + RAFT_ELECTION_MAX);

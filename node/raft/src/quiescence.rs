@@ -55,13 +55,19 @@ impl QuiescentGroups {
     pub fn record_delay(&self, delay: Duration) {
         self.0.lock().record_delay(delay);
         let is_throttled = self.0.lock().is_throttled();
-        self.1.adapt(self.is_saturated(), is_throttled);
+        self.1.adapt(self.is_saturated() || self.is_crowded(), is_throttled);
     }
 
     /// The groups whose replicas are not quiescent, or are closed.
     #[must_use]
     pub fn awake(&self) -> BTreeSet<GroupId> {
         self.0.lock().awake().clone()
+    }
+
+    /// Whether so many replicas are awake that background work must yield.
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        self.0.lock().is_crowded()
     }
 
     /// Whether timers fire late.
@@ -200,7 +206,7 @@ impl<R: Runtime> Replica<R> {
             idle_for,
             awake_for,
             is_background: self.is_in_background(),
-            must_shed_load: is_data && self.quiet.groups.0.lock().is_overloaded(),
+            must_shed_load: is_data && self.quiet.groups.0.lock().quiesces_early(),
         };
         if activity.is_idle() {
             self.quiesce_leader(|member| self.node_of(member));

@@ -34,7 +34,7 @@ use polyfs_schema::volume::VolumeOp;
 use crate::context::Context;
 use crate::groups::Groups;
 use crate::master_client::MasterClient;
-use crate::scan_interval::scan_interval;
+use crate::scan_interval::{FEW_GROUPS, scan_interval};
 use crate::visit_pacer::VisitPacer;
 
 /// The attempts for one request.
@@ -52,9 +52,9 @@ const MEMBERS_AGE_MAX: core::time::Duration = core::time::Duration::from_secs(1)
 const SWEEP_RATE: u32 = 40;
 /// The regions that one node's deletions of chunks wake per second.
 const DELETE_RATE: u32 = 64;
-/// On a saturated node, both yield to clients for this long before they wake a region.
+/// On a saturated or crowded node, both yield to clients for this long before they wake a region.
 const YIELD_BEFORE_WAKE: core::time::Duration = core::time::Duration::from_millis(250);
-/// The same for a region that is awake, which their retries would otherwise keep awake.
+/// The same on a saturated node for a region that is awake, which their retries would otherwise keep awake.
 const YIELD_BEFORE_VISIT: core::time::Duration = core::time::Duration::from_millis(30);
 
 /// The cluster's members at some time.
@@ -442,11 +442,15 @@ impl<R: Runtime> Router<R> {
         let (group, runtime) = (self.line(space, place).await?.group, self.context.runtime());
         let _turn = pacer.turn().await;
         let mut wait = pacer.reserve(runtime.now().mono, group);
-        if self.context.replica_context().lull.is_saturated() {
-            wait = wait.max(match self.groups.group(group) {
-                Some(local) if !local.replica().is_quiet() => YIELD_BEFORE_VISIT,
-                Some(_) | None => YIELD_BEFORE_WAKE,
-            });
+        let lull = &self.context.replica_context().lull;
+        let wakes = self.groups.group(group).is_none_or(|it| it.replica().is_quiet());
+        if wakes && (lull.is_saturated() || lull.is_crowded()) {
+            wait = wait.max(YIELD_BEFORE_WAKE);
+        } else if lull.is_saturated() {
+            wait = wait.max(YIELD_BEFORE_VISIT);
+        } else if wakes && self.groups.lock().len() > FEW_GROUPS {
+            // The bursts of all nodes would arrive before any of them is crowded.
+            wait = wait.max(pacer.interval());
         }
         if !wait.is_zero() {
             self.context.until_stopped(runtime.sleep(wait)).await?;

@@ -36,6 +36,11 @@ impl VisitPacer {
         }
     }
 
+    /// The time between first visits after the burst.
+    pub(crate) const fn interval(&self) -> Duration {
+        self.interval
+    }
+
     /// Lets one visit wait at a time, so that each sees the current load.
     pub(crate) async fn turn(&self) -> futures::lock::MutexGuard<'_, ()> {
         self.turn.lock().await

@@ -12,8 +12,10 @@ use crate::groups::Groups;
 
 /// The interval between polls while replicas wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The most polls that a saturated node skips in a row. Clients may keep it saturated indefinitely.
+/// The most polls that a saturated or crowded node skips in a row. Clients may keep it so indefinitely.
 const SKIPPED_POLLS_MAX: u32 = 2;
+/// The same for a node that is both.
+const OVERLOADED_SKIPPED_POLLS_MAX: u32 = 20;
 /// The timer whose lateness is measured. It is too short to be aligned.
 const PROBE: Duration = Duration::from_millis(10);
 
@@ -37,9 +39,14 @@ pub(crate) async fn run<R: Runtime>(context: Arc<Context<R>>, groups: Arc<Groups
     runtime.sleep(RAFT_ELECTION_MAX).await;
     while !context.is_stopped() {
         wakeups.pending().await;
-        for _ in 0..=SKIPPED_POLLS_MAX {
+        for skipped in 0..=OVERLOADED_SKIPPED_POLLS_MAX {
             runtime.sleep(POLL_INTERVAL).await;
-            if !context.replica_context().lull.is_saturated() {
+let lull = &context.replica_context().lull;
+let must_skip = match skipped < SKIPPED_POLLS_MAX {
+true => lull.is_saturated() || lull.is_crowded(),
+false => lull.is_saturated() && lull.is_crowded(),
+};
+if !must_skip {
                 break;
             }
         }
