@@ -103,7 +103,9 @@ impl LeaderContact {
     /// Whether the leader of `term` may only be slow: there was contact recently, and its process has not seemed to exit.
     pub(super) fn may_be_overloaded(&self, term: u64, now: Instant) -> bool {
         let known = self.0.lock();
-        known.contact.is_some_and(|at| now.since(at) < OVERLOADED_ELECTION_TIMEOUT)
+        known
+            .contact
+            .is_some_and(|at| now.since(at) < OVERLOADED_ELECTION_TIMEOUT)
             && known.waived.is_none_or(|(waived, _)| waived < term)
     }
 

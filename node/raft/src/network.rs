@@ -616,9 +616,14 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         if self.campaign_delay.is_yielding() || self.campaign_delay.lacks_permit() {
             return Err(unreachable_rpc("yielding to another candidate"));
         }
-        let (term, now) = (request.vote.leader_id.term.saturating_sub(1), self.log.runtime().now().mono);
+        let (term, now) = (
+            request.vote.leader_id.term.saturating_sub(1),
+            self.log.runtime().now().mono,
+        );
         if self.campaign_delay.is_throttled() && self.leader_contact.may_be_overloaded(term, now) {
-            return Err(unreachable_rpc("the election timeout is longer under overload"));
+            return Err(unreachable_rpc(
+                "the election timeout is longer under overload",
+            ));
         }
         if self.leader_may_be_late() {
             return Err(unreachable_rpc(

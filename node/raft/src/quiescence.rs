@@ -55,7 +55,8 @@ impl QuiescentGroups {
     pub fn record_delay(&self, delay: Duration) {
         self.0.lock().record_delay(delay);
         let is_throttled = self.0.lock().is_throttled();
-        self.1.adapt(self.is_saturated() || self.is_crowded(), is_throttled);
+        self.1
+            .adapt(self.is_saturated() || self.is_crowded(), is_throttled);
     }
 
     /// The groups whose replicas are not quiescent, or are closed.

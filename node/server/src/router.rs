@@ -443,7 +443,10 @@ impl<R: Runtime> Router<R> {
         let _turn = pacer.turn().await;
         let mut wait = pacer.reserve(runtime.now().mono, group);
         let lull = &self.context.replica_context().lull;
-        let wakes = self.groups.group(group).is_none_or(|it| it.replica().is_quiet());
+        let wakes = self
+            .groups
+            .group(group)
+            .is_none_or(|it| it.replica().is_quiet());
         if wakes && (lull.is_saturated() || lull.is_crowded()) {
             wait = wait.max(YIELD_BEFORE_WAKE);
         } else if lull.is_saturated() {

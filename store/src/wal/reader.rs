@@ -39,17 +39,25 @@ impl<D: Dir> LogReader<D> {
         self.poison.check()?;
         let mut window = None;
         let mut entries = Vec::with_capacity(found.len());
-        for one in found {
-            entries.push(match one {
+        // In file order: the entries of many groups are interleaved, and each would cost a read while the log waits.
+        let mut found = Vec::from_iter(found.into_iter().enumerate());
+        found.sort_unstable_by_key(|(_, one)| match one {
+            Found::Cached(_) => None,
+            Found::Stored(located) => Some((located.at.segment.0, located.at.offset)),
+        });
+        for (position, one) in found {
+            let entry = match one {
                 Found::Cached(entry) => entry,
                 Found::Stored(located) => {
                     let window =
                         window.get_or_insert_with(|| Window::new(&self.files, AHEAD_BYTES));
                     load_one(window, &located)?
                 }
-            });
+            };
+            entries.push((position, entry));
         }
-        Ok(entries)
+        entries.sort_unstable_by_key(|(position, _)| *position);
+        Ok(entries.into_iter().map(|(_, entry)| entry).collect())
     }
 }
 

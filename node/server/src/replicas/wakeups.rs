@@ -41,12 +41,12 @@ pub(crate) async fn run<R: Runtime>(context: Arc<Context<R>>, groups: Arc<Groups
         wakeups.pending().await;
         for skipped in 0..=OVERLOADED_SKIPPED_POLLS_MAX {
             runtime.sleep(POLL_INTERVAL).await;
-let lull = &context.replica_context().lull;
-let must_skip = match skipped < SKIPPED_POLLS_MAX {
-true => lull.is_saturated() || lull.is_crowded(),
-false => lull.is_saturated() && lull.is_crowded(),
-};
-if !must_skip {
+            let lull = &context.replica_context().lull;
+            let must_skip = match skipped < SKIPPED_POLLS_MAX {
+                true => lull.is_saturated() || lull.is_crowded(),
+                false => lull.is_saturated() && lull.is_crowded(),
+            };
+            if !must_skip {
                 break;
             }
         }
