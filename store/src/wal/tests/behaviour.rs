@@ -28,6 +28,29 @@ fn many_groups_share_one_write_and_one_sync() {
 }
 
 #[test]
+fn the_entries_of_many_groups_share_one_read() {
+    let mut rig = Rig::new(small());
+    let mut found = Vec::new();
+    for group in 1..=3 {
+        rig.push(entry(group, 1, group, PayloadRef::None)).unwrap();
+        rig.turn().unwrap();
+        rig.log.index.uncache(GroupId(group));
+        found.extend(rig.log.index.read(GroupId(group), 1..2, 0).unwrap());
+    }
+    found.reverse();
+    let Found::Stored(last) = &found[0] else {
+        panic!("it is cached");
+    };
+    // A second read of any block fails.
+    let segment = last.at.segment.to_string();
+    for offset in (0..rig.dir.image(&segment).len()).step_by(4096) {
+        rig.dir.fail_reads(&segment, offset, 1..u32::MAX);
+    }
+    let entries = rig.log.reader.load(found).unwrap();
+    assert!(entries.iter().map(|it| it.term).eq([3, 2, 1]));
+}
+
+#[test]
 fn a_batch_is_bounded_and_only_one_is_in_flight() {
     let mut rig = Rig::new(small());
     for index in 1..=6 {
