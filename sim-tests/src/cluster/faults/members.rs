@@ -116,6 +116,8 @@ impl Cluster {
     /// The master hears it, and misses the new replicas there.
     pub(super) async fn lag_behind_split(&self, number: usize) {
         let (nodes, master) = (&self.machines.nodes, self.shared.leader(GroupId::MASTER));
+        // The master cannot be the node that lags.
+        let number = (number + usize::from(master == Some(number))) % nodes.len();
         let others = (0..nodes.len()).filter(|other| *other != number && Some(*other) != master);
         let others: Vec<_> = others.map(|other| &nodes[other]).collect();
         nodes.iter().for_each(|node| self.disturb(node));
