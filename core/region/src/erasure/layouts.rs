@@ -38,7 +38,7 @@ impl LayoutKey {
 }
 
 /// Saves the round trip to the region. The cache acts as a follower that has stopped at a read's log position: that position
-/// follows all writes to the file, so any write changes the key (P8).
+/// follows all writes to the bytes that are read, so each of them changes the key (P8).
 #[derive(Debug, Default)]
 pub struct LayoutCache {
     layouts: SortedMap<ChunkName, (Validity, Layout)>,
