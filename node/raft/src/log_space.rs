@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::GroupId;
+use polyfs_schema::planted;
 
 use crate::log_driver::SharedLog;
 
@@ -13,14 +14,21 @@ pub const OVERWRITTEN_BYTES_MIN: u64 = 4 << 20;
 const SAMPLES: usize = 64;
 
 /// Whether most of the file data in a group's entries from an index on has since been overwritten or deleted.
+///
+/// A new leader has index 1 for an absent member, which may lack any suffix of the log. Each suffix then counts.
 pub fn is_mostly_overwritten<R: Runtime>(log: &SharedLog<R>, group: GroupId, from: u64) -> bool {
     let extents: Vec<_> = log.log_state().index.extents_of(group, from).collect();
     let (step, mut all, mut dead) = (1 + extents.len() / SAMPLES, 0, 0);
-    for extent in extents.iter().step_by(step) {
+    let mut is_overwritten = false;
+    for extent in extents.iter().step_by(step).rev() {
         all += u64::from(extent.bytes);
         dead += log.data().kept_by(extent);
+        is_overwritten = 2 * dead >= all && dead * step as u64 >= OVERWRITTEN_BYTES_MIN;
+        if is_overwritten && from <= 1 && !planted!("old_entries_hide_overwrites") {
+            break;
+        }
     }
-    2 * dead >= all && dead * step as u64 >= OVERWRITTEN_BYTES_MIN
+    is_overwritten
 }
 
 /// Whether a group's log refers to file data.

@@ -237,6 +237,36 @@ fn overwritten_data_is_not_replayed() {
     });
 }
 
+/// Its successor does not know that it has the older entries.
+#[test]
+fn a_former_leader_is_sent_no_overwritten_data() {
+    once(async || {
+        let (mut cluster, mount, group) = with_file(&pages(1, 12 * MIB)).await;
+        let leader = replica(&cluster, cluster.leader(group).unwrap(), group);
+        let target = replica(&cluster, 3, group).id();
+        if leader.id() != target {
+            leader
+                .raft()
+                .trigger()
+                .transfer_leader(target.0)
+                .await
+                .unwrap();
+        }
+        drop(leader);
+        until("node 3 leads", &|| cluster.leader(group) == Some(3)).await;
+        cluster.kill(3).await;
+        for round in 2..10 {
+            mount.overwrite("file", 0, &pages(round, MIB)).await;
+        }
+        wait(4).await;
+        let before = sent(&cluster);
+        cluster.start(3).await;
+        assert_equal(&cluster).await;
+        let bytes = sent(&cluster) - before;
+        assert!(bytes < 2 * MIB, "too much was sent: {bytes}");
+    });
+}
+
 #[test]
 fn only_the_logs_that_pin_space_are_purged() {
     once(async || {
