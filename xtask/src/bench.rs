@@ -26,16 +26,16 @@ pub(crate) struct Arguments {
     /// The harness's long profile instead of its quick one
     #[arg(long)]
     full: bool,
-    /// What to compare with; `deferred` and `tls` are further PolyFS clusters [default: glusterfs; for topology also glusterfs-db and cephfs; for ratios also cephfs and moosefs]
+    /// What to compare with; `deferred` and `tls` are further PolyFS clusters, and `glusterfs-db` (topology only) is tuned for databases [default: glusterfs; for topology also glusterfs-db and cephfs; for ratios also cephfs and moosefs]
     #[arg(long, value_delimiter = ',', value_parser = PEERS)]
     peers: Vec<String>,
-    /// Only these rows of `ratios` or `topology`, such as pgbench,untar,idle
+    /// Only these rows of `ratios` or `topology`, such as pgbench,sqlite-wal
     #[arg(long, value_name = "NAMES")]
     rows: Option<String>,
     /// Leave GlusterFS out
     #[arg(long)]
     no_glusterfs: bool,
-    /// Where everybody's data lies: on the disk that is to be measured with
+    /// A directory for the servers' data, on the disk to measure
     #[arg(long, default_value = "/var/tmp", value_name = "DIR")]
     disk: PathBuf,
     /// Use this binary instead of building polyfs with the dist profile

@@ -60,7 +60,7 @@ enum Task {
     Planted(planted::Arguments),
     /// Let libFuzzer look for bytes and calls that violate an invariant
     Fuzz(fuzz::Arguments),
-    /// Compare with a native disk and GlusterFS; takes long, not part of CI
+    /// Measure speed and costs, beside other filesystems; needs root and an idle machine
     Bench(bench::Arguments),
     /// Make the binary tarball, the Debian package and the container image
     Package(package::Arguments),
