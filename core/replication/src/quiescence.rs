@@ -276,7 +276,13 @@ impl<L: Copy + Eq> Quiescence<L> {
     /// the other voters, and sustain the overload. This outlasts the overload by a few probes.
     #[must_use]
     pub fn is_throttled(&self) -> bool {
-        self.is_paced() && (self.is_overloaded() || self.late_probes.count_ones() >= 2)
+        self.is_paced() && self.is_overloaded() || self.is_starved()
+    }
+
+    /// Whether a pacing node is short of CPU time: two of the last eight timers were late.
+    #[must_use]
+    pub fn is_starved(&self) -> bool {
+        self.is_paced() && self.late_probes.count_ones() >= 2
     }
 
     /// Whether a replica that has neither requests nor a way to become quiescent must stop its timers until its turn.

@@ -47,8 +47,8 @@ impl<R: Runtime> CampaignDelay<R> {
         }
     }
 
-    pub(super) fn is_throttled(&self) -> bool {
-        self.wakeups.is_throttled()
+    pub(super) fn is_starved(&self) -> bool {
+        self.wakeups.is_starved()
     }
 
     /// Its turn has come, or a client waits for its group.

@@ -10,7 +10,7 @@ use polyfs_schema::limits::{ANSWER_REACH, EXITED_LEADER_LEASE, RAFT_ELECTION_MIN
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
-/// The election timeout on a throttled node, where an election takes longer than a late heartbeat.
+/// The election timeout on a node that is short of CPU time, where an election takes longer than a late heartbeat.
 const OVERLOADED_ELECTION_TIMEOUT: Duration = RAFT_ELECTION_MIN.saturating_mul(4);
 
 /// One replica's record of its contact with leaders.

@@ -620,7 +620,7 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
             request.vote.leader_id.term.saturating_sub(1),
             self.log.runtime().now().mono,
         );
-        if self.campaign_delay.is_throttled() && self.leader_contact.may_be_overloaded(term, now) {
+        if self.campaign_delay.is_starved() && self.leader_contact.may_be_overloaded(term, now) {
             return Err(unreachable_rpc(
                 "the election timeout is longer under overload",
             ));

@@ -54,6 +54,7 @@ impl QuiescentGroups {
     /// Records how late a timer has fired.
     pub fn record_delay(&self, delay: Duration) {
         self.0.lock().record_delay(delay);
+        self.1.set_starved(self.0.lock().is_starved());
         let is_throttled = self.0.lock().is_throttled();
         self.1
             .adapt(self.is_saturated() || self.is_crowded(), is_throttled);
