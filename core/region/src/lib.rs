@@ -65,7 +65,6 @@ pub mod sealed;
 pub mod session;
 mod slot;
 pub mod space;
-pub mod spill;
 pub mod split;
 pub mod split_points;
 mod step;
@@ -78,6 +77,7 @@ mod volume_boundary;
 mod xattr;
 
 pub use polyfs_schema::{command, key, kv, large_map};
+pub use polyfs_spill as spill;
 
 /// The former name of [`bootstrap()`].
 pub use self::bootstrap::bootstrap as found;

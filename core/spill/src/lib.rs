@@ -1,6 +1,10 @@
 //! An ordered map that spills to temporary files, for the tools that visit every record of a cluster.
 //!
 //! It is a log-structured merge tree without deletions. It writes only sequentially, and reads sequentially in key order.
+#![no_std]
+#![warn(missing_docs)]
+
+extern crate alloc;
 
 mod scratch;
 mod table;
@@ -20,7 +24,7 @@ const FAN_IN: usize = 16;
 /// The memory that a buffered pair takes beyond its bytes.
 const PAIR_OVERHEAD: usize = 128;
 
-/// See the module. Every method that returns a `Result` fails if a temporary file does.
+/// An ordered map of bytes in bounded memory. Every method that returns a `Result` fails if a temporary file does.
 pub struct SpillMap {
     scratch: Scratch,
     buffer: SortedMap<Vec<u8>, Vec<u8>>,

@@ -54,7 +54,9 @@ impl Scratch {
         Self::new(4096, || Ok(Box::new(Vec::<u8>::new())))
     }
 
-    pub(crate) const fn buffer_bytes(&self) -> usize {
+    /// How many bytes a map may buffer before it writes a table.
+    #[must_use]
+    pub const fn buffer_bytes(&self) -> usize {
         self.buffer_bytes
     }
 
