@@ -27,6 +27,10 @@ UNITS = {
 HIGHER_IS_BETTER = ("tps", "copy")
 
 
+def rounded(value: float) -> str:
+    return f"{value:,.{0 if value >= 100 else 1}f}"
+
+
 @dataclass
 class Cell:
     """One row on one filesystem."""
@@ -41,8 +45,8 @@ class Cell:
     def text(self, figure: str, best: float | None) -> str:
         if (value := self.median(figure)) is None:
             return "failed" if self.failure else ""
-        text = f"{value:,.{0 if value >= 100 else 1}f}"
-        return f"**{text}**" if value == best else text
+        text = rounded(value)
+        return f"**{text}**" if best is not None and text == rounded(best) else text
 
 
 @dataclass
