@@ -30,7 +30,11 @@ impl ChunkName {
     /// Where the chunk lives among the data regions.
     #[must_use]
     pub fn place(&self) -> Place {
-        super::place::data_place(self.ino, self.number)
+        let hashed = super::place::data_place(self.ino, self.number);
+        match self.volume().pool() {
+            Some(pool) => Place(pool.start + hashed.0 % super::pool::POOL_PLACES),
+            None => hashed,
+        }
     }
 
     /// Whether a range of bytes lies inside a chunk.

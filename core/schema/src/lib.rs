@@ -57,6 +57,7 @@ pub mod op_batch;
 pub mod open_tail;
 pub mod place;
 pub mod planted;
+pub mod pool;
 pub mod raft;
 #[doc(hidden)]
 pub mod records;

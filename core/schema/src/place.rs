@@ -11,12 +11,12 @@ use siphasher::sip::SipHasher13;
 const CELL_BITS: u32 = 8;
 /// The bits of a place that select its bucket.
 const BUCKET_BITS: u32 = 23;
-/// One past the highest place.
+/// One past the highest place outside the [pools](crate::pool).
 pub const PLACES: u32 = 1 << (BUCKET_BITS + CELL_BITS);
 /// The number of consecutive chunks of a file that share a place.
 const CHUNKS_PER_PLACE: u64 = 16;
 
-/// Where a key lives: `bucket (23 bits) | cell (8 bits)`, below [`PLACES`].
+/// Where a key lives: `bucket (23 bits) | cell (8 bits)`. Only pools have places from [`PLACES`] on.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Place(pub u32);
 
@@ -61,7 +61,7 @@ impl fmt::Debug for Place {
     }
 }
 
-/// A half-open range of places; `end` is at most [`PLACES`].
+/// A half-open range of places.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Places {
     /// The first place.
@@ -71,7 +71,7 @@ pub struct Places {
 }
 
 impl Places {
-    /// The entire key space.
+    /// All metadata places, and the data places that volumes without a pool share.
     pub const ALL: Self = Self {
         start: 0,
         end: PLACES,

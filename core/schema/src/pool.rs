@@ -1,0 +1,150 @@
+//! Pools: ranges of data places that hold the chunks of one volume under its policy. Level 9.
+//!
+//! A volume's ID determines whether it has a pool, and which places that covers. A chunk's name therefore still
+//! determines its place.
+
+use alloc::string::String;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::VolumeId;
+use crate::place::{PLACES, Place, Places};
+
+/// The most pools that a cluster has at once.
+pub const POOLS_MAX: usize = 1024;
+/// The places of one pool, and so the most regions that it can have.
+pub const POOL_PLACES: u32 = 1024;
+/// This ID and every second one after it have a pool, except [`VolumeId::MAX`], whose places would end at 2^32.
+const FIRST_POOLED: u32 = (1 << 22) + 1;
+
+/// How many copies of a volume's data the cluster keeps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Replicas {
+    /// The cluster's setting.
+    #[default]
+    Default,
+    /// This many voters.
+    Count(u8),
+    /// The cluster's number of voters, and a non-voting copy on every other node.
+    All,
+}
+
+/// Where a volume's data is stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Policy {
+    /// The number of copies.
+    pub replicas: Replicas,
+    /// Only nodes with this tag store it.
+    pub disks: Option<String>,
+    /// Whether the leaders and one replica follow the volume's writer.
+    pub is_local: bool,
+}
+
+impl Policy {
+    /// A policy with these fields.
+    #[must_use]
+    pub const fn new(replicas: Replicas, disks: Option<String>, is_local: bool) -> Self {
+        Self {
+            replicas,
+            disks,
+            is_local,
+        }
+    }
+}
+
+impl VolumeId {
+    /// The places of the volume's pool; `None` if its chunks are in the shared regions.
+    #[must_use]
+    pub const fn pool(self) -> Option<Places> {
+        if self.0 < FIRST_POOLED || self.0 >= Self::MAX.0 || self.0.is_multiple_of(2) {
+            return None;
+        }
+        let start = PLACES + (self.0 - FIRST_POOLED) / 2 * POOL_PLACES;
+        let end = start + POOL_PLACES;
+        Some(Places { start, end })
+    }
+
+    /// The lowest later ID with or without a pool, unless IDs have run out.
+    #[must_use]
+    pub fn next(self, has_pool: bool) -> Option<Self> {
+        let lowest = if has_pool { FIRST_POOLED } else { 0 };
+        let mut later = (self.0.checked_add(1)?.max(lowest)..=Self::MAX.0).map(Self);
+        later.find(|id| id.pool().is_some() == has_pool)
+    }
+}
+
+impl Place {
+    /// The volume whose pool has this data place.
+    #[must_use]
+    pub const fn pool(self) -> Option<VolumeId> {
+        if self.0 < PLACES || self.0 >= Places::DATA.end {
+            return None;
+        }
+        Some(VolumeId(FIRST_POOLED + (self.0 - PLACES) / POOL_PLACES * 2))
+    }
+}
+
+impl Places {
+    /// All data places: the shared ones, and those of every possible pool.
+    pub const DATA: Self = Self {
+        start: 0,
+        end: u32::MAX - (POOL_PLACES - 1),
+    };
+
+    /// The volume whose pool has the region with these places.
+    #[must_use]
+    pub const fn pool(self) -> Option<VolumeId> {
+        Place(self.start).pool()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::place::{Ino, data_place};
+    use crate::request::ChunkName;
+    use crate::volume::chunk_version;
+
+    #[test]
+    fn pools_tile_the_places_above_the_shared_ones() {
+        let (mut last, mut end) = (VolumeId::DEFAULT, PLACES);
+        while let Some(id) = last.next(true) {
+            let places = id.pool().unwrap();
+            assert_eq!((places.start, places.pool()), (end, Some(id)));
+            assert_eq!(Place(places.end - 1).pool(), Some(id));
+            (last, end) = (id, places.end);
+        }
+        assert_eq!(end, Places::DATA.end);
+        assert_eq!((Place(PLACES - 1).pool(), Place(end).pool()), (None, None));
+    }
+
+    #[test]
+    fn ids_without_a_pool_skip_the_others() {
+        assert_eq!(VolumeId(2).next(false), Some(VolumeId(3)));
+        let next = VolumeId(FIRST_POOLED + 1).next(false);
+        assert_eq!(next, Some(VolumeId(FIRST_POOLED + 3)));
+        assert_eq!(VolumeId::MAX.next(false), None);
+    }
+
+    #[test]
+    fn chunks_are_hashed_within_their_pool() {
+        let place = |volume, number| {
+            let (ino, version) = (Ino(7), chunk_version(volume, 3));
+            ChunkName {
+                ino,
+                version,
+                number,
+            }
+            .place()
+        };
+        let pooled = VolumeId(FIRST_POOLED + 8);
+        let mut used = alloc::collections::BTreeSet::new();
+        for number in (0..100_000).step_by(16) {
+            assert_eq!(place(VolumeId(9), number), data_place(Ino(7), number));
+            assert_eq!(place(pooled, number).pool(), Some(pooled));
+            used.insert(place(pooled, number));
+        }
+        assert!(used.len() > 1000, "{}", used.len());
+    }
+}
