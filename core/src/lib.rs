@@ -23,7 +23,7 @@ pub use polyfs_schema::{
 
 /// The change feed: its records and its consumer.
 pub mod feed {
-    pub use polyfs_region::change_feed::*;
+    pub use polyfs_change_feed::*;
     pub use polyfs_schema::feed::*;
 }
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use polyfs_access::feed::Feed;
+use polyfs_change_feed::{Cursor, EventKind, Rescan};
 use polyfs_mirror::TreePath;
-use polyfs_region::change_feed::{Cursor, EventKind, Rescan};
 use polyfs_runtime_tokio::TokioRuntime;
 use polyfs_schema::time::Instant;
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use polyfs_change_feed::Cursor;
 use polyfs_cli_support::output::usage;
 use polyfs_mirror::{Base, FileJournal, Version};
-use polyfs_region::change_feed::Cursor;
 use polyfs_remotes::Target;
 
 use crate::config::MirrorConfig;

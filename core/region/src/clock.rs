@@ -20,7 +20,8 @@ use super::record;
 const GENERATION_SECONDS: i64 = 1 << 34;
 
 /// The time in a stamp.
-pub(crate) const fn time_of(stamp: Timestamp) -> Timestamp {
+#[must_use]
+pub const fn time_of(stamp: Timestamp) -> Timestamp {
     let seconds = stamp.seconds % GENERATION_SECONDS;
     Timestamp { seconds, ..stamp }
 }
@@ -31,7 +32,8 @@ pub(crate) const fn generation_of(stamp: Timestamp) -> i64 {
 }
 
 /// The stamp of a time in a generation.
-pub(crate) const fn in_generation(generation: i64, time: Timestamp) -> Timestamp {
+#[must_use]
+pub const fn in_generation(generation: i64, time: Timestamp) -> Timestamp {
     let start = generation.saturating_mul(GENERATION_SECONDS);
     let seconds = start.saturating_add(time.seconds);
     Timestamp { seconds, ..time }

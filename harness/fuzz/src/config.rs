@@ -18,8 +18,7 @@ const TYPED: &[&[&str]] = &[
 
 pub(crate) fn run(input: &[u8]) {
     // A cursor is the other text file that a flag names.
-    if let Ok(cursor) = String::from_utf8_lossy(input).parse::<polyfs_region::change_feed::Cursor>()
-    {
+    if let Ok(cursor) = String::from_utf8_lossy(input).parse::<polyfs_change_feed::Cursor>() {
         assert_eq!(cursor.to_string().parse(), Ok(cursor));
     }
     let Ok(text) = str::from_utf8(input) else {

@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use polyfs_change_feed::{Batch, Consumer, Cursor};
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Reply;
-use polyfs_region::change_feed::{Batch, Consumer, Cursor};
 use polyfs_schema::feed::{FeedQuery, FeedReply};
 use polyfs_schema::ids::{Renewal, SessionId};
 use polyfs_schema::level::Level;

@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
-use polyfs_region::change_feed::{Batch, Cursor, CursorError, Event};
+use polyfs_change_feed::{Batch, Cursor, CursorError, Event};
 use tempfile::NamedTempFile;
 
 /// Enough for 100,000 regions.

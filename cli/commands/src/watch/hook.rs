@@ -89,7 +89,7 @@ impl Hook {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use polyfs_region::change_feed::{Event, EventKind};
+    use polyfs_change_feed::{Event, EventKind};
     use polyfs_schema::attr::FileKind;
     use polyfs_schema::place::Ino;
     use polyfs_schema::time::Timestamp;

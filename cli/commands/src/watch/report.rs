@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use polyfs_region::change_feed::{Event, EventKind, Rescan};
+use polyfs_change_feed::{Event, EventKind, Rescan};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::escape::escaped;
 use serde::Serialize;

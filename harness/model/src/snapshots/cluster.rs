@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
-use polyfs_region::change_feed::Event;
+use polyfs_change_feed::Event;
 use polyfs_region::mem::MemKv;
 use polyfs_schema::place::Ino;
 use polyfs_schema::snapshot::VolumeEra;

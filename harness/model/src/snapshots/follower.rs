@@ -1,6 +1,6 @@
 //! Checks a change feed as a mirror uses it: each reported path is copied from the next snapshot.
 
-use polyfs_region::change_feed::{Event, EventKind};
+use polyfs_change_feed::{Event, EventKind};
 
 use super::image::{self, Tree};
 

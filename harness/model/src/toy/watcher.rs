@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyfs_region::change_feed::{Batch, Consumer, Cursor, EventKind, Rescan};
+use polyfs_change_feed::{Batch, Consumer, Cursor, EventKind, Rescan};
 use polyfs_region::mem::MemKv;
 use polyfs_region::offline;
 use polyfs_schema::attr::FileKind;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use polyfs_access::Access;
 use polyfs_access::feed::{Feed, FeedError};
+use polyfs_change_feed::{Cursor, Event, Rescan};
 use polyfs_net::Runtime as _;
-use polyfs_region::change_feed::{Cursor, Event, Rescan};
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::volume::VolumeError;
 

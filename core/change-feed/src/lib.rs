@@ -1,4 +1,9 @@
 //! The change feed: the paths of a volume that changed, on any machine. See `docs/design/change-feed.md`.
+#![no_std]
+#![warn(missing_docs)]
+#![warn(clippy::wildcard_enum_match_arm)]
+
+extern crate alloc;
 
 mod consumer;
 mod cursor;
