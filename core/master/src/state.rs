@@ -88,6 +88,8 @@ pub struct MasterState {
     pub events: BTreeMap<u64, Event>,
     /// What nodes and agents have reported about their hosts.
     pub(crate) hosts: hosts::HostTable,
+    /// The nodes that have tags.
+    pub(crate) tags: BTreeMap<NodeId, polyfs_schema::placement::Tags>,
     /// The time of the entries that are being applied, if they have one; `None` between two applies.
     applying_at: Option<Timestamp>,
 }
@@ -191,6 +193,7 @@ impl MasterState {
             removed: BTreeMap::new(),
             events: BTreeMap::new(),
             hosts: BTreeMap::new(),
+            tags: BTreeMap::new(),
             applying_at: None,
         }
     }
@@ -294,6 +297,7 @@ impl MasterState {
             Entry::Drain { node, others_min } => self.drain(node, others_min),
             Entry::SetDead { node, dead } => self.set_dead(node, dead),
             Entry::SetAbsences { node, ends } => self.set_absences(node, ends),
+            Entry::SetTags(report) => self.set_tags(report),
             Entry::Remove { node } => self.remove(node),
             Entry::Place { group, node } => self.place(group, node),
             Entry::Add {
@@ -689,6 +693,7 @@ impl MasterState {
             )
             .chain(dead)
             .chain(absences.map(|(id, v)| Piece::Absences(*id, v.clone())))
+            .chain(self.tags.iter().map(|(id, v)| Piece::Tags(*id, v.clone())))
             .chain(removed)
             .chain(hosts.map(|(k, v)| Piece::Host(k.clone(), v.clone())))
             .chain(events)
@@ -730,6 +735,7 @@ impl MasterState {
                 Piece::Move(id, value) => drop(state.moves.insert(id, value)),
                 Piece::Mirror(key, value) => drop(state.mirrors.insert(key, value)),
                 Piece::Host(key, value) => drop(state.hosts.insert(key, value)),
+                Piece::Tags(id, value) => drop(state.tags.insert(id, value)),
                 Piece::Dead(id) => drop(state.dead.insert(id)),
                 Piece::Absences(id, value) => drop(state.absences.insert(id, value)),
                 Piece::Removed(id, value) => drop(state.removed.insert(id, value)),

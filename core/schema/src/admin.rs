@@ -28,6 +28,10 @@ pub enum Request {
     Snapshot(super::snapshot::SnapshotRequest),
     /// A request about hosts. Level 8.
     Host(super::host::HostRequest),
+    /// Replaces a node's tags. The response is [`Answer::Done`] or [`Answer::Refused`]. Level 9.
+    SetTags(super::placement::TagReport),
+    /// Lists the tags of nodes and the placement of volumes. Level 9.
+    Placement,
 }
 
 /// An idempotent admin command.
@@ -85,6 +89,8 @@ pub enum Answer {
     Snapshot(super::snapshot::SnapshotReply),
     /// The response to [`Request::Host`].
     Host(super::host::HostReply),
+    /// The response to [`Request::Placement`].
+    Placement(super::placement::PlacementStatus),
 }
 
 /// The category of an event.

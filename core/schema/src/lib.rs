@@ -56,6 +56,7 @@ pub mod old_pages;
 pub mod op_batch;
 pub mod open_tail;
 pub mod place;
+pub mod placement;
 pub mod planted;
 pub mod pool;
 pub mod raft;

@@ -45,6 +45,10 @@ pub enum Why {
     Full,
     /// Disk usage is uneven.
     Balance,
+    /// A replica is on a node without the required or preferred tag. Level 9.
+    Disks,
+    /// A local volume has no replica on its writer's machine. Level 9.
+    Locality,
 }
 
 impl Why {
@@ -58,6 +62,8 @@ impl Why {
             Self::Zone => &Cause::Zone,
             Self::Full => &Cause::Full,
             Self::Balance => &Cause::Balance,
+            Self::Disks => &Cause::Disks,
+            Self::Locality => &Cause::Locality,
         }
     }
 
@@ -281,6 +287,8 @@ pub enum Entry {
     Host(super::host::Reporter, super::host::HostRecord),
     /// The result of a backup. Level 8.
     Backup(super::volume::backup::BackupEntry),
+    /// Replaces a node's tags. Level 9.
+    SetTags(super::placement::TagReport),
 }
 
 impl Entry {

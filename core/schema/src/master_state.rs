@@ -173,6 +173,8 @@ pub enum Piece {
     SnapshotLimit(VolumeId, super::volume::space::SnapshotLimit),
     /// The progress of an unfinished clone. Level 9.
     CopyProgress(VolumeId, super::clone::CopyProgress),
+    /// A node's tags, unless it has none. Level 9.
+    Tags(NodeId, super::placement::Tags),
 }
 
 impl Group {

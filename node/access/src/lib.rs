@@ -12,6 +12,7 @@ mod link_usage;
 mod local_node;
 pub mod metrics;
 pub mod mirrors;
+pub mod placement;
 pub mod rollback;
 pub mod scrub;
 pub mod security;

@@ -222,6 +222,12 @@ impl<R: Runtime> Node<R> {
         self.parts.context.state().offer_at_most(bytes);
     }
 
+    /// Replaces the node's tags at the master, in the background. Call it once after each start.
+    pub fn report_tags(&self, tags: polyfs_schema::placement::Tags) {
+        let (context, client) = (&self.parts.context, Arc::clone(&self.parts.master_client));
+        context.spawn(crate::tags::report(Arc::clone(context), client, tags));
+    }
+
     /// The space for file data.
     #[must_use]
     pub fn room(&self) -> DiskSpace {

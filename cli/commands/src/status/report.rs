@@ -196,6 +196,8 @@ pub(super) const fn cause_name(why: Why) -> &'static str {
         Why::Zone => "zone",
         Why::Full => "full",
         Why::Balance => "balance",
+        Why::Disks => "disks",
+        Why::Locality => "locality",
     }
 }
 

@@ -105,7 +105,9 @@ impl MasterState {
         };
         let topic = match why {
             Why::Growth | Why::Repair => Topic::Repair,
-            Why::Drain | Why::Zone | Why::Full | Why::Balance => Topic::Move,
+            Why::Drain | Why::Zone | Why::Full | Why::Balance | Why::Disks | Why::Locality => {
+                Topic::Move
+            }
         };
         self.record_event(topic, &action, why.cause());
         Reply::Placed(to)

@@ -1,4 +1,4 @@
-//! Applies the entries that mark nodes dead or alive, and drain or remove them.
+//! Applies the entries that mark nodes dead or alive, and tag, drain or remove them.
 //!
 //! The checks that need no heartbeats are repeated here, because two admin commands may have been checked against the same
 //! state.
@@ -7,6 +7,10 @@ use alloc::vec::Vec;
 
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::messages::{Action, Cause, Name};
+use polyfs_schema::placement::{
+    ALL_NODES_MAX, PolicyError, TAGS_MAX, TagReport, VOTERS_MAX, check_tag,
+};
+use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::time::Timestamp;
 
 use super::{MasterState, OFTEN_AWAY_ABSENCES};
@@ -21,6 +25,51 @@ impl MasterState {
         self.absences
             .get(&node)
             .is_some_and(|ends| ends.len() >= OFTEN_AWAY_ABSENCES)
+    }
+
+    /// Whether a node has the tag, if one is required.
+    #[must_use]
+    pub fn has_tag(&self, node: NodeId, tag: Option<&str>) -> bool {
+        tag.is_none_or(|tag| self.tags.get(&node).is_some_and(|it| it.contains(tag)))
+    }
+
+    /// Checks that the nodes that are not draining could meet a policy, and returns its number of voters.
+    ///
+    /// # Errors
+    /// If the policy is invalid, or the cluster lacks the nodes. The default replicas without a tag are always possible.
+    pub fn check_policy(&self, policy: &Policy) -> Result<usize, PolicyError> {
+        let tag = policy.disks.as_deref();
+        tag.map_or(Ok(()), check_tag)?;
+        let enrolled = self.nodes.iter().filter(|(_, it)| !it.draining);
+        let all = enrolled.clone().count().max(1);
+        let needed = match policy.replicas {
+            Replicas::Count(count) if count > VOTERS_MAX || count.is_multiple_of(2) => {
+                return Err(PolicyError::InvalidCount(count));
+            }
+            Replicas::Count(count) => usize::from(count),
+            Replicas::All if all > ALL_NODES_MAX => return Err(PolicyError::TooManyNodes(all)),
+            Replicas::Default | Replicas::All => self.chosen().replicas.min((all - 1) | 1),
+        };
+        let found = enrolled.filter(|(id, _)| self.has_tag(**id, tag)).count();
+        match policy.disks.clone() {
+            Some(tag) if found < needed => Err(PolicyError::TooFewTagged { tag, needed, found }),
+            None if all < needed => Err(PolicyError::TooFewNodes { needed, found }),
+            Some(_) | None => Ok(needed),
+        }
+    }
+
+    pub(super) fn set_tags(&mut self, TagReport { node, boot, tags }: TagReport) -> Reply {
+        if self.nodes.get(&node).is_none_or(|it| it.boot > boot) {
+            return Reply::NotFound;
+        }
+        if tags.len() > TAGS_MAX || tags.iter().any(|it| check_tag(it).is_err()) {
+            return Reply::TooLarge;
+        }
+        match tags.is_empty() {
+            true => self.tags.remove(&node),
+            false => self.tags.insert(node, tags),
+        };
+        Reply::Done
     }
 
     pub(super) fn set_absences(&mut self, node: NodeId, ends: Vec<Timestamp>) -> Reply {
@@ -90,6 +139,7 @@ impl MasterState {
         self.removed.insert(id, node.store);
         self.dead.remove(&id);
         self.absences.remove(&id);
+        self.tags.remove(&id);
         self.header.map_version += 1;
         self.record_admin_event(&Action::NodeRemoved {
             node: id,

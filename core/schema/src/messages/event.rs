@@ -111,5 +111,7 @@ messages! {
         LeaderSlowUplink = "leader_slow_uplink", "the uplink of its node is much slower than that of another replica";
         LeaderBalance = "leader_balance", "its node leads more regions than others";
         SnapshotLimit = "snapshot_limit", "its snapshots exceeded their limit";
+        Disks = "disks", "the region belongs on another kind of disk";
+        Locality = "locality", "the volume follows its writer";
     }
 }

@@ -316,6 +316,16 @@ impl<R: Runtime> Master<R> {
                 .map(Answer::Host),
             Request::Events => Some(Answer::Events(state.events.values().cloned().collect())),
             Request::Token(request) => tokens::respond(&self.leader, &state, request).await,
+            Request::SetTags(_) if state.level < Level::OPERATIONS => None,
+            Request::SetTags(report) => {
+                Some(match self.leader.propose(Entry::SetTags(report)).await? {
+                    Applied::Done => Answer::Done { losses: Vec::new() },
+                    _ => Answer::Refused("the tags are invalid, or the node was replaced".into()),
+                })
+            }
+            Request::Placement => self.leader.with_term(|term_state, now| {
+                Answer::Placement(term_state.controller.placement(now.mono, &state))
+            }),
             Request::Order(order) => self.controller.admin_command(&order).await,
         }
     }

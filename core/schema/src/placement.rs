@@ -1,0 +1,149 @@
+//! The tags of nodes, and how far the policies of volumes are met. Level 9.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use crate::ids::{BootNumber, NodeId, VolumeId};
+use crate::status::Verdict;
+
+/// The tag of the nodes that metadata prefers.
+pub const SSD: &str = "ssd";
+/// The tag of a node on a rotating disk.
+pub const HDD: &str = "hdd";
+/// The most tags of a node.
+pub const TAGS_MAX: usize = 16;
+/// The longest tag, in bytes.
+pub const TAG_BYTES_MAX: usize = 63;
+/// The most voters of a group.
+pub const VOTERS_MAX: u8 = 7;
+/// The most nodes that `--replicas all` covers. A leader sends its log to each, and reports each in its heartbeats.
+pub const ALL_NODES_MAX: usize = 32;
+
+/// A node's tags.
+pub type Tags = BTreeSet<String>;
+
+/// Checks the spelling of a tag.
+///
+/// # Errors
+/// [`PolicyError::InvalidTag`].
+pub fn check_tag(tag: &str) -> Result<(), PolicyError> {
+    let is_plain = |it: char| it.is_ascii_lowercase() || it.is_ascii_digit();
+    let is_valid = tag.len() <= TAG_BYTES_MAX
+        && tag.starts_with(is_plain)
+        && tag.chars().all(|it| is_plain(it) || "._-".contains(it));
+    match is_valid {
+        true => Ok(()),
+        false => Err(PolicyError::InvalidTag(tag.into())),
+    }
+}
+
+/// Why a policy cannot be met.
+#[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum PolicyError {
+    /// See [`check_tag`].
+    #[error(
+        "invalid tag {0:?}: use up to {TAG_BYTES_MAX} lowercase letters, digits, '.', '_' and '-', starting with a letter or digit"
+    )]
+    InvalidTag(String),
+    /// The number is even or out of range.
+    #[error("cannot keep {0} replicas: a majority needs an odd number; use 1, 3, 5, 7 or all")]
+    InvalidCount(u8),
+    /// The cluster is too small.
+    #[error(
+        "{needed} replicas need {needed} nodes, and the cluster has {found}: add nodes, or lower --replicas"
+    )]
+    TooFewNodes {
+        /// The number of voters.
+        needed: usize,
+        /// The nodes that are not draining.
+        found: usize,
+    },
+    /// Too few nodes have the tag.
+    #[error(
+        "too few nodes have the tag {tag} ({found} of {needed} needed): start nodes with `--tag {tag}`, or change --disks or --replicas"
+    )]
+    TooFewTagged {
+        /// The policy's tag.
+        tag: String,
+        /// The number of voters.
+        needed: usize,
+        /// The nodes with the tag that are not draining.
+        found: usize,
+    },
+    /// The cluster has this many nodes, which exceeds [`ALL_NODES_MAX`].
+    #[error(
+        "--replicas all supports up to {ALL_NODES_MAX} nodes, and the cluster has {0}: give a number"
+    )]
+    TooManyNodes(usize),
+    /// A new pool would have no quorum.
+    #[error(
+        "too few of the nodes for this volume are running with free space ({found} of {needed} needed): see `polyfs status`"
+    )]
+    TooFewRunning {
+        /// The size of a quorum.
+        needed: usize,
+        /// The suitable nodes.
+        found: usize,
+    },
+}
+
+/// The tags that a node was started with.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TagReport {
+    /// The reporting node.
+    pub node: NodeId,
+    /// A report from before its latest start is ignored.
+    pub boot: BootNumber,
+    /// All its tags.
+    pub tags: Tags,
+}
+
+/// Where a volume's data is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct VolumePlacement {
+    /// The volume's name.
+    pub name: String,
+    /// The health of the pools that it reads from.
+    pub health: Verdict,
+    /// The number of regions in its own pool.
+    pub regions: usize,
+    /// The nodes with replicas of those regions, voting or not.
+    pub nodes: BTreeSet<NodeId>,
+    /// The nodes that lead them.
+    pub leaders: BTreeSet<NodeId>,
+    /// With `--replicas all`: the nodes whose copy of its data or metadata is missing, unreachable or behind.
+    pub behind: BTreeSet<NodeId>,
+    /// With `--replicas 1`: the nodes that it cannot do without.
+    pub depends_on: BTreeSet<NodeId>,
+}
+
+impl VolumePlacement {
+    /// A healthy volume without regions.
+    #[must_use]
+    pub const fn new(name: String) -> Self {
+        Self {
+            name,
+            health: Verdict::Ok,
+            regions: 0,
+            nodes: BTreeSet::new(),
+            leaders: BTreeSet::new(),
+            behind: BTreeSet::new(),
+            depends_on: BTreeSet::new(),
+        }
+    }
+}
+
+/// The part of the cluster's status that concerns tags and pools.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PlacementStatus {
+    /// The nodes that have tags.
+    pub tags: BTreeMap<NodeId, Tags>,
+    /// The volumes that read from a pool, except removed ones.
+    pub volumes: BTreeMap<VolumeId, VolumePlacement>,
+}
