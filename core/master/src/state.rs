@@ -8,6 +8,7 @@ mod groups;
 pub mod hosts;
 mod level;
 mod nodes;
+mod pools;
 mod snapshots;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -34,6 +35,7 @@ use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::{Phase, VolumeEntry};
 
 pub use self::groups::SPLIT_CHILDREN_MAX;
+pub use self::pools::PoolPolicy;
 use self::writers::Applicant;
 #[cfg(test)]
 use super::entry::Why;
@@ -233,6 +235,7 @@ impl MasterState {
     pub fn apply(&mut self, entry: Entry) -> Reply {
         let reply = self.apply_entry(entry);
         snapshots::settle(self);
+        pools::drop_unused(self);
         if cfg!(debug_assertions) {
             self.check_invariants();
         }
@@ -246,6 +249,7 @@ impl MasterState {
         for entry in entries {
             reply = self.apply_entry(entry);
             snapshots::settle(self);
+            pools::drop_unused(self);
         }
         self.applying_at = None;
         if cfg!(debug_assertions) {
@@ -332,6 +336,7 @@ impl MasterState {
             } => self.reserve_split(group, epoch, births, by),
             Entry::Split { group, split } => self.split(group, &split),
             Entry::Clone(entry) => clones::apply(self, entry),
+            Entry::Pool(id, entry) => pools::apply(self, id, entry),
             Entry::Volume(entry) => self.change_volume(entry),
             Entry::CreateVolume { name, root } => self.create_volume(name, root),
             Entry::RemoveVolume { name } => match self.volumes.remove(&name) {
@@ -439,7 +444,7 @@ impl MasterState {
         if let Some(other) = self.header.dissolved {
             return Reply::Dissolved(other);
         }
-        let adoption = match writers::adoption(self, &entry) {
+        let adoption = match pools::check(self, &entry).and(writers::adoption(self, &entry)) {
             Ok(adoption) => adoption,
             Err(error) => return Reply::VolumeChanged(Err(error)),
         };
@@ -627,6 +632,7 @@ impl MasterState {
         let hosts = self.hosts.iter();
         let absences = self.absences.iter();
         let epochs = self.catalog.writer_epochs().iter();
+        let pools = self.catalog.pools.iter();
         let backups = self.catalog.backups.iter();
         let dead = self.dead.iter().map(|id| Piece::Dead(*id));
         let removed = self.removed.iter().map(|(id, v)| Piece::Removed(*id, *v));
@@ -682,6 +688,7 @@ impl MasterState {
             )
             .chain(epochs.map(|(id, v)| Piece::WriterEpoch(*id, *v)))
             .chain(backups.map(|(k, v)| Piece::Backup(k.clone(), v.clone())))
+            .chain(pools.map(|(id, v)| Piece::Pool(*id, v.clone())))
             .chain(sessions)
             .chain(settings)
             .chain(self.tokens.iter().map(|(k, v)| Piece::Token(*k, v.clone())))
@@ -723,6 +730,7 @@ impl MasterState {
                     _ = state.catalog.snapshot_limits.insert(id, value)
                 }
                 Piece::CopyProgress(id, value) => _ = state.catalog.copies.insert(id, value),
+                Piece::Pool(id, value) => state.catalog.insert_pool(id, value),
                 Piece::Clone(id, value) => state.catalog.insert_clone(id, value),
                 Piece::VolumeRecord(id, value) => state.catalog.insert(id, value),
                 Piece::VolumeSettings(id, value) => state.catalog.configure(id, value),
@@ -750,24 +758,7 @@ impl MasterState {
     /// # Panics
     /// If one is violated.
     pub fn check_invariants(&self) {
-        for space in [Space::Meta, Space::Data] {
-            let mut parts: Vec<Places> = self
-                .groups
-                .values()
-                .filter_map(|group| group.region)
-                .filter(|(kind, _)| *kind == space)
-                .map(|(_, places)| places)
-                .collect();
-            parts.sort();
-            let end = parts.iter().fold(0, |at, part| {
-                assert!(
-                    at == part.start && part.start < part.end,
-                    "regions tile the places"
-                );
-                part.end
-            });
-            assert!(end == PLACES, "regions tile the places to their end");
-        }
+        pools::check_tiling(self);
         for group in self.groups.values() {
             let mut nodes: Vec<NodeId> = group.replicas.values().map(|r| r.node).collect();
             let count = nodes.len();

@@ -296,6 +296,8 @@ pub enum CloneEntry {
     },
     /// Records how far the copy is. Only the master proposes it. Level 9.
     Progress(VolumeId, CopyProgress),
+    /// [`Self::Create`] with a pool for the data that the clone writes. Level 9.
+    CreateWithPolicy(NewClone, super::pool::Policy),
 }
 
 impl ImportSeal {

@@ -289,6 +289,8 @@ pub enum Entry {
     Backup(super::volume::backup::BackupEntry),
     /// Replaces a node's tags. Level 9.
     SetTags(super::placement::TagReport),
+    /// A step in creating a volume's pool. Level 9.
+    Pool(VolumeId, super::pool::PoolEntry),
 }
 
 impl Entry {

@@ -175,6 +175,8 @@ pub enum Piece {
     CopyProgress(VolumeId, super::clone::CopyProgress),
     /// A node's tags, unless it has none. Level 9.
     Tags(NodeId, super::placement::Tags),
+    /// A volume's pool. Level 9.
+    Pool(VolumeId, super::pool::PoolRecord),
 }
 
 impl Group {

@@ -3,11 +3,12 @@
 //! A volume's ID determines whether it has a pool, and which places that covers. A chunk's name therefore still
 //! determines its place.
 
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::VolumeId;
+use crate::ids::{GroupId, NodeId, ReplicaId, VolumeId};
 use crate::place::{PLACES, Place, Places};
 
 /// The most pools that a cluster has at once.
@@ -50,6 +51,66 @@ impl Policy {
             disks,
             is_local,
         }
+    }
+}
+
+/// The IDs of a pool's first region.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FirstRegion {
+    /// Its Raft group.
+    pub group: GroupId,
+    /// Its voters. The first one campaigns.
+    pub voters: BTreeMap<ReplicaId, NodeId>,
+}
+
+/// The stage of a pool's life.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PoolPhase {
+    /// It has no region and no data.
+    New,
+    /// Nodes are creating this region. It is not in the map, so it has no data and can be abandoned.
+    Reserved(FirstRegion),
+    /// Its regions are in the map.
+    Active,
+}
+
+/// The master's record of a pool. It outlasts the volume's record while clones read from the pool.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolRecord {
+    /// The policy of its volume.
+    pub policy: Policy,
+    /// The stage of its life.
+    pub phase: PoolPhase,
+}
+
+/// A step in creating a pool's first region. Only the master proposes it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PoolEntry {
+    /// Allocates the IDs for voters on these nodes, and abandons any earlier reservation. An active pool ignores it.
+    Reserve(alloc::vec::Vec<NodeId>),
+    /// Adds the reserved region to the map, if it is still this group.
+    Activate(GroupId),
+}
+
+/// The pools that exist at one moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolList {
+    /// Volumes with higher IDs are newer than this list.
+    pub last_volume: VolumeId,
+    /// The pools that have regions.
+    pub active: BTreeSet<VolumeId>,
+    /// The pools that have no region yet, and so no data.
+    pub pending: BTreeSet<VolumeId>,
+}
+
+impl PoolList {
+    /// Whether the volume's pool is gone with all its data. That is permanent, so an old list is never wrong about it.
+    #[must_use]
+    pub fn is_dropped(&self, volume: VolumeId) -> bool {
+        volume.pool().is_some()
+            && volume <= self.last_volume
+            && !self.active.contains(&volume)
+            && !self.pending.contains(&volume)
     }
 }
 

@@ -22,6 +22,7 @@ pub use super::clone::*;
 use super::ids::{Epoch, GroupId, SessionId, VolumeId};
 use super::level::Level;
 use super::place::{Place, Salt};
+use super::pool::{POOLS_MAX, Policy, PoolList};
 use super::schedule::Schedule;
 use super::snapshot::{SnapshotList, VolumeEra};
 use super::time::Timestamp;
@@ -128,6 +129,19 @@ pub enum VolumeEntry {
         /// Its settings.
         settings: VolumeSettings,
     },
+    /// [`Self::CreateWith`] with a policy, which an existing volume does not take. Level 9.
+    CreateWithPolicy {
+        /// Its name.
+        name: String,
+        /// Its limits.
+        quota: Quota,
+        /// Its root.
+        root: RootSpec,
+        /// Its settings.
+        settings: VolumeSettings,
+        /// Its policy.
+        policy: Policy,
+    },
 }
 
 /// A change to a [`VolumeRecord`].
@@ -153,6 +167,8 @@ pub enum VolumeChange {
     ErasureAfter(Option<Duration>),
     /// Limits the bytes of its snapshots; `None` removes the limit. Level 9.
     SnapshotLimit(Option<u64>),
+    /// Replaces the policy of a volume that has one. Level 9.
+    SetPolicy(Policy),
 }
 
 /// A metadata operation that only the cluster itself proposes.
@@ -234,6 +250,10 @@ pub enum VolumeRequest {
     Space,
     /// The space of a volume's snapshots. Level 9.
     SnapshotSpace(VolumeId),
+    /// The policies of all volumes that have one. Level 9.
+    Policies,
+    /// The pools that exist. Level 9.
+    Pools,
 }
 
 impl VolumeRequest {
@@ -242,16 +262,38 @@ impl VolumeRequest {
     pub const fn turns_on(&self, setting: Setting) -> bool {
         if let Self::Propose(
             VolumeEntry::CreateWith { settings, .. }
+            | VolumeEntry::CreateWithPolicy { settings, .. }
             | VolumeEntry::Change {
                 change: VolumeChange::Configure(settings),
                 ..
             },
         )
-        | Self::Clone(CloneEntry::Create(NewClone { settings, .. })) = self
+        | Self::Clone(
+            CloneEntry::Create(NewClone { settings, .. })
+            | CloneEntry::CreateWithPolicy(NewClone { settings, .. }, _),
+        ) = self
         {
             return settings.has(setting);
         }
         false
+    }
+
+    /// Whether it concerns policies or pools.
+    #[must_use]
+    pub const fn needs_pools(&self) -> bool {
+        matches!(
+            self,
+            Self::Policies
+                | Self::Pools
+                | Self::Clone(CloneEntry::CreateWithPolicy(..))
+                | Self::Propose(
+                    VolumeEntry::CreateWithPolicy { .. }
+                        | VolumeEntry::Change {
+                            change: VolumeChange::SetPolicy(_),
+                            ..
+                        }
+                )
+        )
     }
 
     /// The feature level that introduced it.
@@ -267,6 +309,7 @@ impl VolumeRequest {
                     ..
                 })
         ) || self.turns_on(Setting::SnapshotDir)
+            || self.needs_pools()
         {
             return Level::OPERATIONS;
         }
@@ -352,6 +395,10 @@ pub enum VolumeReply {
     Space(space::SpaceStatus),
     /// The space of each named snapshot. Level 9.
     SnapshotSpace(BTreeMap<super::snapshot::Era, space::SnapshotSpace>),
+    /// The policies of the volumes that have one. Level 9.
+    Policies(BTreeMap<VolumeId, Policy>),
+    /// The pools that exist. Level 9.
+    Pools(PoolList),
 }
 
 /// A volume as an operator sees it.
@@ -500,4 +547,24 @@ pub enum VolumeError {
         "--snapshot-dir needs feature level 9; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
     )]
     SnapshotDirUnsupported,
+    /// The cluster's feature level is too low for policies. It is never sent.
+    #[error(
+        "--replicas, --disks and --local need feature level 9; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
+    )]
+    PolicyUnsupported,
+    /// The cluster has [`POOLS_MAX`] pools. Level 9.
+    #[error(
+        "at most {max} volumes can have a policy (--replicas, --disks or --local), including removed ones and those that clones still read; purge some with `polyfs volume remove NAME --now`", max = POOLS_MAX
+    )]
+    TooManyPools,
+    /// Its data is in the shared regions, so it cannot get a policy. Level 9.
+    #[error(
+        "volume {0} was created without a policy; copy it into one with `polyfs volume copy {0}` and --replicas, --disks or --local"
+    )]
+    NoPolicy(String),
+    /// The policy needs more replicas than the shared regions have, from which this volume reads. Level 9.
+    #[error(
+        "volume {0} has data that was written without a policy and keeps the cluster's number of replicas; for more, copy it with `polyfs volume copy {0} --replicas N`"
+    )]
+    SharedData(String),
 }

@@ -276,6 +276,7 @@ fn key(piece: &Piece) -> Vec<u8> {
         Piece::SnapshotLimit(id, _) => (0x3c, id.0.to_be_bytes().to_vec()),
         Piece::ErasurePolicies(_) => (0x1e, Vec::new()),
         Piece::CopyProgress(id, _) => (0x4d, id.0.to_be_bytes().to_vec()),
+        Piece::Pool(id, _) => (0x57, id.0.to_be_bytes().to_vec()),
         Piece::Clone(id, _) => (0x1c, id.0.to_be_bytes().to_vec()),
         Piece::Session(id, _) => (0x05, id.0.to_be_bytes().to_vec()),
         Piece::Setting(name, _) => (0x06, name.as_bytes().to_vec()),

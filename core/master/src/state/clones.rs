@@ -6,6 +6,7 @@ use alloc::format;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::messages::{Action, Name};
 use polyfs_schema::planted;
+use polyfs_schema::pool::Policy;
 use polyfs_schema::schedule::Schedule;
 use polyfs_schema::snapshot::{Holder, VolumeEra};
 use polyfs_schema::volume::{
@@ -13,13 +14,14 @@ use polyfs_schema::volume::{
     VolumeOptions, VolumeRecord,
 };
 
-use super::{MasterState, Volume};
+use super::{MasterState, Volume, pools};
 use crate::entry::Reply;
 use crate::volume::replaced_name;
 
 pub(super) fn apply(state: &mut MasterState, entry: CloneEntry) -> Reply {
     let changed = match entry {
-        CloneEntry::Create(new) => create(state, new),
+        CloneEntry::Create(new) => create(state, new, None),
+        CloneEntry::CreateWithPolicy(new, policy) => create(state, new, Some(policy)),
         CloneEntry::Copied(id, borrowed) => copied(state, id, borrowed.as_ref()),
         CloneEntry::Replace { old, revision, new } => replace(state, old, revision, new),
         CloneEntry::Progress(id, progress) => {
@@ -40,7 +42,11 @@ fn record(state: &MasterState, id: VolumeId) -> Result<VolumeRecord, VolumeError
         .ok_or_else(|| VolumeError::NotFound(format!("with ID {}", id.0)))
 }
 
-fn create(state: &mut MasterState, new: NewClone) -> Result<VolumeId, VolumeError> {
+fn create(
+    state: &mut MasterState,
+    new: NewClone,
+    policy: Option<Policy>,
+) -> Result<VolumeId, VolumeError> {
     let NewClone {
         name,
         origin,
@@ -70,11 +76,24 @@ fn create(state: &mut MasterState, new: NewClone) -> Result<VolumeId, VolumeErro
         state.header.last_volume,
         state.applying_at.unwrap_or_default(),
     );
-    let entry = VolumeEntry::CreateWith {
-        name,
-        quota,
-        root: VolumeOptions::default().root(nonce),
-        settings,
+    let root = VolumeOptions::default().root(nonce);
+    let entry = match policy {
+        Some(policy) => {
+            pools::check_shared_data(state, replaces.unwrap_or(origin.volume), &policy)?;
+            VolumeEntry::CreateWithPolicy {
+                name,
+                quota,
+                root,
+                settings,
+                policy,
+            }
+        }
+        None => VolumeEntry::CreateWith {
+            name,
+            quota,
+            root,
+            settings,
+        },
     };
     let created = state
         .catalog
@@ -112,6 +131,7 @@ fn copied(
     let Some((_, clone)) = state.catalog.copying().find(|(other, _)| *other == id) else {
         return Ok(id);
     };
+    pools::check_active(state, id)?;
     state.catalog.insert_clone(
         id,
         CloneRecord {

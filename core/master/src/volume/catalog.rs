@@ -15,6 +15,7 @@ use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::messages::{Action, Name};
 use polyfs_schema::planted;
+use polyfs_schema::pool::{POOLS_MAX, Policy, PoolPhase, PoolRecord};
 use polyfs_schema::schedule::Schedule;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::backup::{BackupEntry, BackupInfo};
@@ -64,6 +65,7 @@ pub struct Catalog {
     writer_epochs: BTreeMap<VolumeId, WriterEpoch>,
     pub(crate) backups: BackupTable,
     pub(crate) snapshot_limits: BTreeMap<VolumeId, SnapshotLimit>,
+    pub(crate) pools: BTreeMap<VolumeId, PoolRecord>,
 }
 
 impl Default for Catalog {
@@ -78,6 +80,7 @@ impl Default for Catalog {
             writer_epochs: BTreeMap::new(),
             backups: BackupTable::default(),
             snapshot_limits: BTreeMap::new(),
+            pools: BTreeMap::new(),
         }
     }
 }
@@ -111,6 +114,35 @@ impl Catalog {
             self.records.remove(&VolumeId::DEFAULT);
         }
         self.records.insert(id, record);
+    }
+
+    /// The policy that was set on a volume; `None` if its data is in the shared regions.
+    #[must_use]
+    pub fn policy(&self, id: VolumeId) -> Option<&Policy> {
+        self.pools.get(&id).map(|pool| &pool.policy)
+    }
+
+    /// The policies of all volumes that have one, in any phase.
+    pub fn policies(&self) -> impl Iterator<Item = (VolumeId, &Policy)> {
+        let all = self.pools.iter().map(|(id, pool)| (*id, &pool.policy));
+        all.filter(|(id, _)| self.records.contains_key(id))
+    }
+
+    /// All pools, including those of purged volumes that clones read from.
+    #[must_use]
+    pub const fn pools(&self) -> &BTreeMap<VolumeId, PoolRecord> {
+        &self.pools
+    }
+
+    /// Replaces a pool's record, outside the log: for restoring and recovery.
+    pub fn insert_pool(&mut self, id: VolumeId, pool: PoolRecord) {
+        self.pools.insert(id, pool);
+    }
+
+    pub(crate) fn set_policy(&mut self, id: VolumeId, policy: Policy) {
+        if let Some(pool) = self.pools.get_mut(&id) {
+            pool.policy = policy;
+        }
     }
 
     /// The volumes that began as clones.
@@ -268,43 +300,35 @@ impl Catalog {
         last: &mut VolumeId,
         is_mounted: &dyn Fn(VolumeId) -> bool,
     ) -> Result<Outcome, VolumeError> {
+        let new = |name, quota, root| VolumeRecord {
+            name,
+            phase: Phase::Creating,
+            quota,
+            root,
+            created: Some(now),
+            revision: 1,
+            is_superseded: false,
+        };
         let outcome = match entry {
+            VolumeEntry::Create { name, quota, root } => self.create(
+                new(name, quota, root),
+                VolumeSettings::default(),
+                None,
+                last,
+            ),
             VolumeEntry::CreateWith {
                 name,
                 quota,
                 root,
                 settings,
-            } => {
-                let before = *last;
-                let outcome = self.apply(
-                    VolumeEntry::Create { name, quota, root },
-                    now,
-                    last,
-                    is_mounted,
-                )?;
-                if outcome.id > before {
-                    self.configure(outcome.id, settings);
-                }
-                Ok(outcome)
-            }
-            VolumeEntry::Create { name, quota, root } => {
-                let (phase, created) = (Phase::Creating, Some(now));
-                let record = VolumeRecord {
-                    name,
-                    phase,
-                    quota,
-                    root,
-                    created,
-                    revision: 1,
-                    is_superseded: false,
-                };
-                let id = self.create(record, last)?;
-                Ok(Outcome {
-                    id,
-                    record: self.records[&id].clone(),
-                    event: None,
-                })
-            }
+            } => self.create(new(name, quota, root), settings, None, last),
+            VolumeEntry::CreateWithPolicy {
+                name,
+                quota,
+                root,
+                settings,
+                policy,
+            } => self.create(new(name, quota, root), settings, Some(policy), last),
             VolumeEntry::Change {
                 id,
                 revision,
@@ -323,20 +347,40 @@ impl Catalog {
         Ok(outcome)
     }
 
-    fn create(&mut self, new: VolumeRecord, last: &mut VolumeId) -> Result<VolumeId, VolumeError> {
+    fn create(
+        &mut self,
+        new: VolumeRecord,
+        settings: VolumeSettings,
+        policy: Option<Policy>,
+        last: &mut VolumeId,
+    ) -> Result<Outcome, VolumeError> {
         check_name(&new.name)?;
+        let outcome = |id, record| Outcome {
+            id,
+            record,
+            event: None,
+        };
         let repeated = self
             .iter()
             .find(|(_, old)| old.root == new.root && old.name == new.name);
-        if let Some((id, _)) = repeated.or_else(|| self.named(&new.name)) {
-            return Ok(id);
+        if let Some((id, old)) = repeated.or_else(|| self.named(&new.name)) {
+            return Ok(outcome(id, old.clone()));
         }
-        if self.records.len() >= VOLUMES_MAX || *last >= VolumeId::MAX {
-            return Err(VolumeError::TooMany);
+        let id = last
+            .next(policy.is_some())
+            .filter(|_| self.records.len() < VOLUMES_MAX);
+        let id = id.ok_or(VolumeError::TooMany)?;
+        if let Some(policy) = policy {
+            if self.pools.len() >= POOLS_MAX {
+                return Err(VolumeError::TooManyPools);
+            }
+            let phase = PoolPhase::New;
+            self.pools.insert(id, PoolRecord { policy, phase });
         }
-        last.0 += 1;
-        self.records.insert(*last, new);
-        Ok(*last)
+        *last = id;
+        self.records.insert(id, new.clone());
+        self.configure(id, settings);
+        Ok(outcome(id, new))
     }
 
     fn change(
@@ -369,6 +413,7 @@ impl Catalog {
             && erasure_after == self.erasure_after(id)
             && !forgets
             && !reschedules
+            && !matches!(change, VolumeChange::SetPolicy(new) if Some(new) != self.policy(id))
             && !matches!(change, VolumeChange::SnapshotLimit(new) if *new != self.snapshot_limit(id))
         {
             return Ok(Outcome {
@@ -405,6 +450,8 @@ impl Catalog {
             self.snapshot_limits.remove(&id);
         } else if let VolumeChange::SnapshotLimit(new) = change {
             self.set_snapshot_limit(id, *new);
+        } else if let VolumeChange::SetPolicy(new) = change {
+            self.set_policy(id, new.clone());
         } else if let VolumeChange::Schedule(new) = change {
             self.set_schedule(id, new.clone());
         }
@@ -427,6 +474,7 @@ fn action(change: &VolumeChange, record: &VolumeRecord) -> Action {
         VolumeChange::Schedule(_) => Action::ScheduleChanged { volume },
         VolumeChange::ErasureAfter(_) => Action::ErasurePolicyChanged { volume },
         VolumeChange::SnapshotLimit(_) => Action::SnapshotLimitChanged { volume },
+        VolumeChange::SetPolicy(_) => Action::PolicyChanged { volume },
         VolumeChange::Remove if record.phase != Phase::Purging => Action::VolumeRemoved { volume },
         VolumeChange::Remove | VolumeChange::Purge => Action::VolumePurging { volume },
         VolumeChange::Restore(_) => Action::VolumeRestored { volume },
@@ -452,7 +500,9 @@ fn transition(
             old.phase
         }
         (
-            VolumeChange::ErasureAfter(_) | VolumeChange::SnapshotLimit(_),
+            VolumeChange::ErasureAfter(_)
+            | VolumeChange::SnapshotLimit(_)
+            | VolumeChange::SetPolicy(_),
             Phase::Creating | Phase::Ready,
         ) => old.phase,
         (VolumeChange::Remove, Phase::Ready) => Phase::Removed {

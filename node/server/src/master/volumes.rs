@@ -151,6 +151,12 @@ pub(super) async fn respond<R: Runtime>(
         VolumeRequest::Clones => Some(VolumeReply::Clones(
             master.state()?.catalog.clones().clone(),
         )),
+        VolumeRequest::Policies => {
+            let state = master.state()?;
+            let all = state.catalog.policies().map(|(id, it)| (id, it.clone()));
+            Some(VolumeReply::Policies(all.collect()))
+        }
+        VolumeRequest::Pools => Some(VolumeReply::Pools(master.state()?.pool_list())),
         VolumeRequest::Writers => with_view(master, |view, state, _| view.writers(state)),
         VolumeRequest::Backups(entry) => {
             let is_accepted = match entry {
