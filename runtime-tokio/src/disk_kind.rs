@@ -12,7 +12,16 @@ use nix::sys::stat::{major, minor};
 use crate::filesystem::mount_of;
 
 /// Parts of the model names of devices that hide their medium, in lower case.
-const VIRTUAL_MODELS: [&str; 8] = ["qemu", "vbox", "virtual", "vmware", "bhyve", "elastic block", "nvme_card-pd", "msft nvme"];
+const VIRTUAL_MODELS: [&str; 8] = [
+    "qemu",
+    "vbox",
+    "virtual",
+    "vmware",
+    "bhyve",
+    "elastic block",
+    "nvme_card-pd",
+    "msft nvme",
+];
 
 /// `ssd` or `hdd`, if all devices below the filesystem of `dir` are known to be of that kind.
 #[must_use]
@@ -31,7 +40,9 @@ pub fn disk_kind(dir: &Path) -> Option<&'static str> {
 /// Btrfs has device numbers of its own, and its mount names only one `member`.
 fn of_btrfs(sys: &Path, member: &str) -> Option<&'static str> {
     let is_member = |it: &PathBuf| it.ends_with(member) || attribute(it, "dm/name") == member;
-    let mut filesystems = entries(&sys.join("fs/btrfs")).into_iter().map(|it| entries(&it.join("devices")));
+    let mut filesystems = entries(&sys.join("fs/btrfs"))
+        .into_iter()
+        .map(|it| entries(&it.join("devices")));
     of_all(&filesystems.find(|devices| devices.iter().any(is_member))?)
 }
 
@@ -50,13 +61,20 @@ fn of_device(link: &Path) -> Option<&'static str> {
         return of_all(&lower);
     }
     // Loop, RAM, network and Xen devices and SD cards claim not to rotate, whatever their speed.
-    let (name, model) = (device.file_name()?.to_str()?, attribute(&device, "device/model").to_lowercase());
-    if !["nvme", "sd", "vd"].iter().any(|it| name.starts_with(it)) || VIRTUAL_MODELS.iter().any(|it| model.contains(it)) {
+    let (name, model) = (
+        device.file_name()?.to_str()?,
+        attribute(&device, "device/model").to_lowercase(),
+    );
+    if !["nvme", "sd", "vd"].iter().any(|it| name.starts_with(it))
+        || VIRTUAL_MODELS.iter().any(|it| model.contains(it))
+    {
         return None;
     }
     match attribute(&device, "queue/rotational").as_str() {
         "0" => Some("ssd"),
-        "1" if attribute(&device, "device/vendor") == "ATA" || has_rotation_rate(&device) => Some("hdd"),
+        "1" if attribute(&device, "device/vendor") == "ATA" || has_rotation_rate(&device) => {
+            Some("hdd")
+        }
         _ => None,
     }
 }
@@ -68,18 +86,27 @@ fn has_rotation_rate(device: &Path) -> bool {
 }
 
 fn attribute(device: &Path, name: &str) -> String {
-    fs::read_to_string(device.join(name)).unwrap_or_default().trim().into()
+    fs::read_to_string(device.join(name))
+        .unwrap_or_default()
+        .trim()
+        .into()
 }
 
 fn entries(dir: &Path) -> Vec<PathBuf> {
-    fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.path()).collect()
+    fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|it| it.path())
+        .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const FILES: &str = "nvme0n1/queue/rotational=0 nvme0n1/nvme0n1p2/partition=2 loop0/queue/rotational=0
+    const FILES: &str =
+        "nvme0n1/queue/rotational=0 nvme0n1/nvme0n1p2/partition=2 loop0/queue/rotational=0
         sda/queue/rotational=1 sda/device/vendor=ATA sda/sda1/partition=1
         sdb/queue/rotational=1 sdb/device/vpd_pgb1=....\x15\x18
         sdc/queue/rotational=1 sdc/device/vpd_pgb1=....\0\0
@@ -108,7 +135,10 @@ mod tests {
         let kind = |name: &str| of_device(&sys.join(name));
         assert_eq!(kind("nvme0n1/nvme0n1p2"), Some("ssd"));
         assert_eq!(["sda/sda1", "sdb", "dm-0"].map(kind), [Some("hdd"); 3]);
-        assert_eq!(["sdc", "sdd", "vda", "loop0", "dm-1", "absent"].map(kind), [None; 6]);
+        assert_eq!(
+            ["sdc", "sdd", "vda", "loop0", "dm-1", "absent"].map(kind),
+            [None; 6]
+        );
         let kinds = ["crypt", "nvme0n1p2", "sdb"].map(|it| of_btrfs(sys, it));
         assert_eq!(kinds, [Some("hdd"), Some("ssd"), None]);
     }

@@ -10,6 +10,7 @@ mod level;
 mod nodes;
 mod pools;
 mod snapshots;
+mod successors;
 #[cfg(test)]
 pub(crate) mod tests;
 pub mod tokens;
@@ -544,6 +545,7 @@ impl MasterState {
         if !read_only {
             self.snapshots.session_opened(volume);
             writers::admitted(self, applicant, volume, id);
+            successors::writer_admitted(self, volume);
         }
         self.sessions.insert(
             id,

@@ -296,6 +296,13 @@ pub enum CloneEntry {
     },
     /// Records how far the copy is. Only the master proposes it. Level 9.
     Progress(VolumeId, CopyProgress),
+    /// Registers a volume into which a client will copy another, so that [`Self::Replace`] accepts it. Level 9.
+    Succeed {
+        /// The original, which must have no session. The response has its revision.
+        old: VolumeId,
+        /// The copy.
+        new: VolumeId,
+    },
     /// [`Self::Create`] with a pool for the data that the clone writes. Level 9.
     CreateWithPolicy(NewClone, super::pool::Policy),
 }

@@ -302,6 +302,7 @@ impl VolumeRequest {
         if matches!(
             self,
             Self::ReportSpace(_)
+                | Self::Clone(CloneEntry::Succeed { .. })
                 | Self::Space
                 | Self::SnapshotSpace(_)
                 | Self::Propose(VolumeEntry::Change {

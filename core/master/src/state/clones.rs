@@ -14,9 +14,9 @@ use polyfs_schema::volume::{
     VolumeOptions, VolumeRecord,
 };
 
-use super::{MasterState, Volume, pools};
+use super::{MasterState, Volume, pools, successors};
 use crate::entry::Reply;
-use crate::volume::replaced_name;
+use crate::volume::{original_name, replaced_name};
 
 pub(super) fn apply(state: &mut MasterState, entry: CloneEntry) -> Reply {
     let changed = match entry {
@@ -24,6 +24,7 @@ pub(super) fn apply(state: &mut MasterState, entry: CloneEntry) -> Reply {
         CloneEntry::CreateWithPolicy(new, policy) => create(state, new, Some(policy)),
         CloneEntry::Copied(id, borrowed) => copied(state, id, borrowed.as_ref()),
         CloneEntry::Replace { old, revision, new } => replace(state, old, revision, new),
+        CloneEntry::Succeed { old, new } => successors::register(state, old, new),
         CloneEntry::Progress(id, progress) => {
             if state.catalog.copying().any(|(other, _)| other == id) {
                 state.catalog.copies.insert(id, progress);
@@ -160,17 +161,25 @@ fn replace(
     new: VolumeId,
 ) -> Result<VolumeId, VolumeError> {
     let (previous, copy) = (record(state, old)?, record(state, new)?);
-    if copy.phase == Phase::Ready {
+    let is_successor = copy.phase == Phase::Ready && successors::original(state, new) == Some(old);
+    if copy.phase == Phase::Ready && !is_successor {
         return Ok(new);
     }
-    let (name, aside) = (previous.name.clone(), replaced_name(&previous.name, old));
+    let name = previous.name.clone();
+    let aside = match is_successor {
+        true => original_name(&name, old),
+        false => replaced_name(&name, old),
+    };
     let is_copied = copy.phase == Phase::Creating
         && state
             .catalog
             .clones()
             .get(&new)
             .is_some_and(|it| it.is_copied);
-    if !is_copied || previous.phase != Phase::Ready || previous.revision != revision {
+    if !(is_copied || is_successor)
+        || previous.phase != Phase::Ready
+        || previous.revision != revision
+    {
         return Err(VolumeError::Conflict(name));
     }
     if state.catalog.named(&aside).is_some() {
@@ -179,7 +188,7 @@ fn replace(
     if state
         .sessions
         .values()
-        .any(|it| it.volume == old && !it.ended)
+        .any(|it| [old, new].contains(&it.volume) && !it.ended)
         && !planted!("mounted_volume_restored")
     {
         return Err(VolumeError::Mounted {
@@ -187,10 +196,13 @@ fn replace(
             hosts: alloc::vec::Vec::new(),
         });
     }
-    let action = Action::SnapshotRestored {
-        volume: Name(name.clone()),
-        previous: Name(aside.clone()),
+    let action = match (Name(name.clone()), Name(aside.clone())) {
+        (volume, previous) if is_successor => Action::VolumeCopied { volume, previous },
+        (volume, previous) => Action::SnapshotRestored { volume, previous },
     };
+    if is_successor {
+        successors::finish(state, new);
+    }
     let tree = state.volumes.insert(
         name,
         Volume {
@@ -371,6 +383,57 @@ mod tests {
         run(state, CloneEntry::Copied(done, None)).unwrap();
         run(state, CloneEntry::Progress(done, progress)).unwrap();
         assert!(state.catalog.copies.is_empty());
+    }
+
+    #[test]
+    fn a_copy_replaces_a_volume_only_if_no_writer_has_mounted_it() {
+        let state = &mut bootstrapped();
+        state.level = polyfs_schema::level::Level::OPERATIONS;
+        let VolumeRecord {
+            name, quota, root, ..
+        } = VolumeRecord::plain("staged".into());
+        state.apply(Entry::Volume(VolumeEntry::Create { name, quota, root }));
+        let (old, new) = (FIRST, state.header.last_volume);
+        state.apply(Entry::Volume(VolumeEntry::Change {
+            id: new,
+            revision: 1,
+            change: VolumeChange::Activate,
+        }));
+        let register = |state: &mut MasterState| {
+            let result = state.apply(Entry::Clone(CloneEntry::Succeed { old, new }));
+            let Reply::VolumeChanged(Ok((_, VolumeRecord { revision, .. }))) = result else {
+                return None;
+            };
+            Some(CloneEntry::Replace { old, revision, new })
+        };
+        let outdated = register(state).unwrap();
+        state.apply(Entry::CreateSession {
+            volume: "default".into(),
+            read_only: false,
+            nonce: 1,
+        });
+        let session = state.header.last_session;
+        for entry in [
+            Entry::EndSession { session },
+            Entry::ForgetSession { session },
+        ] {
+            assert!(register(state).is_none());
+            state.apply(entry);
+        }
+        let current = register(state).unwrap();
+        assert!(
+            run(state, outdated).is_err(),
+            "the copy lacks a writer's changes"
+        );
+        assert_eq!(run(state, current), Ok(new));
+        assert!(register(state).is_none(), "a delayed duplicate");
+        let names = Vec::from_iter(
+            state
+                .volumes
+                .iter()
+                .map(|(name, it)| (name.as_str(), it.id)),
+        );
+        assert_eq!(names, [("default", new), ("default.before-copy-1", old)]);
     }
 
     #[test]

@@ -101,7 +101,9 @@ pub const fn must_be_unmounted(request: &VolumeRequest) -> Option<VolumeId> {
         change: VolumeChange::Remove | VolumeChange::Purge,
         ..
     })
-    | VolumeRequest::Clone(CloneEntry::Replace { old: id, .. }) = request
+    | VolumeRequest::Clone(
+        CloneEntry::Replace { old: id, .. } | CloneEntry::Succeed { old: id, .. },
+    ) = request
     {
         return Some(*id);
     }

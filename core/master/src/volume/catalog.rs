@@ -42,6 +42,12 @@ pub fn replaced_name(name: &str, id: VolumeId) -> String {
     format!("{name:.200}.before-restore-{}", id.0)
 }
 
+/// The same for a copy into a pool.
+#[must_use]
+pub fn original_name(name: &str, id: VolumeId) -> String {
+    format!("{name:.200}.before-copy-{}", id.0)
+}
+
 /// The result of an accepted entry.
 pub(crate) struct Outcome {
     pub(crate) id: VolumeId,

@@ -10,7 +10,7 @@ mod ledger;
 mod sweep;
 mod tree_copy;
 
-pub use catalog::{Catalog, DEFAULT_NAME, RETENTION, replaced_name};
+pub use catalog::{Catalog, DEFAULT_NAME, RETENTION, original_name, replaced_name};
 pub use expiry::Expiry;
 pub use ledger::UsageLedger;
 pub use sweep::Sweep;

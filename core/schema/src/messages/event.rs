@@ -53,6 +53,8 @@ messages! {
         SettingChanged { name: Name, value: String } = "setting_changed", "{name} is set to {value}";
         SnapshotLimitChanged { volume: Name } = "snapshot_limit_changed", "volume {volume} has a new snapshot limit";
         SnapshotsTrimmed { volume: Name } = "snapshots_trimmed", "the oldest scheduled snapshots of volume {volume} were removed";
+        VolumeCopied { volume: Name, previous: Name } = "volume_copied",
+            "volume {volume} was copied into a pool; the original is volume {previous}";
         PolicyChanged { volume: Name } = "policy_changed", "volume {volume} has a new placement policy";
     }
 }

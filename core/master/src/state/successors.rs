@@ -1,0 +1,93 @@
+//! Lets a volume that a client has filled take the name of the volume that it copies, without losing a write.
+//!
+//! A successor is registered while the original has no session. From then on, each writable session raises the original's
+//! revision, so the replacement, which names the registered revision, is refused.
+
+use alloc::vec::Vec;
+
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::level::Level;
+use polyfs_schema::planted;
+use polyfs_schema::snapshot::VolumeEra;
+use polyfs_schema::volume::{CloneRecord, Phase, VolumeError};
+
+use super::MasterState;
+
+/// The volume that `id` is to replace. Unlike an unfinished clone, a successor can be mounted.
+pub(super) fn original(state: &MasterState, id: VolumeId) -> Option<VolumeId> {
+    let (clone, phase) = (
+        state.catalog.clones().get(&id)?,
+        state.catalog.get(id)?.phase,
+    );
+    let is_pending = clone.restores.is_some() && !clone.is_copied && phase != Phase::Creating;
+    (is_pending && state.level >= Level::OPERATIONS).then_some(clone.origin.volume)
+}
+
+/// Applies `CloneEntry::Succeed`. It returns `old`, so that the response has its revision.
+pub(super) fn register(
+    state: &mut MasterState,
+    old: VolumeId,
+    new: VolumeId,
+) -> Result<VolumeId, VolumeError> {
+    let name = state
+        .catalog
+        .get(old)
+        .map(|it| it.name.clone())
+        .unwrap_or_default();
+    let is_ready = |id| {
+        state
+            .catalog
+            .get(id)
+            .is_some_and(|it| it.phase == Phase::Ready)
+    };
+    let clones = state.catalog.clones();
+    let is_free = !clones.contains_key(&new) || original(state, new) == Some(old);
+    if !(old < new && is_free && is_ready(old) && is_ready(new)) {
+        return Err(VolumeError::Conflict(name));
+    }
+    // A region may accept the writes of an ended session until the master forgets it.
+    if state
+        .sessions
+        .values()
+        .any(|it| it.volume == old && !(it.ended && it.read_only))
+    {
+        let hosts = Vec::new();
+        return Err(VolumeError::Mounted { name, hosts });
+    }
+    let record = CloneRecord {
+        origin: VolumeEra {
+            volume: old,
+            era: state.snapshots.table(old).era,
+        },
+        restores: clones.get(&old).and_then(|it| it.restores).or(Some(old)),
+        is_copied: false,
+    };
+    state.catalog.insert_clone(new, record);
+    Ok(old)
+}
+
+/// Outdates the copies of a volume that has got a writable session.
+pub(super) fn writer_admitted(state: &mut MasterState, volume: VolumeId) {
+    let has_successor = state
+        .catalog
+        .clones()
+        .iter()
+        .any(|(id, it)| !it.is_copied && original(state, *id) == Some(volume));
+    if has_successor
+        && !planted!("outdated_copy_replaces_volume")
+        && let Some(mut record) = state.catalog.get(volume).cloned()
+    {
+        record.revision += 1;
+        state.catalog.insert(volume, record);
+    }
+}
+
+/// Makes a successor an ordinary volume, and drops its provisional name.
+pub(super) fn finish(state: &mut MasterState, id: VolumeId) {
+    let clone = CloneRecord {
+        is_copied: true,
+        ..state.catalog.clones()[&id]
+    };
+    state.catalog.insert_clone(id, clone);
+    state.volumes.retain(|_, it| it.id != id);
+}
