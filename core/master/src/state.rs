@@ -9,6 +9,7 @@ pub mod hosts;
 mod level;
 mod nodes;
 mod pools;
+pub mod retention;
 mod snapshots;
 mod successors;
 #[cfg(test)]
@@ -445,7 +446,8 @@ impl MasterState {
         if let Some(other) = self.header.dissolved {
             return Reply::Dissolved(other);
         }
-        let adoption = match pools::check(self, &entry).and(writers::adoption(self, &entry)) {
+        let checked = retention::check(self, &entry).and(pools::check(self, &entry));
+        let adoption = match checked.and(writers::adoption(self, &entry)) {
             Ok(adoption) => adoption,
             Err(error) => return Reply::VolumeChanged(Err(error)),
         };
@@ -639,6 +641,7 @@ impl MasterState {
         let dead = self.dead.iter().map(|id| Piece::Dead(*id));
         let removed = self.removed.iter().map(|(id, v)| Piece::Removed(*id, *v));
         let events = self.events.iter().map(|(n, v)| Piece::Event(*n, v.clone()));
+        let claims = self.catalog.claims.iter();
         header
             .chain(nodes)
             .chain(groups)
@@ -691,6 +694,7 @@ impl MasterState {
             .chain(epochs.map(|(id, v)| Piece::WriterEpoch(*id, *v)))
             .chain(backups.map(|(k, v)| Piece::Backup(k.clone(), v.clone())))
             .chain(pools.map(|(id, v)| Piece::Pool(*id, v.clone())))
+            .chain(claims.map(|(id, v)| Piece::Claim(*id, v.clone())))
             .chain(sessions)
             .chain(settings)
             .chain(self.tokens.iter().map(|(k, v)| Piece::Token(*k, v.clone())))
@@ -738,6 +742,7 @@ impl MasterState {
                 Piece::VolumeSettings(id, value) => state.catalog.configure(id, value),
                 Piece::WriterEpoch(id, value) => state.catalog.set_writer_epoch(id, value),
                 Piece::Backup(key, value) => state.catalog.backups.insert(key, value),
+                Piece::Claim(id, value) => _ = state.catalog.claims.insert(id, value),
                 Piece::Volume(id, value) => drop(state.volumes.insert(id, value)),
                 Piece::Session(id, value) => drop(state.sessions.insert(id, value)),
                 Piece::Setting(id, value) => drop(state.settings.insert(id, value)),

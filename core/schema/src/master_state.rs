@@ -177,6 +177,8 @@ pub enum Piece {
     Tags(NodeId, super::placement::Tags),
     /// A volume's pool. Level 9.
     Pool(VolumeId, super::pool::PoolRecord),
+    /// A volume's claim, if it has one. Level 9.
+    Claim(VolumeId, super::volume::claim::Claim),
 }
 
 impl Group {

@@ -1,6 +1,7 @@
 //! The records, log entries and messages of volumes and quotas. All of them need feature level 4.
 
 pub mod backup;
+pub mod claim;
 mod lifecycle;
 mod naming;
 mod options;
@@ -169,6 +170,8 @@ pub enum VolumeChange {
     SnapshotLimit(Option<u64>),
     /// Replaces the policy of a volume that has one. Level 9.
     SetPolicy(Policy),
+    /// Replaces or removes its claim. Level 9.
+    Claim(Option<claim::Claim>),
 }
 
 /// A metadata operation that only the cluster itself proposes.
@@ -215,9 +218,9 @@ impl VolumeAction {
 /// A request to the master.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeRequest {
-    /// All volumes, removed ones included.
+    /// All volumes, but only as many removed ones as fit in a list of 4,096.
     List,
-    /// The volumes with this name. It does not wait for usage reports after a failover.
+    /// The volumes with this name or claim. It does not wait for usage reports after a failover.
     Find(String),
     /// An admin command.
     Propose(VolumeEntry),
@@ -254,6 +257,12 @@ pub enum VolumeRequest {
     Policies,
     /// The pools that exist. Level 9.
     Pools,
+    /// A page of the volumes with higher IDs. Level 9.
+    Page(VolumeId),
+    /// A page of the claims of the volumes with higher IDs. Level 9.
+    Claims(VolumeId),
+    /// The volumes that a snapshot keeps from being purged. Level 9.
+    Retained,
 }
 
 impl VolumeRequest {
@@ -296,6 +305,21 @@ impl VolumeRequest {
         )
     }
 
+    /// Whether it concerns claims or retained snapshots.
+    #[must_use]
+    pub const fn is_for_claims(&self) -> bool {
+        matches!(
+            self,
+            Self::Page(_)
+                | Self::Claims(_)
+                | Self::Retained
+                | Self::Propose(VolumeEntry::Change {
+                    change: VolumeChange::Claim(_),
+                    ..
+                })
+        )
+    }
+
     /// The feature level that introduced it.
     #[must_use]
     pub const fn level(&self) -> Level {
@@ -310,6 +334,7 @@ impl VolumeRequest {
                     ..
                 })
         ) || self.turns_on(Setting::SnapshotDir)
+            || self.is_for_claims()
             || self.needs_pools()
         {
             return Level::OPERATIONS;
@@ -400,6 +425,10 @@ pub enum VolumeReply {
     Policies(BTreeMap<VolumeId, Policy>),
     /// The pools that exist. Level 9.
     Pools(PoolList),
+    /// A page of claims. Level 9.
+    Claims(BTreeMap<VolumeId, claim::Claim>),
+    /// The volumes that a snapshot keeps from being purged. Level 9.
+    Retained(BTreeSet<VolumeId>),
 }
 
 /// A volume as an operator sees it.
@@ -568,4 +597,20 @@ pub enum VolumeError {
         "volume {0} has data that was written without a policy and keeps the cluster's number of replicas; for more, copy it with `polyfs volume copy {0} --replicas N`"
     )]
     SharedData(String),
+    /// The cluster's feature level is too low for claims and retained snapshots. It is never sent.
+    #[error(
+        "names of claims and VolumeSnapshots need feature level 9; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
+    )]
+    ClaimsUnsupported,
+    /// Several volumes have this claim. It is never sent.
+    #[error("the claim {0} belongs to several volumes; name one of {volumes}", volumes = .1.join(", "))]
+    AmbiguousClaim(String, Vec<String>),
+    /// A purge found retained snapshots. Holds the volume's label. Level 9.
+    #[error(
+        "volume {0} has VolumeSnapshots, which `polyfs snapshot list {0}` shows as csi.*; delete them first, with kubectl or `polyfs snapshot remove`"
+    )]
+    Retained(String),
+    /// The limit on volumes that are not removed is reached. Level 9.
+    #[error("the cluster has too many volumes: the limit is 4,096; remove some")]
+    TooManyLive,
 }

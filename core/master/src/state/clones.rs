@@ -96,6 +96,7 @@ fn create(
             settings,
         },
     };
+    super::retention::check(state, &entry)?;
     let created = state
         .catalog
         .apply(entry, now, &mut state.header.last_volume, &|_| false)?;
@@ -239,6 +240,8 @@ fn replace(
     state.catalog.set_snapshot_limit(old, None);
     state.catalog.set_snapshot_limit(new, limit);
     state.catalog.backups.transfer(old, new);
+    let claim = state.catalog.set_claim(old, None);
+    state.catalog.set_claim(new, claim);
     state
         .catalog
         .set_erasure_after(new, state.catalog.erasure_after(old));
@@ -451,6 +454,8 @@ mod tests {
         }));
         let origin = snapshot(state, FIRST);
         let new = start(state, "copy", origin, Some(FIRST)).unwrap();
+        let claim = polyfs_schema::volume::claim::Claim::new("shop/db".into(), "{}".into());
+        state.catalog.set_claim(FIRST, Some(claim));
         let replace = CloneEntry::Replace {
             old: FIRST,
             revision: 0,
@@ -484,6 +489,7 @@ mod tests {
             [("default", new), ("default.before-restore-1", FIRST)]
         );
         assert_eq!(state.tokens[&key].rights.volume, new);
+        assert!(state.catalog.claims.keys().eq([&new]));
         purge(state, new);
         purge(state, FIRST);
         assert!(run(state, replace).is_err());

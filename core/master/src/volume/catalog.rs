@@ -20,6 +20,7 @@ use polyfs_schema::schedule::Schedule;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::backup::{BackupEntry, BackupInfo};
 use polyfs_schema::volume::check_name;
+use polyfs_schema::volume::claim::Claim;
 use polyfs_schema::volume::space::SnapshotLimit;
 use polyfs_schema::volume::{
     Phase, Setting, VolumeChange, VolumeEntry, VolumeError, VolumeRecord, VolumeSettings,
@@ -33,8 +34,10 @@ use crate::entry::Reply;
 pub const DEFAULT_NAME: &str = "default";
 /// How long a removed volume can be restored.
 pub const RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
-/// The list of all volumes must fit in one frame.
-const VOLUMES_MAX: usize = 4096;
+/// The most volumes that are not removed. Their list must fit in one frame.
+pub const VOLUMES_MAX: usize = 4096;
+/// The same with removed ones. A table with a few numbers for each must fit in one frame.
+const RECORDS_MAX: usize = 4 * VOLUMES_MAX;
 
 /// The name under which a restore keeps the volume that it replaces.
 #[must_use]
@@ -69,6 +72,7 @@ pub struct Catalog {
     erasure: Option<BTreeMap<VolumeId, Duration>>,
     /// An epoch outlasts the setting, so that a fenced mount stays fenced.
     writer_epochs: BTreeMap<VolumeId, WriterEpoch>,
+    pub(crate) claims: BTreeMap<VolumeId, Claim>,
     pub(crate) backups: BackupTable,
     pub(crate) snapshot_limits: BTreeMap<VolumeId, SnapshotLimit>,
     pub(crate) pools: BTreeMap<VolumeId, PoolRecord>,
@@ -84,6 +88,7 @@ impl Default for Catalog {
             schedules: BTreeMap::new(),
             erasure: None,
             writer_epochs: BTreeMap::new(),
+            claims: BTreeMap::new(),
             backups: BackupTable::default(),
             snapshot_limits: BTreeMap::new(),
             pools: BTreeMap::new(),
@@ -292,6 +297,23 @@ impl Catalog {
         };
     }
 
+    /// Fails unless one more volume may hold a name.
+    pub(crate) fn check_live_limit(&self) -> Result<(), VolumeError> {
+        let live = self.records.values().filter(|it| it.phase.is_live());
+        match live.count() < VOLUMES_MAX {
+            true => Ok(()),
+            false => Err(VolumeError::TooManyLive),
+        }
+    }
+
+    /// Returns the previous claim.
+    pub(crate) fn set_claim(&mut self, id: VolumeId, claim: Option<Claim>) -> Option<Claim> {
+        match claim {
+            Some(claim) => self.claims.insert(id, claim),
+            None => self.claims.remove(&id),
+        }
+    }
+
     /// The volume that holds a name.
     pub fn named(&self, name: &str) -> Option<(VolumeId, &VolumeRecord)> {
         self.iter()
@@ -372,9 +394,10 @@ impl Catalog {
         if let Some((id, old)) = repeated.or_else(|| self.named(&new.name)) {
             return Ok(outcome(id, old.clone()));
         }
+        self.check_live_limit()?;
         let id = last
             .next(policy.is_some())
-            .filter(|_| self.records.len() < VOLUMES_MAX);
+            .filter(|_| self.records.len() < RECORDS_MAX);
         let id = id.ok_or(VolumeError::TooMany)?;
         if let Some(policy) = policy {
             if self.pools.len() >= POOLS_MAX {
@@ -418,6 +441,7 @@ impl Catalog {
             && settings == self.settings(id)
             && erasure_after == self.erasure_after(id)
             && !forgets
+            && !matches!(change, VolumeChange::Claim(new) if new.as_ref() != self.claims.get(&id))
             && !reschedules
             && !matches!(change, VolumeChange::SetPolicy(new) if Some(new) != self.policy(id))
             && !matches!(change, VolumeChange::SnapshotLimit(new) if *new != self.snapshot_limit(id))
@@ -448,6 +472,7 @@ impl Catalog {
         self.set_erasure_after(id, erasure_after);
         self.configure(id, settings);
         if forgets {
+            self.claims.remove(&id);
             self.clones.remove(&id);
             self.copies.remove(&id);
             self.writer_epochs.remove(&id);
@@ -458,6 +483,8 @@ impl Catalog {
             self.set_snapshot_limit(id, *new);
         } else if let VolumeChange::SetPolicy(new) = change {
             self.set_policy(id, new.clone());
+        } else if let VolumeChange::Claim(new) = change {
+            self.set_claim(id, new.clone());
         } else if let VolumeChange::Schedule(new) = change {
             self.set_schedule(id, new.clone());
         }
@@ -476,7 +503,7 @@ fn action(change: &VolumeChange, record: &VolumeRecord) -> Action {
     match change {
         VolumeChange::Activate => Action::VolumeCreated { volume },
         VolumeChange::SetQuota(_) => Action::QuotaChanged { volume },
-        VolumeChange::Configure(_) => Action::VolumeConfigured { volume },
+        VolumeChange::Configure(_) | VolumeChange::Claim(_) => Action::VolumeConfigured { volume },
         VolumeChange::Schedule(_) => Action::ScheduleChanged { volume },
         VolumeChange::ErasureAfter(_) => Action::ErasurePolicyChanged { volume },
         VolumeChange::SnapshotLimit(_) => Action::SnapshotLimitChanged { volume },
@@ -502,6 +529,11 @@ fn transition(
             old.phase
         }
         (VolumeChange::Configure(_), Phase::Creating | Phase::Ready) => old.phase,
+        (VolumeChange::Claim(new), Phase::Creating | Phase::Ready)
+            if new.as_ref().is_none_or(Claim::is_valid) =>
+        {
+            old.phase
+        }
         (VolumeChange::Schedule(new), Phase::Creating | Phase::Ready) if new.check().is_ok() => {
             old.phase
         }

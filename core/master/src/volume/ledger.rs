@@ -58,8 +58,8 @@ impl UsageLedger {
             }
         }
         let table = self.is_settled(now).then(|| {
-            let limited = catalog
-                .iter()
+            let limited = super::listing::matching(catalog, None)
+                .into_iter()
                 .filter(|(_, record)| record.quota.is_limited());
             let limited = limited.map(|(id, record)| (id, (record.quota, self.sum(id, &led))));
             QuotaTable {

@@ -7,10 +7,11 @@ mod backups;
 mod catalog;
 mod expiry;
 mod ledger;
+pub mod listing;
 mod sweep;
 mod tree_copy;
 
-pub use catalog::{Catalog, DEFAULT_NAME, RETENTION, original_name, replaced_name};
+pub use catalog::{Catalog, DEFAULT_NAME, RETENTION, VOLUMES_MAX, original_name, replaced_name};
 pub use expiry::Expiry;
 pub use ledger::UsageLedger;
 pub use sweep::Sweep;

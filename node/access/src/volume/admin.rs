@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use polyfs_master::operator::{Answer, Request};
 use polyfs_master::settings::{DEFAULT_METADATA, DEFERRED};
+use polyfs_master::volume::VOLUMES_MAX;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::SESSION_RENEWAL;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::place::Salt;
+use polyfs_schema::volume::claim::is_claim_name;
 use polyfs_schema::volume::{
     Phase, Quota, Setting, VolumeChange, VolumeEntry, VolumeError, VolumeInfo, VolumeOptions,
     VolumeReply, VolumeRequest, VolumeSettings, check_name,
@@ -30,10 +32,25 @@ const TIMEOUT: Duration = Duration::from_secs(12);
 /// # Errors
 /// When the cluster is unavailable or below feature level 4.
 pub async fn list<R: Runtime>(access: &Access<R>) -> Result<Vec<VolumeInfo>, VolumeError> {
-    volumes_in(request(access, VolumeRequest::List).await?)
+    let listed = volumes_in(request(access, VolumeRequest::List).await?)?;
+    if listed.len() < VOLUMES_MAX {
+        return Ok(listed);
+    }
+    let mut all: Vec<VolumeInfo> = Vec::new();
+    loop {
+        let after = all.last().map_or(VolumeId(0), |it| it.id);
+        let page = match request(access, VolumeRequest::Page(after)).await {
+            Err(VolumeError::ClaimsUnsupported) => return Ok(listed),
+            reply => volumes_in(reply?)?,
+        };
+        if page.is_empty() {
+            return Ok(all);
+        }
+        all.extend(page);
+    }
 }
 
-/// Looks up the volume that holds a name.
+/// Looks up the volume that holds a name, or the claim `NAMESPACE/CLAIM`.
 ///
 /// # Errors
 /// As [`list`], and when there is none.
@@ -42,6 +59,19 @@ pub async fn find<R: Runtime>(access: &Access<R>, name: &str) -> Result<VolumeIn
         .await?
         .into_iter()
         .find(VolumeInfo::is_live);
+    found.ok_or_else(|| VolumeError::NotFound(name.into()))
+}
+
+/// As [`find`], but a label finds a removed volume that still has its data and snapshots.
+///
+/// # Errors
+/// As [`find`].
+pub async fn find_retained<R: Runtime>(
+    access: &Access<R>,
+    name: &str,
+) -> Result<VolumeInfo, VolumeError> {
+    let mut all = named(access, name).await?.into_iter();
+    let found = all.find(|it| it.is_live() || name.contains("+removed-"));
     found.ok_or_else(|| VolumeError::NotFound(name.into()))
 }
 
@@ -230,8 +260,18 @@ pub async fn remove<R: Runtime>(
     name: &str,
     now: bool,
 ) -> Result<VolumeInfo, VolumeError> {
-    let all = named(access, name).await?.into_iter();
-    let volume = all.max_by_key(|it| (!it.record.is_superseded, it.record.phase.purge_at()));
+    let all = named(access, name).await?;
+    // The volumes of a claim's earlier lives have other names, so none of them is marked as superseded.
+    if now && all.len() > 1 && is_claim_name(name) {
+        return Err(ambiguous(name, all.iter()));
+    }
+    let volume = all.into_iter().max_by_key(|it| {
+        (
+            it.is_live(),
+            !it.record.is_superseded,
+            it.record.phase.purge_at(),
+        )
+    });
     let mut volume = volume.ok_or_else(|| VolumeError::NotFound(name.into()))?;
     // Repeating the purge of a newer volume must not destroy an older one.
     if now
@@ -256,7 +296,7 @@ pub async fn remove<R: Runtime>(
     }
 }
 
-/// Restores the last volume removed under `name`, as `new_name`.
+/// Restores the last volume removed under `name`, as `new_name`. If that is a claim, the volume keeps its name.
 ///
 /// # Errors
 /// As [`find`], and when the new name is taken or the purge has begun.
@@ -278,6 +318,10 @@ pub async fn restore<R: Runtime>(
         (removal, !it.is_live())
     });
     let volume = volume.ok_or_else(|| VolumeError::NotFound(format!("{name} to restore")))?;
+    let new_name = match is_claim_name(new_name) {
+        true => volume.record.name.as_str(),
+        false => new_name,
+    };
     change(access, &volume, VolumeChange::Restore(new_name.into())).await
 }
 
@@ -287,8 +331,20 @@ async fn named<R: Runtime>(access: &Access<R>, name: &str) -> Result<Vec<VolumeI
         all.retain(|it| it.record.label(it.id) == name);
         return Ok(all);
     }
-    check_name(name)?;
-    volumes_in(request(access, VolumeRequest::Find(name.into())).await?)
+    if !is_claim_name(name) {
+        check_name(name)?;
+    }
+    let all = volumes_in(request(access, VolumeRequest::Find(name.into())).await?)?;
+    let live = all.iter().filter(|it| it.is_live());
+    if live.clone().count() > 1 {
+        return Err(ambiguous(name, live));
+    }
+    Ok(all)
+}
+
+fn ambiguous<'a>(claim: &str, volumes: impl Iterator<Item = &'a VolumeInfo>) -> VolumeError {
+    let labels = volumes.map(|it| it.record.label(it.id));
+    VolumeError::AmbiguousClaim(claim.into(), labels.collect())
 }
 
 fn volumes_in(reply: VolumeReply) -> Result<Vec<VolumeInfo>, VolumeError> {
@@ -346,6 +402,7 @@ pub(super) async fn request<R: Runtime>(
                     _ if request.turns_on(Setting::SnapshotDir) => {
                         VolumeError::SnapshotDirUnsupported
                     }
+                    _ if request.is_for_claims() => VolumeError::ClaimsUnsupported,
                     Level::VOLUMES => VolumeError::Unsupported,
                     Level::INTEGRITY => VolumeError::ExclusiveUnsupported,
                     Level::OPERATIONS => VolumeError::SnapshotLimitUnsupported,

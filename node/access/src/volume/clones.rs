@@ -160,6 +160,7 @@ pub async fn restore<R: Runtime>(
     progress: &(dyn Fn(Progress) + Sync),
 ) -> Result<VolumeInfo, CloneError> {
     let old = admin::find(access, name).await?;
+    let name = old.record.name.as_str();
     let origin = history::find(access, &old, snapshot).await?.snapshot.id;
     if !old.mounts.is_empty() {
         return Err(CloneError::Mounted(name.into(), old.mounts));

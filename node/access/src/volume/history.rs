@@ -15,7 +15,7 @@ use crate::snapshot;
 /// A snapshot, and the volume that holds it.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// The volume's current name.
+    /// The volume's current name, or its label if it is removed.
     pub volume: String,
     /// The snapshot.
     pub snapshot: SnapshotInfo,
@@ -33,7 +33,7 @@ pub async fn own<R: Runtime>(
     Ok(all
         .filter(|it| !it.is_temporary)
         .map(|snapshot| Found {
-            volume: volume.record.name.clone(),
+            volume: volume.record.label(volume.id),
             snapshot,
         })
         .collect())

@@ -4,6 +4,7 @@
 
 mod admin;
 pub mod backups;
+pub mod claims;
 pub mod clones;
 pub mod erasure;
 pub mod history;
@@ -14,7 +15,8 @@ pub mod staging;
 use std::time::Duration;
 
 pub use admin::{
-    configure, create, create_with, find, list, remove, restore, set_quota, settings, writers,
+    configure, create, create_with, find, find_retained, list, remove, restore, set_quota,
+    settings, writers,
 };
 
 /// The time between a node's usage reports.

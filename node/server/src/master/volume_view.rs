@@ -65,16 +65,13 @@ impl VolumeView {
         }
     }
 
-    pub(super) fn list(&self, state: &MasterState, name: Option<&str>) -> VolumeReply {
-        let wanted = state
-            .catalog
-            .iter()
-            .filter(|(_, it)| name.is_none_or(|name| it.name == name));
-        VolumeReply::Volumes(
-            wanted
-                .map(|(id, it)| self.describe(state, id, it))
-                .collect(),
-        )
+    pub(super) fn list(
+        &self,
+        state: &MasterState,
+        volumes: &[(VolumeId, &VolumeRecord)],
+    ) -> VolumeReply {
+        let described = volumes.iter().map(|(id, it)| self.describe(state, *id, it));
+        VolumeReply::Volumes(described.collect())
     }
 
     pub(super) fn writers(&self, state: &MasterState) -> VolumeReply {

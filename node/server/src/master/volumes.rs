@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyfs_master::entry::{Entry, Reply};
-use polyfs_master::state::MasterState;
-use polyfs_master::volume::{Expiry, Sweep};
+use polyfs_master::state::{MasterState, retention};
+use polyfs_master::volume::{Expiry, Sweep, listing};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::{SessionId, VolumeId};
 use polyfs_schema::master_rpc::MasterReply;
@@ -93,11 +93,21 @@ pub(super) async fn respond<R: Runtime>(
     }
     match request {
         VolumeRequest::List => with_view(master, |view, state, now| {
-            view.ledger.is_settled(now).then(|| view.list(state, None))
+            view.ledger
+                .is_settled(now)
+                .then(|| view.list(state, &listing::matching(&state.catalog, None)))
         })?,
-        VolumeRequest::Find(name) => {
-            with_view(master, |view, state, _| view.list(state, Some(&name)))
-        }
+        VolumeRequest::Find(name) => with_view(master, |view, state, _| {
+            view.list(state, &listing::matching(&state.catalog, Some(&name)))
+        }),
+        VolumeRequest::Page(after) => with_view(master, |view, state, _| {
+            view.list(state, &listing::page(&state.catalog, after))
+        }),
+        VolumeRequest::Claims(after) => Some(VolumeReply::Claims(listing::claims(
+            &master.state()?.catalog,
+            after,
+        ))),
+        VolumeRequest::Retained => Some(retained(&*master.state()?)),
         VolumeRequest::Propose(entry) => {
             let is_change = matches!(entry, VolumeEntry::Change { .. });
             let result = match propose(master, entry).await? {
@@ -114,17 +124,9 @@ pub(super) async fn respond<R: Runtime>(
             };
             with_view(master, |view, state, _| view.changed(state, result))
         }
-        VolumeRequest::Settings(session) => with_view(master, |_, state, _| {
-            let ids = match session {
-                Some(session) => Vec::from_iter(state.sessions.get(&session).map(|it| it.volume)),
-                None => state.catalog.iter().map(|(id, _)| id).collect(),
-            };
-            VolumeReply::Settings(
-                ids.into_iter()
-                    .map(|id| (id, state.catalog.settings(id)))
-                    .collect(),
-            )
-        }),
+        VolumeRequest::Settings(session) => {
+            with_view(master, |_, state, _| settings(state, session))
+        }
         VolumeRequest::Clone(polyfs_schema::clone::CloneEntry::Progress(..)) => None,
         VolumeRequest::Clone(entry) => {
             let Reply::VolumeChanged(result) = master.propose_dated(&[Entry::Clone(entry)]).await?
@@ -134,9 +136,7 @@ pub(super) async fn respond<R: Runtime>(
             start_copiers(master);
             with_view(master, |view, state, _| view.changed(state, result))
         }
-        VolumeRequest::Schedules => Some(VolumeReply::Schedules(
-            master.state()?.catalog.schedules().clone(),
-        )),
+        VolumeRequest::Schedules => Some(schedules(&*master.state()?)),
         VolumeRequest::ErasurePolicies => Some(VolumeReply::ErasurePolicies(
             master
                 .state()?
@@ -176,6 +176,29 @@ pub(super) async fn respond<R: Runtime>(
             VolumeReply::Quotas(view.ledger.report(now, report, &state.catalog, last))
         }),
     }
+}
+
+fn settings(state: &MasterState, session: Option<SessionId>) -> VolumeReply {
+    let ids = match session {
+        Some(session) => Vec::from_iter(state.sessions.get(&session).map(|it| it.volume)),
+        None => state.catalog.iter().map(|(id, _)| id).collect(),
+    };
+    let all = ids.into_iter().map(|id| (id, state.catalog.settings(id)));
+    VolumeReply::Settings(all.collect())
+}
+
+fn schedules(state: &MasterState) -> VolumeReply {
+    let listed = listing::matching(&state.catalog, None).into_iter();
+    let all = listed.filter_map(|(id, _)| Some((id, state.catalog.schedules().get(&id)?.clone())));
+    VolumeReply::Schedules(all.collect())
+}
+
+fn retained(state: &MasterState) -> VolumeReply {
+    let ids = state.catalog.iter().map(|(id, _)| id);
+    VolumeReply::Retained(
+        ids.filter(|id| retention::is_retained(state, *id))
+            .collect(),
+    )
 }
 
 /// Without a quota, `default` shows the whole cluster.
@@ -292,7 +315,7 @@ async fn maintain_once<R: Runtime>(
         let has_expired = expiry.is_due(now, id, record);
         match record.phase {
             Phase::Creating => drop(activate(master, id, record).await),
-            Phase::Removed { .. } if has_expired => {
+            Phase::Removed { .. } if has_expired && !retention::is_retained(&state, id) => {
                 drop(change(master, id, record, VolumeChange::Purge).await)
             }
             // Regions that have not entered the newest era would purge held snapshots too.

@@ -1,0 +1,45 @@
+//! Selects the parts of the catalog that fit in one frame.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::volume::VolumeRecord;
+use polyfs_schema::volume::claim::Claim;
+
+use super::catalog::{Catalog, VOLUMES_MAX};
+
+/// A shorter page of volumes or claims is the last.
+pub const PAGE_ROWS: usize = 256;
+
+/// All volumes, or those with a name or claim, oldest first. Beyond [`VOLUMES_MAX`], it omits the oldest removed ones.
+#[must_use]
+pub fn matching<'a>(catalog: &'a Catalog, name: Option<&str>) -> Vec<(VolumeId, &'a VolumeRecord)> {
+    let mut found = Vec::from_iter(catalog.iter().filter(|(id, record)| {
+        name.is_none_or(|name| {
+            record.name == name || catalog.claims.get(id).is_some_and(|it| it.name == name)
+        })
+    }));
+    let mut excess = found.len().saturating_sub(VOLUMES_MAX);
+    found.retain(|(_, record)| {
+        let is_omitted = excess > 0 && !record.phase.is_live();
+        excess -= usize::from(is_omitted);
+        !is_omitted
+    });
+    found
+}
+
+/// A page of the volumes with higher IDs.
+#[must_use]
+pub fn page(catalog: &Catalog, after: VolumeId) -> Vec<(VolumeId, &VolumeRecord)> {
+    let later = catalog.iter().filter(|(id, _)| *id > after);
+    later.take(PAGE_ROWS).collect()
+}
+
+/// A page of the claims of the volumes with higher IDs.
+#[must_use]
+pub fn claims(catalog: &Catalog, after: VolumeId) -> BTreeMap<VolumeId, Claim> {
+    let later = catalog.claims.iter().filter(|(id, _)| **id > after);
+    let page = later.take(PAGE_ROWS);
+    page.map(|(id, claim)| (*id, claim.clone())).collect()
+}
