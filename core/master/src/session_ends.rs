@@ -6,12 +6,13 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use polyfs_collections::{SortedMap, SortedSet};
-use polyfs_schema::ids::{BootNumber, Epoch, GroupId, NodeId, SessionId};
+use polyfs_schema::ids::{BootNumber, Epoch, GroupId, NodeId, SessionId, VolumeId};
 use polyfs_schema::planted;
 use polyfs_schema::request::Space;
 use polyfs_schema::security::PublicKey;
 use polyfs_schema::session_ends::{FenceReport, FenceRole, SessionSet};
 use polyfs_schema::time::Instant;
+use polyfs_schema::volume::Phase;
 
 use crate::state::MasterState;
 
@@ -36,6 +37,30 @@ pub fn ended(state: &MasterState) -> SessionSet {
     let live = state.sessions.iter().filter(|(_, it)| !it.ended);
     let live = SessionSet::of_ranges(live.map(|(id, _)| (*id, *id)).collect());
     SessionSet::of_ranges([(SessionId(1), state.header.last_session)].into()).without(&live)
+}
+
+/// For each pool, and the shared data regions under `None`: the ended sessions that it must refuse, in ascending order.
+///
+/// A session writes only its own volume's chunks. That of a token must also stop reading what its clone borrows, unless
+/// the clone is being purged, which ends its right to those chunks.
+fn data_users(state: &MasterState) -> SortedMap<Option<VolumeId>, Vec<SessionId>> {
+    let pool_of = |volume: VolumeId| volume.pool().map(|_| volume);
+    let of_tokens = SortedSet::from_iter(state.tokens.values().flat_map(|it| &it.sessions).copied());
+    let mut users: SortedMap<_, Vec<SessionId>> = SortedMap::new();
+    for (id, session) in state.sessions.iter().filter(|(_, it)| it.ended) {
+        let mut pools = Vec::from([pool_of(session.volume)]);
+        let record = state.catalog.get(session.volume);
+        if of_tokens.contains(id) && record.is_some_and(|it| it.phase != Phase::Purging) {
+            pools.extend(state.data_sources(session.volume).into_iter().map(pool_of));
+        }
+        pools.retain(|it| it.is_none() || !planted!("session_end_skips_its_pool"));
+        pools.sort_unstable();
+        pools.dedup();
+        for pool in pools {
+            users.entry(pool).or_default().push(*id);
+        }
+    }
+    users
 }
 
 /// A region that must log the ends, with its leader.
@@ -85,10 +110,21 @@ impl EndTracker {
             return;
         }
         self.pending.retain(|id, _| state.groups.contains_key(id));
-        for (id, _) in state.groups.iter().filter(|(_, it)| it.region.is_some()) {
+        let users = data_users(state);
+        for (id, group) in &state.groups {
+            let sessions = match group.region {
+                None => continue,
+                Some((Space::Data, places)) if !planted!("session_end_waits_for_all_pools") => {
+                    users.get(&places.pool()).map_or(&[][..], Vec::as_slice)
+                }
+                Some(_) => ending.as_slice(),
+            };
             match self.pending.get_mut(id) {
-                Some(sessions) => sessions.extend_from_slice(&new),
-                None => drop(self.pending.insert(*id, ending.clone())),
+                Some(pending) => {
+                    pending.retain(|it| sessions.binary_search(it).is_ok());
+                    pending.extend(new.iter().filter(|it| sessions.binary_search(it).is_ok()));
+                }
+                None => drop(self.pending.insert(*id, sessions.to_vec())),
             }
         }
     }
@@ -208,7 +244,7 @@ impl EndTracker {
         });
         let mut due = Vec::new();
         for target in targets {
-            let Some(sessions) = self.pending.get(&target.group) else {
+            let Some(sessions) = self.pending.get_mut(&target.group) else {
                 continue;
             };
             if !target.is_awake && !self.woken.contains(&target.group) {
@@ -218,10 +254,10 @@ impl EndTracker {
                 self.wake_ups += 1;
                 self.woken.insert(target.group);
             }
-            due.push((
-                target,
-                sessions.iter().copied().take(ENDS_AT_ONCE).collect(),
-            ));
+            let count = sessions.len().min(ENDS_AT_ONCE);
+            due.push((target, sessions[..count].to_vec()));
+            // Sessions whose open tails lie in a lost pool stay pending.
+            sessions.rotate_left(count);
         }
         due
     }
@@ -238,7 +274,7 @@ impl EndTracker {
         }
     }
 
-    /// The sessions that every region refuses.
+    /// The sessions that are refused by every region that they could use.
     #[must_use]
     pub fn forgettable(&self) -> Vec<SessionId> {
         let mut done = self.ending.clone();
@@ -290,6 +326,37 @@ mod tests {
         assert!(refuse(ends, &state, 2, 2200));
         state.header.last_session = SessionId(2);
         assert!(!refuse(ends, &state, 3, 2200), "no node knows this end");
+    }
+
+    #[test]
+    fn a_session_waits_only_for_the_data_regions_of_its_volume() {
+        let mut state = crate::state::tests::bootstrapped();
+        let first = VolumeId::DEFAULT.next(true).unwrap();
+        let second = first.next(true).unwrap();
+        for (id, volume) in [(100, first), (101, second)] {
+            let mut group = state.groups[&GroupId::MASTER].clone();
+            group.region = volume.pool().map(|it| (Space::Data, it));
+            state.groups.insert(GroupId(id), group);
+        }
+        for (volume, pool) in [(VolumeId::DEFAULT, None), (first, Some(first))] {
+            let session = crate::state::Session {
+                volume,
+                root: volume.root(),
+                read_only: false,
+                nonce: 0,
+                ended: true,
+            };
+            state.sessions.insert(SessionId(1), session);
+            state.header.last_session = SessionId(1);
+            let mut ends = EndTracker::default();
+            ends.follow(&state);
+            let regions = ends.open_regions().into_iter();
+            let regions = regions.filter_map(|it| state.groups[&it].region);
+            let mut awaited = Vec::from_iter(regions.map(|(space, it)| (space, it.pool())));
+            awaited.dedup();
+            let expected = [(Space::Meta, None), (Space::Data, pool)];
+            assert_eq!(awaited, expected, "the wrong regions are awaited");
+        }
     }
 
     #[test]
