@@ -65,38 +65,45 @@ pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<(Ino, Run), KvError> {
 /// # Errors
 /// If the state cannot be accessed or is corrupt.
 pub fn list(state: &dyn KvRead, limit: usize) -> Result<Vec<ChunkName>, KvError> {
-    list_after(state, None, limit)
+    let runs = runs_after(state, None, limit)?.into_iter();
+    Ok(runs.flat_map(names).take(limit).collect())
 }
 
-/// As [`list`], starting behind `after`.
-pub(super) fn list_after(
+/// The first and last chunks of the runs behind `after`. There are at least `limit`, unless the list ends.
+pub(super) fn runs_after(
     state: &dyn KvRead,
     after: Option<ChunkName>,
     limit: usize,
-) -> Result<Vec<ChunkName>, KvError> {
+) -> Result<Vec<(ChunkName, ChunkName)>, KvError> {
     let (mut from, to) = key::all_of(Kind::Garbage);
     let mut runs = Vec::new();
+    let mut push = |(ino, run): (Ino, Run), lowest: u64| {
+        let name = |number| ChunkName {
+            ino,
+            version: run.version,
+            number,
+        };
+        let (first, end) = (run.first.max(lowest), run.first + run.count);
+        if first < end {
+            runs.push((name(first), name(end - 1)));
+        }
+    };
     if let Some(last) = after {
         let (start, end) = keys_of_version(last);
         for (key, value) in state.scan(&start, &end, usize::MAX)? {
-            let (ino, run) = decode(&key, &value)?;
-            let rest = run.first.max(last.number + 1)..run.first + run.count;
-            runs.push((ino, run.version, rest));
+            push(decode(&key, &value)?, last.number + 1);
         }
         from = end;
     }
     for (key, value) in state.scan(&from, &to, limit)? {
-        let (ino, run) = decode(&key, &value)?;
-        runs.push((ino, run.version, run.first..run.first + run.count));
+        push(decode(&key, &value)?, 0);
     }
-    let names = runs.into_iter().flat_map(|(ino, version, numbers)| {
-        numbers.map(move |number| ChunkName {
-            ino,
-            version,
-            number,
-        })
-    });
-    Ok(names.take(limit).collect())
+    Ok(runs)
+}
+
+/// The chunks of a run from [`runs_after`].
+pub(super) fn names((first, last): (ChunkName, ChunkName)) -> impl Iterator<Item = ChunkName> {
+    (first.number..=last.number).map(move |number| ChunkName { number, ..first })
 }
 
 /// The region's non-zero eras for the volumes of these names. Only snapshots of earlier eras can refer to them.

@@ -11,6 +11,7 @@ use openraft_rt::AsyncRuntime as _;
 use parking_lot::Mutex;
 use polyfs_access::shard::ShardClient;
 use polyfs_collections::SortedMap;
+use polyfs_master::operator;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_region::erasure::ReadError;
@@ -21,6 +22,8 @@ use polyfs_schema::ids::{GroupId, NodeId, Renewal, SessionId};
 use polyfs_schema::limits::REQUEST_DEADLINE;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
 use polyfs_schema::place::{Place, Places};
+use polyfs_schema::planted;
+use polyfs_schema::pool::PoolList;
 use polyfs_schema::request::{
     Answer, Aside, ChunkName, ChunkState, DataOp, DataQuery, DataReply, Header, MetaOp, MetaQuery,
     MetaReply, Refusal, Request, RequestBody, Space,
@@ -29,7 +32,7 @@ use polyfs_schema::shard::Reader;
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::time::{Instant, Timestamp};
 use polyfs_schema::txn::{Decision, TxnReply, TxnRequest};
-use polyfs_schema::volume::VolumeOp;
+use polyfs_schema::volume::{VolumeOp, VolumeReply, VolumeRequest};
 
 use crate::context::Context;
 use crate::groups::Groups;
@@ -69,6 +72,7 @@ pub struct Router<R: Runtime> {
     shards: ShardClient<R>,
     lines: Arc<Mutex<Vec<RegionLine>>>,
     members: Arc<Mutex<Option<Members>>>,
+    pools: Arc<Mutex<PoolList>>,
     sweeps: Arc<VisitPacer>,
     deletes: Arc<VisitPacer>,
     /// A failed request fetches the map only from this time on, so that many failures share one fetch.
@@ -89,6 +93,7 @@ impl<R: Runtime> Router<R> {
             shards,
             lines: Arc::default(),
             members: Arc::default(),
+            pools: Arc::default(),
             sweeps: Arc::new(VisitPacer::new(SWEEP_RATE)),
             deletes: Arc::new(VisitPacer::new(DELETE_RATE)),
             next_refresh: Arc::default(),
@@ -149,6 +154,12 @@ impl<R: Runtime> Router<R> {
             DataQuery::TailEnd { chunk, .. } => chunk.place(),
             _ => query.chunk_read()?.chunk.place(),
         };
+        if matches!(query, DataQuery::TailEnd { .. })
+            && !planted!("tail_awaits_dropped_pool")
+            && self.is_dropped(place).await
+        {
+            return Some(Bytes::new());
+        }
         let body = |_| RequestBody::from(query.clone());
         let ask = || self.ask_within(READ_DEADLINE, Space::Data, place, body);
         let (sealed, payload) = match ask().await? {
@@ -250,21 +261,26 @@ impl<R: Runtime> Router<R> {
         self.delete_in_eras(chunks, &[]).await
     }
 
-    /// Deletes chunks, keeping their pages for the snapshots before these eras.
+    /// Deletes chunks, keeping their pages for the snapshots before these eras. Those of dropped pools are gone already.
     pub(crate) async fn delete_in_eras(
         &self,
         chunks: Vec<ChunkName>,
         eras: &[VolumeEra],
     ) -> Option<TxnReply> {
         let mut by_region: SortedMap<GroupId, Vec<ChunkName>> = SortedMap::new();
+        let mut eras = eras.to_vec();
+        eras.retain(|era| chunks.iter().any(|it| it.volume() == era.volume));
         for chunk in chunks {
+            if self.is_dropped(chunk.place()).await && !planted!("garbage_of_dropped_pool_kept") {
+                continue;
+            }
             let line = self.line(Space::Data, chunk.place()).await?;
             by_region.entry(line.group).or_default().push(chunk);
         }
         let deleted = join_all(
             by_region
                 .into_values()
-                .map(|chunks| self.delete_together(chunks, eras)),
+                .map(|chunks| self.delete_together(chunks, &eras)),
         );
         deleted
             .await
@@ -421,6 +437,24 @@ impl<R: Runtime> Router<R> {
         }
         self.fetch().await;
         self.known(space, place)
+    }
+
+    /// Whether a data place lies in a pool that the master has dropped. It is false while the map has the place, until a
+    /// failed request refreshes that.
+    pub(crate) async fn is_dropped(&self, place: Place) -> bool {
+        let Some(volume) = place.pool() else {
+            return false;
+        };
+        let is_dropped = || self.pools.lock().is_dropped(volume);
+        if !is_dropped() && self.known(Space::Data, place).is_none() {
+            let request = MasterRequest::Operator(operator::Request::Volume(VolumeRequest::Pools));
+            if let Some(MasterReply::Operator(operator::Answer::Volume(VolumeReply::Pools(list)))) =
+                self.master_client.ask_master(request).await
+            {
+                *self.pools.lock() = list;
+            }
+        }
+        is_dropped()
     }
 
     fn known(&self, space: Space, place: Place) -> Option<RegionLine> {

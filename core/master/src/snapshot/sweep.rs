@@ -6,6 +6,7 @@ use core::time::Duration;
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::place::{Place, Places};
+use polyfs_schema::planted;
 use polyfs_schema::request::{MetaReply, Space};
 use polyfs_schema::snapshot::{SnapshotEntry, SnapshotList, VolumeEra};
 use polyfs_schema::time::Instant;
@@ -22,13 +23,14 @@ const SWEEP_DELAY_PER_REGION: Duration = Duration::from_millis(250);
 /// Bounds the size of a sweep's log entries.
 const VOLUMES_PER_SWEEP: usize = 32;
 
-/// One pass over all regions. It advances by place, so a split hides nothing. A new master starts over.
+/// One pass over the regions of some volumes. It advances by place, so a split hides nothing. A new master starts over.
 #[derive(Debug)]
 pub struct OldSweep {
     lists: Vec<(VolumeEra, SnapshotList)>,
     at: Option<(Space, Place)>,
     /// The position within the region.
     cursor: Vec<u8>,
+    pools: Vec<Self>,
 }
 
 impl OldSweep {
@@ -48,6 +50,7 @@ impl OldSweep {
             lists: volumes.into_iter().map(list).collect(),
             at: Some((Space::Meta, Place(0))),
             cursor: Vec::new(),
+            pools: Vec::new(),
         }
     }
 
@@ -71,11 +74,42 @@ impl OldSweep {
             return;
         }
         self.cursor.clear();
+        let own = self.pool().and_then(VolumeId::pool);
         self.at = match self.at {
-            Some((space, _)) if held.end < Places::ALL.end => Some((space, Place(held.end))),
-            Some((Space::Meta, _)) => Some((Space::Data, Place(0))),
+            Some((space, _)) if held.end < own.unwrap_or(Places::ALL).end => {
+                Some((space, Place(held.end)))
+            }
+            Some((Space::Meta, _)) => {
+                self.detach_pools();
+                (!self.lists.is_empty()).then_some((Space::Data, Place(0)))
+            }
             Some((Space::Data, _)) | None => None,
         };
+    }
+
+    fn detach_pools(&mut self) {
+        for list in core::mem::take(&mut self.lists) {
+            match list.0.volume.pool() {
+                Some(places) if !planted!("sweep_skips_pools") => self.pools.push(Self {
+                    lists: Vec::from([list]),
+                    at: Some((Space::Data, Place(places.start))),
+                    cursor: Vec::new(),
+                    pools: Vec::new(),
+                }),
+                Some(_) | None => self.lists.push(list),
+            }
+        }
+    }
+
+    /// After the metadata regions, each volume with a pool continues in a sweep of its own, with its own entry.
+    pub fn take_pools(&mut self) -> Vec<Self> {
+        core::mem::take(&mut self.pools)
+    }
+
+    /// The volume to whose pool the next operation goes.
+    #[must_use]
+    pub fn pool(&self) -> Option<VolumeId> {
+        self.at?.1.pool()
     }
 
     /// The entries to propose at the end.
@@ -120,7 +154,17 @@ impl Cleanup {
 
     /// The next sweep, if one is due. Call it about once a second while none runs.
     pub fn next_sweep(&mut self, now: Instant, catalog: &SnapshotCatalog) -> Option<OldSweep> {
-        let unswept = catalog.iter().filter(|(_, table)| !table.is_swept());
+        self.next_sweep_without(now, catalog, &[])
+    }
+
+    /// As [`Self::next_sweep`], without the volumes whose pools are still being swept.
+    pub fn next_sweep_without(
+        &mut self,
+        now: Instant,
+        catalog: &SnapshotCatalog,
+        busy: &[VolumeId],
+    ) -> Option<OldSweep> {
+        let unswept = catalog.iter().filter(|(id, table)| !table.is_swept() && !busy.contains(id));
         track(
             &mut self.unswept_since,
             now,

@@ -30,6 +30,12 @@ impl SpaceLedger {
             return;
         }
         self.map_version = Some(state.header.map_version);
+        let known = self.epochs.keys().copied();
+        for dropped in Vec::from_iter(known.filter(|id| !state.groups.contains_key(id))) {
+            self.count(dropped, u64::wrapping_sub);
+            self.epochs.remove(&dropped);
+            self.reports.remove(&dropped);
+        }
         for (id, group) in state.groups.iter().filter(|(_, it)| it.region.is_some()) {
             if self.epochs.get(id) != Some(&group.epoch) {
                 self.count(*id, u64::wrapping_sub);

@@ -24,6 +24,7 @@ mod completion;
 mod coordinator;
 mod copy;
 mod delegations;
+mod deletions;
 mod directories;
 mod env;
 mod eras;
@@ -193,7 +194,7 @@ impl Leader {
         self.leases.awaited_sessions()
     }
 
-    /// The eras that the latest [`Output::DeleteChunks`] must carry to the data regions. Only one is outstanding at a time.
+    /// The eras that each [`Output::DeleteChunks`] of the latest tick must carry to the data regions.
     #[must_use]
     pub fn deletion_eras(&self) -> &[VolumeEra] {
         self.reclaim.deletion_eras()

@@ -11,12 +11,12 @@ use polyfs_schema::command::CommandBody;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::place::Ino;
-use polyfs_schema::planted;
 use polyfs_schema::request::{ChunkName, MetaOp, Space};
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::time::Instant;
 use polyfs_schema::txn::TxnReply;
 
+use super::deletions::Deletions;
 use super::env::Env;
 use super::leases::context::LeaseContext;
 use super::parts::Parts;
@@ -28,19 +28,15 @@ use crate::{garbage, intent, orphan};
 
 /// The time between steps.
 const INTERVAL: Duration = Duration::from_millis(500);
-const CHUNKS_PER_STEP: usize = 256;
 const ORPHANS_PER_STEP: usize = 1024;
 const INTENTS_PER_STEP: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct Reclaim {
     next_step: Instant,
-    is_deleting: bool,
+    deletions: Deletions,
     /// The eras that the latest deletions carry.
     eras: Vec<VolumeEra>,
-    /// The last chunk of the latest failed step. Deletion continues after it, so that an unavailable data region does not hold
-    /// up the others.
-    garbage_cursor: Option<ChunkName>,
     /// The last orphan that was checked. Files that stay open for long must not hold up the others.
     orphan_cursor: Option<Ino>,
     clock: SteadyClock,
@@ -50,9 +46,8 @@ impl Reclaim {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             next_step: now + INTERVAL,
-            is_deleting: false,
+            deletions: Deletions::default(),
             eras: Vec::new(),
-            garbage_cursor: None,
             orphan_cursor: None,
             clock: SteadyClock::default(),
         }
@@ -79,9 +74,7 @@ impl Reclaim {
         if cx.env.descriptor.space != Space::Meta {
             return Ok(());
         }
-        if !self.is_deleting {
-            self.delete_garbage(cx.env, cx.state)?;
-        }
+        self.delete_garbage(cx.env, cx.state)?;
         parts.directories.review(cx, &parts.quota)?;
         let is_clock_steady = self.clock.observe(cx.env.now);
         feed::review(cx, is_clock_steady)?;
@@ -91,19 +84,16 @@ impl Reclaim {
     }
 
     fn delete_garbage(&mut self, env: &mut Env, state: &dyn KvRead) -> Result<(), KvError> {
-        let mut chunks = garbage::list_after(state, self.garbage_cursor, CHUNKS_PER_STEP)?;
-        if chunks.is_empty() && self.garbage_cursor.take().is_some() {
-            chunks = garbage::list(state, CHUNKS_PER_STEP)?;
+        let batches = self.deletions.step(state)?;
+        if !batches.is_empty() {
+            self.eras = garbage::eras(state, &batches.concat())?;
         }
-        if chunks.is_empty() {
-            return Ok(());
+        for chunks in batches {
+            let token = env.start_job(Job::Reclaim {
+                chunks: chunks.clone(),
+            });
+            env.emit(Output::DeleteChunks { token, chunks });
         }
-        self.eras = garbage::eras(state, &chunks)?;
-        self.is_deleting = true;
-        let token = env.start_job(Job::Reclaim {
-            chunks: chunks.clone(),
-        });
-        env.emit(Output::DeleteChunks { token, chunks });
         Ok(())
     }
 
@@ -114,24 +104,14 @@ impl Reclaim {
         chunks: Vec<ChunkName>,
         answer: Option<TxnReply>,
     ) {
-        self.is_deleting = false;
-        let has_failed = answer != Some(TxnReply::Finished);
-        // A short step reached the end of the list, so skipped chunks are retried however much new garbage arrives.
-        if chunks.len() < CHUNKS_PER_STEP {
-            self.garbage_cursor = None;
-        } else if has_failed && !planted!("reclaim_stuck_at_the_first") {
-            self.garbage_cursor = chunks.last().copied();
-        }
-        if has_failed {
-            return;
-        }
-        if chunks.len() == CHUNKS_PER_STEP {
+        let has_succeeded = answer == Some(TxnReply::Finished);
+        if self.deletions.finish(&chunks, has_succeeded) {
             self.next_step = env.now.mono;
         }
-        env.propose_own(
-            Job::Unawaited,
-            CommandBody::Meta(MetaOp::Reclaimed { chunks }),
-        );
+        if has_succeeded {
+            let body = CommandBody::Meta(MetaOp::Reclaimed { chunks });
+            env.propose_own(Job::Unawaited, body);
+        }
     }
 
     fn check_orphans(&mut self, env: &mut Env, state: &dyn KvRead) -> Result<(), KvError> {
