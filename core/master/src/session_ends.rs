@@ -45,7 +45,8 @@ pub fn ended(state: &MasterState) -> SessionSet {
 /// the clone is being purged, which ends its right to those chunks.
 fn data_users(state: &MasterState) -> SortedMap<Option<VolumeId>, Vec<SessionId>> {
     let pool_of = |volume: VolumeId| volume.pool().map(|_| volume);
-    let of_tokens = SortedSet::from_iter(state.tokens.values().flat_map(|it| &it.sessions).copied());
+    let of_tokens =
+        SortedSet::from_iter(state.tokens.values().flat_map(|it| &it.sessions).copied());
     let mut users: SortedMap<_, Vec<SessionId>> = SortedMap::new();
     for (id, session) in state.sessions.iter().filter(|(_, it)| it.ended) {
         let mut pools = Vec::from([pool_of(session.volume)]);

@@ -12,11 +12,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_collections::{CompactSort as _, SortedMap};
+use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::diagnosis::Quorum;
-use polyfs_schema::ids::{GroupId, NodeId};
-use polyfs_schema::messages::{HealthReason, RefusalReason};
+use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
+use polyfs_schema::messages::{HealthReason, Name, RefusalReason};
 use polyfs_schema::planted;
+use polyfs_schema::pool::Replicas;
 use polyfs_schema::request::Space;
 use polyfs_schema::shard_health::{
     ErasureStatus, HolderState, RegionShards, SealPlan, ShardReport, Stripe,
@@ -44,6 +45,8 @@ pub struct ShardLedger {
     reports: SortedMap<GroupId, (Instant, RegionShards)>,
     /// The time of the first plan that named each node as draining.
     draining: SortedMap<NodeId, Instant>,
+    /// The regions of [expendable](is_expendable) pools that have stopped reporting.
+    ignored: SortedSet<GroupId>,
     /// When every block was last accounted for.
     complete_at: Option<Instant>,
     next_poll: Instant,
@@ -71,6 +74,20 @@ impl ShardLedger {
         self.next_poll = now + POLL_INTERVAL;
         for (id, _) in state.nodes.iter().filter(|(_, it)| it.draining) {
             self.draining.entry(*id).or_insert(now);
+        }
+        self.reports
+            .retain(|id, (at, _)| state.groups.contains_key(id) || now.since(*at) < REPORT_LIFE);
+        self.ignored.clear();
+        for (id, group) in data_regions(state) {
+            let pool = group.region.and_then(|(_, places)| places.pool());
+            if self
+                .reports
+                .get(id)
+                .is_none_or(|(at, _)| now.since(*at) >= PLAN_LIFE)
+                && pool.is_some_and(|it| is_expendable(state, it))
+            {
+                self.ignored.insert(*id);
+            }
         }
         if self.unreported(now, state) == 0 {
             self.complete_at = Some(now);
@@ -106,6 +123,7 @@ impl ShardLedger {
         state: &'a MasterState,
     ) -> impl Iterator<Item = Option<&'a (Instant, RegionShards)>> {
         data_regions(state)
+            .filter(|(id, _)| !self.ignored.contains(*id))
             .map(|(id, group)| self.reports.get(id).filter(|it| it.1.epoch == group.epoch))
     }
 
@@ -253,7 +271,14 @@ impl ShardLedger {
             .values()
             .filter(|it| it.0.state == HolderState::Up)
             .count();
-        if usable < NODES_MIN && !plan::policies(state).is_empty() {
+        let mut policies = plan::policies(state);
+        for id in plan::unsealed_pools(state) {
+            if let Some(record) = policies.remove(&id).and(state.catalog.get(id)) {
+                let volume = Name(record.name.clone());
+                problems.push((Verdict::Ok, HealthReason::SealingOverridden { volume }));
+            }
+        }
+        if usable < NODES_MIN && !policies.is_empty() {
             let needed = NODES_MIN;
             problems.push((Verdict::Ok, HealthReason::SealingPaused { needed, usable }));
         }
@@ -336,6 +361,18 @@ impl ShardLedger {
 fn data_regions(state: &MasterState) -> impl Iterator<Item = (&GroupId, &super::state::Group)> {
     let groups = state.groups.iter();
     groups.filter(|(_, it)| matches!(it.region, Some((Space::Data, _))))
+}
+
+/// Whether every volume that reads from a pool is removed or has one replica. Its loss must not hold up drains and stops.
+fn is_expendable(state: &MasterState, pool: VolumeId) -> bool {
+    let needs_it = |id: VolumeId| {
+        state.catalog.get(id).is_some_and(|it| it.phase.is_live())
+            && state
+                .catalog
+                .policy(id)
+                .is_none_or(|it| it.replicas != Replicas::Count(1))
+    };
+    !state.data_readers(pool).into_iter().any(needs_it) && !planted!("lost_pool_awaited_for_shards")
 }
 
 fn is_reachable(holders: &Holders, node: NodeId) -> bool {

@@ -52,6 +52,12 @@ impl Policy {
             is_local,
         }
     }
+
+    /// Whether sealed blocks keep its promises. Their shards lie on any nodes, and survive the loss of two.
+    #[must_use]
+    pub const fn allows_sealing(&self) -> bool {
+        self.disks.is_none() && matches!(self.replicas, Replicas::Default | Replicas::Count(3))
+    }
 }
 
 /// The IDs of a pool's first region.

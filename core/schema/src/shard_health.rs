@@ -42,11 +42,16 @@ pub struct Holder {
 pub struct SealPlan {
     /// The master's term and monotonic clock. A node ignores a plan that is older than its last one.
     pub version: (u64, u64),
-    /// For each volume that is sealed: how long a chunk must go without a write.
+    /// For each volume that is sealed: how long a chunk must go without a write. See also [`Self::UNSEAL`].
     pub policies: BTreeMap<VolumeId, Duration>,
     /// All nodes of a small cluster. In a large one: some candidates, the draining nodes, and the nodes that the receiver's
     /// regions have reported as holders. A node that is not listed keeps its shards.
     pub nodes: BTreeMap<NodeId, Holder>,
+}
+
+impl SealPlan {
+    /// The policy of a pool that must have no sealed blocks. Level 9.
+    pub const UNSEAL: Duration = Duration::MAX;
 }
 
 /// The placement that several blocks share.

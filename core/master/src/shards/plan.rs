@@ -8,6 +8,8 @@ use core::time::Duration;
 
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{NodeId, VolumeId};
+use polyfs_schema::planted;
+use polyfs_schema::pool::Policy;
 use polyfs_schema::shard_health::{Holder, HolderState, SealPlan};
 use polyfs_schema::time::Instant;
 
@@ -72,6 +74,19 @@ pub(super) fn policies(state: &MasterState) -> BTreeMap<VolumeId, Duration> {
     all
 }
 
+/// The pools in which a sealed block would break the policy of their volume, or have fewer copies than a clone demands.
+pub(super) fn unsealed_pools(state: &MasterState) -> Vec<VolumeId> {
+    let (mut pools, replicas_max) = (state.pool_policies(), state.chosen().replicas.max(3));
+    pools.retain(|_, it| {
+        let own = state.catalog.policy(it.volume);
+        let may_seal = own.is_none_or(Policy::allows_sealing)
+            && !it.is_everywhere
+            && it.replicas <= replicas_max;
+        !may_seal && !planted!("sealing_ignores_policy")
+    });
+    pools.into_keys().collect()
+}
+
 /// `named` has each receiver, with the nodes that its plan must list besides the candidates.
 pub(super) fn for_each(
     version: (u64, u64),
@@ -79,7 +94,12 @@ pub(super) fn for_each(
     holders: &Holders,
     named: SortedMap<NodeId, BTreeSet<NodeId>>,
 ) -> Vec<(NodeId, SealPlan)> {
-    let policies = policies(state);
+    let mut policies = policies(state);
+    policies.extend(
+        unsealed_pools(state)
+            .into_iter()
+            .map(|id| (id, SealPlan::UNSEAL)),
+    );
     let removed = Holder {
         zone: String::new(),
         state: HolderState::Gone,

@@ -164,7 +164,9 @@ impl Cleanup {
         catalog: &SnapshotCatalog,
         busy: &[VolumeId],
     ) -> Option<OldSweep> {
-        let unswept = catalog.iter().filter(|(id, table)| !table.is_swept() && !busy.contains(id));
+        let unswept = catalog
+            .iter()
+            .filter(|(id, table)| !table.is_swept() && !busy.contains(id));
         track(
             &mut self.unswept_since,
             now,

@@ -27,7 +27,7 @@ pub(super) enum Remedy {
 pub(super) enum Urgency {
     /// Shards are lost or must leave their nodes. The block can lose `spare` more.
     Repair { spare: usize },
-    /// The block is complete, but has a crowded zone.
+    /// The block has a crowded zone, or its pool's policy forbids sealing.
     Spread,
 }
 
@@ -73,6 +73,9 @@ impl<'a> RepairRules<'a> {
             .count();
         let spare = readable.checked_sub(layout.data_shards.into())?;
         let targets = self.targets(chunk, layout);
+        if roster.unseals(chunk.place().pool()) && targets.is_empty() {
+            return Some((Urgency::Spread, Remedy::Rewrite));
+        }
         let remedy = if self.would_crowd(layout, &targets) {
             let is_drain = layout.holders(chunk).all(|it| {
                 self.is_readable(it) || targets.iter().all(|(index, _)| *index != it.0.index)

@@ -49,6 +49,8 @@ pub struct Roster {
     members_since: Instant,
     /// Whether that was at least [`GONE_GRACE`] ago.
     is_settled: bool,
+    /// The plan's policies, without those that unseal.
+    policies: BTreeMap<VolumeId, Duration>,
     revision: u64,
 }
 
@@ -78,6 +80,8 @@ impl Roster {
             !self.agrees_with(&plan) || overdue != self.overdue || is_settled != self.is_settled,
         );
         self.is_settled = is_settled;
+        self.policies.clone_from(&plan.policies);
+        self.policies.retain(|_, after| *after != SealPlan::UNSEAL);
         (self.plan, self.since, self.overdue) = (plan, since, overdue);
     }
 
@@ -97,8 +101,13 @@ impl Roster {
         self.revision
     }
 
-    pub(super) fn policies(&self) -> &BTreeMap<VolumeId, Duration> {
-        &self.plan.policies
+    pub(super) const fn policies(&self) -> &BTreeMap<VolumeId, Duration> {
+        &self.policies
+    }
+
+    /// Whether a pool must have no sealed blocks. The shared regions, `None`, may always have some.
+    pub(super) fn unseals(&self, pool: Option<VolumeId>) -> bool {
+        pool.and_then(|it| self.plan.policies.get(&it)) == Some(&SealPlan::UNSEAL)
     }
 
     pub(super) fn state(&self, node: NodeId) -> Option<HolderState> {

@@ -29,7 +29,7 @@ pub enum Task {
     Commit(ErasureOp),
     /// Rebuild shards.
     Replace(Vec<(Replacement, Layout)>),
-    /// Unseal blocks that are too wide for the nodes or zones, and seal them again if there is a placement.
+    /// Unseal blocks that are too wide or that their pool forbids, and seal them again if there is a placement.
     Rewrite(Vec<(ChunkName, Layout)>, Option<Placement>),
     /// Seal cold chunks.
     Seal(Vec<ChunkName>, Placement),
@@ -116,7 +116,8 @@ impl Surveyor {
             survey.tasks.push(Task::Replace(batch.to_vec()));
         }
         for batch in Vec::from_iter(repairs.rewrites.into_values()).chunks(self.batch) {
-            let placement = self.place(survey.tasks.len());
+            let unseals = self.roster.unseals(batch[0].0.place().pool());
+            let placement = self.place(survey.tasks.len()).filter(|_| !unseals);
             survey.tasks.push(Task::Rewrite(batch.to_vec(), placement));
         }
         if !self.roster.policies().is_empty() {

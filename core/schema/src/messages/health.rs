@@ -2,7 +2,7 @@
 
 use alloc::string::String;
 
-use super::fields::List;
+use super::fields::{List, Name};
 use super::template::messages;
 use crate::ids::{GroupId, NodeId};
 use crate::level::Level;
@@ -56,6 +56,8 @@ messages! {
         BlocksUnreported { regions: u64 } = "blocks_unreported", "{regions} data regions have not reported their sealed blocks yet";
         DrainRewritesBlocks { count: u64, node: NodeId, others: usize } = "drain_rewrites_blocks",
             "{count} sealed blocks on {node} have more shards than the {others} other nodes can hold, so the drain rewrites them into more space";
+        SealingOverridden { volume: Name } = "sealing_overridden",
+            "volume {volume} is not sealed: erasure coding would not keep to the --replicas or --disks of this volume or of a clone";
         SealingPaused { needed: usize, usable: usize } = "sealing_paused",
             "sealing is paused: erasure coding needs at least {needed} nodes that accept data, and the cluster has {usable}";
         MasterUnreachable { reachable: usize, total: usize } = "master_unreachable",

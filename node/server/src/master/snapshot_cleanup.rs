@@ -59,8 +59,11 @@ impl Cleaner {
         }
         if self.sweep.is_none() {
             let regions = state.groups.values().filter_map(|it| it.region);
-            self.timers.set_regions(regions.filter(|it| it.1.pool().is_none()).count());
-            self.sweep = self.timers.next_sweep_without(now, &state.snapshots, &self.pools.lock());
+            self.timers
+                .set_regions(regions.filter(|it| it.1.pool().is_none()).count());
+            self.sweep = self
+                .timers
+                .next_sweep_without(now, &state.snapshots, &self.pools.lock());
         }
         let sweep = self.sweep.as_mut()?;
         while let Some((space, op)) = sweep.operation() {
@@ -68,7 +71,8 @@ impl Cleaner {
             let (reply, held) = master.router.volume_op_in(space, op).await?;
             sweep.advance(&reply, held);
             for part in sweep.take_pools() {
-                let (owned, pools, volume) = (Arc::clone(master), Arc::clone(&self.pools), part.pool());
+                let (owned, pools, volume) =
+                    (Arc::clone(master), Arc::clone(&self.pools), part.pool());
                 pools.lock().extend(volume);
                 master.context.spawn(async move {
                     sweep_pool(&owned, part).await;
@@ -89,7 +93,9 @@ async fn sweep_pool<R: Runtime>(master: &MasterLeader<R>, mut sweep: OldSweep) -
     while let Some((space, op)) = sweep.operation()
         && !master.router.is_dropped(op.place).await
     {
-        master.with_term(|_, _| ()).filter(|()| !master.context.is_stopped())?;
+        master
+            .with_term(|_, _| ())
+            .filter(|()| !master.context.is_stopped())?;
         match master.router.volume_op_in(space, op).await {
             Some((reply, held)) => sweep.advance(&reply, held),
             None => master.context.runtime().sleep(PAUSE).await,

@@ -1,7 +1,7 @@
 //! Deletes the shards that their regions have released.
 //!
-//! Only a linearizable read that began after a shard was stored can delete it. Between such reads, the collector polls the
-//! regions' release counters, which wakes no Raft group.
+//! Only a linearizable read that began after a shard was stored can delete it, or the drop of its pool. Between such reads,
+//! the collector polls the regions' release counters, which wakes no Raft group.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -79,12 +79,22 @@ async fn run_round<R: Runtime>(
     Ok(())
 }
 
-/// The regions that have shards here, according to the node's map.
+/// The regions that have shards here, according to the node's map. Deletes the shards of dropped pools on the way.
 async fn owning_regions<R: Runtime>(
     service: &ShardService<R>,
 ) -> Result<Vec<RegionLine>, StoreError> {
     let (mut regions, mut from) = (Vec::new(), Vec::new());
     while let Some(id) = service.store.list_from(&from, 1)?.pop() {
+        if service.router.is_dropped(id.chunk.place()).await
+            && !planted!("shards_of_dropped_pool_kept")
+        {
+            let mut ids = service.store.list_from(&from, BATCH)?;
+            ids.retain(|it| it.chunk.volume() == id.chunk.volume());
+            from = table::key_after(ids.last().copied().unwrap_or(id));
+            service.store.collect(&ids).await?;
+            service.context.runtime().sleep(BATCH_PAUSE).await;
+            continue;
+        }
         let Some(region) = service.router.line(Space::Data, id.chunk.place()).await else {
             break;
         };
