@@ -15,6 +15,7 @@ use polyfs_schema::level::Level;
 use polyfs_schema::limits::SESSION_RENEWAL;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::place::Salt;
+use polyfs_schema::pool::Policy;
 use polyfs_schema::volume::claim::is_claim_name;
 use polyfs_schema::volume::{
     Phase, Quota, Setting, VolumeChange, VolumeEntry, VolumeError, VolumeInfo, VolumeOptions,
@@ -99,18 +100,29 @@ pub async fn create_with<R: Runtime>(
     options: &VolumeOptions,
     choices: &[(Setting, bool)],
 ) -> Result<VolumeInfo, VolumeError> {
+    create_any(access, name, options, choices, None).await
+}
+
+pub(super) async fn create_any<R: Runtime>(
+    access: &Access<R>,
+    name: &str,
+    options: &VolumeOptions,
+    choices: &[(Setting, bool)],
+    policy: Option<&Policy>,
+) -> Result<VolumeInfo, VolumeError> {
     check_name(name)?;
     let (quota, root) = (
         options.quota(),
         options.root(Salt(access.runtime().random())),
     );
-    let entry = |settings: VolumeSettings| match settings {
-        none if none == VolumeSettings::default() => VolumeEntry::Create {
+    let entry = |settings: VolumeSettings| match policy.cloned() {
+        Some(policy) => VolumeEntry::CreateWithPolicy { name: name.into(), quota, root, settings, policy },
+        None if settings == VolumeSettings::default() => VolumeEntry::Create {
             name: name.into(),
             quota,
             root,
         },
-        settings => VolumeEntry::CreateWith {
+        None => VolumeEntry::CreateWith {
             name: name.into(),
             quota,
             root,

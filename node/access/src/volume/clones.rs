@@ -9,6 +9,7 @@ use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::place::Salt;
+use polyfs_schema::pool::Policy;
 use polyfs_schema::schedule::Schedule;
 use polyfs_schema::snapshot::SnapshotError;
 use polyfs_schema::volume::{
@@ -70,6 +71,8 @@ pub struct Overrides {
     pub choices: Vec<(Setting, bool)>,
     /// Its schedule of snapshots. The source's is not inherited.
     pub schedule: Option<Schedule>,
+    /// Its policy.
+    pub policy: Option<Policy>,
 }
 
 /// Clones a snapshot, or the volume as it is now, and waits until the clone can be mounted.
@@ -141,7 +144,7 @@ pub async fn create_with<R: Runtime>(
     copy(
         access,
         new,
-        overrides.schedule.as_ref(),
+        overrides,
         source.usage.files,
         progress,
     )
@@ -173,7 +176,7 @@ pub async fn restore<R: Runtime>(
         settings: VolumeSettings::default(),
         nonce: Salt(access.runtime().random()),
     };
-    let new = copy(access, new, None, old.usage.files, progress).await?.id;
+    let new = copy(access, new, &Overrides::default(), old.usage.files, progress).await?.id;
     propose(
         access,
         CloneEntry::Replace {
@@ -202,15 +205,19 @@ pub async fn records<R: Runtime>(
 async fn copy<R: Runtime>(
     access: &Access<R>,
     new: NewClone,
-    schedule: Option<&Schedule>,
+    overrides: &Overrides,
     total: u64,
     progress: &(dyn Fn(Progress) + Sync),
 ) -> Result<VolumeInfo, CloneError> {
     let now = || access.runtime().now().mono;
     let name = new.name.clone();
-    let created = propose(access, CloneEntry::Create(new)).await?;
+    let entry = match overrides.policy.clone() {
+        Some(policy) => CloneEntry::CreateWithPolicy(new, policy),
+        None => CloneEntry::Create(new),
+    };
+    let created = propose(access, entry).await?;
     // The copy may outlast this command.
-    if let Some(schedule) = schedule {
+    if let Some(schedule) = &overrides.schedule {
         super::schedule::set(access, &created, schedule).await?;
     }
     let id = created.id;
@@ -255,7 +262,7 @@ async fn is_full<R: Runtime>(access: &Access<R>) -> bool {
         >= status.nodes.len()
 }
 
-async fn propose<R: Runtime>(
+pub(super) async fn propose<R: Runtime>(
     access: &Access<R>,
     entry: CloneEntry,
 ) -> Result<VolumeInfo, CloneError> {

@@ -8,9 +8,11 @@ pub mod claims;
 pub mod clones;
 pub mod erasure;
 pub mod history;
+pub mod policy;
 pub mod schedule;
 pub mod space;
 pub mod staging;
+pub mod succession;
 
 use std::time::Duration;
 
