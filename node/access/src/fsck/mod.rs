@@ -500,6 +500,12 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         Ok(census)
     }
 
+    /// Whether a purge explains that a file's chunk is missing from `place`.
+    async fn is_purged(&self, chunk: &ChunkName, place: Place) -> Result<bool, FsckError> {
+        Ok(self.reader.dropped(place).is_some()
+            && self.reader.volumes().await?.is_purging(chunk.volume()))
+    }
+
     /// A missing origin is damage if the file still borrows the chunk afterwards. Returns the origins that are complete.
     async fn check_borrowed(
         &mut self,
@@ -524,11 +530,14 @@ impl<'a, R: Runtime> Auditor<'a, R> {
                     self.unchecked.insert(chunk.ino);
                 }
                 Some(Err(_)) => {
-                    if self
-                        .map_of(chunk.ino)
+                    if !self
+                        .is_purged(&chunk, origin.chunk(chunk.number).place())
                         .await?
-                        .borrowed()
-                        .any(|(it, _)| it == chunk)
+                        && self
+                            .map_of(chunk.ino)
+                            .await?
+                            .borrowed()
+                            .any(|(it, _)| it == chunk)
                     {
                         report.findings.push(Finding::ChunkMissing { chunk });
                     }
@@ -605,7 +614,10 @@ impl<'a, R: Runtime> Auditor<'a, R> {
                 self.unchecked.insert(chunk.ino);
                 continue;
             };
-            if state == ChunkState::Whole || !self.map_of(chunk.ino).await?.is_written(chunk) {
+            if state == ChunkState::Whole
+                || self.is_purged(chunk, chunk.place()).await?
+                || !self.map_of(chunk.ino).await?.is_written(chunk)
+            {
                 continue;
             }
             let chunk = *chunk;

@@ -1,7 +1,9 @@
 //! Reads all regions through their leaders, page by page, with retries.
 //!
-//! It iterates over places and not regions, so a concurrent split skips nothing.
+//! It iterates over places and not regions, so a concurrent split skips nothing. A pool may be dropped meanwhile, and
+//! then reads as empty.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use polyfs_net::runtime::Runtime;
@@ -9,13 +11,14 @@ use polyfs_net::wire::Reply;
 use polyfs_region::{audit, lost};
 use polyfs_schema::erasure::{ErasureQuery, ErasureReply, Layout};
 use polyfs_schema::error::FsError;
-use polyfs_schema::ids::{Fence, Renewal, SessionId};
+use polyfs_schema::ids::{Fence, Renewal, SessionId, VolumeId};
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::KvError;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::CALL_DEADLINE;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
 use polyfs_schema::place::{Ino, PLACES, Place, Places};
+use polyfs_schema::pool::PoolList;
 use polyfs_schema::request::{
     Answer, Aside, ChunkName, ChunkState, DataQuery, DataReply, Header, MetaQuery, MetaReply,
     Refusal, Request, RequestBody, Space,
@@ -57,6 +60,10 @@ pub(super) struct Reader<R: Runtime> {
     lines: Vec<RegionLine>,
     /// The regions that did not respond; `None` if that is an error.
     skipped: Option<Vec<RegionLine>>,
+    /// The pools that have been in any map.
+    pools: BTreeSet<VolumeId>,
+    /// The master's last statement of which pools are dropped. A gap in a map does not show that.
+    pool_list: PoolList,
 }
 
 impl<R: Runtime> Reader<R> {
@@ -68,6 +75,8 @@ impl<R: Runtime> Reader<R> {
             lines,
             snapshot: None,
             skipped: skips.then(Vec::new),
+            pools: BTreeSet::new(),
+            pool_list: PoolList::default(),
         };
         reader.fetch_map().await?;
         Ok(reader)
@@ -98,6 +107,8 @@ impl<R: Runtime> Reader<R> {
         while self.access.runtime().now().mono < give_up {
             match self.access.ask_master(MasterRequest::Map).await {
                 Some(MasterReply::Map { lines, .. }) => {
+                    self.pools
+                        .extend(lines.iter().filter_map(|it| it.places.pool()));
                     self.lines = lines;
                     return Ok(());
                 }
@@ -112,6 +123,28 @@ impl<R: Runtime> Reader<R> {
         self.lines.iter().position(holds)
     }
 
+    /// The first data place from `from` on that is shared or in a pool.
+    fn next_data_place(&self, from: Place) -> Option<Place> {
+        if from.0 < PLACES {
+            return Some(from);
+        }
+        let pool = self.pools.range(from.pool()?..).next()?.pool()?;
+        Some(Place(pool.start.max(from.0)))
+    }
+
+    /// The range of the dropped pool that had a place, if there is one.
+    pub(super) fn dropped(&self, place: Place) -> Option<Places> {
+        place
+            .pool()
+            .filter(|id| self.pool_list.is_dropped(*id))?
+            .pool()
+    }
+
+    /// Whether a region outside the pools was skipped.
+    pub(super) fn has_skipped_shared(&self) -> bool {
+        self.skipped().iter().any(|it| it.places.pool().is_none())
+    }
+
     pub(super) fn skipped(&self) -> &[RegionLine] {
         self.skipped.as_deref().unwrap_or_default()
     }
@@ -124,17 +157,20 @@ impl<R: Runtime> Reader<R> {
             .find(|places| places.contains(place))
     }
 
-    /// As [`Self::ask`], but the response is `None` if the region is skipped.
+    /// As [`Self::ask`], but the response is `None` if the region is skipped or dropped.
     async fn ask_or_skip(
         &mut self,
         space: Space,
         place: Place,
         body: impl Fn(Places) -> RequestBody,
     ) -> Result<(Option<Answer>, Places), FsckError> {
-        if let Some(places) = self.gap(space, place) {
+        if let Some(places) = self.gap(space, place).or(self.dropped(place)) {
             return Ok((None, places));
         }
         let asked = self.ask(space, place, body).await;
+        if let Some(places) = self.dropped(place) {
+            return Ok((None, places));
+        }
         match (asked, self.line(space, place), &mut self.skipped) {
             (Err(FsckError::NoAnswer { .. } | FsckError::NoMaster), Some(at), Some(skipped)) => {
                 skipped.push(self.lines[at].clone());
@@ -159,7 +195,13 @@ impl<R: Runtime> Reader<R> {
         let give_up = self.access.runtime().now().mono + patience;
         let mut tries = 0;
         loop {
-            if self.access.runtime().now().mono >= give_up {
+            if place.pool().is_some()
+                && (tries > 1 || self.line(space, place).is_none())
+                && let Ok(list) = crate::volume::policy::pools(&self.access).await
+            {
+                self.pool_list = list;
+            }
+            if self.access.runtime().now().mono >= give_up || self.dropped(place).is_some() {
                 return Err(FsckError::NoAnswer { space, place });
             }
             let Some(at) = self.line(space, place) else {
@@ -345,14 +387,14 @@ impl<R: Runtime> Reader<R> {
         take: &mut Take<'_, ChunkName>,
     ) -> Result<(), AuditError> {
         let (mut place, mut after) = (Place(0), None);
-        while place.0 < PLACES {
+        while let Some(next) = self.next_data_place(place) {
             let query = |_| {
                 RequestBody::DataQuery(DataQuery::List {
                     after,
                     limit: NAMES,
                 })
             };
-            let (answer, places) = self.ask_or_skip(Space::Data, place, query).await?;
+            let (answer, places) = self.ask_or_skip(Space::Data, next, query).await?;
             let answer = answer.unwrap_or(Answer::Data(Ok(DataReply::Chunks(Vec::new()))));
             let Answer::Data(Ok(DataReply::Chunks(names))) = answer else {
                 return Err(FsckError::Unexpected(format!("{answer:?}")).into());
@@ -374,10 +416,9 @@ impl<R: Runtime> Reader<R> {
         &mut self,
         cursor: &mut (Place, Option<ChunkName>),
     ) -> Result<Option<Vec<(ChunkName, Layout)>>, FsckError> {
-        let (place, after) = *cursor;
-        if place.0 >= PLACES {
+        let (Some(place), after) = (self.next_data_place(cursor.0), cursor.1) else {
             return Ok(None);
-        }
+        };
         let query = |_| {
             RequestBody::DataQuery(DataQuery::Erasure(ErasureQuery::Blocks {
                 after,
@@ -408,9 +449,9 @@ impl<R: Runtime> Reader<R> {
             return Ok(damaged);
         }
         let (mut place, mut after) = (Place(0), None);
-        while place.0 < PLACES {
+        while let Some(next) = self.next_data_place(place) {
             let query = |_| RequestBody::DataQuery(DataQuery::VerifyOld { after });
-            let (response, places) = self.ask_or_skip(Space::Data, place, query).await?;
+            let (response, places) = self.ask_or_skip(Space::Data, next, query).await?;
             let states = match response {
                 None => Vec::new(),
                 Some(Answer::Data(Ok(DataReply::VerifiedOld(states)))) => states,
@@ -508,7 +549,7 @@ impl<R: Runtime> Reader<R> {
     ) -> Result<Option<Result<(), FsError>>, FsckError> {
         let body = |_| RequestBody::from(query.clone());
         match self.ask_or_skip(Space::Data, place, body).await?.0 {
-            None => Ok(None),
+            None => Ok(self.dropped(place).map(|_| Err(FsError::Stale))),
             Some(Answer::Data(result)) => Ok(Some(result.map(drop))),
             // A chunk with lost ranges ignores its fence here, so this one is absent altogether.
             Some(Answer::Refused(Refusal::Fenced)) => Ok(Some(Err(FsError::Io))),
@@ -534,7 +575,9 @@ impl<R: Runtime> Reader<R> {
         };
         let (answer, _) = self.ask_or_skip(Space::Data, first.place(), query).await?;
         let Some(answer) = answer else {
-            return Ok(vec![None]);
+            return Ok(vec![
+                self.dropped(first.place()).map(|_| ChunkState::Absent),
+            ]);
         };
         match answer {
             Answer::Data(Ok(DataReply::Verified(states))) if !states.is_empty() => {

@@ -33,7 +33,7 @@ pub(super) async fn check<R: Runtime>(
     progress: &(dyn Fn(usize) + Sync),
 ) -> Result<Vec<Finding>, AuditError> {
     let mut findings = Vec::new();
-    if !reader.skipped().is_empty() {
+    if reader.has_skipped_shared() {
         return Ok(findings);
     }
     let newest = match admin::request(&reader.access, SnapshotRequest::Newest(AUDITED)).await {
@@ -54,7 +54,7 @@ pub(super) async fn check<R: Runtime>(
                 continue;
             }
         }
-        if !reader.skipped().is_empty() {
+        if reader.has_skipped_shared() {
             break;
         }
         read?;

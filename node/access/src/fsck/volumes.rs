@@ -30,6 +30,13 @@ impl Volumes {
             .collect()
     }
 
+    /// Whether a volume's purge has begun. Its pool may then be dropped before its inodes are deleted.
+    pub(super) fn is_purging(&self, id: VolumeId) -> bool {
+        self.0
+            .iter()
+            .any(|it| it.id == id && it.record.phase == Phase::Purging)
+    }
+
     /// The root and the label of each volume but `default`.
     pub(super) fn roots(&self) -> impl Iterator<Item = (Ino, String)> {
         let others = self.0.iter().filter(|it| {

@@ -116,7 +116,13 @@ pub(super) async fn create_any<R: Runtime>(
         options.root(Salt(access.runtime().random())),
     );
     let entry = |settings: VolumeSettings| match policy.cloned() {
-        Some(policy) => VolumeEntry::CreateWithPolicy { name: name.into(), quota, root, settings, policy },
+        Some(policy) => VolumeEntry::CreateWithPolicy {
+            name: name.into(),
+            quota,
+            root,
+            settings,
+            policy,
+        },
         None if settings == VolumeSettings::default() => VolumeEntry::Create {
             name: name.into(),
             quota,

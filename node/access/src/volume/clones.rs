@@ -141,14 +141,7 @@ pub async fn create_with<R: Runtime>(
         settings: settings.with_all(&overrides.choices),
         nonce: Salt(access.runtime().random()),
     };
-    copy(
-        access,
-        new,
-        overrides,
-        source.usage.files,
-        progress,
-    )
-    .await
+    copy(access, new, overrides, source.usage.files, progress).await
 }
 
 /// Replaces an unmounted volume by a clone of its snapshot. The old volume gets the name that
@@ -176,7 +169,15 @@ pub async fn restore<R: Runtime>(
         settings: VolumeSettings::default(),
         nonce: Salt(access.runtime().random()),
     };
-    let new = copy(access, new, &Overrides::default(), old.usage.files, progress).await?.id;
+    let new = copy(
+        access,
+        new,
+        &Overrides::default(),
+        old.usage.files,
+        progress,
+    )
+    .await?
+    .id;
     propose(
         access,
         CloneEntry::Replace {

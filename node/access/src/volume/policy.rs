@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::pool::{Policy, PoolList};
-use polyfs_schema::volume::{Setting, VolumeChange, VolumeError, VolumeInfo, VolumeOptions, VolumeReply, VolumeRequest};
+use polyfs_schema::volume::{
+    Setting, VolumeChange, VolumeError, VolumeInfo, VolumeOptions, VolumeReply, VolumeRequest,
+};
 
 use super::admin;
 use crate::Access;
@@ -24,7 +26,9 @@ pub async fn create<R: Runtime>(
     policy: Option<&Policy>,
 ) -> Result<VolumeInfo, VolumeError> {
     match admin::create_any(access, name, options, choices, policy).await {
-        Err(VolumeError::PolicyUnsupported | VolumeError::TooManyPools) if policy == Some(&Policy::default()) => {
+        Err(VolumeError::PolicyUnsupported | VolumeError::TooManyPools)
+            if policy == Some(&Policy::default()) =>
+        {
             admin::create_any(access, name, options, choices, None).await
         }
         result => result,
@@ -35,7 +39,11 @@ pub async fn create<R: Runtime>(
 ///
 /// # Errors
 /// When the volume has no policy or has changed since it was read, or the cluster cannot meet the new one.
-pub async fn set<R: Runtime>(access: &Access<R>, volume: &VolumeInfo, policy: Policy) -> Result<VolumeInfo, VolumeError> {
+pub async fn set<R: Runtime>(
+    access: &Access<R>,
+    volume: &VolumeInfo,
+    policy: Policy,
+) -> Result<VolumeInfo, VolumeError> {
     admin::change(access, volume, VolumeChange::SetPolicy(policy)).await
 }
 
@@ -43,7 +51,9 @@ pub async fn set<R: Runtime>(access: &Access<R>, volume: &VolumeInfo, policy: Po
 ///
 /// # Errors
 /// When the cluster is unavailable.
-pub async fn list<R: Runtime>(access: &Access<R>) -> Result<BTreeMap<VolumeId, Policy>, VolumeError> {
+pub async fn list<R: Runtime>(
+    access: &Access<R>,
+) -> Result<BTreeMap<VolumeId, Policy>, VolumeError> {
     match admin::request(access, VolumeRequest::Policies).await {
         Ok(VolumeReply::Policies(all)) => Ok(all),
         Err(VolumeError::PolicyUnsupported) => Ok(BTreeMap::new()),
@@ -55,7 +65,10 @@ pub async fn list<R: Runtime>(access: &Access<R>) -> Result<BTreeMap<VolumeId, P
 ///
 /// # Errors
 /// As [`list`].
-pub async fn get<R: Runtime>(access: &Access<R>, id: VolumeId) -> Result<Option<Policy>, VolumeError> {
+pub async fn get<R: Runtime>(
+    access: &Access<R>,
+    id: VolumeId,
+) -> Result<Option<Policy>, VolumeError> {
     match id.pool() {
         Some(_) => Ok(list(access).await?.remove(&id)),
         None => Ok(None),

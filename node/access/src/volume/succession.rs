@@ -16,7 +16,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 ///
 /// # Errors
 /// When `old` is mounted, or the cluster is unavailable or below feature level 9.
-pub async fn begin<R: Runtime>(access: &Access<R>, old: VolumeId, new: VolumeId) -> Result<VolumeInfo, CloneError> {
+pub async fn begin<R: Runtime>(
+    access: &Access<R>,
+    old: VolumeId,
+    new: VolumeId,
+) -> Result<VolumeInfo, CloneError> {
     let deadline = access.runtime().now().mono + SESSION_TERM * 2;
     while access.runtime().now().mono < deadline {
         match propose(access, CloneEntry::Succeed { old, new }).await {
@@ -35,7 +39,11 @@ pub async fn begin<R: Runtime>(access: &Access<R>, old: VolumeId, new: VolumeId)
 /// # Errors
 /// [`VolumeError::Conflict`] if the original has had a writer or new options, and [`CloneError::Mounted`] while either
 /// volume has a session.
-pub async fn finish<R: Runtime>(access: &Access<R>, original: &VolumeInfo, new: VolumeId) -> Result<VolumeInfo, CloneError> {
+pub async fn finish<R: Runtime>(
+    access: &Access<R>,
+    original: &VolumeInfo,
+    new: VolumeId,
+) -> Result<VolumeInfo, CloneError> {
     let (old, revision) = (original.id, original.record.revision);
     propose(access, CloneEntry::Replace { old, revision, new }).await
 }
