@@ -151,6 +151,8 @@ struct Shared {
     removed: Arc<Mutex<usize>>,
     /// A fault waits for a split.
     splits_wanted: Arc<Mutex<bool>>,
+    /// The `--tag` of the nodes that have one.
+    tags: Arc<Mutex<BTreeMap<usize, String>>>,
     /// Each node's pending commands.
     orders: Arc<Mutex<BTreeMap<usize, Vec<programs::Order>>>>,
     clusters: Arc<Mutex<BTreeSet<ClusterId>>>,

@@ -275,7 +275,13 @@ async fn watch(node: Node<SimRuntime>, shared: Shared, look: Box<dyn Fn() + Send
 }
 
 async fn take_orders(node: Node<SimRuntime>, shared: Shared, number: usize) {
+    let mut reported = None;
     loop {
+        let tag = shared.tags.lock().get(&number).cloned();
+        if tag != reported {
+            node.report_tags(tag.iter().cloned().collect());
+            reported = tag;
+        }
         let orders = shared.orders.lock().remove(&number);
         for order in orders.into_iter().flatten() {
             match order {

@@ -110,6 +110,17 @@ impl Testbed {
         atlas::keep_majorities(nodes, &self.cluster.shared)
     }
 
+    /// Gives a node this tag, now and at each later start.
+    pub fn tag(&self, node: usize, tag: &str) {
+        self.cluster.shared.tags.lock().insert(node, tag.into());
+    }
+
+    /// The nodes that have a tag.
+    #[must_use]
+    pub fn tagged(&self) -> BTreeSet<usize> {
+        self.cluster.shared.tags.lock().keys().copied().collect()
+    }
+
     /// Has the running nodes purge their logs soon.
     pub fn purge_logs(&self) {
         for node in self.nodes().into_keys() {

@@ -7,6 +7,7 @@ use polyfs_driver::OpenClientError;
 use polyfs_master::operator::{Answer, Order};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
+use polyfs_schema::place::Places;
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::volume::{Quota, Usage};
 use polyfs_sim_tests::cluster::Fault;
@@ -19,8 +20,8 @@ use super::model::{CHUNK, Edit};
 use super::mount::{Mode, Mount};
 use super::workload::{SEALABLE, SMALL, WIDE_QUOTA, Workload};
 use super::{
-    appends, backup, database, default_metadata, dormancy, exclusive, import, locks, maintenance,
-    outage, walk,
+    appends, backup, database, default_metadata, dormancy, exclusive, import, locks, lost_pool, maintenance,
+    outage, pools, walk,
 };
 
 /// These bound the cost of a run.
@@ -98,6 +99,12 @@ pub(super) const ACTIONS: &[Action] = actions![
     database::write_concurrently,   Some(Feature::Databases), 1, 0, false;
     database::read_between_commits, Some(Feature::Databases), 1, 0, true;
     database::commit_beside_copy,   Some(Feature::Databases), 1, 0, true;
+    pools::create,          Some(Feature::Pools),     1, 1, true;
+    pools::change_policy,   Some(Feature::Pools),     2, 0, true;
+    pools::clone_across,    Some(Feature::Pools),     1, 0, true;
+    pools::check_placement, Some(Feature::Pools),     1, 0, false;
+    purge,                  Some(Feature::Pools),     1, 0, true;
+    lost_pool::lose,        Some(Feature::LostPools), 1, 0, false;
 ];
 
 /// The actions of the run's features for one phase, in random order.
@@ -191,7 +198,10 @@ async fn purge(workload: &mut Workload) {
     workload.volumes.remove(&id);
     workload.snapshots.retain(|it, _| it.volume != id);
     let has_clone = workload.volumes.values().any(|it| it.origin == Some(id));
-    (workload.cluster.journal).mark_if(has_clone, "origin of a clone purged");
+    let (journal, has_pool) = (&workload.cluster.journal, id.pool().is_some());
+    journal.mark_if(has_clone, "origin of a clone purged");
+    journal.mark_if(has_pool, "volume with a pool purged");
+    journal.mark_if(has_pool && has_clone, "pool kept for a clone");
 }
 
 /// The usage must equal what a mount shows, shared data included. At the limit, growth must fail and overwrites succeed.
@@ -395,7 +405,8 @@ async fn forward(workload: &mut Workload) {
 /// Lowers the size of regions until one splits.
 async fn split(workload: &mut Workload) {
     let (cluster, groups) = (&workload.cluster, workload.cluster.bed.groups().len());
-    if groups >= GROUPS_MAX {
+    let pools = workload.volumes.keys().filter_map(|it| it.pool());
+    if groups >= GROUPS_MAX + pools.count() {
         return;
     }
     let before = cluster.status().await.regions;
@@ -412,6 +423,9 @@ async fn split(workload: &mut Workload) {
     if after.data > before.data {
         let has_clones = workload.volumes.values().any(|it| it.origin.is_some());
         let has_blocks = !cluster.sealed_blocks().is_empty();
+        let regions = cluster.collect(|it| Ok(vec![polyfs_region::descriptor(it)?.places]));
+        let is_part = |it: &Places| it.pool().is_some_and(|id| id.pool() != Some(*it));
+        journal.mark_if(regions.iter().any(is_part), "pool split");
         journal.mark("data region split");
         journal.mark_if(has_clones, "split with clones");
         journal.mark_if(has_blocks, "split with sealed blocks");

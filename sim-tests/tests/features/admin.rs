@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use polyfs_access::tolerance::{Depth, assess};
-use polyfs_access::volume::clones::{self, CloneError};
+use polyfs_access::volume::clones::{self, CloneError, Overrides};
 use polyfs_access::volume::{self, erasure, staging};
 use polyfs_access::{Access, fsck, security, snapshot, status};
 use polyfs_master::operator::{Answer, Order, Request};
@@ -16,6 +16,7 @@ use polyfs_runtime_sim::{SimRuntime, World};
 use polyfs_schema::ids::{NodeId, Renewal, SessionId, VolumeId};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::place::Place;
+use polyfs_schema::pool::Policy;
 use polyfs_schema::request::{self, Aside, Header, RequestBody, Space};
 use polyfs_schema::security::{NewToken, Principal, PublicKey, TokenRequest};
 use polyfs_schema::snapshot::{SnapshotError, SnapshotInfo, VolumeEra};
@@ -157,6 +158,30 @@ impl Admin {
         self.retry("volume create", name.to_owned(), create).await
     }
 
+    pub(super) async fn create_with_policy(&self, name: &str, policy: Policy) -> VolumeInfo {
+        tracing::info!("creating {name} with {policy:?}");
+        let create = |access, (name, policy): (String, Policy)| async move {
+            let options = VolumeOptions::default();
+            volume::policy::create(&access, &name, &options, &[], Some(&policy)).await
+        };
+        self.retry("volume create", (name.to_owned(), policy), create).await
+    }
+
+    pub(super) async fn set_policy(&self, name: &str, policy: Policy) {
+        tracing::info!("giving {name} {policy:?}");
+        let set = |access, (name, policy): (String, Policy)| async move {
+            volume::policy::set(&access, &volume::find(&access, &name).await?, policy).await
+        };
+        self.retry("volume set", (name.to_owned(), policy), set).await;
+    }
+
+    /// The regions whose sealed blocks the master has yet to count.
+    pub(super) async fn unreported_regions(&self) -> u64 {
+        let read = |access, ()| async move { erasure::status(&access).await };
+        let status = self.retry("status", (), read).await;
+        status.map_or(0, |it| it.unreported_regions)
+    }
+
     pub(super) async fn has_setting(&self, id: VolumeId, setting: Setting) -> bool {
         let read = |access, ()| async move { volume::settings(&access).await };
         let settings = self.retry("volume list", (), read).await;
@@ -295,14 +320,20 @@ impl Admin {
         source: &str,
         snapshot: Option<&str>,
         name: &str,
+        policy: Option<Policy>,
     ) -> VolumeInfo {
-        let clone = |access, (source, snapshot, name): (String, Option<String>, String)| async move {
-            match clones::create(&access, &source, snapshot.as_deref(), &name, &|_| ()).await {
+        type Arguments = (String, Option<String>, String, Overrides);
+        let clone = |access, (source, snapshot, name, overrides): Arguments| async move {
+            let source = volume::find(&access, &source).await?;
+            let origin = (&source, snapshot.as_deref());
+            match clones::create_with(&access, origin, &name, &overrides, &|_| ()).await {
                 Err(CloneError::Exists(_)) => Ok(volume::find(&access, &name).await?),
                 result => result,
             }
         };
-        let arguments = (source.into(), snapshot.map(Into::into), name.into());
+        let mut overrides = Overrides::default();
+        overrides.policy = policy;
+        let arguments = (source.into(), snapshot.map(Into::into), name.into(), overrides);
         self.retry("volume clone", arguments, clone).await
     }
 

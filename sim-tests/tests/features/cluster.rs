@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_master::operator::Order;
+use polyfs_master::state::MasterState;
 use polyfs_master::status::{ClusterStatus, NodeState};
+use polyfs_raft::machines;
 use polyfs_region::{orphan, sealed};
 use polyfs_runtime_sim::{Machine, World};
 use polyfs_schema::erasure::Block;
-use polyfs_schema::ids::{GroupId, NodeId};
+use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::place::Ino;
@@ -120,6 +122,24 @@ impl Cluster {
         panic!("no master is elected");
     }
 
+    /// The most advanced state of the master group on any running node.
+    fn latest_state(&self) -> Option<MasterState> {
+        let nodes = self.bed.nodes();
+        let replicas = nodes.values().filter_map(|it| it.replica(GroupId::MASTER));
+        let latest = replicas.max_by_key(|it| it.state().applied_entry())?;
+        latest.state().read(machines::master_state).ok()
+    }
+
+    /// The master's state, once there is a master.
+    pub(super) async fn master_state(&self) -> MasterState {
+        loop {
+            self.status().await;
+            if let Some(state) = self.latest_state() {
+                return state;
+            }
+        }
+    }
+
     pub(super) fn node_id(&self, machine: usize) -> NodeId {
         self.bed.nodes()[&machine].identity().node
     }
@@ -180,6 +200,10 @@ impl Cluster {
         blocks
     }
 
+    pub(super) fn has_sealed_blocks(&self, volume: VolumeId) -> bool {
+        self.sealed_blocks().iter().any(|it| it.0.volume() == volume)
+    }
+
     pub(super) fn open_tails(&self) -> usize {
         let (from, to) = key::prefix(&[key::OPEN_TAIL_KIND]);
         self.collect(|state| state.scan(&from, &to, usize::MAX))
@@ -215,7 +239,9 @@ impl Cluster {
 
     /// Whether the leaders have nothing left to seal.
     pub(super) fn is_all_sealed(&self) -> bool {
-        let candidates = self.collect(|it| Ok(sealed::candidates(it, None, 10_000, &|_| true)?.0));
+        let state = self.latest_state();
+        let may_seal = |id: VolumeId| state.as_ref().is_none_or(|it| super::pools::may_seal(it, id));
+        let candidates = self.collect(|it| Ok(sealed::candidates(it, None, 10_000, &may_seal)?.0));
         candidates.is_empty()
     }
 

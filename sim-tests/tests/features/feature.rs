@@ -40,6 +40,8 @@ pub(super) enum Feature {
     ClockJumps,
     Absences,
     Databases,
+    Pools,
+    LostPools,
 }
 
 /// Each feature, with the percentage of seeds that draw it. Those that take much simulated time are rarer.
@@ -78,6 +80,8 @@ const MORE_ODDS: &[(Feature, u64)] = &[
     (Feature::ClockJumps, 30),
     (Feature::Absences, 35),
     (Feature::Databases, 35),
+    (Feature::Pools, 55),
+    (Feature::LostPools, 15),
 ];
 
 /// The features of a seed. `POLYFS_FEATURES=Clones,-Recover` gives every seed the first, and none the second.
@@ -259,6 +263,25 @@ pub(super) const MARKS: &Table = &[
             "reads between commits beside a node",
             "commits beside a copy",
             "commits beside another volume's copy",
+        ],
+    ),
+    (
+        "pools",
+        &[
+            "pool on all nodes",
+            "pool on tagged nodes",
+            "pool with five replicas",
+            "pool with sealed blocks",
+            "pool split",
+            "policy changed while mounted",
+            "policy changed against sealed blocks",
+            "clone across pools",
+            "clone from the shared regions into a pool",
+            "volume with a pool purged",
+            "pool kept for a clone",
+            "pool lost with an open tail",
+            "lost volume purged",
+            "recovered with pools",
         ],
     ),
     ("default metadata", &["volume deferred by default"]),

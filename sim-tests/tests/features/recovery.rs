@@ -14,6 +14,7 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::limits::LEASE_TERM;
 use polyfs_schema::place::Ino;
+use polyfs_schema::placement::SSD;
 use polyfs_schema::request::Space;
 use polyfs_schema::volume::{Phase, check_name};
 
@@ -110,6 +111,10 @@ pub(super) async fn recover_from(workload: &mut Workload, mut survivors: Vec<usi
 async fn prepare(workload: &mut Workload, has_one_replica: bool) -> Vec<usize> {
     let cluster = Rc::clone(&workload.cluster);
     let count = cluster.bed.machines().len();
+    if cluster.has(Feature::Pools) {
+        // Any three nodes must be able to meet the policies.
+        cluster.bed.tag(0, SSD);
+    }
     if has_one_replica {
         cluster.admin.set("replicas", 1).await;
         cluster.sleep_ms(4_000).await;
@@ -223,6 +228,8 @@ async fn adopt(workload: &mut Workload, loss: &Loss) {
         snapshot.name = name;
         workload.volumes.contains_key(&id.volume)
     });
+    let has_pools = workload.volumes.keys().any(|it| it.pool().is_some());
+    journal.mark_if(has_pools, "recovered with pools");
     journal.mark_if(!workload.snapshots.is_empty(), "recovered snapshot read");
 }
 

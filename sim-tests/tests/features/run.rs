@@ -28,7 +28,7 @@ use super::journal::Journal;
 use super::model::{CHUNK, Edit};
 use super::mount::{Mode, Mount};
 use super::workload::{INLINE, SEALABLE, SMALL, Workload};
-use super::{actions, maintenance, recovery, unequal_disks};
+use super::{actions, maintenance, pools, recovery, unequal_disks};
 
 /// For the commands, a long-lived mount of each volume, and two more mounts.
 const GUESTS: usize = 11;
@@ -106,6 +106,9 @@ pub(super) fn run_script(
         let bed = Testbed::form(world.clone(), plan, GUESTS).await;
         let mut workload = Workload::new(Rc::new(Cluster::new(bed, features, theirs)));
         let phases = Box::pin(async {
+            if workload.cluster.has(Feature::Pools) {
+                pools::tag_nodes(&workload.cluster);
+            }
             if workload.cluster.has(Feature::SharedMachines) {
                 maintenance::share_machines(&workload.cluster).await;
             }
@@ -155,6 +158,9 @@ async fn phases(workload: &mut Workload) {
         restart_and_verify(workload).await;
         super::session_ends::probe(&cluster).await;
         super::attribution::check(&cluster).await;
+        if cluster.has(Feature::Pools) {
+            pools::check_placement(workload).await;
+        }
     }
     if cluster.one_in(2) {
         delete_everything(workload, is_recovered).await;
@@ -162,6 +168,7 @@ async fn phases(workload: &mut Workload) {
 }
 
 async fn run_checkers(cluster: &Cluster) {
+    pools::check_dropped(cluster).await;
     let expected = (cluster.may_lose_writes.get()).then_some(LogEvent::WritesLost);
     let fenced = cluster.has_fenced.get().then_some("this mount is fenced");
     let errors = (cluster

@@ -1,12 +1,13 @@
 //! Every data region refuses a forgotten session, even if its log has no record of the end (P18).
 
 use polyfs_raft::machines;
-use polyfs_schema::ids::{Fence, GroupId, Renewal, SessionId};
+use polyfs_schema::ids::{Fence, GroupId, Renewal, SessionId, VolumeId};
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{
     Answer, Aside, ChunkName, ChunkRead, DataQuery, Header, Refusal, Request, RequestBody, Space,
 };
 use polyfs_schema::time::Timestamp;
+use polyfs_schema::volume::chunk_version;
 
 use super::cluster::Cluster;
 
@@ -30,9 +31,10 @@ pub(super) async fn probe(cluster: &Cluster) {
     let Some((node, group, region)) = cluster.pick(unaware) else {
         return;
     };
+    let volume = region.places.pool().unwrap_or(VolumeId::DEFAULT);
     let mut chunks = (1..100_000).map(|ino| ChunkName {
         ino: Ino(ino),
-        version: 1,
+        version: chunk_version(volume, 1),
         number: 0,
     });
     let Some(chunk) = chunks.find(|it| region.places.contains(it.place())) else {

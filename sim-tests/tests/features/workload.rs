@@ -8,6 +8,7 @@ use polyfs_master::volume::replaced_name;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::place::Ino;
+use polyfs_schema::pool::Policy;
 use polyfs_schema::security::{Principal, PublicKey};
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::volume::Quota;
@@ -77,7 +78,7 @@ impl Workload {
         }
     }
 
-    fn next_number(&mut self) -> u32 {
+    pub(super) fn next_number(&mut self) -> u32 {
         self.last_number += 1;
         self.last_number
     }
@@ -117,6 +118,11 @@ impl Workload {
         is_exclusive: bool,
     ) -> VolumeId {
         let cluster = Rc::clone(&self.cluster);
+        if cluster.has(Feature::Pools) && name != "default" {
+            // A lagging node may be draining, which leaves too few for some policies.
+            let drawn = self.lagging.is_none().then(|| super::pools::draw_policy(&cluster));
+            cluster.admin.create_with_policy(name, drawn.unwrap_or_default()).await;
+        }
         let id = cluster
             .admin
             .create_volume(name, is_deferred, is_exclusive)
@@ -328,6 +334,16 @@ impl Workload {
         source: VolumeId,
         snapshot: Option<VolumeEra>,
     ) -> VolumeId {
+        self.clone_with_policy(source, snapshot, None).await
+    }
+
+    /// Without a policy, the clone inherits its source's.
+    pub(super) async fn clone_with_policy(
+        &mut self,
+        source: VolumeId,
+        snapshot: Option<VolumeEra>,
+        policy: Option<Policy>,
+    ) -> VolumeId {
         let (cluster, name) = (Rc::clone(&self.cluster), format!("c{}", self.next_number()));
         let (origin, snapshot) = (
             &self.volumes[&source],
@@ -335,7 +351,7 @@ impl Workload {
         );
         let tree = snapshot.map_or(&origin.tree, |it| &it.tree);
         let (at, journal) = (snapshot.map(|it| it.name.as_str()), &cluster.journal);
-        let clone = cluster.admin.clone_volume(&origin.name, at, &name).await;
+        let clone = cluster.admin.clone_volume(&origin.name, at, &name, policy).await;
         tracing::info!("cloned {} at {at:?} to {name}, {:?}", origin.name, clone.id);
         let quota = cluster.admin.volume(&origin.name).await.record.quota;
         if clone.record.quota != quota {
