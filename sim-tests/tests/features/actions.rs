@@ -20,8 +20,8 @@ use super::model::{CHUNK, Edit};
 use super::mount::{Mode, Mount};
 use super::workload::{SEALABLE, SMALL, WIDE_QUOTA, Workload};
 use super::{
-    appends, backup, database, default_metadata, dormancy, exclusive, import, locks, lost_pool, maintenance,
-    outage, pools, walk,
+    appends, backup, database, default_metadata, dormancy, exclusive, import, locks, lost_pool,
+    maintenance, outage, pools, walk,
 };
 
 /// These bound the cost of a run.

@@ -164,7 +164,8 @@ impl Admin {
             let options = VolumeOptions::default();
             volume::policy::create(&access, &name, &options, &[], Some(&policy)).await
         };
-        self.retry("volume create", (name.to_owned(), policy), create).await
+        self.retry("volume create", (name.to_owned(), policy), create)
+            .await
     }
 
     pub(super) async fn set_policy(&self, name: &str, policy: Policy) {
@@ -172,7 +173,8 @@ impl Admin {
         let set = |access, (name, policy): (String, Policy)| async move {
             volume::policy::set(&access, &volume::find(&access, &name).await?, policy).await
         };
-        self.retry("volume set", (name.to_owned(), policy), set).await;
+        self.retry("volume set", (name.to_owned(), policy), set)
+            .await;
     }
 
     /// The regions whose sealed blocks the master has yet to count.
@@ -333,7 +335,12 @@ impl Admin {
         };
         let mut overrides = Overrides::default();
         overrides.policy = policy;
-        let arguments = (source.into(), snapshot.map(Into::into), name.into(), overrides);
+        let arguments = (
+            source.into(),
+            snapshot.map(Into::into),
+            name.into(),
+            overrides,
+        );
         self.retry("volume clone", arguments, clone).await
     }
 

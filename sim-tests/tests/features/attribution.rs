@@ -170,7 +170,10 @@ async fn pass_blocks_on(workload: &mut Workload) {
             .await
     );
     cluster.admin.create_snapshot(volume, "s").await;
-    cluster.admin.clone_volume("data", Some("s"), "copy", None).await;
+    cluster
+        .admin
+        .clone_volume("data", Some("s"), "copy", None)
+        .await;
     assert_eq!(blocks().await, [2, 0, 0, 0]);
 
     let deleted = || {

@@ -201,7 +201,9 @@ impl Cluster {
     }
 
     pub(super) fn has_sealed_blocks(&self, volume: VolumeId) -> bool {
-        self.sealed_blocks().iter().any(|it| it.0.volume() == volume)
+        self.sealed_blocks()
+            .iter()
+            .any(|it| it.0.volume() == volume)
     }
 
     pub(super) fn open_tails(&self) -> usize {
@@ -240,7 +242,11 @@ impl Cluster {
     /// Whether the leaders have nothing left to seal.
     pub(super) fn is_all_sealed(&self) -> bool {
         let state = self.latest_state();
-        let may_seal = |id: VolumeId| state.as_ref().is_none_or(|it| super::pools::may_seal(it, id));
+        let may_seal = |id: VolumeId| {
+            state
+                .as_ref()
+                .is_none_or(|it| super::pools::may_seal(it, id))
+        };
         let candidates = self.collect(|it| Ok(sealed::candidates(it, None, 10_000, &may_seal)?.0));
         candidates.is_empty()
     }

@@ -27,7 +27,12 @@ pub(super) async fn lose(workload: &mut Workload) {
 /// `has_pool`: whether the bystander has one.
 async fn lose_beside(workload: &mut Workload, has_pool: bool) {
     let cluster = Rc::clone(&workload.cluster);
-    let Cluster { admin, bed, journal, .. } = &*cluster;
+    let Cluster {
+        admin,
+        bed,
+        journal,
+        ..
+    } = &*cluster;
     until_healthy(&cluster).await;
     let policy = Policy::new(Replicas::Count(1), None, false);
     let lost = admin.create_with_policy(LOST, policy).await.id;
@@ -42,22 +47,39 @@ async fn lose_beside(workload: &mut Workload, has_pool: bool) {
     let log = writer.open_file("/log").await.expect("open succeeds");
     for _ in 0..4 {
         let append = Edit::Append(cluster.bytes(1..4_000));
-        writer.apply(log, "", &append).await.expect("write succeeds");
+        writer
+            .apply(log, "", &append)
+            .await
+            .expect("write succeeds");
         writer.fsync(log).await.expect("fsync succeeds");
     }
-    journal.mark_if(cluster.has_open_tail(log.ino), "pool lost with an open tail");
+    journal.mark_if(
+        cluster.has_open_tail(log.ino),
+        "pool lost with an open tail",
+    );
     tracing::info!("node {node} loses its disk, with the only replica of {lost:?}");
     drop(writer);
     bed.power_off(node);
     bed.erase_disk(node);
 
     cluster.may_lose_writes.set(true);
-    deleter.unlink("/deleted").await.expect("metadata is available");
-    let file = deleter.open_file("/truncated").await.expect("open succeeds");
+    deleter
+        .unlink("/deleted")
+        .await
+        .expect("metadata is available");
+    let file = deleter
+        .open_file("/truncated")
+        .await
+        .expect("open succeeds");
     deleter.shorten_timeout_if(true).await;
     let truncated = deleter.apply(file, "", &Edit::Truncate(5_000)).await;
-    let written = deleter.apply(file, "", &Edit::Append(cluster.bytes(SMALL))).await;
-    assert_eq!(truncated.and(written).and(deleter.fsync(file).await), Err(FsError::Io));
+    let written = deleter
+        .apply(file, "", &Edit::Append(cluster.bytes(SMALL)))
+        .await;
+    assert_eq!(
+        truncated.and(written).and(deleter.fsync(file).await),
+        Err(FsError::Io)
+    );
     deleter.unmount().await;
     admin.remove_snapshot(removed).await;
 
@@ -67,7 +89,10 @@ async fn lose_beside(workload: &mut Workload, has_pool: bool) {
     workload.save(volume, edits).await;
     workload.verify(volume).await;
     let why = cluster.status().await.why;
-    assert!(why.iter().any(|it| it.contains(LOST)), "status does not name the volume: {why:?}");
+    assert!(
+        why.iter().any(|it| it.contains(LOST)),
+        "status does not name the volume: {why:?}"
+    );
 
     admin.remove_volume(LOST).await;
     bed.machines()[node].restart();
@@ -88,16 +113,27 @@ async fn use_bystander(cluster: &Rc<Cluster>, has_pool: bool) {
     let snapshot = admin.create_snapshot(id, "s").await;
     successor.unlink("/file").await.expect("unlink succeeds");
     successor.unmount().await;
-    let clone = admin.clone_volume(BYSTANDER, Some("s"), "bystander-clone", None).await;
+    let clone = admin
+        .clone_volume(BYSTANDER, Some("s"), "bystander-clone", None)
+        .await;
     admin.purge(clone.id).await;
     let is_free = |kind| {
         let (from, to) = key::all_of(kind);
         let records = cluster.collect(|state| state.scan(&from, &to, usize::MAX));
-        records.iter().filter_map(|it| key::chunk_name(&it.0)).all(|it| it.volume() != id)
+        records
+            .iter()
+            .filter_map(|it| key::chunk_name(&it.0))
+            .all(|it| it.volume() != id)
     };
-    assert!(cluster.soon(20, || is_free(Kind::Chunk)).await, "garbage is not reclaimed");
+    assert!(
+        cluster.soon(20, || is_free(Kind::Chunk)).await,
+        "garbage is not reclaimed"
+    );
     admin.remove_snapshot(snapshot).await;
-    assert!(cluster.soon(20, || is_free(Kind::OldChunk)).await, "old pages are not swept");
+    assert!(
+        cluster.soon(20, || is_free(Kind::OldChunk)).await,
+        "old pages are not swept"
+    );
     admin.purge(id).await;
 }
 
@@ -107,8 +143,14 @@ async fn mount(cluster: &Rc<Cluster>, name: &str) -> Mount {
 }
 
 async fn write(cluster: &Cluster, mount: &Mount, path: &str) {
-    let edits = [Edit::Create(path.into()), Edit::Append(cluster.bytes(SMALL))];
-    mount.save(path, 0, &edits).await.expect("the volume is available");
+    let edits = [
+        Edit::Create(path.into()),
+        Edit::Append(cluster.bytes(SMALL)),
+    ];
+    mount
+        .save(path, 0, &edits)
+        .await
+        .expect("the volume is available");
 }
 
 /// The node with a pool's only replica.
@@ -118,7 +160,9 @@ async fn holder(cluster: &Cluster, volume: VolumeId) -> usize {
     let replicas = Vec::from_iter(own.flat_map(|it| it.replicas.into_values()));
     assert_eq!(replicas.len(), 1, "{replicas:?}");
     let mut nodes = cluster.bed.nodes().into_keys();
-    nodes.find(|it| cluster.node_id(*it) == replicas[0].node).expect("all members run")
+    nodes
+        .find(|it| cluster.node_id(*it) == replicas[0].node)
+        .expect("all members run")
 }
 
 async fn until_healthy(cluster: &Cluster) {
@@ -136,11 +180,16 @@ async fn until_healthy(cluster: &Cluster) {
 
 #[test]
 fn a_lost_pool_harms_no_other_volume() {
-    check_reaching(&[Feature::Sealing], 4, &["pool lost with an open tail"], |workload| {
-        Box::pin(async {
-            workload.create_volume("default", false, false).await;
-            lose_beside(workload, true).await;
-            workload.unmount_all().await;
-        })
-    });
+    check_reaching(
+        &[Feature::Sealing],
+        4,
+        &["pool lost with an open tail"],
+        |workload| {
+            Box::pin(async {
+                workload.create_volume("default", false, false).await;
+                lose_beside(workload, true).await;
+                workload.unmount_all().await;
+            })
+        },
+    );
 }

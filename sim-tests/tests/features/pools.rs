@@ -78,14 +78,19 @@ async fn set_policy(workload: &mut Workload, volume: VolumeId, policy: Policy) {
     let mount = workload.take_mount(volume).await;
     workload.volume(volume).mount = Some(mount);
     let unseals = cluster.has_sealed_blocks(volume) && !policy.allows_sealing();
-    cluster.admin.set_policy(&workload.volumes[&volume].name, policy).await;
+    cluster
+        .admin
+        .set_policy(&workload.volumes[&volume].name, policy)
+        .await;
     for _ in 0..3 {
         cluster.sleep_ms(cluster.within(0..1_500)).await;
         let edits = workload.draw_edit(volume);
         workload.save(volume, edits).await;
     }
     cluster.journal.mark("policy changed while mounted");
-    cluster.journal.mark_if(unseals, "policy changed against sealed blocks");
+    cluster
+        .journal
+        .mark_if(unseals, "policy changed against sealed blocks");
 }
 
 pub(super) async fn clone_across(workload: &mut Workload) {
@@ -95,7 +100,9 @@ pub(super) async fn clone_across(workload: &mut Workload) {
     let (cluster, source) = (Rc::clone(&workload.cluster), workload.pick_volume());
     let policy = draw_policy_for(&cluster, source).await;
     let snapshot = workload.snapshot(source).await;
-    let clone = workload.clone_with_policy(source, Some(snapshot), Some(policy)).await;
+    let clone = workload
+        .clone_with_policy(source, Some(snapshot), Some(policy))
+        .await;
     let edits = workload.draw_edit(clone);
     workload.save(clone, edits).await;
     cluster.journal.mark(match source.pool() {
@@ -117,7 +124,9 @@ pub(super) async fn check_placement(workload: &mut Workload) {
             None => return mark_policies(cluster, &state),
             Some(what) if cluster.world().now().as_secs() > deadline => {
                 let why = cluster.status().await.why;
-                return cluster.journal.violation(format!("a policy is not met: {what}; {why:?}"));
+                return cluster
+                    .journal
+                    .violation(format!("a policy is not met: {what}; {why:?}"));
             }
             Some(_) => cluster.sleep_ms(1_000).await,
         }
@@ -128,9 +137,15 @@ fn mark_policies(cluster: &Cluster, state: &MasterState) {
     let (journal, has_choice) = (&cluster.journal, cluster.bed.machines().len() > 3);
     for (id, _) in state.catalog.iter() {
         if let Some(policy) = state.catalog.policy(id) {
-            journal.mark_if(has_choice && policy.replicas == Replicas::All, "pool on all nodes");
+            journal.mark_if(
+                has_choice && policy.replicas == Replicas::All,
+                "pool on all nodes",
+            );
             journal.mark_if(has_choice && policy.disks.is_some(), "pool on tagged nodes");
-            journal.mark_if(policy.replicas == Replicas::Count(5), "pool with five replicas");
+            journal.mark_if(
+                policy.replicas == Replicas::Count(5),
+                "pool with five replicas",
+            );
             journal.mark_if(cluster.has_sealed_blocks(id), "pool with sealed blocks");
         }
     }
@@ -155,7 +170,10 @@ fn needs_tag(state: &MasterState, pool: VolumeId) -> bool {
     let mut live = state.data_readers(pool);
     live.retain(|id| state.catalog.get(*id).is_some_and(|it| it.phase.is_live()));
     let decider = live.get(&pool).or(live.last()).unwrap_or(&pool);
-    state.catalog.policy(*decider).is_some_and(|it| it.disks.is_some())
+    state
+        .catalog
+        .policy(*decider)
+        .is_some_and(|it| it.disks.is_some())
 }
 
 /// Whether sealed blocks would keep the promises of the volumes that read this volume's chunks.
@@ -170,7 +188,12 @@ fn forbidden_block(cluster: &Cluster, state: &MasterState) -> Option<String> {
     Some(format!("{chunk:?} is sealed"))
 }
 
-fn misplacement(cluster: &Cluster, state: &MasterState, id: GroupId, group: &Group) -> Option<String> {
+fn misplacement(
+    cluster: &Cluster,
+    state: &MasterState,
+    id: GroupId,
+    group: &Group,
+) -> Option<String> {
     let pool = match group.region {
         Some((Space::Data, places)) => Some(places.pool()?),
         Some((Space::Meta, _)) | None => None,
@@ -212,7 +235,9 @@ pub(super) async fn check_dropped(cluster: &Cluster) {
         if left.is_empty() {
             return;
         } else if cluster.world().now().as_secs() > deadline {
-            return cluster.journal.violation(format!("leaked regions: {left:?}"));
+            return cluster
+                .journal
+                .violation(format!("leaked regions: {left:?}"));
         }
         cluster.sleep_ms(1_000).await;
     }
@@ -224,7 +249,10 @@ fn sealed_blocks_follow_the_policy_and_go_with_their_pool() {
     check_reaching(&[Feature::Sealing], 4, &marks, |workload| {
         Box::pin(async {
             let cluster = Rc::clone(&workload.cluster);
-            cluster.admin.create_with_policy("data", Policy::default()).await;
+            cluster
+                .admin
+                .create_with_policy("data", Policy::default())
+                .await;
             let volume = workload.create_volume("data", false, false).await;
             for _ in 0..4 {
                 let edits = workload.draw_file(volume, SEALABLE);

@@ -120,8 +120,14 @@ impl Workload {
         let cluster = Rc::clone(&self.cluster);
         if cluster.has(Feature::Pools) && name != "default" {
             // A lagging node may be draining, which leaves too few for some policies.
-            let drawn = self.lagging.is_none().then(|| super::pools::draw_policy(&cluster));
-            cluster.admin.create_with_policy(name, drawn.unwrap_or_default()).await;
+            let drawn = self
+                .lagging
+                .is_none()
+                .then(|| super::pools::draw_policy(&cluster));
+            cluster
+                .admin
+                .create_with_policy(name, drawn.unwrap_or_default())
+                .await;
         }
         let id = cluster
             .admin
@@ -351,7 +357,10 @@ impl Workload {
         );
         let tree = snapshot.map_or(&origin.tree, |it| &it.tree);
         let (at, journal) = (snapshot.map(|it| it.name.as_str()), &cluster.journal);
-        let clone = cluster.admin.clone_volume(&origin.name, at, &name, policy).await;
+        let clone = cluster
+            .admin
+            .clone_volume(&origin.name, at, &name, policy)
+            .await;
         tracing::info!("cloned {} at {at:?} to {name}, {:?}", origin.name, clone.id);
         let quota = cluster.admin.volume(&origin.name).await.record.quota;
         if clone.record.quota != quota {
