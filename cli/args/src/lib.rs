@@ -25,6 +25,7 @@ pub mod snapshot_dir;
 pub mod snapshot_limit;
 pub mod snapshot_options;
 mod snapshot_syntax;
+pub mod stale;
 pub mod transfer_options;
 pub mod units;
 pub mod values;
@@ -84,6 +85,8 @@ pub struct Invocation {
     #[command(flatten)]
     pub snapshot_dir: snapshot_dir::SnapshotDir,
     #[command(flatten)]
+    pub stale: stale::Stale,
+    #[command(flatten)]
     pub data: data_options::DataOptions,
     #[command(subcommand)]
     pub command: Command,
@@ -100,6 +103,7 @@ pub enum Command {
     /// Run the service by which nodes and mounts find a cluster.
     Waypoint(WaypointOptions),
     /// Mount a volume or snapshot on this machine.
+    #[command(arg = stale::flag())]
     Mount(Mount),
     /// Unmount a filesystem.
     ///

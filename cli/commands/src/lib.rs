@@ -166,7 +166,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Top(options) => top::run(&options)?,
         Command::Watch(options) => watch::run(&options)?,
         Command::Waypoint(options) => waypoint::run(&options)?,
-        Command::Mount(options) => mount::run(options)?,
+        Command::Mount(options) => mount::run(options, invocation.stale)?,
         Command::Umount(options) => shutdown::unmount(&options.mountpoint, options.lazy)?,
         Command::Reload { mountpoint } => reload::run(&mountpoint)?,
         Command::Sync { mountpoint } => sync(&mountpoint)?,

@@ -5,6 +5,7 @@ use std::path::Path;
 use polyfs_args::Mount;
 use polyfs_args::configuration::{PIPED, PIPED_VARIABLE};
 use polyfs_args::mount_options::MountOptions;
+use polyfs_args::stale::Stale;
 use polyfs_cli_support::signals::ShutdownSignals;
 use polyfs_daemon::node::{JoinError, RunningNode};
 use polyfs_mount::in_process::{self, Ended, HostNode, NodeExit};
@@ -14,10 +15,10 @@ use polyfs_runtime_tokio::Credentials;
 use crate::cluster;
 
 /// `polyfs mount`.
-pub(crate) fn run(options: Mount) -> anyhow::Result<()> {
+pub(crate) fn run(options: Mount, Stale(is_stale): Stale) -> anyhow::Result<()> {
     let options = with_defaults(options);
     let piped = PIPED.get().map(|text| (PIPED_VARIABLE, text.clone()));
-    polyfs_mount::run(&MountConfig {
+    let config = MountConfig {
         mountpoint: options.mountpoint,
         cluster: cluster::address(&options.cluster),
         volume: options.tree.volume().to_owned(),
@@ -34,7 +35,11 @@ pub(crate) fn run(options: Mount) -> anyhow::Result<()> {
         cache_size: options.cache.cache_size,
         wait: options.wait,
         worker_environment: piped.into_iter().collect(),
-    })
+    };
+    match is_stale {
+        true => polyfs_mount::run_stale(config),
+        false => polyfs_mount::run(&config),
+    }
 }
 
 /// Mounts the default volume through a node of this process, until the mount or the node ends.

@@ -229,6 +229,7 @@ mod tests {
                 "--subdir=x_=y --volume=b",
             ),
             ("-o rw,volume=a,snapshot=b", "--snapshot=b --volume=a"),
+            ("-o rw,stale,node=n", "--node=n --stale"),
             ("-o volume=a@b", "--volume=a@b"),
             (
                 "-o cache_dir=/c,cache-size=1.5G",

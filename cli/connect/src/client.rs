@@ -1,10 +1,12 @@
 //! Opens filesystem clients. The client driver is instantiated here and nowhere else.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::LocalBoxFuture;
 use polyfs_client::{ClientConfig, ImportError};
-use polyfs_driver::{ClientHandle, OpenClientError};
+use polyfs_driver::{ClientHandle, OpenClientError, StaleError};
+use polyfs_runtime_tokio::TokioRuntime;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::place::Ino;
@@ -87,4 +89,35 @@ pub fn import(
     record: &[u8],
 ) -> Result<(ClientHandle, Ino), ImportError> {
     polyfs_driver::import_through(access, config, record)
+}
+
+/// A volume as the reachable nodes have it.
+pub type StaleVolume = Arc<polyfs_driver::StaleVolume<TokioRuntime>>;
+
+/// Finds a volume without a master.
+#[inline(never)]
+pub fn find_stale(
+    access: ClusterAccess,
+    name: String,
+) -> LocalBoxFuture<'static, Result<StaleVolume, StaleError>> {
+    Box::pin(polyfs_driver::StaleVolume::find(access, name))
+}
+
+/// Opens the client of a stale mount.
+#[inline(never)]
+pub fn open_stale(
+    volume: StaleVolume,
+    config: ClientConfig,
+) -> LocalBoxFuture<'static, Result<(ClientHandle, Ino), StaleError>> {
+    Box::pin(polyfs_driver::open_stale(volume, config))
+}
+
+/// [`import`] for a stale mount.
+#[inline(never)]
+pub fn import_stale(
+    volume: StaleVolume,
+    config: ClientConfig,
+    record: &[u8],
+) -> Result<(ClientHandle, Ino), ImportError> {
+    polyfs_driver::import_stale(volume, config, record)
 }

@@ -75,13 +75,14 @@ fn wait_mounted(mut child: Child, mut stderr: File) -> anyhow::Result<()> {
     let mut line = String::new();
     BufReader::new(stdout).read_line(&mut line)?;
     if line.starts_with("mounted ") {
+        if crate::stale::is_enabled() {
+            // It has the age of the state.
+            output::notice(read_log(&mut stderr)?.trim());
+        }
         return output::print(line.trim_end());
     }
     let status = child.wait()?;
-    let mut bytes = Vec::new();
-    stderr.rewind()?;
-    stderr.read_to_end(&mut bytes)?;
-    let text = String::from_utf8_lossy(&bytes);
+    let text = read_log(&mut stderr)?;
     // The last line is the error; the lines before it are the log.
     let text = match text.trim().rsplit_once('\n') {
         Some((log, error)) => {
@@ -98,6 +99,13 @@ fn wait_mounted(mut child: Child, mut stderr: File) -> anyhow::Result<()> {
         return Err(output::usage(text));
     }
     bail!("{}", text.to_owned())
+}
+
+fn read_log(stderr: &mut File) -> std::io::Result<String> {
+    let mut bytes = Vec::new();
+    stderr.rewind()?;
+    stderr.read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Makes the child exit when its parent does.

@@ -17,6 +17,7 @@ pub mod reload;
 mod reporter;
 mod session;
 pub mod shutdown;
+mod stale;
 mod token;
 mod unmount;
 mod upgrade;
@@ -45,4 +46,20 @@ pub fn run(options: &MountConfig) -> anyhow::Result<()> {
     polyfs_fuse::check(&options.mountpoint)?;
     disk_cache::check(options)?;
     keeper::run(options)
+}
+
+/// As [`run`], read-only and without a quorum. It uses no disk cache, which other mounts would trust.
+pub fn run_stale(mut options: MountConfig) -> anyhow::Result<()> {
+    if options.snapshot.is_some() {
+        return Err(polyfs_cli_support::output::usage(
+            "--stale cannot mount a snapshot; mount the volume itself",
+        ));
+    }
+    anyhow::ensure!(
+        token::installed().is_none(),
+        "--stale needs the cluster secret, because a token's revocation cannot be checked without a quorum; pass --secret-file instead"
+    );
+    (options.read_only, options.cache_dir) = (true, None);
+    stale::enable();
+    run(&options)
 }

@@ -25,6 +25,10 @@ type ReportSink = Box<dyn Fn(MountReport) -> bool + Send + Sync>;
 
 /// Reports a mount in a worker process until it ends.
 pub(crate) fn start(client: &ClientHandle, access: &ClusterAccess, options: &MountConfig) {
+    // A stale mount has no session, and leaves nothing on the nodes.
+    if crate::stale::is_enabled() {
+        return;
+    }
     let labels = MountLabels {
         snapshot: options.snapshot.clone(),
         read_only: options.read_only || options.snapshot.is_some(),

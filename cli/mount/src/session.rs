@@ -24,7 +24,7 @@ use polyfs_schema::vfs::{Call, Reply};
 use polyfs_schema::volume::VolumeError;
 
 use crate::config::MountConfig;
-use crate::token;
+use crate::{stale, token};
 
 /// After this long, the master counts as unreachable.
 const MASTER_DEADLINE: Duration = Duration::from_secs(4);
@@ -68,7 +68,12 @@ pub(crate) async fn open(
     options: &MountConfig,
 ) -> anyhow::Result<(ClusterAccess, ClientHandle, Ino, Ino)> {
     let end = Instant::now() + options.wait;
-    let access = reach(&options.cluster, end).await?;
+    let access = match reach(&options.cluster, end).await {
+        Err(error @ FindError::NoWaypoint(_)) if stale::is_enabled() => {
+            bail!("{error}. If the waypoints are off, name a running node with --node HOST[:PORT]")
+        }
+        reached => reached?,
+    };
     let open = async || open_session(options, &access, end, None).await;
     let (client, root) = client::wait_for_volume(Some(end), open).await?;
     let directory = resolve_subdir(&client, root, options.subdir.as_deref()).await?;
@@ -83,6 +88,10 @@ pub(crate) async fn open_session(
     crashed: Option<(SessionId, Ino)>,
 ) -> anyhow::Result<(ClientHandle, Ino)> {
     let config = client_config(options, access).await?;
+    if stale::is_enabled() {
+        let volume = stale::find(access, &options.volume, end).await?;
+        return Ok(client::open_stale(volume, config).await?);
+    }
     let deadline = access.links().deadline(MASTER_DEADLINE);
     let opened = async {
         token::check(access, &config).await?;
@@ -102,7 +111,9 @@ pub(crate) async fn open_session(
             Ok(opened)
         }
         Err(_) => {
-            bail!("cannot reach the master; run `polyfs status` for the cause, then try again")
+            bail!(
+                "cannot reach the master; run `polyfs status` for the cause, then try again. Without a quorum, `polyfs mount --stale` reads what the running nodes have"
+            )
         }
     }
 }

@@ -25,7 +25,7 @@ use crate::config::MountConfig;
 use crate::process::WORKER_NAME;
 use crate::reporter;
 use crate::{background, unmount};
-use crate::{disk_cache, session};
+use crate::{disk_cache, session, stale};
 
 /// Set in a worker's environment.
 pub(crate) const VARIABLE: &str = "POLYFS_MOUNT_WORKER";
@@ -171,8 +171,9 @@ fn source(options: &MountConfig, access: &ClusterAccess) -> String {
         .snapshot
         .as_ref()
         .map_or_else(String::new, |name| format!("@{name}"));
+    let mode = if stale::is_enabled() { "stale " } else { "" };
     format!(
-        "volume {}{snapshot} of cluster {:032x}",
+        "{mode}volume {}{snapshot} of cluster {:032x}",
         options.volume,
         access.cluster().0
     )
@@ -239,6 +240,10 @@ async fn adopt(
     let access = reach_again(options, &inheritance).await?;
     let config = session::client_config(options, &access).await?;
     access.await_level().await;
+    let stale = match stale::is_enabled() {
+        true => Some(stale::find(&access, &options.volume, Instant::now()).await?),
+        false => None,
+    };
     let connection = Connection::from_parts(inheritance.info, attached.pair()?);
     keeper.report(&Report::Connected);
     let (Command::Adopt, state) = keeper.command().await else {
@@ -252,7 +257,10 @@ async fn adopt(
         record.token == own_token(),
         "the mount's session cannot pass to another token, or between a token and a secret; unmount and mount again"
     );
-    let (client, _) = client::import(access.clone(), config, record.client())?;
+    let (client, _) = match stale {
+        Some(volume) => client::import_stale(volume, config, record.client())?,
+        None => client::import(access.clone(), config, record.client())?,
+    };
     options.client.apply(&client);
     disk_cache::start(options, &client, access.cluster()).await;
     reporter::start(&client, &access, options);

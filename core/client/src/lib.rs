@@ -49,6 +49,7 @@ mod routing;
 mod session;
 mod session_loss;
 pub mod snapshot_numbers;
+pub mod stale;
 mod tasks;
 mod timers;
 mod unmount;

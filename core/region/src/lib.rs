@@ -66,6 +66,7 @@ mod slot;
 pub mod space;
 pub mod split;
 pub mod split_points;
+pub mod stale;
 mod step;
 mod tail_clears;
 mod temporary;

@@ -25,7 +25,7 @@ use polyfs_schema::stored::Stored;
 use super::data_result::DataFound;
 use super::{data, era, lost, record, sealed};
 
-const PAGE: u32 = 4096;
+pub(super) const PAGE: u32 = 4096;
 const _: () = assert!(PAGE as usize == PAGE_BYTES);
 
 /// Versions that one log entry sweeps, or one query verifies.

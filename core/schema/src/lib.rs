@@ -73,6 +73,7 @@ pub mod shard;
 pub mod shard_health;
 pub mod snapshot;
 pub mod split;
+pub mod stale;
 pub mod status;
 pub mod stored;
 #[cfg(test)]

@@ -83,6 +83,14 @@ impl Timestamp {
         }
     }
 
+    /// The time that precedes this one by `span`.
+    #[must_use]
+    pub fn earlier_by(self, span: Duration) -> Self {
+        let whole = span.as_secs().saturating_add(1);
+        let seconds = self.seconds.saturating_sub_unsigned(whole);
+        Self { seconds, ..self } + Duration::from_secs(whole).saturating_sub(span)
+    }
+
     /// The next representable point: one nanosecond later.
     #[must_use]
     pub fn next(self) -> Self {

@@ -63,6 +63,7 @@ stored! {
     // Local to a node or waypoint.
     node::StoreIdentity => "identity",
     node::Peers => "peer list",
+    super::stale::Horizons => "horizons",
     node::Marked => "list of marked replicas",
     node::Gone => "list of destroyed replicas",
     node::LogIdRecord => "log ID",

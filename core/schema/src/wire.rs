@@ -282,6 +282,8 @@ pub enum Call<R: RaftTypes> {
         /// Whether a node that is not the master passes the call on.
         may_forward: bool,
     },
+    /// From a stale mount to any node. Sent only if both ends support level 9.
+    Stale(alloc::boxed::Box<super::stale::StaleRequest>),
 }
 
 /// A node's cached view of the cluster.
@@ -355,4 +357,6 @@ pub enum Reply<R: RaftTypes> {
     SessionsFenced(Vec<super::session_ends::FenceReport>),
     /// The response to [`Call::EndedSessions`].
     EndedSessions(super::session_ends::SessionSet),
+    /// The response to [`Call::Stale`].
+    Stale(alloc::boxed::Box<super::stale::StaleReply>),
 }

@@ -17,6 +17,8 @@ mod replica_links;
 mod sealed_reads;
 mod snapshot;
 mod snapshot_dir;
+mod stale;
+mod stale_client;
 mod statfs;
 mod writer;
 
@@ -62,6 +64,8 @@ use self::replica_links::ConnectedRegions;
 use self::sealed_reads::SealedReads;
 pub use self::snapshot::open_snapshot;
 pub use self::snapshot_dir::SnapshotDir;
+pub use self::stale::{StaleError, StaleVolume};
+pub use self::stale_client::{import_stale, open_stale};
 use self::statfs::Statfs;
 use self::writer::WriterWatch;
 pub use self::writer::{OnFenced, OnSession};
@@ -168,6 +172,15 @@ pub fn import_through<R: Runtime>(
 
 fn start<R: Runtime>(
     access: &Access<R>,
+    client: Client,
+    mounted: Option<oneshot::Sender<Result<Ino, Name>>>,
+) -> ClientHandle {
+    start_on(access, None, client, mounted)
+}
+
+fn start_on<R: Runtime>(
+    access: &Access<R>,
+    stale: Option<Arc<StaleVolume<R>>>,
     mut client: Client,
     mounted: Option<oneshot::Sender<Result<Ino, Name>>>,
 ) -> ClientHandle {
@@ -191,6 +204,7 @@ fn start<R: Runtime>(
     };
     let driver = Arc::new(Driver {
         access: access.clone(),
+        stale,
         sealed: SealedReads::new(access),
         inner: Mutex::new(inner),
         connected: Mutex::default(),
@@ -233,6 +247,8 @@ type InodeCallback = Arc<dyn Fn(Ino) + Send + Sync>;
 
 struct Driver<R: Runtime> {
     access: Access<R>,
+    /// In a stale mount, it takes all of the client's messages.
+    stale: Option<Arc<StaleVolume<R>>>,
     sealed: Arc<SealedReads<R>>,
     inner: Mutex<Inner>,
     connected: Mutex<ConnectedRegions>,
@@ -364,6 +380,13 @@ impl<R: Runtime> Driver<R> {
     }
 
     fn send(self: &Arc<Self>, message: MessageId, node: NodeId, request: Request, payload: Bytes) {
+        if let Some(stale) = self.stale.clone() {
+            let mount = Arc::clone(self);
+            return self.access.runtime().spawn(async move {
+                let (answer, payload) = stale.respond(&request).await;
+                mount.answered(message, Reply::Answer(answer), payload);
+            });
+        }
         // Leader probes belong to no session.
         if request.header.session != SessionId::CLUSTER {
             self.listen_as(request.header.session);
@@ -405,6 +428,10 @@ impl<R: Runtime> Driver<R> {
         }
         let mount = Arc::clone(self);
         self.access.runtime().spawn(async move {
+            if let Some(stale) = &mount.stale {
+                let reply = stale.master(&request);
+                return mount.feed(Input::MasterAnswer { message, reply });
+            }
             let request = mount.statfs.outgoing(request, mount.level());
             let request = mount_settings::outgoing(request, mount.level());
             let Some(reply) = mount.access.ask_master(request.clone()).await else {
@@ -429,6 +456,10 @@ impl<R: Runtime> Driver<R> {
     }
 
     fn renew_leases(self: &Arc<Self>, message: MessageId, node: NodeId, frame: LeaseFrame) {
+        if let Some(stale) = &self.stale {
+            let by = stale.renew();
+            return self.feed(Input::LeasesRenewed { message, node, by });
+        }
         self.listen_as(frame.session);
         for group in &frame.regions {
             self.connect_replicas(*group);

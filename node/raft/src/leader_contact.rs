@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use polyfs_net::replica::LogId;
 use polyfs_schema::limits::{ANSWER_REACH, EXITED_LEADER_LEASE, RAFT_ELECTION_MIN};
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
@@ -31,6 +32,8 @@ struct Known {
     candidacy: Option<(u64, Instant)>,
     /// The term whose leader lease was ended early, and when that leader was last heard since.
     waived: Option<(u64, Option<Instant>)>,
+    /// The highest commit index that a leader has announced, and when it last did.
+    announced: Option<(u64, Instant)>,
 }
 
 impl LeaderContact {
@@ -42,6 +45,7 @@ impl LeaderContact {
             transferred: None,
             candidacy: None,
             waived: None,
+            announced: None,
         }))
     }
 
@@ -59,6 +63,20 @@ impl LeaderContact {
         {
             *heard = Some(now);
         }
+    }
+
+    /// Records the commit index in an append. A new leader knows the real one only once it has committed in its own term.
+    pub(super) fn note_commit(&self, term: u64, commit: Option<LogId>, now: Instant) {
+        if let Some(commit) = commit.filter(|it| it.committed_leader_id().term == term) {
+            let mut known = self.0.lock();
+            known.announced = known.announced.max(Some((commit.index(), now)));
+        }
+    }
+
+    /// When a leader last announced its commit index, unless that is above `applied`.
+    pub(super) fn caught_up_at(&self, applied: u64) -> Option<Instant> {
+        let (commit, at) = self.0.lock().announced?;
+        (applied >= commit || planted!("horizon_ignores_lag")).then_some(at)
     }
 
     /// Returns whether the lease of the leader of `term` may end now. If so, [`Self::lease_resumed`] guards that term.

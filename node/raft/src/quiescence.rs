@@ -436,7 +436,7 @@ impl<R: Runtime> Replica<R> {
         self.is_quiet() && !self.is_leader() && !self.has_live_leader(self.now())
     }
 
-    fn has_live_leader(&self, now: Instant) -> bool {
+    pub(super) fn has_live_leader(&self, now: Instant) -> bool {
         self.quiet
             .groups
             .0

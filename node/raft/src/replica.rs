@@ -412,6 +412,28 @@ impl<R: Runtime> Replica<R> {
             || polyfs_schema::planted!("suspect_replica_reads")
     }
 
+    /// How long ago its applied state is known to have had every committed entry (P19). A quiescent leader gets no
+    /// responses, so it relies on `is_connected`: its node has recently heard from the master.
+    #[must_use]
+    pub fn lag(&self, now: Instant, is_connected: bool) -> Option<Duration> {
+        let (term, index) = self.state.applied_entry();
+        if self.is_leader() && term == self.term() {
+            // No successor is elected within the leader lease.
+            if self.has_quorum_within(RAFT_ELECTION_MIN) {
+                return Some(Duration::ZERO);
+            }
+            if self.is_quiet() && is_connected {
+                return Some(RAFT_ELECTION_MIN);
+            }
+            let acknowledged = self.metrics().borrow_watched().last_quorum_acked;
+            return acknowledged.map(|at| at.into_inner().elapsed());
+        }
+        if self.is_quiet() && self.has_live_leader(now) {
+            return Some(RAFT_ELECTION_MIN);
+        }
+        Some(now.since(self.leader_contact.caught_up_at(index)?))
+    }
+
     /// Whether it is held back.
     #[must_use]
     pub fn is_held_back(&self) -> bool {
@@ -488,6 +510,8 @@ impl<R: Runtime> Replica<R> {
                 },
             ),
             RaftCall::Append(head) => {
+                let (term, now) = (head.vote.leader_id.term, self.runtime.now().mono);
+                self.leader_contact.note_commit(term, head.commit, now);
                 let acknowledged = head.acknowledged;
                 match append_request(head, payload) {
                     Ok(request) => self.append(request, acknowledged).await,
@@ -587,7 +611,9 @@ impl<R: Runtime> Replica<R> {
         let (requests, is_overloaded) = until_overloaded(requests, log.clone(), group);
         let requests = requests.map(move |(mut request, acknowledged): Append<R>| {
             follower.wake(RAFT_ELECTION_MIN);
-            leader_contact.heard_from(request.vote.leader_id.term, log.runtime().now().mono);
+            let (term, now) = (request.vote.leader_id.term, log.runtime().now().mono);
+            leader_contact.heard_from(term, now);
+            leader_contact.note_commit(term, request.leader_commit, now);
             hold.note_commit(request.vote.leader_id.term, request.leader_commit);
             request.leader_commit = follower.state.to_apply(request.leader_commit);
             let mut promised = latest.lock();

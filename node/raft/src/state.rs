@@ -346,6 +346,15 @@ impl<R: Runtime> SharedState<R> {
         self.write_node(name, bytes)
     }
 
+    /// As [`Self::set_node`], for the task that makes the checkpoints, which must not pause for one.
+    ///
+    /// # Errors
+    /// Failures of the store.
+    pub async fn set_node_unpaced(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
+        let _turn = self.inner.turn.lock().await;
+        self.write_node(name, bytes)
+    }
+
     /// As [`Self::set_node`], for a caller that holds the commit lock.
     fn write_node(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
         let mut batch = self.inner.db.begin()?;

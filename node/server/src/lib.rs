@@ -34,6 +34,7 @@ mod session_fence;
 pub mod shard;
 pub mod shard_health;
 mod space_reporter;
+mod stale;
 mod status;
 mod tags;
 mod token_eras;

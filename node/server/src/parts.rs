@@ -38,6 +38,7 @@ use crate::replicas::database_check;
 use crate::replicas::directives::Directives;
 use crate::replicas::disk_faults::DiskFaults;
 use crate::replicas::disk_monitor::DiskMonitor;
+use crate::replicas::horizons::HorizonTracker;
 use crate::replicas::lifecycle::{Lifecycle, Machines};
 use crate::replicas::log_compaction::LogCompactor;
 use crate::replicas::marks::ReplicaMarks;
@@ -76,6 +77,7 @@ pub(crate) struct Parts<R: Runtime> {
     pub(crate) shard_reporter: Arc<ShardReporter<R>>,
     pub(crate) shards: Arc<ShardService<R>>,
     pub(crate) pulses: Arc<CoalescedHeartbeats<R>>,
+    pub(crate) horizons: Arc<HorizonTracker<R>>,
     pub(crate) scrubber: Arc<Scrubber<R>>,
     pub(crate) heartbeats: Arc<Heartbeats<R>>,
     pub(crate) master: Arc<Master<R>>,
@@ -165,6 +167,7 @@ impl<R: Runtime> Parts<R> {
         Self {
             shards: ShardService::new(&context, &groups, &router, &shard_store),
             pulses: CoalescedHeartbeats::new(&context, &groups),
+            horizons: HorizonTracker::new(&context, &groups, &master_client),
             scrubber: Scrubber::new(
                 &context,
                 &groups,
@@ -201,6 +204,7 @@ impl<R: Runtime> Parts<R> {
     pub(crate) async fn open(&self, torn: bool, found: &Found) -> Result<(), NodeError> {
         level::load(&self.context)?;
         self.peers.load()?;
+        self.horizons.load()?;
         let startup = Startup::new(
             &self.context,
             &self.marks,
@@ -236,7 +240,7 @@ impl<R: Runtime> Parts<R> {
         master_client.set_local(Arc::<Master<R>>::downgrade(&self.master));
         context.spawn(Arc::clone(&self.heartbeats).run());
         let compactor = LogCompactor::new(context, groups, marks, &self.full_nodes);
-        runtime.spawn(Checkpointer::new(context).run(compactor));
+        runtime.spawn(Checkpointer::new(context).run(compactor, Arc::clone(&self.horizons)));
         let disk_monitor = DiskMonitor::new(context, groups);
         context.spawn(Arc::clone(&disk_monitor).watch_stalls());
         context.spawn(disk_monitor.announce_full());

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use polyfs_net::conn::{Conn, Incoming, Peer};
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::replica::LogId;
-use polyfs_net::runtime::Runtime;
+use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_net::sessions::Route;
 use polyfs_net::wire::{AppendHead, AppendStop, Call, Ends, Message, Refused, Reply};
 use polyfs_raft::failover;
@@ -22,6 +22,7 @@ use polyfs_schema::master_rpc::{Joiner, MasterRequest};
 use polyfs_schema::planted;
 use polyfs_schema::request::Request;
 use polyfs_schema::security::{Principal, PublicKey};
+use polyfs_schema::stale::StaleRequest;
 
 use crate::admission::Admission;
 use crate::compare;
@@ -153,6 +154,15 @@ impl<R: Runtime> Server<R> {
         });
     }
 
+    /// Serves [`Call::Stale`].
+    fn read_stale(&self, to: &Arc<Conn>, id: u64, request: StaleRequest) {
+        let (parts, to) = (Arc::clone(&self.node.parts), Arc::clone(to));
+        drop(self.node.runtime().blocking(Lane::Read, move || {
+            let (reply, bytes) = crate::stale::respond(&parts.groups, &parts.horizons, &request);
+            to.reply(id, Reply::Stale(Box::new(reply)), bytes);
+        }));
+    }
+
     /// Sends the reply when it is ready.
     fn reply_later(
         &self,
@@ -269,6 +279,7 @@ impl<R: Runtime> Server<R> {
                     Reply::Security(links.security(enforce).await)
                 });
             }
+            Call::Stale(request) => self.read_stale(from, id, *request),
             Call::Shard(it) => self.node.parts.shards.serve_peer(from, id, it, payload),
             Call::CheckPosition(_) => self.cluster_call(from, id, body),
             Call::Members => {

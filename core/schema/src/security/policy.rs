@@ -82,6 +82,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         | Call::Payloads { .. }
         | Call::CheckPosition(_)
         | Call::Compare(_)
+        | Call::Stale(_)
         | Call::ReleaseSetAside
         | Call::Security { .. } => Permission::Denied,
     }

@@ -12,6 +12,7 @@ use polyfs_raft::state::{CheckpointError, DefragPacer, Spare, TrimPacer};
 
 use crate::context::Context;
 use crate::error::NodeError;
+use crate::replicas::horizons::HorizonTracker;
 use crate::replicas::log_compaction::LogCompactor;
 
 /// The interval between checkpoints (P10).
@@ -33,7 +34,11 @@ impl<R: Runtime> Checkpointer<R> {
         }
     }
 
-    pub(crate) async fn run(self, mut compactor: LogCompactor<R>) {
+    pub(crate) async fn run(
+        self,
+        mut compactor: LogCompactor<R>,
+        horizons: Arc<HorizonTracker<R>>,
+    ) {
         let mut spare = Spare::default();
         let mut defrag = DefragPacer::default();
         let mut trim = TrimPacer::default();
@@ -48,6 +53,7 @@ impl<R: Runtime> Checkpointer<R> {
                 return;
             }
             let replicas = self.context.replica_context();
+            horizons.update().await;
             match self.context.checkpoint().await {
                 Ok(()) => {
                     compactor.compact().await;

@@ -1,0 +1,7 @@
+//! The rules of a stale mount (P19): which replica it reads, and which of that replica's bytes it trusts.
+
+mod gaps;
+mod sources;
+
+pub use self::gaps::is_content;
+pub use self::sources::{Source, Sources, Staleness};

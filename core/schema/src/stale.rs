@@ -1,0 +1,117 @@
+//! The reads of stale mounts, which any replica serves from its applied state. Level 9.
+//!
+//! A replica's *horizon* is the latest time at which it is known to have had every committed entry.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use crate::command::Descriptor;
+use crate::data::{ChunkName, ChunkRead};
+use crate::erasure::SealedRead;
+use crate::error::FsError;
+use crate::ids::{Epoch, GroupId, ReplicaId, VolumeId};
+use crate::meta::{MetaQuery, MetaReply};
+use crate::old_pages::PageMask;
+use crate::place::Ino;
+use crate::snapshot::VolumeEra;
+use crate::time::Timestamp;
+
+/// A node's record of the horizons of its replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Horizons(pub BTreeMap<(GroupId, ReplicaId), Timestamp>);
+
+/// A stale mount's request to a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StaleRequest {
+    /// Lists the readable replicas, and looks up the volume with this name.
+    Survey(String),
+    /// Reads the replica of a region, if it is still in this epoch.
+    Query(GroupId, Epoch, StaleQuery),
+}
+
+/// A read of one replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StaleQuery {
+    /// A metadata query. An open returns a grant, which is not recorded.
+    Meta(MetaQuery),
+    /// What a file's metadata implies for one of the chunks that it reads.
+    Expect(Ino, ChunkName),
+    /// File data, whatever its fence. A borrowed chunk is read at a snapshot.
+    Read(ChunkRead, Option<VolumeEra>),
+}
+
+/// The response to a [`StaleRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StaleReply {
+    /// The response to [`StaleRequest::Survey`].
+    Survey(NodeSurvey),
+    /// The response to [`StaleQuery::Meta`].
+    Meta(MetaReply),
+    /// The response to [`StaleQuery::Expect`].
+    Expected(ExpectedChunk),
+    /// The response to [`StaleQuery::Read`]. The data is in the payload.
+    Read(FoundChunk),
+    /// The query fails. `Io` means that the replica lacks the data, or cannot read it.
+    Failed(FsError),
+    /// The replica has been split or removed since the survey.
+    Moved,
+}
+
+/// What a node can serve.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeSurvey {
+    /// Its replicas of regions.
+    pub replicas: Vec<SurveyedReplica>,
+    /// The applied index of its replica of the master group, if it has one.
+    pub master_index: Option<u64>,
+    /// The volume and its root, according to that replica.
+    pub volume: Option<(VolumeId, Ino)>,
+}
+
+/// One replica of a region.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SurveyedReplica {
+    /// The region's group.
+    pub group: GroupId,
+    /// The region, as this replica knows it.
+    pub region: Descriptor,
+    /// The term and index of its last applied entry.
+    pub applied: (u64, u64),
+    /// Its horizon, if that is known.
+    pub horizon: Option<Timestamp>,
+}
+
+/// What a metadata replica knows of a chunk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExpectedChunk {
+    /// The chunk's length within the file's size.
+    pub len: u32,
+    /// The pages that may have been written.
+    pub allocated: PageMask,
+    /// The offset and the serial of each clearing of a truncated tail (P15).
+    pub clears: Vec<(u32, u64)>,
+    /// The file's change number.
+    pub change: u64,
+    /// The file's ctime.
+    pub ctime: Timestamp,
+    /// The time of the replica's last entry.
+    pub last_entry: Timestamp,
+}
+
+/// What a data replica has of a chunk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundChunk {
+    /// Where the data is, if the chunk is sealed.
+    pub sealed: Option<SealedRead>,
+    /// The pages that it stores.
+    pub stored: PageMask,
+    /// The serial of the last clearing that it has applied.
+    pub cleared: Option<u64>,
+    /// The read is at a snapshot, all of whose writes the replica has applied.
+    pub is_final: bool,
+    /// The replica's horizon, if that is known.
+    pub horizon: Option<Timestamp>,
+}
