@@ -12,7 +12,7 @@ use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
@@ -40,7 +40,7 @@ const TIMED_OUT: &[u8] =
 /// # Errors
 /// When the address cannot be resolved or bound.
 pub async fn serve(address: &str, source: Arc<dyn Source>) -> io::Result<SocketAddr> {
-    let mut candidates: Vec<SocketAddr> = lookup_host(address).await?.collect();
+    let mut candidates: Vec<SocketAddr> = polyfs_threads::lookup_host(address).await?.collect();
     candidates.sort_by_key(SocketAddr::is_ipv6);
     let mut listener = Err(io::ErrorKind::AddrNotAvailable.into());
     for candidate in candidates {

@@ -249,7 +249,7 @@ fn mount_table() -> Result<MountTable> {
 async fn blocking<T: Send + 'static>(
     call: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    tokio::task::spawn_blocking(call).await.map_err(internal)?
+    polyfs_threads::unblock(call).await.map_err(internal)?
 }
 
 fn internal(error: impl std::fmt::Display) -> Status {

@@ -59,7 +59,7 @@ impl Filesystem for Adapter {
     }
 
     fn destroy(&self) {
-        self.readers.ended.get_or_init(|| ());
+        self.readers.end();
     }
 
     /// EAGAIN makes fuser repeat this until the request is answered. That covers an INTERRUPT that overtakes its request,

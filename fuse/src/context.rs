@@ -52,21 +52,21 @@ pub(crate) struct Context {
 
 impl Context {
     pub(crate) fn start(client: &ClientHandle, root: Ino) -> io::Result<Arc<Self>> {
-        let (numbers, requests) = (Numbers { root }, Requests::start(client.clone(), root)?);
-        let invalidator = Invalidator::new(requests.activity.clone());
+        let (numbers, requests) = (Numbers { root }, Requests::new(client.clone(), root)?);
+        let invalidator = Invalidator::new(client.clone(), requests.activity.clone());
         let calls = || Arc::clone(&requests);
         let pages = PageCache::new(client.clone(), calls(), numbers, invalidator.clone());
         let listings = CachedListings::new(client.clone(), calls(), numbers, invalidator.clone());
         Ok(Arc::new(Self {
             client: client.clone(),
             dirs: Arc::new(DirectoryCache {
-                names: CachedNames::start(client.clone())?,
+                names: CachedNames::new(client.clone()),
                 listings: Arc::new(listings),
                 client: client.clone(),
                 numbers,
                 activity: requests.activity.clone(),
             }),
-            locks: Locks::start(client.clone(), calls(), Arc::clone(&pages), numbers)?,
+            locks: Locks::new(client.clone(), calls(), Arc::clone(&pages), numbers),
             mount_sync: MountSync::new(client.clone(), calls()),
             numbers,
             requests,

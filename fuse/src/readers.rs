@@ -4,6 +4,7 @@
 //! replies and then parks the thread.
 
 use std::sync::OnceLock;
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use fuser::{Errno, InitFlags, KernelConfig, ReplyStatfs};
@@ -28,6 +29,7 @@ pub(crate) struct Readers {
     pub(crate) protocol: OnceLock<Protocol>,
     /// Set when the kernel has ended the connection.
     pub(crate) ended: OnceLock<()>,
+    on_end: Mutex<Option<Waker>>,
     parking: Mutex<Parking>,
     changed: Condvar,
 }
@@ -52,6 +54,19 @@ impl Readers {
                 let _ = config.add_capabilities(flag);
             }
         }
+    }
+
+    /// DESTROY, or the end of the connection.
+    pub(crate) fn end(&self) {
+        self.ended.get_or_init(|| ());
+        if let Some(waker) = self.on_end.lock().take() {
+            waker.wake();
+        }
+    }
+
+    pub(crate) fn poll_end(&self, waker: &Waker) -> Poll<()> {
+        *self.on_end.lock() = Some(waker.clone());
+        self.ended.get().copied().map_or(Poll::Pending, Poll::Ready)
     }
 
     /// From now on each STATFS of the thread `tid` parks a reader.

@@ -66,7 +66,12 @@ impl Mounted {
         let descriptor = session.as_fd().as_raw_fd();
         // Never dropped: fuser would unmount by path, and wait for it. Its threads end with the mount, its descriptors with
         // the process.
-        let session = ManuallyDrop::new(session.spawn().map_err(failed)?);
+        let session = ManuallyDrop::new(
+            session
+                .spawn()
+                .map_err(polyfs_threads::refused)
+                .map_err(failed)?,
+        );
         let mut mounted = Self::attached(&cx, readers, &path, mountpoint::mounted_device(&path));
         mounted.take_charge();
         mounted._abort_on_exit = mounted.device().and_then(AbortOnExit::start);
@@ -179,7 +184,7 @@ pub(crate) fn connect(cx: &Context, mounted: &Mounted, notifier: &Notifier) -> i
     cx.client
         .set_mount_point(path.as_os_str().as_encoded_bytes());
     cx.invalidator.start(notifier)?;
-    cx.pages.start(OwnMount { path, device })?;
+    cx.pages.start(OwnMount { path, device });
     let (notifier, numbers) = (notifier.clone(), cx.numbers);
     let drop_attr = move |ino| notifier.drop_attributes(numbers.number(ino));
     cx.client.on_drop_attr(Box::new(drop_attr));

@@ -4,7 +4,7 @@
 //! moves no bulk data has none.
 
 use std::pin::Pin;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Weak};
 use std::task::{Context, Poll};
 use std::{io, thread};
 
@@ -41,7 +41,7 @@ pub(crate) fn spawn<T: Send + 'static>(
 ) -> Transfer<T> {
     let mut workers = WORKERS.lock();
     if workers.len() < *THREADS && workers.iter().all(|it| Arc::strong_count(it) > 1) {
-        workers.extend(start_worker().map(Arc::new));
+        workers.extend(start_worker());
     }
     let least_busy = workers.iter().min_by_key(|it| Arc::strong_count(it));
     let worker = least_busy.map_or_else(|| Arc::new(Handle::current()), Arc::clone);
@@ -51,19 +51,31 @@ pub(crate) fn spawn<T: Send + 'static>(
     }
 }
 
-fn start_worker() -> io::Result<Handle> {
+fn start_worker() -> io::Result<Arc<Handle>> {
     let (started, handle) = std::sync::mpsc::channel();
     // Built on the new thread: a runtime must not be dropped inside another.
     thread::Builder::new()
         .name("polyfs-net".into())
         .spawn(move || {
-            if let Ok(executor) = Builder::new_current_thread().enable_all().build()
-                && started.send(executor.handle().clone()).is_ok()
-            {
-                executor.block_on(std::future::pending::<()>());
+            if let Ok(executor) = Builder::new_current_thread().enable_all().build() {
+                let worker = Arc::new(executor.handle().clone());
+                let own = Arc::downgrade(&worker);
+                if started.send(worker).is_ok() {
+                    executor.block_on(until_retired(&own));
+                }
             }
         })?;
     handle.recv().map_err(io::Error::other)
+}
+
+/// A transfer's socket stays registered with the executor that opened it, so it outlives this thread.
+async fn until_retired(own: &Weak<Handle>) {
+    while own.strong_count() > 0 {
+        tokio::time::sleep(polyfs_threads::IDLE_MAX).await;
+        WORKERS
+            .lock()
+            .retain(|it| Arc::as_ptr(it) != own.as_ptr() || Arc::strong_count(it) > 1);
+    }
 }
 
 impl<T> Future for Transfer<T> {

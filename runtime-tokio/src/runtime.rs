@@ -33,10 +33,10 @@ pub struct TokioRuntime {
 }
 
 impl TokioRuntime {
-    /// Starts the threads that wait for disks.
+    /// The threads that wait for disks start on demand.
     ///
     /// # Panics
-    /// When the host refuses a thread, or outside a tokio runtime.
+    /// Outside a tokio runtime.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -50,6 +50,22 @@ impl TokioRuntime {
     /// nodes would go on serving if this one's disk hung.
     pub fn keep_log_apart(&self) {
         self.lanes.keep_apart();
+    }
+
+    /// Starts and keeps the few threads that a node needs even if its host later reaches a PID limit.
+    ///
+    /// # Errors
+    /// If the host refuses one.
+    pub fn reserve_threads(&self) -> std::io::Result<()> {
+        self.lanes.reserve()
+    }
+
+    fn work_here_soon(&self) {
+        let lanes = Arc::clone(&self.lanes);
+        self.executor.spawn(async move {
+            after_what_is_ready().await;
+            lanes.work_here();
+        });
     }
 }
 
@@ -90,11 +106,7 @@ impl Runtime for TokioRuntime {
             let _ = std::mem::ManuallyDrop::into_inner(done).send(output);
         });
         if self.lanes.push(lane, job) {
-            let lanes = Arc::clone(&self.lanes);
-            self.executor.spawn(async move {
-                after_what_is_ready().await;
-                lanes.work_here();
-            });
+            self.work_here_soon();
         }
         async {
             result
@@ -104,7 +116,9 @@ impl Runtime for TokioRuntime {
     }
 
     fn look_up(&self, work: Box<dyn FnOnce() + Send>) {
-        self.lanes.look_up(work);
+        if self.lanes.look_up(work) {
+            self.work_here_soon();
+        }
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {

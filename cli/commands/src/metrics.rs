@@ -129,7 +129,7 @@ impl Exporter {
                 series::node(&mut out, &**node);
             }
             // Hundreds of mounts take too long for the thread that runs Raft.
-            let text = tokio::task::spawn_blocking(move || {
+            let text = polyfs_threads::unblock(move || {
                 if let Some(mounts) = mounts {
                     series::mounts(&mut out, &mounts);
                 }

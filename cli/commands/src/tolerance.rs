@@ -60,7 +60,7 @@ async fn locate(waypoint: &str, limit: Duration) -> Option<(String, BTreeSet<IpA
 }
 
 async fn resolve(address: &str, limit: Duration) -> BTreeSet<IpAddr> {
-    match timeout(limit, tokio::net::lookup_host(address)).await {
+    match timeout(limit, polyfs_threads::lookup_host(address)).await {
         Ok(Ok(found)) => found.map(|it| it.ip()).collect(),
         _ => BTreeSet::new(),
     }

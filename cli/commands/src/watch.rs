@@ -45,7 +45,7 @@ async fn watch(options: &Watch, mut sink: Sink) -> anyhow::Result<()> {
             batch = feed.next() => batch?,
         };
         // A slow reader or command must not stall the connections.
-        let mut delivery = tokio::task::spawn_blocking(move || sink.deliver(&batch));
+        let mut delivery = polyfs_threads::unblock(move || sink.deliver(&batch));
         let delivered = tokio::select! {
             biased;
             () = end.wait() => {

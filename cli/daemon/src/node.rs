@@ -136,6 +136,7 @@ impl Opened {
         advertise: Option<&str>,
         memory: MemoryBudget,
     ) -> anyhow::Result<Self> {
+        runtime.reserve_threads()?;
         // Local users must not bypass the filesystem's permissions by reading the data files.
         let mut builder = std::fs::DirBuilder::new();
         builder.recursive(true).mode(0o700);

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail, ensure};
 use polyfs_driver::{ClientHandle, disk_cache};
 use polyfs_runtime_tokio::{CacheDirectory, DiskCache};
 use polyfs_schema::ids::ClusterId;
-use tokio::task::spawn_blocking;
+use polyfs_threads::unblock;
 
 use crate::config::MountConfig;
 
@@ -81,7 +81,7 @@ pub(crate) async fn start(options: &MountConfig, client: &ClientHandle, cluster:
         );
         anyhow::Ok(())
     };
-    let attaching = spawn_blocking(move || {
+    let attaching = unblock(move || {
         if let Err(error) = attach() {
             tracing::warn!(%error, "cannot use --cache-dir; serving without a disk cache");
         }

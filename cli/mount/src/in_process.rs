@@ -12,7 +12,7 @@ use polyfs_driver::ClientHandle;
 use polyfs_fuse::Mounted;
 use polyfs_schema::limits::WRITE_BACK_BYTES_MAX;
 use polyfs_schema::metrics::MountReport;
-use tokio::task::spawn_blocking;
+use polyfs_threads::unblock;
 
 use crate::config::ClientSettings;
 use crate::shutdown::ShutdownSocket;
@@ -128,7 +128,7 @@ async fn mount(
 ) -> anyhow::Result<Mounted> {
     let path = mountpoint.to_path_buf();
     let options = polyfs_fuse::Options { read_only: false };
-    let mounting = spawn_blocking(move || {
+    let mounting = unblock(move || {
         let mounted = Mounted::new(client, root, &path, &options)?;
         // Report success only once the mount responds.
         std::fs::metadata(mounted.path())

@@ -17,6 +17,8 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::{Pid, dup3};
 use parking_lot::Mutex;
 
+/// Saves the thread where a PID limit is tight and no shell does job control.
+const DISABLING_VARIABLE: &str = "POLYFS_MOUNT_NO_PAUSE";
 /// From asm-generic/fcntl.h.
 const F_SETSIG: libc::c_int = 10;
 /// For the thread to enter its read. If it is late, the worker pauses for an instant and the relay starts over.
@@ -34,6 +36,9 @@ pub(crate) struct PauseRelay(Arc<Mutex<Option<Target>>>);
 impl PauseRelay {
     /// The mount works without a relay, so failures are only logged.
     pub(crate) fn start(worker: Pid) -> Self {
+        if std::env::var_os(DISABLING_VARIABLE).is_some() {
+            return Self(Arc::default());
+        }
         let target = Arc::new(Mutex::new(Some(Target {
             worker,
             trigger: None,
@@ -99,15 +104,16 @@ fn hold_until_interrupted(mut socket: OwnedFd) -> io::Result<()> {
         Barrier::new(2),
     );
     std::thread::scope(|scope| {
-        std::thread::Builder::new().spawn_scoped(scope, || {
-            let mut byte = 0_u8;
+        let replacer = std::thread::Builder::new().spawn_scoped(scope, || {
             started.wait();
-            // SAFETY: the buffer has one byte, and the number stays open until the scope ends.
-            unsafe { libc::read(number, (&raw mut byte).cast(), 1) };
+            std::thread::sleep(ARMING_DELAY);
+            // The kernel restarts the interrupted read, which then finds the end of this file.
+            dup3(&null, &mut socket, OFlag::O_CLOEXEC)
         })?;
+        let mut byte = 0_u8;
         started.wait();
-        std::thread::sleep(ARMING_DELAY);
-        // The kernel restarts the interrupted read, which then finds the end of this file.
-        Ok(dup3(&null, &mut socket, OFlag::O_CLOEXEC)?)
+        // SAFETY: the buffer has one byte, and the number stays open until the scope ends.
+        unsafe { libc::read(number, (&raw mut byte).cast(), 1) };
+        Ok(replacer.join().expect("dup3 does not panic")?)
     })
 }

@@ -138,30 +138,26 @@ impl WorkerProcess {
             while self.receive().await.is_some() {}
         })
         .await;
-        let reaper = self.reap();
-        let finished = || {
-            reaper
-                .as_ref()
-                .is_none_or(std::thread::JoinHandle::is_finished)
-        };
-        let reaped = timeout(REAP_LIMIT, async {
-            while !finished() {
-                sleep(Duration::from_millis(1)).await;
-            }
-        });
-        let is_reaped = reaped.await.is_ok();
-        let status = reaper
-            .filter(|_| is_reaped)
-            .and_then(|reaper| reaper.join().ok()?);
+        let status = async { timeout(REAP_LIMIT, self.reap()?).await.ok()?.ok()? }.await;
         status.unwrap_or_else(|| "exit status unknown".into())
     }
 
-    fn reap(&mut self) -> Option<std::thread::JoinHandle<Option<String>>> {
+    fn reap(&mut self) -> Option<tokio::task::JoinHandle<Option<String>>> {
         let (relay, mut child) = self.running.take()?;
         drop(relay);
         let _ = child.kill();
-        let wait = move || child.wait().ok().map(|status| status.to_string());
-        std::thread::Builder::new().spawn(wait).ok()
+        // A zombie counts against the PID limit, so reaping it must not need a thread.
+        let wait = async move {
+            let mut pause = Duration::from_millis(1);
+            loop {
+                if let Some(status) = child.try_wait().ok()? {
+                    return Some(status.to_string());
+                }
+                sleep(pause).await;
+                pause = REAP_LIMIT.min(pause * 5 / 4);
+            }
+        };
+        Some(tokio::runtime::Handle::try_current().ok()?.spawn(wait))
     }
 }
 

@@ -9,7 +9,7 @@ use polyfs_driver::ClientHandle;
 use polyfs_fuse::Mounted;
 use polyfs_schema::escape::escaped;
 use polyfs_schema::limits::CALL_DEADLINE;
-use tokio::task::spawn_blocking;
+use polyfs_threads::unblock;
 
 /// An unmount that takes longer logs what it is waiting for.
 const QUIET_UNMOUNT: Duration = Duration::from_secs(2);
@@ -28,7 +28,7 @@ pub(crate) async fn unmount_with(
     needs_time: impl Fn(),
 ) -> anyhow::Result<()> {
     let (client, point) = (mounted.client().clone(), mounted.path().to_owned());
-    let mut unmounting = spawn_blocking(move || mounted.unmount());
+    let mut unmounting = unblock(move || mounted.unmount());
     let mut is_quiet = true;
     let unmounted = loop {
         tokio::select! {

@@ -18,7 +18,7 @@ use polyfs_fuse::Mounted;
 use polyfs_fuse::worker::{Connection, Handover, Record, Worker};
 use polyfs_runtime_tokio::Credentials;
 use polyfs_schema::ids::SessionId;
-use tokio::task::spawn_blocking;
+use polyfs_threads::unblock;
 
 use crate::channel::{Attached, Channel, Command, Failure, Inheritance, Report};
 use crate::config::MountConfig;
@@ -148,7 +148,7 @@ async fn mount(options: &MountConfig, keeper: &Keeper) -> anyhow::Result<()> {
     flags.noexec = options.noexec;
     flags.source.clone_from(&options.source);
     let (mounted, handover, connection) =
-        spawn_blocking(move || Worker::mount(&client, root, &path, &flags)).await??;
+        unblock(move || Worker::mount(&client, root, &path, &flags)).await??;
     if background::is_child() {
         background::join_parent_group()?;
     }
@@ -215,7 +215,7 @@ async fn recover(
         // An open session would prevent the removal of the new volume.
         let (sender, closed) = std::sync::mpsc::channel::<()>();
         client.unmount(Box::new(move || drop(sender)));
-        let _ = spawn_blocking(move || closed.recv()).await;
+        let _ = unblock(move || closed.recv()).await;
         bail!(
             "{} was removed and created again; unmount and mount it again",
             inheritance.source
@@ -274,8 +274,6 @@ async fn adopt(
 }
 
 async fn serve(mounted: Mounted, handover: Arc<Handover>, keeper: &Keeper) -> anyhow::Result<()> {
-    let watched = Arc::clone(&handover);
-    let mut ended = spawn_blocking(move || watched.wait_until_unmounted());
     let (on_fenced, mut fenced) = tokio::sync::mpsc::unbounded_channel();
     mounted
         .client()
@@ -288,7 +286,7 @@ async fn serve(mounted: Mounted, handover: Arc<Handover>, keeper: &Keeper) -> an
                 Command::Suspend { attempt } => suspend(&handover, keeper, attempt).await,
                 _ => {}
             },
-            _ = &mut ended => break true,
+            () = handover.unmounted() => break true,
             Some(()) = fenced.recv() => keeper.report(&Report::Fenced),
         }
     };
@@ -304,7 +302,7 @@ async fn serve(mounted: Mounted, handover: Arc<Handover>, keeper: &Keeper) -> an
 /// Returns, serving again, only if the upgrade is cancelled. Otherwise the keeper kills this process.
 async fn suspend(handover: &Arc<Handover>, keeper: &Keeper, attempt: u64) {
     let shared = Arc::clone(handover);
-    let mut suspending = spawn_blocking(move || -> anyhow::Result<File> {
+    let mut suspending = unblock(move || -> anyhow::Result<File> {
         let mut file = File::from(memfd_create(c"polyfs-upgrade", MFdFlags::MFD_CLOEXEC)?);
         let mut record = shared.suspend()?;
         record.token = own_token();

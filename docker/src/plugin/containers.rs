@@ -10,8 +10,8 @@ use std::{fs, io};
 
 use anyhow::{Context as _, Result};
 use futures::future::join_all;
+use polyfs_threads::unblock;
 use serde_json::Value;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::compose::VolumeUse;
@@ -43,13 +43,13 @@ pub(super) async fn asking_for_exclusive(dir: &HostDir, volume: &str) -> Result<
     let Found {
         mut asking,
         composed,
-    } = spawn_blocking(search).await??;
+    } = unblock(search).await??;
     let read_files = move || {
         let uses = composed.into_iter();
         let uses = uses.filter(|(_, it)| it.asks_for_exclusive(&host_root()));
         uses.map(|(id, _)| id).collect::<Vec<_>>()
     };
-    match timeout(COMPOSE_TIMEOUT, spawn_blocking(read_files)).await {
+    match timeout(COMPOSE_TIMEOUT, unblock(read_files)).await {
         Ok(ids) => asking.extend(ids?),
         Err(_) => tracing::warn!(
             volume,

@@ -144,7 +144,7 @@ fn warn_of_failure(volume: &str, error: &anyhow::Error) {
 async fn blocking<T: Send + 'static>(
     call: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T> {
-    let result = tokio::time::timeout(CALL_TIMEOUT, tokio::task::spawn_blocking(call)).await;
+    let result = tokio::time::timeout(CALL_TIMEOUT, polyfs_threads::unblock(call)).await;
     Ok(result.context("the mount does not respond")???)
 }
 

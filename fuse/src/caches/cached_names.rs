@@ -1,8 +1,7 @@
 //! Drives [`KernelNames`]: verifies the kernel's cached names, and withholds their directory's attributes meanwhile.
 
-use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -32,6 +31,7 @@ struct State {
     names: KernelNames,
     withheld: SortedMap<u64, Withheld>,
     last: u64,
+    is_poll_scheduled: bool,
 }
 
 /// Callers outside the mount's PID namespace all have thread ID 0, so their requests confirm nothing and cache no names.
@@ -39,30 +39,15 @@ pub(crate) struct CachedNames {
     client: ClientHandle,
     state: Mutex<State>,
     is_paused: AtomicBool,
-    wake: mpsc::SyncSender<()>,
 }
 
 impl CachedNames {
-    /// Starts the thread that waits for names to expire. It ends when the result is dropped.
-    pub(crate) fn start(client: ClientHandle) -> io::Result<Arc<Self>> {
-        let (wake, woken) = mpsc::sync_channel(1);
-        let this = Arc::new(Self {
+    pub(crate) fn new(client: ClientHandle) -> Arc<Self> {
+        Arc::new(Self {
             client,
             state: Mutex::default(),
             is_paused: AtomicBool::new(false),
-            wake,
-        });
-        let weak = Arc::downgrade(&this);
-        std::thread::Builder::new()
-            .name("polyfs-names".into())
-            .spawn(move || {
-                for () in woken {
-                    while weak.upgrade().is_some_and(|this| this.poll()) {
-                        std::thread::sleep(POLL_INTERVAL);
-                    }
-                }
-            })?;
-        Ok(this)
+        })
     }
 
     fn with<T>(&self, work: impl FnOnce(&mut KernelNames, Instant) -> T) -> T {
@@ -193,9 +178,17 @@ impl CachedNames {
                 Box::new(move |outcome| this.verify(id, &name, &outcome)),
             );
         }
-        if self.state.lock().withheld.contains_key(&id) {
-            // A full channel already holds a wake-up.
-            let _ = self.wake.try_send(());
+        self.release();
+        self.schedule_poll();
+    }
+
+    /// Polls for as long as a reply is withheld.
+    fn schedule_poll(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        if !state.withheld.is_empty() && !std::mem::replace(&mut state.is_poll_scheduled, true) {
+            let this = Arc::clone(self);
+            self.client
+                .after(POLL_INTERVAL, Box::new(move || this.poll()));
         }
     }
 
@@ -213,8 +206,8 @@ impl CachedNames {
         self.release();
     }
 
-    /// Returns whether a reply is still withheld.
-    fn poll(&self) -> bool {
+    fn poll(self: &Arc<Self>) {
+        self.state.lock().is_poll_scheduled = false;
         {
             let State {
                 names, withheld, ..
@@ -235,7 +228,7 @@ impl CachedNames {
             }
         }
         self.release();
-        !self.state.lock().withheld.is_empty()
+        self.schedule_poll();
     }
 
     fn release(&self) {

@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
-use std::thread::Thread;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -30,6 +29,10 @@ use crate::protocol::convert::Numbers;
 const REFRESH_LIMIT: Duration = Duration::from_secs(5);
 /// A request that completes at once resumes the next. Beyond this depth, another thread continues.
 const NESTING_MAX: u32 = 6;
+/// The executor's timers are a millisecond late, which would slow down a recall. A thread waits for delays up to this.
+const PRECISE_MAX: Duration = Duration::from_millis(2);
+/// After so many timeouts in a row, the executor's other tasks get a turn.
+const TICKS_MAX: usize = 256;
 
 thread_local! {
     static NESTING: Cell<u32> = const { Cell::new(0) };
@@ -39,7 +42,7 @@ type Continuation = Box<dyn FnOnce(Permit) + Send>;
 
 struct State {
     machine: polyfs_page_cache::PageCache<Continuation>,
-    /// When the timer thread wakes.
+    /// When the earliest timer fires. It stays armed, or a program that opens and closes files would start one for each.
     armed: Option<Instant>,
 }
 
@@ -51,7 +54,6 @@ pub(crate) struct PageCache {
     requests: Arc<Requests>,
     numbers: Numbers,
     invalidator: Invalidator,
-    timer: OnceLock<Thread>,
     mount: OnceLock<Arc<OwnMount>>,
     /// The threads that are refreshing a file.
     refreshers: Arc<Mutex<Vec<u32>>>,
@@ -99,7 +101,6 @@ impl PageCache {
             requests,
             numbers,
             invalidator,
-            timer: OnceLock::new(),
             mount: OnceLock::new(),
             refreshers: Arc::default(),
             sending_size: RwLock::default(),
@@ -108,17 +109,48 @@ impl PageCache {
     }
 
     /// Starts the timers, and takes over the client's invalidations.
-    pub(crate) fn start(self: &Arc<Self>, mount: OwnMount) -> std::io::Result<()> {
+    pub(crate) fn start(self: &Arc<Self>, mount: OwnMount) {
         self.mount.get_or_init(|| Arc::new(mount));
-        let cache = Arc::clone(self);
-        let timer = std::thread::Builder::new()
-            .name("polyfs-pages".into())
-            .spawn(move || run_timers(&cache))?;
-        self.timer.get_or_init(|| timer.thread().clone()).unpark();
+        self.arm(&mut self.state.lock());
         let cache = Arc::clone(self);
         self.client
             .on_invalidate(Box::new(move |ino| cache.handle(ino, Event::Purge)));
-        Ok(())
+    }
+
+    fn arm(self: &Arc<Self>, state: &mut State) {
+        if let Some((due, _)) = state.machine.poll_timeout()
+            && state.armed.is_none_or(|armed| due < armed)
+            && self.mount.get().is_some()
+        {
+            state.armed = Some(due);
+            let (this, delay) = (Arc::clone(self), due.since(self.client.now()));
+            let fire = move || this.run_timers(due);
+            let precise = fire.clone();
+            let sleep = move || {
+                std::thread::sleep(delay);
+                precise();
+            };
+            if delay > PRECISE_MAX || !polyfs_threads::SHARED.run(Box::new(sleep)) {
+                self.client.after(delay, Box::new(fire));
+            }
+        }
+    }
+
+    fn run_timers(self: &Arc<Self>, armed: Instant) {
+        let now = self.client.now();
+        let next = || {
+            self.state
+                .lock()
+                .machine
+                .poll_timeout()
+                .filter(|(due, _)| *due <= now)
+        };
+        for (_, ino) in std::iter::from_fn(next).take(TICKS_MAX) {
+            self.handle(ino, Event::Tick);
+        }
+        let mut state = self.state.lock();
+        state.armed.take_if(|it| *it == armed);
+        self.arm(&mut state);
     }
 
     pub(crate) fn set_features(&self, features: Features) {
@@ -224,13 +256,7 @@ impl PageCache {
         };
         let mut state = self.state.lock();
         let mut actions = state.machine.handle(self.client.now(), ino, content, event);
-        if let Some((due, _)) = state.machine.poll_timeout()
-            && state.armed.is_none_or(|armed| due < armed)
-            && let Some(timer) = self.timer.get()
-        {
-            state.armed = Some(due);
-            timer.unpark();
-        }
+        self.arm(&mut state);
         let has_size =
             |action: &Action<_>| matches!(action, Action::Resume(_, Permit { size: Some(_), .. }));
         let sending = actions
@@ -321,22 +347,5 @@ impl PageCache {
         let size = kernel.call_mount(REFRESH_LIMIT, refresh);
         size.inspect_err(|error| tracing::debug!(?ino, %error, "cannot refresh a file's size"))
             .ok()
-    }
-}
-
-fn run_timers(cache: &Arc<PageCache>) {
-    loop {
-        let mut state = cache.state.lock();
-        let (now, next) = (cache.client.now(), state.machine.poll_timeout());
-        // An earlier time stays armed, or a program that opens and closes files would wake this thread for each.
-        let earlier = state.armed.filter(|armed| *armed > now);
-        let armed = next.map(|(due, _)| due).into_iter().chain(earlier).min();
-        state.armed = armed;
-        drop(state);
-        match (next, armed) {
-            (Some((due, ino)), _) if due <= now => cache.handle(ino, Event::Tick),
-            (_, Some(armed)) => std::thread::park_timeout(armed.since(now)),
-            (_, None) => std::thread::park(),
-        }
     }
 }

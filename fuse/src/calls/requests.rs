@@ -1,10 +1,11 @@
 //! Kernel requests in progress, and the client call that each one waits for.
 //!
 //! Reports a waiting caller's signals to the client, which decides whether they end the call. The kernel sends no INTERRUPT
-//! for read-ahead, for direct I/O or for an exiting process, so a thread checks on those callers.
+//! for read-ahead, for direct I/O or for an exiting process, so a timer checks on those callers.
 //! Under a keeper it also applies the crash rule to each call, and holds lock waits back during an upgrade.
 
-use std::sync::{Arc, OnceLock, Weak, mpsc};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use fuser::RequestId;
@@ -84,8 +85,7 @@ pub(crate) struct Requests {
     client: ClientHandle,
     snapshots: Arc<SnapshotDir>,
     waiting: Mutex<SortedMap<RequestId, Waiting>>,
-    /// Wakes the watching thread, which sleeps while no caller needs it.
-    wake_watcher: mpsc::SyncSender<()>,
+    is_check_scheduled: AtomicBool,
     /// Set in a worker.
     files: OnceLock<Arc<OpenFiles>>,
     /// Holds the inodes of `.snapshots` in a mount without a keeper.
@@ -97,24 +97,17 @@ pub(crate) struct Requests {
 }
 
 impl Requests {
-    /// Starts the watching thread, which ends when the result is dropped.
-    pub(crate) fn start(client: ClientHandle, root: Ino) -> std::io::Result<Arc<Self>> {
-        let (wake_watcher, woken) = mpsc::sync_channel(1);
-        let requests = Arc::new(Self {
+    pub(crate) fn new(client: ClientHandle, root: Ino) -> std::io::Result<Arc<Self>> {
+        Ok(Arc::new(Self {
             snapshots: SnapshotDir::new(&client, root),
             client,
             unkept_files: OpenFiles::load(&journal::create()?, 0)?,
             waiting: Mutex::default(),
-            wake_watcher,
+            is_check_scheduled: AtomicBool::new(false),
             files: OnceLock::new(),
             held: Mutex::default(),
             activity: Activity::default(),
-        });
-        let watched = Arc::downgrade(&requests);
-        std::thread::Builder::new()
-            .name("polyfs-signals".into())
-            .spawn(move || watch(&watched, &woken))?;
-        Ok(requests)
+        }))
     }
 
     /// Records open files and unsaved writes in `files` from now on.
@@ -303,8 +296,7 @@ impl Requests {
         };
         self.waiting.lock().insert(caller.request, waiting);
         if waiting.kind != Kind::Other {
-            // If the channel is full, the thread has a wake-up pending.
-            let _ = self.wake_watcher.try_send(());
+            self.schedule_check();
         }
         let requests = Arc::clone(self);
         let done = move |outcome: Outcome| {
@@ -362,24 +354,34 @@ impl Requests {
         }
     }
 
-    /// Reports the signals of the callers that the kernel may not interrupt. Returns whether there are such callers.
-    fn check_callers(&self) -> bool {
+    fn schedule_check(self: &Arc<Self>) {
+        if !self.is_check_scheduled.swap(true, Ordering::SeqCst) {
+            let this = Arc::clone(self);
+            self.client
+                .after(INTERRUPT_AFTER, Box::new(move || this.check_callers()));
+        }
+    }
+
+    /// The callers that the kernel may not interrupt.
+    fn watched_callers(&self) -> Vec<Waiting> {
         let mut all: Vec<Waiting> = self.waiting.lock().values().copied().collect();
         all.retain(|waiting| waiting.kind != Kind::Other && !waiting.interrupted);
-        for waiting in &all {
-            self.report(waiting);
-        }
-        !all.is_empty()
+        all
     }
-}
 
-fn watch(requests: &Weak<Requests>, woken: &mpsc::Receiver<()>) {
-    for () in woken {
-        loop {
-            std::thread::sleep(INTERRUPT_AFTER);
-            if !requests.upgrade().is_some_and(|it| it.check_callers()) {
-                break;
-            }
+    /// Reports their signals from another thread, because reading a process's files in /proc can block.
+    fn check_callers(self: Arc<Self>) {
+        self.is_check_scheduled.store(false, Ordering::SeqCst);
+        if self.watched_callers().is_empty() || self.is_check_scheduled.swap(true, Ordering::SeqCst)
+        {
+            return;
         }
+        polyfs_threads::SHARED.run(Box::new(move || {
+            for waiting in self.watched_callers() {
+                self.report(&waiting);
+            }
+            self.is_check_scheduled.store(false, Ordering::SeqCst);
+            self.schedule_check();
+        }));
     }
 }

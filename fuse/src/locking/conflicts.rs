@@ -1,13 +1,12 @@
 //! Runs the tests that confirm a lock conflict before it is reported. [`polyfs_client::lock_conflicts`] decides how many.
 
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use polyfs_client::lock_conflicts::{ClosingFiles, Confirmation, RETEST_PAUSE};
 use polyfs_driver::ClientHandle;
 use polyfs_schema::error::FsError;
 use polyfs_schema::place::Ino;
-use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Call, Handle, LockOwner, LockRange, Outcome, Reply};
 
 use crate::calls::activity::Step;
@@ -52,31 +51,15 @@ pub(crate) struct Conflicts {
     client: ClientHandle,
     requests: Arc<Requests>,
     closing: Mutex<ClosingFiles>,
-    paused: mpsc::Sender<(Instant, Test)>,
 }
 
 impl Conflicts {
-    /// Starts the thread that repeats tests, which ends when the result is dropped.
-    pub(crate) fn start(
-        client: ClientHandle,
-        requests: Arc<Requests>,
-    ) -> std::io::Result<Arc<Self>> {
-        let (paused, queue) = mpsc::channel::<(Instant, Test)>();
-        let repeat = move || {
-            for (since, test) in queue {
-                std::thread::sleep(RETEST_PAUSE.saturating_sub(test.now().since(since)));
-                test.run();
-            }
-        };
-        std::thread::Builder::new()
-            .name("polyfs-locks".into())
-            .spawn(repeat)?;
-        Ok(Arc::new(Self {
+    pub(crate) fn new(client: ClientHandle, requests: Arc<Requests>) -> Arc<Self> {
+        Arc::new(Self {
             client,
             requests,
             closing: Mutex::default(),
-            paused,
-        }))
+        })
     }
 
     /// A descriptor of an open file that may own locks was closed.
@@ -135,10 +118,6 @@ impl Conflicts {
 }
 
 impl Test {
-    fn now(&self) -> Instant {
-        self.conflicts.client.now()
-    }
-
     fn run(mut self) {
         {
             let closing = self.conflicts.closing.lock();
@@ -166,8 +145,8 @@ impl Test {
                 {
                     return (self.done)(outcome);
                 }
-                // Cannot fail: the thread runs as long as a sender exists.
-                let _ = self.conflicts.paused.clone().send((self.now(), self));
+                let client = self.conflicts.client.clone();
+                client.after(RETEST_PAUSE, Box::new(move || self.run()));
             },
         );
     }

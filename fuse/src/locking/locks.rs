@@ -56,14 +56,14 @@ const fn flock_owner(file: OpenFile) -> LockOwner {
 }
 
 impl Locks {
-    pub(crate) fn start(
+    pub(crate) fn new(
         client: ClientHandle,
         requests: Arc<Requests>,
         pages: Arc<PageCache>,
         numbers: Numbers,
-    ) -> std::io::Result<Arc<Self>> {
-        let conflicts = Conflicts::start(client.clone(), Arc::clone(&requests))?;
-        Ok(Arc::new(Self {
+    ) -> Arc<Self> {
+        let conflicts = Conflicts::new(client.clone(), Arc::clone(&requests));
+        Arc::new(Self {
             client,
             requests,
             pages,
@@ -72,7 +72,7 @@ impl Locks {
             lockers: LockOwners::default(),
             flocks: Mutex::default(),
             waits: Arc::default(),
-        }))
+        })
     }
 
     /// F_GETLK.

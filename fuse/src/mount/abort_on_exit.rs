@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::{self, PipeWriter, Read as _, Write as _};
 use std::os::fd::{AsFd as _, AsRawFd as _, FromRawFd as _, OwnedFd};
 use std::os::unix::process::CommandExt as _;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -48,11 +48,14 @@ fn watch() -> io::Result<()> {
 /// The watcher process exits, without aborting, when this is dropped.
 pub(crate) struct AbortOnExit {
     input: PipeWriter,
+    /// `None` if a thread reaps it.
+    child: Option<Child>,
 }
 
 impl Drop for AbortOnExit {
     fn drop(&mut self) {
         let _ = self.input.write_all(&[0]);
+        let _ = self.child.as_mut().map(Child::wait);
     }
 }
 
@@ -124,8 +127,16 @@ fn spawn(abort: File) -> io::Result<AbortOnExit> {
         });
     }
     // The kernel signals when the spawning thread ends, so that thread outlives the watcher unless it is killed.
-    std::thread::Builder::new()
-        .name("polyfs-exit".into())
-        .spawn(move || watcher.status().inspect_err(log_failure))?;
-    Ok(AbortOnExit { input: writer })
+    let child = if nix::unistd::gettid() == nix::unistd::getpid() {
+        Some(watcher.spawn()?)
+    } else {
+        polyfs_threads::spawn("polyfs-exit", move || {
+            watcher.status().inspect_err(log_failure)
+        })?;
+        None
+    };
+    Ok(AbortOnExit {
+        input: writer,
+        child,
+    })
 }

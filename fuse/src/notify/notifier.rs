@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
+use std::thread::ThreadId;
 use std::time::Duration;
 
 use fuser::INodeNo;
@@ -28,6 +29,13 @@ const STALL_LIMIT: Duration = Duration::from_millis(20);
 
 type Job = Box<dyn FnOnce() + Send>;
 
+/// A thread that exits when the last of these is dropped.
+#[derive(Clone)]
+struct Thread {
+    id: ThreadId,
+    jobs: mpsc::Sender<Job>,
+}
+
 /// The one descriptor that an isolated thread keeps. Both numbers stay open for the life of the process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Redirect {
@@ -45,7 +53,7 @@ pub(crate) struct Notifier {
     session: RawFd,
     /// `None` without a keeper.
     redirect: Option<Redirect>,
-    idle_threads: Arc<Mutex<Vec<mpsc::Sender<Job>>>>,
+    idle_threads: Arc<Mutex<Vec<Thread>>>,
     running: Arc<AtomicUsize>,
 }
 
@@ -148,12 +156,12 @@ impl Notifier {
             drop(idle);
             let _ = sender.send(result);
         });
-        let _ = thread.send(job);
+        let _ = thread.jobs.send(job);
         Pending { tid, result }
     }
 
     /// An idle thread. The caller cannot send in its place, because it may have to release the page that blocks it.
-    fn thread(&self) -> mpsc::Sender<Job> {
+    fn thread(&self) -> Thread {
         loop {
             if let Some(idle) = self.idle_threads.lock().pop() {
                 return idle;
@@ -165,16 +173,33 @@ impl Notifier {
         }
     }
 
-    fn spawn(&self) -> io::Result<mpsc::Sender<Job>> {
+    fn spawn(&self) -> io::Result<Thread> {
         let (sender, jobs) = mpsc::channel::<Job>();
-        let work = move || jobs.iter().for_each(|job| job());
-        match self.redirect {
+        let idle = Arc::downgrade(&self.idle_threads);
+        let next = move || {
+            jobs.recv_timeout(polyfs_threads::IDLE_MAX)
+                .ok()
+                .or_else(|| {
+                    retire(&mut idle.upgrade()?.lock());
+                    jobs.recv().ok()
+                })
+        };
+        let work = move || std::iter::from_fn(next).for_each(|job| job());
+        let started = match self.redirect {
             Some(_) => spawn_isolated(self.redirect, work),
-            None => std::thread::Builder::new()
-                .name(THREAD_NAME.into())
-                .spawn(work),
+            None => polyfs_threads::spawn(THREAD_NAME, work),
         }?;
-        Ok(sender)
+        Ok(Thread {
+            id: started.thread().id(),
+            jobs: sender,
+        })
+    }
+}
+
+/// Lets the calling thread exit, unless it is the last idle one.
+fn retire(idle: &mut Vec<Thread>) {
+    if idle.len() > 1 {
+        idle.retain(|it| it.id != std::thread::current().id());
     }
 }
 
@@ -253,12 +278,10 @@ pub(crate) fn spawn_isolated<T: Send + 'static>(
     redirect: Option<Redirect>,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<std::thread::JoinHandle<T>> {
-    std::thread::Builder::new()
-        .name(THREAD_NAME.into())
-        .spawn(move || {
-            isolate(redirect);
-            work()
-        })
+    polyfs_threads::spawn(THREAD_NAME, move || {
+        isolate(redirect);
+        work()
+    })
 }
 
 #[expect(unsafe_code, reason = "descriptors are closed by number")]

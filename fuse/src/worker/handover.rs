@@ -130,6 +130,11 @@ impl Handover {
         self.state.readers.ended.wait();
     }
 
+    /// As [`Self::wait_until_unmounted`], without a thread. Only one task may wait.
+    pub async fn unmounted(&self) {
+        std::future::poll_fn(|task| self.state.readers.poll_end(task.waker())).await;
+    }
+
     /// Blocks until the worker is suspended. Whatever the result, [`Self::resume`] makes it serve again.
     ///
     /// # Errors

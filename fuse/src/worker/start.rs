@@ -233,7 +233,7 @@ impl Worker {
         }
         info.protocol.capabilities = accepted;
 
-        let session = ManuallyDrop::new(session.spawn()?);
+        let session = ManuallyDrop::new(session.spawn().map_err(polyfs_threads::refused)?);
         replay(&kernel, &state, record)?;
         replace_descriptor(number, &queue)?;
         let redirect = Redirect {
@@ -273,7 +273,10 @@ fn replay(kernel: &UnixDatagram, state: &AdapterState, record: Option<&Record>) 
     if state.readers.wait_until_parked(PARK_LIMIT) {
         Ok(())
     } else {
-        Err(io::Error::other("the FUSE session did not start"))
+        // fuser does not report that a reader was refused.
+        Err(polyfs_threads::refused(io::Error::other(
+            "the FUSE session did not start",
+        )))
     }
 }
 

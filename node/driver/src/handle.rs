@@ -106,6 +106,15 @@ impl ClientHandle {
         self.0.statfs().last()
     }
 
+    /// Calls `then` on the executor after `delay`. It must not block.
+    pub fn after(&self, delay: Duration, then: Box<dyn FnOnce() + Send>) {
+        let (this, due) = (self.clone(), self.now() + delay);
+        self.0.spawn(Box::pin(async move {
+            this.0.sleep(due.since(this.now())).await;
+            then();
+        }));
+    }
+
     /// The runtime's monotonic clock.
     #[must_use]
     pub fn now(&self) -> Instant {

@@ -7,13 +7,13 @@ mod tests;
 mod usage;
 
 use std::io;
-use std::sync::{Arc, mpsc};
-use std::thread;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use polyfs_schema::disk_cache::{CacheRange, CacheRequest, LookupId};
+use polyfs_threads::{Job, Pool};
 
 pub use self::directory::CacheDirectory;
 use self::store_queue::StoreQueue;
@@ -39,17 +39,22 @@ struct Shared {
     directory: CacheDirectory,
     stores: StoreQueue,
     stats: Mutex<CacheStats>,
+    warned_at: Mutex<Option<Instant>>,
 }
 
+/// Makes the job that looks a range up and responds.
+type NewLookup = Box<dyn Fn(LookupId, CacheRange) -> Job + Send>;
+
 /// A running disk cache. Its threads end when it is dropped.
-#[derive(Debug)]
 pub struct DiskCache {
     shared: Arc<Shared>,
-    lookups: mpsc::Sender<(LookupId, CacheRange)>,
+    new_lookup: Mutex<NewLookup>,
+    readers: Pool,
+    writer: Pool,
 }
 
 impl DiskCache {
-    /// Starts the threads, which pass the result of each lookup to `respond`.
+    /// Threads start on demand, and pass the result of each lookup to `respond`.
     ///
     /// # Errors
     /// If a thread cannot be created.
@@ -57,32 +62,27 @@ impl DiskCache {
         directory: CacheDirectory,
         respond: impl Fn(LookupId, Option<Bytes>) + Clone + Send + 'static,
     ) -> io::Result<Self> {
-        let (lookups, receiver) = mpsc::channel();
         let shared = Arc::new(Shared {
             directory,
             stores: StoreQueue::default(),
             stats: Mutex::default(),
+            warned_at: Mutex::default(),
         });
-        let (cache, receiver) = (Self { shared, lookups }, Arc::new(Mutex::new(receiver)));
-        for _ in 0..LOOKUP_THREADS {
-            let (shared, receiver, respond) = (
-                Arc::clone(&cache.shared),
-                Arc::clone(&receiver),
-                respond.clone(),
-            );
-            thread::Builder::new()
-                .name("cache-lookup".into())
-                .spawn(move || {
-                    for (id, range) in std::iter::from_fn(|| receiver.lock().recv().ok()) {
-                        respond(id, shared.look_up(&range));
-                    }
-                })?;
+        let (writer, counted) = (Pool::new("cache-store", 1), Arc::clone(&shared));
+        if !writer.run(Box::new(move || counted.recount())) {
+            return Err(polyfs_threads::refused(io::ErrorKind::WouldBlock.into()));
         }
-        let shared = Arc::clone(&cache.shared);
-        thread::Builder::new()
-            .name("cache-store".into())
-            .spawn(move || shared.run_stores())?;
-        Ok(cache)
+        let searched = Arc::clone(&shared);
+        let new_lookup: NewLookup = Box::new(move |id, range| -> Job {
+            let (shared, respond) = (Arc::clone(&searched), respond.clone());
+            Box::new(move || respond(id, shared.look_up(&range)))
+        });
+        Ok(Self {
+            shared,
+            new_lookup: Mutex::new(new_lookup),
+            readers: Pool::new("cache-lookup", LOOKUP_THREADS),
+            writer,
+        })
     }
 
     /// Queues a request without waiting for the disk.
@@ -90,10 +90,16 @@ impl DiskCache {
         match request {
             CacheRequest::Lookup(id, range) => {
                 // Without a thread, the lookup times out.
-                let _ = self.lookups.send((id, range));
+                if self.readers.has_threads() || self.readers.retry() {
+                    self.readers.run((self.new_lookup.lock())(id, range));
+                }
             }
             CacheRequest::Store(range, data) => {
-                if !self.shared.stores.push(range, data) {
+                if self.shared.stores.push(range, data) {
+                    let shared = Arc::clone(&self.shared);
+                    self.writer.run(Box::new(move || shared.store_next()));
+                } else {
+                    self.writer.retry();
                     self.shared.stats.lock().dropped_bytes += range.size() as u64;
                 }
             }
@@ -112,9 +118,12 @@ impl DiskCache {
     }
 }
 
-impl Drop for DiskCache {
-    fn drop(&mut self) {
-        self.shared.stores.close();
+impl std::fmt::Debug for DiskCache {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter
+            .debug_tuple("DiskCache")
+            .field(&self.shared)
+            .finish()
     }
 }
 
@@ -130,35 +139,33 @@ impl Shared {
         data
     }
 
-    fn run_stores(&self) {
-        let mut warned: Option<Instant> = None;
-        let mut warn = |error: io::Error| {
-            if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-                warned = Some(Instant::now());
-                let path = self.directory.path().display();
-                tracing::warn!(%path, %error, "cannot write to the disk cache; uncached data is read from the cluster");
+    /// A crash may have left the counters too low. Stores take turns with the recount, which is slow in a large cache.
+    fn recount(&self) {
+        for bucket in 0..BUCKETS {
+            if let Err(error) = self.directory.recount(bucket) {
+                self.warn(&error);
             }
+            (0..self.stores.count()).for_each(|_| self.store_next());
+        }
+    }
+
+    fn store_next(&self) {
+        let Some((range, data)) = self.stores.front() else {
+            return;
         };
-        // A crash may have left the counters too low. Stores take turns with the recount, which is slow in a large cache.
-        let mut uncounted = 0..BUCKETS;
-        loop {
-            let count = match uncounted.next() {
-                Some(bucket) => {
-                    self.directory.recount(bucket).unwrap_or_else(&mut warn);
-                    self.stores.count()
-                }
-                None => 1,
-            };
-            for _ in 0..count {
-                let Some((range, data)) = self.stores.front() else {
-                    return;
-                };
-                if let Err(error) = self.directory.write(&range, data) {
-                    self.stats.lock().dropped_bytes += range.size() as u64;
-                    warn(error);
-                }
-                self.stores.pop();
-            }
+        if let Err(error) = self.directory.write(&range, data) {
+            self.stats.lock().dropped_bytes += range.size() as u64;
+            self.warn(&error);
+        }
+        self.stores.pop();
+    }
+
+    fn warn(&self, error: &io::Error) {
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            let path = self.directory.path().display();
+            tracing::warn!(%path, %error, "cannot write to the disk cache; uncached data is read from the cluster");
         }
     }
 }

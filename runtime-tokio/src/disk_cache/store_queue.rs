@@ -20,7 +20,6 @@ struct State {
     bytes: usize,
     /// Throttling has timed out since the queue was last empty.
     is_slow: bool,
-    is_closed: bool,
 }
 
 /// A queue with one consumer.
@@ -42,18 +41,13 @@ impl StoreQueue {
         if fits {
             state.bytes += cost(&range);
             state.stores.push_back((range, data));
-            self.changed.notify_all();
         }
         fits
     }
 
-    /// Waits for a store, which stays queued until [`Self::pop`]. `None` once the queue is closed and empty.
+    /// The oldest store, which stays queued until [`Self::pop`].
     pub(super) fn front(&self) -> Option<(CacheRange, Bytes)> {
-        let mut state = self.state.lock();
-        self.changed.wait_while(&mut state, |state| {
-            state.stores.is_empty() && !state.is_closed
-        });
-        state.stores.front().cloned()
+        self.state.lock().stores.front().cloned()
     }
 
     pub(super) fn pop(&self) {
@@ -83,10 +77,5 @@ impl StoreQueue {
     pub(super) fn flush(&self, limit: Duration) {
         self.changed
             .wait_while_for(&mut self.state.lock(), |state| state.bytes > 0, limit);
-    }
-
-    pub(super) fn close(&self) {
-        self.state.lock().is_closed = true;
-        self.changed.notify_all();
     }
 }

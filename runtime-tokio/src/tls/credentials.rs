@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once, Weak};
 use std::time::Duration;
 
-use nix::sys::signal::SigSet;
 use parking_lot::{Mutex, RwLock};
 use polyfs_schema::security::{PublicKey, TlsMode};
 
@@ -180,12 +179,9 @@ impl Credentials {
     /// The keys for a new connection.
     pub(super) fn keys(&self) -> Arc<KeySet> {
         self.0.reloader.call_once(|| {
-// A session belongs to one token, so a mount keeps the one it started with.
-if self.token().is_some() { return; }
-            let inner = Arc::downgrade(&self.0);
-            let thread = std::thread::Builder::new().name("credentials".into());
-            if let Err(error) = thread.spawn(move || watch_file(&inner)) {
-                tracing::warn!(%error, "cannot watch the secret file; a change will need a restart");
+            // A session belongs to one token, so a mount keeps the one it started with.
+            if self.token().is_none() {
+                watch_file(Arc::downgrade(&self.0));
             }
         });
         Arc::clone(&self.0.keys.read())
@@ -206,15 +202,12 @@ if self.token().is_some() { return; }
     }
 }
 
-/// Runs on its own thread, so that a stalled disk under the file cannot stall connections.
-fn watch_file(inner: &Weak<Inner>) {
-    // Signals are for the threads that wait for them.
-    let _ = SigSet::all().thread_block();
+/// Reads on another thread, so that a stalled disk under the file cannot stall connections.
+fn watch_file(inner: Weak<Inner>) {
     let mut loaded = None;
-    loop {
-        std::thread::sleep(RELOAD_EVERY);
+    let check = move || {
         let Some(credentials) = inner.upgrade().map(Credentials) else {
-            return;
+            return false;
         };
         // A pipe can be read only once.
         if credentials.path().is_file()
@@ -224,5 +217,7 @@ fn watch_file(inner: &Weak<Inner>) {
             credentials.reload(&bytes);
             loaded = Some(bytes);
         }
-    }
+        true
+    };
+    polyfs_threads::SHARED.repeat(RELOAD_EVERY, Box::new(check));
 }

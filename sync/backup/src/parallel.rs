@@ -28,12 +28,16 @@ pub(crate) fn map<I, O: Send, R>(
         Some((input?, sender))
     };
     std::thread::scope(|scope| {
-        for _ in 0..threads {
-            scope.spawn(|| {
-                while let Some((input, sender)) = next() {
-                    drop(sender.send(work(input)));
-                }
-            });
+        let worker = || {
+            while let Some((input, sender)) = next() {
+                drop(sender.send(work(input)));
+            }
+        };
+        let spawn = |_| std::thread::Builder::new().spawn_scoped(scope, worker).ok();
+        if (0..threads).map_while(spawn).count() == 0 {
+            // At the PID limit, the consumer does the work.
+            let (inputs, _) = shared.lock().take().expect("no thread has run");
+            return consume(&mut inputs.map(work));
         }
         // A slot without a result ends the stream. After a panic, the scope panics too.
         consume(&mut results.into_iter().map_while(|slot| slot.recv().ok()))

@@ -10,6 +10,9 @@ use tokio::runtime::{Builder, Runtime};
 
 /// The runtime that drives one remote's connections while its callers block.
 pub(crate) fn runtime() -> io::Result<Runtime> {
+    // tokio panics if its worker is refused. The kernel frees the probe's PID just after the join.
+    drop(polyfs_threads::spawn("mirror-io", || ())?.join());
+    std::thread::sleep(std::time::Duration::from_millis(1));
     Builder::new_multi_thread()
         .worker_threads(1)
         .thread_name("mirror-io")

@@ -56,9 +56,8 @@ pub(super) async fn all(directories: &[PathBuf]) -> anyhow::Result<Vec<Disk>> {
 }
 
 async fn on_thread<T: Send + 'static>(data: &Path, work: fn(&Path) -> T) -> Option<T> {
-    let (path, (sender, receiver)) = (data.to_owned(), tokio::sync::oneshot::channel());
-    std::thread::spawn(move || drop(sender.send(work(&path))));
-    let result = tokio::time::timeout(TIMEOUT, receiver).await;
+    let path = data.to_owned();
+    let result = tokio::time::timeout(TIMEOUT, polyfs_threads::unblock(move || work(&path))).await;
     if result.is_err() {
         tracing::warn!(data = %data.display(), "the disk does not respond");
     }

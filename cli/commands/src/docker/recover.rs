@@ -158,7 +158,7 @@ async fn agree(
     let shared = Shared::default();
     let search = async {
         let paths = paths.clone();
-        let (own, report) = tokio::task::spawn_blocking(move || {
+        let (own, report) = polyfs_threads::unblock(move || {
             let mut report = Report::default();
             recover::own_report(&paths, &mut report).map(|own| (own, report))
         })

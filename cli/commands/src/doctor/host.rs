@@ -114,7 +114,10 @@ pub(super) fn fuse() -> Finding {
 pub(super) fn disk(data: &Path) -> Vec<Finding> {
     let ((sender, receiver), path) = (std::sync::mpsc::channel(), data.to_owned());
     // A stalled disk must not hold up the report.
-    std::thread::spawn(move || sender.send(probe(&path)));
+    let check = move || drop(sender.send(probe(&path)));
+    if polyfs_threads::spawn("polyfs-probe", check.clone()).is_err() {
+        check();
+    }
     let name = data.display();
     match receiver.recv_timeout(DISK_TIMEOUT) {
         Ok(Ok(found)) => found,

@@ -73,11 +73,14 @@ pub(super) fn list(
     let prefix = layout.contents(dir)?;
     let (level, markers) = thread::scope(|scope| {
         // The control directory has no markers of its own subdirectories.
-        let markers =
-            (!dir.is_control()).then(|| scope.spawn(|| Level::fetch(client, &layout.markers(dir))));
+        let markers = (!dir.is_control()).then(|| {
+            thread::Builder::new()
+                .spawn_scoped(scope, || Level::fetch(client, &layout.markers(dir)))
+        });
         let level = Level::fetch(client, &prefix);
         let markers = markers.map(|it| {
-            it.join()
+            it.map_err(polyfs_threads::refused)?
+                .join()
                 .unwrap_or_else(|cause| panic::resume_unwind(cause))
         });
         (level, markers.transpose())

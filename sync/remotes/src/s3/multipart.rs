@@ -181,12 +181,13 @@ impl<'a> Multipart<'a> {
                     continue;
                 }
                 let sender = sender.clone();
-                self.in_flight += 1;
-                scope.spawn(move || {
+                let started = thread::Builder::new().spawn_scoped(scope, move || {
                     let tag = put_part(bucket, key, id, index, data);
                     drop(permit);
                     drop(sender.send(tag.map(|tag| (index, (hash, tag)))));
                 });
+                started.map_err(polyfs_threads::refused)?;
+                self.in_flight += 1;
                 while self.in_flight >= PARTS_IN_FLIGHT {
                     self.collect(&results)?;
                 }

@@ -482,13 +482,17 @@ impl Remote for Sftp {
         );
         thread::scope(|scope| {
             let shares = dirs.chunks(dirs.len() / CONCURRENCY + 1);
-            let workers =
-                Vec::from_iter(shares.map(|share| {
-                    scope.spawn(|| share.iter().try_for_each(|dir| self.sync_dir(dir)))
-                }));
-            workers
-                .into_iter()
-                .try_for_each(|worker| worker.join().expect("syncing does not panic"))
+            let workers = Vec::from_iter(shares.map(|share| {
+                thread::Builder::new().spawn_scoped(scope, || {
+                    share.iter().try_for_each(|dir| self.sync_dir(dir))
+                })
+            }));
+            workers.into_iter().try_for_each(|worker| {
+                worker
+                    .map_err(polyfs_threads::refused)?
+                    .join()
+                    .expect("syncing does not panic")
+            })
         })
     }
 }
