@@ -46,6 +46,7 @@ spec:
         - <<: *container
           name: schedule
           command:
+            - /bin/sh
             - /state/polyfs
             - backup
             - schedule

@@ -69,9 +69,10 @@ pub fn run(config: &Config) -> Result<()> {
     let registry = config.kubelet_dir.join("plugins_registry");
     ensure!(
         registry.is_dir(),
-        "{} is not kubelet's root directory; replace it throughout the manifest",
+        "{} is not kubelet's root directory; replace it throughout the manifest, or set the chart's kubeletDir",
         config.kubelet_dir.display()
     );
+    crate::noexec::clear(HOST_DIR)?;
     let dir = HostDir::new(HOST_DIR);
     fs::set_permissions(HOST_DIR, fs::Permissions::from_mode(0o700))?;
     let _lock = dir.lock_for_agent()?;
@@ -207,7 +208,7 @@ impl Agent<'_> {
             "this node is stopped for maintenance; `polyfs kubernetes start` starts it"
         );
         let state = mount_service::state(self.dir).await;
-        let state = state.context("the pod polyfs-host is not running")?;
+        let state = state.context("the pod polyfs-host is not running, or has an earlier host directory and must be replaced")?;
         if let Err(reason) = state.progress.check(&settings) {
             let is_joining =
                 settings.address.is_some() && !settings.bootstrap && !self.dir.has_joined();

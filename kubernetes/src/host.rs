@@ -35,6 +35,7 @@ pub fn run() -> Result<()> {
     {
         return mount_service::run(dir, "kubernetes");
     }
+    crate::noexec::clear(HOST_DIR)?;
     withdraw_bootstrap(&dir)?;
     // The agent writes the settings last.
     if dir.read(Entry::Settings)?.is_none() {
@@ -60,7 +61,10 @@ pub fn run() -> Result<()> {
             .with_context(|| format!("cannot mount /{name}; the pod must be privileged"))?;
         }
     }
-    let error = Command::new(&binary).args(["kubernetes", "host"]).exec();
+    let error = Command::new(&binary)
+        .args(["kubernetes", "host"])
+        .env("POLYFS_MOUNT_NO_PAUSE", "1")
+        .exec();
     Err(error).with_context(|| format!("cannot run {}", binary.display()))
 }
 

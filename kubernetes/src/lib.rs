@@ -17,6 +17,7 @@ mod guard;
 pub mod host;
 mod leader;
 mod lease;
+mod noexec;
 mod objects;
 mod pods;
 mod provisioner;

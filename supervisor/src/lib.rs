@@ -5,6 +5,7 @@
 //! by child processes of the installed binary, so this crate links none of the filesystem.
 
 pub mod agent;
+pub mod cgroup;
 pub mod command;
 pub mod health;
 pub mod host_dir;

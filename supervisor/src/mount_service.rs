@@ -17,7 +17,7 @@ use crate::host_dir::{Entry, HostDir};
 use crate::mount_table::Scope;
 use crate::mounts::{ActiveMount, Config, Mounts, Source};
 use crate::reconciler::{Progress, Reconciler};
-use crate::{socket, volumes};
+use crate::{cgroup, socket, volumes};
 
 /// Short, because the orchestrator shows the reason only after a failure, and then retries.
 const MOUNT_WAIT: Duration = Duration::from_secs(25);
@@ -81,7 +81,7 @@ async fn call(dir: &HostDir, request: &Request, limit: Duration) -> Result<State
     }
 }
 
-/// Runs the supervisor until SIGTERM or SIGINT. The driver's bind mounts must propagate to this process.
+/// Runs the supervisor until SIGTERM or SIGINT. The driver's bind mounts must propagate to this process or to the host.
 pub fn run(dir: HostDir, label: &'static str) -> Result<()> {
     let root = dir.path(Entry::Mounts);
     std::fs::create_dir_all(&root)?;
@@ -108,6 +108,7 @@ async fn supervise(dir: HostDir, config: Config) -> Result<()> {
         () = reconciler.run(&progress) => {}
         () = accept(listener, &mounts, &progress_receiver) => {}
         () = sweep(&dir, &mounts) => {}
+        () = prevent_group_kills() => {}
         () = follow_recoveries(&dir, &mounts) => {}
     }
     if timeout(MOUNTS_GRACE, mounts.stop()).await.is_err() {
@@ -128,6 +129,19 @@ async fn sweep(dir: &HostDir, mounts: &Mounts) {
         };
         let exists = |name: &str| known.iter().all(|all| all.iter().any(|it| it.name == name));
         mounts.sweep(exists).await;
+    }
+}
+
+/// Repeated, because the runtime restores the setting when it updates the container's resources.
+async fn prevent_group_kills() {
+    let mut has_failed = false;
+    loop {
+        let result = cgroup::disable_group_kill();
+        if let (Err(error), false) = (&result, has_failed) {
+            tracing::warn!("{error:#}");
+        }
+        has_failed = result.is_err();
+        sleep(SWEEP_INTERVAL).await;
     }
 }
 

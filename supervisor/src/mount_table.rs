@@ -16,6 +16,8 @@ pub enum Scope {
     /// Docker binds a volume only in its container.
     AllNamespaces,
     /// A CSI driver binds it on the host. A copy that some unrelated container has inherited must not keep it mounted.
+    ///
+    /// The namespaces of the host and of the container runtime count too: this container may lack kubelet's directory.
     OwnNamespace,
 }
 
@@ -121,12 +123,18 @@ impl HostMounts {
     pub(crate) fn read(scope: Scope) -> anyhow::Result<Self> {
         if scope == Scope::OwnNamespace {
             let pid = std::process::id().cast_signed();
-            let mounts = mounts_of(pid)
-                .context("cannot read the mount table")?
-                .into_iter();
-            return Ok(Self(
-                mounts.map(|it| (it.majmin, it.mount_point, pid)).collect(),
-            ));
+            let own = mounts_of(pid).context("cannot read the mount table")?;
+            let hosts = [1, std::os::unix::process::parent_id().cast_signed()];
+            let hosts = hosts.map(|pid| (pid, mounts_of(pid).unwrap_or_default()));
+            let all = hosts
+                .into_iter()
+                .chain([(pid, own)])
+                .flat_map(|(pid, mounts)| {
+                    mounts
+                        .into_iter()
+                        .map(move |it| (it.majmin, it.mount_point, pid))
+                });
+            return Ok(Self(all.collect()));
         }
         let (mut namespaces, mut all) = (BTreeSet::<u64>::new(), Vec::new());
         for process in all_processes()?.flatten() {

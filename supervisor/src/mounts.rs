@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use futures::future::join_all;
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::Signal;
@@ -20,12 +20,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use tokio::time::{sleep, timeout_at};
 
-use crate::command;
 use crate::host_dir::{Entry, HostDir};
 use crate::mount_table::{self, HostMounts, Scope};
 use crate::process::Process;
 use crate::settings::Settings;
 use crate::users::Users;
+use crate::{cgroup, command};
 
 /// How much longer than [`Config::wait`] a request for a mount may take.
 const START_MARGIN: Duration = Duration::from_secs(10);
@@ -36,6 +36,10 @@ const STOP_GRACE: Duration = Duration::from_secs(15);
 /// If no container has a mount this long after the last request for it, Docker has failed to release it.
 const STALE_AFTER: Duration = Duration::from_secs(600);
 const UPGRADE_RETRY: Duration = Duration::from_secs(100);
+/// The threads of a mount or a new worker while it starts.
+const START_PIDS: usize = 12;
+/// New mounts leave this much of a PID limit for bursts, commands and restarts.
+const RESERVED_PIDS: usize = 32;
 
 /// How an orchestrator uses the mounts.
 pub struct Config {
@@ -146,7 +150,8 @@ impl Mount {
         self.users.is_empty() || self.requested_at.elapsed() > STALE_AFTER
     }
 
-    fn poll_upgrade(&mut self, release: &str) {
+    /// Starting an upgrade takes one of the `slots`.
+    fn poll_upgrade(&mut self, release: &str, slots: &mut usize) {
         let lines = self.keeper.lines();
         let succeeded = self.keeper.last_line().starts_with("upgraded");
         if let Some(done) = self
@@ -157,7 +162,8 @@ impl Mount {
         }
         self.upgrade
             .take_if(|upgrade| upgrade.started.elapsed() > UPGRADE_RETRY);
-        if self.release != release && self.upgrade.is_none() {
+        if self.release != release && self.upgrade.is_none() && *slots > 0 {
+            *slots -= 1;
             self.keeper.signal(Signal::SIGUSR2);
             self.upgrade = Some(Upgrade {
                 release: release.into(),
@@ -178,6 +184,8 @@ pub struct Mounts {
     locks: Mutex<BTreeMap<Source, Weak<AsyncMutex<()>>>>,
     instance: String,
     deaths: AtomicU64,
+    /// Each mount that is starting holds a reference.
+    starting: Arc<()>,
 }
 
 impl Mounts {
@@ -194,6 +202,7 @@ impl Mounts {
             locks: Mutex::default(),
             instance: crate::unique_id()?,
             deaths: AtomicU64::new(0),
+            starting: Arc::default(),
         })
     }
 
@@ -359,8 +368,12 @@ impl Mounts {
     /// Has the keepers replace their workers with `release`. Returns whether all have done so.
     pub fn upgrade(&self, release: &str) -> bool {
         let mut table = self.table.lock();
+        // Until it ends, an upgrade has two workers.
+        let is_due = table.values().any(|mount| mount.release != release);
+        let spare = is_due.then(cgroup::spare_pids).flatten();
+        let mut slots = spare.map_or(usize::MAX, |spare| (spare / (2 * START_PIDS)).max(1));
         for mount in table.values_mut() {
-            mount.poll_upgrade(release);
+            mount.poll_upgrade(release, &mut slots);
         }
         table.values().all(|mount| mount.release == release)
     }
@@ -417,6 +430,13 @@ impl Mounts {
     }
 
     async fn start(&self, source: &Source, wait: Duration) -> Result<Mount> {
+        let needed = RESERVED_PIDS + START_PIDS * Arc::strong_count(&self.starting);
+        let spare = cgroup::spare_pids().unwrap_or(usize::MAX);
+        ensure!(
+            spare >= needed,
+            "the PID limit of this host's PolyFS container leaves {spare} threads, but another mount needs {needed}; raise it (kubelet's podPidsLimit), or use fewer volumes on this host"
+        );
+        let _starting = Arc::clone(&self.starting);
         let (name, settings) = (&source.volume, Settings::load(&self.dir)?);
         let directory = Directory(self.config.root.join(crate::unique_id()?));
         fs::create_dir(&directory.0)?;

@@ -55,7 +55,7 @@ pub struct Agent {
     /// Space to offer on each data disk, such as 500GB [default: the whole disk, less the headroom].
     #[arg(long, value_name = "SIZE", env = "POLYFS_CAPACITY", value_parser = values::capacity)]
     pub capacity: Option<u64>,
-    /// Free space to leave on this node's disk, such as 20GB, 15% or 0 [default: 10%, at most 5GiB].
+    /// Free space to leave on this node's disk, such as 20GB, 15% or 0 [default: 22% of kubelet's disk; of others 10%, at most 5GiB].
     #[arg(long, value_name = "SIZE|PERCENT", env = "POLYFS_HEADROOM", value_parser = values::headroom)]
     pub headroom: Option<values::Headroom>,
     /// Serve the web console, /metrics and /healthz at HOST or HOST:PORT [default port: 7780].

@@ -10,6 +10,8 @@ use polyfs_daemon::node::{self, JoinConfig, JoinError, RunningNode};
 use polyfs_mount::in_process::{Ended, UnmountedWithLoss};
 use polyfs_runtime_tokio::{Headroom, TokioRuntime};
 use polyfs_schema::level::Level;
+use polyfs_supervisor::local_host::LocalHost;
+use polyfs_supervisor::{cgroup, install};
 
 use crate::docker::maintenance;
 use crate::hosts::NodeReport;
@@ -31,7 +33,18 @@ pub(crate) fn run(options: &NodeOptions, database: Option<&Path>) -> anyhow::Res
         path_checks::check_database(database, options.mount.as_deref())?;
         crate::data_disk::check_database(&options.data, database)?;
     }
+    // The supervisor does this too, unless it is of an earlier release.
+    if is_in_host_pod()
+        && let Err(error) = cgroup::disable_group_kill()
+    {
+        tracing::warn!("{error:#}");
+    }
     cluster::block_on(serve(options, database))
+}
+
+fn is_in_host_pod() -> bool {
+    Path::new(install::MANIFEST).exists()
+        && LocalHost::detect().is_some_and(|host| host.tool() == "kubernetes")
 }
 
 async fn serve(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result<()> {
@@ -47,7 +60,10 @@ async fn serve(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result
         &runtime,
         &options.data,
         database,
-        headroom(options.headroom),
+        match options.headroom {
+            None if is_in_host_pod() => Headroom::Kubelet,
+            flag => headroom(flag),
+        },
         &options.listen,
         advertise.as_deref(),
         Some(memory_bytes),

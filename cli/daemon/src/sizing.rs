@@ -53,6 +53,7 @@ fn open_dir(
     headroom: Headroom,
     database: Option<TokioDir>,
 ) -> anyhow::Result<TokioDir> {
+    let headroom = headroom.for_directory(data);
     let mut dir = TokioDir::open_data_dir(data)?
         .with_headroom(headroom)?
         .with_database(database);
@@ -67,8 +68,8 @@ fn open_dir(
         0
     };
     let spare = space.free.saturating_sub(needed);
-    if headroom == Headroom::Automatic {
-        dir.limit_headroom(automatic_headroom(data, wanted, spare));
+    if let Some(limit) = headroom.crowded_bytes(space.total, spare) {
+        dir.limit_headroom(automatic_headroom(data, wanted, limit));
     } else {
         // A new node that is full from the start could not even create the root directory.
         ensure!(
@@ -82,13 +83,13 @@ fn open_dir(
     Ok(dir)
 }
 
-/// A default must not make a node full, as it would at an upgrade on a crowded disk. So the headroom starts at half of the
-/// spare space at most. Later starts only raise it: otherwise each would give away half of what is left.
-fn automatic_headroom(data: &Path, wanted_bytes: u64, spare_bytes: u64) -> u64 {
+/// A default must not make a node full, as it would at an upgrade on a crowded disk. So the headroom starts at
+/// `limit_bytes` at most. Later starts only raise it: otherwise each would give away half of what is left.
+fn automatic_headroom(data: &Path, wanted_bytes: u64, limit_bytes: u64) -> u64 {
     let path = data.join(HEADROOM_FILE);
     let text = std::fs::read_to_string(&path).unwrap_or_default();
     let earlier = text.trim().parse().unwrap_or(0);
-    let bytes = wanted_bytes.min(u64::max(earlier, spare_bytes / 2));
+    let bytes = wanted_bytes.min(u64::max(earlier, limit_bytes));
     if bytes > earlier {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);

@@ -102,3 +102,10 @@ pub(super) const MANUAL: TestCase = TestCase {
     run: |context| script(context, "kubernetes_manual.py", "manual"),
     ..CLAIMS
 };
+
+pub(super) const HOSTS: TestCase = TestCase {
+    id: "kubernetes-hosts",
+    title: "a node with noexec, a stale kubelet directory and a PID limit keeps its mounts, and leaves kubelet headroom",
+    run: |context| script(context, "kubernetes_hosts.py", "hosts"),
+    ..CLAIMS
+};

@@ -231,6 +231,7 @@ pub(crate) const LONG: &[&TestCase] = &[
     &kubernetes::RECOVERY,
     &kubernetes::BACKUP,
     &kubernetes::DRAIN,
+    &kubernetes::HOSTS,
     &kubernetes::MANUAL,
     &elastic::SMALL,
     &controller::LARGE,
