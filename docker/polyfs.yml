@@ -13,6 +13,7 @@ services:
       - POLYFS_DIR=${POLYFS_DIR:-/var/lib}
       # - POLYFS_MEMORY=512MB       # memory for storage on each host
       # - POLYFS_DATA=/mnt/a,/mnt/b # the data disks of each host
+      # - POLYFS_TAGS=/mnt/a=ssd    # tags for the volume option `disks`
       # - POLYFS_CAPACITY=500GB     # space to offer on each disk
       # - POLYFS_HEADROOM=20GB      # space to leave free on each disk
       # - POLYFS_HTTP=0.0.0.0:7780  # serve the web console and metrics on each host

@@ -41,6 +41,7 @@ export interface StorageNode {
   address: string;
   host: string | null;
   zone: string;
+  tags: string[] | null;
   state: "alive" | "silent" | "dead" | "draining" | "stalled";
   version: string;
   used_bytes: number;
@@ -60,6 +61,8 @@ export interface Volume {
   snapshot_bytes: number | null;
   snapshot_limit: number | null;
   mounts: number;
+  policy: { replicas: number | "all" | "default"; disks: string | null; local: boolean } | null;
+  placement?: { health: Status["health"] };
 }
 
 /** /api/load */

@@ -125,9 +125,9 @@ function zones(status) {
 }
 
 /** @param {StorageNode} node @param {Status} status */
-function node({ id, address, host, state, version, replicas, shards, used_bytes, capacity_bytes }, { master, tolerance }) {
+function node({ id, address, host, state, tags, version, replicas, shards, used_bytes, capacity_bytes }, { master, tolerance }) {
   const machine = tolerance.machines.find(({ nodes }) => id !== null && nodes.includes(id));
-  const facts = [address, version, replicas > 0 && plural(replicas, "replica"), shards && plural(shards, "shard"), id !== null && id === master && "master"];
+  const facts = [address, tags?.join(", "), version, replicas > 0 && plural(replicas, "replica"), shards && plural(shards, "shard"), id !== null && id === master && "master"];
   return h("li", [
     h("div.spread", [
       h("span", [h("b", `n${id ?? "?"}`), " ", host ?? machine?.name]),
@@ -155,13 +155,22 @@ function space(figures) {
 /** @param {Volume[]} all @param {Load} [load] @param {Snapshots} [snapshots] */
 function volumes(all, load, snapshots) {
   const rows = [...all].sort((a, b) => a.name.localeCompare(b.name)).map((volume) => [
-    h("div", [h("b", volume.name), " ", volume.state !== "ready" && badge("warning", volume.state)]),
+    h("div", [h("b", volume.name), " ", volume.state !== "ready" && badge("warning", volume.state), volumePolicy(volume)]),
     fill(volume.used_bytes, volume.size, bytes),
     fill(volume.used_files, volume.files, count),
     h("div", [snapshotSpace(volume), snapshotList(snapshots?.[volume.id])]),
     mountList(volume, load),
   ]);
   return table(["Name", "Size", "Files", "Snapshots", "Mounted on"], rows);
+}
+
+/** @param {Volume} volume */
+function volumePolicy({ policy, placement }) {
+  if (!policy) return null;
+  const { replicas, disks, local } = policy;
+  const parts = [replicas !== "default" && `replicas: ${replicas}`, disks && `disks: ${disks}`, local && "local"];
+  const problem = placement && placement.health !== "ok" && badge(HEALTH[placement.health].tone, placement.health);
+  return h("div", [h("p.note", parts.filter(Boolean).join(" · ")), problem]);
 }
 
 /** @param {Volume} volume */

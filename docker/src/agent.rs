@@ -20,7 +20,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use bollard::Docker;
 use bollard::models::SystemInfo;
 use polyfs_supervisor::stop_gate::RestartGate;
-use polyfs_supervisor::{agent, host_disks, install, secret};
+use polyfs_supervisor::{tags, agent, host_disks, install, secret};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -36,6 +36,8 @@ const HOST_MOUNT: &str = "/host";
 const ZONE_LABEL: &str = "polyfs.zone=";
 /// Overrides [`Config::disks`].
 const DISKS_LABEL: &str = "polyfs.data=";
+/// Overrides `POLYFS_TAGS`.
+const TAGS_LABEL: &str = "polyfs.tags=";
 const STARTING_INTERVAL: Duration = Duration::from_secs(2);
 const SECRET_INTERVAL: Duration = Duration::from_secs(60);
 const RELAY_INTERVAL: Duration = Duration::from_secs(1);
@@ -175,6 +177,7 @@ impl<'a> Agent<'a> {
         };
         let disks = host_disks::flag(&self.dir, label(&info, DISKS_LABEL), &self.config.disks)?;
         settings.node_flags.extend(disks);
+        tags::set_flag(&mut settings.node_flags, label(&info, TAGS_LABEL))?;
         if settings.waypoints.is_empty() {
             self.discovery.fill(&info, &mut settings).await?;
         }

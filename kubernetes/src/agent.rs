@@ -15,7 +15,7 @@ use polyfs_csi::{Controller, NAME, Services, grpc};
 use polyfs_supervisor::host_dir::{self, HostDir};
 use polyfs_supervisor::settings::Settings;
 use polyfs_supervisor::stop_gate::RestartGate;
-use polyfs_supervisor::{agent, host_disks, install, mount_service, secret, socket};
+use polyfs_supervisor::{tags, agent, host_disks, install, mount_service, secret, socket};
 use tokio::sync::Notify;
 
 use crate::api::{Api, Kind};
@@ -32,6 +32,8 @@ const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 const STORAGE_LABEL: &str = "polyfs/storage";
 /// Overrides [`Config::disks`].
 const DISKS_ANNOTATION: &str = "polyfs/data";
+/// Overrides `POLYFS_TAGS`.
+const TAGS_ANNOTATION: &str = "polyfs/tags";
 const STARTING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The agent's command line.
@@ -193,7 +195,7 @@ impl Agent<'_> {
         let mut settings = Settings {
             release: self.release.clone(),
             waypoints: config.waypoints.clone(),
-            node_flags: [config.node_flags.clone(), role.node_flags.clone()].concat(),
+            node_flags: role.node_flags.clone(),
             mount_flags: config.mount_flags.clone(),
             ..Settings::default()
         };
@@ -253,7 +255,9 @@ impl Agent<'_> {
             );
         }
         let zone = labels.get(ZONE_LABEL).filter(|zone| !zone.is_empty());
-        let mut node_flags = vec![agent::zone_flag(zone.map(String::as_str))];
+        let mut node_flags = self.config.node_flags.clone();
+        node_flags.push(agent::zone_flag(zone.map(String::as_str)));
+        tags::set_flag(&mut node_flags, metadata.annotation(TAGS_ANNOTATION))?;
         let disks = metadata.annotation(DISKS_ANNOTATION);
         node_flags.extend(host_disks::flag(self.dir, disks, &self.config.disks)?);
         Ok(Role {

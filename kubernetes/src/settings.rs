@@ -15,6 +15,7 @@ const KEYS: &[&str] = &[
     "POLYFS_HTTP",
     "POLYFS_LOG",
     "POLYFS_MEMORY",
+    "POLYFS_TAGS",
     "POLYFS_TIMEOUT",
     "POLYFS_WAYPOINT",
 ];

@@ -23,6 +23,7 @@ pub mod service;
 pub mod settings;
 pub mod socket;
 pub mod stop_gate;
+pub mod tags;
 mod users;
 pub mod volumes;
 

@@ -7,8 +7,9 @@ use anyhow::{Result, bail, ensure};
 /// The option's name, and a key of `polyfs volume list --json`.
 pub const EXCLUSIVE: &str = "exclusive";
 const SNAPSHOT_DIR: &str = "snapshot-dir";
+const LOCAL: &str = "local";
 /// The driver options, each a flag of `polyfs volume create`.
-const OPTIONS: [&str; 11] = [
+const OPTIONS: [&str; 14] = [
     "size",
     "files",
     "uid",
@@ -20,6 +21,9 @@ const OPTIONS: [&str; 11] = [
     "erasure-after",
     "snapshot-limit",
     SNAPSHOT_DIR,
+    "replicas",
+    "disks",
+    LOCAL,
 ];
 /// The option that names a volume or snapshot to clone.
 pub const FROM: &str = "from";
@@ -83,7 +87,7 @@ fn flags(options: &BTreeMap<String, String>) -> Result<Vec<String>> {
         let key = key.replace('_', "-");
         // `-o exclusive` has an empty value.
         Ok(
-            match [EXCLUSIVE, SNAPSHOT_DIR].contains(&key.as_str()) && value.is_empty() {
+            match [EXCLUSIVE, SNAPSHOT_DIR, LOCAL].contains(&key.as_str()) && value.is_empty() {
                 true => format!("--{key}"),
                 false => format!("--{key}={value}"),
             },
@@ -117,6 +121,9 @@ mod tests {
         assert_eq!(flag("exclusive", "false").unwrap(), ["--exclusive=false"]);
         assert_eq!(flag("snapshot-dir", "").unwrap(), ["--snapshot-dir"]);
         assert_eq!(flag("snapshot_dir", "off").unwrap(), ["--snapshot-dir=off"]);
+        assert_eq!(flag("local", "").unwrap(), ["--local"]);
+        assert_eq!(flag("replicas", "all").unwrap(), ["--replicas=all"]);
+        assert_eq!(flag("disks", "ssd").unwrap(), ["--disks=ssd"]);
         let error = flag("config", "file").unwrap_err().to_string();
         assert!(error.contains("size, files, uid, gid, mode"), "{error}");
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Arg, ArgAction, ArgMatches};
 
 use crate::extra_flag::{extra_flag, value};
+use crate::policy_flags::PolicyFlags;
 use crate::units;
 use crate::volume_options::is_unlimited;
 
@@ -25,6 +26,8 @@ pub struct BackupFlags {
     pub bandwidth_limit: Option<NonZeroU64>,
     /// The time in which a schedule verifies all data. `None` turns that off.
     pub verify_every: Option<Duration>,
+    /// How the policy of a restored volume differs from the original's.
+    pub policy: PolicyFlags,
 }
 
 /// `--all` is the destination of a restore that has no other.
@@ -88,6 +91,7 @@ fn read(matches: &ArgMatches) -> BackupFlags {
         exclude: patterns.into_iter().flatten().cloned().collect(),
         bandwidth_limit: value::<Option<NonZeroU64>>(matches, BANDWIDTH_LIMIT).flatten(),
         verify_every: value::<Option<Duration>>(matches, VERIFY_EVERY).flatten(),
+        policy: PolicyFlags::read(matches),
     }
 }
 

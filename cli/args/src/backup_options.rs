@@ -36,6 +36,7 @@ pub enum BackupCommand {
     Prune(Prune),
     /// Restore a backup to a new volume or a directory. If it is interrupted, run it again to continue.
     #[command(arg = bandwidth_flag())]
+    #[command(args = crate::policy_flags::flags().map(|it| it.conflicts_with("to_dir")))]
     Restore(Restore),
     /// Stop tracking a volume's backups on a target: drop their status, and the snapshot kept for the next one.
     ///

@@ -10,6 +10,7 @@ pub enum DockerCommand {
     #[command(arg = crate::memory_options::memory_flag())]
     #[command(arg = crate::data_options::list_flag())]
     #[command(arg = crate::data_options::host_database_flag())]
+    #[command(arg = crate::policy_flags::tag_flag())]
     Agent(Agent),
     /// Run the volume plugin. Only Docker starts this command.
     Plugin,

@@ -7,6 +7,7 @@ use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Subcommand};
 use crate::backup_flags::{BackupFlags, bandwidth_flag};
 use crate::backup_options::{ChangePassphrase, Dump, Ls, Pin};
 use crate::security_options::CredentialOptions;
+use crate::transfer_options::CopyVolume;
 use crate::{Invocation, OkToStop};
 
 /// Any parsed command line.
@@ -29,6 +30,7 @@ pub struct ExtraInvocation {
 #[non_exhaustive]
 pub enum ExtraCommand {
     Node(ExtraNodeCommand),
+    Volume(ExtraVolumeCommand),
     Backup(ExtraBackupCommand, BackupFlags),
 }
 
@@ -57,6 +59,13 @@ pub enum ExtraBackupCommand {
     Unpin(Pin),
 }
 
+#[derive(Subcommand, Debug)]
+#[non_exhaustive]
+pub enum ExtraVolumeCommand {
+    /// Copy a volume's files and options into a policy: --replicas, --disks or --local.
+    Copy(CopyVolume),
+}
+
 /// The commands of [`Invocation`], and the extra ones.
 pub fn all_commands() -> clap::Command {
     let without_ls_alias = |it: clap::Command| match it.get_name() {
@@ -64,6 +73,7 @@ pub fn all_commands() -> clap::Command {
         _ => it,
     };
     Invocation::command().mut_subcommands(|it| match it.get_name() {
+        "volume" => ExtraVolumeCommand::augment_subcommands(it),
         "node" => ExtraNodeCommand::augment_subcommands(it),
         "backup" => ExtraBackupCommand::augment_subcommands(it.mut_subcommands(without_ls_alias)),
         _ => it,
@@ -74,6 +84,9 @@ impl Parsed {
     /// Reads the matches of [`all_commands`].
     pub(crate) fn from_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let command = match matches.subcommand() {
+            Some(("volume", at)) if at.subcommand_name().is_some_and(ExtraVolumeCommand::has_subcommand) => {
+                ExtraCommand::Volume(ExtraVolumeCommand::from_arg_matches(at)?)
+            }
             Some(("node", at))
                 if at
                     .subcommand_name()

@@ -46,9 +46,12 @@ polyfs mount /mnt/old --volume db@before-upgrade
 polyfs umount /mnt/polyfs
 polyfs volume create uploads --size 10G
 polyfs volume create db --exclusive --uid 999 --gid 999
+polyfs volume create fast --exclusive --disks ssd --local
+polyfs volume create scratch --replicas 1
 polyfs volume list
 polyfs volume set uploads --size 20G
 polyfs volume clone db@before-upgrade db-test
+polyfs volume copy uploads --replicas all
 polyfs volume export db db.tar
 polyfs volume import db-copy db.tar
 polyfs volume remove db-test

@@ -12,6 +12,7 @@ pub enum KubernetesCommand {
     #[command(arg = crate::memory_options::memory_flag())]
     #[command(arg = crate::data_options::list_flag())]
     #[command(arg = crate::data_options::host_database_flag())]
+    #[command(arg = crate::policy_flags::tag_flag())]
     Agent(Agent),
     /// Run the node's waypoint, storage node and mounts. Runs in the DaemonSet polyfs-host.
     Host,

@@ -18,6 +18,7 @@ pub mod mirror_options;
 pub mod mount_options;
 mod node_commands;
 pub mod output_format;
+pub mod policy_flags;
 pub mod recovery_options;
 pub mod schedule_options;
 pub mod security_options;
@@ -88,6 +89,10 @@ pub struct Invocation {
     pub stale: stale::Stale,
     #[command(flatten)]
     pub data: data_options::DataOptions,
+    #[command(flatten)]
+    pub policy: policy_flags::PolicyFlags,
+    #[command(flatten)]
+    pub tags: policy_flags::TagList,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -96,9 +101,11 @@ pub struct Invocation {
 pub enum Command {
     /// Run a complete filesystem in this process and mount it.
     #[command(arg = memory_options::memory_flag())]
+    #[command(arg = policy_flags::tag_flag())]
     Up(Up),
     /// Run a storage node, or check, drain or remove one.
     #[command(arg = memory_options::memory_flag())]
+    #[command(arg = policy_flags::tag_flag())]
     Node(Node),
     /// Run the service by which nodes and mounts find a cluster.
     Waypoint(WaypointOptions),
@@ -154,7 +161,7 @@ pub enum Command {
     /// Show or change cluster-wide settings.
     #[command(subcommand)]
     Settings(SettingsCommand),
-    /// Create, list, change, clone, import, export and remove volumes.
+    /// Create, list, change, clone, copy, import and remove volumes.
     #[command(subcommand)]
     Volume(VolumeCommand),
     /// Take, schedule, list, restore and remove snapshots.

@@ -1,10 +1,11 @@
-//! The arguments of `polyfs volume import` and `polyfs volume export`.
+//! The arguments of `polyfs volume import`, `export` and `copy`.
 
 use std::path::PathBuf;
 
 use clap::Args;
 
 use crate::CommonOptions;
+use crate::policy_flags::{self, PolicyFlags};
 use crate::volume_options::{self, Create};
 
 // The root's options default to those in the source, so their help differs from that of `volume create`.
@@ -30,6 +31,22 @@ pub struct Export {
     /// A new or empty directory, a new file named *.tar, or `-` for a tar stream on standard output.
     #[arg(default_value = "-")]
     pub destination: PathBuf,
+    #[command(flatten)]
+    pub common: CommonOptions,
+}
+
+#[derive(Args, Debug)]
+#[command(args = policy_flags::flags())]
+#[non_exhaustive]
+pub struct CopyVolume {
+    /// The volume as it is now, or one of its snapshots.
+    #[arg(value_name = "VOLUME[@SNAPSHOT]", value_parser = volume_options::source)]
+    pub source: (String, Option<String>),
+    /// The name of the copy [default: that of the volume, which must be unmounted and is kept under another name].
+    #[arg(value_name = "NEW", value_parser = volume_options::name)]
+    pub name: Option<String>,
+    #[command(flatten)]
+    pub policy: PolicyFlags,
     #[command(flatten)]
     pub common: CommonOptions,
 }

@@ -11,7 +11,7 @@ use polyfs_schema::schedule::Schedule;
 use polyfs_schema::snapshot::SnapshotError;
 use polyfs_schema::volume::{Quota, Setting, VolumeOptions, check_name};
 
-use super::{snapshot_dir, snapshot_limit, units};
+use super::{policy_flags, snapshot_dir, snapshot_limit, units};
 use crate::CommonOptions;
 use crate::transfer_options::{Export, Import};
 
@@ -21,13 +21,13 @@ const SIZE_MIN: u64 = 8 << 10;
 #[derive(Subcommand, Debug)]
 pub enum VolumeCommand {
     /// Create a volume. Succeeds if it already exists with the given options.
-    #[command(arg = snapshot_limit::flag(), arg = snapshot_dir::flag())]
+    #[command(arg = snapshot_limit::flag(), arg = snapshot_dir::flag(), args = policy_flags::flags())]
     Create(Create),
     /// Create a writable copy of a volume or snapshot that shares its file data.
-    #[command(arg = snapshot_limit::flag(), arg = snapshot_dir::flag())]
+    #[command(arg = snapshot_limit::flag(), arg = snapshot_dir::flag(), args = policy_flags::flags())]
     Clone(CloneVolume),
     /// Create a volume from a directory or a tar archive. It appears only when it is complete.
-    #[command(arg = snapshot_limit::flag(), arg = snapshot_dir::flag())]
+    #[command(arg = snapshot_limit::flag(), arg = snapshot_dir::flag(), args = policy_flags::flags())]
     Import(Import),
     /// Copy a snapshot of a volume to a directory or a tar archive, also while the volume is in use.
     Export(Export),
@@ -45,8 +45,8 @@ pub enum VolumeCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Change a volume's quota, metadata mode, exclusivity, erasure coding, or the schedule, limit or visibility of its snapshots, also while it is mounted.
-    #[command(arg = snapshot_limit::flag(), arg = snapshot_dir::flag())]
+    /// Change a volume's quota, policy, metadata mode, exclusivity, erasure coding, or the schedule, limit or visibility of its snapshots, also while it is mounted.
+    #[command(arg = snapshot_limit::flag(), arg = snapshot_dir::flag(), args = policy_flags::flags())]
     Set {
         #[command(flatten)]
         target: Target,

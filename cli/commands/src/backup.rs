@@ -10,7 +10,7 @@ mod restore_all;
 mod schedule;
 mod snapshots;
 mod verify;
-mod volume_options;
+pub(crate) mod volume_options;
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;

@@ -88,6 +88,7 @@ fn config(data: DataOptions, options: Agent, credentials: &CredentialOptions) ->
     config.waypoints = options.waypoint;
     config.node_flags = node_flags(options.capacity, options.headroom, options.http);
     config.node_flags.extend(crate::memory::node_flag());
+    config.node_flags.extend(crate::tags::node_flag());
     config.node_flags.extend(
         data.database
             .as_deref()

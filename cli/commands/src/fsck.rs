@@ -4,6 +4,7 @@
 
 mod shards;
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use indicatif::ProgressBar;
@@ -13,6 +14,7 @@ use polyfs_cli_support::{output, progress};
 use polyfs_connect::checks;
 use polyfs_region::audit::Finding;
 use polyfs_schema::escape::escaped;
+use polyfs_schema::master_rpc::RegionLine;
 use polyfs_schema::place::Ino;
 use serde_json::{Value, json};
 
@@ -69,6 +71,12 @@ fn is_complete(report: &Report, coverage: &Coverage) -> bool {
     coverage.regions.is_empty() && report.unsettled == 0
 }
 
+/// The label of the volume whose pool has this region, unless only its clones are left.
+fn pool_owner(coverage: &Coverage, line: &RegionLine) -> Option<String> {
+    let root = coverage.paths.of(line.places.pool()?.root());
+    Some(String::from_utf8_lossy(root.strip_suffix(b":/")?).into_owned())
+}
+
 fn to_json(report: &Report, coverage: &Coverage, removed: &RemovedShards) -> Value {
     let path = |ino: &Ino| String::from_utf8_lossy(&coverage.paths.of(*ino)).into_owned();
     let finding = |found: &Finding| {
@@ -85,6 +93,7 @@ fn to_json(report: &Report, coverage: &Coverage, removed: &RemovedShards) -> Val
     json!({
         "clean": report.findings.is_empty() && is_complete(report, coverage),
         "unchecked_regions": coverage.regions.iter().map(|line| line.group.0).collect::<Vec<_>>(),
+        "unchecked_volumes": BTreeSet::from_iter(coverage.regions.iter().filter_map(|line| pool_owner(coverage, line))),
         "unchecked_paths": coverage.inodes.iter().map(path).collect::<Vec<_>>(),
         "regions": report.regions,
         "inodes": report.inodes,
@@ -110,8 +119,9 @@ fn to_text(report: &Report, coverage: &Coverage) -> String {
         text += &format!("not checked: {}\n", path(ino));
     }
     for line in &coverage.regions {
+        let pool = pool_owner(coverage, line).map(|name| format!(" of volume {name}")).unwrap_or_default();
         text += &format!(
-            "not checked: region {} is unavailable; see `polyfs status`\n",
+            "not checked: region {}{pool} is unavailable; see `polyfs status`\n",
             line.group
         );
     }

@@ -39,6 +39,7 @@ mod operator;
 mod overview;
 mod passphrase;
 mod path_checks;
+mod policy;
 mod prompt;
 mod recover;
 mod reporter;
@@ -54,6 +55,7 @@ mod space;
 mod status;
 mod stop_check;
 mod stopped_nodes;
+mod tags;
 mod temp_files;
 mod token;
 mod tolerance;
@@ -68,7 +70,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::error::ContextValue;
-use polyfs_args::extra_commands::{ExtraCommand, ExtraInvocation, ExtraNodeCommand, Parsed};
+use polyfs_args::extra_commands::{ExtraCommand, ExtraInvocation, ExtraNodeCommand, ExtraVolumeCommand, Parsed};
 use polyfs_args::security_options::SecretCommand;
 use polyfs_args::{Command, Invocation, Node};
 use polyfs_cli_support::output;
@@ -137,6 +139,10 @@ fn run_extra(invocation: &ExtraInvocation) -> anyhow::Result<ExitCode> {
             credentials::install_secret(&invocation.credentials)?;
             cluster::block_on(stop_check::ok_to_stop(options))?;
         }
+        ExtraCommand::Volume(ExtraVolumeCommand::Copy(options)) => {
+            credentials::install_secret(&invocation.credentials)?;
+            transfer::volume_copy::run(options)?;
+        }
         ExtraCommand::Backup(command, flags) => backup::run_extra(command, flags)?,
         _ => unreachable!("every command has an arm"),
     }
@@ -145,6 +151,7 @@ fn run_extra(invocation: &ExtraInvocation) -> anyhow::Result<ExitCode> {
 
 fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
     memory::install(invocation.memory);
+    tags::install(&invocation)?;
     credentials::install(&invocation)?;
     let format = invocation.format;
     match invocation.command {
@@ -152,7 +159,7 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Node(Node::Run(options)) => disks::run(options, &invocation.data, node::run)?,
         Command::Node(Node::Admin(command)) => operator::node(&command)?,
         Command::Volume(command) => {
-            volume::run(&command, invocation.snapshot_limit, invocation.snapshot_dir)?
+            volume::run(&command, invocation.snapshot_limit, invocation.snapshot_dir, &invocation.policy)?
         }
         Command::Snapshot(command) => snapshot::run(&command)?,
         Command::Settings(command) => operator::settings(&command)?,

@@ -5,6 +5,7 @@
 pub(crate) mod deferral;
 mod exposition;
 pub(crate) mod live;
+mod policies;
 mod series;
 
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use std::time::{Duration, Instant};
 use polyfs_access::metrics::HISTORY_STEPS;
 use polyfs_access::status::Known;
 use polyfs_access::tolerance::Depth;
-use polyfs_access::{mirrors, volume};
+use polyfs_access::{mirrors, placement, volume};
 use polyfs_connect::metrics::{clock, request};
 use polyfs_daemon::handle::NodeHandle;
 use polyfs_master::mirrors::{MirrorReply, MirrorRequest};
@@ -189,6 +190,12 @@ impl Exporter {
                 && let Ok(all) = volume::backups::list(access).await
             {
                 series::backups(out, &all);
+            }
+            if status.level.current >= Level::OPERATIONS
+                && let Some(placed) = placement::status(access, status.level.current).await
+                && let Ok(all) = volume::policy::list(access).await
+            {
+                policies::series(out, &placed, &all);
             }
             known = Some(Known::Cluster(status));
         };

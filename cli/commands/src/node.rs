@@ -89,6 +89,7 @@ async fn serve(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result
         running = opened.serve(config) => running.map_err(classify)?,
     };
     http.attach(std::slice::from_ref(&running), &options.waypoint);
+    crate::tags::report(&*running, &options.data);
     let _report = NodeReport::send(&*running);
     signals::announce("ready", &running.handle().address())?;
     let result = run_until_stopped(&mut *running, options, &mut end).await;

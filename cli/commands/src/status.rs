@@ -32,6 +32,7 @@ use crate::backup_status::Backups;
 use crate::erasure::SealedBlocks;
 use crate::hosts::Hosts;
 use crate::mirror_status::Mirrors;
+use crate::policy::Placement;
 use crate::secure::Survey;
 use crate::snapshot_limit::LimitWarning;
 use crate::tolerance::{self, ToleranceReport};
@@ -123,6 +124,7 @@ pub(crate) struct Observation {
     pub(crate) mirrors: Mirrors,
     pub(crate) hosts: Hosts,
     pub(crate) backups: Backups,
+    pub(crate) placement: Placement,
 }
 
 impl Observation {
@@ -136,6 +138,7 @@ impl Observation {
             mirrors: Mirrors::default(),
             hosts,
             backups: Backups::default(),
+            placement: Placement::default(),
         }
     }
 
@@ -165,6 +168,7 @@ impl Observation {
             mirrors: Mirrors::fetch(access, &known).await,
             hosts,
             backups: Backups::fetch(access, &known).await,
+            placement: Placement::fetch(access, &known).await,
             known,
             volumes,
         }
@@ -214,12 +218,20 @@ impl Observation {
             warnings,
             warning_codes,
             host_problems: self.hosts.problems(),
-            volumes: self.volumes.as_ref().map(volume::Listing::rows),
+            volumes: self.volume_rows(),
             space: listing.and_then(volume::Listing::space),
             limit_warnings,
             mirrors: self.mirrors.rows(),
             backups: self.backups.rows(),
         }
+    }
+
+    fn volume_rows(&self) -> Option<Vec<volume::VolumeRow>> {
+        let mut rows = self.volumes.as_ref()?.rows();
+        for row in &mut rows {
+            row.placement = self.placement.row(row.id);
+        }
+        Some(rows)
     }
 
     fn node_rows(&self) -> Vec<NodeRow> {
@@ -229,6 +241,7 @@ impl Observation {
         };
         for row in &mut rows {
             row.host = row.id.and_then(|id| self.hosts.name(id)).map(Into::into);
+            row.tags = row.id.and_then(|id| self.placement.tags(id));
             row.shards = row.id.and_then(|id| self.blocks.shards_on(id));
         }
         rows
@@ -238,7 +251,7 @@ impl Observation {
         let listing = self.volumes.as_ref();
         let volumes = listing.map_or_else(Vec::new, volume::Listing::rows);
         [
-            nodes_text(&self.known, &self.hosts),
+            nodes_text(&self.known, &self.hosts, &self.placement),
             tolerance_text(&self.tolerance),
             listing.map_or_else(String::new, volume::status_text),
             self.blocks.to_text(),
@@ -269,9 +282,9 @@ fn not_found_json(error: &FindError, advisor: &Advisor) -> Value {
     json!(report)
 }
 
-fn nodes_text(known: &Known, hosts: &Hosts) -> String {
+fn nodes_text(known: &Known, hosts: &Hosts, placement: &Placement) -> String {
     match known {
-        Known::Cluster(status) => cluster_text(status, hosts),
+        Known::Cluster(status) => cluster_text(status, hosts, placement),
         Known::Headless(left) => {
             let mut table = table(&["node", "state", "address", "host"]);
             for (node, state, address) in members(left) {
@@ -297,11 +310,13 @@ fn tolerance_text(tolerance: &Tolerance) -> String {
     text
 }
 
-fn cluster_text(status: &ClusterStatus, hosts: &Hosts) -> String {
-    let mut table = table(&[
+fn cluster_text(status: &ClusterStatus, hosts: &Hosts, placement: &Placement) -> String {
+    let mut headers = vec![
         "node", "state", "address", "host", "zone", "version", "used", "capacity", "replicas",
         "leaders",
-    ]);
+    ];
+    headers.extend(placement.has_tags().then_some("tags"));
+    let mut table = table(&headers);
     for line in &status.nodes {
         let id = if line.id == status.master {
             format!("{} (master)", line.id)
@@ -309,7 +324,7 @@ fn cluster_text(status: &ClusterStatus, hosts: &Hosts) -> String {
             line.id.to_string()
         };
         let right = |text: String| Cell::new(text).set_alignment(CellAlignment::Right);
-        table.add_row([
+        let mut row = vec![
             Cell::new(id),
             Cell::new(state_name(line.state)),
             Cell::new(&line.address),
@@ -320,7 +335,10 @@ fn cluster_text(status: &ClusterStatus, hosts: &Hosts) -> String {
             right(bytes(line.capacity_bytes)),
             right(line.replicas.to_string()),
             right(line.leaders.to_string()),
-        ]);
+        ];
+        let tags = placement.tags(line.id).filter(|_| placement.has_tags());
+        row.extend(tags.map(|it| Cell::new(Vec::from_iter(it).join(","))));
+        table.add_row(row);
     }
     let members: Vec<String> = status.mrg.members.iter().map(ToString::to_string).collect();
     let regions = &status.regions;

@@ -1,8 +1,9 @@
-//! The parts that `polyfs volume import` and `export` share, partly with backups: the session, the copying thread, and their errors.
+//! The parts that `polyfs volume import`, `export` and `copy` share, partly with backups: the session, the copying thread, and their errors.
 
 pub(crate) mod export;
 pub(crate) mod import;
 pub(crate) mod problems;
+pub(crate) mod volume_copy;
 
 use std::fmt;
 use std::io::ErrorKind;

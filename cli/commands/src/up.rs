@@ -167,7 +167,9 @@ async fn start_nodes(
             // Only the first node of a new cluster may bootstrap, and only if the waypoint knows no cluster.
             join_only: !(is_new && nodes.is_empty()),
         };
-        nodes.push(node.serve(joining).await?);
+        let running = node.serve(joining).await?;
+        crate::tags::report(&*running, data);
+        nodes.push(running);
     }
     Ok(nodes)
 }

@@ -1,14 +1,17 @@
 //! `polyfs volume`: runs the commands and prints their results.
 
+pub(crate) mod creation;
+
 use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
 use polyfs_access::volume;
-use polyfs_access::volume::clones::{self, CloneError, Overrides, Progress};
+use polyfs_access::volume::clones::{self, CloneError, Progress};
 use polyfs_access::volume::erasure::{self, ErasureError};
 use polyfs_access::volume::staging::shown_phase;
 use polyfs_args::CommonOptions;
+use polyfs_args::policy_flags::PolicyFlags;
+use polyfs_schema::pool::Policy;
 use polyfs_args::snapshot_dir::SnapshotDir;
 use polyfs_args::snapshot_limit::SnapshotLimit;
 use polyfs_args::volume_options::{
@@ -21,11 +24,13 @@ use polyfs_schema::ids::VolumeId;
 use polyfs_schema::snapshot::SnapshotError;
 use polyfs_schema::volume::space::{SpaceStatus, VolumeSpace};
 use polyfs_schema::volume::{
-    CloneRecord, Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeOptions, VolumeSettings,
+    CloneRecord, Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeSettings,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use self::creation::{clone, create};
+use crate::policy::{self, Placement, PlacementRow, PolicyRow};
 use crate::advice::Advisor;
 use crate::cluster::{self, ClusterAccess};
 use crate::snapshot_limit::{self, LimitWarning};
@@ -36,6 +41,7 @@ use crate::transfer::{Failure, export, import};
 pub(crate) struct Settings {
     flags: BTreeMap<VolumeId, VolumeSettings>,
     erasure: BTreeMap<VolumeId, Duration>,
+    policies: BTreeMap<VolumeId, Policy>,
     /// The host that holds each exclusive volume.
     writers: BTreeMap<VolumeId, String>,
     /// `None` below feature level 9.
@@ -44,9 +50,10 @@ pub(crate) struct Settings {
 
 impl Settings {
     pub(crate) async fn fetch(access: &ClusterAccess) -> Result<Self, VolumeError> {
-        let (flags, erasure, space) = tokio::try_join!(
+        let (flags, erasure, policies, space) = tokio::try_join!(
             volume::settings(access),
             erasure::policies(access),
+            volume::policy::list(access),
             volume::space::status(access)
         )?;
         let writers = match flags.values().any(|it| it.has(Setting::Exclusive)) {
@@ -56,6 +63,7 @@ impl Settings {
         Ok(Self {
             flags,
             erasure,
+            policies,
             writers,
             space,
         })
@@ -72,6 +80,13 @@ impl Settings {
     fn limit_warning(&self, volume: &VolumeInfo) -> Option<LimitWarning> {
         LimitWarning::of(&volume.record.name, self.space_of(volume.id)?)
             .filter(|_| volume.is_live())
+    }
+
+    fn warn_of_unused_erasure(&self, volume: &VolumeInfo) {
+        let forbids = self.policies.get(&volume.id).is_some_and(|it| !it.allows_sealing());
+        if forbids && volume.is_live() && self.erasure.contains_key(&volume.id) {
+            output::notice("warning: --erasure-after has no effect with --disks, or with --replicas other than 3 or default");
+        }
     }
 
     fn is_exclusive(&self, id: VolumeId) -> bool {
@@ -154,12 +169,13 @@ pub(crate) fn run(
     command: &VolumeCommand,
     limit: SnapshotLimit,
     dir: SnapshotDir,
+    policy: &PolicyFlags,
 ) -> anyhow::Result<()> {
     let common = match command {
         VolumeCommand::Import(options) => {
             return report(
                 &options.create.target.common,
-                import::run(options, limit, dir),
+                import::run(options, limit, dir, policy),
             );
         }
         VolumeCommand::Export(options) => return export::run(options),
@@ -176,9 +192,9 @@ pub(crate) fn run(
                     erasure_after: None,
                 },
             ..
-        } if limit == SnapshotLimit::NotGiven && dir.0.is_none() => {
+        } if limit == SnapshotLimit::NotGiven && dir.0.is_none() && policy.is_empty() => {
             return Err(usage(
-                "nothing to set: give --size, --files, --metadata, --exclusive, --schedule, --snapshot-dir, --snapshot-limit or --erasure-after",
+                "nothing to set: give --size, --files, --metadata, --exclusive, --replicas, --disks, --local, --schedule, --snapshot-dir, --snapshot-limit or --erasure-after",
             ));
         }
         VolumeCommand::Clone(CloneVolume {
@@ -201,7 +217,7 @@ pub(crate) fn run(
     };
     report(
         common,
-        cluster::block_on(execute(command, limit, dir, common)),
+        cluster::block_on(execute(command, limit, dir, policy, common)),
     )
 }
 
@@ -236,6 +252,7 @@ async fn execute(
     command: &VolumeCommand,
     limit: SnapshotLimit,
     dir: SnapshotDir,
+    policy: &PolicyFlags,
     common: &CommonOptions,
 ) -> anyhow::Result<(Value, String)> {
     let access = &cluster::reach(&common.cluster).await?;
@@ -255,14 +272,14 @@ async fn execute(
             check_erasure(access, &options.name, &options.modes).await?;
             snapshot_limit::check(access, &options.name, limit).await?;
             let new =
-                snapshot_limit::set(access, clone(access, options, dir).await?, limit).await?;
+                snapshot_limit::set(access, clone(access, options, dir, policy).await?, limit).await?;
             set_erasure(access, new, &options.modes).await?
         }
         VolumeCommand::Create(options) => {
             check_erasure(access, &options.target.name, &options.modes).await?;
             snapshot_limit::check(access, &options.target.name, limit).await?;
             let new =
-                snapshot_limit::set(access, create(access, options, dir).await?, limit).await?;
+                snapshot_limit::set(access, create(access, options, dir, policy).await?, limit).await?;
             set_erasure(access, new, &options.modes).await?
         }
         VolumeCommand::Set {
@@ -271,6 +288,7 @@ async fn execute(
             modes,
         } => {
             let found = volume::find(access, &target.name).await?;
+            let found = set_policy(access, found, policy).await?;
             let found = set_erasure(access, found, modes).await?;
             let mut found = snapshot_limit::set(access, found, limit).await?;
             if let Some(schedule) = &modes.schedule {
@@ -300,6 +318,7 @@ async fn execute(
     if let Some(warning) = settings.limit_warning(&changed) {
         output::notice(&warning.to_line());
     }
+    settings.warn_of_unused_erasure(&changed);
     let note = match dir.0 {
         Some(true) => "; .snapshots is on",
         Some(false) => "; .snapshots is off",
@@ -328,12 +347,15 @@ async fn show(access: &ClusterAccess, label: &str) -> anyhow::Result<(Value, Str
         .await
         .ok()
         .filter(|_| volume.record.created.is_some());
+    let mut row = to_row(volume, &listing.settings);
+    row.placement = Placement::fetch_row(access, volume.id).await;
+    let placement = row.placement.as_ref().map_or_else(String::new, PlacementRow::to_text);
     let details = VolumeDetails {
-        row: to_row(volume, &listing.settings),
+        row,
         origin: records.and_then(|it| origin(volume.id, &it, &names)),
     };
     let json = json!({ "done": true, "volume": details });
-    Ok((json, to_table(&listing)))
+    Ok((json, to_table(&listing) + &placement))
 }
 
 /// Names the volume that `id` was cloned from, if any. `None` if that is deleted, or a restore has moved either name.
@@ -377,6 +399,13 @@ pub(crate) async fn check_erasure(
     }
 }
 
+async fn set_policy(access: &ClusterAccess, found: VolumeInfo, flags: &PolicyFlags) -> Result<VolumeInfo, VolumeError> {
+    match flags.change(volume::policy::get(access, found.id).await?) {
+        Some(new) => volume::policy::set(access, &found, new).await,
+        None => Ok(found),
+    }
+}
+
 pub(crate) async fn set_erasure(
     access: &ClusterAccess,
     volume: VolumeInfo,
@@ -386,60 +415,6 @@ pub(crate) async fn set_erasure(
         Some(ErasureAfter(after)) => erasure::set(access, &volume.record.name, after).await,
         None => Ok(volume),
     }
-}
-
-/// A new root belongs to the caller, as a new directory would.
-pub(crate) fn owned_by_caller(mut options: VolumeOptions) -> VolumeOptions {
-    let caller = std::fs::metadata("/proc/self").ok();
-    options.uid = options.uid.or(caller.as_ref().map(|it| it.uid()));
-    options.gid = options.gid.or(caller.as_ref().map(|it| it.gid()));
-    options
-}
-
-async fn create(
-    access: &ClusterAccess,
-    create: &Create,
-    dir: SnapshotDir,
-) -> Result<VolumeInfo, CloneError> {
-    let (name, mut options) = (&create.target.name, create.options());
-    match volume::find(access, name).await {
-        Ok(_) => {}
-        Err(VolumeError::NotFound(_)) => options = owned_by_caller(options),
-        Err(error) => return Err(error.into()),
-    }
-    let choices = dir.added_to(create.modes.choices());
-    let creation = volume::create_with(access, name, &options, &choices);
-    let Some(wanted) = &create.modes.schedule else {
-        return Ok(creation.await?);
-    };
-    // A cluster without schedules must refuse before the volume exists. A repeated command adds a missing one.
-    let schedules = volume::schedule::list(access).await?;
-    let created = creation.await?;
-    if schedules.get(&created.id).is_some_and(|it| it != wanted) {
-        return Err(VolumeError::Exists(name.clone()).into());
-    }
-    volume::schedule::set(access, &created, wanted).await
-}
-
-async fn clone(
-    access: &ClusterAccess,
-    options: &CloneVolume,
-    dir: SnapshotDir,
-) -> Result<VolumeInfo, CloneError> {
-    let source = volume::find(access, &options.source.0).await?;
-    let snapshot = options.source.1.as_deref().or(options.snapshot.as_deref());
-    let mut overrides = Overrides::default();
-    overrides.quota = Some(options.limits.over(source.record.quota));
-    overrides.choices = dir.added_to(options.modes.choices());
-    overrides.schedule.clone_from(&options.modes.schedule);
-    clones::create_with(
-        access,
-        (&source, snapshot),
-        &options.name,
-        &overrides,
-        &progress_bar(&options.common),
-    )
-    .await
 }
 
 /// Shows the progress of a clone on a terminal, until it is dropped.
@@ -536,8 +511,9 @@ fn summary(volume: &VolumeInfo, settings: &Settings) -> String {
                 .snapshot_limit(volume.id)
                 .map(|limit| format!(", snapshot limit: {}", exact_size(limit)))
                 .unwrap_or_default();
+            let policy = settings.policies.get(&volume.id).map(|it| format!("; policy: {}", policy::to_text(it))).unwrap_or_default();
             format!(
-                "volume {name} is ready (size limit: {size}, file limit: {files}{mode}{exclusive}{erasure}{snapshots})"
+                "volume {name} is ready (size limit: {size}, file limit: {files}{mode}{exclusive}{erasure}{snapshots}){policy}"
             )
         }
         None => format!("volume {name} is removed, and its data is being deleted"),
@@ -568,6 +544,10 @@ pub(crate) struct VolumeRow {
     pub(crate) exclusive: bool,
     pub(crate) writer: Option<String>,
     pub(crate) erasure_after_seconds: Option<u64>,
+    pub(crate) policy: Option<PolicyRow>,
+    /// Only `volume show` and `status` fetch it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) placement: Option<PlacementRow>,
     pub(crate) root: Option<RootRow>,
     pub(crate) used_bytes: u64,
     pub(crate) used_files: u64,
@@ -620,6 +600,8 @@ pub(crate) fn to_row(
         exclusive: settings.is_exclusive(*id),
         writer: settings.writers.get(id).cloned(),
         erasure_after_seconds: settings.erasure.get(id).map(Duration::as_secs),
+        policy: settings.policies.get(id).map(PolicyRow::new),
+        placement: None,
         // A recovered volume has lost these options with its creation time.
         root: record.created.map(|_| RootRow {
             uid: record.root.uid,
@@ -658,6 +640,8 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
     if shows_snapshots {
         headers.extend(["snapshots", "snapshot limit"]);
     }
+    let shows_policy = volumes.iter().any(|it| settings.policies.contains_key(&it.id));
+    headers.extend(shows_policy.then_some("policy"));
     let mut table = table(&headers);
     for VolumeInfo {
         id,
@@ -686,6 +670,10 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
         if let Some(space) = settings.space_of(*id).filter(|_| shows_snapshots) {
             row.push(bytes(space.snapshot_bytes));
             row.push(space.snapshot_limit.map_or("none".into(), exact_size));
+        }
+        if shows_policy {
+            row.resize(headers.len() - 1, String::new());
+            row.push(settings.policies.get(id).map_or("none".into(), policy::to_text));
         }
         table.add_row(row);
     }

@@ -6,6 +6,7 @@ use polyfs_access::Access;
 use polyfs_access::metrics::Clock;
 use polyfs_net::Runtime as _;
 use polyfs_runtime_tokio::TokioRuntime;
+use polyfs_schema::placement::Tags;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::metrics::{Histogram, MountReport, MountReports};
 pub use polyfs_server::metrics::REQUESTS;
@@ -40,6 +41,9 @@ pub trait NodeHandle: Send + Sync {
 
     /// The reports of the mounts that report to this node.
     fn mount_reports(&self) -> MountReports;
+
+    /// Replaces the node's tags at the master, in the background. An implementation without tags ignores it.
+    fn report_tags(&self, _tags: Tags) {}
 }
 
 /// A node's metrics at one moment.
@@ -72,6 +76,10 @@ pub(crate) fn new(node: Node<TokioRuntime>) -> Arc<dyn NodeHandle> {
 struct Handle(Node<TokioRuntime>);
 
 impl NodeHandle for Handle {
+    fn report_tags(&self, tags: Tags) {
+        self.0.report_tags(tags);
+    }
+
     fn id(&self) -> NodeId {
         self.0.identity().node
     }

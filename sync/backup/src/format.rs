@@ -8,6 +8,7 @@ use polyfs_schema::codec::{self, DecodeError};
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::old_pages::PageMask;
 use polyfs_schema::place::Ino;
+use polyfs_schema::pool::Policy;
 use polyfs_schema::schedule::Schedule;
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::time::Timestamp;
@@ -288,6 +289,8 @@ pub struct Extras {
     pub mode: u16,
     /// The patterns of the paths that the backup omits.
     pub exclude: Vec<String>,
+    /// The volume's policy.
+    pub policy: Option<Policy>,
 }
 
 impl Default for Extras {
@@ -298,6 +301,7 @@ impl Default for Extras {
             gid: 0,
             mode: 0o755,
             exclude: Vec::new(),
+            policy: None,
         }
     }
 }

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 use polyfs_access::volume::{self, staging};
 use polyfs_args::backup_flags::BackupFlags;
 use polyfs_args::backup_options::Restore as Options;
+use polyfs_args::policy_flags::PolicyFlags;
+use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_backup::{Error, Extras, Repository, Restore, Summary};
 use polyfs_cli_support::container;
 use polyfs_cli_support::format::{bytes, utc};
@@ -24,6 +26,7 @@ use serde_json::json;
 
 use super::{Meter, Outcome, Site, on_thread, parse_path, to_json, volume_options};
 use crate::cluster::{self, ClusterAccess};
+use crate::policy::to_flags;
 use crate::transfer::{Session, failure, local_failure, problems};
 
 /// An interrupted restore repeats at most this much work, and the file that it was writing.
@@ -38,6 +41,7 @@ pub(super) struct Job {
     pub(super) problems: Problems,
     restore: Restore,
     extras: Extras,
+    policy_flags: PolicyFlags,
     is_json: bool,
 }
 
@@ -45,13 +49,14 @@ impl Job {
     pub(super) fn new(
         repository: Arc<Repository>,
         restore: Restore,
+        policy_flags: PolicyFlags,
         is_json: bool,
     ) -> Result<Self, Error> {
         let Summary { id, volume, .. } = restore.summary();
         let extras = match repository.extras(id) {
             Err(error) if error.is_damage() => {
                 output::notice(&format!(
-                    "warning: the snapshot limit and the excluded paths of volume {volume} are unknown: {error}"
+                    "warning: the policy, the snapshot limit and the excluded paths of volume {volume} are unknown: {error}"
                 ));
                 Extras::default()
             }
@@ -68,12 +73,21 @@ impl Job {
             problems: problems::collector(),
             restore,
             extras,
+            policy_flags,
             is_json,
         })
     }
 
     pub(super) const fn summary(&self) -> &Summary {
         self.restore.summary()
+    }
+
+    /// The policy that the restored volume should have.
+    pub(super) fn policy(&self) -> Option<Policy> {
+        match self.extras.policy.clone() {
+            Some(original) => Some(self.policy_flags.over(original)),
+            None => self.policy_flags.for_new(self.summary().options.settings.has(Setting::Exclusive)),
+        }
     }
 
     /// Gives a restored volume the original's options.
@@ -127,7 +141,7 @@ pub(super) fn run(options: &Options, paths: &[OsString], flags: &BackupFlags) ->
         .as_deref()
         .map_or(Ok(()), container::require_persistent)?;
     let site = Site::new(&options.location)?.limited(flags);
-    let job = prepare(&site, options, &paths).map_err(|error| site.failure(ACTION, &error))?;
+    let job = prepare(&site, options, &paths, flags).map_err(|error| site.failure(ACTION, &error))?;
     let job = Arc::new(job);
     let destination = match (&options.to_dir, &options.to_volume) {
         (Some(dir), _) => to_directory(&site, &job, dir).map(|()| dir.display().to_string())?,
@@ -167,7 +181,7 @@ pub(super) fn run(options: &Options, paths: &[OsString], flags: &BackupFlags) ->
     Ok((json, text))
 }
 
-fn prepare(site: &Site, options: &Options, paths: &[EntryPath]) -> Result<Job, Error> {
+fn prepare(site: &Site, options: &Options, paths: &[EntryPath], flags: &BackupFlags) -> Result<Job, Error> {
     let (repository, id) = (site.open()?, options.backup.as_deref());
     let prepare = |volume| Restore::prepare_paths(&repository, id, volume, paths);
     let restore = match (prepare(options.volume.as_deref()), &options.to_volume) {
@@ -179,7 +193,7 @@ fn prepare(site: &Site, options: &Options, paths: &[EntryPath]) -> Result<Job, E
         (result, _) => result,
     }?;
     let is_json = options.location.common.json;
-    Job::new(Arc::new(repository), restore, is_json)
+    Job::new(Arc::new(repository), restore, flags.policy.clone(), is_json)
 }
 
 fn to_directory(site: &Site, job: &Job, dir: &Path) -> anyhow::Result<()> {
@@ -234,7 +248,7 @@ pub(super) async fn fill_staged(
         false => access.runtime().random(),
     };
     loop {
-        let staged = stage(access, name, &job.extras, nonce, is_exclusive).await?;
+        let staged = stage(access, name, job, nonce, is_exclusive).await?;
         let error = match fill(access, job, &staged, signals).await {
             Ok(Filled::Complete) => return Ok(staged),
             Ok(Filled::NotResumable) => {
@@ -259,7 +273,7 @@ pub(super) async fn fill_staged(
 async fn stage(
     access: &ClusterAccess,
     name: &str,
-    extras: &Extras,
+    job: &Job,
     nonce: u64,
     is_exclusive: bool,
 ) -> anyhow::Result<VolumeInfo> {
@@ -270,13 +284,18 @@ async fn stage(
         failure("exists", text)
     };
     let staged_name = staging::staged_name(name, nonce);
-    let choices = [(Setting::Exclusive, is_exclusive)];
+    // A volume that is exclusive from the start would get a policy.
+    let choices = [(Setting::Exclusive, is_exclusive), (Setting::DeferredMetadata, is_exclusive)];
     match (
         volume::find(access, name).await,
         volume::find(access, &staged_name).await,
     ) {
         (Ok(_), _) => return Err(exists()),
-        (Err(VolumeError::NotFound(_)), Ok(staged)) => return Ok(staged),
+        (Err(VolumeError::NotFound(_)), Ok(staged)) => {
+            if job.policy_flags.change(volume::policy::get(access, staged.id).await?).is_none() {
+                return Ok(volume::configure(access, &staged, &choices).await?);
+            }
+        }
         (Err(VolumeError::NotFound(_)), Err(VolumeError::NotFound(_))) => {}
         (Err(VolumeError::NotFound(_)), Err(error)) | (Err(error), _) => return Err(error.into()),
     }
@@ -291,13 +310,29 @@ async fn stage(
         }
         result => result?,
     }
+    let staged = create_with_policy(access, &staged_name, job).await?;
+    Ok(volume::configure(access, &staged, &choices).await?)
+}
+
+/// Unless flags choose the policy, the parts that this cluster cannot meet are dropped with a warning.
+async fn create_with_policy(access: &ClusterAccess, name: &str, job: &Job) -> Result<VolumeInfo, VolumeError> {
+    let (extras, mut policy) = (&job.extras, job.policy());
     let root = VolumeOptions {
         uid: Some(extras.uid),
         gid: Some(extras.gid),
         mode: Some(extras.mode),
         ..VolumeOptions::default()
     };
-    Ok(volume::create_with(access, &staged_name, &root, &choices).await?)
+    loop {
+        let result = volume::policy::create(access, name, &root, &[], policy.as_ref()).await;
+        let (refused, error) = match (policy, result) {
+            (Some(refused), Err(error)) if job.policy_flags.is_empty() && error != VolumeError::Unavailable => (refused, error),
+            (_, result) => return result,
+        };
+        output::notice(&format!("warning: volume {} cannot keep {}: {error}", job.summary().volume, to_flags(&refused)));
+        let weaker = [refused.replicas, Replicas::Default].map(|it| Policy::new(it, None, refused.is_local));
+        policy = weaker.into_iter().find(|it| *it != refused);
+    }
 }
 
 pub(super) async fn fill(

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use polyfs_access::volume::{self, backups};
 use polyfs_args::backup_flags::BackupFlags;
 use polyfs_args::backup_options::Location;
+use polyfs_args::policy_flags::PolicyFlags;
 use polyfs_backup::{Error, Repository, Restore, Summary};
 use polyfs_cli_support::format::{bytes, utc};
 use polyfs_cli_support::output;
@@ -32,6 +33,7 @@ const RESTORED: &str = "backup-restored/";
 
 struct Restorer<'a> {
     site: &'a Site,
+    policy: &'a PolicyFlags,
     repository: Arc<Repository>,
     access: ClusterAccess,
     signals: ShutdownSignals,
@@ -56,6 +58,7 @@ pub(super) fn run(location: &Location, flags: &BackupFlags) -> Outcome {
     cluster::block_on(async {
         let mut restorer = Restorer {
             site: &site,
+            policy: &flags.policy,
             repository: Arc::clone(&repository),
             access: cluster::reach(&location.common.cluster).await?,
             signals: signals::listen()?,
@@ -139,6 +142,11 @@ impl Restorer<'_> {
             }
         }
         self.finish(&job, &existing).await?;
+        let current = volume::policy::get(access, existing.id).await?.unwrap_or_default();
+        if let Some(wanted) = job.policy().filter(|it| *it != current) {
+            let flags = crate::policy::to_flags(&wanted);
+            output::notice(&format!("warning: volume {name} was filled in place; give it its policy with `polyfs volume copy {name} {flags}`"));
+        }
         problems::conclude(&job.problems, "restored").map(|()| true)
     }
 
@@ -148,9 +156,10 @@ impl Restorer<'_> {
             backup.id.clone(),
             self.is_json,
         );
+        let policy = self.policy.clone();
         let prepare = move || {
             let restore = Restore::prepare(&repository, Some(&id), None, EntryPath::default())?;
-            Job::new(repository, restore, is_json).map(Arc::new)
+            Job::new(repository, restore, policy, is_json).map(Arc::new)
         };
         let job = on_thread(&mut self.signals, prepare).await?;
         job.map_err(|error| self.site.failure(ACTION, &error))

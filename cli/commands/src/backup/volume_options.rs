@@ -1,4 +1,4 @@
-//! Reads a volume's options for a backup, and applies them to a restored volume.
+//! Reads a volume's options for a backup or a copy, and applies them to the new volume.
 
 use polyfs_access::volume::erasure::{self, ErasureError};
 use polyfs_access::volume::{self, space};
@@ -20,7 +20,7 @@ const SETTINGS: [(Setting, &str, Level); 3] = [
     (Setting::SnapshotDir, "--snapshot-dir", Level::OPERATIONS),
 ];
 
-pub(super) async fn read(
+pub(crate) async fn read(
     access: &ClusterAccess,
     volume: &VolumeInfo,
 ) -> anyhow::Result<(VolumeOptions, Extras)> {
@@ -34,11 +34,12 @@ pub(super) async fn read(
     let space = space::status(access).await?;
     extras.snapshot_limit = space.and_then(|it| it.volumes.get(id)?.snapshot_limit);
     (extras.uid, extras.gid, extras.mode) = (root.uid, root.gid, root.mode);
+    extras.policy = volume::policy::get(access, *id).await?;
     Ok((options, extras))
 }
 
 /// An option of the volume `original` that this cluster cannot provide is a warning.
-pub(super) async fn apply(
+pub(crate) async fn apply(
     access: &ClusterAccess,
     restored: &VolumeInfo,
     original: &str,

@@ -14,6 +14,7 @@ use crate::cluster::ClusterAccess;
 use crate::erasure::SealedBlocks;
 use crate::hosts::Hosts;
 use crate::mirror_status::Mirrors;
+use crate::policy::Placement;
 use crate::secure::{SecurityWarning, Survey};
 use crate::status::report::StatusReport;
 use crate::status::{self, Observation};
@@ -76,12 +77,13 @@ impl Facts {
     pub(crate) async fn gather(access: &ClusterAccess, waypoints: &[String], depth: Depth) -> Self {
         let (known, volumes) = status::look_with_volumes(access).await;
         let mut nodes = Node::all(&known);
-        let (security, blocks, mirrors, hosts, backups) = tokio::join!(
+        let (security, blocks, mirrors, hosts, backups, placement) = tokio::join!(
             Survey::of(access, &known),
             SealedBlocks::fetch(access, &known),
             Mirrors::fetch(access, &known),
             Hosts::fetch(access, &known),
-            Backups::fetch(access, &known)
+            Backups::fetch(access, &known),
+ Placement::fetch(access, &known)
         );
         let mut assessment = tolerance::assess(access, (&known, &hosts), waypoints, depth).await;
         for node in &mut nodes {
@@ -96,6 +98,7 @@ impl Facts {
             mirrors,
             hosts,
             backups,
+            placement,
         };
         Self {
             status: observed.report(),

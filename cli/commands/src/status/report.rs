@@ -6,6 +6,7 @@ use polyfs_master::entry::Why;
 use polyfs_master::status::{LevelStatus, MoveLine, NodeLine, NodeState, RegionCounts};
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::level::Level;
+use polyfs_schema::placement::Tags;
 use serde::{Serialize, Serializer};
 
 use crate::backup_status::BackupRow;
@@ -64,6 +65,7 @@ pub(crate) struct NodeRow {
     address: String,
     pub(super) host: Option<String>,
     zone: String,
+    pub(super) tags: Option<Tags>,
     state: &'static str,
     version: String,
     used_bytes: u64,
@@ -80,6 +82,7 @@ impl NodeRow {
             id: Some(line.id),
             address: line.address.clone(),
             host: None,
+            tags: None,
             zone: line.zone.clone(),
             state: state_name(line.state),
             version: line.version.clone(),
@@ -104,6 +107,7 @@ impl NodeRow {
     /// Takes the fields that only the master knows from an earlier row of this node.
     pub(crate) fn fill_from(&mut self, earlier: &Self) {
         self.zone.clone_from(&earlier.zone);
+        self.tags.clone_from(&earlier.tags);
         self.version.clone_from(&earlier.version);
         self.used_bytes = earlier.used_bytes;
         self.capacity_bytes = earlier.capacity_bytes;
@@ -170,7 +174,7 @@ fn serialize_health<S: Serializer>(health: &Verdict, serializer: S) -> Result<S:
     serializer.serialize_str(health_name(*health))
 }
 
-pub(super) const fn health_name(verdict: Verdict) -> &'static str {
+pub(crate) const fn health_name(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Ok => "ok",
         Verdict::Degraded => "degraded",

@@ -8,20 +8,23 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use polyfs_access::volume::{self, staging};
+use polyfs_args::policy_flags::PolicyFlags;
+use polyfs_net::runtime::Runtime as _;
 use polyfs_args::snapshot_dir::SnapshotDir;
 use polyfs_args::snapshot_limit::SnapshotLimit;
 use polyfs_args::transfer_options::Import;
 use polyfs_cli_support::output::{self, usage};
 use polyfs_cli_support::signals::{self, ShutdownSignals};
 use polyfs_connect::client;
-use polyfs_schema::volume::{VolumeError, VolumeInfo};
+use polyfs_schema::volume::{VolumeError, VolumeInfo, check_name};
 use polyfs_transfer::{Entry, EntryPath, Kind, Sink, Source, Totals, directory, tar};
 use serde_json::{Value, json};
 
 use super::{Session, copy, describe, failure, local_failure, on_thread, progress_bar};
 use crate::cluster::{self, ClusterAccess};
 use crate::snapshot_limit;
-use crate::volume::{Settings, check_erasure, owned_by_caller, set_erasure, to_row};
+use crate::volume::creation::owned_by_caller;
+use crate::volume::{Settings, check_erasure, set_erasure, to_row};
 
 /// An open source, and what is known of its size.
 struct Input {
@@ -84,6 +87,7 @@ pub(crate) fn run(
     options: &Import,
     limit: SnapshotLimit,
     dir: SnapshotDir,
+    policy: &PolicyFlags,
 ) -> anyhow::Result<(Value, String)> {
     let path = &options.source;
     if path == "-" && std::io::stdin().is_terminal() {
@@ -92,13 +96,14 @@ pub(crate) fn run(
         ));
     }
     let input = Input::open(path).map_err(|error| local_failure("read", path, &error))?;
-    cluster::block_on(execute(options, limit, dir, input))
+    cluster::block_on(execute(options, limit, dir, policy, input))
 }
 
 async fn execute(
     options: &Import,
     limit: SnapshotLimit,
     dir: SnapshotDir,
+    policy: &PolicyFlags,
     input: Input,
 ) -> anyhow::Result<(Value, String)> {
     let (create, name) = (&options.create, &options.create.target.name);
@@ -107,8 +112,10 @@ async fn execute(
     snapshot_limit::check(access, name, limit).await?;
     let mut signals = signals::listen()?;
     let root = owned_by_caller(create.options());
-    let staged =
-        staging::create(access, name, &root, &dir.added_to(create.modes.choices())).await?;
+    check_name(name)?;
+    let (staged, choices) = (staging::staged_name(name, access.runtime().random()), dir.added_to(create.modes.choices()));
+    let policy = policy.for_new(create.modes.exclusive == Some(true));
+    let staged = volume::policy::create(access, &staged, &root, &choices, policy.as_ref()).await?;
     let config = Session::config(&staged.record.name, false);
     let filled = async {
         let session = Session::open(client::open(access.clone(), config)).await?;

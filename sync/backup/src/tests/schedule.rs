@@ -158,10 +158,11 @@ fn extras_keep_their_bytes_and_ignore_later_frames() {
         gid: 3,
         mode: 4,
         exclude: vec!["a".into()],
+        policy: Some(polyfs_schema::pool::Policy::default()),
     };
     let mut frames = Vec::new();
     extras.write(&mut frames);
-    assert_eq!(frames, b"\x08\0\0\0\x01\x09\x02\x03\x04\x01\x01a");
+    assert_eq!(frames, b"\x0c\0\0\0\x01\x09\x02\x03\x04\x01\x01a\x01\0\0\0");
     frames.extend(b"\x01\0\0\0\x07");
     let file = lz4_flex::block::compress_prepend_size(&frames);
     assert_eq!(Extras::decode(&file), Some(extras));

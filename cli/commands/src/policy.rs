@@ -1,0 +1,123 @@
+//! Shows the policies of volumes, where their data is, and the tags of nodes.
+
+use std::collections::BTreeSet;
+
+use polyfs_access::placement;
+use polyfs_access::status::Known;
+use polyfs_schema::ids::{NodeId, VolumeId};
+use polyfs_schema::level::Level;
+use polyfs_schema::placement::{PlacementStatus, Tags};
+use polyfs_schema::pool::{Policy, Replicas};
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::cluster::ClusterAccess;
+use crate::status::report::health_name;
+
+/// The value of `--replicas`.
+pub(crate) fn replicas_text(replicas: Replicas) -> String {
+    match replicas {
+        Replicas::Default => "default".into(),
+        Replicas::Count(count) => count.to_string(),
+        Replicas::All => "all".into(),
+    }
+}
+
+/// A policy as the flags that set it.
+pub(crate) fn to_flags(policy: &Policy) -> String {
+    let shows_replicas = policy.replicas != Replicas::Default || *policy == Policy::default();
+    let flags = [
+        shows_replicas.then(|| format!("--replicas {}", replicas_text(policy.replicas))),
+        policy.disks.as_ref().map(|tag| format!("--disks {tag}")),
+        policy.is_local.then(|| "--local".to_owned()),
+    ];
+    Vec::from_iter(flags.into_iter().flatten()).join(" ")
+}
+
+/// A policy for a table or a summary.
+pub(crate) fn to_text(policy: &Policy) -> String {
+    to_flags(policy).replace(" --", ", ").replacen("--", "", 1)
+}
+
+/// A policy in the output of `--json`.
+#[derive(Clone, Serialize)]
+pub(crate) struct PolicyRow {
+    replicas: Value,
+    disks: Option<String>,
+    local: bool,
+}
+
+impl PolicyRow {
+    pub(crate) fn new(policy: &Policy) -> Self {
+        Self {
+            replicas: match policy.replicas {
+                Replicas::Count(count) => count.into(),
+                word => replicas_text(word).into(),
+            },
+            disks: policy.disks.clone(),
+            local: policy.is_local,
+        }
+    }
+}
+
+/// Where a volume's data is, in the output of `--json`.
+#[derive(Clone, Serialize)]
+pub(crate) struct PlacementRow {
+    health: &'static str,
+    regions: usize,
+    nodes: BTreeSet<NodeId>,
+    leaders: BTreeSet<NodeId>,
+    behind: BTreeSet<NodeId>,
+}
+
+impl PlacementRow {
+    /// A line, after a newline.
+    pub(crate) fn to_text(&self) -> String {
+        let mut text = format!("\ndata: {}", self.health);
+        for (label, nodes) in [("on", &self.nodes), ("led by", &self.leaders), ("not current on", &self.behind)] {
+            if !nodes.is_empty() {
+                let names = Vec::from_iter(nodes.iter().map(ToString::to_string));
+                text += &format!("; {label} {}", names.join(", "));
+            }
+        }
+        text
+    }
+}
+
+/// The master's view of tags and pools, unless it is unreachable.
+#[derive(Default)]
+pub(crate) struct Placement(Option<PlacementStatus>);
+
+impl Placement {
+    pub(crate) async fn fetch(access: &ClusterAccess, known: &Known) -> Self {
+        match known {
+            Known::Cluster(status) => Self(placement::status(access, status.level.current).await),
+            Known::Headless(_) => Self(None),
+        }
+    }
+
+    /// The row of one volume, if it has a pool.
+    pub(crate) async fn fetch_row(access: &ClusterAccess, id: VolumeId) -> Option<PlacementRow> {
+        id.pool()?;
+        Self(placement::status(access, Level::OPERATIONS).await).row(id)
+    }
+
+    pub(crate) fn has_tags(&self) -> bool {
+        self.0.as_ref().is_some_and(|it| !it.tags.is_empty())
+    }
+
+    pub(crate) fn tags(&self, node: NodeId) -> Option<Tags> {
+        Some(self.0.as_ref()?.tags.get(&node).cloned().unwrap_or_default())
+    }
+
+    pub(crate) fn row(&self, id: VolumeId) -> Option<PlacementRow> {
+        let volume = self.0.as_ref()?.volumes.get(&id)?.clone();
+        Some(PlacementRow {
+            health: health_name(volume.health),
+            regions: volume.regions,
+            nodes: volume.nodes,
+            leaders: volume.leaders,
+            behind: volume.behind,
+        })
+    }
+}
