@@ -20,7 +20,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use bollard::Docker;
 use bollard::models::SystemInfo;
 use polyfs_supervisor::stop_gate::RestartGate;
-use polyfs_supervisor::{tags, agent, host_disks, install, secret};
+use polyfs_supervisor::{agent, host_disks, install, secret, tags};
 use tokio::sync::watch;
 use tokio::time::sleep;
 

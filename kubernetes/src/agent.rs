@@ -15,7 +15,7 @@ use polyfs_csi::{Controller, NAME, Services, grpc};
 use polyfs_supervisor::host_dir::{self, HostDir};
 use polyfs_supervisor::settings::Settings;
 use polyfs_supervisor::stop_gate::RestartGate;
-use polyfs_supervisor::{tags, agent, host_disks, install, mount_service, secret, socket};
+use polyfs_supervisor::{agent, host_disks, install, mount_service, secret, socket, tags};
 use tokio::sync::Notify;
 
 use crate::api::{Api, Kind};

@@ -26,15 +26,30 @@ impl TagRules {
             let dir = (!dir.is_empty()).then(|| PathBuf::from(dir.trim()));
             let tag = tag.trim().to_ascii_lowercase();
             check_tag(&tag)?;
-            ensure!(tag != "any", "`any` cannot be a tag: `--disks any` means all nodes");
             ensure!(
-                !is_kind(&tag) || !rules.iter().any(|it| it.0 == dir && it.1 != tag && is_kind(&it.1)),
+                tag != "any",
+                "`any` cannot be a tag: `--disks any` means all nodes"
+            );
+            ensure!(
+                !is_kind(&tag)
+                    || !rules
+                        .iter()
+                        .any(|it| it.0 == dir && it.1 != tag && is_kind(&it.1)),
                 "a disk has only one of the tags ssd, hdd and none; to tag one of several disks, write DIR={tag}"
             );
             rules.push((dir, tag));
         }
-        let custom = Tags::from_iter(rules.iter().map(|it| it.1.clone()).filter(|it| !is_kind(it)));
-        ensure!(custom.len() < TAGS_MAX, "a host has at most {} tags besides ssd and hdd", TAGS_MAX - 1);
+        let custom = Tags::from_iter(
+            rules
+                .iter()
+                .map(|it| it.1.clone())
+                .filter(|it| !is_kind(it)),
+        );
+        ensure!(
+            custom.len() < TAGS_MAX,
+            "a host has at most {} tags besides ssd and hdd",
+            TAGS_MAX - 1
+        );
         Ok(Self(rules))
     }
 
@@ -45,11 +60,18 @@ impl TagRules {
 
     /// The tags of a disk. The innermost directory that it `is_below` decides its kind, and `detected` is the default.
     pub fn of_disk(&self, is_below: &dyn Fn(&Path) -> bool, detected: Option<&str>) -> Tags {
-        let own = || self.0.iter().filter(|it| it.0.as_deref().is_none_or(is_below));
+        let own = || {
+            self.0
+                .iter()
+                .filter(|it| it.0.as_deref().is_none_or(is_below))
+        };
         let given = own().filter(|it| is_kind(&it.1)).max();
         let kind = given.map(|it| it.1.as_str()).or(detected);
         let custom = own().map(|it| it.1.as_str()).filter(|it| !is_kind(it));
-        custom.chain(kind.filter(|it| *it != NONE)).map(Into::into).collect()
+        custom
+            .chain(kind.filter(|it| *it != NONE))
+            .map(Into::into)
+            .collect()
     }
 }
 
@@ -69,7 +91,13 @@ mod tests {
 
     #[test]
     fn the_most_specific_kind_wins_and_other_tags_add_up() {
-        for (list, wanted) in [("", "hdd"), (" Fast, /b=ssd", "fast hdd"), ("ssd,ssd", "ssd"), ("/a/=ssd,hdd,/a=x", "ssd x"), ("none", "")] {
+        for (list, wanted) in [
+            ("", "hdd"),
+            (" Fast, /b=ssd", "fast hdd"),
+            ("ssd,ssd", "ssd"),
+            ("/a/=ssd,hdd,/a=x", "ssd x"),
+            ("none", ""),
+        ] {
             let rules = TagRules::parse(list).unwrap();
             let tags = rules.of_disk(&|dir| Path::new("/a/node").starts_with(dir), Some(HDD));
             assert_eq!(Vec::from_iter(tags).join(" "), wanted, "{list}");

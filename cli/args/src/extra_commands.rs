@@ -84,7 +84,11 @@ impl Parsed {
     /// Reads the matches of [`all_commands`].
     pub(crate) fn from_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let command = match matches.subcommand() {
-            Some(("volume", at)) if at.subcommand_name().is_some_and(ExtraVolumeCommand::has_subcommand) => {
+            Some(("volume", at))
+                if at
+                    .subcommand_name()
+                    .is_some_and(ExtraVolumeCommand::has_subcommand) =>
+            {
                 ExtraCommand::Volume(ExtraVolumeCommand::from_arg_matches(at)?)
             }
             Some(("node", at))

@@ -22,7 +22,11 @@ pub struct PolicyFlags {
 
 impl PolicyFlags {
     pub(crate) fn read(matches: &ArgMatches) -> Self {
-        Self { replicas: value(matches, REPLICAS), disks: value(matches, DISKS), is_local: value(matches, LOCAL) }
+        Self {
+            replicas: value(matches, REPLICAS),
+            disks: value(matches, DISKS),
+            is_local: value(matches, LOCAL),
+        }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -125,8 +129,15 @@ mod tests {
     #[test]
     fn each_part_of_a_policy_is_set_and_cleared_alone() {
         let full = Policy::new(Replicas::All, Some("ssd".into()), true);
-        for command in ["volume create a", "volume set a", "volume clone a b", "volume import a dir", "backup restore t --all"] {
-            let parse = |flags: &str| parse_line(&format!("polyfs {command} {flags}")).map(|it| it.policy);
+        for command in [
+            "volume create a",
+            "volume set a",
+            "volume clone a b",
+            "volume import a dir",
+            "backup restore t --all",
+        ] {
+            let parse =
+                |flags: &str| parse_line(&format!("polyfs {command} {flags}")).map(|it| it.policy);
             assert_eq!(parse("--json").unwrap().for_new(true), None);
             let on = parse("--replicas ALL --disks SSD").unwrap();
             assert_eq!(on.for_new(true), Some(full.clone()));
@@ -134,7 +145,15 @@ mod tests {
             let off = parse("--replicas default --disks any --local=no").unwrap();
             assert_eq!(off.change(Some(full.clone())), Some(Policy::default()));
             assert_eq!(off.change(None), None);
-            for bad in ["--replicas 0", "--replicas 2", "--replicas -1", "--replicas 9", "--disks=", "--disks a,b", "--local=x"] {
+            for bad in [
+                "--replicas 0",
+                "--replicas 2",
+                "--replicas -1",
+                "--replicas 9",
+                "--disks=",
+                "--disks a,b",
+                "--local=x",
+            ] {
                 assert!(parse(bad).is_err(), "{bad}");
             }
         }

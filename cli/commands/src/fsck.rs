@@ -119,7 +119,9 @@ fn to_text(report: &Report, coverage: &Coverage) -> String {
         text += &format!("not checked: {}\n", path(ino));
     }
     for line in &coverage.regions {
-        let pool = pool_owner(coverage, line).map(|name| format!(" of volume {name}")).unwrap_or_default();
+        let pool = pool_owner(coverage, line)
+            .map(|name| format!(" of volume {name}"))
+            .unwrap_or_default();
         text += &format!(
             "not checked: region {}{pool} is unavailable; see `polyfs status`\n",
             line.group

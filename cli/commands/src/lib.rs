@@ -70,7 +70,9 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::error::ContextValue;
-use polyfs_args::extra_commands::{ExtraCommand, ExtraInvocation, ExtraNodeCommand, ExtraVolumeCommand, Parsed};
+use polyfs_args::extra_commands::{
+    ExtraCommand, ExtraInvocation, ExtraNodeCommand, ExtraVolumeCommand, Parsed,
+};
 use polyfs_args::security_options::SecretCommand;
 use polyfs_args::{Command, Invocation, Node};
 use polyfs_cli_support::output;
@@ -158,9 +160,12 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
         Command::Up(options) => up::run(&options)?,
         Command::Node(Node::Run(options)) => disks::run(options, &invocation.data, node::run)?,
         Command::Node(Node::Admin(command)) => operator::node(&command)?,
-        Command::Volume(command) => {
-            volume::run(&command, invocation.snapshot_limit, invocation.snapshot_dir, &invocation.policy)?
-        }
+        Command::Volume(command) => volume::run(
+            &command,
+            invocation.snapshot_limit,
+            invocation.snapshot_dir,
+            &invocation.policy,
+        )?,
         Command::Snapshot(command) => snapshot::run(&command)?,
         Command::Settings(command) => operator::settings(&command)?,
         Command::Token(command) => token::run(&command)?,

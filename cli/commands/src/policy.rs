@@ -74,7 +74,11 @@ impl PlacementRow {
     /// A line, after a newline.
     pub(crate) fn to_text(&self) -> String {
         let mut text = format!("\ndata: {}", self.health);
-        for (label, nodes) in [("on", &self.nodes), ("led by", &self.leaders), ("not current on", &self.behind)] {
+        for (label, nodes) in [
+            ("on", &self.nodes),
+            ("led by", &self.leaders),
+            ("not current on", &self.behind),
+        ] {
             if !nodes.is_empty() {
                 let names = Vec::from_iter(nodes.iter().map(ToString::to_string));
                 text += &format!("; {label} {}", names.join(", "));
@@ -107,7 +111,14 @@ impl Placement {
     }
 
     pub(crate) fn tags(&self, node: NodeId) -> Option<Tags> {
-        Some(self.0.as_ref()?.tags.get(&node).cloned().unwrap_or_default())
+        Some(
+            self.0
+                .as_ref()?
+                .tags
+                .get(&node)
+                .cloned()
+                .unwrap_or_default(),
+        )
     }
 
     pub(crate) fn row(&self, id: VolumeId) -> Option<PlacementRow> {

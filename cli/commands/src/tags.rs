@@ -19,10 +19,15 @@ pub(crate) fn install(invocation: &Invocation) -> anyhow::Result<()> {
     let rules = TagRules::parse(list).map_err(|error| usage(format!("--tag: {error}")))?;
     // Container hosts share one list, and may have different disks.
     if matches!(invocation.command, Command::Node(Node::Run(_)))
-        && let Some(dir) = rules.directories().find(|dir| !disks.iter().any(|data| is_below(data, dir)))
+        && let Some(dir) = rules
+            .directories()
+            .find(|dir| !disks.iter().any(|data| is_below(data, dir)))
         && LocalHost::detect().is_none()
     {
-        return Err(usage(format!("--tag names {}, which holds no data directory; write the path as in --data", dir.display())));
+        return Err(usage(format!(
+            "--tag names {}, which holds no data directory; write the path as in --data",
+            dir.display()
+        )));
     }
     GIVEN.get_or_init(|| (list.clone(), rules));
     Ok(())
@@ -46,6 +51,8 @@ fn is_below(data: &Path, dir: &Path) -> bool {
     match host_path(data) {
         Some(data) => data.starts_with(resolve(Path::new(HOST_ROOT), dir)),
         // Resolving links could hang on another node's disk.
-        None => matches!((absolute(data), absolute(dir)), (Ok(data), Ok(dir)) if data.starts_with(&dir)),
+        None => {
+            matches!((absolute(data), absolute(dir)), (Ok(data), Ok(dir)) if data.starts_with(&dir))
+        }
     }
 }

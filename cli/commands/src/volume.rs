@@ -11,7 +11,6 @@ use polyfs_access::volume::erasure::{self, ErasureError};
 use polyfs_access::volume::staging::shown_phase;
 use polyfs_args::CommonOptions;
 use polyfs_args::policy_flags::PolicyFlags;
-use polyfs_schema::pool::Policy;
 use polyfs_args::snapshot_dir::SnapshotDir;
 use polyfs_args::snapshot_limit::SnapshotLimit;
 use polyfs_args::volume_options::{
@@ -21,6 +20,7 @@ use polyfs_cli_support::format::utc;
 use polyfs_cli_support::format::{bytes, table};
 use polyfs_cli_support::output::{self, usage};
 use polyfs_schema::ids::VolumeId;
+use polyfs_schema::pool::Policy;
 use polyfs_schema::snapshot::SnapshotError;
 use polyfs_schema::volume::space::{SpaceStatus, VolumeSpace};
 use polyfs_schema::volume::{
@@ -30,9 +30,9 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::creation::{clone, create};
-use crate::policy::{self, Placement, PlacementRow, PolicyRow};
 use crate::advice::Advisor;
 use crate::cluster::{self, ClusterAccess};
+use crate::policy::{self, Placement, PlacementRow, PolicyRow};
 use crate::snapshot_limit::{self, LimitWarning};
 use crate::space::{SpaceSummary, incomplete_note};
 use crate::transfer::{Failure, export, import};
@@ -83,9 +83,14 @@ impl Settings {
     }
 
     fn warn_of_unused_erasure(&self, volume: &VolumeInfo) {
-        let forbids = self.policies.get(&volume.id).is_some_and(|it| !it.allows_sealing());
+        let forbids = self
+            .policies
+            .get(&volume.id)
+            .is_some_and(|it| !it.allows_sealing());
         if forbids && volume.is_live() && self.erasure.contains_key(&volume.id) {
-            output::notice("warning: --erasure-after has no effect with --disks, or with --replicas other than 3 or default");
+            output::notice(
+                "warning: --erasure-after has no effect with --disks, or with --replicas other than 3 or default",
+            );
         }
     }
 
@@ -272,14 +277,16 @@ async fn execute(
             check_erasure(access, &options.name, &options.modes).await?;
             snapshot_limit::check(access, &options.name, limit).await?;
             let new =
-                snapshot_limit::set(access, clone(access, options, dir, policy).await?, limit).await?;
+                snapshot_limit::set(access, clone(access, options, dir, policy).await?, limit)
+                    .await?;
             set_erasure(access, new, &options.modes).await?
         }
         VolumeCommand::Create(options) => {
             check_erasure(access, &options.target.name, &options.modes).await?;
             snapshot_limit::check(access, &options.target.name, limit).await?;
             let new =
-                snapshot_limit::set(access, create(access, options, dir, policy).await?, limit).await?;
+                snapshot_limit::set(access, create(access, options, dir, policy).await?, limit)
+                    .await?;
             set_erasure(access, new, &options.modes).await?
         }
         VolumeCommand::Set {
@@ -349,7 +356,10 @@ async fn show(access: &ClusterAccess, label: &str) -> anyhow::Result<(Value, Str
         .filter(|_| volume.record.created.is_some());
     let mut row = to_row(volume, &listing.settings);
     row.placement = Placement::fetch_row(access, volume.id).await;
-    let placement = row.placement.as_ref().map_or_else(String::new, PlacementRow::to_text);
+    let placement = row
+        .placement
+        .as_ref()
+        .map_or_else(String::new, PlacementRow::to_text);
     let details = VolumeDetails {
         row,
         origin: records.and_then(|it| origin(volume.id, &it, &names)),
@@ -399,7 +409,11 @@ pub(crate) async fn check_erasure(
     }
 }
 
-async fn set_policy(access: &ClusterAccess, found: VolumeInfo, flags: &PolicyFlags) -> Result<VolumeInfo, VolumeError> {
+async fn set_policy(
+    access: &ClusterAccess,
+    found: VolumeInfo,
+    flags: &PolicyFlags,
+) -> Result<VolumeInfo, VolumeError> {
     match flags.change(volume::policy::get(access, found.id).await?) {
         Some(new) => volume::policy::set(access, &found, new).await,
         None => Ok(found),
@@ -511,7 +525,11 @@ fn summary(volume: &VolumeInfo, settings: &Settings) -> String {
                 .snapshot_limit(volume.id)
                 .map(|limit| format!(", snapshot limit: {}", exact_size(limit)))
                 .unwrap_or_default();
-            let policy = settings.policies.get(&volume.id).map(|it| format!("; policy: {}", policy::to_text(it))).unwrap_or_default();
+            let policy = settings
+                .policies
+                .get(&volume.id)
+                .map(|it| format!("; policy: {}", policy::to_text(it)))
+                .unwrap_or_default();
             format!(
                 "volume {name} is ready (size limit: {size}, file limit: {files}{mode}{exclusive}{erasure}{snapshots}){policy}"
             )
@@ -640,7 +658,9 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
     if shows_snapshots {
         headers.extend(["snapshots", "snapshot limit"]);
     }
-    let shows_policy = volumes.iter().any(|it| settings.policies.contains_key(&it.id));
+    let shows_policy = volumes
+        .iter()
+        .any(|it| settings.policies.contains_key(&it.id));
     headers.extend(shows_policy.then_some("policy"));
     let mut table = table(&headers);
     for VolumeInfo {
@@ -673,7 +693,12 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
         }
         if shows_policy {
             row.resize(headers.len() - 1, String::new());
-            row.push(settings.policies.get(id).map_or("none".into(), policy::to_text));
+            row.push(
+                settings
+                    .policies
+                    .get(id)
+                    .map_or("none".into(), policy::to_text),
+            );
         }
         table.add_row(row);
     }

@@ -10,7 +10,6 @@ use polyfs_access::volume::{self, staging};
 use polyfs_args::backup_flags::BackupFlags;
 use polyfs_args::backup_options::Restore as Options;
 use polyfs_args::policy_flags::PolicyFlags;
-use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_backup::{Error, Extras, Repository, Restore, Summary};
 use polyfs_cli_support::container;
 use polyfs_cli_support::format::{bytes, utc};
@@ -20,6 +19,7 @@ use polyfs_connect::client;
 use polyfs_net::runtime::Runtime as _;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::SESSION_TERM;
+use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::volume::{Setting, VolumeError, VolumeInfo, VolumeOptions};
 use polyfs_transfer::{EntryPath, Problems, Resumable, Totals, directory};
 use serde_json::json;
@@ -86,7 +86,9 @@ impl Job {
     pub(super) fn policy(&self) -> Option<Policy> {
         match self.extras.policy.clone() {
             Some(original) => Some(self.policy_flags.over(original)),
-            None => self.policy_flags.for_new(self.summary().options.settings.has(Setting::Exclusive)),
+            None => self
+                .policy_flags
+                .for_new(self.summary().options.settings.has(Setting::Exclusive)),
         }
     }
 
@@ -141,7 +143,8 @@ pub(super) fn run(options: &Options, paths: &[OsString], flags: &BackupFlags) ->
         .as_deref()
         .map_or(Ok(()), container::require_persistent)?;
     let site = Site::new(&options.location)?.limited(flags);
-    let job = prepare(&site, options, &paths, flags).map_err(|error| site.failure(ACTION, &error))?;
+    let job =
+        prepare(&site, options, &paths, flags).map_err(|error| site.failure(ACTION, &error))?;
     let job = Arc::new(job);
     let destination = match (&options.to_dir, &options.to_volume) {
         (Some(dir), _) => to_directory(&site, &job, dir).map(|()| dir.display().to_string())?,
@@ -181,7 +184,12 @@ pub(super) fn run(options: &Options, paths: &[OsString], flags: &BackupFlags) ->
     Ok((json, text))
 }
 
-fn prepare(site: &Site, options: &Options, paths: &[EntryPath], flags: &BackupFlags) -> Result<Job, Error> {
+fn prepare(
+    site: &Site,
+    options: &Options,
+    paths: &[EntryPath],
+    flags: &BackupFlags,
+) -> Result<Job, Error> {
     let (repository, id) = (site.open()?, options.backup.as_deref());
     let prepare = |volume| Restore::prepare_paths(&repository, id, volume, paths);
     let restore = match (prepare(options.volume.as_deref()), &options.to_volume) {
@@ -285,14 +293,21 @@ async fn stage(
     };
     let staged_name = staging::staged_name(name, nonce);
     // A volume that is exclusive from the start would get a policy.
-    let choices = [(Setting::Exclusive, is_exclusive), (Setting::DeferredMetadata, is_exclusive)];
+    let choices = [
+        (Setting::Exclusive, is_exclusive),
+        (Setting::DeferredMetadata, is_exclusive),
+    ];
     match (
         volume::find(access, name).await,
         volume::find(access, &staged_name).await,
     ) {
         (Ok(_), _) => return Err(exists()),
         (Err(VolumeError::NotFound(_)), Ok(staged)) => {
-            if job.policy_flags.change(volume::policy::get(access, staged.id).await?).is_none() {
+            if job
+                .policy_flags
+                .change(volume::policy::get(access, staged.id).await?)
+                .is_none()
+            {
                 return Ok(volume::configure(access, &staged, &choices).await?);
             }
         }
@@ -315,7 +330,11 @@ async fn stage(
 }
 
 /// Unless flags choose the policy, the parts that this cluster cannot meet are dropped with a warning.
-async fn create_with_policy(access: &ClusterAccess, name: &str, job: &Job) -> Result<VolumeInfo, VolumeError> {
+async fn create_with_policy(
+    access: &ClusterAccess,
+    name: &str,
+    job: &Job,
+) -> Result<VolumeInfo, VolumeError> {
     let (extras, mut policy) = (&job.extras, job.policy());
     let root = VolumeOptions {
         uid: Some(extras.uid),
@@ -326,11 +345,20 @@ async fn create_with_policy(access: &ClusterAccess, name: &str, job: &Job) -> Re
     loop {
         let result = volume::policy::create(access, name, &root, &[], policy.as_ref()).await;
         let (refused, error) = match (policy, result) {
-            (Some(refused), Err(error)) if job.policy_flags.is_empty() && error != VolumeError::Unavailable => (refused, error),
+            (Some(refused), Err(error))
+                if job.policy_flags.is_empty() && error != VolumeError::Unavailable =>
+            {
+                (refused, error)
+            }
             (_, result) => return result,
         };
-        output::notice(&format!("warning: volume {} cannot keep {}: {error}", job.summary().volume, to_flags(&refused)));
-        let weaker = [refused.replicas, Replicas::Default].map(|it| Policy::new(it, None, refused.is_local));
+        output::notice(&format!(
+            "warning: volume {} cannot keep {}: {error}",
+            job.summary().volume,
+            to_flags(&refused)
+        ));
+        let weaker =
+            [refused.replicas, Replicas::Default].map(|it| Policy::new(it, None, refused.is_local));
         policy = weaker.into_iter().find(|it| *it != refused);
     }
 }

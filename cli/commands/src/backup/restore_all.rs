@@ -142,10 +142,14 @@ impl Restorer<'_> {
             }
         }
         self.finish(&job, &existing).await?;
-        let current = volume::policy::get(access, existing.id).await?.unwrap_or_default();
+        let current = volume::policy::get(access, existing.id)
+            .await?
+            .unwrap_or_default();
         if let Some(wanted) = job.policy().filter(|it| *it != current) {
             let flags = crate::policy::to_flags(&wanted);
-            output::notice(&format!("warning: volume {name} was filled in place; give it its policy with `polyfs volume copy {name} {flags}`"));
+            output::notice(&format!(
+                "warning: volume {name} was filled in place; give it its policy with `polyfs volume copy {name} {flags}`"
+            ));
         }
         problems::conclude(&job.problems, "restored").map(|()| true)
     }

@@ -211,7 +211,11 @@ impl Scheduler<'_> {
             }
         }
         // The backup of a volume whose pool is unavailable takes minutes to fail.
-        volumes.sort_by_key(|it| self.attempts.get(&it.id).is_some_and(|last| last.retry_at.is_some()));
+        volumes.sort_by_key(|it| {
+            self.attempts
+                .get(&it.id)
+                .is_some_and(|last| last.retry_at.is_some())
+        });
         for volume in &volumes {
             let is_due = self.attempts.get(&volume.id).is_none_or(|last| {
                 last.period != period || last.retry_at.is_some_and(|at| at <= Instant::now())

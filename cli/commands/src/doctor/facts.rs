@@ -83,7 +83,7 @@ impl Facts {
             Mirrors::fetch(access, &known),
             Hosts::fetch(access, &known),
             Backups::fetch(access, &known),
- Placement::fetch(access, &known)
+            Placement::fetch(access, &known)
         );
         let mut assessment = tolerance::assess(access, (&known, &hosts), waypoints, depth).await;
         for node in &mut nodes {

@@ -10,7 +10,11 @@ use polyfs_schema::status::Verdict;
 use super::exposition::Exposition;
 use crate::policy::replicas_text;
 
-pub(super) fn series(out: &mut Exposition, placement: &PlacementStatus, policies: &BTreeMap<VolumeId, Policy>) {
+pub(super) fn series(
+    out: &mut Exposition,
+    placement: &PlacementStatus,
+    policies: &BTreeMap<VolumeId, Policy>,
+) {
     for (node, tags) in &placement.tags {
         for tag in tags {
             out.with(&[("node", &node.to_string()), ("tag", tag)]);
@@ -18,7 +22,9 @@ pub(super) fn series(out: &mut Exposition, placement: &PlacementStatus, policies
         }
     }
     for (id, policy) in policies {
-        let Some(volume) = placement.volumes.get(id) else { continue };
+        let Some(volume) = placement.volumes.get(id) else {
+            continue;
+        };
         out.with(&[
             ("volume", &volume.name),
             ("replicas", &replicas_text(policy.replicas)),
@@ -27,7 +33,15 @@ pub(super) fn series(out: &mut Exposition, placement: &PlacementStatus, policies
         ]);
         out.flag("volume_policy_info", "The volume's policy.", true);
         out.with(&[("volume", &volume.name)]);
-        out.flag("volume_available", "Whether all pools that the volume reads from have a quorum.", volume.health != Verdict::Unavailable);
-        out.gauge("volume_lagging_nodes", "Nodes without a current copy of a volume with --replicas all.", volume.behind.len() as f64);
+        out.flag(
+            "volume_available",
+            "Whether all pools that the volume reads from have a quorum.",
+            volume.health != Verdict::Unavailable,
+        );
+        out.gauge(
+            "volume_lagging_nodes",
+            "Nodes without a current copy of a volume with --replicas all.",
+            volume.behind.len() as f64,
+        );
     }
 }

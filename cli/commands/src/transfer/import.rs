@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 
 use polyfs_access::volume::{self, staging};
 use polyfs_args::policy_flags::PolicyFlags;
-use polyfs_net::runtime::Runtime as _;
 use polyfs_args::snapshot_dir::SnapshotDir;
 use polyfs_args::snapshot_limit::SnapshotLimit;
 use polyfs_args::transfer_options::Import;
 use polyfs_cli_support::output::{self, usage};
 use polyfs_cli_support::signals::{self, ShutdownSignals};
 use polyfs_connect::client;
+use polyfs_net::runtime::Runtime as _;
 use polyfs_schema::volume::{VolumeError, VolumeInfo, check_name};
 use polyfs_transfer::{Entry, EntryPath, Kind, Sink, Source, Totals, directory, tar};
 use serde_json::{Value, json};
@@ -113,7 +113,10 @@ async fn execute(
     let mut signals = signals::listen()?;
     let root = owned_by_caller(create.options());
     check_name(name)?;
-    let (staged, choices) = (staging::staged_name(name, access.runtime().random()), dir.added_to(create.modes.choices()));
+    let (staged, choices) = (
+        staging::staged_name(name, access.runtime().random()),
+        dir.added_to(create.modes.choices()),
+    );
     let policy = policy.for_new(create.modes.exclusive == Some(true));
     let staged = volume::policy::create(access, &staged, &root, &choices, policy.as_ref()).await?;
     let config = Session::config(&staged.record.name, false);

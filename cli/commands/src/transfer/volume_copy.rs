@@ -28,7 +28,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs the command and prints its result.
 pub(crate) fn run(options: &CopyVolume) -> anyhow::Result<()> {
     if options.source.1.is_some() && options.name.is_none() {
-        return Err(usage("the copy of a snapshot needs a name: polyfs volume copy VOLUME@SNAPSHOT NEW"));
+        return Err(usage(
+            "the copy of a snapshot needs a name: polyfs volume copy VOLUME@SNAPSHOT NEW",
+        ));
     }
     report(&options.common, cluster::block_on(execute(options)))
 }
@@ -46,20 +48,37 @@ async fn execute(options: &CopyVolume) -> anyhow::Result<(Value, String)> {
         None => None,
     };
     let staged = &stage(access, source, options).await?;
-    let mut job = Job { access, source, staged, is_json: options.common.json, signals: signals::listen()? };
+    let mut job = Job {
+        access,
+        source,
+        staged,
+        is_json: options.common.json,
+        signals: signals::listen()?,
+    };
     let result = match &options.name {
         Some(name) => job.copy_beside(named, name).await,
         None => job.copy_in_place().await,
     };
     if result.is_err() && staging::discard(access, staged).await.is_err() {
         let staged = &staged.record.name;
-        output::notice(&format!("warning: the next attempt deletes the incomplete copy; so does `polyfs volume remove {staged} --now`"));
+        output::notice(&format!(
+            "warning: the next attempt deletes the incomplete copy; so does `polyfs volume remove {staged} --now`"
+        ));
     }
     let (totals, new) = result?;
-    let previous = options.name.is_none().then(|| original_name(&new.record.name, source.id));
-    let mut text = format!("copied {} into volume {}", describe(totals), new.record.name);
+    let previous = options
+        .name
+        .is_none()
+        .then(|| original_name(&new.record.name, source.id));
+    let mut text = format!(
+        "copied {} into volume {}",
+        describe(totals),
+        new.record.name
+    );
     if let Some(previous) = &previous {
-        text += &format!("; the original and its snapshots are now volume {previous}. Remove that when you need neither");
+        text += &format!(
+            "; the original and its snapshots are now volume {previous}. Remove that when you need neither"
+        );
     }
     let volume = to_row(&new, &Settings::fetch(access).await?);
     let json = json!({ "done": true, "volume": volume, "previous": previous, "entries": totals.entries, "bytes": totals.bytes });
@@ -67,25 +86,44 @@ async fn execute(options: &CopyVolume) -> anyhow::Result<(Value, String)> {
 }
 
 /// Creates the volume to fill. It has no quota yet, which the source may have exceeded.
-async fn stage(access: &ClusterAccess, source: &VolumeInfo, options: &CopyVolume) -> anyhow::Result<VolumeInfo> {
+async fn stage(
+    access: &ClusterAccess,
+    source: &VolumeInfo,
+    options: &CopyVolume,
+) -> anyhow::Result<VolumeInfo> {
     let name = options.name.as_ref().unwrap_or(&source.record.name);
-    let on_wait = |_: &VolumeInfo| output::notice("waiting for the session of an earlier copy to expire");
+    let on_wait =
+        |_: &VolumeInfo| output::notice("waiting for the session of an earlier copy to expire");
     match staging::discard_abandoned(access, name, &on_wait).await {
         Err(VolumeError::Exists(_)) if options.name.is_none() => {}
         Err(VolumeError::Exists(_)) => {
-            let text = format!("volume {name} already exists; choose another name, or give none to replace the source");
+            let text = format!(
+                "volume {name} already exists; choose another name, or give none to replace the source"
+            );
             return Err(failure("exists", text));
         }
         Err(VolumeError::Mounted { hosts, .. }) => {
-            let text = format!("another copy to volume {name} is running on {}", hosts.join(", "));
+            let text = format!(
+                "another copy to volume {name} is running on {}",
+                hosts.join(", ")
+            );
             return Err(failure("mounted", text));
         }
         result => result?,
     }
     let (kept, extras) = volume_options::read(access, source).await?;
-    let default = Policy::new(Replicas::Default, None, kept.settings.has(Setting::Exclusive));
+    let default = Policy::new(
+        Replicas::Default,
+        None,
+        kept.settings.has(Setting::Exclusive),
+    );
     let wanted = options.policy.over(extras.policy.unwrap_or(default));
-    let root = VolumeOptions { uid: Some(extras.uid), gid: Some(extras.gid), mode: Some(extras.mode), ..VolumeOptions::default() };
+    let root = VolumeOptions {
+        uid: Some(extras.uid),
+        gid: Some(extras.gid),
+        mode: Some(extras.mode),
+        ..VolumeOptions::default()
+    };
     let name = staging::staged_name(name, access.runtime().random());
     let choices = [(Setting::DeferredMetadata, true)];
     let staged = policy::create(access, &name, &root, &choices, Some(&wanted)).await?;
@@ -105,11 +143,17 @@ struct Job<'a> {
 }
 
 impl Job<'_> {
-    async fn copy_beside(&mut self, named: Option<Found>, name: &str) -> anyhow::Result<(Totals, VolumeInfo)> {
+    async fn copy_beside(
+        &mut self,
+        named: Option<Found>,
+        name: &str,
+    ) -> anyhow::Result<(Totals, VolumeInfo)> {
         let (access, source) = (self.access, self.source);
         let from = &source.record.name;
         if named.is_none() && !source.mounts.is_empty() {
-            output::notice(&format!("warning: volume {from} is mounted; the copy will lack what is written from now on"));
+            output::notice(&format!(
+                "warning: volume {from} is mounted; the copy will lack what is written from now on"
+            ));
         }
         let (kept, extras) = volume_options::read(access, source).await?;
         let totals = self.fill(named, None).await?;
@@ -125,11 +169,16 @@ impl Job<'_> {
         loop {
             match succession::finish(access, &original, new).await {
                 Err(CloneError::Mounted(name, hosts)) if hosts != shown && !hosts.is_empty() => {
-                    output::notice(&format!("waiting for the readers of volume {name} on {} to unmount it", hosts.join(", ")));
+                    output::notice(&format!(
+                        "waiting for the readers of volume {name} on {} to unmount it",
+                        hosts.join(", ")
+                    ));
                     shown = hosts;
                 }
                 Err(CloneError::Mounted(..)) => {}
-                Err(CloneError::Volume(VolumeError::Conflict(_))) => return Err(outdated(&original)),
+                Err(CloneError::Volume(VolumeError::Conflict(_))) => {
+                    return Err(outdated(&original));
+                }
                 result => return Ok((totals, result?)),
             }
             tokio::select! {
@@ -140,14 +189,26 @@ impl Job<'_> {
     }
 
     /// Copies the `named` snapshot or a temporary one. It gives up when `original` changes.
-    async fn fill(&mut self, named: Option<Found>, original: Option<&VolumeInfo>) -> anyhow::Result<Totals> {
+    async fn fill(
+        &mut self,
+        named: Option<Found>,
+        original: Option<&VolumeInfo>,
+    ) -> anyhow::Result<Totals> {
         let access = self.access;
         let found = match named {
             Some(found) => found,
-            None => Found { volume: self.source.record.name.clone(), snapshot: snapshot::create_temporary(access, self.source.id).await? },
+            None => Found {
+                volume: self.source.record.name.clone(),
+                snapshot: snapshot::create_temporary(access, self.source.id).await?,
+            },
         };
         let config = Session::config(&found.volume, true);
-        let from = Session::open(client::open_snapshot(access.clone(), config, found.snapshot.name)).await?;
+        let from = Session::open(client::open_snapshot(
+            access.clone(),
+            config,
+            found.snapshot.name,
+        ))
+        .await?;
         let result = self.fill_from(&from, original).await;
         from.close().await;
         if found.snapshot.is_temporary {
@@ -157,8 +218,15 @@ impl Job<'_> {
         result
     }
 
-    async fn fill_from(&mut self, from: &Session, original: Option<&VolumeInfo>) -> anyhow::Result<Totals> {
-        let (access, config) = (self.access, Session::config(&self.staged.record.name, false));
+    async fn fill_from(
+        &mut self,
+        from: &Session,
+        original: Option<&VolumeInfo>,
+    ) -> anyhow::Result<Totals> {
+        let (access, config) = (
+            self.access,
+            Session::config(&self.staged.record.name, false),
+        );
         let to = Session::open(client::open(access.clone(), config)).await?;
         let mut reader = polyfs_transfer::volume::reader(from.client.clone(), from.root);
         let bar = progress_bar("copying", self.is_json);
@@ -179,7 +247,10 @@ impl Job<'_> {
 }
 
 /// This only saves time: the master would refuse the finished copy.
-async fn until_outdated(access: &ClusterAccess, original: Option<&VolumeInfo>) -> Option<anyhow::Error> {
+async fn until_outdated(
+    access: &ClusterAccess,
+    original: Option<&VolumeInfo>,
+) -> Option<anyhow::Error> {
     let original = original?;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -192,5 +263,10 @@ async fn until_outdated(access: &ClusterAccess, original: Option<&VolumeInfo>) -
 
 fn outdated(original: &VolumeInfo) -> anyhow::Error {
     let name = &original.record.name;
-    failure("mounted", format!("volume {name} was mounted for writing or changed during the copy, so it was not replaced; stop its users, and run the command again"))
+    failure(
+        "mounted",
+        format!(
+            "volume {name} was mounted for writing or changed during the copy, so it was not replaced; stop its users, and run the command again"
+        ),
+    )
 }

@@ -36,7 +36,11 @@ pub(super) async fn create(
     let choices = dir.added_to(create.modes.choices());
     let creation = async {
         let created = policy::create(access, name, &options, &choices, initial.as_ref()).await?;
-        match flags.is_empty() || flags.change(policy::get(access, created.id).await?).is_none() {
+        match flags.is_empty()
+            || flags
+                .change(policy::get(access, created.id).await?)
+                .is_none()
+        {
             true => Ok(created),
             false => Err(VolumeError::Exists(name.clone())),
         }
@@ -66,7 +70,9 @@ pub(super) async fn clone(
     overrides.choices = dir.added_to(options.modes.choices());
     let inherited = policy::get(access, source.id).await?;
     // A snapshot may belong to a volume that the source has replaced, with another policy.
-    overrides.policy = flags.change(inherited.clone()).or(inherited.filter(|_| !flags.is_empty()));
+    overrides.policy = flags
+        .change(inherited.clone())
+        .or(inherited.filter(|_| !flags.is_empty()));
     overrides.schedule.clone_from(&options.modes.schedule);
     clones::create_with(
         access,
@@ -77,4 +83,3 @@ pub(super) async fn clone(
     )
     .await
 }
-

@@ -42,6 +42,7 @@ mod mirrors;
 mod operate;
 mod outage;
 mod packages;
+mod policies;
 mod posix;
 mod powercut;
 mod recovery;
@@ -103,6 +104,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &transfer::IMPORT_EXPORT,
     &backups::DISASTER,
     &backups::TREE,
+    &policies::COMMANDS,
     &exclusive::EXCLUSIVE,
     &snapshots::COMMANDS,
     &snapshots::DIRECTORY,
@@ -244,6 +246,7 @@ pub(crate) const LONG: &[&TestCase] = &[
     &mirrors::LARGE,
     &mirrors::S3_CLEANUP,
     &mirrors::BENCHMARK,
+    &policies::CHURN,
     &backups::FAULTS,
     &backups::RECOVERY,
     &backups::OBSTACLES,

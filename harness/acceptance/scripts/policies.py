@@ -1,0 +1,194 @@
+"""Tests the policies of volumes: policies.py BINARY TOOLS CASE [VOLUMES].
+
+It runs like mirrors.py.
+"""
+
+import errno
+import json
+import random
+import shutil
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from backups import (
+    EVERY_KIND,
+    MIB,
+    Cluster,
+    assert_equal,
+    backup,
+    listing,
+    main,
+    overwrite,
+)
+from mirror_targets import Tree, sh, until
+from mirrors import BINARY, CASE, SIZES, Process, passed, run
+
+DATA = random.randbytes(2 * MIB)
+
+
+class TaggedCluster(Cluster):
+    """Three nodes on SSDs, and one on a hard disk."""
+
+    def start_node(self, number: int) -> Process:
+        self.flags = "--tag ssd" if number < 3 else "--tag HDD --tag c1/n3=bulk"
+        return super().start_node(number)
+
+
+def status() -> Any:
+    command = [BINARY, "status", "--json"]
+    return json.loads(subprocess.run(command, capture_output=True, check=False).stdout)
+
+
+def volume(words: str) -> Any:
+    return json.loads(run(f"volume {words} --json"))["volume"]
+
+
+def tagged(tag: str) -> list[int]:
+    return [it["id"] for it in status()["nodes"] if tag in (it["tags"] or [])]
+
+
+def await_nodes(name: str, nodes: list[int]) -> None:
+    def is_placed() -> bool:
+        found = volume(f"show {name}").get("placement")
+        return bool(found and found["nodes"] == sorted(nodes) and not found["behind"])
+
+    until(f"{name} on {nodes}", is_placed, 0.5)
+
+
+def check_creation(cluster: Cluster, ssds: list[int]) -> Tree:
+    db = cluster.create("db", "--exclusive --disks ssd --local --size 8Mi")
+    db.put("file", DATA)
+    await_nodes("db", ssds)
+    run("volume create db --disks SSD")
+    run("volume create db --replicas 1", 1, "already exists")
+    run("volume create bad --disks nvme", 1, "tag nvme")
+    run("volume create bad --replicas 5", 1, "5 nodes")
+    run("volume set db --disks hdd", 1, "tag hdd")
+    run("volume show bad", 1)
+    run("node --data x --listen 127.0.0.1 --tag y=ssd", 2, "no data directory")
+    assert volume("create implied --exclusive")["policy"]["local"]
+    assert not volume("set implied --local=false")["policy"]["local"]
+    assert "disks ssd, local" in run("volume list")
+    assert shutil.disk_usage(db.root).total == 8 * MIB
+    try:
+        db.put("large", DATA * 5)
+        raise AssertionError("the quota was ignored")
+    except OSError as error:
+        assert error.errno == errno.EDQUOT, error
+    (db.root / "large").unlink()
+    passed("creation, refusals, df and quota")
+    return db
+
+
+def check_copy(cluster: Cluster, nodes: list[int]) -> None:
+    old = cluster.create("shared", "--size 1G --snapshot-limit 1G")
+    sh(f"cd {old.root}\n" + EVERY_KIND.replace("1..300", "1..3"))
+    expected = listing(old.root)
+    run("snapshot create shared@first")
+    run("volume set shared --replicas all", 1, "polyfs volume copy shared")
+    run("volume copy shared --replicas all", 1, "is mounted")
+    cluster.unmount("shared")
+    before = volume("show shared")
+    for words in "shared --replicas all", "shared@first beside":
+        new = volume(f"copy {words}")
+        for key in "size", "snapshot_limit", "metadata", "exclusive", "root":
+            assert new[key] == before[key], (key, new)
+        assert new["policy"]["replicas"] == "all", new
+        assert_equal(expected, cluster.mount(new["name"]).root)
+        cluster.unmount(new["name"])
+    assert "importing" not in run("volume list")
+    run(f"volume remove shared.before-copy-{before['id']} --now")
+    await_nodes("shared", nodes)
+    passed("copies keep every kind of file and the options")
+
+
+def check_backup(cluster: Cluster, db: Tree) -> None:
+    backup("create db target")
+    overwrite(db.root / "file", MIB, 100)
+    assert 0 < backup("create db target")["read_bytes"] < MIB // 8
+    backup("restore target --to-volume restored --local=false")
+    wanted = {"replicas": "default", "disks": "ssd", "local": False}
+    assert volume("show restored")["policy"] == wanted
+    assert cluster.mount("restored").get("file") == db.get("file")
+    cluster.unmount("restored")
+    passed("incremental backup and restore")
+
+
+def check_move(cluster: Cluster, db: Tree, hdd: int) -> None:
+    run("volume clone db scratch --replicas 1 --local=false")
+    scratch = cluster.mount("scratch")
+    scratch.put("own", DATA)
+    run("volume set scratch --disks bulk")
+    await_nodes("scratch", [hdd])
+    assert scratch.get("file") == db.get("file")
+    cluster.unmount("scratch")
+    assert "scratch" in run(f"node ok-to-stop {hdd} --json", 1)
+    run("volume set scratch --disks any")
+    run(f"node drain {hdd} --wait")
+    assert hdd not in volume("show scratch")["placement"]["nodes"]
+    assert cluster.mount("scratch").get("own") == DATA
+    cluster.unmount("scratch")
+    run(f"node undrain {hdd}")
+    run("volume set scratch --disks bulk")
+    await_nodes("scratch", [hdd])
+    assert "all is well" in run("fsck")
+    passed("a clone moves between disks; ok-to-stop, drain and fsck")
+
+
+def check_loss(cluster: Cluster, db: Tree, hdd: int) -> None:
+    expected = db.get("file")
+    cluster.nodes[3].kill()
+    with ThreadPoolExecutor() as pool:
+        fsck = pool.submit(run, "fsck --json", 1)
+        until("status names it", lambda: "scratch" in str(status()["why"]), 0.5)
+        cluster.unmount("db")
+        assert cluster.mount("db").get("file") == expected
+        backup("create db target")
+        run("volume remove beside --now")
+        until("a purge", lambda: "beside" not in run("volume list --all"), 0.5)
+        report = json.loads(fsck.result())
+    assert report["unchecked_volumes"] == ["scratch"], report
+    assert report["unchecked_paths"] == ["scratch:/own"], report
+    assert report["chunks_verified"] and not report["findings"], report
+    run("volume remove scratch --now")
+    cluster.wait(lambda it: it["regions"]["unavailable"] == 0)
+    run(f"node remove {hdd}")
+    cluster.wait(lambda it: it["health"] == "ok")
+    assert "all is well" in run("fsck")
+    passed("removing a lost volume restores health")
+
+
+def check_commands() -> None:
+    cluster = TaggedCluster(1, 4)
+    until("tags", lambda: len(tagged("ssd")) == 3 and tagged("bulk"))
+    ssds, [hdd] = tagged("ssd"), tagged("hdd")
+    db = check_creation(cluster, ssds)
+    check_copy(cluster, [*ssds, hdd])
+    check_backup(cluster, db)
+    check_move(cluster, db, hdd)
+    check_loss(cluster, db, hdd)
+
+
+def check_churn(count: int) -> None:
+    cluster = Cluster(1, 3)
+    Tree("source").put("file", DATA[:100_000])
+    before = status()["regions"]["data"]
+
+    def cycle(number: int) -> int:
+        words = f"create v{number}" if number % 20 else f"import v{number} source"
+        assert volume(f"{words} --exclusive")["policy"]["local"]
+        run(f"volume remove v{number} --now")
+        return 0 if number % 20 else int(status()["regions"]["data"])
+
+    with ThreadPoolExecutor(8) as pool:
+        peak = max(pool.map(cycle, range(count)))
+    cluster.wait(lambda it: it["regions"]["data"] == before and it["health"] == "ok")
+    until("the purges", lambda: "purging" not in run("volume list --all"))
+    assert "all is well" in run("fsck")
+    print(f"figure {before} data regions before and after, {peak} in between")
+    passed(f"{count} local volumes")
+
+
+if __name__ == "__main__":
+    main(check_commands if CASE == "commands" else lambda: check_churn(int(SIZES[0])))

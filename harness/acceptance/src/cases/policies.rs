@@ -1,0 +1,21 @@
+//! Acceptance tests for the policies of volumes. Each runs one case of `scripts/policies.py`.
+
+use std::time::Duration;
+
+use super::mirrors::script;
+use super::{TestCase, backups};
+
+pub(super) const COMMANDS: TestCase = TestCase {
+    id: "policy-commands",
+    title: "policies place data and survive changes, clones, copies and backups; a lost one-replica volume harms no other",
+    run: |context| script(context, "policies.py", &["commands"]),
+    ..backups::TREE
+};
+
+pub(super) const CHURN: TestCase = TestCase {
+    id: "policy-churn",
+    title: "creating and deleting 1,000 local volumes leaves no region behind",
+    limit: Duration::from_secs(1800),
+    run: |context| script(context, "policies.py", &["churn", "1000"]),
+    ..backups::TREE
+};
