@@ -159,6 +159,9 @@ fn on_session_event(parts: &mut Parts, event: SessionEvent) {
         }
         SessionEvent::MapChanges(lines) => {
             parts.regions.update(lines);
+            if parts.regions.needs_whole_map() {
+                parts.session.refresh_map(&mut parts.env);
+            }
             on_new_map(parts);
         }
         SessionEvent::Stats(task, stats) => runner::step(parts, task, OpEvent::Stats(stats), None),

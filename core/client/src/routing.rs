@@ -35,6 +35,9 @@ pub(super) struct Route {
     pub(super) payload: Bytes,
 }
 
+/// See [`RegionMap::needs_whole_map`].
+const ADDED_IN_POOLS_MIN: usize = 64;
+
 /// The mount's region map.
 #[derive(Debug, Default)]
 pub(super) struct RegionMap {
@@ -42,6 +45,8 @@ pub(super) struct RegionMap {
     index: SortedMap<(Space, u32), GroupId>,
     /// The nodes that have responded as leaders since the last map arrived.
     served: SortedMap<GroupId, NodeId>,
+    /// The regions of pools that [`Self::update`] has added since the last whole map.
+    added_in_pools: usize,
 }
 
 impl RegionMap {
@@ -56,8 +61,15 @@ impl RegionMap {
                 && line.epoch >= old.epoch
                 && line.places.overlap(old.places).is_some()
         };
+        let is_dropped = |old: &RegionLine| {
+            let pool = old.places.pool();
+            pool.is_some() && fresh.values().all(|line| line.places.pool() != pool)
+        };
+        self.added_in_pools = 0;
         self.lines.retain(|group, old| {
-            !fresh.contains_key(group) && !fresh.values().any(|line| succeeds(line, old))
+            !fresh.contains_key(group)
+                && !is_dropped(old)
+                && !fresh.values().any(|line| succeeds(line, old))
         });
         self.lines.append(&mut fresh);
         self.served.clear();
@@ -72,11 +84,17 @@ impl RegionMap {
             let (group, bounds) = (line.group, (line.epoch, line.places));
             self.served.remove(&group);
             let old = self.lines.insert(group, line);
+            self.added_in_pools += usize::from(old.is_none() && bounds.1.pool().is_some());
             has_new_bounds |= old.is_none_or(|old| (old.epoch, old.places) != bounds);
         }
         if has_new_bounds {
             self.reindex();
         }
+    }
+
+    /// Whether most lines may be those of dropped pools, which only a whole map reveals.
+    pub(super) fn needs_whole_map(&self) -> bool {
+        self.added_in_pools > ADDED_IN_POOLS_MIN.max(self.lines.len() / 2)
     }
 
     fn with_local_knowledge(&self, mut line: RegionLine) -> RegionLine {
@@ -313,6 +331,30 @@ mod tests {
                 leader: None,
             }]);
             assert_eq!(map.has_spare_buckets(Place(0)), keeps);
+        }
+    }
+
+    #[test]
+    fn the_lines_of_dropped_pools_do_not_accumulate() {
+        let (mut map, mut volume) = (RegionMap::default(), polyfs_schema::ids::VolumeId::DEFAULT);
+        for group in 0..1000 {
+            volume = volume.next(true).unwrap();
+            let places = volume.pool().unwrap();
+            let line = RegionLine {
+                group: GroupId(group),
+                space: Space::Data,
+                places,
+                epoch: Epoch(1),
+                replicas: Vec::new(),
+                leader: None,
+            };
+            assert_eq!(map.find(Space::Data, Place(places.start)), None);
+            map.update(vec![line.clone()]);
+            if map.needs_whole_map() {
+                map.replace(vec![line.clone()]);
+            }
+            assert_eq!(map.find(Space::Data, Place(places.end - 1)), Some(&line));
+            assert!(map.lines.len() <= ADDED_IN_POOLS_MIN + 1);
         }
     }
 

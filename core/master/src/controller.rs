@@ -346,6 +346,18 @@ impl Controller {
             .retain(|node, _| state.nodes.contains_key(node));
         self.boot_ids
             .retain(|node, _| state.nodes.contains_key(node));
+        if state.header.last_volume.follows_a_pool() && self.terms.len() > state.groups.len() {
+            // The child of an unrecorded split must keep its term, and is still reported.
+            let is_reported = |group| {
+                self.heartbeats
+                    .values()
+                    .any(|(_, all)| !of_group(all, group).is_empty())
+            };
+            self.terms
+                .retain(|group, _| state.groups.contains_key(group) || is_reported(*group));
+            self.weights
+                .retain(|group, _| self.terms.contains_key(group));
+        }
         self.replaced = self.find_replaced(now, state);
         self.transfers.expire(now);
         self.uplinks.expire(now);

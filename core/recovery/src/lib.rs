@@ -13,6 +13,7 @@ extern crate std;
 mod clones;
 mod master;
 mod plan;
+mod pools;
 mod report;
 mod snapshots;
 mod survivors;

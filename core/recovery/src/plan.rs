@@ -27,7 +27,8 @@ use thiserror::Error;
 use super::clones::Pins;
 use super::snapshots::Eras;
 use super::survivors::{Survivor, Survivors};
-use super::{HeldShards, Inventory, ReplicaSummary, digest, master, successor, tiles, volumes};
+use super::tiling::{is_unsplit_pool, tiles_with_pools};
+use super::{HeldShards, Inventory, ReplicaSummary, digest, master, pools, successor, volumes};
 
 /// A rebuilt group skips this many terms, so it outranks old members that went on electing.
 const TERM_GAP: u64 = 1 << 16;
@@ -267,9 +268,22 @@ impl<'a> Regions<'a> {
         empty: &'a dyn KvRead,
     ) -> Result<Self, KvError> {
         let mut regions = Self::default();
+        let mut all = all.to_vec();
+        all.retain(|it| {
+            !(is_unsplit_pool(it.summary) && planner.old.is_unmapped(it.summary.group))
+        });
         let summaries: Vec<_> = all.iter().map(|it| it.summary).collect();
         for space in [Space::Meta, Space::Data] {
-            for tile in tiles(space, &summaries) {
+            let pools = match space {
+                Space::Meta => BTreeSet::new(),
+                Space::Data => {
+                    let origins = regions.pins.snapshots().map(|it| it.volume);
+                    let needed = regions.volumes.iter().copied().chain(origins);
+                    let replicas = all.iter().map(|it| (it.summary, it.extract));
+                    pools::reconcile(&mut planner.state, needed, replicas)?
+                }
+            };
+            for tile in tiles_with_pools(space, &summaries, &pools) {
                 let sources: Vec<_> = tile.sources.iter().map(|index| all[*index]).collect();
                 let (group, region) = planner.region(space, tile.places, &sources);
                 let extract = sources.first().map_or(empty, |it| it.extract);

@@ -395,3 +395,20 @@ fn a_resealed_block_that_no_live_file_reads_is_still_to_be_examined() {
         assert_eq!((found.unexamined_blocks, found.destroys_readable), expected);
     }
 }
+
+#[test]
+fn an_abandoned_first_region_is_ignored_whatever_its_term() {
+    let places = VolumeId::DEFAULT.next(true).unwrap().pool().unwrap();
+    let [abandoned, used] = [(7, (9, 2)), (8, (1, 50))].map(|(group, last)| {
+        let mut summary = survivor(1, 1, PLACES, last).replicas.remove(0).0;
+        summary.group = GroupId(group);
+        summary.region.as_mut().unwrap().places = places;
+        summary
+    });
+    let (tile, sources) = (tiles(Space::Data, &[&abandoned, &used]).pop(), vec![1]);
+    assert_eq!(
+        tile,
+        Some(Tile { places, sources }),
+        "an empty region was chosen"
+    );
+}

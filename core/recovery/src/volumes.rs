@@ -18,7 +18,7 @@ use polyfs_schema::volume::{Phase, VolumeRecord};
 /// The volumes of the inodes and chunks in a region.
 pub(super) fn held_by(state: &dyn KvRead) -> Result<BTreeSet<VolumeId>, KvError> {
     let mut volumes = BTreeSet::new();
-    let [mut inodes, mut chunks] = [Kind::Inode, Kind::Chunk].map(|it| Scan::new(it, Places::ALL));
+    let [mut inodes, mut chunks] = [Kind::Inode, Kind::Chunk].map(|it| Scan::new(it, Places::DATA));
     while let Some((_, record)) = inodes.next(state)? {
         volumes.insert(inode_usage(&record).0);
     }
@@ -43,6 +43,15 @@ pub(super) fn reconcile(
 ) -> Vec<(String, Volume)> {
     for &id in held {
         let record = match state.catalog.get(id).cloned() {
+            // A stale metadata region has missed the purge, and the data is gone.
+            None if id.pool().is_some() && state.catalog.policy(id).is_none() => {
+                let (record, phase) = (
+                    VolumeRecord::plain(format!("recovered-{}", id.0)),
+                    Phase::Purging,
+                );
+                state.catalog.insert(id, VolumeRecord { phase, ..record });
+                continue;
+            }
             None => VolumeRecord::plain(unused_name(state, format!("recovered-{}", id.0))),
             // It may be incomplete, so it must not get its name. A stale master cannot tell whether it was used.
             Some(old)

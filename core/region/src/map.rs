@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::master_rpc::RegionLine;
-use polyfs_schema::place::{PLACES, Place};
+use polyfs_schema::place::{PLACES, Place, Places};
 use polyfs_schema::planted;
 use polyfs_schema::request::Space;
 
@@ -51,7 +51,11 @@ impl RegionMap {
     /// one of its places, and replaces the overlapping lines of lower epochs. All pieces of a split have a higher epoch
     /// than their parent, so the higher epoch is always the newer claim.
     pub fn learn(&mut self, line: RegionLine) -> bool {
-        if line.places.start >= line.places.end || line.places.end > PLACES {
+        let all = match line.space {
+            Space::Meta => Places::ALL,
+            Space::Data => Places::DATA,
+        };
+        if line.places.start >= line.places.end || !all.covers(line.places) {
             return false;
         }
         let rivals: Vec<(Space, u32)> = self
@@ -86,12 +90,13 @@ impl RegionMap {
         }
     }
 
-    /// Whether every place of both spaces has a region. If not, the caller asks the master.
+    /// Whether every place outside the pools has a region. If not, the caller asks the master.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         [Space::Meta, Space::Data].into_iter().all(|space| {
             let lines = self.lines.values().filter(|line| line.space == space);
             let covered: u64 = lines
+                .filter(|line| line.places.pool().is_none())
                 .map(|line| u64::from(line.places.end - line.places.start))
                 .sum();
             covered == u64::from(PLACES)
@@ -121,7 +126,6 @@ mod tests {
 
     use super::*;
     use polyfs_schema::ids::Epoch;
-    use polyfs_schema::place::Places;
 
     fn line(group: u64, start: u32, end: u32, epoch: u64) -> RegionLine {
         RegionLine {

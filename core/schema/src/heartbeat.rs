@@ -163,6 +163,22 @@ pub enum Directive {
         /// The child's key space and range.
         region: (Space, Places),
     },
+    /// Create a voter of a pool's first region, unless this node has ever had it. Level 9.
+    CreateRegion {
+        /// The group and all its voters.
+        region: super::pool::FirstRegion,
+        /// The pool's places.
+        places: Places,
+        /// The node's boot number while the pool had no data. After a restart it may have lost the replica.
+        boot: super::ids::BootNumber,
+    },
+    /// The group is not in the map. Destroy the replica, unless it may be the child of an unrecorded split. Level 9.
+    DestroyUnmapped {
+        /// The Raft group.
+        group: GroupId,
+        /// The replica's ID.
+        replica: ReplicaId,
+    },
 }
 
 /// A node's periodic report to the master.

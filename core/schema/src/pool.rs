@@ -132,6 +132,12 @@ impl VolumeId {
         Some(Places { start, end })
     }
 
+    /// Whether a cluster that has issued this ID may have had a pool.
+    #[must_use]
+    pub const fn follows_a_pool(self) -> bool {
+        self.0 >= FIRST_POOLED
+    }
+
     /// The lowest later ID with or without a pool, unless IDs have run out.
     #[must_use]
     pub fn next(self, has_pool: bool) -> Option<Self> {

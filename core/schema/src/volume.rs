@@ -597,6 +597,9 @@ pub enum VolumeError {
         "volume {0} has data that was written without a policy and keeps the cluster's number of replicas; for more, copy it with `polyfs volume copy {0} --replicas N`"
     )]
     SharedData(String),
+    /// The nodes cannot meet the policy. Level 9.
+    #[error("{0}")]
+    Policy(super::placement::PolicyError),
     /// The cluster's feature level is too low for claims and retained snapshots. It is never sent.
     #[error(
         "names of claims and VolumeSnapshots need feature level 9; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"

@@ -336,6 +336,11 @@ impl<R: Runtime> Links<R> {
         self.inner.replicas.lock().insert((group, replica), node);
     }
 
+    /// Removes what [`Self::set_replica`] recorded.
+    pub fn forget_replica(&self, group: GroupId, replica: ReplicaId) {
+        self.inner.replicas.lock().remove(&(group, replica));
+    }
+
     /// The node of a replica, if known.
     #[must_use]
     pub fn node_of(&self, group: GroupId, replica: ReplicaId) -> Option<NodeId> {

@@ -55,7 +55,7 @@ pub use crate::machine::Machine;
 use crate::memory::MemoryBudget;
 pub use check::Checked;
 pub use checkpoint::CheckpointError;
-pub use children::PendingChild;
+pub use children::{PendingChild, first_voter};
 pub use defrag::DefragPacer;
 pub use fetched::{Fetched, Part, Waiting};
 pub use gone::Gone;
@@ -415,7 +415,7 @@ impl<R: Runtime> SharedState<R> {
         self.inner.durable.lock().get(&group)?.applied
     }
 
-    /// Lets checkpoints keep a retired replica's state, although its log may not reach that far.
+    /// Lets checkpoints keep a retired or new replica's state, although its log may not reach that far.
     pub fn keep_as_is(&self, group: GroupId, record: &ReplicaRecord) {
         let mut kept = self.inner.by_snapshot.lock();
         kept.insert(group, record.applied_index());
@@ -448,6 +448,9 @@ impl<R: Runtime> SharedState<R> {
         ))?;
         batch.set_group(group, record.applied_index(), &record.encode())?;
         batch.commit()?;
+        if record.applied.is_some() {
+            self.keep_as_is(group, record);
+        }
         self.mark_changed();
         Ok(())
     }

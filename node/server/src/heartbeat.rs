@@ -315,6 +315,12 @@ impl<R: Runtime> Heartbeats<R> {
             level::learn(&self.context, level).await;
         }
         let Some(peers) = &heard.peers else { return };
+        // Only the master sends a level, and only from this level on are groups dropped.
+        if heard.level >= Some(Level::OPERATIONS)
+            && heard.version > self.master_client.contact().version()
+        {
+            self.peers.retain_listed(peers);
+        }
         match self.peers.learn(peers).await {
             Ok(()) => self.master_client.contact().raise_version(heard.version),
             Err(error) => tracing::warn!(%error, "cannot save the member addresses"),

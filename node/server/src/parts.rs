@@ -154,15 +154,15 @@ impl<R: Runtime> Parts<R> {
         let (runtime, state, log) = (context.runtime(), context.state(), context.log());
         let shard_store = ShardStore::new(runtime.clone(), state.clone(), log.clone());
         let shard_reporter = ShardReporter::new(&context, &groups, &master_client, &seal_exchange);
-        let leader = MasterLeader::new(&context, &groups, &master_client, &router, &sessions);
-        let controller = ControllerDriver::new(
+        let leader = MasterLeader::new(
             &context,
+            &groups,
             &master_client,
-            &rollback,
+            &router,
+            &sessions,
             &directives,
-            &shard_reporter,
-            &leader,
         );
+        let controller = ControllerDriver::new(&context, &rollback, &shard_reporter, &leader);
         let ends = SessionEnds::new(&leader);
         Self {
             shards: ShardService::new(&context, &groups, &router, &shard_store),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use polyfs_net::runtime::Runtime;
+use polyfs_schema::ids::ReplicaId;
 use polyfs_schema::node::Peers;
 use polyfs_schema::stored::Stored;
 use polyfs_store::state::StoreError;
@@ -57,6 +58,29 @@ impl<R: Runtime> PeerStore<R> {
         let latest = |_| Ok(self.known.lock().to_stored());
         self.context.state().update_node(PEERS, latest).await?;
         Ok(())
+    }
+
+    /// Forgets the groups that are neither in the master's latest map nor on this node. The next change saves that.
+    pub(crate) fn retain_listed(&self, listed: &Peers) {
+        let is_listed = |group| {
+            let mut later = listed.replicas.range((group, ReplicaId(0))..);
+            later.next().is_some_and(|((of, _), _)| *of == group)
+        };
+        let unlisted = Vec::from_iter(
+            self.known
+                .lock()
+                .replicas
+                .keys()
+                .copied()
+                .filter(|(group, _)| !is_listed(*group)),
+        );
+        for (group, replica) in unlisted {
+            if matches!(self.context.state().record(group), Ok(None)) {
+                let mut known = self.known.lock();
+                known.replicas.remove(&(group, replica));
+                self.context.links().forget_replica(group, replica);
+            }
+        }
     }
 
     pub(crate) fn load(&self) -> Result<(), NodeError> {

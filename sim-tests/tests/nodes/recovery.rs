@@ -1,6 +1,7 @@
 //! Salvage, recovery and fsck after a quorum is lost.
 
 mod lost_chunks;
+mod pools;
 mod sealed;
 mod snapshots;
 

@@ -86,8 +86,8 @@ impl<'s, 'a> Plan<'s, 'a> {
         }
     }
 
-    /// Destroys reported replicas that are neither placed nor members. Their group and ID must be known, because nodes report
-    /// a split's children before the master has recorded the split.
+    /// Destroys reported replicas that are neither placed nor members. Their node decides if the group is unknown, because
+    /// nodes report a split's children before the master has recorded the split.
     fn destroy_unplaced_replicas(&mut self) {
         let survey = self.survey;
         for node in &survey.nodes {
@@ -98,6 +98,11 @@ impl<'s, 'a> Plan<'s, 'a> {
             for report in reports {
                 let (group, replica) = (report.group, report.replica);
                 let Ok(index) = survey.groups.binary_search_by_key(&group, |info| info.id) else {
+                    if survey.state.header.last_volume.follows_a_pool()
+                        && survey.state.is_unmapped(group)
+                    {
+                        self.direct(node.id, Directive::DestroyUnmapped { group, replica });
+                    }
                     continue;
                 };
                 let info = &survey.groups[index];

@@ -217,9 +217,13 @@ impl Plan<'_, '_> {
         }
     }
 
-    /// Creates child replicas that a split left out, even without a leader: the group may need them to elect one.
+    /// Creates the replicas that a split or a new pool left out, even without a leader: the group may need them to elect one.
     pub(super) fn create_missing_children(&mut self, info: &GroupSurvey<'_>) {
-        let Some(region) = info.group.region.filter(|_| info.group.epoch > Epoch(1)) else {
+        let Some(region) = info
+            .group
+            .region
+            .filter(|(_, places)| info.group.epoch > Epoch(1) || places.pool().is_some())
+        else {
             return;
         };
         for held in &info.replicas {

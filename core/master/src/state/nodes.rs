@@ -10,10 +10,11 @@ use polyfs_schema::messages::{Action, Cause, Name};
 use polyfs_schema::placement::{
     ALL_NODES_MAX, PolicyError, TAGS_MAX, TagReport, VOTERS_MAX, check_tag,
 };
+use polyfs_schema::planted;
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::time::Timestamp;
 
-use super::{MasterState, OFTEN_AWAY_ABSENCES};
+use super::{MasterState, Node, OFTEN_AWAY_ABSENCES, TABLE_MAX, TEXT_BYTES_MAX};
 use crate::entry::Reply;
 use crate::events::Topic;
 use crate::settings::span;
@@ -79,6 +80,54 @@ impl MasterState {
             self.absences.insert(node, ends);
         }
         Reply::Done
+    }
+
+    /// P1: a known store keeps its node ID. An older boot number, or a second process with the same one, reveals a copy of the
+    /// store.
+    pub(super) fn join(&mut self, new: Node) -> Reply {
+        if let Some(other) = self.header.dissolved {
+            return Reply::Dissolved(other);
+        }
+        if new.address.len() > TEXT_BYTES_MAX || new.zone.len() > TEXT_BYTES_MAX {
+            return Reply::TooLarge;
+        }
+        if self.removed.values().any(|store| *store == new.store) {
+            return Reply::Removed;
+        }
+        let known = self
+            .nodes
+            .iter_mut()
+            .find(|(_, node)| node.store == new.store);
+        let Some((id, node)) = known else {
+            if self.nodes.len() >= TABLE_MAX {
+                return Reply::TooLarge;
+            }
+            self.header.last_node.0 += 1;
+            self.header.map_version += 1;
+            let (node, address) = (self.header.last_node, new.address.clone());
+            self.record_event(
+                Topic::Node,
+                &Action::NodeJoined { node, address },
+                &Cause::JoinRequest,
+            );
+            self.nodes.insert(self.header.last_node, new);
+            return Reply::Joined(self.header.last_node);
+        };
+        let is_copy =
+            new.boot < node.boot || (new.boot == node.boot && new.process != node.process);
+        if is_copy && !planted!("boot_number_unchecked") {
+            return Reply::ComeBackEmpty;
+        }
+        let id = *id;
+        let has_moved = node.address != new.address;
+        *node = Node {
+            draining: node.draining,
+            ..new
+        };
+        if has_moved {
+            self.header.map_version += 1;
+        }
+        Reply::Joined(id)
     }
 
     pub(super) fn set_dead(&mut self, node: NodeId, dead: bool) -> Reply {

@@ -4,11 +4,14 @@
 //!  New ──▶ Reserved ──▶ Active ──▶ dropped
 //! ```
 
+#[cfg(test)]
+mod tests;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use polyfs_schema::ids::{Epoch, VolumeId};
+use polyfs_schema::ids::{Epoch, GroupId, VolumeId};
 use polyfs_schema::place::Places;
 use polyfs_schema::planted;
 use polyfs_schema::pool::{FirstRegion, Policy, PoolEntry, PoolList, PoolPhase, Replicas};
@@ -53,6 +56,17 @@ impl MasterState {
     pub fn is_pool_pending(&self, volume: VolumeId) -> bool {
         let pool = self.catalog.pools.get(&volume);
         pool.is_some_and(|it| it.phase != PoolPhase::Active)
+    }
+
+    /// Whether a group's ID was issued, and is neither in the map nor reserved for a pool. Unless the group is the child of a
+    /// split, it was dropped or abandoned for good.
+    #[must_use]
+    pub fn is_unmapped(&self, group: GroupId) -> bool {
+        let mut pools = self.catalog.pools.values();
+        group <= self.header.last_group
+            && !self.groups.contains_key(&group)
+            && !pools
+                .any(|it| matches!(&it.phase, PoolPhase::Reserved(first) if first.group == group))
     }
 
     /// The volumes whose chunks a volume may read, including itself. Those without a pool stand for the shared regions.
@@ -224,10 +238,13 @@ pub(super) fn apply(state: &mut MasterState, volume: VolumeId, entry: PoolEntry)
     Reply::Done
 }
 
-/// Drops the pools of forgotten volumes that have no snapshot left, after any entry.
+/// Drops the pools of purged volumes that have no snapshot left, after any entry. The purge then waits for none of their regions.
 pub(super) fn drop_unused(state: &mut MasterState) {
     let is_unused = |id: &VolumeId| {
-        state.catalog.get(*id).is_none()
+        state
+            .catalog
+            .get(*id)
+            .is_none_or(|it| it.phase == Phase::Purging)
             && (state.snapshots.table(*id).snapshots.is_empty()
                 || planted!("borrowed_pool_dropped"))
     };

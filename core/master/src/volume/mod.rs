@@ -8,11 +8,13 @@ mod catalog;
 mod expiry;
 mod ledger;
 pub mod listing;
+mod policy;
 mod sweep;
 mod tree_copy;
 
 pub use catalog::{Catalog, DEFAULT_NAME, RETENTION, VOLUMES_MAX, original_name, replaced_name};
 pub use expiry::Expiry;
 pub use ledger::UsageLedger;
+pub use policy::resolve_policy;
 pub use sweep::Sweep;
 pub use tree_copy::{CopyRequest, TreeCopy};

@@ -16,7 +16,7 @@ use polyfs_schema::request::{ChunkName, Run};
 use polyfs_schema::snapshot::Era;
 use polyfs_schema::volume::{change_number, chunk_version};
 
-use super::repair::{Draft, RepairContext, at};
+use super::repair::{Draft, RepairContext, at, is_dropped};
 use super::{Patch, Scan, chunk_in, has_chunk, ino_in, number_in};
 use crate::data::{self, Chunk};
 use crate::{garbage, inode, lost, old_pages, record, runs, sealed};
@@ -118,7 +118,8 @@ pub(super) fn replace_missing_chunks(
             if !run.written && !run.is_borrowed() {
                 continue;
             }
-            let Some(inode) = inode::get(state, ino)? else {
+            let Some(inode) = inode::get(state, ino)?.filter(|it| !is_dropped(data, it.volume))
+            else {
                 continue;
             };
             let mut missing: Vec<Range<u64>> = Vec::new();
@@ -206,7 +207,9 @@ fn remains(
         };
     }
     let origin = super::origin(home, chunk.ino, chunk.number)?;
-    let Some(origin) = origin.filter(|it| !context.is_swept(it.snapshot)) else {
+    let Some(origin) =
+        origin.filter(|it| !context.is_swept(it.snapshot) && !is_dropped(data, it.snapshot.volume))
+    else {
         return Ok(Remains::Nothing);
     };
     let (source, era) = (origin.chunk(chunk.number), origin.snapshot.era);

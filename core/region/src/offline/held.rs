@@ -54,7 +54,7 @@ pub fn extract(state: &dyn KvRead) -> Result<Extract, KvError> {
 /// # Errors
 /// If the state cannot be accessed or is corrupt, or `sink` fails.
 pub fn visit_held_ranges(state: &dyn KvRead, sink: &mut RecordSink<'_>) -> Result<(), KvError> {
-    let mut scan = Scan::new(Kind::Chunk, Places::ALL);
+    let mut scan = Scan::new(Kind::Chunk, Places::DATA);
     let mut read = || scan.next(state)?.map(|(key, _)| chunk_in(&key)).transpose();
     let mut following = read()?;
     while let Some(current) = following {

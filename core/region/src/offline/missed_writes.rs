@@ -20,7 +20,7 @@ use polyfs_schema::snapshot::Era;
 use polyfs_schema::time::Timestamp;
 
 use super::held::{self, PAGE};
-use super::repair::{Draft, RepairContext, at};
+use super::repair::{Draft, RepairContext, at, is_dropped};
 use super::{Patch, Scan, decode, has_chunk, ino_in, last_entry_time};
 use crate::inode::Inode;
 use crate::lost::{self, MissedRanges};
@@ -80,6 +80,9 @@ pub(super) fn mark(
         return Ok(outdated);
     }
     for_each_file(meta, &mut |_, file| {
+        if is_dropped(data, file.inode.volume) {
+            return Ok(());
+        }
         for chunk in &file.chunks {
             let Draft { region, state } = at(data, chunk.place())?;
             // A tombstone shows the opposite: the metadata has missed a deletion.
@@ -91,6 +94,9 @@ pub(super) fn mark(
         Ok(())
     })?;
     for_each_file(meta, &mut |home, file| {
+        if is_dropped(data, file.inode.volume) {
+            return Ok(());
+        }
         let (mut newest, mut doubtful) = (Timestamp::default(), Vec::new());
         for chunk in &file.chunks {
             let Draft { region, state } = at(data, chunk.place())?;

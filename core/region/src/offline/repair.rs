@@ -141,14 +141,24 @@ impl RepairContext {
     }
 }
 
-/// The region that holds a place, among regions that tile a space in order.
+/// The region that holds a place, among the regions of a space in order.
 pub(super) fn at<'d, 'a>(
     drafts: &'d mut [Draft<'a>],
     place: Place,
 ) -> Result<&'d mut Draft<'a>, KvError> {
     let index = drafts.partition_point(|it| it.region.places.end <= place.0);
     let outside = || KvError::Corrupt("an inode number is out of range".into());
-    drafts.get_mut(index).ok_or_else(outside)
+    drafts
+        .get_mut(index)
+        .filter(|it| it.region.places.contains(place))
+        .ok_or_else(outside)
+}
+
+/// Whether a volume's pool was dropped. Its files may remain until its purge ends.
+pub(super) fn is_dropped(data: &mut [Draft<'_>], volume: VolumeId) -> bool {
+    volume
+        .pool()
+        .is_some_and(|pool| at(data, Place(pool.start)).is_err())
 }
 
 /// Repairs all regions of a cluster: metadata regions first, each space in order. `seed` salts new directories.
@@ -283,7 +293,10 @@ fn recover_tails(meta: &mut [Draft<'_>], data: &mut [Draft<'_>]) -> Result<(), K
         for tail in open_tail::list(state)? {
             let ino = tail.chunk.ino;
             if region.places.contains(ino.place()) && !planted!("recovery_leaves_tails_open") {
-                let end = open_tail::end(&at(data, tail.chunk.place())?.state, &tail.chunk)?;
+                let end = match is_dropped(data, tail.chunk.volume()) {
+                    true => None,
+                    false => open_tail::end(&at(data, tail.chunk.place())?.state, &tail.chunk)?,
+                };
                 crate::content::recover_tail(state, ino, tail.id, end)?;
             }
         }

@@ -12,6 +12,7 @@ use polyfs_net::runtime::Runtime;
 use polyfs_region::split::Newborn;
 use polyfs_schema::ids::{GroupId, Lineage, ReplicaId};
 use polyfs_schema::planted;
+use polyfs_schema::pool::FirstRegion;
 use polyfs_schema::split::{Birth, Split};
 use polyfs_store::state::{RegionKv as _, StateBatch, StoreError};
 
@@ -23,6 +24,19 @@ use crate::types::{Membership, StoredMembership, log_id};
 /// A child's log begins after this entry of term 0, which stands for its inherited state. A replica that lacks it gets
 /// a snapshot.
 const INHERITED: u64 = 1;
+
+/// The record of a voter in a pool's first region. As in a child, its initial state precedes its log.
+#[must_use]
+pub fn first_voter(region: &FirstRegion, replica: ReplicaId, lineage: Lineage) -> ReplicaRecord {
+    let voters = || region.voters.keys().map(|id| id.0);
+    let members = Membership::new_with_defaults(vec![voters().collect()], voters());
+    let applied = Some(log_id(0, INHERITED));
+    ReplicaRecord {
+        applied,
+        membership: StoredMembership::new(applied, members),
+        ..ReplicaRecord::blank(replica, lineage)
+    }
+}
 
 /// A child replica that has its state, and is not open yet.
 #[derive(Clone, Debug)]

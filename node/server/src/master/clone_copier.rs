@@ -28,6 +28,7 @@ pub(super) async fn run<R: Runtime>(
     id: VolumeId,
     origin: VolumeEra,
 ) -> Option<()> {
+    super::pools::wait(master, id).await?;
     let (mut copy, mut in_flight) = (
         TreeCopy::new(origin, origin.volume.root(), id),
         FuturesUnordered::new(),

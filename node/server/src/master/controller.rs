@@ -13,7 +13,6 @@ use polyfs_master::entry::{Entry, Reply as Applied};
 use polyfs_master::operator::{Answer, Order};
 use polyfs_master::status::ClusterStatus;
 use polyfs_net::runtime::Runtime;
-use polyfs_net::wire::Call;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::messages::{AdminRefusal, RefusalReason};
@@ -24,8 +23,7 @@ use crate::context::Context;
 use crate::heartbeat::{Heard, Heartbeat};
 use crate::master::leader::MasterLeader;
 use crate::master::term_state::TermState;
-use crate::master_client::{HeartbeatExtras, MasterClient};
-use crate::replicas::directives::Directives;
+use crate::master_client::HeartbeatExtras;
 use crate::rollback::Monitor;
 use crate::shard_health::ShardReporter;
 
@@ -35,9 +33,7 @@ const FORMING_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Drives the master's controller.
 pub(crate) struct ControllerDriver<R: Runtime> {
     context: Arc<Context<R>>,
-    master_client: Arc<MasterClient<R>>,
     rollback: Arc<Monitor<R>>,
-    directives: Arc<Directives<R>>,
     shard_reporter: Arc<ShardReporter<R>>,
     leader: Arc<MasterLeader<R>>,
     proposing: AtomicBool,
@@ -48,17 +44,13 @@ pub(crate) struct ControllerDriver<R: Runtime> {
 impl<R: Runtime> ControllerDriver<R> {
     pub(crate) fn new(
         context: &Arc<Context<R>>,
-        master_client: &Arc<MasterClient<R>>,
         rollback: &Arc<Monitor<R>>,
-        directives: &Arc<Directives<R>>,
         shard_reporter: &Arc<ShardReporter<R>>,
         leader: &Arc<MasterLeader<R>>,
     ) -> Arc<Self> {
         Arc::new(Self {
             context: Arc::clone(context),
-            master_client: Arc::clone(master_client),
             rollback: Arc::clone(rollback),
-            directives: Arc::clone(directives),
             shard_reporter: Arc::clone(shard_reporter),
             leader: Arc::clone(leader),
             proposing: AtomicBool::new(false),
@@ -192,7 +184,7 @@ impl<R: Runtime> ControllerDriver<R> {
                 }
             }
             for (node, directives) in directives {
-                self.send_directives(node, directives);
+                self.leader.send_directives(node, directives);
             }
             if !entries.is_empty() {
                 self.propose_all(entries);
@@ -210,21 +202,6 @@ impl<R: Runtime> ControllerDriver<R> {
             term_state.controller.handle_input(now, &state, input);
             std::iter::from_fn(|| term_state.controller.poll_output()).collect()
         })
-    }
-
-    /// The controller repeats a lost directive.
-    fn send_directives(self: &Arc<Self>, node: NodeId, directives: Vec<Directive>) {
-        tracing::info!(%node, ?directives, "directing");
-        if node == self.context.identity().node {
-            return self.directives.start(directives);
-        }
-        let master = Arc::clone(self);
-        self.context.runtime().spawn(async move {
-            master
-                .master_client
-                .ask_node(node, Call::Direct(directives))
-                .await;
-        });
     }
 
     /// Proposes the entries as one. Only one proposal is outstanding, since it may wait long for a quorum.

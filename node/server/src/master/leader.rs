@@ -7,12 +7,13 @@ use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
-use polyfs_master::controller::Input as ControllerInput;
+use polyfs_master::controller::{Directive, Input as ControllerInput};
 use polyfs_master::entry::{Entry, Reply as Applied};
 use polyfs_master::sessions::{Input, Output, Sessions};
 use polyfs_master::state::{MasterState, writers};
 use polyfs_net::replica::LogId;
 use polyfs_net::runtime::Runtime;
+use polyfs_net::wire::Call;
 use polyfs_raft::machines;
 use polyfs_raft::read_index::read_index;
 use polyfs_raft::replica::Replica;
@@ -26,6 +27,7 @@ use crate::context::Context;
 use crate::groups::Groups;
 use crate::master::term_state::TermState;
 use crate::master_client::MasterClient;
+use crate::replicas::directives::Directives;
 use crate::router::Router;
 use crate::scan_interval::scan_interval;
 
@@ -57,6 +59,9 @@ pub(crate) struct MasterLeader<R: Runtime> {
     pub(super) mounts: Arc<polyfs_net::sessions::Sessions>,
     /// The clones that have a copier here. This is outside the term's state, because a copier may end without a quorum.
     pub(super) copiers: Mutex<BTreeSet<VolumeId>>,
+    /// The same for the pools whose first region is being created.
+    pub(super) pool_starters: Mutex<BTreeSet<VolumeId>>,
+    directives: Arc<Directives<R>>,
     term: Mutex<Option<Term>>,
     /// The state as of an applied entry for which the state machine has none, such as the first of a term.
     decoded: Mutex<Option<(LogId, Arc<MasterState>)>>,
@@ -69,6 +74,7 @@ impl<R: Runtime> MasterLeader<R> {
         master_client: &Arc<MasterClient<R>>,
         router: &Router<R>,
         mounts: &Arc<polyfs_net::sessions::Sessions>,
+        directives: &Arc<Directives<R>>,
     ) -> Arc<Self> {
         Arc::new(Self {
             context: Arc::clone(context),
@@ -77,6 +83,8 @@ impl<R: Runtime> MasterLeader<R> {
             router: router.clone(),
             mounts: Arc::clone(mounts),
             copiers: Mutex::default(),
+            pool_starters: Mutex::default(),
+            directives: Arc::clone(directives),
             term: Mutex::default(),
             decoded: Mutex::default(),
         })
@@ -137,6 +145,18 @@ impl<R: Runtime> MasterLeader<R> {
             applied = Some(self.propose(all).await?);
         }
         applied
+    }
+
+    /// The caller repeats a lost directive.
+    pub(super) fn send_directives(&self, node: NodeId, directives: Vec<Directive>) {
+        tracing::info!(%node, ?directives, "directing");
+        if node == self.context.identity().node {
+            return self.directives.start(directives);
+        }
+        let client = Arc::clone(&self.master_client);
+        self.context.runtime().spawn(async move {
+            client.ask_node(node, Call::Direct(directives)).await;
+        });
     }
 
     /// Whether group 0 commits a no-op in time. Followers that acknowledge heartbeats may still be unable to write.

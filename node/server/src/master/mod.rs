@@ -10,6 +10,7 @@ pub(crate) mod ended_sessions;
 mod hosts;
 pub(crate) mod leader;
 mod mirrors;
+mod pools;
 mod read_rounds;
 pub(crate) mod session_ends;
 pub(crate) mod shards;

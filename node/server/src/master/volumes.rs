@@ -20,6 +20,7 @@ use polyfs_schema::volume::{
 };
 use polyfs_schema::writer::WriterRefusal;
 
+use super::pools;
 use super::volume_view::Changed;
 use crate::master::leader::MasterLeader;
 use crate::master::volume_view::VolumeView;
@@ -91,6 +92,21 @@ pub(super) async fn respond<R: Runtime>(
     if master.state()?.level < request.level() {
         return None;
     }
+    if !matches!(request, VolumeRequest::Propose(_) | VolumeRequest::Clone(_)) {
+        return execute(master, request).await;
+    }
+    let reply = match pools::resolve(master, request)? {
+        Ok(request) => execute(master, request).await?,
+        Err(error) => return Some(VolumeReply::Changed(Err(error))),
+    };
+    // Another request took the last pool meanwhile. The retry may do without one.
+    (reply != VolumeReply::Changed(Err(VolumeError::TooManyPools))).then_some(reply)
+}
+
+async fn execute<R: Runtime>(
+    master: &Arc<MasterLeader<R>>,
+    request: VolumeRequest,
+) -> Option<VolumeReply> {
     match request {
         VolumeRequest::List => with_view(master, |view, state, now| {
             view.ledger
@@ -118,6 +134,8 @@ pub(super) async fn respond<R: Runtime>(
                     Ok((id, record))
                 }
                 Ok((id, record)) if record.phase == Phase::Creating => {
+                    pools::start_pending(master);
+                    pools::wait(master, id).await?;
                     activate(master, id, &record).await?
                 }
                 result => result,
@@ -256,6 +274,9 @@ async fn activate<R: Runtime>(
     if master.state()?.catalog.clones().contains_key(&id) {
         return Some(Err(VolumeError::Exists(record.name.clone())));
     }
+    if master.state()?.is_pool_pending(id) {
+        return None;
+    }
     run(master, &mut Sweep::create(id, record.root)).await?;
     change(master, id, record, VolumeChange::Activate).await
 }
@@ -270,11 +291,12 @@ async fn run<R: Runtime>(master: &MasterLeader<R>, sweep: &mut Sweep) -> Option<
     Some(())
 }
 
-/// Starts a task for each unfinished clone that has none.
+/// Starts a task for each unfinished clone or pool that has none.
 fn start_copiers<R: Runtime>(master: &Arc<MasterLeader<R>>) {
     let Some(state) = master.with_term(|_, _| ()).and(master.state()) else {
         return;
     };
+    pools::start_pending(master);
     for (id, clone) in state.catalog.copying() {
         if master.copiers.lock().insert(id) {
             let (owned, origin) = (Arc::clone(master), clone.origin);

@@ -138,7 +138,8 @@ impl<'a, K: Disk> Regions<'a, K> {
 
     fn replicas(&self, space: Space, place: Place) -> impl Iterator<Item = &Source<'a, K>> {
         let tile = self.tiles_from(space, place.0).first();
-        tile.into_iter()
+        tile.filter(|tile| tile.places.contains(place))
+            .into_iter()
             .flat_map(|tile| &tile.sources)
             .map(|index| &self.sources[*index])
     }

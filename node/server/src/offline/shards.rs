@@ -63,7 +63,7 @@ pub fn resealed_layouts<K: Disk>(images: &[Image<K>]) -> Result<ResealedLayouts,
     for image in images {
         let regions = image.replicas.iter().filter(|(it, _)| it.region.is_some());
         for (_, record) in regions {
-            let (state, mut blocks) = (image.state(record), Scan::new(Kind::Block, Places::ALL));
+            let (state, mut blocks) = (image.state(record), Scan::new(Kind::Block, Places::DATA));
             while let Some((key, value)) = blocks.next(&state)? {
                 if let Some(old) = Block::from_stored(&value)?.layout
                     && let Some(chunk) = key::chunk_name(&key)

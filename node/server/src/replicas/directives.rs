@@ -25,6 +25,7 @@ use crate::groups::{Groups, leader_report};
 use crate::master_client::MasterClient;
 use crate::peers::PeerStore;
 use crate::replicas::lifecycle::Lifecycle;
+use crate::replicas::pool_regions::PoolRegions;
 use crate::replicas::splits::Splits;
 
 /// The interval and the number of the checks for a completed purge.
@@ -43,7 +44,9 @@ const fn group_of(directive: &Directive) -> GroupId {
         | Directive::RemoveLearner { group, .. }
         | Directive::TransferLeader { group, .. }
         | Directive::Split { group, .. }
+        | Directive::DestroyUnmapped { group, .. }
         | Directive::CreateUnborn { group, .. } => *group,
+        Directive::CreateRegion { region, .. } => region.group,
     }
 }
 
@@ -99,6 +102,7 @@ pub(crate) struct Directives<R: Runtime> {
     master_client: Arc<MasterClient<R>>,
     lifecycle: Arc<Lifecycle<R>>,
     splits: Arc<Splits<R>>,
+    pools: PoolRegions<R>,
 }
 
 impl<R: Runtime> Directives<R> {
@@ -117,6 +121,7 @@ impl<R: Runtime> Directives<R> {
             master_client: Arc::clone(master_client),
             lifecycle: Arc::clone(lifecycle),
             splits: Arc::clone(splits),
+            pools: PoolRegions::new(context, peers, master_client, lifecycle),
         })
     }
 
@@ -138,7 +143,7 @@ impl<R: Runtime> Directives<R> {
             false => COSTLY_MAX,
         };
         // Counted apart, because a child may have to wait for its parent, and must not hold up the other directives.
-        let (mut children, mut others) = (0, 0);
+        let (mut children, mut unmapped, mut others) = (0, 0, 0);
         for directive in directives {
             let group = group_of(&directive);
             let wakes = || {
@@ -149,6 +154,7 @@ impl<R: Runtime> Directives<R> {
             let (count, cost) = match &directive {
                 _ if group == GroupId::MASTER => (&mut others, 0),
                 Directive::CreateUnborn { .. } => (&mut children, 1),
+                Directive::DestroyUnmapped { .. } => (&mut unmapped, 1),
                 Directive::Split { births, .. } => (&mut others, births.len()),
                 Directive::TransferLeader { .. } => (&mut others, 1),
                 _ => (&mut others, usize::from(wakes())),
@@ -229,6 +235,24 @@ impl<R: Runtime> Directives<R> {
                 self.splits
                     .create_missed_child(group, replica, region)
                     .await
+            }
+            Directive::CreateRegion {
+                region,
+                places,
+                boot,
+            } => {
+                if let Some(first) = self.pools.create(&region, places, boot).await? {
+                    let campaign = Arc::clone(&self.splits).campaign(first);
+                    self.context.runtime().spawn(campaign);
+                }
+                self.master_client.contact().hurry();
+                Ok(())
+            }
+            Directive::DestroyUnmapped { group, replica } => {
+                match self.groups.replica(group).filter(|it| it.id() == replica) {
+                    Some(held) => self.pools.destroy_unmapped(&held).await,
+                    None => Ok(()),
+                }
             }
             Directive::TransferLeader { group, to } => {
                 // A stalled leader cannot send the request, and would stop leading even if its disk recovered at once.

@@ -89,12 +89,24 @@ impl<R: Runtime> Lifecycle<R> {
         id: ReplicaId,
         fill: impl FnOnce(&mut dyn Kv) -> Result<(), KvError> + Send,
     ) -> Result<Replica<R>, NodeError> {
+        self.create_from(group, id, |lineage| ReplicaRecord::blank(id, lineage), fill)
+            .await
+    }
+
+    /// [`Self::create_replica`] with any first record.
+    pub(super) async fn create_from(
+        &self,
+        group: GroupId,
+        id: ReplicaId,
+        record: impl FnOnce(Lineage) -> ReplicaRecord + Send,
+        fill: impl FnOnce(&mut dyn Kv) -> Result<(), KvError> + Send,
+    ) -> Result<Replica<R>, NodeError> {
         if self.groups.replica(group).is_some() {
             return Err(NodeError::Exists(group));
         }
         self.marks.prepare_to_create(group, id).await?;
         let replicas = self.context.replica_context();
-        let record = ReplicaRecord::blank(id, Lineage(self.context.runtime().random()));
+        let record = record(Lineage(self.context.runtime().random()));
         replicas.state.create(group, &record, fill).await?;
         let bytes: Bytes = record.replica.to_stored().into();
         replicas
@@ -208,6 +220,21 @@ impl<R: Runtime> Lifecycle<R> {
         replica: ReplicaId,
     ) -> Result<bool, NodeError> {
         Ok(self.tombstones()?.has(group, replica))
+    }
+
+    /// Removes the tombstone of a group that no longer exists. Recovery needs those of retired replicas, to avoid their IDs.
+    pub(super) async fn forget_tombstone(&self, group: GroupId) -> Result<(), NodeError> {
+        if self.marks.lost().keys().any(|(of, _)| *of == group) {
+            return Ok(());
+        }
+        let forget = |gone: &mut Gone| {
+            gone.replicas.remove(&group);
+        };
+        self.context
+            .state()
+            .update_node(Gone::NAME, gone::changed(forget))
+            .await?;
+        Ok(())
     }
 
     fn tombstones(&self) -> Result<Gone, NodeError> {

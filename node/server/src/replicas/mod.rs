@@ -11,6 +11,7 @@ pub(crate) mod horizons;
 pub(crate) mod lifecycle;
 pub(crate) mod log_compaction;
 pub(crate) mod marks;
+mod pool_regions;
 pub(crate) mod replica_gc;
 pub(crate) mod scrub;
 pub(crate) mod shutdown;

@@ -226,8 +226,8 @@ impl<R: Runtime> Splits<R> {
         Ok(())
     }
 
-    /// Makes the parent's leader lead the child too, long before any election timeout.
-    async fn campaign(self: Arc<Self>, replica: Replica<R>) {
+    /// Makes a replica lead its new group, long before any election timeout.
+    pub(super) async fn campaign(self: Arc<Self>, replica: Replica<R>) {
         for _ in 0..CAMPAIGNS {
             let (leader, state) = {
                 let metrics = replica.metrics();

@@ -222,6 +222,9 @@ impl Cluster {
                 (group.leader, group.term) = (to, group.term + 1);
             }
             Directive::Split { group, births, .. } => self.split(group, births),
+            Directive::CreateRegion { .. } | Directive::DestroyUnmapped { .. } => {
+                panic!("no pool is created or dropped here")
+            }
             Directive::CreateUnborn { .. } => panic!("no child replica is missed here"),
         }
     }

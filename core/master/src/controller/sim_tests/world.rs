@@ -470,6 +470,8 @@ impl World {
             }
             Directive::AddLearner { .. }
             | Directive::Split { .. }
+            | Directive::CreateRegion { .. }
+            | Directive::DestroyUnmapped { .. }
             | Directive::RemoveLearner { .. }
             | Directive::ChangeVoters { .. }
             | Directive::TransferLeader { .. } => {}
