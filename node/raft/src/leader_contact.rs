@@ -172,6 +172,20 @@ mod tests {
     }
 
     #[test]
+    fn only_an_applied_commit_of_the_leaders_term_dates_a_follower() {
+        let contact = LeaderContact::new(Instant(0));
+        let commit = Some(crate::types::log_id(3, 9));
+        contact.note_commit(3, commit, Instant(5));
+        contact.note_commit(4, commit, Instant(6));
+        assert_eq!(contact.caught_up_at(9), Some(Instant(5)));
+        assert_eq!(
+            contact.caught_up_at(8),
+            None,
+            "a lagging replica counts as current"
+        );
+    }
+
+    #[test]
     fn the_vacancy_begins_with_the_last_contact_of_any_voter() {
         let leader_contact = LeaderContact::new(at(0));
         leader_contact.heard(at(2));

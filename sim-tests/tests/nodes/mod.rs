@@ -47,6 +47,7 @@ mod shutdown;
 mod snapshot_dir;
 mod snapshot_space;
 mod space;
+mod stale;
 mod torn;
 mod versions;
 mod votes;

@@ -54,6 +54,7 @@ mod shaper;
 mod sharing;
 mod snapshots;
 mod space;
+mod stale;
 pub(crate) mod suites;
 mod transfer;
 mod tree;
@@ -110,6 +111,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &snapshots::DIRECTORY,
     &snapshots::SCHEDULE,
     &erasure::BASIC,
+    &stale::LAST_NODE,
     &entries::UNTAR,
     &entries::SQLITE_WAL,
     &deferred::CRASH,

@@ -306,6 +306,9 @@ async fn exceed_role(access: Access<SimRuntime>, waypoint: String) {
         Call::Master(MasterRequest::Operator(revoke)),
         Call::Master(MasterRequest::Status),
         Call::ReleaseSetAside,
+        Call::Stale(Box::new(polyfs_schema::stale::StaleRequest::Survey(
+            "default".into(),
+        ))),
     ];
     let identity = NodeIdentity {
         cluster,
