@@ -206,10 +206,12 @@ fn a_late_directive_never_initialises_a_voter_again() {
     once(async || {
         let mut cluster = three_nodes(4).await;
         let node = master(&cluster) % 3 + 1;
-        let (backup, boot) = (
-            restarted(&cluster.dirs[&node], 0),
-            cluster.nodes[&node].identity().boot,
-        );
+        cluster.kill(node).await;
+        let [backup, disk] = [0, 0].map(|seed| restarted(&cluster.dirs[&node], seed));
+        cluster.dirs.insert(node, disk);
+        cluster.start(node).await;
+        pause(5).await;
+        let boot = cluster.nodes[&node].identity().boot;
         let id = filled(&cluster, "db", 1).await;
         let (group, places) = (regions(&cluster, id)[0], id.pool().unwrap());
         let placed = state(&cluster).groups.remove(&group).unwrap().replicas;
@@ -236,6 +238,8 @@ fn a_late_directive_never_initialises_a_voter_again() {
         assert!(!is_created(&cluster).await, "a destroyed voter is back");
         cluster.kill(node).await;
         cluster.dirs.insert(node, backup);
+        // The master would refuse a second process with the same boot number.
+        drop(cluster.open(node).await);
         cluster.start(node).await;
         assert!(!is_created(&cluster).await, "a rolled-back voter is back");
         assert_intact(&cluster, "db", 1).await;
