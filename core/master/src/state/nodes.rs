@@ -1,4 +1,4 @@
-//! Applies the entries that mark nodes dead or alive, and tag, drain or remove them.
+//! Applies the entries that admit nodes, mark them dead or alive, and tag, drain or remove them.
 //!
 //! The checks that need no heartbeats are repeated here, because two admin commands may have been checked against the same
 //! state.
