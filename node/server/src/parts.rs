@@ -124,13 +124,8 @@ impl<R: Runtime> Parts<R> {
             metrics: Arc::clone(&metrics),
         };
         let marks = ReplicaMarks::new(&context, &groups, found);
-        let rollback = Arc::new(Monitor::new(
-            &context,
-            &groups,
-            &seal_exchange,
-            watermark,
-            recovered,
-        ));
+        let rollback = Monitor::new(&context, &groups, &seal_exchange, watermark, recovered);
+        let rollback = Arc::new(rollback);
         let lifecycle = Lifecycle::new(&context, &groups, &marks, &rollback, machines, services);
         let gc = ReplicaGc::new(&context, &groups, &master_client, &lifecycle);
         let faults = DiskFaults::new(&context, &groups, &marks, &rollback, &gc);

@@ -46,6 +46,8 @@ pub struct StaleVolume<R: Runtime> {
     shards: ShardClient<R>,
     id: VolumeId,
     root: Ino,
+    /// Without a list of volumes, the name may have passed to a restored or copied volume at any time.
+    has_catalog: bool,
     term: Mutex<Term>,
 }
 
@@ -73,6 +75,7 @@ impl<R: Runtime> StaleVolume<R> {
             access,
             id,
             root,
+            has_catalog: survey.has_catalog(),
             term: Mutex::new(Term {
                 sources: Arc::new(survey.into_sources()),
                 began: now.mono,
@@ -97,7 +100,9 @@ impl<R: Runtime> StaleVolume<R> {
     /// How old and how complete it was at the last survey.
     #[must_use]
     pub fn staleness(&self) -> Staleness {
-        self.reader().sources.staleness(self.id)
+        let mut staleness = self.reader().sources.staleness(self.id);
+        staleness.horizon = staleness.horizon.filter(|_| self.has_catalog);
+        staleness
     }
 
     pub(crate) const fn access(&self) -> &Access<R> {

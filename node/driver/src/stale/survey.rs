@@ -77,6 +77,10 @@ impl Survey {
         }
     }
 
+    pub(super) fn has_catalog(&self) -> bool {
+        self.0.iter().any(|(_, it)| it.master_index.is_some())
+    }
+
     pub(super) fn into_sources(self) -> Sources {
         let mut replicas = Vec::new();
         for (node, survey) in self.0 {
