@@ -32,6 +32,7 @@ pub struct Status {
 #[derive(Deserialize)]
 struct Tolerance {
     failures: usize,
+    unreplicated: Option<IgnoredAny>,
 }
 
 #[derive(Deserialize)]
@@ -88,7 +89,9 @@ impl Status {
 
     /// Whether any one machine may stop at this instant.
     pub fn tolerates_any_host(&self) -> bool {
-        self.tolerance.as_ref().is_some_and(|it| it.failures > 0)
+        self.tolerance
+            .as_ref()
+            .is_some_and(|it| it.failures > 0 && it.unreplicated.is_none())
     }
 
     /// Whether several nodes of `host` have shards, so that a block may depend on it.

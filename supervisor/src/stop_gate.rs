@@ -25,6 +25,11 @@ struct Answer {
 
 /// Fails with the reason unless all nodes of `host` may stop now, or it is the only host.
 pub async fn check_host(dir: &HostDir, status: &Status, host: IpAddr) -> Result<()> {
+    check_stop(dir, status, host, false).await
+}
+
+/// A restart may pause the volumes with one replica. A drain may not, because the host might never return.
+async fn check_stop(dir: &HostDir, status: &Status, host: IpAddr, is_restart: bool) -> Result<()> {
     if status.host_count() == 1 || !status.knows_tolerance() {
         return status.allows_restart(host);
     }
@@ -40,6 +45,13 @@ pub async fn check_host(dir: &HostDir, status: &Status, host: IpAddr) -> Result<
     let Ok(answer) = serde_json::from_slice::<Answer>(&output.stdout) else {
         return command::checked(output).map(drop);
     };
+    if is_restart && answer.code.as_deref() == Some("stops_sole_replica") {
+        tracing::warn!(
+            why = answer.why.join("; "),
+            "volumes with one replica pause during this host's restart"
+        );
+        return Ok(());
+    }
     // Every host runs a waypoint, which the command cannot know below feature level 8.
     ensure!(
         answer.ok_to_stop || answer.code.as_deref() == Some("last_waypoint"),
@@ -80,7 +92,7 @@ impl RestartGate {
         if status.host_count() < 3 {
             return Ok(());
         }
-        let result = check_host(dir, status, host).await;
+        let result = check_stop(dir, status, host, true).await;
         if result.is_err() && status.is_settled() && may_always_need(dir, status, host).await {
             if since.elapsed() > FUTILE_AFTER {
                 tracing::warn!(
@@ -127,6 +139,7 @@ mod tests {
     use crate::host_dir::{Entry, replace};
 
     /// Whether the first host gets a new release. `hosts` has each node's host, and only the nodes `spare` may stop.
+    /// `spare` is also the code of the refusals.
     async fn upgrades(
         hosts: &[u8],
         health: &str,
@@ -143,7 +156,7 @@ mod tests {
         let script = format!(
             "#!/bin/sh\ncase $1$3 in status) echo '{status}';; settingsreplicas) echo {replicas};; node{spare}) echo '{}';; *) echo '{}'; exit 1;; esac",
             json!({"ok_to_stop": true, "why": []}),
-            json!({"ok_to_stop": false, "why": ["n3 lags"]}),
+            json!({"ok_to_stop": false, "why": ["n3 lags"], "code": spare}),
         );
         replace(&dir.path(Entry::Binary), script.as_bytes(), 0o700).unwrap();
         dir.write(Entry::Joined, "").unwrap();
@@ -177,6 +190,7 @@ mod tests {
         let (three, zero) = (&[1, 1, 2, 3], Duration::ZERO);
         assert!(upgrades(three, "ok", 3, "1,2", zero).await);
         assert!(!upgrades(three, "ok", 1, "1", zero).await);
+        assert!(upgrades(three, "ok", 3, "stops_sole_replica", zero).await);
         assert!(!upgrades(three, "degraded", 1, "3", FUTILE_AFTER).await);
         assert!(upgrades(three, "ok", 1, "3", FUTILE_AFTER).await);
         assert!(!upgrades(three, "ok", 3, "3", FUTILE_AFTER).await);

@@ -1,6 +1,6 @@
 //! What may stop now, for status, doctor, the console, metrics and the `node` commands.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use crate::hosts::Hosts;
 
 /// For resolving a name, or probing a waypoint.
 const TIMEOUT: Duration = Duration::from_secs(1);
+const VOLUMES_NAMED_MAX: usize = 8;
 
 /// Assesses the nodes and these waypoints.
 pub(crate) async fn assess(
@@ -110,9 +111,17 @@ pub(crate) fn summary(tolerance: &Tolerance) -> String {
         }
         0 => return "No machine may fail now.".into(),
     };
-    if let Some(host) =
-        (machines.iter()).find(|it| !it.may_fail && tolerance.keeps_quorums(&it.nodes))
-    {
+    let named = |(volume, nodes): &(String, Vec<NodeId>)| format!("{volume} ({})", list(nodes));
+    let volumes = List::abridged(
+        Vec::from_iter(tolerance.unreplicated().iter().map(named)),
+        VOLUMES_NAMED_MAX,
+    );
+    if !volumes.named.is_empty() {
+        text += &format!(" But volumes with one replica need their nodes: {volumes}.");
+    }
+    if let Some(host) = (machines.iter()).find(|it| {
+        tolerance.check_waypoints(&it.nodes).is_err() && tolerance.keeps_quorums(&it.nodes)
+    }) {
         text += &format!(" The only known waypoint is on {}.", host.name);
     }
     let critical = names(&zones, false);
@@ -136,6 +145,9 @@ pub(crate) struct ToleranceReport {
     nodes: Vec<NodeRow>,
     machines: Vec<DomainRow>,
     zones: Vec<DomainRow>,
+    /// The nodes of each volume with one replica.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    unreplicated: BTreeMap<String, Vec<NodeId>>,
 }
 
 #[derive(Clone, Serialize)]
@@ -165,6 +177,7 @@ impl ToleranceReport {
         Self {
             summary: summary(tolerance),
             failures: tolerance.failures(),
+            unreplicated: tolerance.unreplicated().iter().cloned().collect(),
             exact: !tolerance.is_estimate(),
             nodes: tolerance.nodes().into_iter().map(node).collect(),
             machines: tolerance.machines().into_iter().map(domain).collect(),

@@ -13,6 +13,7 @@
 
 mod absences;
 mod admin;
+mod copies;
 mod decide;
 pub(crate) mod domains;
 mod formation;
@@ -33,6 +34,7 @@ mod stalls;
 mod survey;
 mod transfers;
 mod uplinks;
+mod volume_health;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -45,14 +47,16 @@ pub use polyfs_schema::heartbeat::{
     Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport, ReplicaTerms, SpaceShortage,
     Weight,
 };
-use polyfs_schema::ids::{GroupId, NodeId, ReplicaId, SessionId};
+use polyfs_schema::ids::{GroupId, NodeId, ReplicaId, SessionId, VolumeId};
 use polyfs_schema::limits::{DEAD_AFTER, UNPACED_REPLICAS_MAX};
 use polyfs_schema::messages::{HealthReason, List};
+use polyfs_schema::placement::PolicyError;
 use polyfs_schema::planted;
+use polyfs_schema::pool::{Policy, PoolPhase};
 use polyfs_schema::request::Space;
 pub use polyfs_schema::split::Measure;
 use polyfs_schema::split::Split;
-use polyfs_schema::status::Vitals;
+use polyfs_schema::status::{Vitals, is_low_on_space};
 use polyfs_schema::time::{Instant, Now};
 #[cfg(test)]
 use polyfs_schema::{ids::Epoch, master_log::Role, place::Places, split::Birth};
@@ -443,13 +447,109 @@ impl Controller {
     /// How many bytes of replicated data the live nodes can still take.
     #[must_use]
     pub fn writable_bytes(&self, now: Instant, state: &MasterState) -> u64 {
-        let live = self
-            .vitals
-            .iter()
-            .filter(|(node, _)| self.liveness(now, **node) == Liveness::Alive);
-        let free = Vec::from_iter(live.map(|(node, vitals)| (*node, vitals.free_bytes())));
+        let live = self.tier_vitals(now, state, None);
+        let free = Vec::from_iter(live.map(|(node, vitals)| (node, vitals.free_bytes())));
         let copies = survey::target_replica_count(state.chosen().replicas, state.nodes.len());
         free_space::writable_bytes(&free, &self.domains(state), copies)
+    }
+
+    /// As [`Self::writable_bytes`], under a volume's policy; `None` if it has no pool.
+    #[must_use]
+    pub fn writable_pool_bytes(
+        &self,
+        now: Instant,
+        state: &MasterState,
+        volume: VolumeId,
+    ) -> Option<u64> {
+        let policy = state.pool_policy(volume)?;
+        let tag = policy.disks.as_deref();
+        let free = Vec::from_iter(
+            self.tier_vitals(now, state, tag)
+                .map(|(node, it)| (node, it.free_bytes())),
+        );
+        let nodes = state
+            .nodes
+            .keys()
+            .filter(|node| state.has_tag(**node, tag))
+            .count();
+        match policy.is_everywhere {
+            // While no node has the tag, the data stays where it is.
+            _ if nodes == 0 => None,
+            true => Some(free.iter().map(|(_, bytes)| *bytes).min().unwrap_or(0)),
+            false => Some(free_space::writable_bytes(
+                &free,
+                &self.domains(state),
+                survey::target_replica_count(policy.replicas, nodes),
+            )),
+        }
+    }
+
+    /// Whether a volume's buffered writes may not fit, even if those of the shared regions do.
+    #[must_use]
+    pub fn is_pool_low_on_space(
+        &self,
+        now: Instant,
+        state: &MasterState,
+        volume: VolumeId,
+    ) -> bool {
+        state.pool_policy(volume).is_some_and(|policy| {
+            let vitals = self
+                .tier_vitals(now, state, policy.disks.as_deref())
+                .map(|(_, it)| it);
+            (policy.disks.is_some() || policy.replicas < state.chosen().replicas)
+                && is_low_on_space(vitals, policy.replicas)
+        })
+    }
+
+    /// The vitals of the live nodes with a tag.
+    fn tier_vitals(
+        &self,
+        now: Instant,
+        state: &MasterState,
+        tag: Option<&str>,
+    ) -> impl Iterator<Item = (NodeId, &Vitals)> {
+        let all = self.vitals.iter().map(|(node, vitals)| (*node, vitals));
+        all.filter(move |(node, _)| {
+            self.liveness(now, *node) == Liveness::Alive && state.has_tag(*node, tag)
+        })
+    }
+
+    /// The voters of a new pool, running ones first. It gets unreachable ones rather than fewer, as a group keeps them (P2).
+    ///
+    /// # Errors
+    /// If the cluster cannot meet the policy, or no quorum of these nodes is running and has free space.
+    pub fn first_nodes(
+        &self,
+        now: Instant,
+        state: &MasterState,
+        policy: &Policy,
+    ) -> Result<Vec<NodeId>, PolicyError> {
+        let voters = state.check_policy(policy)?;
+        let survey = survey::Survey::new(self, now, state, None);
+        let (nodes, mut layout) = (&survey.nodes, survey.layout());
+        // Counting the pools that are being created spreads a burst of them.
+        for pool in state.catalog.pools.values() {
+            if let PoolPhase::Reserved(first) = &pool.phase {
+                let sites =
+                    Vec::from_iter(first.voters.values().filter_map(|node| survey.site(*node)));
+                layout.first_holders(&sites, sites.len());
+            }
+        }
+        let suits = |site: &usize| {
+            nodes[*site].is_enrolled && state.has_tag(nodes[*site].id, policy.disks.as_deref())
+        };
+        let sites = layout.first_holders(&Vec::from_iter((0..nodes.len()).filter(suits)), voters);
+        let (needed, found) = (
+            voters / 2 + 1,
+            sites
+                .iter()
+                .filter(|site| layout.has_space(**site, 1))
+                .count(),
+        );
+        match found >= needed {
+            true => Ok(sites.iter().map(|site| nodes[*site].id).collect()),
+            false => Err(PolicyError::TooFewRunning { needed, found }),
+        }
     }
 
     /// The time since a node's last heartbeat, or since this master first knew of it.

@@ -14,6 +14,7 @@ extern crate std;
 
 pub mod controller;
 pub mod events;
+mod goals;
 pub mod join;
 pub mod mirrors;
 pub mod peers;

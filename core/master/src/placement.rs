@@ -1,4 +1,4 @@
-//! Replica placement by machine, zone, free space, utilisation and copyset.
+//! Replica placement by tag, machine, zone, free space, utilisation and copyset.
 //!
 //! This module chooses the node for a new replica, and `balance` chooses replicas to move. Nodes and groups are plain
 //! indexes here: placement sees sizes and locations, but no replica IDs, reports or Raft state.
@@ -9,6 +9,7 @@
 
 mod balance;
 mod sampling;
+mod tiers;
 
 use alloc::collections::BTreeSet;
 use alloc::vec;
@@ -46,6 +47,9 @@ pub(super) struct NodeInfo {
     pub(super) is_doubtful: bool,
     /// Whether it had several long absences recently.
     pub(super) is_often_away: bool,
+    pub(super) is_ssd: bool,
+    /// Whether it holds data that a policy keeps there even when it is full.
+    pub(super) has_bound_data: bool,
     /// The number of incoming replicas.
     pub(super) receiving: usize,
     /// The number of replicas that it is sending, as their leader.
@@ -57,7 +61,7 @@ pub(super) struct NodeInfo {
 }
 
 /// A group, as placement sees it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct GroupInfo {
     /// The size of one replica. It is 0 only for group 0, which needs no free space and is not throttled.
     pub(super) bytes: u64,
@@ -71,6 +75,43 @@ pub(super) struct GroupInfo {
     pub(super) sender: Option<usize>,
     /// Whether no other change of the group is in progress.
     pub(super) is_movable: bool,
+    /// The index of the tier that may hold it.
+    pub(super) tier: usize,
+    pub(super) prefers_ssd: bool,
+    /// It is one of the initial groups, and none of them has been split. They are distributed by count, without throttling.
+    pub(super) is_young: bool,
+}
+
+/// The nodes that have a tag, or all nodes.
+pub(super) struct Tier {
+    /// In order.
+    nodes: Vec<usize>,
+    /// The number of their live zones.
+    zones: usize,
+    /// The number of their live machines.
+    machines: usize,
+    /// The number of live nodes with SSDs.
+    ssds: usize,
+}
+
+impl Tier {
+    pub(super) fn new(nodes: Vec<usize>, all: &[NodeInfo]) -> Self {
+        let live = || {
+            nodes
+                .iter()
+                .map(|node| &all[*node])
+                .filter(|it| it.is_open || it.is_awaited)
+        };
+        let zones = BTreeSet::from_iter(live().map(|it| it.zone)).len();
+        let machines = BTreeSet::from_iter(live().map(|it| it.machine)).len();
+        let ssds = live().filter(|it| it.is_ssd).count();
+        Self {
+            nodes,
+            zones,
+            machines,
+            ssds,
+        }
+    }
 }
 
 /// The parameters of one placement pass.
@@ -82,12 +123,6 @@ pub(super) struct Rules {
     pub(super) width_max: usize,
     /// Nodes that differ by fewer bytes count as balanced.
     pub(super) difference_min: u64,
-    /// The number of live zones.
-    pub(super) zones: usize,
-    /// The number of live machines.
-    pub(super) machines: usize,
-    /// Only the initial regions exist. They are distributed by count, without throttling.
-    pub(super) is_young: bool,
     /// Changes with each pass, so that each samples different nodes and groups.
     pub(super) turn: usize,
 }
@@ -121,17 +156,25 @@ pub(super) struct Layout {
     pub(super) rules: Rules,
     nodes: Vec<NodeInfo>,
     assignments: Vec<Assignment>,
+    /// The first has all nodes.
+    tiers: Vec<Tier>,
     groups: Vec<GroupInfo>,
     /// The overall utilisation of the open nodes at the start of the pass.
     mean: f64,
 }
 
 impl Layout {
-    pub(super) fn new(rules: Rules, nodes: Vec<NodeInfo>, groups: Vec<GroupInfo>) -> Self {
+    pub(super) fn new(
+        rules: Rules,
+        nodes: Vec<NodeInfo>,
+        tiers: Vec<Tier>,
+        groups: Vec<GroupInfo>,
+    ) -> Self {
         let mut layout = Self {
             rules,
             assignments: vec![Assignment::default(); nodes.len()],
             nodes,
+            tiers,
             groups,
             mean: 0.0,
         };
@@ -171,14 +214,36 @@ impl Layout {
     /// The nodes to consider for a new replica. In a large cluster they are the partners of the group's nodes, and a
     /// sample.
     fn candidates(&self, group: usize) -> Vec<usize> {
-        if self.nodes.len() <= sampling::EXHAUSTIVE_MAX {
-            return (0..self.nodes.len()).collect();
+        let nodes = &self.tier(group).nodes;
+        if nodes.len() <= sampling::EXHAUSTIVE_MAX {
+            return nodes.clone();
         }
         let partners = self
             .others(group, None)
             .flat_map(|node| &self.assignments[node].partners);
-        let sample = sampling::sample(self.nodes.len(), self.rules.turn.wrapping_add(group));
-        partners.map(|(node, _)| *node).chain(sample).collect()
+        let sample = sampling::sample(nodes.len(), self.rules.turn.wrapping_add(group));
+        let partners = partners
+            .map(|(node, _)| *node)
+            .filter(|node| self.is_in_tier(group, *node));
+        partners.chain(sample.map(|nth| nodes[nth])).collect()
+    }
+
+    fn tier(&self, group: usize) -> &Tier {
+        &self.tiers[self.groups[group].tier]
+    }
+
+    fn is_in_tier(&self, group: usize, node: usize) -> bool {
+        self.groups[group].tier == 0 || self.tier(group).nodes.binary_search(&node).is_ok()
+    }
+
+    /// Whether a group prefers SSDs, and this node has one.
+    fn is_preferred(&self, group: usize, node: usize) -> bool {
+        self.groups[group].prefers_ssd && self.nodes[node].is_ssd
+    }
+
+    /// Whether a node accepts replicas of this size now.
+    pub(super) fn has_space(&self, node: usize, bytes: u64) -> bool {
+        self.nodes[node].is_open && self.nodes[node].spare_bytes >= bytes
     }
 
     fn fill(&self, node: usize) -> f64 {
@@ -212,8 +277,8 @@ impl Layout {
     /// Replicas share a machine or a zone only if there are too few.
     fn allows(&self, group: usize, crowding: Crowding) -> bool {
         let copies = self.groups[group].copies;
-        (crowding.machine == 0 || self.rules.machines < copies)
-            && (crowding.zone == 0 || self.rules.zones < copies)
+        (crowding.machine == 0 || self.tier(group).machines < copies)
+            && (crowding.zone == 0 || self.tier(group).zones < copies)
     }
 
     /// The number of a group's holders that would be new partners of `to`, and the largest scatter width among them.
@@ -233,8 +298,9 @@ impl Layout {
     /// Whether a node has no replica of the group, and enough free space for one. An awaited node is assumed to have
     /// the space.
     fn can_take(&self, group: usize, node: usize) -> bool {
-        let (group, known) = (&self.groups[group], &self.nodes[node]);
-        (known.is_open && known.spare_bytes >= group.bytes || known.is_awaited)
+        let (is_in_tier, group) = (self.is_in_tier(group, node), &self.groups[group]);
+        is_in_tier
+            && (self.has_space(node, group.bytes) || self.nodes[node].is_awaited)
             && !group.holders.contains(&node)
             && !group.former.contains(&node)
     }
@@ -251,7 +317,7 @@ impl Layout {
     /// Chooses the node for a replica, in addition to the others or to replace the one on `from`. `None` if no node
     /// qualifies, or if the group must wait for other moves.
     pub(super) fn pick(&self, group: usize, from: Option<usize>) -> Option<usize> {
-        let is_paced = !self.rules.is_young && self.groups[group].bytes > 0;
+        let is_paced = !self.groups[group].is_young && self.groups[group].bytes > 0;
         if is_paced && self.is_at_send_limit(group) {
             return None;
         }
@@ -262,7 +328,7 @@ impl Layout {
             }
             let (count, fill) = (self.assignments[node].groups.len(), self.fill(node));
             let is_busy = self.nodes[node].is_awaited || is_paced && self.is_at_receive_limit(node);
-            let (new_partners, fill) = match self.rules.is_young {
+            let (new_partners, fill) = match self.groups[group].is_young {
                 true => ((0, 0), 0.0),
                 false => (self.new_partners(group, from, node), fill),
             };
@@ -271,6 +337,7 @@ impl Layout {
                 self.nodes[node].is_doubtful,
                 crowding,
                 self.nodes[node].is_often_away,
+                !self.is_preferred(group, node),
                 self.is_too_wide(node, new_partners),
             );
             let is_overfull = fill > self.mean * OVERFULL;
@@ -331,9 +398,9 @@ impl Layout {
                 .filter(|_| now.zone > 0)
                 .map(|it| self.nodes[it].zone),
         );
-        let may_improve = is_uneven(now.machine, self.rules.machines)
-            || is_uneven(now.zone, self.rules.zones)
-            || (1..self.rules.zones).contains(&zones.len());
+        let may_improve = is_uneven(now.machine, self.tier(group).machines)
+            || is_uneven(now.zone, self.tier(group).zones)
+            || (1..self.tier(group).zones).contains(&zones.len());
         if !known.is_movable || !may_improve {
             return None;
         }

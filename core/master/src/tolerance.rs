@@ -8,8 +8,9 @@ use alloc::vec::Vec;
 
 use polyfs_schema::diagnosis::{Diagnosis, Quorum};
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::messages::RefusalReason;
+use polyfs_schema::messages::{Name, RefusalReason};
 
+use crate::controller::abridged;
 use crate::controller::domains::host_of;
 
 /// A node that has just responded. The master's view is not enough, since it takes seconds to notice a failure.
@@ -60,6 +61,8 @@ pub struct Tolerance {
     /// The address of one waypoint, and the nodes on the hosts of all.
     waypoints: Option<(String, Quorum)>,
     cut_links: Vec<(NodeId, NodeId)>,
+    /// The volumes with one replica, and the running nodes that each depends on.
+    unreplicated: Vec<(String, Vec<NodeId>)>,
     is_estimate: bool,
 }
 
@@ -76,6 +79,7 @@ impl Tolerance {
             quorums,
             waypoints: None,
             cut_links: Vec::new(),
+            unreplicated: Vec::new(),
             is_estimate,
         }
     }
@@ -83,6 +87,37 @@ impl Tolerance {
     /// Records that two nodes cannot reach each other, so that only one of them counts towards a quorum.
     pub fn cut_link(&mut self, one: NodeId, other: NodeId) {
         self.cut_links.push((one, other));
+    }
+
+    /// Records the nodes that have the only replica of some of a volume's data.
+    pub fn add_unreplicated(&mut self, volume: String, nodes: &BTreeSet<NodeId>) {
+        let running = Vec::from_iter(
+            nodes
+                .iter()
+                .copied()
+                .filter(|id| self.running.iter().any(|it| it.id == *id)),
+        );
+        if !running.is_empty() {
+            self.unreplicated.push((volume, running));
+        }
+    }
+
+    /// The volumes with one replica, and the running nodes that each depends on.
+    #[must_use]
+    pub fn unreplicated(&self) -> &[(String, Vec<NodeId>)] {
+        &self.unreplicated
+    }
+
+    fn check_unreplicated(&self, stopping: &[NodeId]) -> Result<(), RefusalReason> {
+        let affected = self
+            .unreplicated
+            .iter()
+            .filter(|(_, nodes)| nodes.iter().any(|it| stopping.contains(it)));
+        let volumes = abridged(affected.map(|(name, _)| Name(name.clone())).collect());
+        match volumes.named.is_empty() {
+            true => Ok(()),
+            false => Err(RefusalReason::StopsSoleReplica { volumes }),
+        }
     }
 
     /// The voters that remain, and that all reach each other.
@@ -127,6 +162,7 @@ impl Tolerance {
         } else if !self.keeps_quorums(stopping) {
             Err(RefusalReason::StopLosesQuorum)
         } else {
+            self.check_unreplicated(stopping)?;
             self.check_waypoints(stopping)
         }
     }
@@ -145,7 +181,7 @@ impl Tolerance {
         }
     }
 
-    /// Whether all groups and sealed blocks stay available without these nodes.
+    /// Whether all groups and sealed blocks stay available without these nodes, except for volumes with one replica.
     #[must_use]
     pub fn keeps_quorums(&self, stopping: &[NodeId]) -> bool {
         let is_kept = |quorum| survives(&self.remaining(quorum, stopping), 0);
@@ -159,7 +195,7 @@ impl Tolerance {
         !self.keeps_quorums(&domain.nodes) && nodes.all(|it| self.keeps_quorums(&[*it]))
     }
 
-    /// How many machines may fail at once, whichever they are.
+    /// How many machines may fail at once, whichever they are. Volumes with one replica do not count.
     #[must_use]
     pub fn failures(&self) -> usize {
         let machines = self.machines();
@@ -223,7 +259,9 @@ impl Tolerance {
             all[index].1.push(node.id);
         }
         let domain = |(name, nodes): (String, Vec<NodeId>)| FailureDomain {
-            may_fail: self.keeps_quorums(&nodes) && self.check_waypoints(&nodes).is_ok(),
+            may_fail: self.keeps_quorums(&nodes)
+                && self.check_waypoints(&nodes).is_ok()
+                && self.check_unreplicated(&nodes).is_ok(),
             name,
             nodes,
         };
@@ -281,6 +319,23 @@ mod tests {
         let mut tolerance = three_machines();
         tolerance.cut_link(NodeId(2), NodeId(3));
         assert_eq!(may_fail(&tolerance), [false, true, true]);
+    }
+
+    #[test]
+    fn a_volume_with_one_replica_is_named_unless_more_is_at_stake() {
+        let mut tolerance = three_machines();
+        tolerance.add_unreplicated("scratch".into(), &[NodeId(2), NodeId(4)].into());
+        let volumes = abridged(vec![Name("scratch".into())]);
+        assert_eq!(
+            tolerance.check(&[NodeId(2)]),
+            Err(RefusalReason::StopsSoleReplica { volumes })
+        );
+        assert_eq!(
+            tolerance.check(&[NodeId(1), NodeId(2)]),
+            Err(RefusalReason::StopLosesQuorum)
+        );
+        assert_eq!(tolerance.check(&[NodeId(1), NodeId(4)]), Ok(()));
+        assert!(!tolerance.nodes()[1].may_fail);
     }
 
     #[test]

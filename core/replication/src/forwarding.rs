@@ -168,9 +168,9 @@ pub struct Follower {
 }
 
 impl Follower {
-    fn position(&self) -> (bool, Option<WriterMatch>, bool, u64) {
+    fn position(&self) -> (bool, bool, Option<WriterMatch>, u64) {
         let writer = (!planted!("writer_forwards")).then_some(self.writer);
-        (!self.can_forward, writer, !self.is_voter, self.distance)
+        (!self.can_forward, !self.is_voter, writer, self.distance)
     }
 }
 
@@ -192,6 +192,7 @@ pub fn route(followers: &[Follower], target: &Follower, last: u64) -> Route {
         followers
             .iter()
             .filter(|peer| peer.can_forward && peer.id != target.id)
+            .filter(|peer| peer.is_voter || !target.is_voter || planted!("voter_waits_for_a_copy"))
             .filter(|peer| peer.writer <= target.writer || planted!("writer_forwards"))
     };
     // A peer that is catching up would delay the target.
@@ -287,6 +288,15 @@ mod tests {
             change(&mut followers[0]);
             assert_eq!(routes(followers), [Wait, Direct, Wait]);
         }
+    }
+
+    #[test]
+    fn no_voter_waits_for_a_learner() {
+        let mut followers = chain([5, 5, 5]);
+        followers[0].writer = WriterMatch::Address;
+        (followers[1].is_voter, followers[2].is_voter) = (false, false);
+        followers[1].sent += 1;
+        assert_eq!(routes(followers)[0], Direct, "a commit waits for a copy");
     }
 
     fn fast_routes(followers: [Follower; 3], needed: usize, lag: Duration) -> [Route; 3] {

@@ -179,6 +179,15 @@ pub enum Directive {
         /// The replica's ID.
         replica: ReplicaId,
     },
+    /// As [`Self::ChangeVoters`], but departing voters stay as learners, unless the leader is one of them. Level 9.
+    ReassignVotes {
+        /// The Raft group.
+        group: GroupId,
+        /// The expected current voters. The directive is stale if they differ.
+        from: BTreeSet<ReplicaId>,
+        /// All voters afterwards: an odd number of members.
+        voters: BTreeSet<ReplicaId>,
+    },
 }
 
 /// A node's periodic report to the master.

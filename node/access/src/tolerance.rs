@@ -62,10 +62,19 @@ pub async fn assess<R: Runtime>(
         Depth::Normal | Depth::Full => diagnosis::TIMEOUT,
     };
     let responses = diagnosis::survey_within(access, &ids, &[], timeout).await;
+    let mut volumes = BTreeMap::new();
     let (quorums, is_estimate) = match view {
         ClusterView::Cluster(status) if status.health != Verdict::Unavailable => {
             match responses.get(&status.master).map(|it| &it.diagnosis) {
-                Some(Some(master)) => (master.quorums.clone(), false),
+                Some(Some(master)) => {
+                    match crate::placement::status(access, status.level.current).await {
+                        Some(placement) => {
+                            volumes = placement.volumes;
+                            (master.quorums.clone(), false)
+                        }
+                        None => Default::default(),
+                    }
+                }
                 Some(None) => (estimate(access, status).await, true),
                 None => Default::default(),
             }
@@ -78,6 +87,9 @@ pub async fn assess<R: Runtime>(
         running.extend(diagnosis.map(|it| RunningNode::new(id, address, zone, it)));
     }
     let mut tolerance = Tolerance::new(running, Vec::from_iter(quorums), is_estimate);
+    for volume in volumes.into_values() {
+        tolerance.add_unreplicated(volume.name, &volume.depends_on);
+    }
     let ids = Vec::from_iter(responses.keys().copied());
     let round_trips = match depth == Depth::Full || ids.len() <= PROBED_NODES_MAX {
         true => round_trips(&diagnosis::survey(access, &ids, &ids).await),
@@ -96,7 +108,7 @@ pub async fn assess<R: Runtime>(
 /// Returns after a few seconds in which all data would have stayed available without these nodes. It ignores waypoints.
 ///
 /// # Errors
-/// The first obstacle, at once.
+/// The first obstacle, at once. [`RefusalReason::StopsSoleReplica`] takes the same few seconds, because upgrades accept it.
 pub async fn ok_to_stop<R: Runtime>(
     access: &Access<R>,
     nodes: &[NodeId],
@@ -110,13 +122,16 @@ pub async fn ok_to_stop<R: Runtime>(
         {
             return Err(RefusalReason::UnknownNode { node: *node });
         }
-        assess(access, &view, Depth::Normal)
+        let result = assess(access, &view, Depth::Normal)
             .await
             .tolerance
-            .check(nodes)?;
+            .check(nodes);
+        if !matches!(result, Ok(()) | Err(RefusalReason::StopsSoleReplica { .. })) {
+            return result;
+        }
         let now = access.runtime().now().mono;
         if now.since(*safe_since.get_or_insert(now)) >= SETTLE_TIME {
-            return Ok(());
+            return result;
         }
         access.runtime().sleep(POLL).await;
     }

@@ -32,6 +32,7 @@ mod missing_files;
 mod old_pages;
 mod outside;
 mod pacing;
+mod policies;
 mod pool_life;
 mod reads;
 mod recovery;

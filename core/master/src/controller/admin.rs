@@ -10,7 +10,8 @@ use polyfs_schema::level::Level;
 use polyfs_schema::messages::{AdminRefusal, RefusalReason};
 use polyfs_schema::time::Instant;
 
-use super::survey::{GroupSurvey, ReplicaSurvey, Survey, target_replica_count, target_voter_count};
+use super::survey::{GroupSurvey, ReplicaSurvey, Survey, target_voter_count};
+use super::volume_health::{nodes_needed, volume_names};
 use super::{Controller, Liveness, abridged};
 use crate::entry::{Entry, Role};
 use crate::operator::Order;
@@ -134,13 +135,24 @@ impl Survey<'_> {
             return Err(RefusalReason::LastUsableNode { node });
         }
         let mut losses = Vec::from_iter(self.too_few_without(node));
+        let here = self
+            .groups
+            .iter()
+            .filter(|info| info.replicas.iter().any(|held| held.node == node));
+        let unmet = here
+            .map(|info| info.goal)
+            .filter(|goal| nodes_needed(self, *goal).is_some());
+        losses.extend(
+            volume_names(self.state, unmet)
+                .map(|volumes| RefusalReason::BreaksPolicy { node, volumes }),
+        );
         let mut layout = self.layout();
         layout.rules.pace = usize::MAX;
         let mut unplaceable = Vec::new();
         for (load, info) in self.groups.iter().enumerate() {
             let has_replica = info.replicas.iter().any(|held| held.node == node);
             // A voter that waits for a dead node only causes a warning.
-            let placeable = target_replica_count(self.goal(info.id), self.usable);
+            let placeable = self.placeable(info.goal);
             if has_replica && info.leader.is_some() && info.staying() < placeable {
                 match layout.pick(load, None) {
                     Some(to) => layout.add(load, to),
@@ -178,7 +190,7 @@ impl Survey<'_> {
     fn shrinks_without_dead(&self, node: NodeId) -> Option<RefusalReason> {
         let removed = &self.nodes[self.site(node)?];
         let shrinks = |info: &GroupSurvey<'_>| {
-            info.target_voters > target_voter_count(self.goal(info.id), self.enrolled - 1)
+            info.target_voters > target_voter_count(info.goal.voters, self.enrolled - 1)
         };
         let warns = removed.is_enrolled && !removed.is_usable && self.groups.iter().any(shrinks);
         self.too_few_without(node).filter(|_| warns)
@@ -188,8 +200,9 @@ impl Survey<'_> {
         if self.state.nodes.len() == 1 {
             return Err(RefusalReason::OnlyNode { node });
         }
-        let has_replica =
-            |info: &&GroupSurvey<'_>| info.replicas.iter().any(|held| held.node == node);
+        let has_replica = |info: &&GroupSurvey<'_>| {
+            info.replicas.iter().any(|held| held.node == node) && !info.is_written_off()
+        };
         let there: Vec<&GroupSurvey<'_>> = self.groups.iter().filter(has_replica).collect();
         let mut losses = Vec::new();
         if !there.is_empty() && self.controller.liveness(self.now, node) == Liveness::Alive {
@@ -202,7 +215,12 @@ impl Survey<'_> {
             .is_some_and(|site| self.nodes[site].is_usable);
         losses.extend(self.too_few_without(node).filter(|_| is_counted));
         let dependent = there.iter().filter(|info| info.needs(node));
-        let dependent: Vec<GroupId> = dependent.map(|info| info.id).collect();
+        let volumes = volume_names(self.state, dependent.clone().map(|info| info.goal));
+        losses.extend(volumes.map(|volumes| RefusalReason::LosesVolumes { node, volumes }));
+        let dependent: Vec<GroupId> = dependent
+            .filter(|info| !info.is_sole)
+            .map(|info| info.id)
+            .collect();
         if let Some(first) = dependent.first().copied() {
             let groups = abridged(dependent);
             losses.push(match first == GroupId::MASTER {

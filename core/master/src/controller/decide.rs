@@ -52,6 +52,7 @@ impl<'s, 'a> Plan<'s, 'a> {
         if may_place {
             self.place_lacking();
             self.begin_moves();
+            self.place_copies();
         }
         self.request_splits();
         // These come last: they raise a group's version, which invalidates the decisions made on the current one.

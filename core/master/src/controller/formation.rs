@@ -11,6 +11,7 @@ use polyfs_schema::time::Instant;
 use super::PASS_INTERVAL;
 use super::survey::{has_only_initial_regions, target_voter_count};
 use crate::entry::Role;
+use crate::goals::is_pooled;
 use crate::state::MasterState;
 
 /// The time between two passes while a cluster forms.
@@ -53,7 +54,8 @@ fn is_forming(state: &MasterState) -> bool {
         return false;
     }
     let settings = state.chosen();
-    state.groups.iter().any(|(id, group)| {
+    let mut shared = state.groups.iter().filter(|(_, group)| !is_pooled(group));
+    shared.any(|(id, group)| {
         let goal = match *id == GroupId::MASTER {
             true => settings.master_replicas,
             false => settings.replicas,

@@ -5,6 +5,7 @@
 //! unreachable node degrades the cluster until it is dead and holds no replica. A replica that its node does not report is not
 //! live. One that is suspect, lags or waits for disk space counts towards the quorum, but not towards redundancy. An idle
 //! region that only waits for a paced election is available, but counts as under-replicated: no leader vouches for its voters.
+//! The loss of a volume that has chosen one replica only degrades the cluster.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -13,11 +14,14 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::limits::UNPACED_REPLICAS_MAX;
 use polyfs_schema::messages::{HealthReason, List};
+use polyfs_schema::placement::PlacementStatus;
+use polyfs_schema::planted;
 use polyfs_schema::status::MoveLine;
 pub use polyfs_schema::status::{Health, Verdict};
 use polyfs_schema::time::Instant;
 
 use super::survey::{GroupSurvey, ReplicaSurvey, Survey};
+use super::volume_health::VolumeHealth;
 use super::{ALIVE_WITHIN, Controller, Liveness, MasterState, NAMED_MAX, ReplicaFault, abridged};
 use crate::entry::Role;
 
@@ -27,6 +31,21 @@ pub(crate) struct Overview {
     /// Replicas placed on each node, and regions led by it.
     pub(crate) counts: SortedMap<NodeId, (usize, usize)>,
     pub(crate) moves: Vec<MoveLine>,
+}
+
+/// The numbers of groups in each condition.
+#[derive(Default)]
+struct Tally {
+    under_replicated: usize,
+    unavailable: usize,
+    /// Unavailable or stalled, in a pool with one replica.
+    isolated: usize,
+    single_vote: usize,
+    /// This counts replicas.
+    suspect: usize,
+    stalled: usize,
+    crowded: usize,
+    electing: usize,
 }
 
 impl Controller {
@@ -42,6 +61,12 @@ impl Controller {
         }
     }
 
+    /// The tags of the nodes, and the placement and health of the volumes with pools.
+    #[must_use]
+    pub fn placement(&self, now: Instant, state: &MasterState) -> PlacementStatus {
+        VolumeHealth::new(&Survey::new(self, now, state, None)).into_status()
+    }
+
     /// The cluster's health. A new master knows little until the nodes have sent heartbeats.
     #[must_use]
     pub fn health(&self, now: Instant, state: &MasterState) -> Health {
@@ -53,7 +78,11 @@ impl Survey<'_> {
     /// Names each node that holds the only voter of some group, unless it is the only node.
     fn single_voter_disks(&self) -> Vec<HealthReason> {
         let mut counts: SortedMap<NodeId, usize> = SortedMap::new();
-        for info in self.groups.iter().filter(|_| self.state.nodes.len() > 1) {
+        for info in self
+            .groups
+            .iter()
+            .filter(|info| self.state.nodes.len() > 1 && !info.is_sole)
+        {
             let mut voters = info.replicas.iter().filter(|held| match info.leader {
                 Some(leader) => held.votes() && leader.voter_count() == 1,
                 None => held.role == Role::Voter,
@@ -80,7 +109,7 @@ impl Survey<'_> {
         let waiting = self
             .groups
             .iter()
-            .filter(|info| info.target_voters > self.usable);
+            .filter(|info| info.target_voters > self.usable && !info.is_written_off());
         let waiting: Vec<_> = waiting.map(|info| info.id).collect();
         let dead = self
             .nodes
@@ -130,7 +159,13 @@ impl Survey<'_> {
 
     /// The groups without a leader, and since when.
     pub(super) fn leaderless(&self) -> SortedMap<GroupId, Instant> {
-        let groups = self.groups.iter().filter(|info| info.leader.is_none());
+        let is_lost = |info: &GroupSurvey<'_>| {
+            info.is_sole && !info.replicas.iter().any(ReplicaSurvey::serves)
+        };
+        let groups = self
+            .groups
+            .iter()
+            .filter(|info| info.leader.is_none() && !is_lost(info));
         groups
             .map(|info| (info.id, self.leaderless_since(info.id)))
             .collect()
@@ -142,7 +177,7 @@ impl Survey<'_> {
 
     /// Whether a request would make a leaderless region elect a leader. That is assumed while heartbeats may not show the new
     /// leader yet, and while paced elections make progress. A region that cannot elect one is reported once the others have.
-    fn awaits_paced_election(&self, info: &GroupSurvey<'_>) -> bool {
+    pub(super) fn awaits_paced_election(&self, info: &GroupSurvey<'_>) -> bool {
         let voters = || info.replicas.iter().filter(|held| held.role == Role::Voter);
         let can_vote = |held: &&ReplicaSurvey<'_>| {
             held.is_alive()
@@ -159,15 +194,15 @@ impl Survey<'_> {
             && voters().any(|held| self.nodes[held.site].placed > UNPACED_REPLICAS_MAX)
     }
 
-    pub(super) fn health(&self) -> Health {
-        let state = self.state;
-        let (mut under_replicated, mut unavailable, mut single_vote, mut suspect) = (0, 0, 0, 0);
-        let (mut stalled, mut crowded, mut electing) = (0, 0, 0);
-        for info in &self.groups {
+    fn tally(&self) -> Tally {
+        let mut tally = Tally::default();
+        for info in self.groups.iter().filter(|info| !info.is_written_off()) {
+            let is_isolated = info.is_sole && !planted!("lost_volume_stops_cluster");
             let Some(leader) = info.leader else {
                 match self.awaits_paced_election(info) {
-                    true => electing += 1,
-                    false => unavailable += 1,
+                    true => tally.electing += 1,
+                    false if is_isolated => tally.isolated += 1,
+                    false => tally.unavailable += 1,
                 }
                 continue;
             };
@@ -177,21 +212,47 @@ impl Survey<'_> {
                     .filter(|held| held.votes() && held.serves())
             };
             let is_suspect = |held: &&ReplicaSurvey<'_>| held.fault == Some(ReplicaFault::Suspect);
-            suspect += live().filter(is_suspect).count();
+            tally.suspect += live().filter(is_suspect).count();
             let unhealthy =
                 live().filter(|held| is_suspect(held) || held.is_blocked || self.is_lagging(held));
             let (live, unhealthy) = (live().count(), unhealthy.count());
             let all = leader.voter_count();
-            unavailable += usize::from(live * 2 <= all);
-            stalled +=
-                usize::from(live * 2 > all && self.controller.stalls.is_stalled(info, self.now));
-            crowded += usize::from(self.depends_on_one_machine(info));
-            let should = info
-                .target_voters
-                .max(self.goal(info.id).min(self.settings.replicas));
-            under_replicated += usize::from(live - unhealthy < should);
-            single_vote += usize::from(all == 1 && should > 1 && state.nodes.len() > 1);
+            let (has_quorum, is_stalled) = (
+                live * 2 > all,
+                self.controller.stalls.is_stalled(info, self.now),
+            );
+            if is_isolated {
+                tally.isolated += usize::from(!has_quorum || is_stalled);
+            } else {
+                tally.unavailable += usize::from(!has_quorum);
+                tally.stalled += usize::from(has_quorum && is_stalled);
+            }
+            tally.crowded += usize::from(self.depends_on_one_machine(info));
+            // A lack of tagged nodes has its own reason, and no repair to wait for.
+            let least = if info.goal.tier == 0 {
+                info.goal.voters.min(self.settings.replicas)
+            } else {
+                1
+            };
+            let should = info.target_voters.max(least);
+            tally.under_replicated += usize::from(live - unhealthy < should);
+            tally.single_vote += usize::from(all == 1 && should > 1 && self.state.nodes.len() > 1);
         }
+        tally
+    }
+
+    pub(super) fn health(&self) -> Health {
+        let (state, volumes) = (self.state, VolumeHealth::new(self));
+        let Tally {
+            mut under_replicated,
+            unavailable,
+            isolated,
+            single_vote,
+            suspect,
+            stalled,
+            crowded,
+            electing,
+        } = self.tally();
         let mut reasons = Vec::new();
         if unavailable > 0 {
             reasons.push(HealthReason::NoQuorum { count: unavailable });
@@ -212,6 +273,7 @@ impl Survey<'_> {
                 count: under_replicated,
             });
         }
+        reasons.extend(volumes.reasons());
         reasons.extend(super::lag::reasons(self));
         if suspect > 0 {
             reasons.push(HealthReason::SuspectReplicas { count: suspect });
@@ -244,7 +306,7 @@ impl Survey<'_> {
             Verdict::Unavailable
         } else if stalled > 0 {
             Verdict::Unavailable
-        } else if under_replicated > 0 || crowded > 0 || !all_reachable {
+        } else if under_replicated > 0 || crowded > 0 || !all_reachable || !volumes.is_ok() {
             Verdict::Degraded
         } else {
             Verdict::Ok
@@ -253,7 +315,7 @@ impl Survey<'_> {
             verdict,
             why: reasons.iter().map(HealthReason::released_text).collect(),
             under_replicated,
-            unavailable: unavailable + stalled,
+            unavailable: unavailable + stalled + isolated,
         }
     }
 }

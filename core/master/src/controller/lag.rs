@@ -49,7 +49,8 @@ impl Lag {
                 let target = match info.leader.zip(held.member) {
                     None => old,
                     Some((leader, member))
-                        if !held.votes() || member.matched >= leader.report.last_log =>
+                        if !(held.votes() || info.goal.is_everywhere)
+                            || member.matched >= leader.report.last_log =>
                     {
                         None
                     }
@@ -72,12 +73,16 @@ impl Lag {
 
     /// Whether a voter would delay commits if its group had to rely on it.
     pub(super) fn is_lagging(&self, survey: &Survey<'_>, held: &ReplicaSurvey<'_>) -> bool {
+        held.votes() && held.serves() && self.is_behind(survey, held) && !planted!("lag_ignored")
+    }
+
+    /// Whether a voter or a copy lacks entries that are several seconds old.
+    pub(super) fn is_behind(&self, survey: &Survey<'_>, held: &ReplicaSurvey<'_>) -> bool {
         let is_late = match self.0.get(&held.replica) {
             Some(target) => target.is_late || target.is_missed(survey.now),
             None => has_unknown_lag(survey, held),
         };
-        let is_behind = is_late || held.received_bytes() > 0 && !held.is_caught_up;
-        held.votes() && held.serves() && is_behind && !planted!("lag_ignored")
+        is_late || held.received_bytes() > 0 && !held.is_caught_up
     }
 
     /// Whether a replica is known to keep up. That takes more evidence than not lagging does.

@@ -93,8 +93,8 @@ impl Plan<'_, '_> {
         let (limits, pace) = (survey.split_limits(), survey.settings.moves_per_node);
         // Queued elections will change the balance, and need the nodes' time.
         let is_electing = survey.controller.leaderless.len() > UNPACED_REPLICAS_MAX;
-        let spreads =
-            !survey.has_only_initial_regions() && survey.has_all_heartbeats() && !is_electing;
+        let is_young = survey.has_only_initial_regions();
+        let spreads = survey.has_all_heartbeats() && !is_electing;
         for info in &survey.groups {
             let Some(leader) = info.leader.filter(|leader| !leader.report.joint) else {
                 continue;
@@ -155,6 +155,7 @@ impl Plan<'_, '_> {
                 turns[to] += 1;
                 Cause::LeaderSlowUplink
             } else if spreads
+                && (!is_young || info.goal.pool.is_some())
                 && !is_avoided(target)
                 && is_region
                 && !is_slower(to, from)

@@ -18,7 +18,10 @@ use crate::entry::{Entry, Role};
 impl Plan<'_, '_> {
     /// Plans a group's next step. Returns whether the group is growing on live nodes.
     pub(super) fn step(&mut self, index: usize, info: &GroupSurvey<'_>) -> bool {
-        let Some(leader) = info.leader.filter(|_| !info.is_settled()) else {
+        let Some(leader) = info
+            .leader
+            .filter(|_| info.goal.is_everywhere || !info.is_settled())
+        else {
             return false;
         };
         // A node does one thing for a group at a time.
@@ -127,7 +130,7 @@ impl Plan<'_, '_> {
                 .iter()
                 .all(|v| info.find(*v).is_some_and(is_settled))
         {
-            return current;
+            return self.improved_voters(info, current);
         }
         let is_healthy = |held: &ReplicaSurvey<'_>| held.is_alive() && held.is_caught_up;
         let is_fit = |held: &&ReplicaSurvey<'_>| {
@@ -153,6 +156,7 @@ impl Plan<'_, '_> {
                 let doubtful = is_suspect(held) || unhealthy;
                 (
                     doubtful,
+                    held.lacks_tag,
                     follows,
                     unhealthy,
                     !held.votes(),
@@ -198,14 +202,19 @@ impl Plan<'_, '_> {
         voters: BTreeSet<ReplicaId>,
     ) {
         let (group, from) = (info.id, leader.report.voters());
-        self.direct(
-            leader.node,
-            Directive::ChangeVoters {
+        let directive = match info.goal.is_everywhere && !planted!("demoted_voter_destroyed") {
+            true => Directive::ReassignVotes {
                 group,
                 from,
                 voters,
             },
-        );
+            false => Directive::ChangeVoters {
+                group,
+                from,
+                voters,
+            },
+        };
+        self.direct(leader.node, directive);
     }
 
     /// Removes the learners that are leaving or exceed the target number of replicas.
@@ -218,7 +227,21 @@ impl Plan<'_, '_> {
         let mut spare = info.target_replicas.saturating_sub(voters);
         for held in info.replicas.iter().filter(|held| !held.votes()) {
             let replica = held.replica;
-            if held.stays && (!has_all_voters || spare > 0) {
+            let is_kept = match self
+                .survey
+                .copy_sites(info.goal)
+                .any(|site| site == held.site)
+            {
+                // A copy that cannot join its group would block splits.
+                true => {
+                    info.moving.is_none_or(|it| it.from != replica)
+                        && (held.member.is_some()
+                            || held.is_alive()
+                            || !self.survey.has_all_heartbeats())
+                }
+                false => held.stays && (!has_all_voters || spare > 0),
+            };
+            if is_kept {
                 spare = spare.saturating_sub(1);
             } else if held.member.is_some() {
                 self.direct(leader.node, Directive::RemoveLearner { group, replica });
@@ -267,7 +290,7 @@ impl Plan<'_, '_> {
                     },
                 );
             }
-            grows |= !held.is_caught_up;
+            grows |= !held.is_caught_up && !held.is_copy;
         }
         grows
     }

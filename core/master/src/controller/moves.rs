@@ -3,7 +3,6 @@
 //! It builds the input of [`placement`](crate::placement) and proposes its choices, cancels moves, and lists those in progress
 //! for the status.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -15,7 +14,7 @@ use super::decide::Plan;
 use super::shortages::REBUILD_MARGIN_PART;
 use super::survey::{GroupSurvey, NodeSurvey, ReplicaSurvey, Survey};
 use crate::entry::{Entry, Why};
-use crate::placement::{GroupInfo, Layout, NodeInfo, PlannedMove, Rules, scatter_width_max};
+use crate::placement::{GroupInfo, Layout, NodeInfo, PlannedMove, Rules, Tier, scatter_width_max};
 use crate::status::{MOVES_SHOWN_MAX, MoveLine, Vitals};
 
 /// Nodes that differ by less than this fraction of `region_size` are balanced.
@@ -42,6 +41,7 @@ impl NodeSurvey<'_> {
             is_open: self.is_usable && self.is_alive(),
             is_awaited: self.is_usable && !self.is_alive() && silence < AWAITED_FOR,
             is_doubtful: is_suspect || self.is_stalled(),
+            is_ssd: self.is_ssd,
             is_often_away: self.is_often_away && !planted!("absences_ignored"),
             ..NodeInfo::default()
         }
@@ -69,13 +69,14 @@ impl Survey<'_> {
     pub(super) fn layout(&self) -> Layout {
         let site = |node: &NodeSurvey<'_>| node.site(self.controller.silence(self.now, node.id));
         let mut sites: Vec<NodeInfo> = self.nodes.iter().map(site).collect();
-        let limits = self.split_limits();
+        let (limits, is_young) = (self.split_limits(), self.has_only_initial_regions());
         let mut loads = Vec::with_capacity(self.groups.len());
         for info in &self.groups {
             let is_region = info.id != GroupId::MASTER;
             for held in info.replicas.iter().filter(|_| is_region) {
                 let site = &mut sites[held.site];
                 site.leaving += usize::from(!held.stays);
+                site.has_bound_data |= info.goal.tier > 0 || info.goal.is_everywhere;
                 site.unweighed += usize::from(held.stays && !info.is_size_known());
                 if let Some(leader) = info.leader.filter(|_| held.is_catching_up()) {
                     let remaining = info.bytes().saturating_sub(held.received_bytes());
@@ -96,7 +97,11 @@ impl Survey<'_> {
                 former: sites_of(false),
                 copies: info.target_replicas,
                 sender: info.leader.map(|leader| leader.site),
+                tier: info.goal.tier,
+                prefers_ssd: info.goal.prefers_ssd,
+                is_young: is_young && info.goal.pool.is_none(),
                 is_movable: info.is_settled()
+                    && !info.goal.is_everywhere
                     && info
                         .replicas
                         .iter()
@@ -105,21 +110,18 @@ impl Survey<'_> {
                     && limits.wanted_split(info).is_none(),
             });
         }
-        let live = sites.iter().filter(|site| site.is_open || site.is_awaited);
+        let tiers = Vec::from_iter(
+            self.tiers
+                .iter()
+                .map(|it| Tier::new(it.sites.clone(), &sites)),
+        );
         let rules = Rules {
             pace: self.settings.moves_per_node,
             width_max: scatter_width_max(self.settings.replicas),
             difference_min: self.settings.region_size / LEVEL_PART,
-            machines: live
-                .clone()
-                .map(|site| site.machine)
-                .collect::<BTreeSet<_>>()
-                .len(),
-            zones: live.map(|site| site.zone).collect::<BTreeSet<_>>().len(),
-            is_young: self.has_only_initial_regions(),
             turn: self.controller.passes,
         };
-        Layout::new(rules, sites, loads)
+        Layout::new(rules, sites, tiers, loads)
     }
 
     /// The replicas that are catching up, or are the destination of an unfinished move.
@@ -198,7 +200,7 @@ impl Plan<'_, '_> {
         })
     }
 
-    /// Starts the moves for zones, full nodes and balance.
+    /// Starts the moves for zones, tags, full nodes and balance.
     pub(super) fn begin_moves(&mut self) {
         if !self.survey.has_all_heartbeats() {
             return;
@@ -206,6 +208,8 @@ impl Plan<'_, '_> {
         for load in 0..self.survey.groups.len() {
             let parted = self.layout.part_neighbours(load).map(|s| (s, Why::Zone));
             let found = parted.or_else(|| Some((self.divert(load)?, Why::Full)));
+            let found = found.or_else(|| Some((self.layout.match_disks(load)?, Why::Disks)));
+            let found = found.or_else(|| Some((self.layout.leave_full_tier(load)?, Why::Full)));
             if let Some((shift, why)) = found {
                 self.layout.shift(shift);
                 self.propose_move(shift, why);
@@ -228,7 +232,7 @@ impl Plan<'_, '_> {
         let is_complete = info.moving.is_none() && info.staying() == info.target_replicas;
         let stuck = info.replicas.iter().find(is_stuck);
         let from = stuck
-            .filter(|_| is_complete && info.id != GroupId::MASTER)?
+            .filter(|_| is_complete && !info.goal.is_everywhere && info.id != GroupId::MASTER)?
             .site;
         let to = self.layout.pick(load, Some(from))?;
         info.leader.map(|_| PlannedMove {
@@ -270,7 +274,13 @@ impl Plan<'_, '_> {
         self.propose_replica(load, Some(from), to, why);
     }
 
-    fn propose_replica(&mut self, load: usize, from: Option<usize>, to: usize, why: Why) {
+    pub(super) fn propose_replica(
+        &mut self,
+        load: usize,
+        from: Option<usize>,
+        to: usize,
+        why: Why,
+    ) {
         let info = &self.survey.groups[load];
         let leaving = info.replicas.iter().find(|held| Some(held.site) == from);
         self.propose(Entry::Add {
@@ -294,7 +304,10 @@ impl Plan<'_, '_> {
         let is_unreachable = !to.is_alive() && self.survey.has_all_heartbeats();
         let is_full =
             to.is_catching_up() && self.layout.is_full(to.site) && info.id != GroupId::MASTER;
-        let is_over = is_unreachable || is_full || info.staying() < info.target_replicas;
+        let is_over = is_unreachable
+            || is_full
+            || info.goal.is_everywhere
+            || info.staying() < info.target_replicas;
         if is_over {
             let (group, version) = (info.id, info.group.version);
             self.propose(Entry::CallOff { group, version });

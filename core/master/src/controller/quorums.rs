@@ -10,7 +10,8 @@ use super::survey::{GroupSurvey, ReplicaSurvey, Survey};
 use super::{Controller, MasterState};
 
 impl Controller {
-    /// The distinct quorums of all groups. A group without a leader has no voters.
+    /// The distinct quorums of all groups. A group without a leader has no voters. Pools with one replica are
+    /// left out: [`Self::placement`] names their volumes.
     #[must_use]
     pub fn quorums(&self, now: Instant, state: &MasterState) -> BTreeSet<Quorum> {
         let survey = Survey::new(self, now, state, None);
@@ -58,7 +59,10 @@ impl Controller {
                 needed: info.target_voters / 2 + 1,
             })
         };
-        let groups = survey.groups.iter();
+        let groups = survey
+            .groups
+            .iter()
+            .filter(|info| !info.is_sole && !info.is_written_off());
         groups
             .clone()
             .map(quorum)

@@ -140,8 +140,9 @@ fn data_fits(survey: &Survey<'_>, site: usize, shortage: &SpaceShortage) -> bool
     };
     let is_due_here = |info: &&GroupSurvey<'_>| {
         let mut here = info.replicas.iter().filter(|held| held.site == site);
-        is_data_region(info)
-            && (here.any(|held| held.stays) || info.staying() < info.target_replicas)
+        let may_come = info.staying() < info.target_replicas && survey.is_in_tier(info.goal, site);
+        let is_lost = info.goal.pool.is_some() && !info.replicas.iter().any(ReplicaSurvey::serves);
+        is_data_region(info) && !is_lost && (here.any(|held| held.stays) || may_come)
     };
     let mut regions = survey.groups.iter().filter(is_due_here);
     let needed = regions.try_fold(

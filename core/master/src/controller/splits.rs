@@ -46,6 +46,8 @@ const MISSING_CHILD_AFTER: Duration = Duration::from_secs(2);
 /// The thresholds for splitting a region.
 pub(super) struct Limits {
     data_bytes: u64,
+    /// For a region with fewer replicas than there are nodes, which balancing can move.
+    movable_bytes: u64,
     meta_bytes: u64,
     load: u64,
     /// Replicas of all groups together.
@@ -75,6 +77,7 @@ impl Limits {
         let weight = weight.filter(|weight| weight.epoch == info.group.epoch)?;
         let limit = match space {
             Space::Meta => self.meta_bytes,
+            Space::Data if self.nodes > info.goal.voters => self.movable_bytes,
             Space::Data => self.data_bytes,
         };
         let births = |has: u64, limit: u64, most: usize| {
@@ -98,16 +101,15 @@ impl Limits {
 impl Survey<'_> {
     pub(super) fn split_limits(&self) -> Limits {
         let size = self.settings.region_size;
-        let mut data_bytes = size;
-        if self.usable > self.settings.replicas {
-            let stored = self
-                .groups
-                .iter()
-                .map(GroupSurvey::bytes)
-                .fold(0, u64::saturating_add);
-            let share = stored / self.usable as u64 * self.settings.replicas as u64;
-            data_bytes = (share / PIECES_PER_NODE).clamp(size / PIECES_PER_NODE, size);
-        }
+
+        let stored = self
+            .groups
+            .iter()
+            .map(GroupSurvey::bytes)
+            .fold(0, u64::saturating_add);
+        let share = stored / self.usable.max(1) as u64;
+        let share = share.saturating_mul(self.settings.replicas as u64);
+        let movable_bytes = (share / PIECES_PER_NODE).clamp(size / PIECES_PER_NODE, size);
         let grown = |limit: u64, space, regions: u64| {
             let piece = self.bytes_per_node(space) / regions;
             if size == REGION_SIZE_DEFAULT {
@@ -128,7 +130,8 @@ impl Survey<'_> {
             .map(|split| split.cuts.len())
             .sum();
         Limits {
-            data_bytes: grown(data_bytes, Space::Data, DATA_REGIONS_PER_NODE),
+            data_bytes: grown(size, Space::Data, DATA_REGIONS_PER_NODE),
+            movable_bytes: grown(movable_bytes, Space::Data, DATA_REGIONS_PER_NODE),
             meta_bytes: grown(size / META_PART, Space::Meta, META_REGIONS_PER_NODE),
             regions_left: regions_max.saturating_sub(self.groups.len() + unrecorded),
             load: self.settings.split_load,

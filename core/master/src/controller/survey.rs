@@ -9,6 +9,7 @@ use core::time::Duration;
 use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::limits::FIRST_REGIONS_PER_KIND;
+use polyfs_schema::placement::{ALL_NODES_MAX, SSD};
 use polyfs_schema::planted;
 use polyfs_schema::status::Vitals;
 use polyfs_schema::time::Instant;
@@ -19,6 +20,7 @@ use super::{
     Weight, of_group,
 };
 use crate::entry::Role;
+use crate::goals::{Goal, Goals, is_pooled};
 use crate::settings::Settings;
 use crate::state::{Group, MasterState, Move};
 
@@ -41,9 +43,43 @@ pub(super) fn target_replica_count(goal: usize, usable: usize) -> usize {
     }
 }
 
-/// Whether no region has been split since bootstrap.
+/// Whether no region outside the pools has been split since bootstrap.
 pub(super) fn has_only_initial_regions(state: &MasterState) -> bool {
-    state.groups.len() <= 1 + 2 * FIRST_REGIONS_PER_KIND as usize
+    let mut shared = state.groups.values().filter(|group| !is_pooled(group));
+    shared
+        .nth(1 + 2 * FIRST_REGIONS_PER_KIND as usize)
+        .is_none()
+}
+
+/// The nodes that may store some groups.
+pub(super) struct TierSurvey {
+    /// Their indexes in [`Survey::nodes`], in order.
+    pub(super) sites: Vec<usize>,
+    /// How many are neither dead nor draining.
+    pub(super) usable: usize,
+    /// How many of those are alive.
+    present: usize,
+}
+
+impl TierSurvey {
+    fn new(state: &MasterState, nodes: &[NodeSurvey<'_>], tag: Option<&str>) -> Self {
+        let is_member =
+            |site: &usize| state.has_tag(nodes[*site].id, tag) || planted!("disk_tag_ignored");
+        let sites = Vec::from_iter((0..nodes.len()).filter(is_member));
+        let usable = sites
+            .iter()
+            .map(|site| &nodes[*site])
+            .filter(|node| node.is_usable);
+        let (usable, present) = (
+            usable.clone().count(),
+            usable.filter(|node| node.is_alive()).count(),
+        );
+        Self {
+            sites,
+            usable,
+            present,
+        }
+    }
 }
 
 /// A current or removed node.
@@ -55,6 +91,7 @@ pub(super) struct NodeSurvey<'a> {
     /// Neither removed nor draining: only an admin command changes this, never a failure.
     pub(super) is_enrolled: bool,
     pub(super) is_often_away: bool,
+    pub(super) is_ssd: bool,
     pub(super) domain: Domain,
     pub(super) vitals: Option<&'a Vitals>,
     /// The replicas in its last heartbeat, if it has sent one.
@@ -108,6 +145,10 @@ pub(super) struct ReplicaSurvey<'a> {
     pub(super) suspect_before: Option<ReplicaId>,
     /// Its node is usable, and it is not being moved away.
     pub(super) stays: bool,
+    /// Its node lacks the tag that its pool requires. It serves until it has been replaced.
+    pub(super) lacks_tag: bool,
+    /// It is a learner for `--replicas all`, and its group needs no further voter. Nothing waits for it.
+    pub(super) is_copy: bool,
 }
 
 impl ReplicaSurvey<'_> {
@@ -126,7 +167,7 @@ impl ReplicaSurvey<'_> {
 
     /// Whether it stays and still has to catch up.
     pub(super) fn is_catching_up(&self) -> bool {
-        self.stays && self.is_alive() && !self.votes() && !self.is_caught_up
+        self.stays && self.is_alive() && !self.votes() && !self.is_caught_up && !self.is_copy
     }
 
     pub(super) fn received_bytes(&self) -> u64 {
@@ -159,9 +200,12 @@ pub(super) struct GroupSurvey<'a> {
     pub(super) moving: Option<&'a Move>,
     /// Its last reported size, of any epoch.
     pub(super) weight: Option<&'a Weight>,
+    pub(super) goal: Goal,
+    /// It is in a pool that has only one voter by choice, so its loss concerns only that pool's volumes.
+    pub(super) is_sole: bool,
     /// How many voters it should have.
     pub(super) target_voters: usize,
-    /// How many replicas it should have.
+    /// How many replicas it should have, without the copies for `--replicas all`.
     pub(super) target_replicas: usize,
 }
 
@@ -183,19 +227,23 @@ impl<'a> GroupSurvey<'a> {
         self.id == GroupId::MASTER || self.weight.is_some_and(is_current)
     }
 
+    /// Whether it is unavailable, and only removed volumes read from it.
+    pub(super) fn is_written_off(&self) -> bool {
+        self.goal.is_abandoned && self.leader.is_none() && !planted!("removed_volume_degrades")
+    }
+
     /// Whether it has a leader and exactly its target replicas, and the state has their current roles.
     pub(super) fn is_settled(&self) -> bool {
         let is_in_place = |held: &ReplicaSurvey<'_>| {
-            held.stays
-                && held.fault.is_none()
+            (held.is_copy || held.stays && held.fault.is_none())
                 && held.member.is_some_and(|member| member.role == held.role)
                 && !held.is_catching_up()
         };
         self.leader.is_some_and(|leader| {
             !leader.report.joint
                 && leader.voter_count() == self.target_voters
-                && leader.report.members.len() == self.target_replicas
-        }) && self.replicas.len() == self.target_replicas
+                && leader.report.members.len() == self.replicas.len()
+        }) && (self.replicas.len() == self.target_replicas || self.goal.is_everywhere)
             && self.replicas.iter().all(is_in_place)
     }
 }
@@ -212,11 +260,11 @@ pub(super) struct Survey<'a> {
     pub(super) groups: Vec<GroupSurvey<'a>>,
     /// How many nodes are neither dead nor draining.
     pub(super) usable: usize,
-    /// How many of those are alive.
-    present: usize,
     /// How many are neither removed nor draining.
     pub(super) enrolled: usize,
-    master_goal: usize,
+    pub(super) goals: Goals,
+    /// One for each of [`Goals::tags`].
+    pub(super) tiers: Vec<TierSurvey>,
 }
 
 impl<'a> Survey<'a> {
@@ -239,6 +287,7 @@ impl<'a> Survey<'a> {
                 is_usable: liveness != Liveness::Dead && !is_draining,
                 is_enrolled: known.is_some() && !is_draining,
                 is_often_away: state.is_often_away(*id),
+                is_ssd: state.has_tag(*id, Some(SSD)),
                 domain: domains.of(*id),
                 vitals: controller.vitals.get(id),
                 reports: controller
@@ -260,17 +309,22 @@ impl<'a> Survey<'a> {
         // The master group is never less replicated than the regions for this reason.
         let master_goal = separable_voters(settings.master_replicas, enrolled)
             .max(settings.replicas.min(settings.master_replicas));
+        let goals = Goals::new(state, master_goal);
+        let tiers = Vec::from_iter(
+            goals
+                .tags
+                .iter()
+                .map(|tag| TierSurvey::new(state, &nodes, tag.as_deref())),
+        );
         let mut survey = Self {
             controller,
             now,
             state,
             settings,
-            master_goal,
+            goals,
+            tiers,
             usable: nodes.iter().filter(|node| node.is_usable).count(),
-            present: nodes
-                .iter()
-                .filter(|node| node.is_usable && node.is_alive())
-                .count(),
+
             enrolled: nodes.iter().filter(|node| node.is_enrolled).count(),
             nodes,
             groups: Vec::new(),
@@ -296,19 +350,22 @@ impl<'a> Survey<'a> {
                 report,
             })
         });
-        let moving = self.state.moves.get(&id);
+        let (moving, goal) = (self.state.moves.get(&id), self.goals.of(group));
         let mut held = Vec::with_capacity(group.replicas.len());
         for (replica, placed) in &group.replicas {
             let Some(site) = self.site(placed.node) else {
                 continue;
             };
+            let lacks_tag = !self.is_in_tier(goal, site);
             let node = &mut self.nodes[site];
             let here = of_group(node.reports.unwrap_or_default(), id);
             let report = here.iter().find(|there| there.replica == *replica);
             let before = here.iter().find(|there| there.suspect && report.is_none());
             let members = leader.map_or(&[][..], |leader| &leader.report.members);
             let member = members.iter().find(|member| member.replica == *replica);
-            node.placed += 1;
+            // The lost data of a removed volume does not tie the cluster to its node.
+            let is_gone = leader.is_none() && (report.is_none() || !node.is_alive());
+            node.placed += usize::from(!(goal.is_abandoned && is_gone));
             node.found += usize::from(report.is_some());
             held.push(ReplicaSurvey {
                 replica: *replica,
@@ -330,12 +387,23 @@ impl<'a> Survey<'a> {
                 is_blocked: self.controller.shortages.is_blocked(placed.node, *replica),
                 suspect_before: before.map(|there| there.replica),
                 stays: node.is_usable && moving.is_none_or(|moving| moving.from != *replica),
+                lacks_tag,
+                is_copy: false,
             });
         }
         let recorded = || held.iter().filter(|held| held.role == Role::Voter).count();
         let voters = leader.map_or_else(recorded, |leader| leader.voter_count());
-        let target_voters = self.target_voters(id, voters);
+        let target_voters = self.target_voters(goal, voters);
+        if goal.is_everywhere
+            && held.iter().filter(|it| it.votes() && it.stays).count() >= target_voters
+        {
+            held.iter_mut().for_each(|it| it.is_copy = !it.votes());
+        }
+        // Its policy may ask for more, but it lacks the tagged nodes, or was lost before it could grow.
+        let cannot_grow = target_voters == 1 && goal.tier > 0 || leader.is_none() && voters == 1;
         GroupSurvey {
+            goal,
+            is_sole: goal.pool.is_some() && (goal.voters == 1 || cannot_grow && self.enrolled > 2),
             id,
             group,
             replicas: held,
@@ -343,22 +411,28 @@ impl<'a> Survey<'a> {
             moving,
             weight: self.controller.weights.get(&id),
             target_voters,
-            target_replicas: target_replica_count(self.goal(id), self.usable).max(target_voters),
+            target_replicas: self.placeable(goal).max(target_voters),
         }
     }
 
     /// P2: a group grows with the live, usable nodes, but shrinks only with the settings and the enrolled nodes. A dead voter
     /// that cannot be replaced keeps its vote: without it, fewer disks would acknowledge each write. So growth must not count
     /// on an unreachable node, or it would use up the node that is to replace it.
-    fn target_voters(&self, group: GroupId, current: usize) -> usize {
-        let goal = self.goal(group);
+    fn target_voters(&self, goal: Goal, current: usize) -> usize {
+        let (tier, goal) = (&self.tiers[goal.tier], goal.voters);
+        // A node that loses its tag is no reason to shrink either.
+        let enrolled = if planted!("untagged_voter_dropped") {
+            tier.usable
+        } else {
+            self.enrolled
+        };
         let kept = match planted!("dead_voter_dropped") {
             true => 1,
-            false => (current | 1).min(target_voter_count(goal, self.enrolled)),
+            false => (current | 1).min(target_voter_count(goal, enrolled)),
         };
         let present = match planted!("grows_with_unreachable_node") {
-            true => self.usable,
-            false => self.present,
+            true => tier.usable,
+            false => tier.present,
         };
         target_voter_count(goal, present).max(kept)
     }
@@ -405,12 +479,26 @@ impl<'a> Survey<'a> {
         self.nodes.binary_search_by_key(&node, |info| info.id).ok()
     }
 
-    /// The configured number of voters of a group. The master group has fewer if more would share a failure domain.
-    pub(super) fn goal(&self, group: GroupId) -> usize {
-        match group == GroupId::MASTER {
-            true => self.master_goal,
-            false => self.settings.replicas,
-        }
+    /// How many of a goal's replicas the usable nodes can take.
+    pub(super) fn placeable(&self, goal: Goal) -> usize {
+        target_replica_count(goal.voters, self.tiers[goal.tier].usable)
+    }
+
+    /// Whether a node has the tag that a goal requires.
+    pub(super) fn is_in_tier(&self, goal: Goal, site: usize) -> bool {
+        goal.tier == 0 || self.tiers[goal.tier].sites.binary_search(&site).is_ok()
+    }
+
+    /// The nodes that should each have a replica of a group. A dead one keeps its copy, and catches up when it returns.
+    pub(super) fn copy_sites(&self, goal: Goal) -> impl Iterator<Item = usize> {
+        let nodes = self.nodes.iter().enumerate();
+        let members = nodes.filter(|(_, node)| {
+            node.is_enrolled && !self.controller.replaced.contains_key(&node.id)
+        });
+        let covered = members.take(if goal.is_everywhere { ALL_NODES_MAX } else { 0 });
+        covered
+            .map(|(site, _)| site)
+            .filter(move |site| self.is_in_tier(goal, *site))
     }
 
     /// See [`has_only_initial_regions`].

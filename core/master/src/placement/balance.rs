@@ -209,7 +209,7 @@ impl Layout {
     }
 
     /// Whether a group is movable, and not much smaller than the average on its node.
-    fn is_worth_moving(&self, group: usize, from: usize) -> bool {
+    pub(super) fn is_worth_moving(&self, group: usize, from: usize) -> bool {
         let (group, assignment) = (&self.groups[group], &self.assignments[from]);
         let as_all = group.bytes.saturating_mul(assignment.groups.len() as u64);
         group.is_movable && group.bytes > 1 && as_all >= assignment.bytes / 4
@@ -233,6 +233,9 @@ impl Layout {
         let is_allowed = self.is_worth_moving(group, from)
             && self.can_take(group, to)
             && !target.is_doubtful
+            && (self.is_preferred(group, to)
+                || !self.is_preferred(group, from)
+                || self.is_full(from))
             && (!target.is_often_away || self.nodes[from].is_often_away || self.is_full(from))
             && target.spare_bytes - self.groups[group].bytes >= target.headroom
             && crowding(to) <= crowding(from)

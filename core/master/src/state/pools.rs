@@ -94,6 +94,14 @@ impl MasterState {
         clones.chain([owner]).filter(is_kept).collect()
     }
 
+    /// The effective policy of a volume's pool, if it has one.
+    #[must_use]
+    pub fn pool_policy(&self, volume: VolumeId) -> Option<PoolPolicy> {
+        self.catalog
+            .policy(volume)
+            .map(|_| effective_policy(self, volume, self.chosen().replicas))
+    }
+
     /// The effective policy of every pool.
     #[must_use]
     pub fn pool_policies(&self) -> BTreeMap<VolumeId, PoolPolicy> {

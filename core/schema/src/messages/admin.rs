@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-use super::fields::List;
+use super::fields::{List, Name};
 use super::template::messages;
 use crate::ids::{GroupId, NodeId};
 
@@ -58,6 +58,12 @@ messages! {
             "the cluster is unavailable, or the master does not know the state of all replicas and shards";
         LastWaypoint { address: String } = "last_waypoint",
             "the last reachable waypoint, {address}, is on that host: start another, and add it to --waypoint of every node and mount";
+        StopsSoleReplica { volumes: List<Name> } = "stops_sole_replica",
+            "the only replica of {volumes} would be unavailable meanwhile: run `polyfs node drain` first, or accept that";
+        LosesVolumes { node: NodeId, volumes: List<Name> } = "loses_volumes",
+            "without {node} the data of {volumes} is lost: drain the node, or run `polyfs volume remove` first";
+        BreaksPolicy { node: NodeId, volumes: List<Name> } = "breaks_policy",
+            "without {node} too few nodes suit the policy of {volumes}: add one, or change the policy with `polyfs volume set`";
     }
 }
 

@@ -85,5 +85,19 @@ messages! {
             "node {successor} started with an empty data directory at the address of {node}, and replaces it: if the old disk is gone, run `polyfs node remove {node}`";
         ElectionsPending { count: usize } = "elections_pending",
             "{count} idle regions are electing leaders in turn; those that clients use go first";
+        SoleReplicaUnavailable { volumes: List<Name>, nodes: List<NodeId> } = "sole_replica_unavailable",
+            "the only replica of the data of {volumes} is unavailable on {nodes}: bring it back, or if it is lost, run `polyfs volume remove` for each; other volumes are not affected";
+        VolumesUnavailable { volumes: List<Name> } = "volumes_unavailable", "volumes with unavailable data: {volumes}";
+        VolumesUnderReplicated { volumes: List<Name> } = "volumes_under_replicated", "volumes with too few healthy replicas: {volumes}";
+        TooFewNodes { volumes: List<Name>, needed: usize, usable: usize } = "too_few_nodes",
+            "the policy of {volumes} needs {needed} nodes, and the cluster has {usable}: add nodes, or lower --replicas with `polyfs volume set`";
+        TooFewTagged { volumes: List<Name>, needed: usize, tag: Name, usable: usize } = "too_few_tagged",
+            "the policy of {volumes} needs {needed} nodes with the tag {tag}, and the cluster has {usable}: start more with --tag, or change the policy with `polyfs volume set`";
+        WrongDisks { volumes: List<Name>, tag: Name } = "wrong_disks",
+            "some data of {volumes} is on nodes without the tag {tag}: it moves as nodes with that tag have free space";
+        CopiesBehind { volumes: List<Name>, nodes: List<NodeId> } = "copies_behind",
+            "the copies of {volumes} on {nodes} are not current: they catch up while their nodes run and have free space";
+        TooManyNodes { volumes: List<Name>, count: usize } = "too_many_nodes",
+            "--replicas all keeps {volumes} only on the first {count} nodes";
     }
 }

@@ -301,9 +301,20 @@ impl<R: Runtime> MasterLeader<R> {
         self.with_term(|term_state, now| term_state.stats(now, &state))?
     }
 
-    /// Whether the mounts' buffered writes may not fit.
-    pub(super) fn is_low_on_space(&self) -> Option<bool> {
-        let replicas = self.state()?.chosen().replicas;
-        self.with_term(|term_state, now| term_state.is_low_on_space(now, replicas))
+    /// Whether a mount's buffered writes may not fit.
+    pub(super) fn is_low_on_space(&self, session: SessionId) -> Option<bool> {
+        let state = self.state()?;
+        let (replicas, volume) = (
+            state.chosen().replicas,
+            state.sessions.get(&session).map(|it| it.volume),
+        );
+        self.with_term(|term_state, now| {
+            term_state.is_low_on_space(now, replicas)
+                || volume.is_some_and(|id| {
+                    term_state
+                        .controller
+                        .is_pool_low_on_space(now.mono, &state, id)
+                })
+        })
     }
 }

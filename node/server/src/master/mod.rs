@@ -400,7 +400,7 @@ impl<R: Runtime> Master<R> {
         let state = self.leader.state()?;
         let map = state.header.map_version;
         let low_on_space =
-            self.leader.is_low_on_space()? || volumes::is_near_quota(&self.leader, session);
+            self.leader.is_low_on_space(session)? || volumes::is_near_quota(&self.leader, session);
         if !with_settings {
             return Some(MasterReply::Renewed {
                 renewal,

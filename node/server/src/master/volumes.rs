@@ -221,19 +221,22 @@ fn retained(state: &MasterState) -> VolumeReply {
 
 /// Without a quota, `default` shows the whole cluster.
 fn stats<R: Runtime>(master: &MasterLeader<R>, session: SessionId) -> Option<VolumeReply> {
-    let cluster = master.cluster_stats()?;
+    let (cluster, state) = (master.cluster_stats()?, master.state()?);
+    let volume = state.sessions.get(&session)?.volume;
+    let pool_free =
+        master.with_term(|it, now| it.controller.writable_pool_bytes(now.mono, &state, volume))?;
     with_view(master, |view, state, now| {
-        let volume = state.sessions.get(&session)?.volume;
         let quota = state.catalog.get(volume)?.quota;
         if state.catalog.get(volume)?.name == polyfs_master::volume::DEFAULT_NAME
             && !quota.is_limited()
+            && pool_free.is_none()
         {
             return Some(VolumeReply::ClusterStats(cluster));
         }
         let stats = VolumeStats {
             quota,
             usage: view.ledger.total(volume),
-            cluster_free: cluster.bytes_free,
+            cluster_free: pool_free.unwrap_or(cluster.bytes_free),
         };
         view.ledger
             .is_settled(now)

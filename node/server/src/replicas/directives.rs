@@ -41,6 +41,7 @@ const fn group_of(directive: &Directive) -> GroupId {
         | Directive::DestroyReplica { group, .. }
         | Directive::AddLearner { group, .. }
         | Directive::ChangeVoters { group, .. }
+        | Directive::ReassignVotes { group, .. }
         | Directive::RemoveLearner { group, .. }
         | Directive::TransferLeader { group, .. }
         | Directive::Split { group, .. }
@@ -201,7 +202,15 @@ impl<R: Runtime> Directives<R> {
                 from,
                 voters,
             } => {
-                self.change_voters(group, &from, &voters).await;
+                self.change_voters(group, &from, &voters, false).await;
+                Ok(())
+            }
+            Directive::ReassignVotes {
+                group,
+                from,
+                voters,
+            } => {
+                self.change_voters(group, &from, &voters, true).await;
                 Ok(())
             }
             Directive::RemoveLearner { group, replica } => {
@@ -328,6 +337,7 @@ impl<R: Runtime> Directives<R> {
         group: GroupId,
         from: &BTreeSet<ReplicaId>,
         voters: &BTreeSet<ReplicaId>,
+        demotes: bool,
     ) {
         let Some(leader) = self.groups.replica(group) else {
             return;
@@ -340,7 +350,9 @@ impl<R: Runtime> Directives<R> {
         if 2 * goal.intersection(&leader.answering()).count() <= goal.len() {
             return;
         }
-        let changed = leader.raft().change_membership(goal, false).await;
+        // Raft would let a demoted leader go on leading.
+        let retains = demotes && voters.contains(&leader.id());
+        let changed = leader.raft().change_membership(goal, retains).await;
         if let Err(error) = changed {
             tracing::info!(%group, %error, "membership change is not complete");
         }

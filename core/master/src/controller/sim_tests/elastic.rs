@@ -223,6 +223,9 @@ impl World {
         else {
             return;
         };
+        if !self.state.has_tag(*node, self.disks(*group)) {
+            self.broken = Some(format!("{group} is placed on {node}, which lacks its tag"));
+        }
         let now = self.now().mono;
         let with = |liveness: &[Liveness]| -> Vec<NodeId> {
             let nodes = self.state.nodes.iter().filter(|(_, node)| !node.draining);

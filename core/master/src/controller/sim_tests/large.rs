@@ -225,6 +225,7 @@ impl Cluster {
             Directive::CreateRegion { .. } | Directive::DestroyUnmapped { .. } => {
                 panic!("no pool is created or dropped here")
             }
+            Directive::ReassignVotes { .. } => panic!("no group has copies here"),
             Directive::CreateUnborn { .. } => panic!("no child replica is missed here"),
         }
     }

@@ -5,6 +5,7 @@ use std::string::{String, ToString};
 
 use polyfs_schema::ids::{BootNumber, ClusterId, StoreId};
 use polyfs_schema::place::Ino;
+use polyfs_schema::pool::Replicas;
 
 use super::super::survey::{target_replica_count, target_voter_count};
 use super::super::*;
@@ -242,7 +243,43 @@ impl World {
         nodes.into_iter().map(location).collect()
     }
 
-    fn goal(&self, group: GroupId) -> usize {
+    pub(super) fn goal(&self, group: GroupId) -> usize {
+        let count = |policy: &Policy| match policy.replicas {
+            Replicas::Count(count) => Some(usize::from(count)),
+            _ => None,
+        };
+        let (demand, setting) = (
+            self.policies(group).into_iter().filter_map(count).max(),
+            self.setting(group),
+        );
+        match self.pool(group) {
+            Some(_) => demand.unwrap_or(setting),
+            None => setting.max(demand.unwrap_or(0)),
+        }
+    }
+
+    pub(super) fn pool(&self, group: GroupId) -> Option<VolumeId> {
+        self.state.groups.get(&group)?.region?.1.pool()
+    }
+
+    /// The policies of the volumes that need a group.
+    pub(super) fn policies(&self, group: GroupId) -> Vec<&Policy> {
+        let is_data = || {
+            matches!(
+                self.state.groups.get(&group).and_then(|it| it.region),
+                Some((Space::Data, _))
+            )
+        };
+        let pools = self
+            .state
+            .catalog
+            .pools
+            .iter()
+            .filter(|(id, _)| !is_data() || self.pool(group) == Some(**id));
+        pools.map(|(_, pool)| &pool.policy).collect()
+    }
+
+    fn setting(&self, group: GroupId) -> usize {
         let settings = self.state.chosen();
         if group != GroupId::MASTER {
             return settings.replicas;
@@ -268,6 +305,11 @@ impl World {
             Output::Direct(
                 _,
                 Directive::ChangeVoters {
+                    group,
+                    from,
+                    voters,
+                }
+                | Directive::ReassignVotes {
                     group,
                     from,
                     voters,
@@ -451,6 +493,11 @@ impl World {
                     self.change_voters(group, &voters);
                 }
             }
+            Directive::ReassignVotes {
+                group,
+                from,
+                voters,
+            } if leads(self, group) => self.reassign_votes(group, &from, &voters),
             Directive::TransferLeader { group, to } if leads(self, group) => {
                 let is_reached = || !self.elastic.unreached.contains(&self.created[&to].1);
                 if self.up(to) && is_reached() && self.voters(group).contains(&to) {
@@ -474,6 +521,7 @@ impl World {
             | Directive::DestroyUnmapped { .. }
             | Directive::RemoveLearner { .. }
             | Directive::ChangeVoters { .. }
+            | Directive::ReassignVotes { .. }
             | Directive::TransferLeader { .. } => {}
         }
     }
@@ -504,6 +552,27 @@ impl World {
         let is_partitioned = voters.iter().any(|voter| self.deposed.contains_key(voter));
         if self.down.is_empty() && !is_partitioned && !self.has_majority(&voters) {
             self.broken = Some(format!("{group}: {old} went and was needed"));
+        }
+    }
+
+    fn reassign_votes(
+        &mut self,
+        id: GroupId,
+        from: &BTreeSet<ReplicaId>,
+        voters: &BTreeSet<ReplicaId>,
+    ) {
+        let before = self.groups[&id].report();
+        if before.may_change(from, voters) {
+            self.change_voters(id, voters);
+        }
+        let group = self.groups.get_mut(&id).expect("there");
+        if group.leader.is_some_and(|leader| voters.contains(&leader)) {
+            for old in before.members {
+                group
+                    .members
+                    .entry(old.replica)
+                    .or_insert((Role::Learner, old.matched));
+            }
         }
     }
 

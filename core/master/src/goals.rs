@@ -1,0 +1,114 @@
+//! Derives what each group should look like from the settings and the policies of volumes.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec;
+use alloc::vec::Vec;
+
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::planted;
+use polyfs_schema::pool::Replicas;
+use polyfs_schema::request::Space;
+
+use crate::state::{Group, MasterState};
+
+/// The replicas that a group should have, given enough nodes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Goal {
+    pub(crate) voters: usize,
+    /// Every other node of its tier has a non-voting copy.
+    pub(crate) is_everywhere: bool,
+    /// The nodes that may store it, as an index into [`Goals::tags`]. Tier 0 has all nodes.
+    pub(crate) tier: usize,
+    pub(crate) prefers_ssd: bool,
+    /// The owner of its pool.
+    pub(crate) pool: Option<VolumeId>,
+    /// Only removed volumes read from its pool.
+    pub(crate) is_abandoned: bool,
+}
+
+/// The goals of all groups.
+pub(crate) struct Goals {
+    /// The tag that each tier requires.
+    pub(crate) tags: Vec<Option<String>>,
+    master: Goal,
+    metadata: Goal,
+    shared: Goal,
+    pools: BTreeMap<VolumeId, Goal>,
+}
+
+impl Goals {
+    /// `master_voters` is the master group's size unless a volume demands more.
+    pub(crate) fn new(state: &MasterState, master_voters: usize) -> Self {
+        let (mut tags, mut pools) = (vec![None], BTreeMap::new());
+        let (mut demand, mut is_everywhere) = (0, false);
+        for (id, policy) in state.pool_policies() {
+            if let Some(Replicas::Count(count)) = state.catalog.policy(id).map(|it| it.replicas) {
+                demand = policy.replicas.min(usize::from(count)).max(demand);
+            }
+            is_everywhere |= policy.is_everywhere;
+            let is_abandoned = state
+                .catalog
+                .get(policy.volume)
+                .is_none_or(|it| !it.phase.is_live());
+            // The policy of a removed volume cannot be changed, and must not hold up a drain.
+            let disks = policy.disks.filter(|_| !is_abandoned);
+            let tier = tags
+                .iter()
+                .position(|it| *it == disks)
+                .unwrap_or(tags.len());
+            tags.extend((tier == tags.len()).then_some(disks));
+            let goal = Goal {
+                voters: policy.replicas,
+                is_everywhere: policy.is_everywhere,
+                tier,
+                prefers_ssd: false,
+                pool: Some(id),
+                is_abandoned,
+            };
+            pools.insert(id, goal);
+        }
+        if planted!("metadata_ignores_volumes") {
+            (demand, is_everywhere) = (0, false);
+        }
+        let shared = Goal {
+            voters: state.chosen().replicas,
+            ..Goal::default()
+        };
+        let master = Goal {
+            voters: master_voters.max(demand),
+            is_everywhere,
+            ..shared
+        };
+        let metadata = Goal {
+            voters: shared.voters.max(demand),
+            prefers_ssd: true,
+            ..master
+        };
+        Self {
+            tags,
+            master,
+            metadata,
+            shared,
+            pools,
+        }
+    }
+
+    pub(crate) fn of(&self, group: &Group) -> Goal {
+        match group.region {
+            None => self.master,
+            Some((Space::Meta, _)) => self.metadata,
+            Some((Space::Data, places)) => *places
+                .pool()
+                .and_then(|id| self.pools.get(&id))
+                .unwrap_or(&self.shared),
+        }
+    }
+}
+
+/// Whether a group is a region of a pool.
+pub(crate) fn is_pooled(group: &Group) -> bool {
+    group
+        .region
+        .is_some_and(|(_, places)| places.pool().is_some())
+}

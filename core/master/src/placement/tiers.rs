@@ -1,0 +1,94 @@
+//! Chooses the first nodes of a pool, and the moves between kinds of disks.
+
+use alloc::vec::Vec;
+
+use polyfs_schema::planted;
+
+use super::{GroupInfo, Layout, PlannedMove};
+
+impl Layout {
+    /// Chooses `count` of `nodes` for an empty group: those with space first, and unreachable ones last.
+    pub(crate) fn first_holders(&mut self, nodes: &[usize], count: usize) -> Vec<usize> {
+        let group = self.groups.len();
+        self.groups.push(GroupInfo::default());
+        for _ in 0..count {
+            let rank = |node: &usize| {
+                let known = &self.nodes[*node];
+                (
+                    (!known.is_open, known.is_full, known.is_doubtful),
+                    self.crowding(group, None, *node),
+                    known.is_often_away,
+                    self.is_too_wide(*node, self.new_partners(group, None, *node)),
+                    // By size, all pools that are created together would choose the same nodes.
+                    self.assignments[*node].groups.len(),
+                    self.fill(*node).to_bits(),
+                )
+            };
+            let free = nodes
+                .iter()
+                .copied()
+                .filter(|it| !self.groups[group].holders.contains(it));
+            if let Some(node) = free.min_by_key(rank) {
+                self.add(group, node);
+            }
+        }
+        self.groups[group].holders.clone()
+    }
+
+    /// Plans a move of a replica to a node with the required tag, or to an SSD if that has no drawback.
+    pub(crate) fn match_disks(&self, group: usize) -> Option<PlannedMove> {
+        let known = &self.groups[group];
+        if !known.prefers_ssd {
+            return self.find_move(group, |from| !self.is_in_tier(group, from), |_| true);
+        }
+        let on_ssds = self
+            .others(group, None)
+            .filter(|it| self.nodes[*it].is_ssd)
+            .count();
+        let should_leave =
+            |from: usize| on_ssds < self.tier(group).ssds && !self.nodes[from].is_ssd;
+        self.find_move(group, should_leave, |shift| {
+            let target = &self.nodes[shift.to];
+            // With less space, it would soon have to leave again.
+            target.is_ssd
+                && !target.is_often_away
+                && self.has_space(shift.to, known.bytes.saturating_add(target.headroom))
+                && self.is_harmless(shift)
+        })
+    }
+
+    /// Plans a move of metadata or of a small region off a node that a pool has filled. That frees no space, but the node
+    /// may stay full, and would refuse the writes of other volumes.
+    pub(crate) fn leave_full_tier(&self, group: usize) -> Option<PlannedMove> {
+        let known = &self.groups[group];
+        let should_leave = |from: usize| {
+            self.is_full(from)
+                && self.nodes[from].has_bound_data
+                && known.bytes > 0
+                && (known.prefers_ssd || !self.is_worth_moving(group, from))
+                && !planted!("full_tier_keeps_metadata")
+        };
+        self.find_move(group, should_leave, |shift| self.is_harmless(shift))
+    }
+
+    fn is_harmless(&self, PlannedMove { group, from, to }: PlannedMove) -> bool {
+        !self.nodes[to].is_doubtful
+            && self.crowding(group, Some(from), to) <= self.crowding(group, Some(from), from)
+    }
+
+    fn find_move(
+        &self,
+        group: usize,
+        should_leave: impl Fn(usize) -> bool,
+        is_wanted: impl Fn(PlannedMove) -> bool,
+    ) -> Option<PlannedMove> {
+        let sources = self
+            .others(group, None)
+            .filter(|from| self.groups[group].is_movable && should_leave(*from));
+        let mut moves = sources.filter_map(|from| {
+            self.pick(group, Some(from))
+                .map(|to| PlannedMove { group, from, to })
+        });
+        moves.find(|shift| is_wanted(*shift))
+    }
+}
