@@ -15,6 +15,7 @@ use polyfs_schema::ids::VolumeId;
 use polyfs_schema::limits::LEASE_TERM;
 use polyfs_schema::place::Ino;
 use polyfs_schema::placement::SSD;
+use polyfs_schema::pool::Policy;
 use polyfs_schema::request::Space;
 use polyfs_schema::volume::{Phase, check_name};
 
@@ -322,7 +323,11 @@ async fn write(workload: &mut Workload) -> BTreeSet<Ino> {
     if cluster.has(Feature::Clones) && !workload.volumes.is_empty() {
         let volume = workload.pick_volume();
         let snapshot = workload.snapshot(volume).await;
-        let clone = workload.clone_volume(volume, Some(snapshot)).await;
+        // The survivors may be too few for the source's policy.
+        let policy = volume.pool().map(|_| Policy::default());
+        let clone = workload
+            .clone_with_policy(volume, Some(snapshot), policy)
+            .await;
         let tree = &workload.volumes[&clone].tree;
         let is_damaged = tree.existing().any(|(_, it)| it.is_damaged());
         (cluster.journal).mark_if(is_damaged, "clone of a damaged file");
