@@ -4,9 +4,9 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
 
 use crate::ids::{BootNumber, NodeId, VolumeId};
+pub use crate::pool::{ALL_NODES_MAX, PolicyError, TAG_BYTES_MAX};
 use crate::status::Verdict;
 
 /// The tag of the nodes that metadata prefers.
@@ -15,12 +15,8 @@ pub const SSD: &str = "ssd";
 pub const HDD: &str = "hdd";
 /// The most tags of a node.
 pub const TAGS_MAX: usize = 16;
-/// The longest tag, in bytes.
-pub const TAG_BYTES_MAX: usize = 63;
 /// The most voters of a group.
 pub const VOTERS_MAX: u8 = 7;
-/// The most nodes that `--replicas all` covers. A leader sends its log to each, and reports each in its heartbeats.
-pub const ALL_NODES_MAX: usize = 32;
 
 /// A node's tags.
 pub type Tags = BTreeSet<String>;
@@ -38,57 +34,6 @@ pub fn check_tag(tag: &str) -> Result<(), PolicyError> {
         true => Ok(()),
         false => Err(PolicyError::InvalidTag(tag.into())),
     }
-}
-
-/// Why a policy cannot be met.
-#[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum PolicyError {
-    /// See [`check_tag`].
-    #[error(
-        "invalid tag {0:?}: use up to {TAG_BYTES_MAX} lowercase letters, digits, '.', '_' and '-', starting with a letter or digit"
-    )]
-    InvalidTag(String),
-    /// The number is even or out of range.
-    #[error("cannot keep {0} replicas: a majority needs an odd number; use 1, 3, 5, 7 or all")]
-    InvalidCount(u8),
-    /// The cluster is too small.
-    #[error(
-        "{needed} replicas need {needed} nodes, and the cluster has {found}: add nodes, or lower --replicas"
-    )]
-    TooFewNodes {
-        /// The number of voters.
-        needed: usize,
-        /// The nodes that are not draining.
-        found: usize,
-    },
-    /// Too few nodes have the tag.
-    #[error(
-        "too few nodes have the tag {tag} ({found} of {needed} needed): start nodes with `--tag {tag}`, or change --disks or --replicas"
-    )]
-    TooFewTagged {
-        /// The policy's tag.
-        tag: String,
-        /// The number of voters.
-        needed: usize,
-        /// The nodes with the tag that are not draining.
-        found: usize,
-    },
-    /// The cluster has this many nodes, which exceeds [`ALL_NODES_MAX`].
-    #[error(
-        "--replicas all supports up to {ALL_NODES_MAX} nodes, and the cluster has {0}: give a number"
-    )]
-    TooManyNodes(usize),
-    /// A new pool would have no quorum.
-    #[error(
-        "too few of the nodes for this volume are running with free space ({found} of {needed} needed): see `polyfs status`"
-    )]
-    TooFewRunning {
-        /// The size of a quorum.
-        needed: usize,
-        /// The suitable nodes.
-        found: usize,
-    },
 }
 
 /// The tags that a node was started with.

@@ -599,7 +599,7 @@ pub enum VolumeError {
     SharedData(String),
     /// The nodes cannot meet the policy. Level 9.
     #[error("{0}")]
-    Policy(super::placement::PolicyError),
+    Policy(super::pool::PolicyError),
     /// The cluster's feature level is too low for claims and retained snapshots. It is never sent.
     #[error(
         "names of claims and VolumeSnapshots need feature level 9; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
