@@ -2,6 +2,7 @@
 
 use polyfs_supervisor::host_dir::HostDir;
 use polyfs_supervisor::options::{self, FROM};
+use polyfs_supervisor::snapshots;
 use polyfs_supervisor::volumes::{self, VolumeInfo};
 
 use crate::capability::{Access, Writers};
@@ -55,6 +56,11 @@ impl Controller {
         };
         command(&plan.options)?;
         let _guard = self.volumes.enter(name)?;
+        if let Some(source) = request.volume_content_source.as_ref().and_then(|it| it.snapshot.as_ref()) {
+            let found = snapshots::find(&self.dir, &source.id).await?;
+            let found = found.ok_or_else(|| Code::NotFound.with(format!("there is no snapshot {}", source.id)))?;
+            plan.options.insert(FROM.into(), found.reference);
+        }
         let existing = volumes::find(&self.dir, name).await?;
         if let Some(volume) = &existing {
             if !parameters::satisfies(volume.size, &range) || volume.exclusive != plan.is_exclusive
@@ -103,9 +109,9 @@ impl Controller {
         Ok(volumes::find(&self.dir, id).await?.is_some())
     }
 
-    /// A clone must have space for the data of its source. A snapshot's size is not known.
+    /// A clone must have space for the data of its source. That is known only for a volume that is given by its ID.
     async fn check_source(&self, source: &str, range: &CapacityRange) -> Result<()> {
-        if source.contains('@') {
+        if source.contains(['@', '/']) {
             return Ok(());
         }
         let used = find(&self.dir, source).await?.used_bytes;

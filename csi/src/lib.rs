@@ -12,6 +12,7 @@ pub mod messages;
 mod node;
 mod parameters;
 mod services;
+mod snapshots;
 mod status;
 mod workloads;
 

@@ -234,6 +234,69 @@ pub(crate) struct CapabilitiesResponse {
     pub(crate) capabilities: Vec<Capability>,
 }
 
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Timestamp {
+    #[prost(int64, tag = "1")]
+    pub(crate) seconds: i64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Snapshot {
+    #[prost(int64, tag = "1")]
+    pub(crate) size_bytes: i64,
+    #[prost(string, tag = "2")]
+    pub(crate) id: String,
+    #[prost(string, tag = "3")]
+    pub(crate) source_volume_id: String,
+    #[prost(message, optional, tag = "4")]
+    pub(crate) creation_time: Option<Timestamp>,
+    #[prost(bool, tag = "5")]
+    pub(crate) ready_to_use: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct CreateSnapshotRequest {
+    #[prost(string, tag = "1")]
+    pub(crate) source_volume_id: String,
+    #[prost(string, tag = "2")]
+    pub(crate) name: String,
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub(crate) parameters: BTreeMap<String, String>,
+}
+
+/// Both `CreateSnapshotResponse` and an entry of `ListSnapshotsResponse`.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct SnapshotEntry {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) snapshot: Option<Snapshot>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct DeleteSnapshotRequest {
+    #[prost(string, tag = "1")]
+    pub(crate) snapshot_id: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ListSnapshotsRequest {
+    #[prost(int32, tag = "1")]
+    pub(crate) max_entries: i32,
+    #[prost(string, tag = "2")]
+    pub(crate) starting_token: String,
+    #[prost(string, tag = "3")]
+    pub(crate) source_volume_id: String,
+    #[prost(string, tag = "4")]
+    pub(crate) snapshot_id: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ListSnapshotsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) entries: Vec<SnapshotEntry>,
+    #[prost(string, tag = "2")]
+    pub(crate) next_token: String,
+}
+
 impl VolumeCapability {
     /// A filesystem with this access mode and these mount flags.
     pub fn filesystem(mode: Mode, mount_flags: &[String]) -> Self {
@@ -263,5 +326,9 @@ impl VolumeContentSource {
             snapshot: None,
             volume: Some(SourceId { id }),
         }
+    }
+
+    pub const fn snapshot_of(id: String) -> Self {
+ Self { snapshot: Some(SourceId { id }), volume: None }
     }
 }

@@ -11,7 +11,7 @@ use crate::status::{Code, Result, require};
 /// The smallest quota that a volume can have.
 const SIZE_MIN: i64 = 8 << 10;
 /// Parameters with this prefix are for the orchestrator, not for the driver.
-const RESERVED_PREFIX: &str = "csi.storage.k8s.io/";
+pub(crate) const RESERVED_PREFIX: &str = "csi.storage.k8s.io/";
 const FILESYSTEM_TYPE: &str = "csi.storage.k8s.io/fstype";
 
 pub(crate) type Options = BTreeMap<String, String>;
@@ -52,13 +52,11 @@ impl Plan {
             );
         }
         if let Some(source) = &request.volume_content_source {
-            let (Some(volume), None) = (&source.volume, &source.snapshot) else {
-                return invalid(
-                    "the source must be a volume; for a snapshot, set the parameter from to VOLUME@SNAPSHOT",
-                );
+            let ((Some(origin), None) | (None, Some(origin))) = (&source.volume, &source.snapshot) else {
+                return invalid("the source must be either a volume or a snapshot");
             };
-            require("source volume ID", &volume.id)?;
-            if options.insert(FROM.into(), volume.id.clone()).is_some() {
+            require("source ID", &origin.id)?;
+            if options.insert(FROM.into(), origin.id.clone()).is_some() {
                 return invalid("the parameter from cannot be combined with a data source");
             }
             // A clone keeps the root of its source, and a class must be able to clone its own volumes.

@@ -8,10 +8,11 @@ use prost::Message;
 use crate::controller::Controller;
 use crate::messages::{
     CapabilitiesResponse, Capability, CapabilityType, ControllerExpandVolumeRequest,
-    ControllerExpandVolumeResponse, CreateVolumeResponse, DeleteVolumeRequest,
+    ControllerExpandVolumeResponse, CreateVolumeResponse, DeleteSnapshotRequest, DeleteVolumeRequest,
     GetPluginInfoResponse, NodeGetInfoResponse,
 };
 use crate::node::Node;
+use crate::snapshots::Snapshots;
 use crate::status::{Code, Result, missing};
 use crate::workloads::Workloads;
 
@@ -20,16 +21,19 @@ pub const NAME: &str = "polyfs";
 
 const CONTROLLER_SERVICE: i32 = 1;
 const ONLINE_EXPANSION: i32 = 1;
-/// `CREATE_DELETE_VOLUME`, `CLONE_VOLUME`, `EXPAND_VOLUME` and `SINGLE_NODE_MULTI_WRITER`.
-const CONTROLLER_CAPABILITIES: &[i32] = &[1, 7, 9, 13];
-/// `GET_VOLUME_STATS`, `SINGLE_NODE_MULTI_WRITER` and `VOLUME_MOUNT_GROUP`. There is no staging, because kubelet can skip
-/// those calls.
-const NODE_CAPABILITIES: &[i32] = &[2, 5, 6];
+/// `CREATE_DELETE_VOLUME`, `CREATE_DELETE_SNAPSHOT`, `LIST_SNAPSHOTS`, `CLONE_VOLUME`, `EXPAND_VOLUME` and
+/// `SINGLE_NODE_MULTI_WRITER`.
+const CONTROLLER_CAPABILITIES: &[i32] = &[1, 5, 6, 7, 9, 13];
+/// `GET_VOLUME_STATS` and `SINGLE_NODE_MULTI_WRITER`. There is no staging, because kubelet can skip those calls.
+///
+/// Without `VOLUME_MOUNT_GROUP`, kubelet applies `fsGroup` itself. It does not tell a driver the `fsGroupChangePolicy`.
+const NODE_CAPABILITIES: &[i32] = &[2, 5];
 
 /// The services of one host.
 pub struct Services {
     node_id: String,
     controller: Arc<Controller>,
+    snapshots: Snapshots,
     node: Node,
 }
 
@@ -44,6 +48,7 @@ impl Services {
         Self {
             node_id,
             controller,
+            snapshots: Snapshots::new(dir.clone()),
             node: Node::new(dir, workloads),
         }
     }
@@ -92,6 +97,13 @@ impl Services {
                 let capacity_bytes = controller.expand(&request.volume_id, &range).await?;
                 ControllerExpandVolumeResponse { capacity_bytes }.encode_to_vec()
             }
+            "Controller/CreateSnapshot" => self.snapshots.create(&decode(request)?).await?.encode_to_vec(),
+            "Controller/DeleteSnapshot" => {
+                let request: DeleteSnapshotRequest = decode(request)?;
+                self.snapshots.delete(&request.snapshot_id).await?;
+                Vec::new()
+            }
+            "Controller/ListSnapshots" => self.snapshots.list(&decode(request)?).await?.encode_to_vec(),
             "Node/NodeGetCapabilities" => capabilities(NODE_CAPABILITIES).encode_to_vec(),
             "Node/NodeGetInfo" => NodeGetInfoResponse {
                 node_id: self.node_id.clone(),
@@ -150,6 +162,8 @@ mod tests {
             "Controller/DeleteVolume",
             "Controller/ValidateVolumeCapabilities",
             "Controller/ControllerExpandVolume",
+            "Controller/CreateSnapshot",
+            "Controller/DeleteSnapshot",
             "Node/NodePublishVolume",
             "Node/NodeUnpublishVolume",
             "Node/NodeGetVolumeStats",

@@ -21,6 +21,7 @@ pub mod reconciler;
 pub mod secret;
 pub mod service;
 pub mod settings;
+pub mod snapshots;
 pub mod socket;
 pub mod stop_gate;
 pub mod tags;

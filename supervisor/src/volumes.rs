@@ -1,10 +1,12 @@
 //! Runs `polyfs volume` commands, and parses their JSON.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use polyfs_schema::volume::check_name;
+use polyfs_schema::volume::claim::{Claim, is_claim_name};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 use crate::command;
 use crate::host_dir::HostDir;
@@ -41,7 +43,7 @@ impl VolumeInfo {
     pub fn has_other_source(&self, source: Option<&str>) -> bool {
         // A label such as `db+removed-7` begins with the name too.
         let wanted = source.and_then(|it| it.split(['@', '+']).next());
-        self.origin
+        !wanted.is_some_and(is_claim_name) && self.origin
             .as_ref()
             .is_some_and(|origin| origin.volume.as_deref() != wanted)
     }
@@ -99,6 +101,18 @@ pub async fn remove(dir: &HostDir, name: &str) -> Result<(), Failure> {
     run_if_exists(dir, "remove", name).await.map(drop)
 }
 
+/// The claim of each volume that can be mounted.
+pub async fn claims(dir: &HostDir) -> Result<BTreeMap<String, Option<Claim>>, Failure> {
+    run(dir, &["kubernetes", "claim-records", "--json"]).await
+}
+
+/// Replaces or removes a volume's claim.
+pub async fn set_claim(dir: &HostDir, volume: &str, claim: Option<&Claim>) -> Result<(), Failure> {
+    let (name, details) = claim.map_or(("none", ""), |it| (it.name.as_str(), it.details.as_str()));
+    let words = ["kubernetes", "set-claim", "--json", "--details", details, "--", volume, name];
+    run::<IgnoredAny>(dir, &words).await.map(drop)
+}
+
 async fn run_if_exists(
     dir: &HostDir,
     verb: &str,
@@ -135,7 +149,7 @@ pub async fn change(dir: &HostDir, words: &[String]) -> Result<VolumeInfo, Failu
     Ok(done.volume)
 }
 
-async fn run<T: DeserializeOwned>(dir: &HostDir, arguments: &[&str]) -> Result<T, Failure> {
+pub(crate) async fn run<T: DeserializeOwned>(dir: &HostDir, arguments: &[&str]) -> Result<T, Failure> {
     let unavailable = |error: anyhow::Error| Failure {
         cause: Cause::Unavailable,
         why: format!("{error:#}"),
