@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use reqwest::{Certificate, Client, Method, RequestBuilder, Response, StatusCode};
+use reqwest::{Certificate, Client, Method, RequestBuilder, Response, StatusCode, Url};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -19,6 +19,10 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The server ends a watch after this time. The client waits a little longer.
 const WATCH_TIME: Duration = Duration::from_secs(240);
+const PAGE_ITEMS: &str = "500";
+/// How often a request is repeated at the server's demand.
+const RETRIES_MAX: u32 = 5;
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
 /// A type of object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +45,8 @@ impl Kind {
     pub(crate) const NODE: Self = Self::new("v1", "Node", "nodes");
     pub(crate) const POD: Self = Self::new("v1", "Pod", "pods");
     pub(crate) const SECRET: Self = Self::new("v1", "Secret", "secrets");
+    pub(crate) const SNAPSHOT: Self = Self::new("snapshot.storage.k8s.io/v1", "VolumeSnapshot", "volumesnapshots");
+    pub(crate) const SNAPSHOT_CONTENT: Self = Self::new("snapshot.storage.k8s.io/v1", "VolumeSnapshotContent", "volumesnapshotcontents");
     pub(crate) const CLASS: Self = Self::new("storage.k8s.io/v1", "StorageClass", "storageclasses");
     pub(crate) const VOLUME: Self = Self::new("v1", "PersistentVolume", "persistentvolumes");
 
@@ -142,13 +148,19 @@ impl Api {
         namespace: &str,
         fields: &str,
     ) -> Result<List<T>> {
-        let path = format!(
-            "{}?fieldSelector={}",
-            kind.collection(namespace),
-            fields.replace('=', "%3D")
-        );
-        let response = succeed(self.request(Method::GET, &path)?).await?;
-        parse(kind, &response.bytes().await?)
+        let (mut items, mut next_page) = (Vec::new(), String::new());
+        loop {
+            let query = [("fieldSelector", fields), ("limit", PAGE_ITEMS), ("continue", &next_page)];
+            let url = Url::parse_with_params(&self.server, query)?;
+            let path = format!("{}?{}", kind.collection(namespace), url.query().unwrap_or_default());
+            let response = succeed(self.request(Method::GET, &path)?).await?;
+            let List { metadata, items: page } = parse::<List<T>>(kind, &response.bytes().await?)?;
+            items.extend(page);
+            if metadata.next_page.is_empty() {
+                return Ok(List { metadata, items });
+            }
+            next_page = metadata.next_page;
+        }
     }
 
     /// The changes after a resource version, as a stream of JSON lines.
@@ -224,7 +236,9 @@ impl Api {
             json!({"preconditions": {"uid": seen.uid}, "gracePeriodSeconds": grace_seconds});
         let request = self.request(Method::DELETE, &kind.object(&seen.namespace, &seen.name))?;
         let request = with_body(request, "application/json", &options);
-        send(request, &OUTDATED).await.map(drop)
+        // After a wait, the caller must check again whether a deletion by force is safe.
+        let retries = grace_seconds.map_or(RETRIES_MAX, |_| 0);
+        check(exchange(&request, retries).await?, &OUTDATED).await.map(drop)
     }
 
     /// Reads the token each time, because kubelet rotates it.
@@ -261,8 +275,34 @@ async fn succeed(request: RequestBuilder) -> Result<Response> {
 
 /// Returns `None` for the `tolerated` failures.
 async fn send(request: RequestBuilder, tolerated: &[StatusCode]) -> Result<Option<Response>> {
-    let response = request.send().await;
-    let response = response.context("cannot reach the API server")?;
+    check(exchange(&request, RETRIES_MAX).await?, tolerated).await
+}
+
+/// Waits as long as an overloaded server asks. It does so after the last attempt too, because callers retry.
+async fn exchange(request: &RequestBuilder, mut retries: u32) -> Result<Response> {
+    loop {
+        let attempt = request.try_clone().context("cannot build the request")?;
+        let response = attempt.send().await.context("cannot reach the API server")?;
+        let header = response.headers().get("retry-after").and_then(|it| it.to_str().ok());
+        let Some(pause) = retry_after(response.status(), header) else {
+            return Ok(response);
+        };
+        tokio::time::sleep(pause).await;
+        if retries == 0 {
+            return Ok(response);
+        }
+        retries -= 1;
+    }
+}
+
+/// The API server gives the header in seconds.
+fn retry_after(status: StatusCode, header: Option<&str>) -> Option<Duration> {
+    let is_overloaded = status == StatusCode::TOO_MANY_REQUESTS || (status.is_server_error() && header.is_some());
+    let seconds = header.and_then(|it| it.trim().parse().ok()).unwrap_or(1);
+    is_overloaded.then(|| Duration::from_secs(seconds).min(RETRY_AFTER_MAX))
+}
+
+async fn check(response: Response, tolerated: &[StatusCode]) -> Result<Option<Response>> {
     let status = response.status();
     if status.is_success() {
         return Ok(Some(response));
@@ -274,4 +314,47 @@ async fn send(request: RequestBuilder, tolerated: &[StatusCode]) -> Result<Optio
     }
     let message = body["message"].as_str().unwrap_or("no reason given");
     bail!("the API server returned {status}: {message}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::fake::FakeServer;
+    use super::*;
+
+    #[tokio::test]
+    async fn a_list_is_read_in_pages_and_an_expired_one_is_not_partial() {
+        let server = FakeServer::start().await;
+        let page = |item: u8, next: &str| (200, json!({"metadata": {"continue": next}, "items": [item]}));
+        server.script([page(1, "a+="), (429, Value::Null), page(2, "")]);
+        let list = server.api.list::<u8>(Kind::POD, "a=b").await.unwrap();
+        assert_eq!(list.items, [1, 2]);
+        let path = |next| format!("/api/v1/pods?fieldSelector=a%3Db&limit=500&continue={next}");
+        assert_eq!(server.take_paths(), ["", "a%2B%3D", "a%2B%3D"].map(path));
+        server.script([page(1, "a"), (410, Value::Null)]);
+        assert!(server.api.list::<u8>(Kind::POD, "").await.is_err());
+    }
+
+    #[tokio::test]
+    async fn retries_are_bounded_and_a_forced_deletion_has_none() {
+        let (server, pod) = (FakeServer::start().await, Metadata::default());
+        server.script(vec![(429, Value::Null); 10]);
+        for (grace, requests) in [(None, 6), (Some(0), 1)] {
+            assert!(server.api.delete(Kind::POD, &pod, grace).await.is_err());
+            assert_eq!(server.take_paths().len(), requests);
+        }
+    }
+
+    #[test]
+    fn an_overloaded_server_sets_the_pause() {
+        for (status, header, seconds) in [
+            (429, Some("7"), Some(7)),
+            (429, None, Some(1)),
+            (503, Some("99999"), Some(300)),
+            (503, None, None),
+            (200, Some("7"), None),
+        ] {
+            let pause = retry_after(StatusCode::from_u16(status).unwrap(), header);
+            assert_eq!(pause, seconds.map(Duration::from_secs));
+        }
+    }
 }

@@ -23,10 +23,11 @@ const UNREACHABLE_TAINT: &str = "node.kubernetes.io/unreachable";
 /// Kubernetes gives every pod this toleration. A longer one is the user's choice.
 const DEFAULT_TOLERATION_SECONDS: i64 = 300;
 /// The types of volumes that hold no state of their own beyond a pod's life.
-const STATELESS_SOURCES: [&str; 6] = [
+const STATELESS_SOURCES: [&str; 7] = [
     "configMap",
     "downwardAPI",
     "emptyDir",
+    "ephemeral",
     "image",
     "projected",
     "secret",
@@ -175,6 +176,8 @@ fn written_volumes(
     for volume in &pod.spec.volumes {
         let is_stateless = |kind: &String| STATELESS_SOURCES.contains(&kind.as_str());
         has_other_storage |= !volume.other.keys().all(is_stateless);
+        // An inline CSI volume may be a share that outlives the pod.
+        has_other_storage |= volume.csi.as_ref().is_some_and(|it| !it.read_only);
         let Some(source) = &volume.persistent_volume_claim else {
             continue;
         };
@@ -280,6 +283,8 @@ mod tests {
         };
         for harmless in [
             claim("assets", true),
+            json!({"name": "scratch", "ephemeral": {}}),
+            json!({"csi": {"driver": "secrets", "readOnly": true}}),
             claim("many-readers", false),
             json!({"name": "token", "projected": {}}),
         ] {
@@ -289,7 +294,7 @@ mod tests {
             claim("foreign", true),
             json!({"nfs": {}}),
             json!({"hostPath": {}}),
-            json!({"ephemeral": {}}),
+            json!({"csi": {"driver": "smb"}}),
         ] {
             assert_eq!(written(other), ["", "db"]);
         }

@@ -13,7 +13,7 @@ use crate::cache::Cache;
 use crate::failover::Failover;
 use crate::lease::Election;
 use crate::objects::{Claim, Node, Volume};
-use crate::{budget, discovery, provisioner};
+use crate::{budget, claim_records, discovery, provisioner};
 
 /// How often the leader checks that it can reach the storage cluster. It resigns for as long if it cannot.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -48,7 +48,9 @@ pub(crate) async fn run(api: &Api, dir: &HostDir, config: &Config, controller: &
             () = caches.claims.run(api) => {}
             () = caches.volumes.run(api) => {}
             () = caches.nodes.run(api) => {}
-            () = provisioner::run(api, &caches, controller) => {}
+            () = provisioner::run(api, dir, &caches, controller) => {}
+            () = provisioner::sources::protect(api, &caches.claims, &caches.volumes) => {}
+            () = claim_records::run(dir, &caches.claims, &caches.volumes) => {}
             () = budget::run(api, dir, &caches.nodes) => {}
             () = failover.run() => {}
             () = discovery::prune_waypoints(api) => {}

@@ -8,6 +8,7 @@ pub mod agent;
 mod api;
 mod budget;
 mod cache;
+mod claim_records;
 mod dead_mounts;
 mod defaults;
 mod discovery;
@@ -26,6 +27,8 @@ mod registration;
 mod report;
 mod settings;
 
+pub use claim_records::restored_objects;
+
 /// Where both pods see the host directory.
 pub const HOST_DIR: &str = "/state";
 
@@ -36,6 +39,9 @@ pub const HOST_DIR: &str = "/state";
 #[doc(hidden)]
 pub fn exercise_decoders(input: &[u8]) {
     registration::exercise(input);
+    let details = String::from_utf8_lossy(input).into_owned();
+    let record = polyfs_schema::volume::claim::Claim::new("shop/db".into(), details);
+    drop(restored_objects(&[("db".to_owned(), Some(record))].into()));
     if let Ok(message) = polyfs_csi::grpc::unframe(input) {
         assert_eq!(polyfs_csi::grpc::frame(message), input);
     }

@@ -26,12 +26,23 @@ pub(crate) type Lease = Object<LeaseSpec, IgnoredAny>;
 pub(crate) type Namespace = Object<IgnoredAny, IgnoredAny>;
 pub(crate) type Node = Object<NodeSpec, NodeStatus>;
 pub(crate) type Pod = Object<PodSpec, PodStatus>;
+pub(crate) type Snapshot = Object<IgnoredAny, SnapshotStatus>;
+pub(crate) type SnapshotContent = Object<ContentSpec, ContentStatus>;
 pub(crate) type Volume = Object<VolumeSpec, VolumeStatus>;
 
 #[derive(Deserialize)]
 pub(crate) struct List<T> {
-    pub(crate) metadata: Metadata,
+    pub(crate) metadata: ListMetadata,
     pub(crate) items: Vec<T>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct ListMetadata {
+    pub(crate) resource_version: String,
+    /// Empty on the last page.
+    #[serde(rename = "continue")]
+    pub(crate) next_page: String,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -93,7 +104,7 @@ pub(crate) struct ClaimSpec {
     pub(crate) storage_class_name: String,
     pub(crate) volume_name: String,
     pub(crate) volume_mode: String,
-    pub(crate) selector: Option<IgnoredAny>,
+    pub(crate) selector: Option<serde_json::Value>,
     pub(crate) data_source: Option<Reference>,
     pub(crate) data_source_ref: Option<Reference>,
     pub(crate) volume_attributes_class_name: String,
@@ -125,7 +136,9 @@ pub(crate) struct VolumeSpec {
     pub(crate) capacity: Capacity,
     pub(crate) claim_ref: Option<Reference>,
     pub(crate) csi: CsiSource,
+    pub(crate) mount_options: Vec<String>,
     pub(crate) persistent_volume_reclaim_policy: String,
+    pub(crate) storage_class_name: String,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -133,6 +146,8 @@ pub(crate) struct VolumeSpec {
 pub(crate) struct CsiSource {
     pub(crate) driver: String,
     pub(crate) volume_handle: String,
+    pub(crate) volume_attributes: Strings,
+    pub(crate) read_only: bool,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -214,6 +229,7 @@ pub(crate) struct PodVolume {
     #[serde(rename = "name")]
     _name: IgnoredAny,
     pub(crate) persistent_volume_claim: Option<ClaimSource>,
+    pub(crate) csi: Option<CsiSource>,
     /// Any other source, by the name of its type.
     #[serde(flatten)]
     pub(crate) other: BTreeMap<String, IgnoredAny>,
@@ -224,6 +240,27 @@ pub(crate) struct PodVolume {
 pub(crate) struct ClaimSource {
     pub(crate) claim_name: String,
     pub(crate) read_only: bool,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct SnapshotStatus {
+    pub(crate) bound_volume_snapshot_content_name: String,
+    pub(crate) ready_to_use: bool,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct ContentSpec {
+    pub(crate) driver: String,
+    pub(crate) volume_snapshot_ref: Reference,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct ContentStatus {
+    pub(crate) snapshot_handle: String,
+    pub(crate) restore_size: i64,
 }
 
 impl Metadata {
@@ -272,6 +309,11 @@ impl Pod {
 }
 
 impl Volume {
+    pub(crate) fn is_bound_to(&self, claim: &Claim) -> bool {
+        let reference = self.spec.claim_ref.as_ref();
+        reference.is_some_and(|it| it.uid == claim.metadata.uid)
+    }
+
     /// The name of the PolyFS volume, unless another driver serves it.
     pub(crate) fn handle(&self) -> Option<&str> {
         let csi = &self.spec.csi;

@@ -2,7 +2,8 @@
 //!
 //! [`plan`] decides what an object needs, and [`steps`] does it.
 
-mod plan;
+pub(crate) mod plan;
+pub(crate) mod sources;
 mod steps;
 
 use std::collections::BTreeMap;
@@ -11,6 +12,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use polyfs_csi::Controller;
+use polyfs_supervisor::host_dir::HostDir;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::api::{Api, Kind};
@@ -47,8 +49,8 @@ struct Attempts {
 }
 
 /// Never returns.
-pub(crate) async fn run(api: &Api, caches: &Caches, controller: &Controller) {
-    let steps = Steps::new(api, &caches.volumes, controller);
+pub(crate) async fn run(api: &Api, dir: &HostDir, caches: &Caches, controller: &Controller) {
+    let steps = Steps::new(api, dir, &caches.volumes, controller);
     let mut attempts = BTreeMap::<String, Attempts>::new();
     let mut running = FuturesUnordered::new();
     let mut scans = tokio::time::interval(SCAN_INTERVAL);

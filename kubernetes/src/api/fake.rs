@@ -1,6 +1,6 @@
 //! An API server on loopback for unit tests. It stores namespaced objects as they are sent, and all its lists are empty.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -14,7 +14,16 @@ use super::Api;
 /// By path.
 type Objects = BTreeMap<String, Value>;
 
+#[derive(Default)]
+struct Script {
+    /// Statuses and bodies that take the place of the next responses.
+    responses: VecDeque<(u16, Value)>,
+    /// The path and query of each request.
+    paths: Vec<String>,
+}
+
 pub(crate) struct FakeServer {
+    script: Arc<Mutex<Script>>,
     pub(crate) api: Api,
     objects: Arc<Mutex<Objects>>,
     _account: TempDir,
@@ -31,15 +40,24 @@ impl FakeServer {
         let server = Self {
             api: Api::new(url, account.path().into()).unwrap(),
             objects: Arc::default(),
+            script: Arc::default(),
             _account: account,
         };
-        let objects = server.objects.clone();
+        let (objects, script) = (server.objects.clone(), server.script.clone());
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                serve(stream, &objects).await;
+                serve(stream, &objects, &script).await;
             }
         });
         server
+    }
+
+    pub(crate) fn script(&self, responses: impl IntoIterator<Item = (u16, Value)>) {
+        self.script.lock().responses.extend(responses);
+    }
+
+    pub(crate) fn take_paths(&self) -> Vec<String> {
+        std::mem::take(&mut self.script.lock().paths)
     }
 
     pub(crate) fn delete_namespace(&self, name: &str) {
@@ -48,7 +66,7 @@ impl FakeServer {
     }
 }
 
-async fn serve(stream: TcpStream, objects: &Mutex<Objects>) {
+async fn serve(stream: TcpStream, objects: &Mutex<Objects>, script: &Mutex<Script>) {
     let (mut stream, mut head) = (BufReader::new(stream), String::new());
     while stream.read_line(&mut head).await.unwrap() > "\r\n".len() {}
     let length = head
@@ -58,8 +76,10 @@ async fn serve(stream: TcpStream, objects: &Mutex<Objects>) {
     stream.read_exact(&mut body).await.unwrap();
     let words: Vec<_> = head.split([' ', '?']).collect();
     let body = serde_json::from_slice(&body).unwrap_or_default();
-    let (status, body) = respond(&mut objects.lock(), words[0], words[1], body);
-    let response = format!("HTTP/1.1 {status} \r\nconnection: close\r\n\r\n{body}");
+    script.lock().paths.extend(head.split(' ').nth(1).map(String::from));
+    let scripted = script.lock().responses.pop_front();
+    let (status, body) = scripted.unwrap_or_else(|| respond(&mut objects.lock(), words[0], words[1], body));
+    let response = format!("HTTP/1.1 {status} \r\nretry-after: 0\r\nconnection: close\r\n\r\n{body}");
     stream.write_all(response.as_bytes()).await.unwrap();
 }
 

@@ -9,10 +9,10 @@ use polyfs_csi::NAME;
 use crate::objects::{Claim, Metadata, Reference, Volume};
 use crate::quantity;
 
-pub(super) const FINALIZER: &str = "polyfs/volume";
+pub(crate) const FINALIZER: &str = "polyfs/volume";
 /// Kubernetes sets this on a claim when it is time to provision, which may be after its pod is scheduled.
-const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
-pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+pub(super) const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+pub(crate) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// The ID of the Kubernetes cluster that provisioned a PersistentVolume. A backup tool copies it to other clusters.
 pub(super) const ORIGIN: &str = "polyfs/kubernetes-cluster";
 
@@ -62,13 +62,13 @@ pub(super) fn has_finalizer(object: &Metadata) -> bool {
     object.finalizers.iter().any(|name| name == FINALIZER)
 }
 
-pub(super) fn data_source(claim: &Claim) -> Option<&Reference> {
+pub(crate) fn data_source(claim: &Claim) -> Option<&Reference> {
     let spec = &claim.spec;
     spec.data_source_ref.as_ref().or(spec.data_source.as_ref())
 }
 
 /// Whether this driver created the PersistentVolume. It never deletes the volume of any other.
-fn is_provisioned(volume: &Volume) -> bool {
+pub(crate) fn is_provisioned(volume: &Volume) -> bool {
     // A copy of a provisioned one has the annotation too, but another name or handle.
     volume.handle() == Some(volume.metadata.name.as_str())
         && volume.metadata.annotation(PROVISIONED_BY) == Some(NAME)

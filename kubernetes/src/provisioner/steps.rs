@@ -2,18 +2,21 @@
 //!
 //! If an object changes meanwhile, the call ends early, and the next scan finds the object again.
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use polyfs_csi::messages::{
-    CapacityRange, CreateVolumeRequest, Mode, VolumeCapability, VolumeContentSource,
+    CapacityRange, CreateVolumeRequest, Mode, VolumeCapability,
 };
 use polyfs_csi::{Controller, NAME};
+use polyfs_supervisor::host_dir::HostDir;
+use polyfs_supervisor::volumes;
 use serde_json::{Value, json};
 
 use super::plan::{self, ClaimAction, FINALIZER, ORIGIN, PROVISIONED_BY, VolumeAction};
+use super::sources;
 use crate::api::{Api, Kind};
 use crate::cache::Cache;
-use crate::objects::{Claim, Metadata, Namespace, Reference, StorageClass, Volume};
-use crate::{events, quantity};
+use crate::objects::{Claim, Metadata, Namespace, StorageClass, Volume};
+use crate::{claim_records, events, quantity};
 
 /// Kubelet mounts with the first mode of a PersistentVolume, so the most permissive one comes first.
 const MODES: [(&str, Mode); 4] = [
@@ -27,6 +30,7 @@ const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 pub(super) struct Steps<'a> {
     api: &'a Api,
+    dir: &'a HostDir,
     volumes: &'a Cache<Volume>,
     controller: &'a Controller,
 }
@@ -34,11 +38,13 @@ pub(super) struct Steps<'a> {
 impl<'a> Steps<'a> {
     pub(super) const fn new(
         api: &'a Api,
+        dir: &'a HostDir,
         volumes: &'a Cache<Volume>,
         controller: &'a Controller,
     ) -> Self {
         Self {
             api,
+            dir,
             volumes,
             controller,
         }
@@ -77,6 +83,7 @@ impl<'a> Steps<'a> {
             let handle = &volume.spec.csi.volume_handle;
             let users = self.volumes.filter(|it| it.handle() == volume.handle());
             plan::check_deletion(&volume, &users, &self.cluster_id().await?)?;
+            sources::check_not_awaited(self.api, &volume).await?;
             self.controller.delete(handle).await?;
             if !volume.metadata.is_deleted() {
                 tracing::info!(volume = handle, "removed the volume");
@@ -94,7 +101,7 @@ impl<'a> Steps<'a> {
         let class = class.with_context(|| format!("{NAME} has no StorageClass {name:?}"))?;
         let mut request = create_request(claim, &class)?;
         if let Some(source) = plan::data_source(claim) {
-            request.volume_content_source = Some(self.content_source(claim, source).await?);
+            request.volume_content_source = Some(sources::find(api, self.volumes, claim, source).await?);
         }
         if !plan::has_finalizer(metadata) {
             // Without a cluster, nothing could remove the finalizer again.
@@ -112,6 +119,9 @@ impl<'a> Steps<'a> {
         let mut volume = persistent_volume(claim, &class);
         volume["spec"]["csi"]["volumeAttributes"] = json!(created.volume_context);
         volume["metadata"]["annotations"][ORIGIN] = self.cluster_id().await?.into();
+        let record = claim_records::record_of(claim, &serde_json::from_value::<Volume>(volume.clone())?);
+        // Commands accept the claim's name as soon as it is bound. After a failure, the leader adds it later.
+        drop(volumes::set_claim(self.dir, &created.volume_id, Some(&record)).await);
         if api.create(Kind::VOLUME, "", volume).await? {
             let message = format!("created the volume {}", created.volume_id);
             events::normal(
@@ -126,41 +136,10 @@ impl<'a> Steps<'a> {
         Ok(())
     }
 
-    async fn content_source(
-        &self,
-        claim: &Claim,
-        source: &Reference,
-    ) -> Result<VolumeContentSource> {
-        let (namespace, name) = (&claim.metadata.namespace, &source.name);
-        ensure!(
-            source.kind == Kind::CLAIM.name,
-            "a {} cannot be the data source; name a claim, or use a StorageClass with the parameter from: VOLUME@SNAPSHOT",
-            source.kind
-        );
-        ensure!(
-            source.namespace.is_empty() || source.namespace == *namespace,
-            "the data source must be in the namespace {namespace}"
-        );
-        let origin = self.claim(namespace, name).await?;
-        let origin = origin.with_context(|| format!("the data source {name} does not exist"))?;
-        let volume = match origin.status.phase.as_str() {
-            "Bound" => self.volume(&origin.spec.volume_name).await?,
-            _ => None,
-        };
-        // Any claim can name a volume. Only the volume's own reference proves that it belongs to this namespace.
-        let Some(volume) = volume.filter(|volume| is_bound_to(volume, &origin)) else {
-            bail!("the data source {name} is not bound yet");
-        };
-        let handle = volume.handle();
-        let handle =
-            handle.with_context(|| format!("the data source {name} is not a PolyFS volume"))?;
-        Ok(VolumeContentSource::clone_of(handle.into()))
-    }
-
     async fn expand(&self, claim: &Claim, volume: &Volume) -> Result<()> {
         let (api, bytes) = (self.api, requested_bytes(claim)?);
         ensure!(
-            is_bound_to(volume, claim),
+            volume.is_bound_to(claim),
             "the volume belongs to another claim"
         );
         let range = CapacityRange::at_least(bytes);
@@ -215,11 +194,6 @@ impl<'a> Steps<'a> {
     async fn volume(&self, name: &str) -> Result<Option<Volume>> {
         self.api.get(Kind::VOLUME, "", name).await
     }
-}
-
-fn is_bound_to(volume: &Volume, claim: &Claim) -> bool {
-    let reference = volume.spec.claim_ref.as_ref();
-    reference.is_some_and(|it| it.uid == claim.metadata.uid)
 }
 
 fn class_name(claim: &Claim) -> &str {
