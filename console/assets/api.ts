@@ -53,6 +53,7 @@ export interface StorageNode {
 export interface Volume {
   id: number;
   name: string;
+  claim: string | null;
   state: string;
   size: number | null;
   files: number | null;

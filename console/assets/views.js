@@ -31,7 +31,7 @@ export function dashboard(status, load, snapshots) {
     status.space && space(status.space),
     section("Volumes", status.volumes ? volumes(status.volumes, load, snapshots) : empty(UNKNOWN)),
     status.mirrors && status.mirrors.length > 0 && section("Mirrors", mirrors(status.mirrors)),
-    status.backups && status.backups.length > 0 && section("Backups", backups(status.backups)),
+    status.backups && status.backups.length > 0 && section("Backups", backups(status.backups, status.volumes ?? [])),
     h("div.columns", [section("Moves", moves(status)), section("Events", events(status), status.stale && "may be outdated")]),
   ];
 }
@@ -154,8 +154,8 @@ function space(figures) {
 
 /** @param {Volume[]} all @param {Load} [load] @param {Snapshots} [snapshots] */
 function volumes(all, load, snapshots) {
-  const rows = [...all].sort((a, b) => a.name.localeCompare(b.name)).map((volume) => [
-    h("div", [h("b", volume.name), " ", volume.state !== "ready" && badge("warning", volume.state), volumePolicy(volume)]),
+  const rows = [...all].sort((a, b) => (a.claim ?? a.name).localeCompare(b.claim ?? b.name)).map((volume) => [
+    h("div", [h("b", volume.claim ?? volume.name), " ", volume.state !== "ready" && badge("warning", volume.state), volume.claim && h("p.note", volume.name), volumePolicy(volume)]),
     fill(volume.used_bytes, volume.size, bytes),
     fill(volume.used_files, volume.files, count),
     h("div", [snapshotSpace(volume), snapshotList(snapshots?.[volume.id])]),
@@ -224,10 +224,10 @@ function mirrors(all) {
   return table(["Volume", "Target", "State", "Lag"], rows);
 }
 
-/** @param {NonNullable<Status["backups"]>} all */
-function backups(all) {
+/** @param {NonNullable<Status["backups"]>} all @param {Volume[]} known */
+function backups(all, known) {
   const rows = all.map(({ volume, target, state, age_seconds, error }) => [
-    volume,
+    known.find(({ name }) => name === volume)?.claim ?? volume,
     target,
     h("div", [badge(state === "failing" || state === "overdue" ? "warning" : "good", state), error && h("p.note", error)]),
     age_seconds === null ? "none" : `${duration(Math.max(age_seconds, 1))} ago`,

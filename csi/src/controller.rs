@@ -56,9 +56,15 @@ impl Controller {
         };
         command(&plan.options)?;
         let _guard = self.volumes.enter(name)?;
-        if let Some(source) = request.volume_content_source.as_ref().and_then(|it| it.snapshot.as_ref()) {
+        if let Some(source) = request
+            .volume_content_source
+            .as_ref()
+            .and_then(|it| it.snapshot.as_ref())
+        {
             let found = snapshots::find(&self.dir, &source.id).await?;
-            let found = found.ok_or_else(|| Code::NotFound.with(format!("there is no snapshot {}", source.id)))?;
+            let found = found.ok_or_else(|| {
+                Code::NotFound.with(format!("there is no snapshot {}", source.id))
+            })?;
             plan.options.insert(FROM.into(), found.reference);
         }
         let existing = volumes::find(&self.dir, name).await?;

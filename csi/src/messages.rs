@@ -329,6 +329,9 @@ impl VolumeContentSource {
     }
 
     pub const fn snapshot_of(id: String) -> Self {
- Self { snapshot: Some(SourceId { id }), volume: None }
+        Self {
+            snapshot: Some(SourceId { id }),
+            volume: None,
+        }
     }
 }

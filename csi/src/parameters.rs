@@ -52,7 +52,8 @@ impl Plan {
             );
         }
         if let Some(source) = &request.volume_content_source {
-            let ((Some(origin), None) | (None, Some(origin))) = (&source.volume, &source.snapshot) else {
+            let ((Some(origin), None) | (None, Some(origin))) = (&source.volume, &source.snapshot)
+            else {
                 return invalid("the source must be either a volume or a snapshot");
             };
             require("source ID", &origin.id)?;

@@ -8,8 +8,8 @@ use prost::Message;
 use crate::controller::Controller;
 use crate::messages::{
     CapabilitiesResponse, Capability, CapabilityType, ControllerExpandVolumeRequest,
-    ControllerExpandVolumeResponse, CreateVolumeResponse, DeleteSnapshotRequest, DeleteVolumeRequest,
-    GetPluginInfoResponse, NodeGetInfoResponse,
+    ControllerExpandVolumeResponse, CreateVolumeResponse, DeleteSnapshotRequest,
+    DeleteVolumeRequest, GetPluginInfoResponse, NodeGetInfoResponse,
 };
 use crate::node::Node;
 use crate::snapshots::Snapshots;
@@ -97,13 +97,21 @@ impl Services {
                 let capacity_bytes = controller.expand(&request.volume_id, &range).await?;
                 ControllerExpandVolumeResponse { capacity_bytes }.encode_to_vec()
             }
-            "Controller/CreateSnapshot" => self.snapshots.create(&decode(request)?).await?.encode_to_vec(),
+            "Controller/CreateSnapshot" => self
+                .snapshots
+                .create(&decode(request)?)
+                .await?
+                .encode_to_vec(),
             "Controller/DeleteSnapshot" => {
                 let request: DeleteSnapshotRequest = decode(request)?;
                 self.snapshots.delete(&request.snapshot_id).await?;
                 Vec::new()
             }
-            "Controller/ListSnapshots" => self.snapshots.list(&decode(request)?).await?.encode_to_vec(),
+            "Controller/ListSnapshots" => self
+                .snapshots
+                .list(&decode(request)?)
+                .await?
+                .encode_to_vec(),
             "Node/NodeGetCapabilities" => capabilities(NODE_CAPABILITIES).encode_to_vec(),
             "Node/NodeGetInfo" => NodeGetInfoResponse {
                 node_id: self.node_id.clone(),

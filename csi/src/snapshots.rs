@@ -6,7 +6,8 @@ use polyfs_supervisor::snapshots::{self, SnapshotInfo};
 use crate::controller;
 use crate::in_flight::InFlight;
 use crate::messages::{
-    CreateSnapshotRequest, ListSnapshotsRequest, ListSnapshotsResponse, Snapshot, SnapshotEntry, Timestamp,
+    CreateSnapshotRequest, ListSnapshotsRequest, ListSnapshotsResponse, Snapshot, SnapshotEntry,
+    Timestamp,
 };
 use crate::parameters::RESERVED_PREFIX;
 use crate::status::{Code, Result, require};
@@ -21,18 +22,28 @@ pub(crate) struct Snapshots {
 
 impl Snapshots {
     pub(crate) fn new(dir: HostDir) -> Self {
-        Self { dir, ids: InFlight::default() }
+        Self {
+            dir,
+            ids: InFlight::default(),
+        }
     }
 
     pub(crate) async fn create(&self, request: &CreateSnapshotRequest) -> Result<SnapshotEntry> {
         let (name, volume) = (&request.name, &request.source_volume_id);
         require("name", name)?;
         require("source volume ID", volume)?;
-        if let Some(key) = request.parameters.keys().find(|key| !key.starts_with(RESERVED_PREFIX)) {
-            return Err(Code::InvalidArgument.with(format!("unknown parameter {key:?}; a snapshot has none")));
+        if let Some(key) = request
+            .parameters
+            .keys()
+            .find(|key| !key.starts_with(RESERVED_PREFIX))
+        {
+            return Err(Code::InvalidArgument
+                .with(format!("unknown parameter {key:?}; a snapshot has none")));
         }
         let id = snapshots::id_for(name).ok_or_else(|| {
-            Code::InvalidArgument.with(format!("invalid snapshot name {name:?}; use at most 251 letters, digits, '_', '.' and '-'"))
+            Code::InvalidArgument.with(format!(
+                "invalid snapshot name {name:?}; use at most 251 letters, digits, '_', '.' and '-'"
+            ))
         })?;
         let _guard = self.ids.enter(&id)?;
         let mut found = snapshots::find(&self.dir, &id).await?;
@@ -47,7 +58,10 @@ impl Snapshots {
         }
         match found {
             Some(found) if found.volume == *volume => Ok(entry(found)),
-            Some(found) => Err(Code::AlreadyExists.with(format!("snapshot {name} exists, of volume {}", found.volume))),
+            Some(found) => Err(Code::AlreadyExists.with(format!(
+                "snapshot {name} exists, of volume {}",
+                found.volume
+            ))),
             None => Err(Code::Aborted.with(format!("snapshot {name} was removed meanwhile"))),
         }
     }
@@ -61,7 +75,10 @@ impl Snapshots {
         Ok(())
     }
 
-    pub(crate) async fn list(&self, request: &ListSnapshotsRequest) -> Result<ListSnapshotsResponse> {
+    pub(crate) async fn list(
+        &self,
+        request: &ListSnapshotsRequest,
+    ) -> Result<ListSnapshotsResponse> {
         let all = match request.snapshot_id.as_str() {
             "" => snapshots::list(&self.dir).await?,
             id => Vec::from_iter(snapshots::find(&self.dir, id).await?),
@@ -70,12 +87,18 @@ impl Snapshots {
     }
 }
 
-fn page(mut all: Vec<SnapshotInfo>, request: &ListSnapshotsRequest) -> Result<ListSnapshotsResponse> {
+fn page(
+    mut all: Vec<SnapshotInfo>,
+    request: &ListSnapshotsRequest,
+) -> Result<ListSnapshotsResponse> {
     let after = match request.starting_token.as_str() {
         "" => "",
-        token => token.strip_prefix(TOKEN_PREFIX).ok_or_else(|| Code::Aborted.with(format!("invalid starting token {token:?}")))?,
+        token => token
+            .strip_prefix(TOKEN_PREFIX)
+            .ok_or_else(|| Code::Aborted.with(format!("invalid starting token {token:?}")))?,
     };
-    let limit = usize::try_from(request.max_entries).map_err(|_| Code::InvalidArgument.with("the number of entries is negative"))?;
+    let limit = usize::try_from(request.max_entries)
+        .map_err(|_| Code::InvalidArgument.with("the number of entries is negative"))?;
     let volume = &request.source_volume_id;
     all.retain(|it| it.id.as_str() > after && (volume.is_empty() || it.volume == *volume));
     all.sort_by(|a, b| a.id.cmp(&b.id));
@@ -84,18 +107,28 @@ fn page(mut all: Vec<SnapshotInfo>, request: &ListSnapshotsRequest) -> Result<Li
         all.truncate(limit);
         next_token = format!("{TOKEN_PREFIX}{}", all[limit - 1].id);
     }
-    Ok(ListSnapshotsResponse { entries: all.into_iter().map(entry).collect(), next_token })
+    Ok(ListSnapshotsResponse {
+        entries: all.into_iter().map(entry).collect(),
+        next_token,
+    })
 }
 
 fn entry(found: SnapshotInfo) -> SnapshotEntry {
     let snapshot = Snapshot {
-        size_bytes: found.size.and_then(|it| i64::try_from(it).ok()).unwrap_or(0),
+        size_bytes: found
+            .size
+            .and_then(|it| i64::try_from(it).ok())
+            .unwrap_or(0),
         id: found.id,
         source_volume_id: found.volume,
-        creation_time: Some(Timestamp { seconds: found.created }),
+        creation_time: Some(Timestamp {
+            seconds: found.created,
+        }),
         ready_to_use: true,
     };
-    SnapshotEntry { snapshot: Some(snapshot) }
+    SnapshotEntry {
+        snapshot: Some(snapshot),
+    }
 }
 
 #[cfg(test)]
@@ -109,7 +142,11 @@ mod tests {
             snapshot.id = id.into();
             snapshot
         });
-        let request = ListSnapshotsRequest { max_entries, starting_token: token.into(), ..ListSnapshotsRequest::default() };
+        let request = ListSnapshotsRequest {
+            max_entries,
+            starting_token: token.into(),
+            ..ListSnapshotsRequest::default()
+        };
         let page = page(all.collect(), &request)?;
         let ids = page.entries.into_iter().map(|it| it.snapshot.unwrap().id);
         Ok((ids.collect(), page.next_token))

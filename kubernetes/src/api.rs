@@ -45,8 +45,16 @@ impl Kind {
     pub(crate) const NODE: Self = Self::new("v1", "Node", "nodes");
     pub(crate) const POD: Self = Self::new("v1", "Pod", "pods");
     pub(crate) const SECRET: Self = Self::new("v1", "Secret", "secrets");
-    pub(crate) const SNAPSHOT: Self = Self::new("snapshot.storage.k8s.io/v1", "VolumeSnapshot", "volumesnapshots");
-    pub(crate) const SNAPSHOT_CONTENT: Self = Self::new("snapshot.storage.k8s.io/v1", "VolumeSnapshotContent", "volumesnapshotcontents");
+    pub(crate) const SNAPSHOT: Self = Self::new(
+        "snapshot.storage.k8s.io/v1",
+        "VolumeSnapshot",
+        "volumesnapshots",
+    );
+    pub(crate) const SNAPSHOT_CONTENT: Self = Self::new(
+        "snapshot.storage.k8s.io/v1",
+        "VolumeSnapshotContent",
+        "volumesnapshotcontents",
+    );
     pub(crate) const CLASS: Self = Self::new("storage.k8s.io/v1", "StorageClass", "storageclasses");
     pub(crate) const VOLUME: Self = Self::new("v1", "PersistentVolume", "persistentvolumes");
 
@@ -150,11 +158,22 @@ impl Api {
     ) -> Result<List<T>> {
         let (mut items, mut next_page) = (Vec::new(), String::new());
         loop {
-            let query = [("fieldSelector", fields), ("limit", PAGE_ITEMS), ("continue", &next_page)];
+            let query = [
+                ("fieldSelector", fields),
+                ("limit", PAGE_ITEMS),
+                ("continue", &next_page),
+            ];
             let url = Url::parse_with_params(&self.server, query)?;
-            let path = format!("{}?{}", kind.collection(namespace), url.query().unwrap_or_default());
+            let path = format!(
+                "{}?{}",
+                kind.collection(namespace),
+                url.query().unwrap_or_default()
+            );
             let response = succeed(self.request(Method::GET, &path)?).await?;
-            let List { metadata, items: page } = parse::<List<T>>(kind, &response.bytes().await?)?;
+            let List {
+                metadata,
+                items: page,
+            } = parse::<List<T>>(kind, &response.bytes().await?)?;
             items.extend(page);
             if metadata.next_page.is_empty() {
                 return Ok(List { metadata, items });
@@ -238,7 +257,9 @@ impl Api {
         let request = with_body(request, "application/json", &options);
         // After a wait, the caller must check again whether a deletion by force is safe.
         let retries = grace_seconds.map_or(RETRIES_MAX, |_| 0);
-        check(exchange(&request, retries).await?, &OUTDATED).await.map(drop)
+        check(exchange(&request, retries).await?, &OUTDATED)
+            .await
+            .map(drop)
     }
 
     /// Reads the token each time, because kubelet rotates it.
@@ -282,8 +303,14 @@ async fn send(request: RequestBuilder, tolerated: &[StatusCode]) -> Result<Optio
 async fn exchange(request: &RequestBuilder, mut retries: u32) -> Result<Response> {
     loop {
         let attempt = request.try_clone().context("cannot build the request")?;
-        let response = attempt.send().await.context("cannot reach the API server")?;
-        let header = response.headers().get("retry-after").and_then(|it| it.to_str().ok());
+        let response = attempt
+            .send()
+            .await
+            .context("cannot reach the API server")?;
+        let header = response
+            .headers()
+            .get("retry-after")
+            .and_then(|it| it.to_str().ok());
         let Some(pause) = retry_after(response.status(), header) else {
             return Ok(response);
         };
@@ -297,7 +324,8 @@ async fn exchange(request: &RequestBuilder, mut retries: u32) -> Result<Response
 
 /// The API server gives the header in seconds.
 fn retry_after(status: StatusCode, header: Option<&str>) -> Option<Duration> {
-    let is_overloaded = status == StatusCode::TOO_MANY_REQUESTS || (status.is_server_error() && header.is_some());
+    let is_overloaded =
+        status == StatusCode::TOO_MANY_REQUESTS || (status.is_server_error() && header.is_some());
     let seconds = header.and_then(|it| it.trim().parse().ok()).unwrap_or(1);
     is_overloaded.then(|| Duration::from_secs(seconds).min(RETRY_AFTER_MAX))
 }
@@ -324,7 +352,12 @@ mod tests {
     #[tokio::test]
     async fn a_list_is_read_in_pages_and_an_expired_one_is_not_partial() {
         let server = FakeServer::start().await;
-        let page = |item: u8, next: &str| (200, json!({"metadata": {"continue": next}, "items": [item]}));
+        let page = |item: u8, next: &str| {
+            (
+                200,
+                json!({"metadata": {"continue": next}, "items": [item]}),
+            )
+        };
         server.script([page(1, "a+="), (429, Value::Null), page(2, "")]);
         let list = server.api.list::<u8>(Kind::POD, "a=b").await.unwrap();
         assert_eq!(list.items, [1, 2]);

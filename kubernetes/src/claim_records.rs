@@ -53,10 +53,16 @@ struct Details {
 pub(crate) fn record_of(claim: &Claim, volume: &Volume) -> Record {
     let (metadata, spec) = (&claim.metadata, &volume.spec);
     let name = format!("{}/{}", metadata.namespace, metadata.name);
-    if metadata.controller().is_some_and(|it| it.kind == Kind::POD.name) {
+    if metadata
+        .controller()
+        .is_some_and(|it| it.kind == Kind::POD.name)
+    {
         return Record::new(name, String::new());
     }
-    let (request, capacity) = (&claim.spec.resources.requests.storage, &spec.capacity.storage);
+    let (request, capacity) = (
+        &claim.spec.resources.requests.storage,
+        &spec.capacity.storage,
+    );
     let mut details = Details {
         labels: metadata.labels.clone(),
         annotations: metadata.annotations.clone(),
@@ -65,7 +71,8 @@ pub(crate) fn record_of(claim: &Claim, volume: &Volume) -> Record {
         // A claim that waits for its expansion would not bind.
         request: std::cmp::min_by_key(request, capacity, |it| quantity::bytes(it)).clone(),
         selector: claim.spec.selector.clone(),
-        source: plan::data_source(claim).map(|it| json!({"apiGroup": it.api_group, "kind": it.kind, "name": it.name})),
+        source: plan::data_source(claim)
+            .map(|it| json!({"apiGroup": it.api_group, "kind": it.kind, "name": it.name})),
         volume: volume.metadata.name.clone(),
         volume_access_modes: spec.access_modes.clone(),
         capacity: capacity.clone(),
@@ -74,7 +81,9 @@ pub(crate) fn record_of(claim: &Claim, volume: &Volume) -> Record {
         attributes: spec.csi.volume_attributes.clone(),
         is_provisioned: plan::is_provisioned(volume),
     };
-    details.annotations.retain(|key, _| key.starts_with(HELM_PREFIX));
+    details
+        .annotations
+        .retain(|key, _| key.starts_with(HELM_PREFIX));
     loop {
         let text = json!(details).to_string();
         if text.len() <= DETAILS_BYTES_MAX || details.labels.pop_last().is_none() {
@@ -149,7 +158,10 @@ impl Details {
             },
         });
         // These have no effect, but they are immutable, and the application's manifest has them.
-        for (key, value) in [("selector", &self.selector), ("dataSourceRef", &self.source)] {
+        for (key, value) in [
+            ("selector", &self.selector),
+            ("dataSourceRef", &self.source),
+        ] {
             if let Some(value) = value {
                 claim["spec"][key] = value.clone();
             }
@@ -183,10 +195,15 @@ fn wanted(mut volumes: Vec<Volume>, find: impl Fn(&str, &str) -> Option<Claim>) 
     volumes.sort_by_key(plan::is_provisioned);
     for volume in &volumes {
         let (spec, handle) = (&volume.spec, volume.spec.csi.volume_handle.clone());
-        let claim = spec.claim_ref.as_ref().and_then(|it| find(&it.namespace, &it.name));
+        let claim = spec
+            .claim_ref
+            .as_ref()
+            .and_then(|it| find(&it.namespace, &it.name));
         if let Some(claim) = claim.filter(|it| volume.is_bound_to(it)) {
             records.insert(handle, Some(record_of(&claim, volume)));
-        } else if volume.status.phase == "Released" && spec.persistent_volume_reclaim_policy == "Retain" {
+        } else if volume.status.phase == "Released"
+            && spec.persistent_volume_reclaim_policy == "Retain"
+        {
             records.entry(handle).or_default();
         }
     }
@@ -254,9 +271,12 @@ mod tests {
     #[test]
     fn a_record_is_bounded_and_an_ephemeral_claim_is_not_restored() {
         let (mut claim, volume) = bound();
-        claim.metadata.labels = (0..200).map(|it| (it.to_string(), "x".repeat(63))).collect();
+        claim.metadata.labels = (0..200)
+            .map(|it| (it.to_string(), "x".repeat(63)))
+            .collect();
         assert!(record_of(&claim, &volume).is_valid());
-        claim.metadata.owner_references = from_value(json!([{"kind": "Pod", "controller": true}])).unwrap();
+        claim.metadata.owner_references =
+            from_value(json!([{"kind": "Pod", "controller": true}])).unwrap();
         let records = Records::from([("pvc-1".into(), Some(record_of(&claim, &volume)))]);
         assert_eq!(restored_objects(&records).unwrap()["items"], json!([]));
     }
@@ -265,7 +285,10 @@ mod tests {
     fn only_the_release_of_a_retained_volume_clears_its_record() {
         let (claim, mut volume) = bound();
         assert!(wanted(vec![volume.clone()], |_, _| Some(claim.clone()))["pvc-1"].is_some());
-        assert!(wanted(vec![volume.clone()], |_, _| None).is_empty(), "the cache may lag");
+        assert!(
+            wanted(vec![volume.clone()], |_, _| None).is_empty(),
+            "the cache may lag"
+        );
         volume.status.phase = "Released".into();
         assert!(wanted(vec![volume.clone()], |_, _| None)["pvc-1"].is_none());
         volume.spec.persistent_volume_reclaim_policy = "Delete".into();

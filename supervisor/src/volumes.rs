@@ -43,9 +43,11 @@ impl VolumeInfo {
     pub fn has_other_source(&self, source: Option<&str>) -> bool {
         // A label such as `db+removed-7` begins with the name too.
         let wanted = source.and_then(|it| it.split(['@', '+']).next());
-        !wanted.is_some_and(is_claim_name) && self.origin
-            .as_ref()
-            .is_some_and(|origin| origin.volume.as_deref() != wanted)
+        !wanted.is_some_and(is_claim_name)
+            && self
+                .origin
+                .as_ref()
+                .is_some_and(|origin| origin.volume.as_deref() != wanted)
     }
 
     /// Whether it can be mounted.
@@ -109,7 +111,16 @@ pub async fn claims(dir: &HostDir) -> Result<BTreeMap<String, Option<Claim>>, Fa
 /// Replaces or removes a volume's claim.
 pub async fn set_claim(dir: &HostDir, volume: &str, claim: Option<&Claim>) -> Result<(), Failure> {
     let (name, details) = claim.map_or(("none", ""), |it| (it.name.as_str(), it.details.as_str()));
-    let words = ["kubernetes", "set-claim", "--json", "--details", details, "--", volume, name];
+    let words = [
+        "kubernetes",
+        "set-claim",
+        "--json",
+        "--details",
+        details,
+        "--",
+        volume,
+        name,
+    ];
     run::<IgnoredAny>(dir, &words).await.map(drop)
 }
 
@@ -149,7 +160,10 @@ pub async fn change(dir: &HostDir, words: &[String]) -> Result<VolumeInfo, Failu
     Ok(done.volume)
 }
 
-pub(crate) async fn run<T: DeserializeOwned>(dir: &HostDir, arguments: &[&str]) -> Result<T, Failure> {
+pub(crate) async fn run<T: DeserializeOwned>(
+    dir: &HostDir,
+    arguments: &[&str],
+) -> Result<T, Failure> {
     let unavailable = |error: anyhow::Error| Failure {
         cause: Cause::Unavailable,
         why: format!("{error:#}"),

@@ -9,7 +9,7 @@ use polyfs_schema::schedule::Schedule;
 
 use crate::backup_flags::{all_flag, bandwidth_flag, exclude_flag, verify_flag};
 use crate::extra_flag::extra_flag;
-use crate::volume_options::name;
+use crate::volume_options::{name, name_or_claim};
 use crate::{CommonOptions, schedule_options, units};
 
 #[derive(Subcommand, Debug)]
@@ -26,7 +26,7 @@ pub enum BackupCommand {
         #[command(flatten)]
         location: Location,
         /// List only the backups of this volume.
-        #[arg(long, value_name = "NAME", value_parser = name)]
+        #[arg(long, value_name = "NAME", value_parser = name_or_claim)]
         volume: Option<String>,
     },
     /// Check every byte that the backups need, and name the files that are lost. Needs no cluster.
@@ -43,7 +43,7 @@ pub enum BackupCommand {
     /// The backups themselves stay.
     Forget {
         /// The volume's name.
-        #[arg(value_parser = name)]
+        #[arg(value_parser = name_or_claim)]
         volume: String,
         /// The target, as `polyfs status` shows it.
         target: OsString,
@@ -79,7 +79,7 @@ pub struct Location {
 #[derive(Args, Debug)]
 pub struct Create {
     /// The volume's name.
-    #[arg(value_parser = name)]
+    #[arg(value_parser = name_or_claim)]
     pub volume: String,
     #[command(flatten)]
     pub location: Location,
@@ -99,7 +99,7 @@ pub struct ScheduleBackups {
     #[arg(long, value_name = "RULES", value_parser = rules)]
     pub keep: Schedule,
     /// Back up only these volumes [default: all, also those that are created later].
-    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = name)]
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = name_or_claim)]
     pub volume: Vec<String>,
     /// Make the backups that are due, and exit.
     #[arg(long)]
@@ -138,7 +138,7 @@ pub struct Prune {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub keep_last: Option<u32>,
     /// Apply --keep and --keep-last only to these volumes.
-    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = name)]
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = name_or_claim)]
     pub volume: Vec<String>,
     /// Remove these backups, even a volume's newest.
     #[arg(long, value_name = "ID", value_delimiter = ',', value_parser = id)]
@@ -159,7 +159,7 @@ pub struct Restore {
     #[arg(long, value_name = "ID", value_parser = id)]
     pub backup: Option<String>,
     /// Restore a backup of this volume [default: the one that --to-volume names, or the only one].
-    #[arg(long, value_name = "NAME", value_parser = name)]
+    #[arg(long, value_name = "NAME", value_parser = name_or_claim)]
     pub volume: Option<String>,
     /// Create this volume, with the options of the original. It appears only when it is complete.
     #[arg(long, value_name = "NAME", value_parser = name)]
@@ -190,7 +190,7 @@ pub struct BackupChoice {
     #[arg(long, value_name = "ID", value_parser = id)]
     pub backup: Option<String>,
     /// Use a backup of this volume [default: the only one].
-    #[arg(long, value_name = "NAME", value_parser = name)]
+    #[arg(long, value_name = "NAME", value_parser = name_or_claim)]
     pub volume: Option<String>,
 }
 

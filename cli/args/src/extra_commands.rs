@@ -6,6 +6,7 @@ use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Subcommand};
 
 use crate::backup_flags::{BackupFlags, bandwidth_flag};
 use crate::backup_options::{ChangePassphrase, Dump, Ls, Pin};
+use crate::kubernetes_options::ClaimCommand;
 use crate::security_options::CredentialOptions;
 use crate::transfer_options::CopyVolume;
 use crate::{Invocation, OkToStop};
@@ -32,6 +33,7 @@ pub enum ExtraCommand {
     Node(ExtraNodeCommand),
     Volume(ExtraVolumeCommand),
     Backup(ExtraBackupCommand, BackupFlags),
+    Kubernetes(ClaimCommand),
 }
 
 #[derive(Subcommand, Debug)]
@@ -74,6 +76,7 @@ pub fn all_commands() -> clap::Command {
     };
     Invocation::command().mut_subcommands(|it| match it.get_name() {
         "volume" => ExtraVolumeCommand::augment_subcommands(it),
+        "kubernetes" => ClaimCommand::augment_subcommands(it),
         "node" => ExtraNodeCommand::augment_subcommands(it),
         "backup" => ExtraBackupCommand::augment_subcommands(it.mut_subcommands(without_ls_alias)),
         _ => it,
@@ -105,6 +108,13 @@ impl Parsed {
             {
                 let flags = BackupFlags::from_arg_matches(at)?;
                 ExtraCommand::Backup(ExtraBackupCommand::from_arg_matches(at)?, flags)
+            }
+            Some(("kubernetes", at))
+                if at
+                    .subcommand_name()
+                    .is_some_and(ClaimCommand::has_subcommand) =>
+            {
+                ExtraCommand::Kubernetes(ClaimCommand::from_arg_matches(at)?)
             }
             _ => return Invocation::from_arg_matches(matches).map(Self::Standard),
         };

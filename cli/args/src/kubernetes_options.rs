@@ -3,8 +3,11 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use polyfs_schema::volume::claim::is_claim_name;
+
 use crate::docker_options::{Recover, absolute, timeout};
-use crate::{mount_options, values};
+use crate::volume_options::{is_unlimited, name_or_claim};
+use crate::{CommonOptions, mount_options, values};
 
 #[derive(clap::Subcommand, Debug)]
 pub enum KubernetesCommand {
@@ -72,4 +75,47 @@ pub struct Agent {
     /// the annotation polyfs/failover=true.
     #[arg(long, value_name = "BOOL", env = "POLYFS_FAILOVER", default_value_t = true, action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
     pub failover: bool,
+}
+
+#[derive(clap::Subcommand, Debug)]
+#[non_exhaustive]
+pub enum ClaimCommand {
+    /// Print the objects that bind all restored volumes to their claims again, for `kubectl apply`.
+    Claims(CommonOptions),
+    /// Change the claim that a volume is known by. The agents set that of every bound volume.
+    SetClaim(SetClaim),
+    /// Print the recorded claims, for the agent.
+    #[command(hide = true)]
+    ClaimRecords(CommonOptions),
+    /// Print the CSI driver's snapshots, for the agent.
+    #[command(hide = true)]
+    Snapshots {
+        /// Only the snapshot with this ID.
+        id: Option<String>,
+        #[command(flatten)]
+        common: CommonOptions,
+    },
+}
+
+#[derive(clap::Args, Debug)]
+#[non_exhaustive]
+pub struct SetClaim {
+    /// The volume's name.
+    #[arg(value_parser = name_or_claim)]
+    pub volume: String,
+    /// NAMESPACE/CLAIM, or `none`.
+    #[arg(value_parser = claim_or_none)]
+    pub claim: String,
+    /// The agent's description of the claim.
+    #[arg(long, hide = true)]
+    pub details: Option<String>,
+    #[command(flatten)]
+    pub common: CommonOptions,
+}
+
+fn claim_or_none(text: &str) -> Result<String, String> {
+    match is_claim_name(text) || is_unlimited(text) {
+        true => Ok(text.into()),
+        false => Err("write NAMESPACE/CLAIM, or `none`".into()),
+    }
 }

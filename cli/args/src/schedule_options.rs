@@ -4,7 +4,7 @@ use clap::Args;
 use polyfs_schema::schedule::{Interval, Schedule};
 
 use super::units;
-use super::volume_options::{is_unlimited, name};
+use super::volume_options::{is_unlimited, name_or_claim};
 use crate::CommonOptions;
 
 const ADVICE: &str =
@@ -14,7 +14,7 @@ const ADVICE: &str =
 #[derive(Args, Debug)]
 pub struct ScheduleOptions {
     /// The volume [default: show all schedules].
-    #[arg(value_parser = name)]
+    #[arg(value_parser = name_or_claim)]
     pub volume: Option<String>,
     /// How often to take a snapshot and how many to keep: such as 15m:4, hourly:24,daily:7 or `none`. It replaces the schedule.
     #[arg(value_parser = schedule)]

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 
-use super::volume_options::name;
+use super::volume_options::name_or_label;
 use crate::CommonOptions;
 
 #[derive(Subcommand, Debug)]
@@ -13,7 +13,7 @@ pub enum SnapshotCommand {
     #[command(visible_alias = "ls")]
     List {
         /// The volume [default: all volumes].
-        #[arg(value_parser = name)]
+        #[arg(value_parser = name_or_label)]
         volume: Option<String>,
         #[command(flatten)]
         common: CommonOptions,

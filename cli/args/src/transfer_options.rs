@@ -26,7 +26,7 @@ pub struct Import {
 #[derive(Args, Debug)]
 pub struct Export {
     /// The volume as it is now, or one of its snapshots.
-    #[arg(value_name = "VOLUME[@SNAPSHOT]", value_parser = volume_options::source)]
+    #[arg(value_name = "VOLUME[@SNAPSHOT]", value_parser = volume_options::any_source)]
     pub source: (String, Option<String>),
     /// A new or empty directory, a new file named *.tar, or `-` for a tar stream on standard output.
     #[arg(default_value = "-")]
@@ -40,7 +40,7 @@ pub struct Export {
 #[non_exhaustive]
 pub struct CopyVolume {
     /// The volume as it is now, or one of its snapshots.
-    #[arg(value_name = "VOLUME[@SNAPSHOT]", value_parser = volume_options::source)]
+    #[arg(value_name = "VOLUME[@SNAPSHOT]", value_parser = volume_options::any_source)]
     pub source: (String, Option<String>),
     /// The name of the copy [default: that of the volume, which must be unmounted and is kept under another name].
     #[arg(value_name = "NEW", value_parser = volume_options::name)]

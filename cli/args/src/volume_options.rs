@@ -4,11 +4,12 @@ use std::path::{Component, PathBuf};
 use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Arg, Args, Subcommand, ValueEnum};
 use polyfs_master::volume::DEFAULT_NAME;
 use polyfs_schema::attr::MODE_ALL;
 use polyfs_schema::schedule::Schedule;
 use polyfs_schema::snapshot::SnapshotError;
+use polyfs_schema::volume::claim::is_claim_name;
 use polyfs_schema::volume::{Quota, Setting, VolumeOptions, check_name};
 
 use super::{policy_flags, snapshot_dir, snapshot_limit, units};
@@ -22,12 +23,14 @@ const SIZE_MIN: u64 = 8 << 10;
 pub enum VolumeCommand {
     /// Create a volume. Succeeds if it already exists with the given options.
     #[command(arg = snapshot_limit::flag(), arg = snapshot_dir::flag(), args = policy_flags::flags())]
+    #[command(mut_args = without_claims)]
     Create(Create),
     /// Create a writable copy of a volume or snapshot that shares its file data.
     #[command(arg = snapshot_limit::flag(), arg = snapshot_dir::flag(), args = policy_flags::flags())]
     Clone(CloneVolume),
     /// Create a volume from a directory or a tar archive. It appears only when it is complete.
     #[command(arg = snapshot_limit::flag(), arg = snapshot_dir::flag(), args = policy_flags::flags())]
+    #[command(mut_args = without_claims)]
     Import(Import),
     /// Copy a snapshot of a volume to a directory or a tar archive, also while the volume is in use.
     Export(Export),
@@ -77,7 +80,7 @@ pub enum VolumeCommand {
 /// The volume that a command applies to.
 #[derive(Args, Debug)]
 pub struct Target {
-    /// The volume's name: letters, digits, '_', '.' and '-'. A removed one can also be named as `list --all` shows it.
+    /// The volume's name: letters, digits, '_', '.' and '-'. Or its Kubernetes claim, as NAMESPACE/CLAIM. A removed one can also be named as `list --all` shows it.
     #[arg(value_parser = name_or_label)]
     pub name: String,
     #[command(flatten)]
@@ -120,7 +123,7 @@ impl Create {
 #[derive(Args, Debug)]
 pub struct CloneVolume {
     /// The volume as it is now, or one of its snapshots.
-    #[arg(value_name = "VOLUME[@SNAPSHOT]", value_parser = source)]
+    #[arg(value_name = "VOLUME[@SNAPSHOT]", value_parser = any_source)]
     pub source: (String, Option<String>),
     /// The name of the clone. Its options default to those of the source.
     #[arg(value_parser = name)]
@@ -241,8 +244,35 @@ pub fn bare_name(text: &str) -> &str {
     text.split_once("+removed-").map_or(text, |(name, _)| name)
 }
 
-fn name_or_label(text: &str) -> Result<String, String> {
-    name(bare_name(text)).map(|_| text.into())
+/// An existing volume, by its name or as `NAMESPACE/CLAIM`.
+pub(crate) fn name_or_claim(text: &str) -> Result<String, String> {
+    match is_claim_name(text) {
+        true => Ok(text.into()),
+        false => name(text),
+    }
+}
+
+/// The same, or the label of a removed volume.
+pub(crate) fn name_or_label(text: &str) -> Result<String, String> {
+    name_or_claim(bare_name(text)).map(|_| text.into())
+}
+
+/// [`source`] with a volume that [`name_or_label`] accepts.
+pub(crate) fn any_source(text: &str) -> Result<(String, Option<String>), String> {
+    match text.split_once('@') {
+        Some((volume, snapshot)) => Ok((name_or_label(volume)?, Some(snapshot_name(snapshot)?))),
+        None => Ok((name_or_claim(text)?, None)),
+    }
+}
+
+/// Restricts the [`Target`] of a command that creates it.
+fn without_claims(argument: Arg) -> Arg {
+    match argument.get_id() == "name" {
+        true => argument
+            .value_parser(name)
+            .help("The volume's name: letters, digits, '_', '.' and '-'"),
+        false => argument,
+    }
 }
 
 pub(crate) fn subdir(path: PathBuf) -> Result<PathBuf, String> {
@@ -377,6 +407,27 @@ mod tests {
             Some(Duration::from_secs(5400))
         );
         assert_eq!(files("100k"), Ok(Limit(Some(100_000))));
+    }
+
+    #[test]
+    fn a_claim_names_only_an_existing_volume() {
+        for (line, is_valid) in [
+            ("volume show shop/db", true),
+            ("volume clone shop/db@s new", true),
+            ("snapshot rm db+removed-7@csi.s", true),
+            ("backup restore t --volume shop/db --to-volume new", true),
+            ("volume show shop/db/x", false),
+            ("volume create shop/db", false),
+            ("volume import shop/db dir", false),
+            ("volume clone db shop/db", false),
+            ("backup restore t --to-volume shop/db", false),
+        ] {
+            assert_eq!(
+                crate::parse_line(&format!("polyfs {line}")).is_ok(),
+                is_valid,
+                "{line}"
+            );
+        }
     }
 
     #[test]

@@ -116,7 +116,16 @@ fn to_row(info: &BackupInfo) -> BackupRow {
 }
 
 fn to_text(all: &[BackupInfo], volumes: &[VolumeRow]) -> String {
-    let mut table = table(&["volume", "backups on", "host", "state", "last backup"]);
+    let claim = |info: &BackupInfo| {
+        volumes
+            .iter()
+            .find(|it| it.id == info.key.volume)?
+            .claim
+            .clone()
+    };
+    let mut headers = vec!["volume", "backups on", "host", "state", "last backup"];
+    headers.extend(all.iter().any(|it| claim(it).is_some()).then_some("claim"));
+    let mut table = table(&headers);
     let mut notes = String::new();
     for info in all {
         let age = info.age_seconds.map_or_else(
@@ -135,7 +144,9 @@ fn to_text(all: &[BackupInfo], volumes: &[VolumeRow]) -> String {
             state(info).name(),
             &age,
         ];
-        table.add_row(cells.map(|cell| escaped(cell).to_string()));
+        let mut row = Vec::from(cells.map(|cell| escaped(cell).to_string()));
+        row.extend(claim(info));
+        table.add_row(row);
         if let Some(error) = &info.record.error {
             notes += &format!("\nbackup of {}: {}", info.volume, escaped(error));
         }

@@ -11,6 +11,7 @@ mod advice;
 mod backup;
 mod backup_status;
 mod briefcase;
+mod claims;
 mod cluster;
 mod console;
 mod credentials;
@@ -144,6 +145,10 @@ fn run_extra(invocation: &ExtraInvocation) -> anyhow::Result<ExitCode> {
         ExtraCommand::Volume(ExtraVolumeCommand::Copy(options)) => {
             credentials::install_secret(&invocation.credentials)?;
             transfer::volume_copy::run(options)?;
+        }
+        ExtraCommand::Kubernetes(command) => {
+            credentials::install_secret(&invocation.credentials)?;
+            claims::run(command)?;
         }
         ExtraCommand::Backup(command, flags) => backup::run_extra(command, flags)?,
         _ => unreachable!("every command has an arm"),

@@ -178,6 +178,8 @@ impl Exporter {
                 series::space(out, space.insert(found));
             }
             if let Ok(volumes) = volume::list(access).await {
+                let claims = volume::claims::list(access).await.unwrap_or_default();
+                series::claims(out, &volumes, &claims);
                 series::volumes(out, volumes, space.as_ref());
             }
             if status.level.current >= Level::SNAPSHOTS

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use polyfs_access::snapshot;
 use polyfs_access::volume::history::{self, Found};
-use polyfs_access::volume::{self, clones, space};
+use polyfs_access::volume::{self, claims, clones, space};
 use polyfs_args::CommonOptions;
 use polyfs_args::snapshot_options::{SnapshotCommand, SnapshotTarget};
 use polyfs_cli_support::format::utc;
 use polyfs_cli_support::format::{bytes, table};
 use polyfs_master::volume::replaced_name;
 use polyfs_schema::snapshot::{Holder, SnapshotError};
-use polyfs_schema::volume::Phase;
+use polyfs_schema::volume::{Phase, VolumeError};
 use serde_json::{Value, json};
 
 use crate::cluster;
@@ -59,7 +59,7 @@ async fn create(
         return Err(SnapshotError::Exists(name.clone()).into());
     }
     let created = Found {
-        volume: volume.clone(),
+        volume: source.record.name.clone(),
         snapshot: snapshot::create(access, source.id, name).await?,
     };
     Ok((
@@ -72,11 +72,18 @@ async fn list(volume: Option<&str>, common: &CommonOptions) -> Outcome {
     let access = &cluster::reach(&common.cluster).await?;
     let mut all = Vec::new();
     if let Some(name) = volume {
-        all = history::list(access, &volume::find(access, name).await?).await?;
+        all = history::list(access, &volume::find_retained(access, name).await?).await?;
     } else {
+        let retained = match claims::retained(access).await {
+            Err(VolumeError::ClaimsUnsupported) => BTreeSet::new(),
+            retained => retained?,
+        };
         for volume in volume::list(access).await? {
             if volume.record.phase == Phase::Ready {
                 all.extend(history::own(access, &volume).await?);
+            } else if retained.contains(&volume.id) {
+                let own = history::own(access, &volume).await?.into_iter();
+                all.extend(own.filter(|it| it.snapshot.is_retained()));
             }
         }
     }
@@ -86,7 +93,11 @@ async fn list(volume: Option<&str>, common: &CommonOptions) -> Outcome {
             spaces.insert(id, space::of_snapshots(access, id).await?);
         }
     }
-    let mut table = table(&["volume", "name", "created", "clones", "used", "unique"]);
+    let claims = claims::list(access).await?;
+    let claim = |it: &Found| claims.get(&it.snapshot.id.volume).map(|it| it.name.clone());
+    let mut headers = vec!["volume", "name", "created", "clones", "used", "unique"];
+    headers.extend(all.iter().any(|it| claim(it).is_some()).then_some("claim"));
+    let mut table = table(&headers);
     let mut rows = Vec::new();
     for it in &all {
         let (id, mut row) = (it.snapshot.id, to_json(it));
@@ -94,15 +105,18 @@ async fn list(volume: Option<&str>, common: &CommonOptions) -> Outcome {
         let (used, unique) = space.map(|it| (it.used_bytes, it.unique_bytes)).unzip();
         row["used_bytes"] = json!(used);
         row["unique_bytes"] = json!(unique);
+        row["claim"] = json!(claim(it));
         rows.push(row);
-        table.add_row([
+        let mut cells = vec![
             it.volume.clone(),
             it.snapshot.name.clone(),
             utc(it.snapshot.created),
             clone_count(it).to_string(),
             used.map_or("unknown".into(), bytes),
             unique.map_or("unknown".into(), bytes),
-        ]);
+        ];
+        cells.extend(claim(it));
+        table.add_row(cells);
     }
     let text = if all.is_empty() {
         "no snapshots".to_owned()
@@ -120,7 +134,7 @@ async fn remove(
     }: &SnapshotTarget,
 ) -> Outcome {
     let access = &cluster::reach(&common.cluster).await?;
-    let found = history::find(access, &volume::find(access, volume).await?, name).await?;
+    let found = history::find(access, &volume::find_retained(access, volume).await?, name).await?;
     snapshot::remove(access, found.snapshot.id).await?;
     let mut text = format!("removed snapshot {name} of volume {volume}");
     if clone_count(&found) > 0 {
@@ -137,7 +151,8 @@ async fn restore(
     }: &SnapshotTarget,
 ) -> Outcome {
     let access = &cluster::reach(&common.cluster).await?;
-    let previous = replaced_name(volume, volume::find(access, volume).await?.id);
+    let old = volume::find(access, volume).await?;
+    let previous = replaced_name(&old.record.name, old.id);
     let restored = clones::restore(access, volume, name, &progress_bar(common)).await?;
     let restored = crate::volume::to_row(&restored, &crate::volume::Settings::fetch(access).await?);
     Ok((

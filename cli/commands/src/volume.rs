@@ -1,6 +1,7 @@
 //! `polyfs volume`: runs the commands and prints their results.
 
 pub(crate) mod creation;
+mod status;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,6 +23,7 @@ use polyfs_cli_support::output::{self, usage};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::pool::Policy;
 use polyfs_schema::snapshot::SnapshotError;
+use polyfs_schema::volume::claim::{Claim, is_claim_name};
 use polyfs_schema::volume::space::{SpaceStatus, VolumeSpace};
 use polyfs_schema::volume::{
     CloneRecord, Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeSettings,
@@ -30,6 +32,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::creation::{clone, create};
+pub(crate) use self::status::status_text;
 use crate::advice::Advisor;
 use crate::cluster::{self, ClusterAccess};
 use crate::policy::{self, Placement, PlacementRow, PolicyRow};
@@ -42,6 +45,7 @@ pub(crate) struct Settings {
     flags: BTreeMap<VolumeId, VolumeSettings>,
     erasure: BTreeMap<VolumeId, Duration>,
     policies: BTreeMap<VolumeId, Policy>,
+    claims: BTreeMap<VolumeId, Claim>,
     /// The host that holds each exclusive volume.
     writers: BTreeMap<VolumeId, String>,
     /// `None` below feature level 9.
@@ -50,10 +54,11 @@ pub(crate) struct Settings {
 
 impl Settings {
     pub(crate) async fn fetch(access: &ClusterAccess) -> Result<Self, VolumeError> {
-        let (flags, erasure, policies, space) = tokio::try_join!(
+        let (flags, erasure, policies, claims, space) = tokio::try_join!(
             volume::settings(access),
             erasure::policies(access),
             volume::policy::list(access),
+            volume::claims::list(access),
             volume::space::status(access)
         )?;
         let writers = match flags.values().any(|it| it.has(Setting::Exclusive)) {
@@ -64,6 +69,7 @@ impl Settings {
             flags,
             erasure,
             policies,
+            claims,
             writers,
             space,
         })
@@ -345,9 +351,13 @@ async fn show(access: &ClusterAccess, label: &str) -> anyhow::Result<(Value, Str
         .iter()
         .map(|it| (it.id, it.record.name.clone()))
         .collect();
+    let label = match is_claim_name(label) {
+        true => volume::find(access, label).await?.record.name,
+        false => label.to_owned(),
+    };
     listing.volumes.retain(|it| it.record.label(it.id) == label);
     let Some(volume) = listing.volumes.first() else {
-        return Err(VolumeError::NotFound(label.into()).into());
+        return Err(VolumeError::NotFound(label).into());
     };
     // A recovered volume has lost its origin with its creation time.
     let records = clones::records(access)
@@ -555,6 +565,7 @@ fn quota_warning(volume: &VolumeInfo) -> Option<String> {
 pub(crate) struct VolumeRow {
     pub(crate) name: String,
     pub(crate) id: VolumeId,
+    pub(crate) claim: Option<String>,
     pub(crate) state: &'static str,
     pub(crate) size: Option<u64>,
     pub(crate) files: Option<u64>,
@@ -611,6 +622,7 @@ pub(crate) fn to_row(
     VolumeRow {
         name: record.name.clone(),
         id: *id,
+        claim: settings.claims.get(id).map(|it| it.name.clone()),
         state: shown_phase(record).word(),
         size: record.quota.bytes,
         files: record.quota.files,
@@ -662,7 +674,10 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
         .iter()
         .any(|it| settings.policies.contains_key(&it.id));
     headers.extend(shows_policy.then_some("policy"));
-    let mut table = table(&headers);
+    let shows_claim = volumes
+        .iter()
+        .any(|it| settings.claims.contains_key(&it.id));
+    let mut table = table(&[&headers[..], shows_claim.then_some("claim").as_slice()].concat());
     for VolumeInfo {
         id,
         record,
@@ -700,41 +715,11 @@ fn to_table(Listing { volumes, settings }: &Listing) -> String {
                     .map_or("none".into(), policy::to_text),
             );
         }
+        row.resize(headers.len(), String::new());
+        row.extend(settings.claims.get(id).map(|it| it.name.clone()));
         table.add_row(row);
     }
     table.to_string() + incomplete_note(settings.space.as_ref().filter(|_| shows_snapshots))
-}
-
-/// The lines of `polyfs status`, each after a newline.
-pub(crate) fn status_text(listing: &Listing) -> String {
-    let Listing { volumes, settings } = listing;
-    let (live, removed): (Vec<_>, Vec<_>) = volumes.iter().partition(|it| it.is_live());
-    let mut text = listing
-        .space()
-        .map_or_else(String::new, SpaceSummary::to_text);
-    if volumes.len() > 1 {
-        let mounted = live.iter().filter(|it| !it.mounts.is_empty()).count();
-        text += &format!("\nvolumes: {}, {mounted} mounted", live.len());
-    }
-    if !removed.is_empty() {
-        let held = removed
-            .iter()
-            .map(|it| match settings.space_of(it.id) {
-                Some(space) => space.file_bytes.saturating_add(space.snapshot_bytes),
-                None => it.usage.bytes,
-            })
-            .fold(0, u64::saturating_add);
-        text += &format!(
-            "; {} removed, still holding {} (see `polyfs volume list --all`)",
-            removed.len(),
-            bytes(held)
-        );
-    }
-    volumes
-        .iter()
-        .filter_map(quota_warning)
-        .chain(listing.limit_warnings().iter().map(LimitWarning::to_line))
-        .fold(text, |text, line| text + "\n" + &line)
 }
 
 #[cfg(test)]

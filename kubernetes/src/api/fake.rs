@@ -76,10 +76,15 @@ async fn serve(stream: TcpStream, objects: &Mutex<Objects>, script: &Mutex<Scrip
     stream.read_exact(&mut body).await.unwrap();
     let words: Vec<_> = head.split([' ', '?']).collect();
     let body = serde_json::from_slice(&body).unwrap_or_default();
-    script.lock().paths.extend(head.split(' ').nth(1).map(String::from));
+    script
+        .lock()
+        .paths
+        .extend(head.split(' ').nth(1).map(String::from));
     let scripted = script.lock().responses.pop_front();
-    let (status, body) = scripted.unwrap_or_else(|| respond(&mut objects.lock(), words[0], words[1], body));
-    let response = format!("HTTP/1.1 {status} \r\nretry-after: 0\r\nconnection: close\r\n\r\n{body}");
+    let (status, body) =
+        scripted.unwrap_or_else(|| respond(&mut objects.lock(), words[0], words[1], body));
+    let response =
+        format!("HTTP/1.1 {status} \r\nretry-after: 0\r\nconnection: close\r\n\r\n{body}");
     stream.write_all(response.as_bytes()).await.unwrap();
 }
 

@@ -21,7 +21,12 @@ const FINALIZER: &str = "polyfs/clone-source";
 const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(super) async fn find(api: &Api, volumes: &Cache<Volume>, claim: &Claim, source: &Reference) -> Result<VolumeContentSource> {
+pub(super) async fn find(
+    api: &Api,
+    volumes: &Cache<Volume>,
+    claim: &Claim,
+    source: &Reference,
+) -> Result<VolumeContentSource> {
     let (namespace, name) = (&claim.metadata.namespace, &source.name);
     ensure!(
         source.namespace.is_empty() || source.namespace == *namespace,
@@ -40,7 +45,10 @@ pub(super) async fn find(api: &Api, volumes: &Cache<Volume>, claim: &Claim, sour
     let volume = match api.get::<Claim>(Kind::CLAIM, namespace, name).await? {
         Some(origin) => {
             let volume = match origin.status.phase.as_str() {
-                "Bound" => api.get::<Volume>(Kind::VOLUME, "", &origin.spec.volume_name).await?,
+                "Bound" => {
+                    api.get::<Volume>(Kind::VOLUME, "", &origin.spec.volume_name)
+                        .await?
+                }
                 _ => None,
             };
             // Any claim can name a volume. Only the volume's own reference proves that it belongs to this namespace.
@@ -54,7 +62,8 @@ pub(super) async fn find(api: &Api, volumes: &Cache<Volume>, claim: &Claim, sour
         }
     };
     let handle = volume.handle();
-    let handle = handle.with_context(|| format!("the data source {name} is not a PolyFS volume"))?;
+    let handle =
+        handle.with_context(|| format!("the data source {name} is not a PolyFS volume"))?;
     Ok(VolumeContentSource::clone_of(handle.into()))
 }
 
@@ -63,9 +72,14 @@ async fn find_snapshot(api: &Api, claim: &Claim, name: &str) -> Result<String> {
     let snapshot = api.get::<Snapshot>(Kind::SNAPSHOT, &claim.metadata.namespace, name);
     let snapshot = snapshot.await?.context("it does not exist")?;
     let content = &snapshot.status.bound_volume_snapshot_content_name;
-    ensure!(snapshot.status.ready_to_use && !content.is_empty(), "it is not ready yet");
+    ensure!(
+        snapshot.status.ready_to_use && !content.is_empty(),
+        "it is not ready yet"
+    );
     let content = api.get::<SnapshotContent>(Kind::SNAPSHOT_CONTENT, "", content);
-    let content = content.await?.context("its VolumeSnapshotContent does not exist")?;
+    let content = content
+        .await?
+        .context("its VolumeSnapshotContent does not exist")?;
     snapshot_id(claim, &snapshot, content)
 }
 
@@ -75,7 +89,11 @@ fn snapshot_id(claim: &Claim, snapshot: &Snapshot, content: SnapshotContent) -> 
         spec.volume_snapshot_ref.uid == snapshot.metadata.uid,
         "its VolumeSnapshotContent belongs to another VolumeSnapshot"
     );
-    ensure!(spec.driver == NAME, "it belongs to the driver {}", spec.driver);
+    ensure!(
+        spec.driver == NAME,
+        "it belongs to the driver {}",
+        spec.driver
+    );
     let (requested, needed) = (&claim.spec.resources.requests.storage, status.restore_size);
     ensure!(
         quantity::bytes(requested) >= Some(needed),
@@ -108,9 +126,14 @@ pub(super) async fn check_not_awaited(api: &Api, volume: &Volume) -> Result<()> 
     let Some(owner) = &volume.spec.claim_ref else {
         return Ok(());
     };
-    let claims = api.list_in::<Claim>(Kind::CLAIM, &owner.namespace, "").await?;
+    let claims = api
+        .list_in::<Claim>(Kind::CLAIM, &owner.namespace, "")
+        .await?;
     match claims.items.iter().find(|it| is_kept_for(volume, it)) {
-        Some(clone) => bail!("the pending claim {} is a clone of this volume; waiting until it is bound or deleted", clone.metadata.name),
+        Some(clone) => bail!(
+            "the pending claim {} is a clone of this volume; waiting until it is bound or deleted",
+            clone.metadata.name
+        ),
         None => Ok(()),
     }
 }
@@ -123,8 +146,13 @@ pub(crate) async fn protect(api: &Api, claims: &Cache<Claim>, volumes: &Cache<Vo
         let sources = BTreeSet::from_iter(clones.iter().filter_map(awaited));
         let is_outdated = |claim: &Claim| {
             let metadata = &claim.metadata;
-            let is_source = sources.contains(&(metadata.namespace.as_str(), metadata.name.as_str()));
-            let is_ours = || volumes.get("", &claim.spec.volume_name).is_some_and(|it| it.handle().is_some());
+            let is_source =
+                sources.contains(&(metadata.namespace.as_str(), metadata.name.as_str()));
+            let is_ours = || {
+                volumes
+                    .get("", &claim.spec.volume_name)
+                    .is_some_and(|it| it.handle().is_some())
+            };
             match is_protected(metadata) {
                 true => !is_source,
                 false => is_source && !metadata.is_deleted() && is_ours(),
@@ -138,7 +166,11 @@ pub(crate) async fn protect(api: &Api, claims: &Cache<Claim>, volumes: &Cache<Vo
             }
             let patch = json!({"metadata": {"finalizers": finalizers}});
             if let Err(error) = api.patch(Kind::CLAIM, &metadata, patch).await {
-                tracing::warn!(metadata.namespace, metadata.name, "cannot change the finalizer of a clone's source: {error:#}");
+                tracing::warn!(
+                    metadata.namespace,
+                    metadata.name,
+                    "cannot change the finalizer of a clone's source: {error:#}"
+                );
                 pause = RETRY_INTERVAL;
             }
         }
@@ -201,6 +233,9 @@ mod tests {
             snapshot_id(&clone(), &snapshot, from_value(content).unwrap()).ok()
         };
         assert_eq!(id("1", NAME, 1024).unwrap(), "csi.s");
-        assert_eq!([id("2", NAME, 0), id("1", "other", 0), id("1", NAME, 1025)], [None, None, None]);
+        assert_eq!(
+            [id("2", NAME, 0), id("1", "other", 0), id("1", NAME, 1025)],
+            [None, None, None]
+        );
     }
 }

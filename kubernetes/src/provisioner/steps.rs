@@ -3,9 +3,7 @@
 //! If an object changes meanwhile, the call ends early, and the next scan finds the object again.
 
 use anyhow::{Context as _, Result, ensure};
-use polyfs_csi::messages::{
-    CapacityRange, CreateVolumeRequest, Mode, VolumeCapability,
-};
+use polyfs_csi::messages::{CapacityRange, CreateVolumeRequest, Mode, VolumeCapability};
 use polyfs_csi::{Controller, NAME};
 use polyfs_supervisor::host_dir::HostDir;
 use polyfs_supervisor::volumes;
@@ -101,7 +99,8 @@ impl<'a> Steps<'a> {
         let class = class.with_context(|| format!("{NAME} has no StorageClass {name:?}"))?;
         let mut request = create_request(claim, &class)?;
         if let Some(source) = plan::data_source(claim) {
-            request.volume_content_source = Some(sources::find(api, self.volumes, claim, source).await?);
+            request.volume_content_source =
+                Some(sources::find(api, self.volumes, claim, source).await?);
         }
         if !plan::has_finalizer(metadata) {
             // Without a cluster, nothing could remove the finalizer again.
@@ -119,7 +118,8 @@ impl<'a> Steps<'a> {
         let mut volume = persistent_volume(claim, &class);
         volume["spec"]["csi"]["volumeAttributes"] = json!(created.volume_context);
         volume["metadata"]["annotations"][ORIGIN] = self.cluster_id().await?.into();
-        let record = claim_records::record_of(claim, &serde_json::from_value::<Volume>(volume.clone())?);
+        let record =
+            claim_records::record_of(claim, &serde_json::from_value::<Volume>(volume.clone())?);
         // Commands accept the claim's name as soon as it is bound. After a failure, the leader adds it later.
         drop(volumes::set_claim(self.dir, &created.volume_id, Some(&record)).await);
         if api.create(Kind::VOLUME, "", volume).await? {

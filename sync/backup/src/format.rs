@@ -12,6 +12,7 @@ use polyfs_schema::pool::Policy;
 use polyfs_schema::schedule::Schedule;
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::time::Timestamp;
+use polyfs_schema::volume::claim::Claim;
 use polyfs_schema::volume::{Quota, VolumeSettings};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -291,6 +292,8 @@ pub struct Extras {
     pub exclude: Vec<String>,
     /// The volume's policy.
     pub policy: Option<Policy>,
+    /// Its Kubernetes claim.
+    pub claim: Option<Claim>,
 }
 
 impl Default for Extras {
@@ -302,6 +305,7 @@ impl Default for Extras {
             mode: 0o755,
             exclude: Vec::new(),
             policy: None,
+            claim: None,
         }
     }
 }

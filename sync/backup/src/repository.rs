@@ -13,6 +13,7 @@ use polyfs_mirror::{CONTROL_DIR, Entry, Remote};
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::recovery::supersedes;
 use polyfs_schema::time::Timestamp;
+use polyfs_schema::volume::claim::is_claim_name;
 
 use crate::error::{Error, Result, unless_damaged};
 use crate::format::{Document, Extras, Manifest, PackId, PackList, Summary};
@@ -424,10 +425,53 @@ impl Repository {
         parallel::map(THREADS / 2, &mut names.iter(), &read, consume)
     }
 
-    /// Lists the backups of one volume, or of all.
+    /// Those of one volume, of all, or of the volumes whose newest backup has the claim `NAMESPACE/CLAIM`.
+    fn manifests_of(&self, volume: Option<&str>) -> Result<Vec<ManifestName>> {
+        let mut names = self.manifest_names()?;
+        match volume {
+            Some(claim) if is_claim_name(claim) => {
+                let all = names
+                    .iter()
+                    .rev()
+                    .map(|it| (it.series.clone(), it.id.clone()));
+                let claims = self.read_claims(all.collect())?;
+                names.retain(|name| claims.get(&name.series).is_some_and(|it| it == claim));
+            }
+            Some(volume) => {
+                let series = self.series(volume);
+                names.retain(|name| name.series == series);
+            }
+            None => {}
+        }
+        Ok(names)
+    }
+
+    /// For each volume, the Kubernetes claim in the last of these backups.
+    pub fn claim_names(&self, backups: &[Summary]) -> Result<BTreeMap<String, String>> {
+        self.read_claims(
+            backups
+                .iter()
+                .map(|it| (it.volume.clone(), it.id.clone()))
+                .collect(),
+        )
+    }
+
+    /// Replaces each backup's ID by the name of its claim, if it has one.
+    fn read_claims(&self, ids: BTreeMap<String, String>) -> Result<BTreeMap<String, String>> {
+        let read = |(key, id): (String, String)| -> Result<Option<(String, String)>> {
+            let extras = unless_damaged(self.extras(&id))?;
+            Ok(extras
+                .and_then(|it| it.claim)
+                .map(|claim| (key, claim.name)))
+        };
+        parallel::map(THREADS / 2, &mut ids.into_iter(), &read, |claims| {
+            claims.filter_map(|it| it.transpose()).collect()
+        })
+    }
+
+    /// Lists the backups of one volume or claim, or of all.
     pub fn list(&self, volume: Option<&str>) -> Result<Listing> {
-        let (mut names, series) = (self.manifest_names()?, volume.map(|it| self.series(it)));
-        names.retain(|name| series.as_ref().is_none_or(|it| *it == name.series));
+        let mut names = self.manifests_of(volume)?;
         names.reverse();
         let mut listing = Listing::default();
         self.with_manifests(&names, |manifests| {
@@ -453,8 +497,7 @@ impl Repository {
 
     /// Whether a volume has a backup, intact or not.
     pub fn has_backups(&self, volume: &str) -> Result<bool> {
-        let series = self.series(volume);
-        Ok(self.manifest_names()?.iter().any(|it| it.series == series))
+        Ok(!self.manifests_of(Some(volume))?.is_empty())
     }
 
     /// The newest backup of a volume, unless there is none or its manifest is damaged.
@@ -469,10 +512,19 @@ impl Repository {
 
     /// The backup with an ID; or else the newest of `volume`; or else the newest of the only volume.
     pub(crate) fn select(&self, id: Option<&str>, volume: Option<&str>) -> Result<Manifest> {
-        let (mut names, series) = (self.manifest_names()?, volume.map(|it| self.series(it)));
-        names.retain(|name| series.as_ref().is_none_or(|it| *it == name.series));
+        let mut names = self.manifests_of(volume)?;
         names.retain(|name| id.is_none_or(|it| it == name.id));
         names.dedup_by(|a, b| a.series == b.series);
+        if names.len() > 1 && volume.is_some() {
+            // The claim was deleted and created again.
+            let all: Result<Vec<_>> =
+                self.with_manifests(&names, |all| all.map(|(_, it)| it).collect());
+            let newest = all?
+                .into_iter()
+                .flatten()
+                .max_by_key(|it| it.summary.created);
+            return newest.ok_or_else(|| Error::NoBackup(String::new()));
+        }
         if names.len() > 1 {
             let mut volumes: Vec<String> = self.with_manifests(&names, |manifests| {
                 let intact = manifests.filter_map(|(_, it)| it.ok().flatten());

@@ -4,6 +4,7 @@ use polyfs_args::backup_options::{Location, Pin, Prune};
 use polyfs_backup::{Error, PruneOptions, Pruned, Retention};
 use polyfs_cli_support::format::{bytes, table, utc};
 use polyfs_cli_support::output;
+use polyfs_schema::volume::claim::is_claim_name;
 use serde_json::{Value, json};
 
 use super::{Outcome, Site, now, to_json};
@@ -21,20 +22,26 @@ pub(super) fn list(location: &Location, volume: Option<&str>) -> anyhow::Result<
             .damaged
             .first()
             .map(|id| failed(Error::DamagedManifest(id.clone())));
-        let mut table = table(&["backup", "volume", "created", "entries", "size", "added"]);
+        let claims = repository.claim_names(&listing.backups).map_err(failed)?;
+        let mut headers = vec!["backup", "volume", "created", "entries", "size", "added"];
+        headers.extend((!claims.is_empty()).then_some("claim"));
+        let mut table = table(&headers);
         let mut rows = Vec::new();
         for it in &listing.backups {
             let (mut row, is_pinned) = (to_json(it), pinned.contains(&it.id));
             row["pinned"] = is_pinned.into();
+            row["claim"] = json!(claims.get(&it.volume));
             rows.push(row);
-            table.add_row([
+            let mut cells = vec![
                 it.id.clone() + if is_pinned { " (pinned)" } else { "" },
                 it.volume.clone(),
                 utc(it.created),
                 it.entries.to_string(),
                 bytes(it.bytes),
                 bytes(it.added_bytes),
-            ]);
+            ];
+            cells.extend(claims.get(&it.volume).cloned());
+            table.add_row(cells);
         }
         Ok((Value::from(rows), table.to_string()))
     });
@@ -74,9 +81,15 @@ pub(super) fn prune(flags: &Prune) -> Outcome {
     (options.grace, options.dry_run) = (flags.grace.grace, flags.dry_run);
     let site = Site::new(&flags.location)?;
     let pruned = site.open().and_then(|repository| {
-        for volume in &options.volumes {
+        for volume in &flags.volume {
             if !repository.has_backups(volume)? {
                 return Err(Error::NoBackup(format!(" of {volume}")));
+            }
+            if is_claim_name(volume) {
+                let backups = repository.list(Some(volume))?.backups;
+                options
+                    .volumes
+                    .extend(backups.into_iter().map(|it| it.volume));
             }
         }
         polyfs_backup::prune(&repository, &options, now())

@@ -56,7 +56,7 @@ impl Job {
         let extras = match repository.extras(id) {
             Err(error) if error.is_damage() => {
                 output::notice(&format!(
-                    "warning: the policy, the snapshot limit and the excluded paths of volume {volume} are unknown: {error}"
+                    "warning: the claim, the policy, the snapshot limit and the excluded paths of volume {volume} are unknown: {error}"
                 ));
                 Extras::default()
             }
@@ -102,6 +102,28 @@ impl Job {
             volume, options, ..
         } = self.summary();
         volume_options::apply(access, restored, volume, options, &self.extras).await
+    }
+
+    /// Gives the original's claim to a restored volume that takes its place.
+    pub(super) async fn apply_claim(
+        &self,
+        access: &ClusterAccess,
+        restored: &VolumeInfo,
+    ) -> anyhow::Result<()> {
+        let Some(claim) = &self.extras.claim else {
+            return Ok(());
+        };
+        let current = volume::find(access, &restored.record.name).await?;
+        match volume::claims::set(access, &current, Some(claim.clone())).await {
+            Err(error @ VolumeError::ClaimsUnsupported) => {
+                output::notice(&format!(
+                    "warning: the claim {} is not restored: {error}",
+                    claim.name
+                ));
+            }
+            result => drop(result?),
+        }
+        Ok(())
     }
 
     fn run(&self, sink: &mut dyn Resumable) -> Result<(), Error> {
@@ -238,6 +260,9 @@ async fn to_volume(
     access.await_level().await;
     let staged = fill_staged(site, access, job, name, &mut signals::listen()?).await?;
     job.apply_options(access, &staged).await?;
+    if name == job.summary().volume {
+        job.apply_claim(access, &staged).await?;
+    }
     publish(access, &staged, name).await
 }
 

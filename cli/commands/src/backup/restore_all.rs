@@ -3,6 +3,7 @@
 //! The master records that backup as the restored volume's last one. By that record, a repeated command tells the volumes
 //! that it has restored from others with the same name.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use polyfs_access::volume::{self, backups};
@@ -35,6 +36,8 @@ struct Restorer<'a> {
     site: &'a Site,
     policy: &'a PolicyFlags,
     repository: Arc<Repository>,
+    /// The volumes that get their claims back.
+    claimed: BTreeSet<String>,
     access: ClusterAccess,
     signals: ShutdownSignals,
     is_json: bool,
@@ -48,6 +51,7 @@ pub(super) fn run(location: &Location, flags: &BackupFlags) -> Outcome {
     if listing.backups.is_empty() && listing.damaged.is_empty() {
         return Err(failed(Error::NoBackup(String::new())));
     }
+    let claims = repository.claim_names(&listing.backups).map_err(failed)?;
     let (mut rows, mut codes) = (Vec::new(), Vec::new());
     for id in &listing.damaged {
         output::notice(&format!(
@@ -60,6 +64,7 @@ pub(super) fn run(location: &Location, flags: &BackupFlags) -> Outcome {
             site: &site,
             policy: &flags.policy,
             repository: Arc::clone(&repository),
+            claimed: last_holders(&listing.backups, &claims),
             access: cluster::reach(&location.common.cluster).await?,
             signals: signals::listen()?,
             is_json: location.common.json,
@@ -106,6 +111,16 @@ fn choose(series: &[Summary]) -> &Summary {
         .iter()
         .rfind(|it| cluster.is_none_or(|id| id == it.snapshot.cluster));
     newest.expect("a series has a backup")
+}
+
+/// A claim that was deleted and created again belongs to the volume with its newest backup.
+fn last_holders(backups: &[Summary], claims: &BTreeMap<String, String>) -> BTreeSet<String> {
+    let mut by_age = Vec::from_iter(backups);
+    by_age.sort_by_key(|it| it.created);
+    let holders = by_age
+        .into_iter()
+        .filter_map(|it| Some((claims.get(&it.volume)?, it.volume.clone())));
+    BTreeMap::from_iter(holders).into_values().collect()
 }
 
 impl Restorer<'_> {
@@ -171,6 +186,9 @@ impl Restorer<'_> {
 
     /// Gives a filled volume its options, and records it as restored unless it lacks files.
     async fn finish(&self, job: &Job, volume: &VolumeInfo) -> anyhow::Result<()> {
+        if self.claimed.contains(&job.summary().volume) {
+            job.apply_claim(&self.access, volume).await?;
+        }
         if job.problems.count() > 0 {
             return job.apply_options(&self.access, volume).await;
         }

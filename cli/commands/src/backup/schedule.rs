@@ -14,6 +14,7 @@ use polyfs_cli_support::format::bytes;
 use polyfs_cli_support::output::{self, Usage};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::schedule::Interval;
+use polyfs_schema::volume::claim::{Claim, is_claim_name};
 use polyfs_schema::volume::{Phase, VolumeError, VolumeInfo};
 use serde::Serialize;
 use serde_json::json;
@@ -134,13 +135,29 @@ fn schedule(options: &ScheduleBackups, flags: &BackupFlags) -> anyhow::Result<()
     })
 }
 
+type Claims = BTreeMap<VolumeId, Claim>;
+
+fn is_named(volume: &VolumeInfo, claims: &Claims, name: &str) -> bool {
+    volume.record.name == name || claims.get(&volume.id).is_some_and(|it| it.name == name)
+}
+
 impl Scheduler<'_> {
+    /// All volumes, and their claims if `--volume` names one.
+    async fn list(&self) -> Result<(Vec<VolumeInfo>, Claims), VolumeError> {
+        let access = &self.runner.access;
+        let claims = match self.options.volume.iter().any(|it| is_claim_name(it)) {
+            true => volume::claims::list(access).await?,
+            false => Claims::new(),
+        };
+        Ok((volume::list(access).await?, claims))
+    }
+
     /// Refuses a mistyped `--volume` in a new schedule: a name that neither the cluster nor the repository knows.
     async fn check_names(&mut self) -> anyhow::Result<()> {
         let (access, mut unknown) = (&self.runner.access, self.options.volume.clone());
         if !unknown.is_empty() {
-            let volumes = volume::list(access).await?;
-            unknown.retain(|name| volumes.iter().all(|it| it.record.name != *name));
+            let (volumes, claims) = self.list().await?;
+            unknown.retain(|name| !volumes.iter().any(|it| is_named(it, &claims, name)));
         }
         if unknown.is_empty() {
             return Ok(());
@@ -167,9 +184,9 @@ impl Scheduler<'_> {
         let mut reached = Instant::now();
         loop {
             let period = self.interval.period(now());
-            match volume::list(&self.runner.access).await {
-                Ok(volumes) => {
-                    self.round(volumes, period).await?;
+            match self.list().await {
+                Ok((volumes, claims)) => {
+                    self.round(volumes, &claims, period).await?;
                     reached = Instant::now();
                 }
                 Err(error) if self.options.once || reached.elapsed() >= OUTAGE_MAX => {
@@ -194,14 +211,20 @@ impl Scheduler<'_> {
         }
     }
 
-    async fn round(&mut self, mut volumes: Vec<VolumeInfo>, period: i64) -> anyhow::Result<()> {
+    async fn round(
+        &mut self,
+        mut volumes: Vec<VolumeInfo>,
+        claims: &Claims,
+        period: i64,
+    ) -> anyhow::Result<()> {
         let options = self.options;
         volumes.retain(|it| {
             staging::shown_phase(&it.record) == Phase::Ready
-                && (options.volume.is_empty() || options.volume.contains(&it.record.name))
+                && (options.volume.is_empty()
+                    || options.volume.iter().any(|name| is_named(it, claims, name)))
         });
         for name in &options.volume {
-            if volumes.iter().any(|it| it.record.name == *name) {
+            if volumes.iter().any(|it| is_named(it, claims, name)) {
                 self.missing.remove(name.as_str());
             } else if self.missing.insert(name) {
                 self.print(

@@ -35,6 +35,7 @@ pub(crate) async fn read(
     extras.snapshot_limit = space.and_then(|it| it.volumes.get(id)?.snapshot_limit);
     (extras.uid, extras.gid, extras.mode) = (root.uid, root.gid, root.mode);
     extras.policy = volume::policy::get(access, *id).await?;
+    extras.claim = volume::claims::of(access, *id).await?;
     Ok((options, extras))
 }
 

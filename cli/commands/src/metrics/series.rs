@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use polyfs_daemon::handle::{NodeHandle, REQUESTS};
 use polyfs_master::tolerance::Tolerance;
+use polyfs_schema::ids::VolumeId;
 use polyfs_schema::metrics::{MountReport, OPERATIONS};
 use polyfs_schema::mirror::MirrorInfo;
 use polyfs_schema::shard_health::ErasureStatus;
 use polyfs_schema::status::{ClusterStatus, NodeState, Verdict};
 use polyfs_schema::volume::backup::BackupInfo;
+use polyfs_schema::volume::claim::Claim;
 use polyfs_schema::volume::space::{SpaceStatus, VolumeSpace};
 use polyfs_schema::volume::{Phase, Quota, VolumeInfo};
 
@@ -287,6 +289,19 @@ pub(super) fn volumes(
                 "The volume's file limit.",
                 files as f64,
             );
+        }
+    }
+}
+
+pub(super) fn claims(
+    out: &mut Exposition,
+    volumes: &[VolumeInfo],
+    claims: &BTreeMap<VolumeId, Claim>,
+) {
+    for volume in volumes.iter().filter(|it| it.is_live()) {
+        if let Some(claim) = claims.get(&volume.id) {
+            out.with(&[("volume", &volume.record.name), ("claim", &claim.name)]);
+            out.flag("volume_claim_info", "The volume's Kubernetes claim.", true);
         }
     }
 }

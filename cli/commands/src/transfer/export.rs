@@ -176,7 +176,7 @@ async fn execute(options: &Export, format: Format) -> anyhow::Result<(Value, Str
         Some(found) => (found.volume, found.snapshot),
         None => {
             let taken = snapshot::create_temporary(access, source.id).await?;
-            (name.clone(), taken)
+            (source.record.name.clone(), taken)
         }
     };
     let config = Session::config(&holder, true);

@@ -63,7 +63,7 @@ pub(super) async fn clone(
     dir: SnapshotDir,
     flags: &PolicyFlags,
 ) -> Result<VolumeInfo, CloneError> {
-    let source = volume::find(access, &options.source.0).await?;
+    let source = volume::find_retained(access, &options.source.0).await?;
     let snapshot = options.source.1.as_deref().or(options.snapshot.as_deref());
     let mut overrides = Overrides::default();
     overrides.quota = Some(options.limits.over(source.record.quota));

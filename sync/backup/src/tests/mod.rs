@@ -89,6 +89,7 @@ struct Source {
     cluster: ClusterId,
     snapshots: Vec<SnapshotId>,
     exclude: Vec<Exclude>,
+    extras: Extras,
 }
 
 impl Source {
@@ -99,6 +100,7 @@ impl Source {
             cluster: CLUSTER,
             snapshots: Vec::new(),
             exclude: Vec::new(),
+            extras: Extras::default(),
         }
     }
 
@@ -136,7 +138,7 @@ impl Source {
             &repository,
             baseline,
             summary,
-            Extras::default(),
+            self.extras.clone(),
             &self.exclude,
             &self.volume,
             &|_| {},

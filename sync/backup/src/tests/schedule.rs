@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use polyfs_schema::schedule::{Interval, Schedule};
+use polyfs_schema::volume::claim::Claim;
 
 use super::*;
 use crate::format::Document as _;
@@ -159,11 +160,40 @@ fn extras_keep_their_bytes_and_ignore_later_frames() {
         mode: 4,
         exclude: vec!["a".into()],
         policy: Some(polyfs_schema::pool::Policy::default()),
+        claim: Some(Claim::new("n/c".into(), String::new())),
     };
     let mut frames = Vec::new();
     extras.write(&mut frames);
-    assert_eq!(frames, b"\x0c\0\0\0\x01\x09\x02\x03\x04\x01\x01a\x01\0\0\0");
+    assert_eq!(
+        frames,
+        b"\x12\0\0\0\x01\x09\x02\x03\x04\x01\x01a\x01\0\0\0\x01\x03n/c\0"
+    );
     frames.extend(b"\x01\0\0\0\x07");
     let file = lz4_flex::block::compress_prepend_size(&frames);
     assert_eq!(Extras::decode(&file), Some(extras));
+}
+
+#[test]
+fn a_claim_lists_all_its_volumes_and_selects_the_newest() {
+    let (target, mut source) = (new_target(true), Source::new());
+    let ids = [
+        ("pvc-b", "shop/db"),
+        ("pvc-a", "shop/db"),
+        ("pvc-c", "shop/web"),
+    ]
+    .map(|(name, claim)| {
+        source.name = name;
+        source.extras.claim = Some(Claim::new(claim.into(), String::new()));
+        source.back_up(&target).0
+    });
+    let repository = open(&target).unwrap();
+    let listed = repository.list(Some("shop/db")).unwrap().backups;
+    assert!(listed.iter().map(|it| &it.id).eq([&ids[1], &ids[0]]));
+    assert_eq!(repository.claim_names(&listed).unwrap()["pvc-b"], "shop/db");
+    let select =
+        |id: Option<&str>| Some(repository.select(id, Some("shop/db")).ok()?.summary.volume);
+    assert_eq!(select(None).unwrap(), "pvc-a");
+    assert_eq!(select(Some(&ids[0])).unwrap(), "pvc-b");
+    assert_eq!(select(Some(&ids[2])), None);
+    assert!(!repository.has_backups("other/db").unwrap());
 }
