@@ -7,7 +7,7 @@ use polyfs_access::volume::{self, policy};
 use polyfs_args::policy_flags::PolicyFlags;
 use polyfs_args::snapshot_dir::SnapshotDir;
 use polyfs_args::volume_options::{CloneVolume, Create};
-use polyfs_schema::volume::{VolumeError, VolumeInfo, VolumeOptions};
+use polyfs_schema::volume::{Setting, VolumeError, VolumeInfo, VolumeOptions};
 
 use super::progress_bar;
 use crate::cluster::ClusterAccess;
@@ -68,11 +68,20 @@ pub(super) async fn clone(
     let mut overrides = Overrides::default();
     overrides.quota = Some(options.limits.over(source.record.quota));
     overrides.choices = dir.added_to(options.modes.choices());
-    let inherited = policy::get(access, source.id).await?;
-    // A snapshot may belong to a volume that the source has replaced, with another policy.
-    overrides.policy = flags
-        .change(inherited.clone())
-        .or(inherited.filter(|_| !flags.is_empty()));
+    if !flags.is_empty() {
+        let settings = volume::settings(access)
+            .await?
+            .remove(&source.id)
+            .unwrap_or_default();
+        overrides.policy = match policy::get(access, source.id).await? {
+            Some(inherited) => Some(flags.over(inherited)),
+            None => flags.for_new(
+                settings
+                    .with_all(&overrides.choices)
+                    .has(Setting::Exclusive),
+            ),
+        };
+    }
     overrides.schedule.clone_from(&options.modes.schedule);
     clones::create_with(
         access,
