@@ -22,6 +22,14 @@ pub(crate) fn headline(facts: &Facts) -> &'static str {
             "The cluster has no quorum. It resumes by itself when enough nodes are back."
         }
         (_, Verdict::Ok) => "All data is available and fully replicated.",
+        (known, Verdict::Degraded)
+            if known
+                .reasons()
+                .iter()
+                .any(|it| matches!(it, HealthReason::SoleReplicaUnavailable { .. })) =>
+        {
+            "A volume with one replica is unavailable. All other data is available."
+        }
         (_, Verdict::Degraded) => "All data is available, with reduced redundancy.",
         _ if facts.status.erasure.is_some_and(|it| it.lost_blocks > 0) => {
             "Some data is unavailable until the nodes with its shards are back."
@@ -71,6 +79,8 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
         HealthReason::MasterUnreachable { .. }
         | HealthReason::NoQuorum { .. }
         | HealthReason::CommitsStalled { .. }
+        | HealthReason::SoleReplicaUnavailable { .. }
+        | HealthReason::VolumesUnavailable { .. }
         | HealthReason::RolledBack { .. }
         | HealthReason::BlocksLost { .. } => fail(Remedy::StartNodes),
         HealthReason::MasterCannotCommit => fail(Remedy::ReadLogs(
@@ -115,6 +125,18 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
         HealthReason::NodeReplaced { node, .. } => warning((
             "If its data is gone, remove the old node.",
             &format!("polyfs node remove {node}"),
+        )),
+        HealthReason::TooFewNodes { .. }
+        | HealthReason::TooFewTagged { .. }
+        | HealthReason::TooManyNodes { .. } => warning((
+            "Change the nodes or the policy.",
+            "polyfs volume set --help",
+        )),
+        HealthReason::VolumesUnderReplicated { .. }
+        | HealthReason::WrongDisks { .. }
+        | HealthReason::CopiesBehind { .. } => warning((
+            "Wait. If this lasts, start the missing nodes or free space on them.",
+            "polyfs status --watch",
         )),
         HealthReason::OldMounts { .. } => warn(Remedy::UpgradeMounts),
         _ => warn(redundancy_fix(facts, reason)),
