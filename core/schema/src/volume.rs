@@ -263,6 +263,8 @@ pub enum VolumeRequest {
     Claims(VolumeId),
     /// The volumes that a snapshot keeps from being purged. Level 9.
     Retained,
+    /// A node's counts of writes to pools. Level 9.
+    ReportWrites(Vec<super::writer::WriteCount>),
 }
 
 impl VolumeRequest {
@@ -327,6 +329,7 @@ impl VolumeRequest {
             self,
             Self::ReportSpace(_)
                 | Self::Clone(CloneEntry::Succeed { .. })
+                | Self::ReportWrites(_)
                 | Self::Space
                 | Self::SnapshotSpace(_)
                 | Self::Propose(VolumeEntry::Change {
@@ -429,6 +432,8 @@ pub enum VolumeReply {
     Claims(BTreeMap<VolumeId, claim::Claim>),
     /// The volumes that a snapshot keeps from being purged. Level 9.
     Retained(BTreeSet<VolumeId>),
+    /// The response to [`VolumeRequest::ReportWrites`]. Level 9.
+    WritesCounted,
 }
 
 /// A volume as an operator sees it.

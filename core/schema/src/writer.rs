@@ -1,10 +1,10 @@
-//! The records and messages of exclusive volumes, which admit one writable mount (P16). All of them need feature level 8.
+//! The records and messages of exclusive volumes, which admit one writable mount (P16). They need feature level 8 or later.
 
 use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
-use super::ids::SessionId;
+use super::ids::{SessionId, VolumeId};
 
 /// The sessions of a volume's current writer. Session IDs only rise, so any one of them proves a mount's epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,4 +50,24 @@ pub enum WriterRefusal {
     },
     /// A later epoch has begun, so this mount never gets a session again.
     Fenced,
+}
+
+/// The writes that a node has received from one mount since its last report. Level 9.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct WriteCount {
+    /// A volume with a pool.
+    pub volume: VolumeId,
+    /// The boot ID of the mount's kernel.
+    pub machine: u128,
+    /// The number of requests.
+    pub requests: u32,
+}
+
+impl WriteCount {
+    /// A count with these fields.
+    #[must_use]
+    pub const fn new(volume: VolumeId, machine: u128, requests: u32) -> Self {
+        Self { volume, machine, requests }
+    }
 }

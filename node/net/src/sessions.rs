@@ -65,6 +65,15 @@ impl Sessions {
         }
     }
 
+    /// The machine ID of a session's mount, if known. `here` is that of this process.
+    #[must_use]
+    pub fn machine_of(&self, session: SessionId, here: Option<u128>) -> Option<u128> {
+        match self.0.lock().get(&session)? {
+            Route::Conn(conn) => conn.path().get()?.machine(),
+            Route::Local(_) => here,
+        }
+    }
+
     /// Forgets the route to an ended mount in this process.
     pub fn forget(&self, session: SessionId) {
         self.0.lock().remove(&session);

@@ -116,6 +116,10 @@ pub struct PeerPath {
 }
 
 impl PeerPath {
+    pub(crate) fn machine(&self) -> Option<u128> {
+        self.peer.machine
+    }
+
     /// See [`UplinkMeter::acknowledged`].
     pub fn acknowledged(&self, now: Instant, bytes: usize, is_congested: bool) {
         let mut meter = self.uplink.meter.lock();

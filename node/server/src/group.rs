@@ -58,6 +58,7 @@ use self::reads::Reads;
 use self::session_gate::SessionGate;
 pub(crate) use self::session_gate::prefetch_fence_report;
 use self::turn::RunningTurn;
+use crate::write_counts::WriteCounts;
 use crate::node_metrics::NodeMetrics;
 use crate::quotas::Quotas;
 use crate::router::Router;
@@ -118,6 +119,7 @@ pub(crate) struct GroupServices<R: Runtime> {
     pub(crate) router: Router<R>,
     pub(crate) fence: Arc<SessionFence>,
     pub(crate) metrics: Arc<NodeMetrics>,
+    pub(crate) write_counts: Arc<WriteCounts>,
 }
 
 /// A group on this node. Cheap to clone.
@@ -133,6 +135,7 @@ struct Shared<R: Runtime> {
     /// The number of requests that wait for the disk.
     fetching: AtomicUsize,
     load: Mutex<Load>,
+    write_counts: Arc<WriteCounts>,
     gate: Arc<SessionGate>,
     metrics: Arc<NodeMetrics>,
     /// When the last request arrived, or the leader's state machine was created.
@@ -165,6 +168,7 @@ impl<R: Runtime> Group<R> {
             router,
             metrics,
             fence,
+            write_counts,
         } = services;
         let gate = SessionGate::new(fence);
         let (inbox, events) = mpsc::unbounded();
@@ -201,6 +205,7 @@ impl<R: Runtime> Group<R> {
             inbox,
             fetching: AtomicUsize::new(0),
             load: Mutex::default(),
+            write_counts,
             gate,
             metrics,
             last_request,
@@ -232,6 +237,11 @@ impl<R: Runtime> Group<R> {
             return refuse_request(answer, Refusal::SessionEnded);
         }
         self.load().note(&request.body);
+        if !payload.is_empty()
+            && let Some(volume) = load::place_of(request.body.plain()).and_then(|it| it.pool())
+        {
+            self.shared.write_counts.count(volume, request.header.session);
+        }
         let answer = self.shared.metrics.timed(&request.body, &payload, answer);
         *self.shared.last_request.lock() = Some(self.shared.runtime.now().mono);
         let pending = PendingRequest {

@@ -35,6 +35,7 @@ pub mod shard;
 pub mod shard_health;
 mod space_reporter;
 mod stale;
+mod write_counts;
 mod status;
 mod tags;
 mod token_eras;

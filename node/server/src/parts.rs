@@ -16,6 +16,7 @@ use polyfs_raft::store::Found;
 use polyfs_schema::ids::NodeId;
 use polyfs_store::wal::Watermark;
 
+use crate::write_counts::WriteCounts;
 use crate::context::Context;
 use crate::erasure::context::ErasureContext;
 use crate::error::NodeError;
@@ -65,6 +66,7 @@ pub(crate) struct Parts<R: Runtime> {
     pub(crate) full_nodes: Arc<FullNodes>,
     pub(crate) metrics: Arc<NodeMetrics>,
     pub(crate) quotas: Arc<Quotas>,
+    write_counts: Arc<WriteCounts>,
     pub(crate) marks: Arc<ReplicaMarks<R>>,
     pub(crate) rollback: Arc<Monitor<R>>,
     pub(crate) lifecycle: Arc<Lifecycle<R>>,
@@ -113,7 +115,9 @@ impl<R: Runtime> Parts<R> {
         let peers = PeerStore::new(&context);
         let master_client = MasterClient::new(&context, &groups);
         let router = Router::with(&context, &groups, &master_client, ShardClient::new(access));
+        let write_counts = Arc::default();
         let services = GroupServices {
+            write_counts: Arc::clone(&write_counts),
             log: context.replica_context().log.clone(),
             links: context.links().clone(),
             sessions: Arc::clone(&sessions),
@@ -182,6 +186,7 @@ impl<R: Runtime> Parts<R> {
             full_nodes,
             metrics,
             quotas,
+            write_counts,
             marks,
             rollback,
             lifecycle,
@@ -252,6 +257,7 @@ impl<R: Runtime> Parts<R> {
         context.spawn(crate::shard::collector::run(Arc::clone(&self.shards)));
         context.spawn(Arc::clone(&self.pulses).run());
         context.spawn(UsageReporter::new(context, groups, master_client, quotas).run());
+        context.spawn(Arc::clone(&self.write_counts).report(Arc::clone(context), Arc::clone(&self.sessions), Arc::clone(master_client)));
         context.spawn(crate::space_reporter::run(
             Arc::clone(context),
             Arc::clone(groups),

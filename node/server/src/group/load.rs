@@ -60,7 +60,7 @@ impl Load {
 }
 
 /// The place of a request, for the common kinds.
-fn place_of(body: &RequestBody) -> Option<Place> {
+pub(super) fn place_of(body: &RequestBody) -> Option<Place> {
     match body {
         RequestBody::MetaOp(op) => Some(op.first_place()),
         RequestBody::MetaQuery(MetaQuery::GetAttr { ino } | MetaQuery::Open { ino, .. }) => {

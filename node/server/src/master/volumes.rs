@@ -186,6 +186,10 @@ async fn execute<R: Runtime>(
             Some(VolumeReply::Backups(all))
         }
         VolumeRequest::ReportSpace(report) => super::space::receive(master, report),
+        VolumeRequest::ReportWrites(counts) => master.with_term(|term_state, _| {
+            term_state.controller.count_writes(&counts);
+            VolumeReply::WritesCounted
+        }),
         VolumeRequest::Space => super::space::status(master),
         VolumeRequest::SnapshotSpace(volume) => super::space::of_snapshots(master, volume),
         VolumeRequest::Stats { session } => stats(master, session),
