@@ -22,6 +22,7 @@ pub mod health;
 mod lag;
 mod leaders;
 mod level;
+mod locality;
 mod members;
 mod mounts;
 mod moves;
@@ -58,6 +59,7 @@ pub use polyfs_schema::split::Measure;
 use polyfs_schema::split::Split;
 use polyfs_schema::status::{Vitals, is_low_on_space};
 use polyfs_schema::time::{Instant, Now};
+use polyfs_schema::writer::WriteCount;
 #[cfg(test)]
 use polyfs_schema::{ids::Epoch, master_log::Role, place::Places, split::Birth};
 
@@ -128,6 +130,7 @@ pub struct Controller {
     unreported: SortedMap<NodeId, Instant>,
     vitals: BTreeMap<NodeId, Vitals>,
     boot_ids: BTreeMap<NodeId, u128>,
+    locality: locality::Locality,
     lag: lag::Lag,
     stalls: stalls::Stalls,
     /// The groups that each node led in its last heartbeat.
@@ -200,6 +203,7 @@ impl Controller {
             unreported: SortedMap::new(),
             vitals: BTreeMap::new(),
             boot_ids: BTreeMap::new(),
+            locality: locality::Locality::NONE,
             lag: lag::Lag::NONE,
             stalls: stalls::Stalls::NONE,
             replaced: BTreeMap::new(),
@@ -258,6 +262,11 @@ impl Controller {
                 self.next_pass = now.mono + IDLE_PASS_INTERVAL;
             }
         }
+    }
+
+    /// Records a node's counts of writes, by which local volumes follow their writers.
+    pub fn count_writes(&mut self, counts: &[WriteCount]) {
+        counts.iter().for_each(|count| self.locality.count(count));
     }
 
     /// Runs before the same heartbeat's report ends the node's silence.
@@ -366,6 +375,7 @@ impl Controller {
         self.transfers.expire(now);
         self.uplinks.expire(now);
         self.mounts.refresh(now, state);
+        self.locality.refresh(now, state);
         self.transferred
             .retain(|_, (at, _)| now.since(*at) < leaders::COOL_DOWN);
         self.newly_led

@@ -75,6 +75,8 @@ pub(super) struct GroupInfo {
     pub(super) sender: Option<usize>,
     /// Whether no other change of the group is in progress.
     pub(super) is_movable: bool,
+    /// The holder on the machine of a local volume's writer.
+    pub(super) home: Option<usize>,
     /// The index of the tier that may hold it.
     pub(super) tier: usize,
     pub(super) prefers_ssd: bool,

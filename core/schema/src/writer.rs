@@ -68,6 +68,10 @@ impl WriteCount {
     /// A count with these fields.
     #[must_use]
     pub const fn new(volume: VolumeId, machine: u128, requests: u32) -> Self {
-        Self { volume, machine, requests }
+        Self {
+            volume,
+            machine,
+            requests,
+        }
     }
 }

@@ -58,11 +58,11 @@ use self::reads::Reads;
 use self::session_gate::SessionGate;
 pub(crate) use self::session_gate::prefetch_fence_report;
 use self::turn::RunningTurn;
-use crate::write_counts::WriteCounts;
 use crate::node_metrics::NodeMetrics;
 use crate::quotas::Quotas;
 use crate::router::Router;
 use crate::session_fence::SessionFence;
+use crate::write_counts::WriteCounts;
 
 /// The most pending requests of one group. Further ones are refused.
 const PENDING_REQUESTS_MAX: usize = 4096;
@@ -240,7 +240,9 @@ impl<R: Runtime> Group<R> {
         if !payload.is_empty()
             && let Some(volume) = load::place_of(request.body.plain()).and_then(|it| it.pool())
         {
-            self.shared.write_counts.count(volume, request.header.session);
+            self.shared
+                .write_counts
+                .count(volume, request.header.session);
         }
         let answer = self.shared.metrics.timed(&request.body, &payload, answer);
         *self.shared.last_request.lock() = Some(self.shared.runtime.now().mono);

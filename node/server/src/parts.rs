@@ -16,7 +16,6 @@ use polyfs_raft::store::Found;
 use polyfs_schema::ids::NodeId;
 use polyfs_store::wal::Watermark;
 
-use crate::write_counts::WriteCounts;
 use crate::context::Context;
 use crate::erasure::context::ErasureContext;
 use crate::error::NodeError;
@@ -54,6 +53,7 @@ use crate::shard::ShardStore;
 use crate::shard::service::ShardService;
 use crate::shard_health::{SealExchange, ShardReporter};
 use crate::usage_reporter::UsageReporter;
+use crate::write_counts::WriteCounts;
 
 /// The components of a node.
 pub(crate) struct Parts<R: Runtime> {
@@ -257,7 +257,11 @@ impl<R: Runtime> Parts<R> {
         context.spawn(crate::shard::collector::run(Arc::clone(&self.shards)));
         context.spawn(Arc::clone(&self.pulses).run());
         context.spawn(UsageReporter::new(context, groups, master_client, quotas).run());
-        context.spawn(Arc::clone(&self.write_counts).report(Arc::clone(context), Arc::clone(&self.sessions), Arc::clone(master_client)));
+        context.spawn(Arc::clone(&self.write_counts).report(
+            Arc::clone(context),
+            Arc::clone(&self.sessions),
+            Arc::clone(master_client),
+        ));
         context.spawn(crate::space_reporter::run(
             Arc::clone(context),
             Arc::clone(groups),

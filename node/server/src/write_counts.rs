@@ -51,7 +51,9 @@ impl WriteCounts {
             }));
             if !report.is_empty() {
                 let request = Request::Volume(VolumeRequest::ReportWrites(report));
-                master_client.ask_master(MasterRequest::Operator(request)).await;
+                master_client
+                    .ask_master(MasterRequest::Operator(request))
+                    .await;
             }
         }
     }

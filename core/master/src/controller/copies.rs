@@ -74,6 +74,7 @@ impl Plan<'_, '_> {
                     self.layout.is_full(held.site),
                     node.is_often_away,
                     info.goal.prefers_ssd && !node.is_ssd,
+                    !self.survey.is_home(info, held.site),
                 )
             };
             let candidates = info.replicas.iter().filter(|held| {

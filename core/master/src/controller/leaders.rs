@@ -2,6 +2,7 @@
 //!
 //! Leaders leave suspect replicas, and draining, stalled and slow nodes. For balance, a region's leadership moves to a voter
 //! whose node leads at least two regions fewer. Until the first split the regions keep one leader node, which is faster.
+//! The regions of a local volume are led on its writer's machine instead.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -87,7 +88,7 @@ impl Plan<'_, '_> {
     pub(super) fn plan_transfers(&mut self) {
         let survey = self.survey;
         let mut leads = self.leads();
-        // The transfers from or to each node in this pass, for balance or uplinks.
+        // The transfers from or to each node in this pass, for balance, uplinks or locality.
         let mut turns = vec![0; leads.len()];
         let mut given = vec![0; leads.len()];
         let (limits, pace) = (survey.split_limits(), survey.settings.moves_per_node);
@@ -123,7 +124,8 @@ impl Plan<'_, '_> {
                 let (from, to) = (leader.site, target.site);
                 let drawbacks = self.drawbacks(info, target);
                 let disk = (is_slower(to, from), !is_slower(from, to));
-                (drawbacks, disk, is_avoided(target), leads[to])
+                let is_away = !survey.is_home(info, to);
+                (drawbacks, disk, is_avoided(target), is_away, leads[to])
             };
             let Some(target) = targets.min_by_key(rank) else {
                 continue;
@@ -145,30 +147,32 @@ impl Plan<'_, '_> {
             } else if is_slower(from, to) && is_worth_it {
                 Cause::LeaderSlowDisk
             } else if is_region
-                && uplinks.should_leave(leader.node, fastest)
                 && !is_avoided(target)
                 && is_worth_it
                 && !survey.may_have_dead_leases(info)
                 && turns[from].max(turns[to]) < pace
             {
+                let cause = if uplinks.should_leave(leader.node, fastest) {
+                    Cause::LeaderSlowUplink
+                } else if is_slower(to, from)
+                    || survey.is_home(info, from) && !survey.is_home(info, to)
+                {
+                    continue;
+                } else if survey.is_home(info, to) && !survey.is_home(info, from) {
+                    Cause::Locality
+                } else if spreads
+                    && (!is_young || info.goal.pool.is_some())
+                    && leads[from] >= leads[to] + 2
+                    && info.is_settled()
+                    && limits.wanted_split(info).is_none()
+                {
+                    Cause::LeaderBalance
+                } else {
+                    continue;
+                };
                 turns[from] += 1;
                 turns[to] += 1;
-                Cause::LeaderSlowUplink
-            } else if spreads
-                && (!is_young || info.goal.pool.is_some())
-                && !is_avoided(target)
-                && is_region
-                && !is_slower(to, from)
-                && leads[from] >= leads[to] + 2
-                && is_worth_it
-                && !survey.may_have_dead_leases(info)
-                && turns[from].max(turns[to]) < pace
-                && info.is_settled()
-                && limits.wanted_split(info).is_none()
-            {
-                turns[from] += 1;
-                turns[to] += 1;
-                Cause::LeaderBalance
+                cause
             } else {
                 continue;
             };

@@ -6,6 +6,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::planted;
 
@@ -97,6 +98,11 @@ impl Survey<'_> {
                 former: sites_of(false),
                 copies: info.target_replicas,
                 sender: info.leader.map(|leader| leader.site),
+                home: info
+                    .replicas
+                    .iter()
+                    .find(|held| held.stays && self.is_home(info, held.site))
+                    .map(|held| held.site),
                 tier: info.goal.tier,
                 prefers_ssd: info.goal.prefers_ssd,
                 is_young: is_young && info.goal.pool.is_none(),
@@ -200,7 +206,7 @@ impl Plan<'_, '_> {
         })
     }
 
-    /// Starts the moves for zones, tags, full nodes and balance.
+    /// Starts the moves for zones, tags, full nodes, locality and balance.
     pub(super) fn begin_moves(&mut self) {
         if !self.survey.has_all_heartbeats() {
             return;
@@ -218,8 +224,35 @@ impl Plan<'_, '_> {
         for shift in self.layout.relieve() {
             self.propose_move(shift, Why::Full);
         }
+        self.follow_writers();
         for shift in self.layout.balance() {
             self.propose_move(shift, Why::Balance);
+        }
+    }
+
+    /// Moves a replica of each region of a local volume to its writer's machine.
+    fn follow_writers(&mut self) {
+        let (survey, mut sizes) = (self.survey, SortedMap::<_, u64>::new());
+        let pooled = || {
+            let all = survey.groups.iter().enumerate();
+            all.filter_map(|(load, info)| Some((load, info, info.goal.pool?)))
+        };
+        for (_, info, pool) in pooled() {
+            let size = sizes.entry(pool).or_default();
+            *size = size.saturating_add(info.bytes());
+        }
+        for (load, info, pool) in pooled() {
+            if survey
+                .controller
+                .locality
+                .is_worth_copying(pool, sizes[&pool])
+                && let Some(shift) = self
+                    .layout
+                    .move_home(load, |site| survey.is_home(info, site))
+            {
+                self.layout.shift(shift);
+                self.propose_move(shift, Why::Locality);
+            }
         }
     }
 

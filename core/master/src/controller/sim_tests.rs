@@ -16,6 +16,7 @@ mod elastic;
 mod home_nodes;
 mod large;
 mod leaders;
+mod locality;
 mod policies;
 mod space;
 mod voters;

@@ -15,6 +15,7 @@ use polyfs_schema::status::Vitals;
 use polyfs_schema::time::Instant;
 
 use super::domains::{Domain, separable_voters};
+use super::locality::Home;
 use super::{
     ALIVE_WITHIN, Controller, LeaderReport, Liveness, MemberReport, ReplicaFault, ReplicaReport,
     Weight, of_group,
@@ -472,6 +473,18 @@ impl<'a> Survey<'a> {
         let voters = voters.map(|member| member.replica);
         let half = voters.clone().count() / 2;
         voters.filter(confirms).nth(half).is_some() || planted!("unconfirmed_leader_believed")
+    }
+
+    /// Whether a group belongs to a local volume, whose writer is on this node's machine.
+    pub(super) fn is_home(&self, info: &GroupSurvey<'_>, site: usize) -> bool {
+        let Controller {
+            locality, boot_ids, ..
+        } = self.controller;
+        match info.goal.pool.map(|pool| locality.home(pool)) {
+            Some(Home::Machine(id)) => boot_ids.get(&self.nodes[site].id) == Some(&id),
+            Some(Home::Unknown) => info.leader.is_some_and(|leader| leader.site == site),
+            Some(Home::Anywhere) | None => false,
+        }
     }
 
     /// A node's index in [`Self::nodes`].

@@ -8,6 +8,8 @@ use alloc::collections::BinaryHeap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use polyfs_schema::planted;
+
 use super::{Layout, PlannedMove, sampling};
 
 /// A node within this fraction of the mean utilisation is left alone.
@@ -21,6 +23,10 @@ const DOWNHILL_AT: f64 = 0.6;
 const SITES_SAMPLED: usize = 3;
 /// The number of groups that a node may fail to shed in one pass.
 const GROUPS_SAMPLED: usize = 16;
+/// A writer's node is sent replicas up to this utilisation, or up to the mean.
+const HOME_FILL_MAX: f64 = 0.7;
+/// Balancing takes them away again only this far above that.
+const HOME_FILL_MARGIN: f64 = 0.1;
 
 /// The drawbacks of a move, the most serious first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,6 +80,47 @@ impl Layout {
             }
         }
         moves
+    }
+
+    /// Plans a move to a node of the writer's machine, if that has space and the failure domains stay as distinct.
+    pub(crate) fn move_home(
+        &self,
+        group: usize,
+        is_home: impl Fn(usize) -> bool,
+    ) -> Option<PlannedMove> {
+        let known = &self.groups[group];
+        if !known.is_movable || known.home.is_some() || self.is_at_send_limit(group) {
+            return None;
+        }
+        let fits = |to: &usize| {
+            let target = &self.nodes[*to];
+            is_home(*to)
+                && self.can_take(group, *to)
+                && self.has_space(*to, known.bytes.saturating_add(target.headroom))
+                && self.fill(*to) + known.bytes as f64 / target.capacity as f64
+                    <= HOME_FILL_MAX.max(self.mean)
+                && !(target.is_doubtful || target.is_often_away || self.is_at_receive_limit(*to))
+        };
+        let to = self
+            .open()
+            .filter(fits)
+            .min_by_key(|to| self.fill(*to).to_bits())?;
+        let sources = self.others(group, None).filter(|from| {
+            let crowding = |node| self.crowding(group, Some(*from), node);
+            crowding(to) <= crowding(*from) && self.allows(group, crowding(to))
+        });
+        // The leader stays if it can, because the previous writer may return.
+        let from =
+            sources.max_by_key(|from| (Some(*from) != known.sender, self.fill(*from).to_bits()))?;
+        Some(PlannedMove { group, from, to })
+    }
+
+    /// Whether a replica stays on its node for the sake of its writer.
+    fn is_pinned(&self, group: usize, node: usize) -> bool {
+        self.groups[group].home == Some(node)
+            && !self.is_full(node)
+            && self.fill(node) <= HOME_FILL_MAX.max(self.mean) + HOME_FILL_MARGIN
+            && !planted!("local_replica_balanced")
     }
 
     fn is_underfull(&self, node: usize) -> bool {
@@ -232,6 +279,7 @@ impl Layout {
         let crowding = |node| self.crowding(group, Some(from), node);
         let is_allowed = self.is_worth_moving(group, from)
             && self.can_take(group, to)
+            && !self.is_pinned(group, from)
             && !target.is_doubtful
             && (self.is_preferred(group, to)
                 || !self.is_preferred(group, from)

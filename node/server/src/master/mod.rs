@@ -290,7 +290,8 @@ impl<R: Runtime> Master<R> {
             request,
             Request::Volume(
                 VolumeRequest::Report(_)
-                    | VolumeRequest::ReportSpace(_) | VolumeRequest::ReportWrites(_)
+                    | VolumeRequest::ReportSpace(_)
+                    | VolumeRequest::ReportWrites(_)
                     | VolumeRequest::Stats { .. }
             ) | Request::Snapshot(SnapshotRequest::Ack { .. })
                 | Request::Host(HostRequest::List)
