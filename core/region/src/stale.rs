@@ -1,4 +1,4 @@
-//! Responds to a stale mount from one replica's applied state, without a session, a lease or a fence (P19).
+//! Responds to a stale mount from one replica's applied state, without a session, a lease or a fence (P20).
 
 use alloc::vec::Vec;
 

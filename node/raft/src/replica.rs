@@ -412,7 +412,7 @@ impl<R: Runtime> Replica<R> {
             || polyfs_schema::planted!("suspect_replica_reads")
     }
 
-    /// How long ago its applied state is known to have had every committed entry (P19). A quiescent leader gets no
+    /// How long ago its applied state is known to have had every committed entry (P20). A quiescent leader gets no
     /// responses, so it relies on `is_connected`: its node has recently heard from the master.
     #[must_use]
     pub fn lag(&self, now: Instant, is_connected: bool) -> Option<Duration> {

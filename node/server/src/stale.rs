@@ -1,4 +1,4 @@
-//! Serves stale mounts from the applied state of this node's replicas. It proposes nothing and wakes no group (P19).
+//! Serves stale mounts from the applied state of this node's replicas. It proposes nothing and wakes no group (P20).
 
 use bytes::Bytes;
 use polyfs_net::runtime::Runtime;

@@ -1,4 +1,4 @@
-//! Stale mounts, which read the nodes that are left (P19).
+//! Stale mounts, which read the nodes that are left (P20).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

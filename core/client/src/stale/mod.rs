@@ -1,4 +1,4 @@
-//! The rules of a stale mount (P19): which replica it reads, and which of that replica's bytes it trusts.
+//! The rules of a stale mount (P20): which replica it reads, and which of that replica's bytes it trusts.
 
 mod gaps;
 mod sources;

@@ -1,4 +1,4 @@
-//! Tracks when each replica was last up to date, for stale mounts (P19).
+//! Tracks when each replica was last up to date, for stale mounts (P20).
 //!
 //! The record is saved with the checkpoints during changes and just after them, so an idle node writes nothing.
 
