@@ -1,31 +1,35 @@
-# Replicated volumes on the disks of a Kubernetes cluster's nodes. See docs/guides/kubernetes.md.
+# Replicated volumes on the disks of the nodes of a Kubernetes cluster. See docs/guides/kubernetes.md.
 #
 #   kubectl apply -f polyfs.yml
 #
 # To use another image or directory, replace every occurrence of polyfs:latest, /var/lib/polyfs-kubernetes or /var/lib/kubelet.
+# generate.sh writes this file from the Helm chart.
 apiVersion: v1
 kind: Namespace
 metadata:
   name: polyfs
   labels: {pod-security.kubernetes.io/enforce: privileged}
 ---
-apiVersion: storage.k8s.io/v1
-kind: CSIDriver
-metadata: {name: polyfs}
+# `kubectl drain` skips DaemonSets, so each agent keeps an idle guard pod for its storage node.
+# The agents raise this to 1 while a node is cordoned and `polyfs node ok-to-stop` agrees.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: polyfs, namespace: polyfs}
 spec:
-  # An attachment would delay a failover by six minutes. Exclusive volumes enforce ReadWriteOnce instead.
-  attachRequired: false
-  fsGroupPolicy: File
----
-apiVersion: storage.k8s.io/v1
-kind: StorageClass
-metadata: {name: polyfs}
-provisioner: polyfs
-allowVolumeExpansion: true
+  maxUnavailable: 0
+  selector:
+    matchLabels: {app.kubernetes.io/name: polyfs, app.kubernetes.io/component: guard}
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: polyfs-agent, namespace: polyfs}
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: polyfs
+provisioner: polyfs
+allowVolumeExpansion: true
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -36,12 +40,16 @@ rules:
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, watch, patch]}
   - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
   - {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [get]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots, volumesnapshotcontents], verbs: [get]}
   # Its UID tells this cluster's PersistentVolumes from copies of another's.
   - {apiGroups: [""], resources: [namespaces], resourceNames: [kube-system], verbs: [get]}
   - {apiGroups: [""], resources: [events], verbs: [create]}
   # Zones, and replacing the pods of a failed node or mount.
   - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
   - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
+  # The agents note in kube-system that nodes have data. That outlives an uninstall, so the next installation starts no
+  # second cluster. Kustomize would move a Role out of that namespace.
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [polyfs-cluster], verbs: [get, create, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -60,52 +68,13 @@ rules:
   - {apiGroups: [""], resources: [configmaps], resourceNames: [polyfs-waypoints], verbs: [get, patch]}
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create]}
   - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [polyfs-leader], verbs: [get, patch]}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata: {name: polyfs-agent, namespace: polyfs}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: polyfs-agent}
-subjects: [{kind: ServiceAccount, name: polyfs-agent, namespace: polyfs}]
----
-# The agents note there that nodes have data. That outlives an uninstall, so the next installation starts no second cluster.
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata: {name: polyfs-agent, namespace: kube-system}
-rules:
-  - {apiGroups: [""], resources: [configmaps], resourceNames: [polyfs-cluster], verbs: [get, create, patch]}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata: {name: polyfs-agent, namespace: kube-system}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: polyfs-agent}
-subjects: [{kind: ServiceAccount, name: polyfs-agent, namespace: polyfs}]
----
-# `kubectl drain` skips DaemonSets, so each agent keeps an idle guard pod here for its storage node.
-apiVersion: v1
-kind: Namespace
-metadata:
-  name: polyfs-guards
-  labels: {pod-security.kubernetes.io/enforce: restricted}
----
-# The agents raise this to 1 while a node is cordoned and `polyfs node ok-to-stop` agrees.
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata: {name: polyfs, namespace: polyfs-guards}
-spec:
-  maxUnavailable: 0
-  selector:
-    matchLabels: {app.kubernetes.io/name: polyfs, app.kubernetes.io/component: guard}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata: {name: polyfs-agent, namespace: polyfs-guards}
-rules:
+  # The guard pods. The ValidatingAdmissionPolicy polyfs-guards permits no other Deployment.
   - {apiGroups: [apps], resources: [deployments], verbs: [get, create, patch, delete]}
   - {apiGroups: [policy], resources: [poddisruptionbudgets], resourceNames: [polyfs], verbs: [get, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata: {name: polyfs-agent, namespace: polyfs-guards}
+metadata: {name: polyfs-agent, namespace: polyfs}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: polyfs-agent}
 subjects: [{kind: ServiceAccount, name: polyfs-agent, namespace: polyfs}]
 ---
@@ -127,8 +96,8 @@ spec:
       priorityClassName: system-node-critical
       hostNetwork: true
       enableServiceLinks: false
-      nodeSelector: {kubernetes.io/os: linux}
-      tolerations: [{operator: Exists}]
+      nodeSelector: {"kubernetes.io/os":"linux"}
+      tolerations: [{"operator":"Exists"}]
       containers:
         - name: agent
           image: polyfs:latest
@@ -142,8 +111,7 @@ spec:
             - {name: POLYFS_NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: POLYFS_NODE_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
           securityContext: {privileged: true}
-          resources:
-            requests: {cpu: 10m, memory: 32Mi}
+          resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
           # An update moves on to the next node only when this one is serving again.
           startupProbe:
             exec: {command: [/bin/sh, -c, test -e /run/polyfs-ready]}
@@ -174,10 +142,10 @@ spec:
       hostNetwork: true
       # A mount inspects its callers in /proc, and the storage nodes reach the host's disks through /proc/1/root.
       hostPID: true
-      enableServiceLinks: false
       terminationGracePeriodSeconds: 120
-      nodeSelector: {kubernetes.io/os: linux}
-      tolerations: [{operator: Exists}]
+      enableServiceLinks: false
+      nodeSelector: {"kubernetes.io/os":"linux"}
+      tolerations: [{"operator":"Exists"}]
       containers:
         - name: host
           image: polyfs:latest
@@ -185,12 +153,57 @@ spec:
           command: [/bin/polyfs, kubernetes, host]
           securityContext: {privileged: true}
           # No memory limit and no liveness probe: either could end every mount of the node at once.
-          resources:
-            requests: {cpu: 100m, memory: 256Mi}
+          resources: {"requests":{"cpu":"100m","memory":"256Mi"}}
           volumeMounts:
             - {name: state, mountPath: /state, mountPropagation: Bidirectional}
             # The mounts in this directory show which volumes are in use.
             - {name: kubelet, mountPath: /var/lib/kubelet, mountPropagation: HostToContainer, readOnly: true}
       volumes:
         - {name: state, hostPath: {path: /var/lib/polyfs-kubernetes, type: DirectoryOrCreate}}
-        - {name: kubelet, hostPath: {path: /var/lib/kubelet, type: Directory}}
+        - {name: kubelet, hostPath: {path: /var/lib/kubelet, type: DirectoryOrCreate}}
+---
+apiVersion: storage.k8s.io/v1
+kind: CSIDriver
+metadata: {name: polyfs}
+spec:
+  # An attachment would delay a failover by six minutes. Exclusive volumes enforce ReadWriteOnce instead.
+  attachRequired: false
+  fsGroupPolicy: File
+---
+# Keeps one node's agent from starting a privileged pod on another node, or one that reads Secrets.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: polyfs-guards}
+spec:
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [apps], apiVersions: [v1], resources: [deployments], operations: [CREATE, UPDATE, DELETE], scope: Namespaced}
+    # These are the defaults. Without them, a server-side apply would see a conflict.
+    matchPolicy: Equivalent
+    namespaceSelector: {}
+    objectSelector: {}
+  matchConditions:
+    - name: agent
+      expression: request.userInfo.username == 'system:serviceaccount:' + request.namespace + ':polyfs-agent'
+  validations:
+    - message: an agent may only manage guards
+      expression: request.name.startsWith('polyfs-guard-')
+    - message: a guard must be unprivileged, and have no volumes or credentials
+      expression: >-
+        request.operation == 'DELETE' ||
+        object.spec.template.metadata.labels['app.kubernetes.io/component'] == 'guard' &&
+        [object.spec.template.spec].all(pod,
+          !has(pod.hostNetwork) && !has(pod.hostPID) && !has(pod.hostIPC) &&
+          !has(pod.volumes) && !has(pod.initContainers) && !has(pod.resourceClaims) &&
+          !has(pod.serviceAccountName) && !pod.automountServiceAccountToken &&
+          pod.securityContext.runAsNonRoot && pod.securityContext.seccompProfile.type == 'RuntimeDefault' &&
+          pod.containers.all(it,
+            !has(it.env) && !has(it.envFrom) && !has(it.ports) && !has(it.lifecycle) &&
+            !has(it.livenessProbe) && !has(it.readinessProbe) && !has(it.startupProbe) &&
+            !it.securityContext.allowPrivilegeEscalation && !has(it.securityContext.capabilities.add) &&
+            !has(it.securityContext.runAsNonRoot) && !has(it.securityContext.seccompProfile)))
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: polyfs-guards}
+spec: {policyName: polyfs-guards, validationActions: [Deny]}

@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 
 use crate::api::{Api, Kind};
 use crate::discovery::Discovery;
-use crate::objects::Node;
+use crate::objects::{Node, Strings};
 use crate::pods::LocalPods;
 use crate::{HOST_DIR, dead_mounts, defaults, guard, leader, registration, report, settings};
 
@@ -51,6 +51,8 @@ pub struct Config {
     pub waypoints: Vec<String>,
     /// A directory on each of the host's data disks. If there are none, the host directory holds the data.
     pub disks: Vec<PathBuf>,
+    /// The labels, as keys and values, that a node needs to start storing data.
+    pub storage_labels: Vec<(String, String)>,
     /// Additional flags for `polyfs node`.
     pub node_flags: Vec<String>,
     /// Additional flags for `polyfs mount`.
@@ -159,6 +161,15 @@ struct Role {
     node_flags: Vec<String>,
 }
 
+/// Why a node with these labels should store no data.
+fn exclusion(labels: &Strings, required: &[(String, String)]) -> Option<String> {
+    if labels.get(STORAGE_LABEL).is_some_and(|it| it == "false") {
+        return Some(format!("has the label {STORAGE_LABEL}=false"));
+    }
+    let (key, value) = required.iter().find(|(key, value)| labels.get(key) != Some(value))?;
+    Some(format!("lacks the label {key}={value} of POLYFS_STORAGE_NODES"))
+}
+
 struct Agent<'a> {
     config: &'a Config,
     api: &'a Api,
@@ -188,7 +199,9 @@ impl Agent<'_> {
         {
             self.install_secret().await?;
         }
-        if self.role.is_none() {
+        // A node that only mounts may yet get the labels of a storage node, and the cluster may be waiting for its first.
+        let is_waiting = |role: &Role| role.address.is_none() && Settings::load(self.dir).is_err();
+        if self.role.as_ref().is_none_or(is_waiting) {
             self.role = Some(self.read_role().await?);
         }
         let role = self.role.as_ref().expect("the role has been read");
@@ -210,7 +223,12 @@ impl Agent<'_> {
             "this node is stopped for maintenance; `polyfs kubernetes start` starts it"
         );
         let state = mount_service::state(self.dir).await;
-        let state = state.context("the pod polyfs-host is not running, or has an earlier host directory and must be replaced")?;
+        let state = state.with_context(|| {
+            format!(
+                "the pod polyfs-host is not running, or has an earlier host directory and must be replaced. If it still has a wrong image, run `kubectl -n {} delete pod --field-selector status.phase=Pending`",
+                self.api.namespace
+            )
+        })?;
         if let Err(reason) = state.progress.check(&settings) {
             let is_joining =
                 settings.address.is_some() && !settings.bootstrap && !self.dir.has_joined();
@@ -248,11 +266,16 @@ impl Agent<'_> {
             .with_context(|| format!("there is no node {name}"))?
             .metadata;
         let labels = &metadata.labels;
-        let is_excluded = labels.get(STORAGE_LABEL).is_some_and(|it| it == "false");
-        if is_excluded && self.dir.has_joined() {
-            tracing::warn!(
-                "ignoring the label {STORAGE_LABEL}=false: this node already stores data"
-            );
+        let exclusion = exclusion(labels, &self.config.storage_labels);
+        let is_excluded = exclusion.is_some();
+        match exclusion {
+            Some(reason) if self.dir.has_joined() => {
+                tracing::warn!("this node {reason}, but already stores data and continues to");
+            }
+            Some(reason) if self.role.is_none() => {
+                tracing::info!("this node only mounts, because it {reason}");
+            }
+            _ => {}
         }
         let zone = labels.get(ZONE_LABEL).filter(|zone| !zone.is_empty());
         let mut node_flags = self.config.node_flags.clone();

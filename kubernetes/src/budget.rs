@@ -20,7 +20,6 @@ use crate::cache::Cache;
 use crate::objects::{Budget, Deployment, Node, Pod};
 use crate::{events, guard};
 
-const NAME: &str = "polyfs";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Between rounds while no node is cordoned, and between events.
@@ -46,12 +45,10 @@ type Guards = BTreeMap<String, Guard>;
 
 /// Never returns.
 pub(crate) async fn run(api: &Api, dir: &HostDir, nodes: &Cache<Node>) {
-    let namespace = guard::namespace(api);
     let keeper = BudgetKeeper {
         api,
         dir,
         nodes,
-        namespace,
     };
     loop {
         if let Err(error) = keeper.round().await {
@@ -67,7 +64,6 @@ struct BudgetKeeper<'a> {
     api: &'a Api,
     dir: &'a HostDir,
     nodes: &'a Cache<Node>,
-    namespace: String,
 }
 
 impl BudgetKeeper<'_> {
@@ -164,9 +160,11 @@ impl BudgetKeeper<'_> {
         let selector = format!("spec.nodeName={node}");
         let pods = self
             .api
-            .list_in::<Pod>(Kind::POD, &self.namespace, &selector);
+            .list_in::<Pod>(Kind::POD, &self.api.namespace, &selector);
         for pod in pods.await?.items {
-            self.api.delete(Kind::POD, &pod.metadata, None).await?;
+            if pod.metadata.annotation(guard::NODE_KEY) == Some(node) {
+                self.api.delete(Kind::POD, &pod.metadata, None).await?;
+            }
         }
         Ok(())
     }
@@ -176,7 +174,7 @@ impl BudgetKeeper<'_> {
         loop {
             let Some(budget) = self
                 .api
-                .get::<Budget>(Kind::BUDGET, &self.namespace, NAME)
+                .get::<Budget>(Kind::BUDGET, &self.api.namespace, guard::BUDGET)
                 .await?
             else {
                 bail!("it does not exist; apply this release's manifest");
@@ -196,7 +194,7 @@ impl BudgetKeeper<'_> {
     async fn guards(&self) -> Result<Guards> {
         let pods = self
             .api
-            .list_in::<Pod>(Kind::POD, &self.namespace, "")
+            .list_in::<Pod>(Kind::POD, &self.api.namespace, "")
             .await?;
         let mut guards = Guards::new();
         for pod in pods.items.iter().filter(|it| !it.metadata.is_deleted()) {
@@ -246,7 +244,7 @@ impl BudgetKeeper<'_> {
                 continue;
             }
             if let Some(found) = api
-                .get::<Deployment>(Kind::DEPLOYMENT, &self.namespace, name)
+                .get::<Deployment>(Kind::DEPLOYMENT, &api.namespace, &guard::deployment_name(name))
                 .await?
             {
                 api.delete(Kind::DEPLOYMENT, &found.metadata, None).await?;

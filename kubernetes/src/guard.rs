@@ -1,6 +1,7 @@
 //! Keeps an idle *guard* pod on this storage node, because `kubectl drain` skips the pods of DaemonSets.
 //!
 //! The [budget](crate::budget) decides when a guard may be evicted. Its successor is pending until the node is uncordoned.
+//! The admission policy in `chart/templates/guards.yaml` limits what a guard may contain.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -12,9 +13,11 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::api::{Api, Kind};
-use crate::objects::{COMPONENT_LABEL, Node};
+use crate::objects::{Budget, COMPONENT_LABEL, Node};
 
-/// Annotations of a guard: the names of its node and Deployment, and that node's address.
+/// The name of the guards' PodDisruptionBudget.
+pub(crate) const BUDGET: &str = "polyfs";
+/// Annotations of a guard: its node's name and address.
 pub(crate) const NODE_KEY: &str = "polyfs/node";
 pub(crate) const ADDRESS_KEY: &str = "polyfs/address";
 const JOIN_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,9 +26,8 @@ const INTERVAL: Duration = Duration::from_secs(20);
 const CONDITION_PREFIX: &str = "node.kubernetes.io/";
 const PRESSURES: [&str; 3] = ["disk-pressure", "memory-pressure", "pid-pressure"];
 
-/// Guards have their own, so that the right to create them gives no access to Secrets or privileged pods.
-pub(crate) fn namespace(api: &Api) -> String {
-    format!("{}-guards", api.namespace)
+pub(crate) fn deployment_name(node: &str) -> String {
+    format!("polyfs-guard-{node}")
 }
 
 /// Never returns.
@@ -48,22 +50,31 @@ pub(crate) async fn run(api: &Api, dir: &HostDir, name: &str, ip: Option<IpAddr>
 
 #[derive(Default)]
 struct Guard {
-    image: Value,
+    image: Image,
     applied: Value,
+}
+
+#[derive(Default)]
+struct Image {
+    name: Value,
+    pull_secrets: Vec<Value>,
 }
 
 impl Guard {
     async fn reconcile(&mut self, api: &Api, name: &str, ip: Option<IpAddr>) -> Result<()> {
-        let namespace = &namespace(api);
+        let namespace = &api.namespace;
         let node = api.get::<Node>(Kind::NODE, "", name).await?;
         let node = node.filter(|it| !it.is_cordoned() && it.readiness() == Some("True"));
         let Some((node, address)) = node.zip(ip) else {
             return Ok(());
         };
-        if self.image.is_null() {
+        if self.image.name.is_null() {
             self.image = own_image(api, name).await?;
         }
-        let wanted = deployment(&node, address, &self.image);
+        let budget = api.get::<Budget>(Kind::BUDGET, namespace, BUDGET).await?;
+        let budget = budget.context("there is no PodDisruptionBudget")?;
+        let wanted = deployment(&node, address, &self.image, &budget);
+        let name = &deployment_name(name);
         let found = api
             .get::<IgnoredAny>(Kind::DEPLOYMENT, namespace, name)
             .await?;
@@ -77,22 +88,25 @@ impl Guard {
 }
 
 /// The node already has that image.
-async fn own_image(api: &Api, node: &str) -> Result<Value> {
+async fn own_image(api: &Api, node: &str) -> Result<Image> {
     let selector = format!("metadata.namespace={},spec.nodeName={node}", api.namespace);
     let pods = api.list::<Value>(Kind::POD, &selector).await?.items;
     let agent = pods
         .iter()
         .find(|pod| pod["metadata"]["labels"][COMPONENT_LABEL] == "agent");
-    let containers = &agent.context("this node has no agent pod")?["spec"]["containers"];
-    let container = containers
+    let spec = &agent.context("this node has no agent pod")?["spec"];
+    let container = spec["containers"]
         .as_array()
         .into_iter()
         .flatten()
         .find(|it| it["name"] == "agent");
-    Ok(container.context("the pod has no container named agent")?["image"].clone())
+    Ok(Image {
+        name: container.context("the pod has no container named agent")?["image"].clone(),
+        pull_secrets: spec["imagePullSecrets"].as_array().cloned().unwrap_or_default(),
+    })
 }
 
-fn deployment(node: &Node, address: IpAddr, image: &Value) -> Value {
+fn deployment(node: &Node, address: IpAddr, image: &Image, budget: &Budget) -> Value {
     let name = &node.metadata.name;
     // A node's name may be too long for a label.
     let hash = name.bytes().fold(0_u64, |sum, byte| {
@@ -110,7 +124,7 @@ fn deployment(node: &Node, address: IpAddr, image: &Value) -> Value {
         json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [name]}]});
     let container = json!({
         "name": "guard",
-        "image": image,
+        "image": image.name,
         "imagePullPolicy": "IfNotPresent",
         // The image has no sleep(1).
         "command": ["/bin/sh", "-c", "trap exit TERM; read -r line"],
@@ -123,12 +137,23 @@ fn deployment(node: &Node, address: IpAddr, image: &Value) -> Value {
         "automountServiceAccountToken": false,
         "containers": [container],
         "enableServiceLinks": false,
+        "imagePullSecrets": image.pull_secrets,
         "priorityClassName": "system-node-critical",
         "securityContext": {"runAsNonRoot": true, "runAsUser": 65534, "seccompProfile": {"type": "RuntimeDefault"}},
         // The drain of a dead node must not wait for its kubelet.
         "terminationGracePeriodSeconds": 0,
         "tolerations": Vec::from_iter(tolerations),
     });
-    let metadata = json!({"labels": labels, "annotations": {NODE_KEY: name, ADDRESS_KEY: address}});
-    json!({"spec": {"revisionHistoryLimit": 0, "selector": {"matchLabels": labels}, "template": {"metadata": metadata, "spec": pod}}})
+    let mut metadata = json!({"labels": labels, "annotations": {NODE_KEY: name, ADDRESS_KEY: address}});
+    // Kustomize may have added labels to the selector.
+    let selected = budget.spec["selector"]["matchLabels"].as_object();
+    for (key, value) in selected.into_iter().flatten() {
+        metadata["labels"][key] = value.clone();
+    }
+    // Uninstalling deletes the budget, and so the guards.
+    let owner = json!({"apiVersion": Kind::BUDGET.version, "kind": Kind::BUDGET.name, "name": BUDGET, "uid": budget.metadata.uid});
+    json!({
+        "metadata": {"ownerReferences": [owner]},
+        "spec": {"revisionHistoryLimit": 0, "selector": {"matchLabels": labels}, "template": {"metadata": metadata, "spec": pod}},
+    })
 }

@@ -15,6 +15,7 @@ const KEYS: &[&str] = &[
     "POLYFS_HTTP",
     "POLYFS_LOG",
     "POLYFS_MEMORY",
+    "POLYFS_STORAGE_NODES",
     "POLYFS_TAGS",
     "POLYFS_TIMEOUT",
     "POLYFS_WAYPOINT",
@@ -55,6 +56,17 @@ fn warning(key: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_chart_has_this_version_and_these_settings() {
+        let version = env!("CARGO_PKG_VERSION");
+        let lines = format!("version: {version}\nappVersion: {version}\n");
+        assert!(include_str!("../chart/Chart.yaml").contains(&lines));
+        let schema = include_str!("../chart/values.schema.json");
+        let schema: serde_json::Value = serde_json::from_str(schema).unwrap();
+        let settings = schema["properties"]["settings"]["properties"].as_object();
+        assert_eq!(Vec::from_iter(settings.unwrap().keys().map(String::as_str)), KEYS);
+    }
 
     #[test]
     fn a_misspelt_key_is_named() {

@@ -42,7 +42,7 @@ struct Arguments {
 enum Task {
     /// Check everything that a change must satisfy; never writes to the tree
     Verify(verify::Arguments),
-    /// Apply formatting and clippy's suggestions
+    /// Apply formatting and clippy's suggestions, and generate kubernetes/polyfs.yml
     Fix,
     /// Check dependency directions, module headers, sizes and names
     Tidy,

@@ -1,5 +1,5 @@
 //! Lints the repository's scripts: ruff and mypy for Python, shellcheck for shell, eslint and tsc for JavaScript,
-//! and actionlint for workflows.
+//! actionlint for workflows, and Helm for the chart and the manifest that it generates.
 
 use std::time::Duration;
 
@@ -48,11 +48,23 @@ pub(crate) fn check(workspace: &Workspace) -> Result<()> {
         process::check(name, &mut command, Duration::from_secs(600))?;
     }
     workflows(workspace)?;
+    manifest(workspace, &["--check"])?;
     let mut npm = process::command("npm");
     npm.args(["run", "lint"])
         .current_dir(install::npm_packages(workspace)?);
     process::check("eslint and tsc", &mut npm, Duration::from_secs(600))?;
     Ok(())
+}
+
+/// Runs the generator of `kubernetes/polyfs.yml` if Helm is installed. Not every machine can get it.
+pub(crate) fn manifest(workspace: &Workspace, flags: &[&str]) -> Result<()> {
+    let Some(helm) = install::find("helm") else {
+        println!("skipped kubernetes/polyfs.yml: helm is missing; install micromamba, and run `cargo xtask install`");
+        return Ok(());
+    };
+    let mut command = process::command(workspace.root.join("kubernetes/generate.sh"));
+    command.args(flags).env("HELM", std::path::absolute(helm)?);
+    process::check("the manifest", &mut command, Duration::from_secs(120)).map(drop)
 }
 
 /// Runs actionlint if it is installed. Not every machine can get it.

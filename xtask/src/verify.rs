@@ -154,7 +154,7 @@ pub(crate) fn fix() -> Result<()> {
             bail!("cargo {} failed", arguments.join(" "));
         }
     }
-    Ok(())
+    scripts::manifest(&workspace, &[])
 }
 
 fn step(workspace: &Workspace, arguments: &[&str], minutes: u32) -> Result<Counts> {

@@ -75,6 +75,17 @@ pub struct Agent {
     /// the annotation polyfs/failover=true.
     #[arg(long, value_name = "BOOL", env = "POLYFS_FAILOVER", default_value_t = true, action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
     pub failover: bool,
+    /// Store data only on nodes with all these labels. The others only mount, unless they already have data.
+    #[arg(long, value_name = "KEY=VALUE", env = "POLYFS_STORAGE_NODES", value_delimiter = ',', value_parser = label)]
+    pub storage_nodes: Vec<(String, String)>,
+}
+
+fn label(text: &str) -> Result<(String, String), &'static str> {
+    let is_plain = |part: &str| part.chars().all(|it| it.is_ascii_alphanumeric() || "-_./".contains(it));
+    match text.trim().split_once('=') {
+        Some((key, value)) if !key.is_empty() && is_plain(key) && is_plain(value) => Ok((key.into(), value.into())),
+        _ => Err("expected a node label, such as pool=storage"),
+    }
 }
 
 #[derive(clap::Subcommand, Debug)]

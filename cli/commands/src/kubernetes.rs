@@ -45,6 +45,7 @@ fn config(data: DataOptions, options: Agent) -> agent::Config {
     config.host_path = options.host_dir;
     config.disks = data.listed;
     config.waypoints = options.waypoint;
+    config.storage_labels = options.storage_nodes;
     config.fails_over = options.failover;
     config.node_flags = node_flags(options.capacity, options.headroom, options.http);
     config.node_flags.extend(crate::memory::node_flag());

@@ -43,7 +43,12 @@ const ACTIONLINT: Tool = Tool {
     name: "actionlint",
     version: "1.7.12",
 };
-/// A Debian server of the mirror and metrics tests. It is unpacked into the cache, since an installation would enable it on all interfaces.
+/// Generates the Kubernetes manifest and installs the chart, from conda-forge.
+const HELM: Tool = Tool {
+    name: "kubernetes-helm",
+    version: "4.2.0",
+};
+/// A Debian server of the mirror, metrics and share tests. It is unpacked into the cache, since an installation would enable it on all interfaces.
 struct Server {
     /// The first names the directory in the cache.
     packages: &'static [&'static str],
@@ -66,6 +71,14 @@ const SERVERS: &[Server] = &[
     },
     Server {
         packages: &["pure-ftpd"],
+        dependencies: "^lib",
+    },
+    Server {
+        packages: &["samba", "samba-common-bin", "samba-libs", "samba-vfs-modules", "smbclient"],
+        dependencies: "^lib",
+    },
+    Server {
+        packages: &["nfs-ganesha", "nfs-ganesha-vfs", "libnfs-utils"],
         dependencies: "^lib",
     },
     Server {
@@ -123,6 +136,9 @@ pub fn install(packages: &[&str]) -> Result<()> {
     if find(ACTIONLINT.name).is_none() && !fetch_built(&ACTIONLINT, ACTIONLINT.name) {
         println!("cannot install actionlint from conda-forge; the workflows will not be linted");
     }
+    if let Err(error) = helm() {
+        println!("{error:#}");
+    }
     python_tools()?;
     npm_packages(&Workspace::load()?)?;
     test_servers()
@@ -153,6 +169,17 @@ pub fn seaweedfs() -> Result<()> {
         weed.is_file() || fetch_built(&SEAWEEDFS, "weed"),
         "cannot install SeaweedFS from conda-forge; install micromamba, or put the program at {}",
         weed.display()
+    );
+    Ok(())
+}
+
+/// Installs Helm into the cache.
+pub fn helm() -> Result<()> {
+    let program = cache().join("bin/helm");
+    ensure!(
+        program.is_file() || fetch_built(&HELM, "helm"),
+        "cannot install Helm from conda-forge; install micromamba, or put the program at {}",
+        program.display()
     );
     Ok(())
 }

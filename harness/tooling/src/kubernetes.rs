@@ -37,6 +37,7 @@ fn obstacle(cgroups: &Path, has_programs: bool) -> Option<&'static str> {
 /// Puts the programs in the cache, unless they are there. `root` is the repository.
 pub fn install(root: &Path) -> Result<()> {
     std::fs::create_dir_all(install::cache())?;
+    install::helm()?;
     let mut command = process::command("bash");
     command.arg(root.join("harness/tooling/scripts/fetch-kubernetes.sh"));
     command.arg(VERSION).arg(directory()?);

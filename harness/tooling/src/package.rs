@@ -32,6 +32,7 @@ const COPIED: &[(&str, &str)] = &[
         "kubernetes/polyfs.yml",
         "share/doc/polyfs/kubernetes/polyfs.yml",
     ),
+    ("kubernetes/chart", "share/doc/polyfs/kubernetes/chart"),
     (
         "kubernetes/examples",
         "share/doc/polyfs/kubernetes/examples",
