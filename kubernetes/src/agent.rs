@@ -166,8 +166,12 @@ fn exclusion(labels: &Strings, required: &[(String, String)]) -> Option<String> 
     if labels.get(STORAGE_LABEL).is_some_and(|it| it == "false") {
         return Some(format!("has the label {STORAGE_LABEL}=false"));
     }
-    let (key, value) = required.iter().find(|(key, value)| labels.get(key) != Some(value))?;
-    Some(format!("lacks the label {key}={value} of POLYFS_STORAGE_NODES"))
+    let (key, value) = required
+        .iter()
+        .find(|(key, value)| labels.get(key) != Some(value))?;
+    Some(format!(
+        "lacks the label {key}={value} of POLYFS_STORAGE_NODES"
+    ))
 }
 
 struct Agent<'a> {

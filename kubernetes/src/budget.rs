@@ -45,11 +45,7 @@ type Guards = BTreeMap<String, Guard>;
 
 /// Never returns.
 pub(crate) async fn run(api: &Api, dir: &HostDir, nodes: &Cache<Node>) {
-    let keeper = BudgetKeeper {
-        api,
-        dir,
-        nodes,
-    };
+    let keeper = BudgetKeeper { api, dir, nodes };
     loop {
         if let Err(error) = keeper.round().await {
             tracing::info!("cannot maintain the PodDisruptionBudget: {error:#}");
@@ -244,7 +240,11 @@ impl BudgetKeeper<'_> {
                 continue;
             }
             if let Some(found) = api
-                .get::<Deployment>(Kind::DEPLOYMENT, &api.namespace, &guard::deployment_name(name))
+                .get::<Deployment>(
+                    Kind::DEPLOYMENT,
+                    &api.namespace,
+                    &guard::deployment_name(name),
+                )
                 .await?
             {
                 api.delete(Kind::DEPLOYMENT, &found.metadata, None).await?;

@@ -102,7 +102,10 @@ async fn own_image(api: &Api, node: &str) -> Result<Image> {
         .find(|it| it["name"] == "agent");
     Ok(Image {
         name: container.context("the pod has no container named agent")?["image"].clone(),
-        pull_secrets: spec["imagePullSecrets"].as_array().cloned().unwrap_or_default(),
+        pull_secrets: spec["imagePullSecrets"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default(),
     })
 }
 
@@ -144,7 +147,8 @@ fn deployment(node: &Node, address: IpAddr, image: &Image, budget: &Budget) -> V
         "terminationGracePeriodSeconds": 0,
         "tolerations": Vec::from_iter(tolerations),
     });
-    let mut metadata = json!({"labels": labels, "annotations": {NODE_KEY: name, ADDRESS_KEY: address}});
+    let mut metadata =
+        json!({"labels": labels, "annotations": {NODE_KEY: name, ADDRESS_KEY: address}});
     // Kustomize may have added labels to the selector.
     let selected = budget.spec["selector"]["matchLabels"].as_object();
     for (key, value) in selected.into_iter().flatten() {

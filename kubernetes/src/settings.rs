@@ -65,7 +65,10 @@ mod tests {
         let schema = include_str!("../chart/values.schema.json");
         let schema: serde_json::Value = serde_json::from_str(schema).unwrap();
         let settings = schema["properties"]["settings"]["properties"].as_object();
-        assert_eq!(Vec::from_iter(settings.unwrap().keys().map(String::as_str)), KEYS);
+        assert_eq!(
+            Vec::from_iter(settings.unwrap().keys().map(String::as_str)),
+            KEYS
+        );
     }
 
     #[test]

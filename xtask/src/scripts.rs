@@ -59,7 +59,9 @@ pub(crate) fn check(workspace: &Workspace) -> Result<()> {
 /// Runs the generator of `kubernetes/polyfs.yml` if Helm is installed. Not every machine can get it.
 pub(crate) fn manifest(workspace: &Workspace, flags: &[&str]) -> Result<()> {
     let Some(helm) = install::find("helm") else {
-        println!("skipped kubernetes/polyfs.yml: helm is missing; install micromamba, and run `cargo xtask install`");
+        println!(
+            "skipped kubernetes/polyfs.yml: helm is missing; install micromamba, and run `cargo xtask install`"
+        );
         return Ok(());
     };
     let mut command = process::command(workspace.root.join("kubernetes/generate.sh"));

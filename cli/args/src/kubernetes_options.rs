@@ -81,9 +81,14 @@ pub struct Agent {
 }
 
 fn label(text: &str) -> Result<(String, String), &'static str> {
-    let is_plain = |part: &str| part.chars().all(|it| it.is_ascii_alphanumeric() || "-_./".contains(it));
+    let is_plain = |part: &str| {
+        part.chars()
+            .all(|it| it.is_ascii_alphanumeric() || "-_./".contains(it))
+    };
     match text.trim().split_once('=') {
-        Some((key, value)) if !key.is_empty() && is_plain(key) && is_plain(value) => Ok((key.into(), value.into())),
+        Some((key, value)) if !key.is_empty() && is_plain(key) && is_plain(value) => {
+            Ok((key.into(), value.into()))
+        }
         _ => Err("expected a node label, such as pool=storage"),
     }
 }

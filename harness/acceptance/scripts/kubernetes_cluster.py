@@ -10,7 +10,6 @@ import hashlib
 import http.client
 import json
 import os
-import re
 import signal
 import ssl
 import subprocess
@@ -32,6 +31,7 @@ from docker_hosts import (
     sh,
     until,
 )
+from manual import GUIDES, code_block
 
 TOOLS = os.environ["POLYFS_KUBERNETES_ROOT"]
 REPOSITORY = Path(__file__).resolve().parents[3]
@@ -109,15 +109,8 @@ def apply(*objects: object) -> None:
 
 def documented(heading: str, index: int = 0, **values: str) -> str:
     """A code block under a heading of the manual, with values for its placeholders."""
-    pages = ("docs/guides/kubernetes.md", "docs/guides/kubernetes-operations.md")
-    text = "".join((REPOSITORY / page).read_text() for page in pages)
-    _, section = text.split(f"# {heading}\n")
-    blocks = re.findall(r"```\w+\n(.*?)```", section.split("\n#")[0], re.DOTALL)
-    block: str = blocks[index]
-    for placeholder, value in values.items():
-        assert placeholder in block, (placeholder, block)
-        block = block.replace(placeholder, value)
-    return block
+    pages = [it.name for it in GUIDES.glob("kubernetes*.md")]
+    return code_block(pages, heading, index, **values)
 
 
 def polyfs(arguments: str) -> Any:
@@ -139,10 +132,21 @@ def await_pods(*names: str) -> None:
     )
 
 
+def pods_of(*components: str) -> list[Any]:
+    pods, label = (
+        get("pods", namespace="polyfs")["items"],
+        "app.kubernetes.io/component",
+    )
+    return [it for it in pods if it["metadata"]["labels"][label] in components]
+
+
+def count_guards() -> int:
+    return sum(map(is_ready, pods_of("guard")))
+
+
 def await_agents(count: int) -> None:
     def are_ready() -> bool:
-        pods = get("pods", namespace="polyfs")["items"]
-        pods = [it for it in pods if "backup" not in it["metadata"]["name"]]
+        pods = pods_of("agent", "host")
         return len(pods) == 2 * count and all(map(is_ready, pods))
 
     until("all PolyFS pods are ready", are_ready, 400)

@@ -4,7 +4,7 @@ import json
 from typing import Any
 
 from docker_hosts import attempt, passed, sh, timed, until
-from kubernetes_cluster import MANIFEST, Node, await_agents, cluster, get, is_ready
+from kubernetes_cluster import MANIFEST, Node, await_agents, cluster, count_guards, get
 
 STATE = "/var/lib/polyfs-kubernetes"
 
@@ -23,14 +23,10 @@ def check_blocked(node: Node, reason: str) -> None:
     assert done.returncode and "disruption budget" in done.stderr, done
 
     def is_explained() -> bool:
-        events = get("events", namespace="polyfs-guards")["items"]
+        events = get("events", namespace="polyfs")["items"]
         return any(reason in it["message"] for it in events)
 
     until(f"the drain of {node.name} waits: {reason}", is_explained)
-
-
-def count_guards() -> int:
-    return sum(map(is_ready, get("pods", namespace="polyfs-guards")["items"]))
 
 
 def replace(first: Node, second: Node, third: Node) -> None:

@@ -162,18 +162,26 @@ class Ledger:
         passed(f"{len(terms)} instances took turns; all {len(commits)} rows are there")
 
 
-def upgrade(nodes: list[Node]) -> None:
-    # The next release: the same program in a different file.
-    sh(f"""cat node1/state/runtime/bin/polyfs >binary; chmod +x binary
+def load_next_release(nodes: list[Node]) -> None:
+    """The image polyfs:next has the tested program in a different file."""
+    sh(f"""tar xOf share/polyfs.tar layer.tar | tar xO ./bin/polyfs >binary; chmod +x binary
         echo next >note; objcopy --add-section .note.release=note binary
         sh {REPOSITORY}/docker/rootfs.sh binary next""")
     image = build_image("next", "polyfs:next")
     for node in nodes:
         node.load(image)
+
+
+def upgrade(nodes: list[Node]) -> None:
+    load_next_release(nodes)
     with timed("upgrade"):
         sh(
             f"sed 's|polyfs:latest|polyfs:next|' {MANIFEST} | kubectl apply -f -; {ROLLOUT}"
         )
+    check_binary(nodes)
+
+
+def check_binary(nodes: list[Node]) -> None:
     workers = [pid for node in nodes for pid in node.processes("polyfs-worker")]
     servers = [pid for node in nodes for pid in node.processes("polyfs", "node")]
     assert len(workers) >= 2 and len(servers) == 3
@@ -220,17 +228,22 @@ def fail_over(nodes: list[Node], ledger: Ledger) -> None:
         ledger.verify()
 
 
-def postgres(nodes: list[Node]) -> None:
+def start_postgres(nodes: list[Node]) -> Ledger:
     sh(SERVERS)
     image = build_image("servers", "postgres:17", Entrypoint=["docker-entrypoint.sh"])
     for node in nodes:
         node.load(image)
-    install()
-    await_health(3)
     sh("kubectl create secret generic postgres --from-literal=password=test")
     sh(f"kubectl apply -f {REPOSITORY}/kubernetes/examples/postgres.yml")
     ledger = Ledger()
     ledger.connect()
+    return ledger
+
+
+def postgres(nodes: list[Node]) -> None:
+    install()
+    await_health(3)
+    ledger = start_postgres(nodes)
 
     sh("kubectl -n polyfs delete pods -l app.kubernetes.io/component=agent")
     await_agents(3)

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use polyfs_processes::metadata::Metadata;
 use polyfs_processes::{self as process, Echo, inspect, ledger, orphans};
 use polyfs_tooling::workspace::Workspace;
-use polyfs_tooling::{docker28, install, jepsen, kubernetes};
+use polyfs_tooling::{docker28, install, jepsen, kubernetes, released};
 use serde::Serialize;
 
 use crate::cases::{console, find, suites};
@@ -254,6 +254,9 @@ fn prepare(workspace: &Workspace, test: &TestCase) -> Result<()> {
     }
     if test.id.starts_with("kubernetes-") {
         kubernetes::install(&workspace.root)?;
+    }
+    if test.id.starts_with("kubernetes-upgrade-") {
+        released::binary(workspace, released::LATEST)?;
     }
     suites::install(test.id, &workspace.root)
 }

@@ -74,7 +74,13 @@ const SERVERS: &[Server] = &[
         dependencies: "^lib",
     },
     Server {
-        packages: &["samba", "samba-common-bin", "samba-libs", "samba-vfs-modules", "smbclient"],
+        packages: &[
+            "samba",
+            "samba-common-bin",
+            "samba-libs",
+            "samba-vfs-modules",
+            "smbclient",
+        ],
         dependencies: "^lib",
     },
     Server {

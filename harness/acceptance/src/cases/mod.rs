@@ -25,6 +25,7 @@ mod files;
 pub(crate) mod fixture;
 pub(crate) mod format;
 mod formation;
+mod helm;
 mod hosts;
 mod idle;
 mod jepsen;
@@ -51,6 +52,7 @@ mod scale;
 mod scrub;
 mod security;
 mod shaper;
+mod shares;
 mod sharing;
 mod snapshots;
 mod space;
@@ -118,6 +120,9 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &deferred::MODES,
     &copy::COPY,
     &watch::WATCH,
+    &shares::SMB,
+    &shares::NFS,
+    &helm::VALUES,
     &briefcase::COMMUTE,
     &posix::EXTENSIONS,
     &kernel::PAGE_CACHE,
@@ -237,6 +242,10 @@ pub(crate) const LONG: &[&TestCase] = &[
     &kubernetes::DRAIN,
     &kubernetes::HOSTS,
     &kubernetes::MANUAL,
+    &helm::CHART,
+    &helm::APPLY,
+    &helm::ADOPT,
+    &helm::KUSTOMIZE,
     &elastic::SMALL,
     &controller::LARGE,
     &outage::QUORUM_LONG,
