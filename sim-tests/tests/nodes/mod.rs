@@ -22,6 +22,7 @@ mod headroom;
 mod hibernation;
 mod idle_mounts;
 mod levels;
+mod locality;
 mod log;
 mod log_space;
 mod log_tail;

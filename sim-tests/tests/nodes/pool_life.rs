@@ -50,7 +50,7 @@ async fn create(access: &Access<SimRuntime>, name: &str, replicas: Replicas) -> 
     created.expect("it is created").id
 }
 
-async fn unmount(mount: Mount) {
+pub(super) async fn unmount(mount: Mount) {
     let (done, wait) = oneshot::channel::<()>();
     mount.client.unmount(Box::new(move || drop(done)));
     let _dropped = wait.await;

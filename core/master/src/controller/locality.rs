@@ -2,6 +2,7 @@
 //!
 //! Nothing here is replicated. Until a new master has seen a writer, it keeps the leaders of local pools where they are.
 
+use alloc::collections::BTreeSet;
 use core::time::Duration;
 
 use polyfs_collections::SortedMap;
@@ -85,6 +86,11 @@ impl Locality {
             return;
         }
         self.window_end = Some(now + WINDOW);
+        let writable = state
+            .sessions
+            .values()
+            .filter(|it| !it.ended && !it.read_only);
+        let mounted = BTreeSet::from_iter(writable.map(|it| it.volume));
         let local = state
             .pool_policies()
             .into_iter()
@@ -96,7 +102,9 @@ impl Locality {
                 .catalog
                 .settings(policy.volume)
                 .has(Setting::Exclusive);
-            let is_kept = is_exclusive && matches!(history.candidate, Home::Machine(_));
+            let is_kept = is_exclusive
+                && mounted.contains(&policy.volume)
+                && matches!(history.candidate, Home::Machine(_));
             if let Some(result) = self
                 .main_writer(policy.volume)
                 .or(is_kept.then_some(history.candidate))

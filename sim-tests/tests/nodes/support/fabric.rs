@@ -104,6 +104,25 @@ impl Fabric {
         }
     }
 
+    /// Delays the links between the hosts named so far, except those on one physical machine.
+    pub(crate) fn delay_between_machines(&self, one_way: Duration) {
+        let hosts = self.hosts.lock();
+        for (name, from) in hosts.iter() {
+            for (_, to) in hosts
+                .iter()
+                .filter(|(it, _)| it.split('.').next() != name.split('.').next())
+            {
+                let settings = LinkSettings {
+                    delay: one_way..one_way,
+                    ..LinkSettings::default()
+                };
+                self.world
+                    .network()
+                    .set_link(&from.machine, &to.machine, settings);
+            }
+        }
+    }
+
     /// Lets two machines connect again.
     pub(crate) fn heal(&self, a: &str, b: &str) {
         let (a, b) = (self.machine(a), self.machine(b));

@@ -18,7 +18,7 @@ pub(crate) struct Mount {
     pub(crate) root: Ino,
 }
 
-fn read_write() -> OpenFlags {
+pub(crate) fn read_write() -> OpenFlags {
     OpenFlags {
         read: true,
         write: true,

@@ -88,6 +88,11 @@ fn the_leader_follows_the_main_writer_within_a_minute() {
 fn only_an_exclusive_volume_follows_a_writer_that_has_paused() {
     let mut local = Local::new(2, Replicas::Default);
     let writer = local.followers()[0];
+    local.world.commit(Entry::OpenSession {
+        volume: "db".into(),
+        read_only: false,
+        nonce: 1,
+    });
     for is_exclusive in [false, true] {
         let settings = VolumeSettings::default().with(Setting::Exclusive, is_exclusive);
         local

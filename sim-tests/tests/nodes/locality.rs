@@ -1,0 +1,127 @@
+//! On six hosts, a local volume commits in one round trip and reads in none, wherever its writer runs.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use polyfs_access::volume::policy;
+use polyfs_client::ClientConfig;
+use polyfs_schema::place::Ino;
+use polyfs_schema::vfs::{Call, Handle, Reply};
+use polyfs_schema::volume::{Setting, VolumeOptions};
+
+use crate::nodes::pool_life::{access, unmount};
+use crate::nodes::support::cluster::Cluster;
+use crate::nodes::support::handmade::outside;
+use crate::nodes::support::mount::{Mount, read_write};
+use crate::nodes::support::time::{Instant, sleep};
+use crate::nodes::support::{each, seeds};
+
+const ROUND_TRIP: Duration = Duration::from_millis(40);
+const PAGE: &[u8] = &[7; 4096];
+const SAMPLES: u32 = 20;
+
+struct Writer {
+    mount: Mount,
+    ino: Ino,
+    handle: Handle,
+}
+
+impl Writer {
+    async fn start(cluster: &Cluster, host: &str) -> Self {
+        let config = ClientConfig {
+            volume: "db".into(),
+            read_only: false,
+            write_back_bytes_max: 64 << 20,
+        };
+        let opened = polyfs_driver::open_through(outside(cluster, host).await, config).await;
+        let (client, root) = opened.expect("it mounts");
+        let mount = Mount { client, root };
+        let Ok(Reply::Attr(attr)) = mount
+            .call(Call::Lookup {
+                dir: root,
+                name: "table".into(),
+            })
+            .await
+        else {
+            panic!("the file is missing")
+        };
+        let (ino, flags) = (attr.ino, read_write());
+        let Ok(Reply::Opened(handle)) = mount.call(Call::Open { ino, flags }).await else {
+            panic!("the file does not open")
+        };
+        Self { mount, ino, handle }
+    }
+
+    async fn commit(&self) -> Duration {
+        let (ino, handle, data, began) = (self.ino, self.handle, Bytes::from(PAGE), Instant::now());
+        let write = Call::Write {
+            ino,
+            handle,
+            offset: Some(0),
+            data,
+            mapped: false,
+        };
+        self.mount.call(write).await.expect("write succeeds");
+        let sync = Call::Sync {
+            ino,
+            handle: Some(handle),
+            data_only: true,
+        };
+        self.mount.call(sync).await.expect("fdatasync succeeds");
+        began.elapsed()
+    }
+
+    async fn read(&self, offset: u64) -> Duration {
+        let (ino, handle, began) = (self.ino, self.handle, Instant::now());
+        let read = self
+            .mount
+            .call(Call::Read {
+                ino,
+                handle,
+                offset,
+                size: 4096,
+            })
+            .await;
+        assert!(matches!(read, Ok(Reply::Data(data)) if data == PAGE));
+        began.elapsed()
+    }
+}
+
+#[test]
+fn an_exclusive_volume_follows_its_writer_to_each_host() {
+    each(seeds(1..2), async |seed| {
+        let mut cluster = Cluster::bootstrap(seed).await;
+        for _ in 2..=6 {
+            cluster.join().await;
+        }
+        cluster.until_ok(6).await;
+        let (options, settings) = (VolumeOptions::default(), [(Setting::Exclusive, true)]);
+        policy::create(&access(&cluster), "db", &options, &settings, None)
+            .await
+            .expect("it is created");
+        let first = cluster.mount_volume(1, "db").await;
+        first.write(first.root, "table", &PAGE.repeat(256)).await;
+        unmount(first).await;
+        // At least one of four hosts has no replica.
+        for host in ["m3.db", "m4.db", "m5.db", "m6.db"] {
+            let writer = Writer::start(&cluster, host).await;
+            cluster.fabric.delay_between_machines(ROUND_TRIP / 2);
+            let began = Instant::now();
+            while began.elapsed() < Duration::from_secs(60) {
+                writer.commit().await;
+                sleep(Duration::from_millis(500)).await;
+            }
+            let (mut commits, mut remote_reads) = (Duration::ZERO, 0);
+            for sample in 1..=SAMPLES {
+                commits += writer.commit().await;
+                remote_reads += u32::from(writer.read(u64::from(sample) << 15).await >= ROUND_TRIP);
+            }
+            let trips = commits.div_duration_f64(ROUND_TRIP * SAMPLES);
+            assert!(
+                (1.0..1.3).contains(&trips) && remote_reads == 0,
+                "{host}: {trips:.2} round trips, {remote_reads} remote reads"
+            );
+            unmount(writer.mount).await;
+        }
+    });
+}
