@@ -268,7 +268,7 @@ mod tests {
             .place()
         };
         let pooled = VolumeId(FIRST_POOLED + 8);
-        let mut used = alloc::collections::BTreeSet::new();
+        let mut used = BTreeSet::new();
         for number in (0..100_000).step_by(16) {
             assert_eq!(place(VolumeId(9), number), data_place(Ino(7), number));
             assert_eq!(place(pooled, number).pool(), Some(pooled));

@@ -88,7 +88,7 @@ fn the_leader_follows_the_main_writer_within_a_minute() {
 fn only_an_exclusive_volume_follows_a_writer_that_has_paused() {
     let mut local = Local::new(2, Replicas::Default);
     let writer = local.followers()[0];
-    local.world.commit(Entry::OpenSession {
+    local.world.commit(Entry::CreateSession {
         volume: "db".into(),
         read_only: false,
         nonce: 1,
