@@ -518,7 +518,11 @@ def backup(node: Node) -> None:
     assert output(run_in("again", "cat /data/file")) == "precious"
     sh(f"{command} create {name} {target} --take-over")
     assert is_backed_up()
-    values = {"TARGET": "/tmp/repository", "pvc-UID": name, "NAME": "copy"}
+    values = {
+        "TARGET": "/tmp/repository",
+        "NAMESPACE/CLAIM": "default/shared",
+        "NEW": "copy",
+    }
     assert name in sh(documented("Backups", 0, **values))
     assert "copy" in volumes()
     passed("the claim has its data on a new cluster, and backups continue")

@@ -89,6 +89,20 @@ pub(super) const BACKUP: TestCase = TestCase {
     ..CLAIMS
 };
 
+pub(super) const SOURCES: TestCase = TestCase {
+    id: "kubernetes-sources",
+    title: "fsGroup follows its policy, and snapshots and pending clones outlive their claims",
+    run: |context| script(context, "kubernetes_claims.py", "sources"),
+    ..CLAIMS
+};
+
+pub(super) const RESTORE: TestCase = TestCase {
+    id: "kubernetes-restore",
+    title: "the guide restores all claims from backups alone",
+    run: |context| script(context, "kubernetes_claims.py", "restore"),
+    ..CLAIMS
+};
+
 pub(super) const DRAIN: TestCase = TestCase {
     id: "kubernetes-drain",
     title: "three nodes: an unmounted disk is refused, and a drain waits until a wiped node's two disks are refilled",

@@ -239,6 +239,8 @@ pub(crate) const LONG: &[&TestCase] = &[
     &kubernetes::EXTERNAL,
     &kubernetes::RECOVERY,
     &kubernetes::BACKUP,
+    &kubernetes::SOURCES,
+    &kubernetes::RESTORE,
     &kubernetes::DRAIN,
     &kubernetes::HOSTS,
     &kubernetes::MANUAL,
