@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::api::{Api, Kind};
-use crate::objects::Object;
+use crate::objects::{Claim, Node, Object, Volume};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -20,6 +20,13 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 struct Change {
     r#type: String,
     object: Value,
+}
+
+/// The objects that the leader watches.
+pub(crate) struct Caches {
+    pub(crate) claims: Cache<Claim>,
+    pub(crate) volumes: Cache<Volume>,
+    pub(crate) nodes: Cache<Node>,
 }
 
 pub(crate) struct Cache<T> {
@@ -115,7 +122,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::objects::Claim;
 
     #[test]
     fn a_bookmark_changes_only_the_version() {

@@ -13,7 +13,7 @@ use polyfs_supervisor::volumes::{self, VolumeInfo};
 
 use crate::api::{Api, Kind};
 use crate::events;
-use crate::leader::Caches;
+use crate::cache::Caches;
 use crate::objects::{Node, Pod};
 
 const INTERVAL: Duration = Duration::from_secs(3);

@@ -9,21 +9,13 @@ use tokio::time::sleep;
 
 use crate::agent::Config;
 use crate::api::{Api, Kind};
-use crate::cache::Cache;
+use crate::cache::{Cache, Caches};
 use crate::failover::Failover;
 use crate::lease::Election;
-use crate::objects::{Claim, Node, Volume};
 use crate::{budget, claim_records, discovery, provisioner};
 
 /// How often the leader checks that it can reach the storage cluster. It resigns for as long if it cannot.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-
-/// The objects that the leader watches.
-pub(crate) struct Caches {
-    pub(crate) claims: Cache<Claim>,
-    pub(crate) volumes: Cache<Volume>,
-    pub(crate) nodes: Cache<Node>,
-}
 
 /// Never returns.
 pub(crate) async fn run(api: &Api, dir: &HostDir, config: &Config, controller: &Controller) {

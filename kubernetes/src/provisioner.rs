@@ -17,7 +17,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::api::{Api, Kind};
 use crate::events;
-use crate::leader::Caches;
+use crate::cache::Caches;
 use crate::objects::Metadata;
 pub(crate) use plan::holds_data;
 use steps::Steps;
