@@ -12,8 +12,8 @@ use polyfs_supervisor::host_dir::HostDir;
 use polyfs_supervisor::volumes::{self, VolumeInfo};
 
 use crate::api::{Api, Kind};
-use crate::events;
 use crate::cache::Caches;
+use crate::events;
 use crate::objects::{Node, Pod};
 
 const INTERVAL: Duration = Duration::from_secs(3);

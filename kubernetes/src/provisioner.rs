@@ -16,8 +16,8 @@ use polyfs_supervisor::host_dir::HostDir;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::api::{Api, Kind};
-use crate::events;
 use crate::cache::Caches;
+use crate::events;
 use crate::objects::Metadata;
 pub(crate) use plan::holds_data;
 use steps::Steps;

@@ -156,6 +156,10 @@ def check_values() -> None:
     expect(f"sum(polyfs_node_read_bytes_total) >= {SIZE}")
     expect(f'polyfs_volume_used_bytes{{volume="web"}} >= {SIZE}')
     expect("polyfs_volume_quota_bytes == 2^30")
+    run(POLYFS, "kubernetes", "set-claim", "web", "shop/web")
+    expect(
+        'polyfs_volume_files * on (instance, volume) group_left (claim) polyfs_volume_claim_info{claim="shop/web"}'
+    )
     expect("polyfs_volume_snapshot_limit_bytes == 2^30")
     expect(f'polyfs_cluster_used_bytes{{kind="files"}} >= {SIZE}')
     expect("polyfs_node_disk_sync_duration_seconds_sum > 0")
