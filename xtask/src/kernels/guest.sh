@@ -30,6 +30,7 @@ run() {
     automount) (cd "$(mktemp -d)" && python3 /scripts/automount.py autofs /polyfs "$waypoint") ;;
     coherence) python3 /scripts/coherence.py /tmp/a /tmp/b /polyfs "$waypoint" ;;
     exercise) exercise ;;
+    oom-group) python3 /scripts/oom_group.py ;;
     keeper-*) keeper "${1#keeper-}" ;;
     *) mkdir "/tmp/a/$1" && python3 "/scripts/$1.py" "/tmp/a/$1" "/tmp/b/$1" ;;
   esac
@@ -43,8 +44,8 @@ done
 
 if [ $# = 0 ]; then
   set -- page-cache kernel_caches mount-crash keeper-crash keeper-upgrade locks timestamps posix-tour two-mounts automount
-  # The arm64 guest has no exerciser.
-  [ ! -x /polyfs-jepsen ] || set -- "$@" exercise
+  # The arm64 guest has no exerciser, and the OOM killer is the same there.
+  [ ! -x /polyfs-jepsen ] || set -- "$@" exercise oom-group
   set -- "$@" coherence
 fi
 failed=0
