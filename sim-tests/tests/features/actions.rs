@@ -102,6 +102,7 @@ pub(super) const ACTIONS: &[Action] = actions![
     pools::create,          Some(Feature::Pools),     1, 1, true;
     pools::change_policy,   Some(Feature::Pools),     2, 0, true;
     pools::clone_across,    Some(Feature::Pools),     1, 0, true;
+    pools::move_writer,     Some(Feature::Pools),     1, 0, false;
     pools::check_placement, Some(Feature::Pools),     1, 0, false;
     purge,                  Some(Feature::Pools),     1, 0, true;
     lost_pool::lose,        Some(Feature::LostPools), 1, 0, false;

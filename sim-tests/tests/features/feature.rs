@@ -273,6 +273,7 @@ pub(super) const MARKS: &Table = &[
             "pool with five replicas",
             "pool with sealed blocks",
             "pool split",
+            "leaders followed the writer",
             "policy changed while mounted",
             "policy changed against sealed blocks",
             "clone across pools",

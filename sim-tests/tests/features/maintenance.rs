@@ -25,7 +25,7 @@ const SLOW_LINK: u64 = 80_000;
 const BACKLOG_CHUNKS: usize = 4;
 
 /// The nodes of each physical machine. If they share machines, there are three.
-fn hosts(cluster: &Cluster) -> Vec<Vec<usize>> {
+pub(super) fn hosts(cluster: &Cluster) -> Vec<Vec<usize>> {
     let nodes = cluster.bed.machines().len();
     let count = if cluster.has(Feature::SharedMachines) {
         3

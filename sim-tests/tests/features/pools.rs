@@ -13,6 +13,8 @@ use polyfs_schema::request::Space;
 use super::actions::VOLUMES_MAX;
 use super::cluster::Cluster;
 use super::feature::Feature;
+use super::maintenance;
+use super::model::Edit;
 use super::scripted::check_reaching;
 use super::workload::{SEALABLE, SMALL, Workload};
 
@@ -109,6 +111,54 @@ pub(super) async fn clone_across(workload: &mut Workload) {
         Some(_) => "clone across pools",
         None => "clone from the shared regions into a pool",
     });
+}
+
+/// The writer of a local volume moves to a machine with nodes, which must come to lead the pool.
+pub(super) async fn move_writer(workload: &mut Workload) {
+    let cluster = Rc::clone(&workload.cluster);
+    let state = cluster.master_state().await;
+    let is_local = |id: &VolumeId| state.catalog.policy(*id).is_some_and(|it| it.is_local);
+    let picked = cluster.pick(workload.volumes.keys().copied().filter(is_local));
+    // Only then do the nodes have machine IDs, from 1 to 3.
+    let Some(volume) = picked.filter(|_| cluster.has(Feature::SharedMachines)) else {
+        return;
+    };
+    workload.unmount(volume).await;
+    let (host, guest) = (
+        cluster.within(0..3),
+        cluster.idle_guests.borrow()[0].clone(),
+    );
+    cluster
+        .world()
+        .network()
+        .set_machine_id(&guest, host as u128 + 1);
+    let beside = maintenance::hosts(&cluster).swap_remove(host);
+    let is_led_elsewhere = || {
+        let others = cluster
+            .bed
+            .nodes()
+            .into_iter()
+            .filter(|it| !beside.contains(&it.0));
+        others.flat_map(|it| it.1.groups()).any(|group| {
+            let region = group.replica().state().descriptor();
+            group.replica().is_leader() && region.is_some_and(|it| it.places.pool() == Some(volume))
+        })
+    };
+    let (file, mut edits) = workload.draw_file(volume, SMALL);
+    let (must_move, began) = (is_led_elsewhere(), cluster.world().now());
+    while is_led_elsewhere() {
+        let waited = cluster.world().now() - began;
+        assert!(
+            waited.as_secs() < 60,
+            "the leaders of {volume:?} do not follow to {beside:?}"
+        );
+        workload.save(volume, (file, edits)).await;
+        edits = vec![Edit::Append(cluster.bytes(1..2_000))];
+        cluster.sleep_ms(2_000).await;
+    }
+    cluster
+        .journal
+        .mark_if(must_move, "leaders followed the writer");
 }
 
 /// Waits until the nodes store every group as the policies demand.
