@@ -309,15 +309,9 @@ impl<R: Runtime> Parts<R> {
             shard_reporter,
             ..
         } = self;
-        let leader = MasterLeader::new(context, groups, master_client, router, sessions);
-        let controller = ControllerDriver::new(
-            context,
-            master_client,
-            rollback,
-            directives,
-            shard_reporter,
-            &leader,
-        );
+        let leader =
+            MasterLeader::new(context, groups, master_client, router, sessions, directives);
+        let controller = ControllerDriver::new(context, rollback, shard_reporter, &leader);
         let ends = SessionEnds::new(&leader);
         Master::new(context, groups, &leader, &controller, &ends)
     }
