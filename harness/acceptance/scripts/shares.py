@@ -139,6 +139,12 @@ def check_coherence(client: Smb | nfs_client.Client, missing: str) -> None:
             assert client.get("/log").startswith(written)
     passed("a client sees another mount's writes, renames and deletes at once")
 
+    names = {f"{number:0200}" for number in range(60)}
+    for name in names:
+        (OTHER / name).touch()
+    assert client.names() == names | {"log", "file"}
+    passed("a long listing is complete")
+
     data = os.urandom(100_000)
     client.call("mkdir", "/folder")
     client.put("/draft", data)
