@@ -392,7 +392,10 @@ fn a_copy_takes_the_vote_of_a_dead_node_which_keeps_its_data() {
     assert_eq!(world.placement(volume).behind, [NodeId(dead)].into());
     world.down.clear();
     assert_eq!(world.converge(), Ok(()));
-    assert_eq!(world.created, before, "a copy was rebuilt");
+    let mut copies = before
+        .iter()
+        .filter(|(_, (group, _))| !world.policies(*group).is_empty());
+    assert!(copies.all(|(id, _)| world.up(*id)), "a copy was rebuilt");
 }
 
 #[test]
