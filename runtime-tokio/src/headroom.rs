@@ -14,6 +14,8 @@ const DEFAULT_BYTES_MAX: u64 = 5 << 30;
 const KUBELET_PERCENT: u8 = 22;
 /// Kubelet's defaults for images and for its own directory, and that of k3s.
 const EVICTION_PERCENTS: [u64; 3] = [15, 10, 5];
+/// A threshold counts only with this much space above it, or 2% if that is less: a default must not make a node full.
+const MARGIN_BYTES_MAX: u64 = 8 << 30;
 
 /// The free space that a node leaves on its filesystem.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,10 +40,11 @@ impl Headroom {
             Self::Automatic => 0,
             // A threshold that the filesystem has crossed already cannot be this kubelet's.
             Self::Kubelet => {
+                let margin = MARGIN_BYTES_MAX.min(total_bytes / 50);
                 let thresholds = EVICTION_PERCENTS.map(|it| total_bytes / 100 * it);
                 thresholds
                     .into_iter()
-                    .find(|it| *it < spare_bytes)
+                    .find(|it| *it + margin <= spare_bytes)
                     .unwrap_or(0)
             }
             Self::Percent(_) | Self::Bytes(_) => return None,
@@ -107,7 +110,7 @@ mod tests {
         for total in [20 << 30, 20 << 40] {
             assert!(Headroom::Kubelet.bytes(total, false) / 4 * 3 > total / 100 * 15);
         }
-        for (spare, most) in [(250, 200), (160, 155), (140, 120), (40, 20)] {
+        for (spare, most) in [(250, 200), (170, 160), (152, 126), (140, 120), (40, 20)] {
             assert_eq!(Headroom::Kubelet.crowded_bytes(1000, spare), Some(most));
             assert_eq!(
                 Headroom::Automatic.crowded_bytes(1000, spare),

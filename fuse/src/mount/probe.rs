@@ -68,7 +68,7 @@ fn ask(path: &CString) -> io::Result<libc::pid_t> {
         }
     };
     if pid < 0 {
-        return Err(io::Error::last_os_error());
+        return Err(polyfs_threads::refused(io::Error::last_os_error()));
     }
     Ok(pid)
 }
