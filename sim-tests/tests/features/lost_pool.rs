@@ -94,6 +94,10 @@ async fn lose_beside(workload: &mut Workload, has_pool: bool) {
         "status does not name the volume: {why:?}"
     );
 
+    if cluster.has(Feature::Sealing) {
+        // The pool's last count of its blocks expires.
+        cluster.sleep_ms(30_000).await;
+    }
     admin.remove_volume(LOST).await;
     bed.machines()[node].restart();
     until_healthy(&cluster).await;

@@ -124,14 +124,11 @@ pub(super) async fn move_writer(workload: &mut Workload) {
         return;
     };
     workload.unmount(volume).await;
-    let (host, guest) = (
-        cluster.within(0..3),
-        cluster.idle_guests.borrow()[0].clone(),
-    );
-    cluster
-        .world()
-        .network()
-        .set_machine_id(&guest, host as u128 + 1);
+    let (host, network) = (cluster.within(0..3), cluster.world().network());
+    // Each attempt to mount an exclusive volume takes another guest.
+    for guest in &*cluster.idle_guests.borrow() {
+        network.set_machine_id(guest, host as u128 + 1);
+    }
     let beside = maintenance::hosts(&cluster).swap_remove(host);
     let is_led_elsewhere = || {
         let others = cluster
