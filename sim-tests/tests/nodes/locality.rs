@@ -104,6 +104,8 @@ fn an_exclusive_volume_follows_its_writer_to_each_host() {
         unmount(first).await;
         // At least one of four hosts has no replica.
         for host in ["m3.db", "m4.db", "m5.db", "m6.db"] {
+            // The previous session must have ended.
+            sleep(Duration::from_secs(5)).await;
             let writer = Writer::start(&cluster, host).await;
             cluster.fabric.delay_between_machines(ROUND_TRIP / 2);
             let began = Instant::now();
