@@ -113,6 +113,8 @@ fn an_exclusive_volume_follows_its_writer_to_each_host() {
                 writer.commit().await;
                 sleep(Duration::from_millis(500)).await;
             }
+            // The leader confirms its leadership for the first read under a lease.
+            writer.read(4096).await;
             let (mut commits, mut remote_reads) = (Duration::ZERO, 0);
             for sample in 1..=SAMPLES {
                 commits += writer.commit().await;
