@@ -25,6 +25,8 @@ type Moment<R> = <<R as Runtime>::Async as AsyncRuntime>::Instant;
 /// Until when a replica does not campaign, and in whose favour.
 pub(super) struct CampaignDelay<R: Runtime> {
     delay: Mutex<Option<Delay<R>>>,
+    /// The voters whose pre-votes it has counted, and until when they yield to it.
+    supporters: Mutex<Vec<(ReplicaId, Moment<R>)>>,
     group: GroupId,
     wakeups: Arc<Wakeups>,
     /// Until when it may campaign on a throttled node.
@@ -41,6 +43,7 @@ impl<R: Runtime> CampaignDelay<R> {
     pub(super) fn new(group: GroupId, wakeups: Arc<Wakeups>) -> Self {
         Self {
             delay: Mutex::default(),
+            supporters: Mutex::default(),
             group,
             wakeups,
             permit: Mutex::default(),
@@ -82,9 +85,17 @@ impl<R: Runtime> CampaignDelay<R> {
         }
     }
 
-    /// The replica has granted a pre-vote.
-    pub(super) fn yield_to(&self, to: ReplicaId, round_trip: Duration) {
+    /// Grants a pre-vote that Raft allows, unless this replica has just counted that candidate's own.
+    pub(super) fn yield_to(&self, to: ReplicaId, round_trip: Duration) -> bool {
+        let (supporters, now) = (self.supporters.lock(), Moment::<R>::now());
+        if supporters
+            .iter()
+            .any(|(voter, until)| *voter == to && now < *until)
+        {
+            return false;
+        }
         self.extend(YIELD_TIME + round_trip * 3, Some(to));
+        true
     }
 
     /// Delays its campaigns by at least `span`.
@@ -106,10 +117,16 @@ impl<R: Runtime> CampaignDelay<R> {
         delay.as_ref().is_some_and(lasts) && !planted!("turns_ignored")
     }
 
-    /// Whether `me`, whose pre-vote is under way, gives up. Of two candidates whose pre-votes have crossed, the higher
+    /// Counts a voter's pre-vote for `me`, unless `me` gives up. Of two candidates that have granted each other's, the higher
     /// ID continues.
-    pub(super) fn is_overtaken(&self, me: ReplicaId) -> bool {
+    pub(super) fn accept_pre_vote(&self, me: ReplicaId, voter: ReplicaId) -> bool {
+        let (mut supporters, now) = (self.supporters.lock(), Moment::<R>::now());
         let to = self.delay.lock().as_ref().and_then(|delay| delay.to);
-        to > Some(me) && self.is_yielding() && !planted!("crossing_campaigns_go_on")
+        if to > Some(me) && self.is_yielding() && !planted!("crossing_campaigns_go_on") {
+            return false;
+        }
+        supporters.retain(|(_, until)| now < *until);
+        supporters.push((voter, now + YIELD_TIME));
+        true
     }
 }

@@ -632,7 +632,11 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
         }
         let answer = self.ask_vote(vote_ask(&request), false, option.hard_ttl());
         let answer = answer.await?;
-        if answer.vote_granted && self.campaign_delay.is_overtaken(self.ends.from) {
+        if answer.vote_granted
+            && !self
+                .campaign_delay
+                .accept_pre_vote(self.ends.from, self.ends.to)
+        {
             return Err(unreachable_rpc(
                 "another candidate started at the same time",
             ));

@@ -501,9 +501,10 @@ impl<R: Runtime> Replica<R> {
             ),
             RaftCall::PreVote(ask) => raft.pre_vote(vote_request(&ask)).await.map_or_else(
                 |_| Err(Refused::Stopping),
-                |response| {
+                |mut response| {
                     if response.vote_granted {
-                        self.campaign_delay
+                        response.vote_granted = self
+                            .campaign_delay
                             .yield_to(ReplicaId(ask.vote.leader_id.voted_for), self.round_trip());
                     }
                     Ok(self.vote_reply(response, in_doubt))
