@@ -225,7 +225,9 @@ fn a_late_directive_never_initialises_a_voter_again() {
         let is_created = async |cluster: &Cluster| {
             cluster.nodes[&node].obey(vec![late.clone()]);
             time::sleep(Duration::from_millis(300)).await;
-            cluster.nodes[&node].replica(group).is_some()
+            // A running leader notices the missing entries, and the node then retires the replica.
+            let is_retired = cluster.nodes[&node].lost().keys().any(|it| it.0 == group);
+            is_retired || cluster.nodes[&node].replica(group).is_some()
         };
         let (own, _) = placed
             .iter()
