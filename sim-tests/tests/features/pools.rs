@@ -21,22 +21,26 @@ use super::workload::{SEALABLE, SMALL, Workload};
 /// Covers the moves of all regions, and unsealing.
 const CONVERGENCE_SECONDS: u64 = 120;
 
-/// Gives all nodes SSDs but the first, unless that leaves fewer than three. The first shares its machine if any does.
+/// The most replicas that a policy may ask for. A recovered cluster has three nodes.
+fn replicas_max(cluster: &Cluster) -> usize {
+    let has_five = cluster.bed.machines().len() >= 5
+        && !cluster.has(Feature::SharedMachines)
+        && !cluster.has(Feature::Recover);
+    if has_five { 5 } else { 3 }
+}
+
+/// Gives all nodes SSDs but the first, unless a clone could then demand too many. The first shares its machine if any does.
 pub(super) fn tag_nodes(cluster: &Cluster) {
     let count = cluster.bed.machines().len();
-    (usize::from(count > 3)..count).for_each(|node| cluster.bed.tag(node, SSD));
+    (usize::from(count > replicas_max(cluster))..count).for_each(|node| cluster.bed.tag(node, SSD));
 }
 
 /// A policy that survives the loss of any machine. [`super::lost_pool`] covers one replica.
 pub(super) fn draw_policy(cluster: &Cluster) -> Policy {
-    // A recovered cluster has three nodes.
-    let has_five = cluster.bed.machines().len() >= 5
-        && !cluster.has(Feature::SharedMachines)
-        && !cluster.has(Feature::Recover);
     let (replicas, disks) = match cluster.within(0..6) {
         0 => (Replicas::All, None),
         1 => (Replicas::Default, Some(SSD.into())),
-        2 | 3 if has_five => (Replicas::Count(5), None),
+        2 | 3 if replicas_max(cluster) == 5 => (Replicas::Count(5), None),
         2 => (Replicas::Count(3), None),
         _ => (Replicas::Default, None),
     };
@@ -188,7 +192,10 @@ fn mark_policies(cluster: &Cluster, state: &MasterState) {
                 has_choice && policy.replicas == Replicas::All,
                 "pool on all nodes",
             );
-            journal.mark_if(has_choice && policy.disks.is_some(), "pool on tagged nodes");
+            journal.mark_if(
+                !cluster.bed.tagged().contains(&0) && policy.disks.is_some(),
+                "pool on tagged nodes",
+            );
             journal.mark_if(
                 policy.replicas == Replicas::Count(5),
                 "pool with five replicas",
@@ -251,7 +258,7 @@ fn misplacement(
         None => demand(state, live.map(|(id, _)| id)),
     };
     let tagged = cluster.bed.tagged();
-    let is_confined = pool.is_some_and(|it| needs_tag(state, it)) && tagged.len() >= wanted;
+    let is_confined = pool.is_some_and(|it| needs_tag(state, it));
     let (mut holders, mut allowed) = (BTreeSet::new(), BTreeSet::new());
     for (number, node) in cluster.bed.nodes() {
         let member = node.identity().node;
