@@ -109,6 +109,7 @@ pub(crate) fn summary(tolerance: &Tolerance) -> String {
         0 if !nodes.is_empty() && nodes.iter().all(|it| it.may_fail) => {
             "Any one node may fail now, but no whole machine.".into()
         }
+        0 if !tolerance.unreplicated().is_empty() => "No machine may fail now.".into(),
         0 => return "No machine may fail now.".into(),
     };
     let named = |(volume, nodes): &(String, Vec<NodeId>)| format!("{volume} ({})", list(nodes));
@@ -117,7 +118,7 @@ pub(crate) fn summary(tolerance: &Tolerance) -> String {
         VOLUMES_NAMED_MAX,
     );
     if !volumes.named.is_empty() {
-        text += &format!(" But volumes with one replica need their nodes: {volumes}.");
+        text += &format!(" Volumes with one replica depend on their nodes: {volumes}.");
     }
     if let Some(host) = (machines.iter()).find(|it| {
         tolerance.check_waypoints(&it.nodes).is_err() && tolerance.keeps_quorums(&it.nodes)
