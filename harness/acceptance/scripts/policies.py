@@ -7,12 +7,16 @@ import errno
 import json
 import random
 import shutil
+import signal
 import subprocess
+import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 from backups import (
     EVERY_KIND,
+    KEY,
     MIB,
     Cluster,
     assert_equal,
@@ -22,7 +26,7 @@ from backups import (
     overwrite,
 )
 from mirror_targets import Tree, sh, until
-from mirrors import BINARY, CASE, SIZES, Process, passed, run
+from mirrors import BINARY, CASE, SIZES, Process, passed, run, spawn
 
 DATA = random.randbytes(2 * MIB)
 
@@ -170,6 +174,61 @@ def check_commands() -> None:
     check_loss(cluster, db, hdd)
 
 
+def paused_copy() -> Process:
+    def is_filling() -> bool:
+        volumes = json.loads(run("volume list --json"))
+        return any("importing" in it["name"] and it["mounts"] for it in volumes)
+
+    copy = spawn("volume copy default --replicas all")
+    until("a running copy", is_filling, 0)
+    copy.send_signal(signal.SIGSTOP)
+    return copy
+
+
+def check_interrupted_copies(cluster: Cluster) -> None:
+    cluster.mount("default").put("large", DATA * 50)
+    cluster.unmount("default")
+    copy = paused_copy()
+    tree = cluster.mount("default")
+    tree.put("late", DATA)
+    expected = listing(tree.root)
+    cluster.unmount("default")
+    copy.send_signal(signal.SIGCONT)
+    assert copy.wait() == 1 and "was not replaced" in Path("log").read_text()
+    paused_copy().kill()
+    assert volume("show default")["policy"] is None
+    run("volume copy default --replicas all")
+    run("volume remove default.before-copy-1 --now")
+    assert "importing" not in run("volume list")
+    assert_equal(expected, cluster.mount("default").root)
+    (tree.root / "large").unlink()
+    passed("a writer or a crash during a copy loses nothing")
+
+
+def check_obstacles() -> None:
+    cluster = Cluster(1, flags="--tag none --http 127.0.1.2")
+    check_interrupted_copies(cluster)
+    Path("node.toml").write_text('data = ["a", "b"]\ntag = ["none", "new", "b=ssd"]')
+    cluster.others.append(spawn("node --config node.toml --listen 127.0.1.9"))
+    until("tags", lambda: len(tagged("new")) == 2 and len(tagged("ssd")) == 1)
+    cluster.create("fast", "--replicas 1 --disks ssd").put("file", DATA)
+    with urllib.request.urlopen("http://127.0.1.2:7780/metrics") as response:
+        text = response.read().decode()
+    assert 'volume="fast",replicas="1",disks="ssd",local="false"} 1' in text
+    assert f'node_tag{{node="n{tagged("ssd")[0]}",tag="ssd"}} 1' in text
+    passed("tags of several disks, and metrics")
+    backup("create fast target")
+    backup("create default target")
+    cluster.destroy()
+    cluster = Cluster(2, flags="--tag none")
+    run(f"backup restore target --to-volume fast --disks ssd {KEY}", 1, "tag ssd")
+    run(f"backup restore target --all {KEY}", 0, "volume copy default --replicas all")
+    wanted = {"replicas": 1, "disks": None, "local": False}
+    assert volume("show fast")["policy"] == wanted
+    assert cluster.mount("fast").get("file") == DATA
+    passed("a restore keeps as much of a policy as the cluster can meet")
+
+
 def check_churn(count: int) -> None:
     cluster = Cluster(1, 3)
     Tree("source").put("file", DATA[:100_000])
@@ -179,6 +238,8 @@ def check_churn(count: int) -> None:
         words = f"create v{number}" if number % 20 else f"import v{number} source"
         assert volume(f"{words} --exclusive")["policy"]["local"]
         run(f"volume remove v{number} --now")
+        if number % 100 == 50:
+            run("fsck")
         return 0 if number % 20 else int(status()["regions"]["data"])
 
     with ThreadPoolExecutor(8) as pool:
@@ -191,4 +252,9 @@ def check_churn(count: int) -> None:
 
 
 if __name__ == "__main__":
-    main(check_commands if CASE == "commands" else lambda: check_churn(int(SIZES[0])))
+    CASES = {
+        "commands": check_commands,
+        "obstacles": check_obstacles,
+        "churn": lambda: check_churn(int(SIZES[0])),
+    }
+    main(CASES[CASE])

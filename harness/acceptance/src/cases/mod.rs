@@ -259,6 +259,7 @@ pub(crate) const LONG: &[&TestCase] = &[
     &mirrors::LARGE,
     &mirrors::S3_CLEANUP,
     &mirrors::BENCHMARK,
+    &policies::OBSTACLES,
     &policies::CHURN,
     &backups::FAULTS,
     &backups::RECOVERY,

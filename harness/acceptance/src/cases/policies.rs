@@ -12,6 +12,13 @@ pub(super) const COMMANDS: TestCase = TestCase {
     ..backups::TREE
 };
 
+pub(super) const OBSTACLES: TestCase = TestCase {
+    id: "policy-obstacles",
+    title: "a copy loses nothing to a writer or a crash, and a restore adapts a policy to its cluster",
+    run: |context| script(context, "policies.py", &["obstacles"]),
+    ..backups::TREE
+};
+
 pub(super) const CHURN: TestCase = TestCase {
     id: "policy-churn",
     title: "creating and deleting 1,000 local volumes leaves no region behind",
