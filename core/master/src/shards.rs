@@ -84,7 +84,7 @@ impl ShardLedger {
                 .reports
                 .get(id)
                 .is_none_or(|(at, _)| now.since(*at) >= PLAN_LIFE)
-                && pool.is_some_and(|it| is_expendable(state, it))
+                && pool.is_some_and(|it| is_expendable(state, it, group))
             {
                 self.ignored.insert(*id);
             }
@@ -363,10 +363,12 @@ fn data_regions(state: &MasterState) -> impl Iterator<Item = (&GroupId, &super::
     groups.filter(|(_, it)| matches!(it.region, Some((Space::Data, _))))
 }
 
-/// Whether every volume that reads from a pool is removed or has one replica. Its loss must not hold up drains and stops.
-fn is_expendable(state: &MasterState, pool: VolumeId) -> bool {
+/// Whether every volume that reads from a pool has one replica, or was removed before the region got more voters. Its loss
+/// must not hold up drains and stops.
+fn is_expendable(state: &MasterState, pool: VolumeId, region: &super::state::Group) -> bool {
+    let voters = region.replicas.values().filter(|it| it.role == crate::entry::Role::Voter).count();
     let needs_it = |id: VolumeId| {
-        state.catalog.get(id).is_some_and(|it| it.phase.is_live())
+        state.catalog.get(id).is_some_and(|it| it.phase.is_live() || voters > 1)
             && state
                 .catalog
                 .policy(id)

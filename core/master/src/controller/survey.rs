@@ -228,9 +228,10 @@ impl<'a> GroupSurvey<'a> {
         self.id == GroupId::MASTER || self.weight.is_some_and(is_current)
     }
 
-    /// Whether it is unavailable, and only removed volumes read from it.
+    /// Whether its sole voter is unavailable, and only removed volumes read from it. With more replicas, a removed volume
+    /// is protected until its purge.
     pub(super) fn is_written_off(&self) -> bool {
-        self.goal.is_abandoned && self.leader.is_none() && !planted!("removed_volume_degrades")
+        self.goal.is_abandoned && (self.is_sole || planted!("removed_volume_unprotected")) && self.leader.is_none() && !planted!("removed_volume_degrades")
     }
 
     /// Whether it has a leader and exactly its target replicas, and the state has their current roles.
@@ -364,9 +365,7 @@ impl<'a> Survey<'a> {
             let before = here.iter().find(|there| there.suspect && report.is_none());
             let members = leader.map_or(&[][..], |leader| &leader.report.members);
             let member = members.iter().find(|member| member.replica == *replica);
-            // The lost data of a removed volume does not tie the cluster to its node.
-            let is_gone = leader.is_none() && (report.is_none() || !node.is_alive());
-            node.placed += usize::from(!(goal.is_abandoned && is_gone));
+            node.placed += 1;
             node.found += usize::from(report.is_some());
             held.push(ReplicaSurvey {
                 replica: *replica,
@@ -402,7 +401,7 @@ impl<'a> Survey<'a> {
         }
         // Its policy may ask for more, but it lacks the tagged nodes, or was lost before it could grow.
         let cannot_grow = target_voters == 1 && goal.tier > 0 || leader.is_none() && voters == 1;
-        GroupSurvey {
+        let info = GroupSurvey {
             goal,
             is_sole: goal.pool.is_some() && (goal.voters == 1 || cannot_grow && self.enrolled > 2),
             id,
@@ -413,7 +412,12 @@ impl<'a> Survey<'a> {
             weight: self.controller.weights.get(&id),
             target_voters,
             target_replicas: self.placeable(goal).max(target_voters),
+        };
+        // The lost data of a removed volume does not tie the cluster to its node.
+        for held in info.replicas.iter().filter(|_| info.is_written_off()) {
+            self.nodes[held.site].placed -= usize::from(held.report.is_none() || !held.is_alive());
         }
+        info
     }
 
     /// P2: a group grows with the live, usable nodes, but shrinks only with the settings and the enrolled nodes. A dead voter

@@ -84,6 +84,11 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
             all.extend(nodes);
         }
         let behind = BTreeSet::from_iter(behind.iter().map(|site| survey.nodes[*site].id));
+        if problems.contains_key(&Problem::Unavailable) {
+            // Removed volumes are named too, because purging them restores health.
+            let affected = self.problems.entry(Problem::Unavailable).or_default();
+            affected.0.extend(survey.state.data_readers(pool));
+        }
         for (id, name) in live_readers(survey.state, pool) {
             let volume = self
                 .volumes
@@ -118,7 +123,7 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
 
     pub(super) fn reasons(&self) -> Vec<HealthReason> {
         let survey = self.survey;
-        let name = |id: &VolumeId| Name(self.volumes[id].name.clone());
+        let name = |id: &VolumeId| Name(survey.state.catalog.get(*id).map(|it| it.label(*id)).unwrap_or_default());
         let tag = |tier: usize| Name(survey.goals.tags[tier].clone().unwrap_or_default());
         let mut reasons = Vec::new();
         for (problem, (volumes, nodes)) in self.problems.iter().take(NAMED_MAX) {

@@ -377,6 +377,25 @@ fn a_lost_volume_is_named_until_it_is_removed() {
 }
 
 #[test]
+fn a_removed_volume_with_several_replicas_is_protected_until_its_purge() {
+    let mut world = cluster(8, 6, 3);
+    let (volume, group) = world.create("db", policy(Replicas::Default, Some("hdd")));
+    assert_eq!(world.converge(), Ok(()));
+    world.change(volume, VolumeChange::Remove);
+    let before = world.health().unavailable;
+    // The master now places the voters where no node reports them, so it confirms no leader.
+    let placed = &mut world.state.groups.get_mut(&group).expect("mapped").replicas;
+    placed.values_mut().for_each(|it| it.node.0 += 3);
+    let health = world.controller.health(world.now().mono, &world.state);
+    // Nodes delete their retired replicas while this number is 0.
+    assert_eq!((before, health.unavailable), (0, 1), "a restorable volume is written off");
+    assert!(health.why.concat().contains("db+removed-"), "{health:?}");
+    world.change(volume, VolumeChange::Purge);
+    let health = world.controller.health(world.now().mono, &world.state);
+    assert_eq!(health.unavailable, 0);
+}
+
+#[test]
 fn a_copy_takes_the_vote_of_a_dead_node_which_keeps_its_data() {
     let mut world = cluster(6, 5, 0);
     let (volume, group) = world.create("shared", policy(Replicas::All, None));
