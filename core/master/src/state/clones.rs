@@ -80,7 +80,12 @@ fn create(
     let root = VolumeOptions::default().root(nonce);
     let entry = match policy {
         Some(policy) => {
-            pools::check_shared_data(state, replaces.unwrap_or(origin.volume), &policy)?;
+            if let Err(error) = pools::check_shared_data(state, origin.volume, &policy) {
+                return Err(match replaces.and(state.snapshots.get(origin)) {
+                    Some(it) => VolumeError::SharedData(format!("{}@{}", source.name, it.name)),
+                    None => error,
+                });
+            }
             VolumeEntry::CreateWithPolicy {
                 name,
                 quota,

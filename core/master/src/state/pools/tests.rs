@@ -226,3 +226,15 @@ fn a_clone_cannot_demand_more_than_the_shared_regions_have() {
         Err(VolumeError::SharedData("copy".into()))
     );
 }
+
+#[test]
+fn a_restore_cannot_put_a_demanding_volume_back_into_the_shared_regions() {
+    let state = &mut bootstrapped();
+    let mut new = new_clone(state, VolumeId::DEFAULT);
+    let copy = ready(state, Some(EVERYWHERE));
+    new.replaces = Some(copy);
+    let restore = VolumeRequest::Clone(CloneEntry::Create(new));
+    assert_eq!(submit(state, restore.clone(), true), Err(VolumeError::SharedData("default@s".into())));
+    change(state, copy, VolumeChange::SetPolicy(LOCAL)).unwrap();
+    submit(state, restore, true).unwrap();
+}
