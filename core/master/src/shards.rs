@@ -366,9 +366,16 @@ fn data_regions(state: &MasterState) -> impl Iterator<Item = (&GroupId, &super::
 /// Whether every volume that reads from a pool has one replica, or was removed before the region got more voters. Its loss
 /// must not hold up drains and stops.
 fn is_expendable(state: &MasterState, pool: VolumeId, region: &super::state::Group) -> bool {
-    let voters = region.replicas.values().filter(|it| it.role == crate::entry::Role::Voter).count();
+    let voters = region
+        .replicas
+        .values()
+        .filter(|it| it.role == crate::entry::Role::Voter)
+        .count();
     let needs_it = |id: VolumeId| {
-        state.catalog.get(id).is_some_and(|it| it.phase.is_live() || voters > 1)
+        state
+            .catalog
+            .get(id)
+            .is_some_and(|it| it.phase.is_live() || voters > 1)
             && state
                 .catalog
                 .policy(id)

@@ -270,7 +270,9 @@ impl<'a> Regions<'a> {
         let mut regions = Self::default();
         let mut all = all.to_vec();
         all.retain(|it| {
-            !(is_unsplit_pool(it.summary) && planner.old.is_unmapped(it.summary.group))
+            // An interrupted recovery may have given a new ID to a region with data.
+            it.on.cluster != planner.old.header.cluster
+                || !(is_unsplit_pool(it.summary) && planner.old.is_unmapped(it.summary.group))
         });
         let summaries: Vec<_> = all.iter().map(|it| it.summary).collect();
         for space in [Space::Meta, Space::Data] {

@@ -412,3 +412,58 @@ fn an_abandoned_first_region_is_ignored_whatever_its_term() {
         "an empty region was chosen"
     );
 }
+
+#[test]
+fn a_pool_survives_on_a_node_that_missed_the_previous_recovery() {
+    use polyfs_schema::pool::{Policy, PoolPhase, PoolRecord};
+    use polyfs_schema::volume::VolumeRecord;
+
+    let id = VolumeId::DEFAULT.next(true).unwrap();
+    let mut all = [1, 2].map(|node| survivor(node, 1, PLACES, (1, 5)));
+    let mut state = MasterState::from_pieces(plan(&all, ROOT).unwrap().0.master).unwrap();
+    let (policy, phase) = (Policy::default(), PoolPhase::Active);
+    state.header.last_volume = id;
+    state.catalog.insert(id, VolumeRecord::plain("db".into()));
+    state.catalog.insert_pool(id, PoolRecord { policy, phase });
+    state.volumes.insert(
+        "db".into(),
+        polyfs_master::state::Volume {
+            id,
+            root: id.root(),
+        },
+    );
+    let [missed, recovered] = &mut all;
+    let pool = &mut missed.replicas[0].0;
+    pool.group = GroupId(8);
+    pool.region.as_mut().unwrap().places = id.pool().unwrap();
+    (recovered.cluster, recovered.master) = (state.header.cluster, state.pieces().collect());
+    let summary = &mut recovered.replicas[0].0;
+    (summary.group, summary.region) = (GroupId::MASTER, None);
+    let last = plan(&all, ROOT).unwrap().0.rebuilt.pop().unwrap();
+    assert_eq!(last.source, Some((GroupId(8), (1, 5))));
+}
+
+#[test]
+fn a_copy_that_may_be_in_use_loses_its_staged_name() {
+    use polyfs_master::entry::Entry;
+    use polyfs_schema::volume::{CloneEntry, VolumeChange, VolumeEntry, VolumeRecord};
+
+    let (first, _) = plan(&[survivor(1, 1, PLACES, (1, 1))], ROOT).unwrap();
+    let mut state = MasterState::from_pieces(first.master).unwrap();
+    state.level = Level::OPERATIONS;
+    let VolumeRecord {
+        name, quota, root, ..
+    } = VolumeRecord::plain("staged".into());
+    let (old, new) = (VolumeId::DEFAULT, VolumeId(2));
+    state.apply(Entry::Volume(VolumeEntry::Create { name, quota, root }));
+    state.apply(Entry::Volume(VolumeEntry::Change {
+        id: new,
+        revision: 1,
+        change: VolumeChange::Activate,
+    }));
+    state.apply(Entry::Clone(CloneEntry::Succeed { old, new }));
+    for (is_stale, name) in [(false, "staged"), (true, "staged.recovered-2")] {
+        volumes::reconcile(&mut state, &[new].into(), is_stale);
+        assert_eq!(Vec::from_iter(state.volumes.keys()), ["default", name]);
+    }
+}

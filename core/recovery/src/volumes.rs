@@ -76,6 +76,12 @@ pub(super) fn reconcile(
                 let name = unused_name(state, format!("{:.200}.recovered-{}", old.name, id.0));
                 VolumeRecord { name, ..old }
             }
+            // It may have replaced its original and been written to. The next copy would delete it under its staged name.
+            Some(old) if is_stale && old.phase == Phase::Ready && is_unfinished_copy(state, id) => {
+                state.volumes.remove(&old.name);
+                let name = unused_name(state, format!("{:.200}.recovered-{}", old.name, id.0));
+                VolumeRecord { name, ..old }
+            }
             Some(_) => continue,
         };
         state.header.last_volume = state.header.last_volume.max(id);
@@ -95,6 +101,11 @@ pub(super) fn reconcile(
         );
     }
     state.trees()
+}
+
+fn is_unfinished_copy(state: &MasterState, id: VolumeId) -> bool {
+    let clone = state.catalog.clones().get(&id);
+    clone.is_some_and(|it| it.restores.is_some() && !it.is_copied)
 }
 
 fn unused_name(state: &MasterState, mut name: String) -> String {

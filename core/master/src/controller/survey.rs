@@ -231,7 +231,10 @@ impl<'a> GroupSurvey<'a> {
     /// Whether its sole voter is unavailable, and only removed volumes read from it. With more replicas, a removed volume
     /// is protected until its purge.
     pub(super) fn is_written_off(&self) -> bool {
-        self.goal.is_abandoned && (self.is_sole || planted!("removed_volume_unprotected")) && self.leader.is_none() && !planted!("removed_volume_degrades")
+        self.goal.is_abandoned
+            && (self.is_sole || planted!("removed_volume_unprotected"))
+            && self.leader.is_none()
+            && !planted!("removed_volume_degrades")
     }
 
     /// Whether it has a leader and exactly its target replicas, and the state has their current roles.

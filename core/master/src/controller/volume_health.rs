@@ -123,7 +123,16 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
 
     pub(super) fn reasons(&self) -> Vec<HealthReason> {
         let survey = self.survey;
-        let name = |id: &VolumeId| Name(survey.state.catalog.get(*id).map(|it| it.label(*id)).unwrap_or_default());
+        let name = |id: &VolumeId| {
+            Name(
+                survey
+                    .state
+                    .catalog
+                    .get(*id)
+                    .map(|it| it.label(*id))
+                    .unwrap_or_default(),
+            )
+        };
         let tag = |tier: usize| Name(survey.goals.tags[tier].clone().unwrap_or_default());
         let mut reasons = Vec::new();
         for (problem, (volumes, nodes)) in self.problems.iter().take(NAMED_MAX) {

@@ -388,7 +388,11 @@ fn a_removed_volume_with_several_replicas_is_protected_until_its_purge() {
     placed.values_mut().for_each(|it| it.node.0 += 3);
     let health = world.controller.health(world.now().mono, &world.state);
     // Nodes delete their retired replicas while this number is 0.
-    assert_eq!((before, health.unavailable), (0, 1), "a restorable volume is written off");
+    assert_eq!(
+        (before, health.unavailable),
+        (0, 1),
+        "a restorable volume is written off"
+    );
     assert!(health.why.concat().contains("db+removed-"), "{health:?}");
     world.change(volume, VolumeChange::Purge);
     let health = world.controller.health(world.now().mono, &world.state);

@@ -234,7 +234,10 @@ fn a_restore_cannot_put_a_demanding_volume_back_into_the_shared_regions() {
     let copy = ready(state, Some(EVERYWHERE));
     new.replaces = Some(copy);
     let restore = VolumeRequest::Clone(CloneEntry::Create(new));
-    assert_eq!(submit(state, restore.clone(), true), Err(VolumeError::SharedData("default@s".into())));
+    assert_eq!(
+        submit(state, restore.clone(), true),
+        Err(VolumeError::SharedData("default@s".into()))
+    );
     change(state, copy, VolumeChange::SetPolicy(LOCAL)).unwrap();
     submit(state, restore, true).unwrap();
 }
