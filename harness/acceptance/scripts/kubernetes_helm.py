@@ -39,18 +39,22 @@ from manual import code_block
 
 CACHE = os.environ["POLYFS_CACHE"]
 REGISTRY = "docker.io/library"
+# The default depends on the free space of this machine, which other programs change.
+HEADROOM = "1GB"
 TEMPLATE = "helm template polyfs kubernetes/chart -n polyfs"
 guide = partial(code_block, ["helm.md"])
 
 
 def write_values(tag: str, *more: str) -> None:
     base = guide("Installing the chart", REGISTRY=REGISTRY, TAG=tag)
-    Path("values.yaml").write_text(base + "".join(more))
+    settings = f"settings: {{POLYFS_HEADROOM: {HEADROOM}}}\n"
+    Path("values.yaml").write_text(base + settings + "".join(more))
 
 
 def write_kustomization() -> None:
     sh(f"mkdir overlay; cp {MANIFEST} overlay")
-    replaced = {"REGISTRY": REGISTRY, "TAG": "latest", "500GB": "400Mi"}
+    settings = f"400Mi, POLYFS_HEADROOM={HEADROOM}"
+    replaced = {"REGISTRY": REGISTRY, "TAG": "latest", "500GB": settings}
     labels = "labels: [{pairs: {team: storage}, includeSelectors: true}]\n"
     text = guide("Kustomize", **replaced) + labels
     Path("overlay/kustomization.yaml").write_text(text)
@@ -233,7 +237,7 @@ def from_release(nodes: list[Node], commit: str, is_adopted: bool) -> None:
     image = build_image("released", "polyfs:released")
     for node in nodes:
         node.load(image)
-    sh(documented("Settings"))
+    sh(documented("Settings", 0, **{"20%": HEADROOM}))
     settings = get("configmaps", "polyfs-settings", "polyfs")
     sh("sed s/:latest/:released/ source/kubernetes/polyfs.yml | kubectl apply -f -")
     ledger = start_workloads(nodes)
