@@ -259,3 +259,26 @@ impl Guard {
         self.is_cordoned && self.is_running
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::fake::FakeServer;
+
+    #[tokio::test]
+    async fn releasing_a_node_deletes_only_its_guard() {
+        let server = FakeServer::start().await;
+        let pods = json!([
+            {"metadata": {"namespace": "polyfs", "name": "host"}},
+            {"metadata": {"namespace": "polyfs", "name": "guard", "annotations": {guard::NODE_KEY: "a"}}},
+        ]);
+        server.script([(200, json!({"metadata": {}, "items": pods})), (200, json!({}))]);
+        let keeper = BudgetKeeper {
+            api: &server.api,
+            dir: &HostDir::new(crate::HOST_DIR),
+            nodes: &Cache::new(Kind::NODE),
+        };
+        keeper.release("a").await.unwrap();
+        assert_eq!(server.take_paths()[1..], ["/api/v1/namespaces/polyfs/pods/guard"]);
+    }
+}
