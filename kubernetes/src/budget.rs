@@ -272,13 +272,19 @@ mod tests {
             {"metadata": {"namespace": "polyfs", "name": "host"}},
             {"metadata": {"namespace": "polyfs", "name": "guard", "annotations": {guard::NODE_KEY: "a"}}},
         ]);
-        server.script([(200, json!({"metadata": {}, "items": pods})), (200, json!({}))]);
+        server.script([
+            (200, json!({"metadata": {}, "items": pods})),
+            (200, json!({})),
+        ]);
         let keeper = BudgetKeeper {
             api: &server.api,
             dir: &HostDir::new(crate::HOST_DIR),
             nodes: &Cache::new(Kind::NODE),
         };
         keeper.release("a").await.unwrap();
-        assert_eq!(server.take_paths()[1..], ["/api/v1/namespaces/polyfs/pods/guard"]);
+        assert_eq!(
+            server.take_paths()[1..],
+            ["/api/v1/namespaces/polyfs/pods/guard"]
+        );
     }
 }
