@@ -10,23 +10,34 @@ use super::domains::{Domain, Domains};
 
 /// The bytes that can be written with `copies` replicas, given each node's free bytes.
 pub(super) fn writable_bytes(nodes: &[(NodeId, u64)], domains: &Domains, copies: usize) -> u64 {
-    let sums = |key: fn(NodeId, Domain) -> NodeId| {
-        let mut sums = BTreeMap::<_, u64>::new();
+    let group = |key: fn(NodeId, Domain) -> NodeId| {
+        let mut groups = BTreeMap::<_, Vec<u64>>::new();
         for (node, free) in nodes {
-            let sum = sums.entry(key(*node, domains.of(*node))).or_default();
-            *sum = sum.saturating_add(*free);
+            groups.entry(key(*node, domains.of(*node))).or_default().push(*free);
         }
-        Vec::from_iter(sums.into_values())
+        Vec::from_iter(groups.into_values())
     };
     // As in placement, replicas are in distinct domains of the widest kind that has enough.
-    let mut separate = [sums(|_, it| it.zone), sums(|_, it| it.machine)].into_iter();
+    let mut separate = [group(|_, it| it.zone), group(|_, it| it.machine)].into_iter();
     let free = separate.find(|free| free.len() >= copies);
-    fit(free.unwrap_or_else(|| sums(|node, _| node)), copies)
+    fit_domains(&free.unwrap_or_else(|| group(|node, _| node)), copies)
 }
 
-/// The same for domains that each take at most one replica.
-fn fit(mut free: Vec<u64>, copies: usize) -> u64 {
-    free.sort_unstable_by(|a, b| b.cmp(a));
+fn descending(mut values: Vec<u64>) -> Vec<u64> {
+    values.sort_unstable_by(|a, b| b.cmp(a));
+    values
+}
+
+/// What a domain takes if the nodes in use get equal shares, as they do while no replica moves.
+fn evenly_filled(nodes: &[u64]) -> u64 {
+    let shares = descending(nodes.to_vec()).into_iter().zip(1..);
+    shares.map(|(free, count)| free.saturating_mul(count)).fold(0, u64::max)
+}
+
+/// As [`writable_bytes`], for domains that each take at most one replica, given the free bytes of their nodes.
+fn fit_domains(domains: &[Vec<u64>], copies: usize) -> u64 {
+    let sums = domains.iter().map(|it| it.iter().copied().fold(0, u64::saturating_add));
+    let free = descending(sums.collect());
     // Without the `skipped` largest domains, the others must hold the remaining replicas.
     let bound = |skipped: usize| {
         let rest = free[skipped..].iter().copied().fold(0, u64::saturating_add);
@@ -36,8 +47,9 @@ fn fit(mut free: Vec<u64>, copies: usize) -> u64 {
         return bound(0);
     }
     let replicated = (0..copies.min(free.len() + 1)).map(bound).min();
-    // Beyond that the cluster is degraded, and writes succeed until a quorum lacks space.
-    let degraded = free.get(copies / 2).or(free.last()).copied();
+    // Beyond that the cluster is degraded, and writes succeed until a quorum lacks space. Degraded regions are not balanced.
+    let even = descending(domains.iter().map(|it| evenly_filled(it)).collect());
+    let degraded = even.get(copies / 2).or(even.last()).copied();
     replicated.max(degraded).unwrap_or(0)
 }
 
@@ -46,6 +58,17 @@ mod tests {
     use alloc::vec;
 
     use super::*;
+
+    /// Each node is a domain.
+    fn fit(free: Vec<u64>, copies: usize) -> u64 {
+        fit_domains(&Vec::from_iter(free.into_iter().map(|it| vec![it])), copies)
+    }
+
+    #[test]
+    fn unequal_disks_of_one_machine_add_up_only_while_replicas_can_move() {
+        assert_eq!(fit_domains(&[vec![34, 50], vec![34, 50], vec![400]], 3), 84);
+        assert_eq!(fit_domains(&[vec![34, 50], vec![31], vec![400]], 3), 68);
+    }
 
     #[test]
     fn a_large_disk_does_not_make_up_for_a_quorum_of_small_ones() {
