@@ -214,7 +214,10 @@ impl<R: Runtime> Directives<R> {
                 Ok(())
             }
             Directive::RemoveLearner { group, replica } => {
-                if let Some(leader) = self.groups.replica(group) {
+                // It may have been promoted since the master's last report. Raft would refuse, and log an error.
+                if let Some(leader) = self.groups.replica(group)
+                    && leader_report(&leader).is_none_or(|it| !it.voters().contains(&replica))
+                {
                     let gone = BTreeSet::from([replica.0]);
                     let change = ChangeMembers::RemoveNodes(gone);
                     let changed = leader.raft().change_membership(change, false).await;
