@@ -13,7 +13,10 @@ pub(super) fn writable_bytes(nodes: &[(NodeId, u64)], domains: &Domains, copies:
     let group = |key: fn(NodeId, Domain) -> NodeId| {
         let mut groups = BTreeMap::<_, Vec<u64>>::new();
         for (node, free) in nodes {
-            groups.entry(key(*node, domains.of(*node))).or_default().push(*free);
+            groups
+                .entry(key(*node, domains.of(*node)))
+                .or_default()
+                .push(*free);
         }
         Vec::from_iter(groups.into_values())
     };
@@ -31,12 +34,16 @@ fn descending(mut values: Vec<u64>) -> Vec<u64> {
 /// What a domain takes if the nodes in use get equal shares, as they do while no replica moves.
 fn evenly_filled(nodes: &[u64]) -> u64 {
     let shares = descending(nodes.to_vec()).into_iter().zip(1..);
-    shares.map(|(free, count)| free.saturating_mul(count)).fold(0, u64::max)
+    shares
+        .map(|(free, count)| free.saturating_mul(count))
+        .fold(0, u64::max)
 }
 
 /// As [`writable_bytes`], for domains that each take at most one replica, given the free bytes of their nodes.
 fn fit_domains(domains: &[Vec<u64>], copies: usize) -> u64 {
-    let sums = domains.iter().map(|it| it.iter().copied().fold(0, u64::saturating_add));
+    let sums = domains
+        .iter()
+        .map(|it| it.iter().copied().fold(0, u64::saturating_add));
     let free = descending(sums.collect());
     // Without the `skipped` largest domains, the others must hold the remaining replicas.
     let bound = |skipped: usize| {

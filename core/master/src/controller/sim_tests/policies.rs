@@ -422,6 +422,21 @@ fn a_copy_takes_the_vote_of_a_dead_node_which_keeps_its_data() {
 }
 
 #[test]
+fn a_voter_that_fails_with_the_master_keeps_its_vote() {
+    let mut world = cluster(6, 5, 0);
+    world.set("dead_after", "10m");
+    let (_, group) = world.create("shared", policy(Replicas::All, None));
+    assert_eq!(world.converge(), Ok(()));
+    let before = world.voter_nodes(group);
+    world
+        .down
+        .insert(NodeId(*before.first().expect("one")), u64::MAX);
+    world.controller = Controller::new(world.now());
+    world.run(30);
+    assert_eq!(world.voter_nodes(group), before, "a vote has moved");
+}
+
+#[test]
 fn a_stuck_copy_is_reported_and_delays_no_split() {
     let mut world = cluster(7, 5, 0);
     let (volume, group) = world.create("shared", policy(Replicas::All, None));
