@@ -106,8 +106,6 @@ pub enum Input {
     SlowUplink(NodeId, u64),
     /// A node's replicas wait for disk space. Repeated with each heartbeat, after its vitals.
     Shortage(NodeId, SpaceShortage),
-    /// The boot ID of a node's kernel. Repeated with each heartbeat.
-    BootId(NodeId, u128),
 }
 
 /// An output of the controller. It may be lost, and is repeated while it is needed.
@@ -239,7 +237,6 @@ impl Controller {
             Input::Vitals(node, vitals) => self.record_vitals(now, node, vitals),
             Input::SlowUplink(node, rate) => self.uplinks.record(now.mono, node, rate),
             Input::Shortage(node, shortage) => self.shortages.record(node, shortage),
-            Input::BootId(node, id) => drop(self.boot_ids.insert(node, id)),
             Input::Terms(node, terms) => drop(self.replica_terms.insert(node, terms)),
             Input::Mount(session, info) => self.mounts.record(now.mono, session, info),
             Input::Unmounted(session) => self.mounts.unmounted(session),
@@ -262,6 +259,11 @@ impl Controller {
                 self.next_pass = now.mono + IDLE_PASS_INTERVAL;
             }
         }
+    }
+
+    /// Records the boot ID of a node's kernel. Repeated with each heartbeat.
+    pub fn record_boot_id(&mut self, node: NodeId, id: u128) {
+        self.boot_ids.insert(node, id);
     }
 
     /// Records a node's counts of writes, by which local volumes follow their writers.

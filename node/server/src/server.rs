@@ -45,6 +45,9 @@ pub struct Server<R: Runtime> {
     streams: Mutex<BTreeMap<(u64, u64), AppendStream<R>>>,
 }
 
+// Part of the released API, whatever the runtime.
+impl<R: Runtime> Unpin for Server<R> {}
+
 impl<R: Runtime> Server<R> {
     /// The server of `node`.
     #[must_use]

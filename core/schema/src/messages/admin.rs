@@ -52,6 +52,7 @@ messages! {
         LegacyClusterChanged = "cluster_changed",
             "the cluster has changed meanwhile: look at it again"
             => "the cluster changed during the command; check polyfs status and retry";
+        ..Other;
         StopLosesQuorum = "stop_loses_quorum",
             "too few running replicas or shards that are caught up would remain";
         StateUnknown = "state_unknown",
@@ -146,6 +147,7 @@ messages! {
         MovesPerNode = "moves_per_node", "replicas that a node receives at a time, and as many that it sends";
         MoveRate = "move_rate", "how fast a node sends replicas to others";
         DefaultMetadata = "default_metadata", "the metadata mode of new volumes: durable or deferred";
+        ..Other;
         ScrubRate = "scrub_rate", "how fast a node verifies its data; auto is 32MB/s for the weekly scrub, and unlimited for a requested one";
     }
 }

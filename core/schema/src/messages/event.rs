@@ -51,6 +51,7 @@ messages! {
         TokenRevoked { token: Name } = "token_revoked", "token {token} revoked";
         ClusterRecovered { previous: ClusterId } = "cluster_recovered", "the surviving history of cluster {previous} ends here";
         SettingChanged { name: Name, value: String } = "setting_changed", "{name} is set to {value}";
+        ..Other;
         SnapshotLimitChanged { volume: Name } = "snapshot_limit_changed", "volume {volume} has a new snapshot limit";
         SnapshotsTrimmed { volume: Name } = "snapshots_trimmed", "the oldest scheduled snapshots of volume {volume} were removed";
         VolumeCopied { volume: Name, previous: Name } = "volume_copied",
@@ -113,6 +114,7 @@ messages! {
             => "the disk of its node is much slower than that of another replica";
         LeaderSlowUplink = "leader_slow_uplink", "the uplink of its node is much slower than that of another replica";
         LeaderBalance = "leader_balance", "its node leads more regions than others";
+        ..Other;
         SnapshotLimit = "snapshot_limit", "its snapshots exceeded their limit";
         Disks = "disks", "the region belongs on another kind of disk";
         Locality = "locality", "the volume follows its writer";

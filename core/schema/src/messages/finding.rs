@@ -19,5 +19,6 @@ messages! {
         ChunkUnclaimed { chunk: String } = "chunk-unclaimed",
             "{chunk} takes space, no map names it and nothing will free it"
             => "{chunk} is leaked: no chunk map or garbage record refers to it";
+        ..Other;
     }
 }

@@ -56,8 +56,6 @@ messages! {
         BlocksUnreported { regions: u64 } = "blocks_unreported", "{regions} data regions have not reported their sealed blocks yet";
         DrainRewritesBlocks { count: u64, node: NodeId, others: usize } = "drain_rewrites_blocks",
             "{count} sealed blocks on {node} have more shards than the {others} other nodes can hold, so the drain rewrites them into more space";
-        SealingOverridden { volume: Name } = "sealing_overridden",
-            "volume {volume} is not sealed: erasure coding would not keep to the --replicas or --disks of this volume or of a clone";
         SealingPaused { needed: usize, usable: usize } = "sealing_paused",
             "sealing is paused: erasure coding needs at least {needed} nodes that accept data, and the cluster has {usable}";
         MasterUnreachable { reachable: usize, total: usize } = "master_unreachable",
@@ -75,6 +73,9 @@ messages! {
             "the drain or repair of {count} sealed blocks waits, because no reachable node is free to take a shard: restart the missing nodes, or add a node";
         BlocksDependOnZone { count: u64 } = "blocks_depend_on_zone",
             "{count} sealed blocks have over two shards in one zone, and would be unreadable without it; they are spread out once the other zones have nodes with free space";
+        ..Other;
+        SealingOverridden { volume: Name } = "sealing_overridden",
+            "volume {volume} is not sealed: erasure coding would not keep to the --replicas or --disks of this volume or of a clone";
         NodeLagging { node: NodeId, count: usize, mebibytes: u64, seconds: u64 } = "node_lagging",
             "node {node} is catching up in {count} groups, with up to {mebibytes} MiB and about {seconds} s left: stop no other node until then";
         CommitsStalled { count: usize } = "commits_stalled",

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use super::fields::Field;
 
 /// Defines an enum of messages. Each variant is `Name { fields } = "code", "released text" => "displayed text";`, and the
-/// displayed text may be left out if it is the same.
+/// displayed text may be left out if it is the same. `..Other;` marks the released position of that variant; new ones follow it.
 ///
 /// A `{field}` ends where the literal text after it first occurs, except the last one, which takes the rest. So only the last
 /// field may hold arbitrary text.
@@ -18,6 +18,7 @@ macro_rules! messages {
         $(#[$doc:meta])*
         $visibility:vis enum $name:ident {$(
             $variant:ident $({ $($field:ident: $type:ty),+ })? = $code:literal, $released:literal $(=> $displayed:literal)?;
+            $(..$other:ident;)?
         )+}
     ) => {
         $(#[$doc])*
@@ -28,9 +29,11 @@ macro_rules! messages {
             $(
                 #[doc = concat!("`", $code, "`: ", messages!(@displayed $released $($displayed)?))]
                 $variant $({ $($field: $type),+ })?,
+                $(
+                    /// `other`: a text without a variant, such as one of a newer release. It is displayed unchanged.
+                    $other(alloc::string::String),
+                )?
             )+
-            /// `other`: a text without a variant, such as one of a newer release. It is displayed unchanged.
-            Other(alloc::string::String),
         }
 
         #[allow(dead_code, reason = "a private enum need not use every method")]

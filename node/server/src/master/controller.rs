@@ -82,9 +82,7 @@ impl<R: Runtime> ControllerDriver<R> {
                 term_state.controller.handle_input(now, &state, input);
             }
             if let Some(id) = boot_id {
-                term_state
-                    .controller
-                    .handle_input(now, &state, Input::BootId(node, id));
+                term_state.controller.record_boot_id(node, id);
             }
             let vitals = Input::Vitals(node, heartbeat.vitals);
             term_state.controller.handle_input(now, &state, vitals);
