@@ -33,14 +33,21 @@ const TIMEOUT: Duration = Duration::from_secs(12);
 /// # Errors
 /// When the cluster is unavailable or below feature level 4.
 pub async fn list<R: Runtime>(access: &Access<R>) -> Result<Vec<VolumeInfo>, VolumeError> {
-    let listed = volumes_in(request(access, VolumeRequest::List).await?)?;
+    list_with(|next| request(access, next)).await
+}
+
+/// A full list may omit removed volumes, so it is read again in pages.
+async fn list_with<F: Future<Output = Result<VolumeReply, VolumeError>>>(
+    mut ask: impl FnMut(VolumeRequest) -> F,
+) -> Result<Vec<VolumeInfo>, VolumeError> {
+    let listed = volumes_in(ask(VolumeRequest::List).await?)?;
     if listed.len() < VOLUMES_MAX {
         return Ok(listed);
     }
     let mut all: Vec<VolumeInfo> = Vec::new();
     loop {
         let after = all.last().map_or(VolumeId(0), |it| it.id);
-        let page = match request(access, VolumeRequest::Page(after)).await {
+        let page = match ask(VolumeRequest::Page(after)).await {
             Err(VolumeError::ClaimsUnsupported) => return Ok(listed),
             reply => volumes_in(reply?)?,
         };
@@ -433,4 +440,52 @@ pub(super) async fn request<R: Runtime>(
         }
     }
     Err(VolumeError::Unavailable)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use polyfs_master::volume::{Catalog, listing};
+    use polyfs_schema::time::Timestamp;
+    use polyfs_schema::volume::{Usage, VolumeRecord};
+
+    use super::*;
+
+    /// Lists `default` and the `removed` volumes. Returns the numbers of volumes and of requests.
+    fn count(removed: usize, page_error: Option<&VolumeError>) -> Result<(usize, usize), VolumeError> {
+        let (mut catalog, mut requests) = (Catalog::default(), 0);
+        let mut record = VolumeRecord::plain("db".into());
+        record.phase = Phase::Removed { purge_at: Timestamp::default() };
+        for id in (2..).take(removed) {
+            catalog.insert(VolumeId(id), record.clone());
+        }
+        let ask = |next: VolumeRequest| {
+            requests += 1;
+            let rows = match (next, page_error) {
+                (VolumeRequest::Page(_), Some(error)) => return std::future::ready(Err(error.clone())),
+                (VolumeRequest::Page(after), None) => listing::page(&catalog, after),
+                _ => listing::matching(&catalog, None),
+            };
+            let rows = rows.into_iter().map(|(id, record)| VolumeInfo {
+                id,
+                record: record.clone(),
+                usage: Usage::default(),
+                mounts: Vec::new(),
+            });
+            std::future::ready(Ok(VolumeReply::Volumes(rows.collect())))
+        };
+        let all = list_with(ask).now_or_never().unwrap()?;
+        assert!(all.is_sorted_by(|a, b| a.id < b.id));
+        Ok((all.len(), requests))
+    }
+
+    #[test]
+    fn only_a_full_list_is_read_in_pages() {
+        assert_eq!(count(VOLUMES_MAX - 2, None), Ok((VOLUMES_MAX - 1, 1)));
+        assert_eq!(count(VOLUMES_MAX - 1, None), Ok((VOLUMES_MAX, 18)));
+        assert_eq!(count(VOLUMES_MAX, None), Ok((VOLUMES_MAX + 1, 19)));
+        let (old, down) = (VolumeError::ClaimsUnsupported, VolumeError::Unavailable);
+        assert_eq!(count(VOLUMES_MAX - 1, Some(&old)), Ok((VOLUMES_MAX, 2)));
+        assert_eq!(count(VOLUMES_MAX, Some(&down)), Err(down));
+    }
 }
