@@ -444,26 +444,38 @@ fn a_pool_survives_on_a_node_that_missed_the_previous_recovery() {
 }
 
 #[test]
-fn a_copy_that_may_be_in_use_loses_its_staged_name() {
+fn a_volume_that_may_be_in_use_loses_its_staged_name() {
     use polyfs_master::entry::Entry;
+    use polyfs_master::volume::staged::staged_for;
     use polyfs_schema::volume::{CloneEntry, VolumeChange, VolumeEntry, VolumeRecord};
 
-    let (first, _) = plan(&[survivor(1, 1, PLACES, (1, 1))], ROOT).unwrap();
-    let mut state = MasterState::from_pieces(first.master).unwrap();
-    state.level = Level::OPERATIONS;
-    let VolumeRecord {
-        name, quota, root, ..
-    } = VolumeRecord::plain("staged".into());
+    const STAGED: &str = "new.importing-0123456789abcdef";
+    const RECOVERED: &str = "new.importing-0123456789abcdef.recovered-2";
     let (old, new) = (VolumeId::DEFAULT, VolumeId(2));
-    state.apply(Entry::Volume(VolumeEntry::Create { name, quota, root }));
-    state.apply(Entry::Volume(VolumeEntry::Change {
-        id: new,
-        revision: 1,
-        change: VolumeChange::Activate,
-    }));
-    state.apply(Entry::Clone(CloneEntry::Succeed { old, new }));
-    for (is_stale, name) in [(false, "staged"), (true, "staged.recovered-2")] {
-        volumes::reconcile(&mut state, &[new].into(), is_stale);
-        assert_eq!(Vec::from_iter(state.volumes.keys()), ["default", name]);
+    for (is_stale, wanted) in [(false, STAGED), (true, RECOVERED)] {
+        for applied in 1..=3 {
+            let (first, _) = plan(&[survivor(1, 1, PLACES, (1, 1))], ROOT).unwrap();
+            let mut state = MasterState::from_pieces(first.master).unwrap();
+            state.level = Level::OPERATIONS;
+            let VolumeRecord {
+                name, quota, root, ..
+            } = VolumeRecord::plain(STAGED.into());
+            let log = [
+                Entry::Volume(VolumeEntry::Create { name, quota, root }),
+                Entry::Volume(VolumeEntry::Change {
+                    id: new,
+                    revision: 1,
+                    change: VolumeChange::Activate,
+                }),
+                Entry::Clone(CloneEntry::Succeed { old, new }),
+            ];
+            for entry in log.into_iter().take(applied) {
+                state.apply(entry);
+            }
+            volumes::reconcile(&mut state, &[new].into(), is_stale);
+            let is_staged = staged_for(state.catalog.get(new).unwrap()).is_some();
+            assert!(!(is_stale && is_staged), "the next import would delete it");
+            assert_eq!(Vec::from_iter(state.volumes.keys()), ["default", wanted]);
+        }
     }
 }

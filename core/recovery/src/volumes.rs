@@ -6,12 +6,14 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use polyfs_master::state::{MasterState, Volume};
+use polyfs_master::volume::staged::staged_for;
 use polyfs_region::inode_usage;
 use polyfs_region::offline::Scan;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::place::{Ino, Places};
+use polyfs_schema::planted;
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::volume::{Phase, VolumeRecord};
 
@@ -70,15 +72,19 @@ pub(super) fn reconcile(
                 let name = unused_name(state, format!("{:.200}.recovered-{}", old.name, id.0));
                 VolumeRecord { name, ..old }
             }
-            Some(old) if old.phase == Phase::Creating => old,
-            // The lost end of the log may have restored it, so it must not expire.
-            Some(old) if is_stale && old.phase.purge_at().is_some() => {
+            // It may have been published and written to. The next attempt would delete it under its staged name.
+            Some(old)
+                if is_stale
+                    && staged_for(&old).is_some()
+                    && !planted!("recovery_keeps_staged_name") =>
+            {
+                state.volumes.remove(&old.name);
                 let name = unused_name(state, format!("{:.200}.recovered-{}", old.name, id.0));
                 VolumeRecord { name, ..old }
             }
-            // It may have replaced its original and been written to. The next copy would delete it under its staged name.
-            Some(old) if is_stale && old.phase == Phase::Ready && is_unfinished_copy(state, id) => {
-                state.volumes.remove(&old.name);
+            Some(old) if old.phase == Phase::Creating => old,
+            // The lost end of the log may have restored it, so it must not expire.
+            Some(old) if is_stale && old.phase.purge_at().is_some() => {
                 let name = unused_name(state, format!("{:.200}.recovered-{}", old.name, id.0));
                 VolumeRecord { name, ..old }
             }
@@ -101,11 +107,6 @@ pub(super) fn reconcile(
         );
     }
     state.trees()
-}
-
-fn is_unfinished_copy(state: &MasterState, id: VolumeId) -> bool {
-    let clone = state.catalog.clones().get(&id);
-    clone.is_some_and(|it| it.restores.is_some() && !it.is_copied)
 }
 
 fn unused_name(state: &MasterState, mut name: String) -> String {

@@ -9,6 +9,7 @@ mod expiry;
 mod ledger;
 pub mod listing;
 mod policy;
+pub mod staged;
 mod sweep;
 mod tree_copy;
 

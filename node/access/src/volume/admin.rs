@@ -452,17 +452,24 @@ mod tests {
     use super::*;
 
     /// Lists `default` and the `removed` volumes. Returns the numbers of volumes and of requests.
-    fn count(removed: usize, page_error: Option<&VolumeError>) -> Result<(usize, usize), VolumeError> {
+    fn count(
+        removed: usize,
+        page_error: Option<&VolumeError>,
+    ) -> Result<(usize, usize), VolumeError> {
         let (mut catalog, mut requests) = (Catalog::default(), 0);
         let mut record = VolumeRecord::plain("db".into());
-        record.phase = Phase::Removed { purge_at: Timestamp::default() };
+        record.phase = Phase::Removed {
+            purge_at: Timestamp::default(),
+        };
         for id in (2..).take(removed) {
             catalog.insert(VolumeId(id), record.clone());
         }
         let ask = |next: VolumeRequest| {
             requests += 1;
             let rows = match (next, page_error) {
-                (VolumeRequest::Page(_), Some(error)) => return std::future::ready(Err(error.clone())),
+                (VolumeRequest::Page(_), Some(error)) => {
+                    return std::future::ready(Err(error.clone()));
+                }
                 (VolumeRequest::Page(after), None) => listing::page(&catalog, after),
                 _ => listing::matching(&catalog, None),
             };

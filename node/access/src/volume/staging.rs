@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use polyfs_master::volume::staged::{INFIX, staged_for};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::volume::{
@@ -14,7 +15,6 @@ use polyfs_schema::volume::{
 use super::admin;
 use crate::Access;
 
-const INFIX: &str = ".importing-";
 /// The session of a killed writer ends within this time.
 const EXPIRY_TIMEOUT: Duration = SESSION_TERM.saturating_mul(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -22,13 +22,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// As much of a name as leaves space for a suffix.
 fn stem(name: &str) -> String {
     format!("{name:.200}")
-}
-
-/// The stem of the name that a staged volume is meant to get.
-fn staged_for(record: &VolumeRecord) -> Option<&str> {
-    let (stem, nonce) = record.name.rsplit_once(INFIX)?;
-    let is_nonce = nonce.len() == 16 && nonce.bytes().all(|digit| digit.is_ascii_hexdigit());
-    (is_nonce && record.phase.is_live()).then_some(stem)
 }
 
 /// The phase to show to users, for whom a staged volume is still being created.
