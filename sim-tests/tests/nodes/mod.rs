@@ -48,6 +48,7 @@ mod shards;
 mod shutdown;
 mod snapshot_dir;
 mod snapshot_space;
+mod sole_replicas;
 mod space;
 mod stale;
 mod torn;

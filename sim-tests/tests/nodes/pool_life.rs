@@ -20,7 +20,7 @@ use crate::nodes::support::{each, once, restarted, seeds, time};
 pub(super) const CONTENT: &[u8] = &[7; 40_000];
 const INITIAL_GROUPS: usize = 5;
 
-async fn pause(seconds: u64) {
+pub(super) async fn pause(seconds: u64) {
     time::sleep(Duration::from_secs(seconds)).await;
 }
 
@@ -81,7 +81,7 @@ pub(super) async fn purge(cluster: &Cluster, name: &str) {
         .expect("it is unmounted");
 }
 
-fn regions(cluster: &Cluster, id: VolumeId) -> Vec<GroupId> {
+pub(super) fn regions(cluster: &Cluster, id: VolumeId) -> Vec<GroupId> {
     let mut groups = state(cluster).groups;
     groups.retain(|_, it| {
         it.region

@@ -14,6 +14,8 @@ use polyfs_schema::ids::GroupId;
 
 use crate::context::Context;
 use crate::groups::Groups;
+use crate::replicas::marks::ReplicaMarks;
+use crate::replicas::sole_voter::dependent_pool;
 
 /// A replica is verified after this many repairs.
 const REPAIRS_BEFORE_VERIFYING: u64 = 2;
@@ -22,15 +24,21 @@ const REPAIRS_BEFORE_VERIFYING: u64 = 2;
 pub(super) struct ChunkRepairs<R: Runtime> {
     context: Arc<Context<R>>,
     groups: Arc<Groups<R>>,
+    marks: Arc<ReplicaMarks<R>>,
     /// The repairs of each group since its replica was last verified here.
     counts: Mutex<SortedMap<GroupId, u64>>,
 }
 
 impl<R: Runtime> ChunkRepairs<R> {
-    pub(super) fn new(context: &Arc<Context<R>>, groups: &Arc<Groups<R>>) -> Arc<Self> {
+    pub(super) fn new(
+        context: &Arc<Context<R>>,
+        groups: &Arc<Groups<R>>,
+        marks: &Arc<ReplicaMarks<R>>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             context: Arc::clone(context),
             groups: Arc::clone(groups),
+            marks: Arc::clone(marks),
             counts: Mutex::default(),
         })
     }
@@ -54,6 +62,16 @@ impl<R: Runtime> ChunkRepairs<R> {
             // The node is still opening it, or it is gone. The next read reports the damage again.
             return health.end_repair(group, key, true);
         };
+        if dependent_pool(self.context.state(), &replica.state().record()).is_some() {
+            // No peer has the pages. Their reads fail, and the rest of the only copy stays in service.
+            let (id, why) = (replica.id(), "file data is damaged".to_owned());
+            if !self.marks.is_suspect(group, id)
+                && let Err(error) = self.marks.mark_suspect((group, id), why).await
+            {
+                tracing::warn!(%group, %error, "cannot record that the replica is suspect");
+            }
+            return health.end_repair(group, key, true);
+        }
         let repairer = Repairer::new(replica.state(), self.context.links());
         let is_repaired = repairer.repair(&key).await;
         health.end_repair(group, key, is_repaired || !self.is_open(&replica));

@@ -3,9 +3,9 @@
 //! Damaged pages are repaired from peers if possible.
 //!
 //! Otherwise the replica is retired permanently and its data is kept, while the other replicas keep running. The node stops
-//! instead if the replica is its group's only voter, or if a sync has failed. Replicas that pass verification after a
-//! failed sync are suspect: they serve, but abstain from elections for a while. The master replaces retired and suspect
-//! replicas under new IDs.
+//! instead if the replica is the only voter of a group outside the pools, or if a sync has failed. Replicas that pass
+//! verification after a failed sync are suspect: they serve, but abstain from elections for a while. The master replaces
+//! retired and suspect replicas under new IDs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use polyfs_raft::health::{Damage, NodeFailure};
 use polyfs_raft::log::GroupLog;
 use polyfs_raft::replica::{OpenError, Replica};
 use polyfs_raft::store::Found;
-use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::ids::GroupId;
 use polyfs_schema::planted;
 use polyfs_store::disk::DiskError;
 
@@ -28,16 +28,11 @@ use crate::replicas::chunk_repair::ChunkRepairs;
 use crate::replicas::marks::ReplicaMarks;
 use crate::replicas::replica_gc::ReplicaGc;
 use crate::replicas::shutdown;
+use crate::replicas::sole_voter::{is_only_voter, pool_of};
 use crate::rollback::{Monitor, quarantine};
 
 /// The pause before a mark is written again on a full disk.
 const FULL_PAUSE: Duration = Duration::from_millis(500);
-
-/// Whether the replica is the only voter in one of these memberships, or in one half of a joint membership.
-fn is_only_voter(memberships: &[Membership], id: ReplicaId) -> bool {
-    let mut halves = memberships.iter().flat_map(Membership::get_joint_config);
-    halves.any(|voters| voters.iter().eq([&id.0]))
-}
 
 /// Responds to the disk faults that replicas report.
 pub(crate) struct DiskFaults<R: Runtime> {
@@ -65,7 +60,7 @@ impl<R: Runtime> DiskFaults<R> {
         })
     }
 
-    /// Retires the replicas that this start found damaged. Fails if one is its group's only voter.
+    /// Retires the replicas that this start found damaged. Fails if one is the only voter of a group outside the pools.
     pub(super) async fn retire_found(&self, found: &Found) -> Result<(), NodeError> {
         for (group, record) in self.context.state().records()? {
             if self.marks.is_retired(group, record.replica) {
@@ -82,7 +77,7 @@ impl<R: Runtime> DiskFaults<R> {
         Ok(())
     }
 
-    /// Retires a replica that is not open. Fails if it is its group's only voter.
+    /// Retires a replica that is not open. Fails if it is the only voter of a group outside the pools.
     async fn retire_unopened(
         &self,
         group: GroupId,
@@ -91,7 +86,8 @@ impl<R: Runtime> DiskFaults<R> {
     ) -> Result<(), NodeError> {
         let memberships = self.possible_memberships(group, record).await;
         let has_no_voters = memberships.iter().all(|one| one.voter_ids().count() == 0);
-        if has_no_voters || is_only_voter(&memberships, record.replica) {
+        let is_sole = has_no_voters || is_only_voter(&memberships, record.replica);
+        if is_sole && pool_of(self.context.state(), record).is_none() {
             let what = what.to_owned();
             return Err(NodeFailure::OnlyVoter { group, what }.into());
         }
@@ -139,7 +135,7 @@ impl<R: Runtime> DiskFaults<R> {
 
     /// Handles the faults that replicas report, until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
-        let repairs = ChunkRepairs::new(&self.context, &self.groups);
+        let repairs = ChunkRepairs::new(&self.context, &self.groups, &self.marks);
         while !self.context.is_stopped() {
             if self
                 .context
@@ -183,7 +179,7 @@ impl<R: Runtime> DiskFaults<R> {
         }
     }
 
-    /// Retires a damaged replica, or stops the node if the replica is its group's only voter.
+    /// Retires a damaged replica, or stops the node if it is the only voter of a group outside the pools.
     async fn on_damage(self: &Arc<Self>, damage: Damage) {
         let Damage {
             group,
@@ -200,6 +196,7 @@ impl<R: Runtime> DiskFaults<R> {
         }
         // A replica with another leader is not the only voter, whatever the rest of its log says.
         let assumes_only_voter = planted!("broken_takes_itself_for_alone");
+        let mut is_sole = false;
         if reported_by_leader.is_none() || assumes_only_voter {
             let applied = replica.state().record().membership.membership().clone();
             let metrics = replica.metrics();
@@ -210,7 +207,9 @@ impl<R: Runtime> DiskFaults<R> {
                 .clone();
             let memberships = [applied, newest];
             let has_no_voters = memberships.iter().all(|one| one.voter_ids().count() == 0);
-            if is_only_voter(&memberships, replica.id()) || (has_no_voters && assumes_only_voter) {
+            is_sole =
+                is_only_voter(&memberships, replica.id()) || (has_no_voters && assumes_only_voter);
+            if is_sole && pool_of(self.context.state(), &replica.state().record()).is_none() {
                 return self
                     .context
                     .health()
@@ -227,6 +226,11 @@ impl<R: Runtime> DiskFaults<R> {
         replica.close().await;
         replica.drop_staged().await;
         self.remove_retired(replica, &what);
+        if is_sole {
+            // Nothing can replace it, so the next start may try it again. The mark is written before its log is dropped.
+            tracing::warn!(%group, what, "the only replica of a volume's region is damaged and was closed; its data is kept for `polyfs salvage`");
+            return;
+        }
         match self.marks.retire(group, replica.id(), &what).await {
             Ok(()) => {}
             Err(NodeError::Disk(DiskError::Full)) => {
@@ -273,25 +277,5 @@ impl<R: Runtime> DiskFaults<R> {
                 }
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    /// A joint membership needs a quorum of both halves.
-    #[test]
-    fn the_only_voter_of_half_a_joint_membership_is_required() {
-        let all = || BTreeSet::from([1, 2, 3]);
-        let growing = Membership::new_with_defaults(vec![BTreeSet::from([1]), all()], []);
-        let grown = Membership::new_with_defaults(vec![all()], []);
-        let both = [growing, grown];
-        assert!(is_only_voter(&both[..1], ReplicaId(1)));
-        assert!(!is_only_voter(&both[..1], ReplicaId(2)));
-        assert!(is_only_voter(&both, ReplicaId(1)));
-        assert!(!is_only_voter(&both[1..], ReplicaId(1)));
     }
 }

@@ -85,7 +85,7 @@ impl<R: Runtime> ReplicaMarks<R> {
         id: ReplicaId,
         what: &str,
     ) -> Result<(), NodeError> {
-        tracing::warn!(name: LogEvent::ReplicaRetired.name(), %group, replica = %id, what, "replica is damaged and was retired; its data is kept, and the other replicas serve until it is replaced");
+        tracing::warn!(name: LogEvent::ReplicaRetired.name(), %group, replica = %id, what, "replica is damaged and was retired; its data is kept, and any other replicas serve until it is replaced");
         let who = (group, id);
         self.retired.lock().insert(who, what.to_owned());
         self.write_retired().await

@@ -15,6 +15,7 @@ mod pool_regions;
 pub(crate) mod replica_gc;
 pub(crate) mod scrub;
 pub(crate) mod shutdown;
+mod sole_voter;
 pub(crate) mod splits;
 pub(crate) mod startup;
 pub(crate) mod wakeups;

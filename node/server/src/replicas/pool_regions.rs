@@ -9,7 +9,7 @@ use polyfs_net::runtime::Runtime;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::state::first_voter;
 use polyfs_schema::command::Descriptor;
-use polyfs_schema::ids::{BootNumber, Epoch, GroupId, ReplicaId};
+use polyfs_schema::ids::{BootNumber, Epoch, GroupId, ReplicaId, VolumeId};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::node::Peers;
 use polyfs_schema::place::Places;
@@ -127,11 +127,18 @@ impl<R: Runtime> PoolRegions<R> {
         let Some(volume) = region.places.pool() else {
             return false;
         };
-        let request = MasterRequest::Operator(Request::Volume(VolumeRequest::Pools));
-        region.epoch == Epoch(1)
-            || matches!(
-                self.master_client.ask_master(request).await,
-                Some(MasterReply::Operator(Answer::Volume(VolumeReply::Pools(list)))) if list.is_dropped(volume)
-            )
+        region.epoch == Epoch(1) || is_dropped(&self.master_client, volume).await
     }
+}
+
+/// Whether the master confirms that a volume's pool is gone for good.
+pub(super) async fn is_dropped<R: Runtime>(
+    master_client: &Arc<MasterClient<R>>,
+    volume: VolumeId,
+) -> bool {
+    let request = MasterRequest::Operator(Request::Volume(VolumeRequest::Pools));
+    matches!(
+        master_client.ask_master(request).await,
+        Some(MasterReply::Operator(Answer::Volume(VolumeReply::Pools(list)))) if list.is_dropped(volume)
+    )
 }

@@ -1,7 +1,7 @@
 //! Deletes the data of retired replicas once their groups are fully replicated (P10).
 //!
 //! A successor on this node, or the master's status, shows when that is. Replicas whose records a start found damaged
-//! are kept, since the extents that they refer to are unknown.
+//! are kept, since the extents that they refer to are unknown. A pool's only voter is kept until the pool is dropped.
 
 use std::sync::Arc;
 
@@ -19,6 +19,8 @@ use crate::error::NodeError;
 use crate::groups::Groups;
 use crate::master_client::MasterClient;
 use crate::replicas::lifecycle::Lifecycle;
+use crate::replicas::pool_regions;
+use crate::replicas::sole_voter::dependent_pool;
 
 /// Deletes the data of retired replicas.
 pub(crate) struct ReplicaGc<R: Runtime> {
@@ -66,8 +68,15 @@ impl<R: Runtime> ReplicaGc<R> {
             }
             let is_fully_replicated = self.is_fully_replicated().await;
             for ((group, id), retired) in due {
+                let is_obsolete = match dependent_pool(self.context.state(), &retired) {
+                    // Status ignores the lost regions of a removed volume, which can still be restored and salvaged.
+                    Some(pool) if !planted!("damaged_sole_replica_deleted") => {
+                        pool_regions::is_dropped(&self.master_client, pool).await
+                    }
+                    _ => is_fully_replicated,
+                };
                 // If not all successors fit at once, those that have arrived free the space for the others.
-                let is_needless = is_fully_replicated || self.has_voting_successor(group);
+                let is_needless = is_obsolete || self.has_voting_successor(group);
                 if !is_needless || self.context.is_stopped() || !self.groups.reserve(group) {
                     continue;
                 }
