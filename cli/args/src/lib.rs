@@ -552,6 +552,7 @@ pub fn parse_any(typed: Vec<OsString>) -> Result<Parsed, clap::Error> {
 }
 
 fn parse_with(typed: Vec<OsString>, root: fn() -> clap::Command) -> Result<Parsed, clap::Error> {
+    let typed = policy_flags::join_local_value(typed);
     let invocation = parse_flags(root(), &typed);
     // The file may supply a required argument.
     if let Err(error) = &invocation

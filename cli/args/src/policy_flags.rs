@@ -1,10 +1,13 @@
 //! `--replicas`, `--disks` and `--local` of the commands that create or change a volume, and `--tag` of nodes.
 
+use std::ffi::OsString;
+
 use clap::builder::BoolishValueParser;
 use clap::{Arg, ArgAction, ArgMatches};
 use polyfs_schema::placement::{PolicyError, VOTERS_MAX, check_tag};
 use polyfs_schema::pool::{Policy, Replicas};
 
+use crate::configuration::before_operands;
 use crate::extra_flag::{extra_flag, value};
 
 const REPLICAS: &str = "replicas";
@@ -79,6 +82,21 @@ pub(crate) fn flags() -> [Arg; 3] {
     ]
 }
 
+/// Rewrites `--local false` as `--local=false`. Otherwise `volume copy` would take the value for the name of the copy.
+pub(crate) fn join_local_value(mut words: Vec<OsString>) -> Vec<OsString> {
+    let flag = before_operands(&words).position(|word| word == "--local");
+    if let Some(at) = flag
+        && let Some(next) = words.get(at + 1)
+        && let Some(text) = ["true", "false", "yes", "no", "on", "off"]
+            .into_iter()
+            .find(|it| next.eq_ignore_ascii_case(it))
+    {
+        words[at] = format!("--{LOCAL}={text}").into();
+        words.remove(at + 1);
+    }
+    words
+}
+
 fn replicas(text: &str) -> Result<Replicas, String> {
     let text = text.trim().to_ascii_lowercase();
     match (text.as_str(), text.parse::<u8>()) {
@@ -125,6 +143,19 @@ extra_flag!(TagList, |matches| {
 mod tests {
     use super::*;
     use crate::parse_line;
+
+    #[test]
+    fn local_takes_a_separate_value_but_not_a_name() {
+        for (flags, is_local) in [
+            ("db --local OFF", false),
+            ("--local yes db", true),
+            ("--local db", true),
+            ("--local -- no", true),
+        ] {
+            let parsed = parse_line(&format!("polyfs volume create {flags}")).unwrap();
+            assert_eq!(parsed.policy.is_local, Some(is_local), "{flags}");
+        }
+    }
 
     #[test]
     fn each_part_of_a_policy_is_set_and_cleared_alone() {
