@@ -43,6 +43,7 @@ polyfs settings set dead_after 1h
 polyfs mount /mnt/polyfs --waypoint 10.0.0.11 --daemon
 polyfs mount /mnt/db --volume db
 polyfs mount /mnt/old --volume db@before-upgrade
+polyfs mount /mnt/shared --volume shared --stale
 polyfs umount /mnt/polyfs
 polyfs volume create uploads --size 10G
 polyfs volume create db --exclusive --uid 999 --gid 999

@@ -296,7 +296,10 @@ fn nodes_text(known: &Known, hosts: &Hosts, placement: &Placement) -> String {
                 let node = node.map_or("?".to_owned(), |node| node.to_string());
                 table.add_row([node.as_str(), state, address, &escaped(host).to_string()]);
             }
-            let why = reasons(&left.reasons(), hosts);
+            let mut why = reasons(&left.reasons(), hosts);
+            if !left.reachable.is_empty() {
+                why += "  without a quorum, `polyfs mount --stale` reads what the running nodes have\n";
+            }
             format!("cluster {}: unavailable\n{why}\n{table}", left.cluster)
         }
     }

@@ -138,6 +138,10 @@ fn diagnose(facts: &Facts, reason: &HealthReason) -> Option<Finding> {
             "Wait. If this lasts, start the missing nodes or free space on them.",
             "polyfs status --watch",
         )),
+        HealthReason::SealingOverridden { .. } => warning((
+            "Change the policy, or set --erasure-after off.",
+            "polyfs volume set --help",
+        )),
         HealthReason::OldMounts { .. } => warn(Remedy::UpgradeMounts),
         _ => warn(redundancy_fix(facts, reason)),
     })
