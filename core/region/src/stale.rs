@@ -1,6 +1,7 @@
 //! Responds to a stale mount from one replica's applied state, without a session, a lease or a fence (P20).
 
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use bytes::Bytes;
 use polyfs_schema::error::FsError;
@@ -15,25 +16,26 @@ use polyfs_schema::request::{
 };
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::stale::{ExpectedChunk, FoundChunk, StaleQuery, StaleReply};
-use polyfs_schema::time::Timestamp;
 
 use crate::query::{self, DataFound, Miss};
-use crate::{blocks, clock, data, era, inode, lost, old_pages, tail_clears};
+use crate::{blocks, data, era, inode, lost, old_pages, tail_clears};
 
 const LACKING: StaleReply = StaleReply::Failed(FsError::Io);
 
-/// The reply and its payload. `horizon` is the replica's, from before `state` was taken.
+/// The reply and its payload. `horizon` is the replica's, from before `state` was taken. `changed` dates a file's last
+/// change. Both are in the node's running time.
 ///
 /// # Errors
 /// If the state cannot be accessed or is corrupt.
 pub fn respond(
     state: &dyn KvRead,
     query: &StaleQuery,
-    horizon: Option<Timestamp>,
+    horizon: Option<Duration>,
+    changed: &dyn Fn(Ino) -> Duration,
 ) -> Result<(StaleReply, Bytes), KvError> {
     match query {
         StaleQuery::Meta(query) => Ok((meta(state, query)?, Bytes::new())),
-        StaleQuery::Expect(ino, chunk) => Ok((expect(state, *ino, chunk)?, Bytes::new())),
+        StaleQuery::Expect(ino, chunk) => Ok((expect(state, *ino, chunk, changed(*ino))?, Bytes::new())),
         StaleQuery::Read(range, snapshot) => read(state, *range, *snapshot, horizon),
     }
 }
@@ -70,7 +72,7 @@ fn meta(state: &dyn KvRead, query: &MetaQuery) -> Result<StaleReply, KvError> {
     Ok(StaleReply::Meta(reply))
 }
 
-fn expect(state: &dyn KvRead, ino: Ino, chunk: &ChunkName) -> Result<StaleReply, KvError> {
+fn expect(state: &dyn KvRead, ino: Ino, chunk: &ChunkName, changed: Duration) -> Result<StaleReply, KvError> {
     let Some(inode) = inode::get(state, ino)? else {
         return Ok(LACKING);
     };
@@ -90,8 +92,7 @@ fn expect(state: &dyn KvRead, ino: Ino, chunk: &ChunkName) -> Result<StaleReply,
         allocated,
         clears: clears.iter().map(|it| (it.0, it.1)).collect(),
         change: inode.change,
-        ctime: inode.ctime,
-        last_entry: clock::last_stamp(state)?.map_or(inode.ctime, clock::time_of),
+        changed,
     }))
 }
 
@@ -99,7 +100,7 @@ fn read(
     state: &dyn KvRead,
     mut read: ChunkRead,
     snapshot: Option<VolumeEra>,
-    horizon: Option<Timestamp>,
+    horizon: Option<Duration>,
 ) -> Result<(StaleReply, Bytes), KvError> {
     let known = era::of(state, read.chunk.volume())?;
     read.fence = data::chunk(state, &read.chunk)?.map_or(Fence(0), |it| it.fence);

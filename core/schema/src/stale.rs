@@ -1,10 +1,12 @@
 //! The reads of stale mounts, which any replica serves from its applied state. Level 9.
 //!
 //! A replica's *horizon* is the latest time at which it is known to have had every committed entry.
+//! A node's *running time* is its monotonic clock, continued across restarts.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +24,19 @@ use crate::time::Timestamp;
 /// A node's record of the horizons of its replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Horizons(pub BTreeMap<(GroupId, ReplicaId), Timestamp>);
+
+/// A node's record of events in its running time. The default is always safe, since it has no horizons.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TimelineRecord {
+    /// When it was saved.
+    pub saved: Duration,
+    /// Any file may have changed until this time.
+    pub floor: Duration,
+    /// The later changes of files with chunks.
+    pub files: BTreeMap<Ino, Duration>,
+    /// The horizons of the replicas.
+    pub horizons: BTreeMap<(GroupId, ReplicaId), Duration>,
+}
 
 /// A stale mount's request to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,10 +110,8 @@ pub struct ExpectedChunk {
     pub clears: Vec<(u32, u64)>,
     /// The file's change number.
     pub change: u64,
-    /// The file's ctime.
-    pub ctime: Timestamp,
-    /// The time of the replica's last entry.
-    pub last_entry: Timestamp,
+    /// The running time by which the node had applied that change.
+    pub changed: Duration,
 }
 
 /// What a data replica has of a chunk.
@@ -112,6 +125,6 @@ pub struct FoundChunk {
     pub cleared: Option<u64>,
     /// The read is at a snapshot, all of whose writes the replica has applied.
     pub is_final: bool,
-    /// The replica's horizon, if that is known.
-    pub horizon: Option<Timestamp>,
+    /// The replica's horizon in its node's running time, if that is known.
+    pub horizon: Option<Duration>,
 }

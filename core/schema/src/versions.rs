@@ -64,6 +64,7 @@ stored! {
     node::StoreIdentity => "identity",
     node::Peers => "peer list",
     super::stale::Horizons => "horizons",
+    super::stale::TimelineRecord => "timeline",
     node::Marked => "list of marked replicas",
     node::Gone => "list of destroyed replicas",
     node::LogIdRecord => "log ID",

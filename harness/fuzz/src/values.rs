@@ -37,6 +37,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<Marked>("marked replicas"),
     Decoder::of::<Peers>("peers"),
     Decoder::of::<polyfs_schema::stale::Horizons>("horizons"),
+    Decoder::of::<polyfs_schema::stale::TimelineRecord>("timeline"),
     Decoder::of::<(ReplicaId, History)>("history"),
     Decoder::of::<Ledger>("rollback ledger"),
     Decoder::of::<Vec<SetAside>>("set-aside replicas"),

@@ -12,7 +12,9 @@ use polyfs_schema::ids::GroupId;
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
 use polyfs_schema::level::Level;
-use polyfs_schema::place::Places;
+use polyfs_schema::place::{Ino, Places};
+use polyfs_schema::records::Inode;
+use polyfs_schema::stored::Stored as _;
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::volume::Tally;
 use polyfs_store::disk::Dir;
@@ -80,6 +82,8 @@ pub struct BatchKv<'b, D: Dir> {
     is_stamped: bool,
     /// The batch's change to each volume's usage.
     inodes: Tally,
+    /// The files with chunks whose inodes the batch has written.
+    files: Vec<Ino>,
 }
 
 impl<'b, D: Dir> BatchKv<'b, D> {
@@ -92,7 +96,7 @@ impl<'b, D: Dir> BatchKv<'b, D> {
             extent: None,
             stamp: u64::MAX,
             is_stamped: false,
-            inodes: Tally::default(),
+            inodes: Tally::default(), files: Vec::new(),
         }
     }
 
@@ -124,12 +128,20 @@ impl<'b, D: Dir> BatchKv<'b, D> {
         std::mem::take(&mut self.inodes)
     }
 
+    /// The files with chunks that the batch has changed.
+    pub(super) fn files(&self) -> &[Ino] {
+        &self.files
+    }
+
     /// Counts a coming change to a key, if it is an inode's.
     fn count(&mut self, key: &[u8], after: Option<&[u8]>) -> Result<(), KvError> {
         if is_inode(key) {
             let before = self.get(key)?;
             self.inodes
                 .replace(before.as_deref().map(inode_usage), after.map(inode_usage));
+            if after.is_some_and(|it| Inode::from_stored(it).is_ok_and(|inode| inode.mapped > 0)) {
+                self.files.extend(key::number(key, 0).map(Ino));
+            }
         }
         Ok(())
     }

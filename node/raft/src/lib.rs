@@ -54,6 +54,7 @@ pub mod snapshot;
 pub mod staging;
 pub mod state;
 pub mod store;
+pub mod timeline;
 pub mod types;
 pub mod vote_observer;
 pub mod wakeups;

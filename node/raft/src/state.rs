@@ -53,6 +53,7 @@ use super::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig, entry_byte
 use crate::layout::DiskSpace;
 pub use crate::machine::Machine;
 use crate::memory::MemoryBudget;
+use crate::timeline::{self, Timeline};
 pub use check::Checked;
 pub use checkpoint::CheckpointError;
 pub use children::{PendingChild, first_voter};
@@ -116,6 +117,7 @@ struct Inner<R: Runtime> {
     scans: [futures::lock::Mutex<()>; 2],
     pending_children: children::PendingChildren,
     remnants: Mutex<crate::staging::Remnants>,
+    timeline: Mutex<Timeline>,
 }
 
 impl<R: Runtime> Clone for SharedState<R> {
@@ -148,7 +150,9 @@ impl<R: Runtime> SharedState<R> {
         for (group, record) in db.view()?.groups()? {
             durable.insert(group, ReplicaRecord::decode(&record)?);
         }
+        let stored = db.view()?.get_node(timeline::RECORD)?;
         let inner = Inner {
+            timeline: Mutex::new(Timeline::load(stored.as_deref(), runtime.now().mono)),
             opened: runtime.now().mono,
             runtime,
             db,
@@ -173,6 +177,11 @@ impl<R: Runtime> SharedState<R> {
         Ok(Self {
             inner: Arc::new(inner),
         })
+    }
+
+    /// Locks the node's timeline. Take no other lock meanwhile.
+    pub fn timeline(&self) -> parking_lot::MutexGuard<'_, Timeline> {
+        self.inner.timeline.lock()
     }
 
     /// The state database.

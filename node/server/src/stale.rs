@@ -31,12 +31,12 @@ pub(crate) fn respond<R: Runtime>(
     let Some(replica) = replica.filter(|it| it.state().descriptor().is_some()) else {
         return (StaleReply::Moved, Bytes::new());
     };
-    let horizon = horizons.of(&replica);
+    let horizon = horizons.on_timeline(&replica);
     let found = replica.state().read_intact(|state| {
         if polyfs_region::descriptor(state)?.epoch != epoch {
             return Ok((StaleReply::Moved, Bytes::new()));
         }
-        polyfs_region::stale::respond(state, query, horizon.max(last_entry_time(state)?))
+        polyfs_region::stale::respond(state, query, horizon, &|ino| horizons.changed(ino))
     });
     found.unwrap_or((StaleReply::Failed(FsError::Io), Bytes::new()))
 }

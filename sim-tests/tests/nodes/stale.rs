@@ -210,15 +210,20 @@ fn any_one_of_five_nodes_serves_a_volume_that_is_everywhere() {
 
 #[test]
 fn writes_that_a_data_replica_missed_fail_instead_of_reading_as_zeros() {
-    once(async || {
+    each(0..3, async |seed| {
         // The second node has non-voting replicas.
         let mut cluster = grown(1, 2).await;
+        // Its clock is right, ahead or behind, and later jumps the other way.
+        let (machine, skew) = (cluster.fabric.machine("m2"), [0, 1, -1][(seed % 3) as usize] * 600_000_000_000_i64);
+        machine.clock().set_wall_skew(skew);
         let writer = cluster.mount(1).await;
         let files = fill(&writer).await;
         for name in ["in-page", "new-pages", "regrown"] {
             writer.write(writer.root, name, &[7; 9000]).await;
         }
-        pause(65).await;
+        writer.write(writer.root, "hole", &[7; 8192]).await;
+        writer.overwrite("hole", 40_960, &[7; 4096]).await;
+        pause(4).await;
         for group in cluster.nodes[&2].groups() {
             if group
                 .replica()
@@ -229,6 +234,8 @@ fn writes_that_a_data_replica_missed_fail_instead_of_reading_as_zeros() {
                 group.replica().fall_silent();
             }
         }
+        machine.clock().set_wall_skew(-skew);
+        writer.overwrite("hole", 20_000, &[8; 10]).await;
         writer.overwrite("in-page", 9000, &[8; 10]).await;
         writer.overwrite("new-pages", 9000, &[8; 9000]).await;
         truncate(&writer, "regrown", 5000).await;
@@ -238,7 +245,7 @@ fn writes_that_a_data_replica_missed_fail_instead_of_reading_as_zeros() {
         cluster.kill(1).await;
         for _ in 0..2 {
             let (mount, _) = mount_stale(&cluster, "default").await;
-            for name in ["in-page", "new-pages", "regrown", "new"] {
+            for name in ["in-page", "new-pages", "regrown", "new", "hole"] {
                 let found = read(&mount, name).await.map(|it| it.len());
                 assert_eq!(found, Err(FsError::Io), "missed bytes were read: {name}");
             }
@@ -251,6 +258,26 @@ fn writes_that_a_data_replica_missed_fail_instead_of_reading_as_zeros() {
             }
             cluster.kill(2).await;
             cluster.start(2).await;
+        }
+    });
+}
+
+#[test]
+fn files_at_rest_read_right_although_others_changed_until_the_power_cut() {
+    once(async || {
+        let mut cluster = grown(4, 3).await;
+        let writer = cluster.mount(1).await;
+        let files = fill(&writer).await;
+        for number in 0..80 {
+            writer.write(writer.root, &format!("f{number}"), &[9; 5000]).await;
+            time::sleep(Duration::from_millis(50)).await;
+        }
+        kill_all_but(&mut cluster, &[]).await;
+        cluster.start(3).await;
+        let (mount, _) = mount_stale(&cluster, "default").await;
+        for (name, content) in &files {
+            let found = read(&mount, name).await.map(|it| it == *content);
+            assert_eq!(found, Ok(true), "{name}");
         }
     });
 }

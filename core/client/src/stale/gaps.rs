@@ -5,23 +5,21 @@
 
 use core::time::Duration;
 
-use polyfs_schema::limits::{PAGE_BYTES, WRITE_BACK_AGE};
+use polyfs_schema::limits::PAGE_BYTES;
 use polyfs_schema::planted;
 use polyfs_schema::request::ChunkRead;
 use polyfs_schema::stale::{ExpectedChunk, FoundChunk};
 
-/// Covers the delay of the heartbeat that set a horizon, and the skew of synchronised clocks.
+/// Covers the delay of the heartbeat that set a horizon.
 const MARGIN: Duration = Duration::from_millis(250);
-/// A write is normally committed within this time of its file's ctime.
-const WRITE_BACK: Duration = WRITE_BACK_AGE.saturating_mul(2);
-/// The same on a slow link.
-const SLOW_WRITE_BACK: Duration = Duration::from_secs(60);
 
 /// Whether the file has had the `bytes` that a replica returned for `read`. Otherwise the read must fail.
+///
+/// `local` is the metadata on that replica's node. Only its time can be compared with the horizon.
 #[must_use]
 pub fn is_content(
     expected: &ExpectedChunk,
-    found: &FoundChunk,
+    (found, local): (&FoundChunk, Option<&ExpectedChunk>),
     (read, is_borrowed): (&ChunkRead, bool),
     bytes: &[u8],
 ) -> bool {
@@ -30,16 +28,8 @@ pub fn is_content(
         return false;
     }
     // Data is committed before the metadata that depends on it.
-    let has_writes = |delay: Duration| {
-        found.horizon >= Some((expected.ctime + delay).min(expected.last_entry + MARGIN))
-    };
-    let is_in_step = found
-        .horizon
-        .is_some_and(|it| it + WRITE_BACK * 2 >= expected.last_entry);
-    let is_complete = has_writes(if is_in_step {
-        WRITE_BACK
-    } else {
-        SLOW_WRITE_BACK
+    let is_complete = local.is_some_and(|it| {
+        it.change >= expected.change && found.horizon >= Some(it.changed + MARGIN)
     });
     if is_borrowed {
         // A clone has no record of its origin's truncations.
@@ -56,18 +46,14 @@ pub fn is_content(
     if is_complete || read.absent_is_hole || planted!("stale_trusts_zeros") {
         return true;
     }
-    let lacks = |page| expected.allocated.contains(page) && !found.stored.contains(page);
     let (start, end) = (read.offset as usize, end as usize);
     let pages = (0_u16..).zip((0..end).step_by(PAGE_BYTES));
     pages.skip(start / PAGE_BYTES).all(|(page, at)| {
-        let up_to_here = &bytes[..end.min(at + PAGE_BYTES) - start];
-        let may_be_padded = found.stored.contains(page)
-            && !found.stored.contains(page + 1)
-            && up_to_here.last() == Some(&0);
-        match may_be_padded {
-            true => has_writes(WRITE_BACK) && !lacks(page + 1),
-            false => !lacks(page),
-        }
+        let part = &bytes[at.max(start) - start..end.min(at + PAGE_BYTES) - start];
+        // A sealed chunk stores its holes, so zeros count as absent.
+        let is_absent = part.iter().all(|byte| *byte == 0);
+        let may_be_padded = part.last() == Some(&0) && !found.stored.contains(page + 1);
+        !(expected.allocated.contains(page) && (is_absent || may_be_padded))
     })
 }
 
@@ -79,20 +65,18 @@ mod tests {
     use polyfs_schema::old_pages::PageMask;
     use polyfs_schema::place::Ino;
     use polyfs_schema::request::ChunkName;
-    use polyfs_schema::time::Timestamp;
 
     use super::*;
 
     /// A file of `len` bytes that changed at second 100, and a replica with 5,000 bytes and this horizon.
-    fn chunk(len: u32, horizon: i64) -> (ExpectedChunk, FoundChunk) {
-        let at = |seconds| Timestamp { seconds, nanos: 0 };
+    fn chunk(len: u32, horizon: u64) -> (ExpectedChunk, FoundChunk) {
+        let at = Duration::from_secs;
         let expected = ExpectedChunk {
             len,
             allocated: PageMask::of(0..len.div_ceil(4096)),
             clears: vec![],
             change: 7,
-            ctime: at(100),
-            last_entry: at(500),
+            changed: at(100),
         };
         let found = FoundChunk {
             sealed: None,
@@ -104,7 +88,11 @@ mod tests {
         (expected, found)
     }
 
-    fn reads((expected, found): &(ExpectedChunk, FoundChunk), len: u32, is_borrowed: bool) -> bool {
+    fn reads(pair: &(ExpectedChunk, FoundChunk), len: u32, is_borrowed: bool) -> bool {
+        reads_with(pair, Some(&pair.0), len, is_borrowed)
+    }
+
+    fn reads_with((expected, found): &(ExpectedChunk, FoundChunk), local: Option<&ExpectedChunk>, len: u32, is_borrowed: bool) -> bool {
         let read = ChunkRead {
             chunk: ChunkName {
                 ino: Ino(1),
@@ -118,22 +106,34 @@ mod tests {
         };
         let mut bytes = vec![1; 5000];
         bytes.resize(len as usize, 0);
-        is_content(expected, found, (&read, is_borrowed), &bytes[100..])
+        is_content(expected, (found, local), (&read, is_borrowed), &bytes[100..])
     }
 
     #[test]
     fn zeros_need_a_horizon_after_the_files_last_change() {
         for (size, len, expected) in [
-            (5000, 5000, [true, true, true]),
-            (6000, 6000, [false, true, true]),
-            (20_000, 4096, [true, true, true]),
-            (20_000, 8192, [false, false, true]),
-            (20_000, 20_000, [false, false, true]),
-            (5000, 6000, [false, false, false]),
+            (5000, 5000, [true, true]),
+            (6000, 6000, [false, true]),
+            (20_000, 4096, [true, true]),
+            (20_000, 8192, [false, true]),
+            (20_000, 20_000, [false, true]),
+            (5000, 6000, [false, false]),
         ] {
-            let found = [100, 102, 160].map(|horizon| reads(&chunk(size, horizon), len, false));
+            let found = [100, 101].map(|horizon| reads(&chunk(size, horizon), len, false));
             assert_eq!(found, expected, "{len} of {size} bytes");
         }
+    }
+
+    #[test]
+    fn zeros_need_the_files_metadata_on_the_same_node() {
+        let mut pair = chunk(20_000, 900);
+        let older = pair.0.clone();
+        pair.0.change += 1;
+        assert!(!reads_with(&pair, Some(&older), 20_000, false));
+        assert!(!reads_with(&pair, None, 20_000, false));
+        pair.1.stored = PageMask::of(0..9);
+        assert!(!reads_with(&pair, None, 20_000, false), "a sealed hole");
+        assert!(reads_with(&pair, None, 5000, false));
     }
 
     #[test]

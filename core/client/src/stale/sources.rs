@@ -51,6 +51,12 @@ impl Sources {
         Self(replicas)
     }
 
+    /// The replicas of one node.
+    #[must_use]
+    pub fn on(&self, node: NodeId) -> Self {
+        Self(self.0.iter().filter(|it| it.0 == node).cloned().collect())
+    }
+
     fn of(&self, space: Space) -> impl Iterator<Item = &(NodeId, SurveyedReplica)> {
         self.0.iter().filter(move |it| it.1.region.space == space)
     }

@@ -181,32 +181,41 @@ impl<R: Runtime> Reader<'_, R> {
             } => (borrower.ino, Some(*snapshot)),
             _ => (read.chunk.ino, None),
         };
-        let expected = self.ask(
-            Space::Meta,
-            ino.place(),
-            StaleQuery::Expect(ino, read.chunk),
-        );
-        let found = self.ask(
-            Space::Data,
-            read.chunk.place(),
-            StaleQuery::Read(read, snapshot),
-        );
-        let ((StaleReply::Expected(expected), ..), (StaleReply::Read(found), mut bytes, _)) =
-            futures::future::try_join(expected, found).await?
-        else {
-            return Err(FsError::Io);
-        };
-        if let Some(sealed) = &found.sealed {
-            let fetched = self
-                .shards
-                .read(shard::Reader::default(), sealed, &bytes)
-                .await;
-            bytes = fetched.map_err(|_| FsError::Io)?.bytes;
+        let (place, expect) = (read.chunk.place(), StaleQuery::Expect(ino, read.chunk));
+        let source = self.sources.find(Space::Data, place).ok_or(FsError::Io)?;
+        let mut error = FsError::Io;
+        // Of equally fresh replicas, only some may be able to prove that their zeros are content.
+        for node in source.nodes {
+            let one = Reader {
+                access: self.access,
+                shards: self.shards,
+                sources: Arc::new(self.sources.on(node)),
+            };
+            let (expected, local, found) = futures::future::join3(
+                self.ask(Space::Meta, ino.place(), expect.clone()),
+                one.ask(Space::Meta, ino.place(), expect.clone()),
+                one.ask(Space::Data, place, StaleQuery::Read(read, snapshot)),
+            )
+            .await;
+            if matches!(local, Err(RETRY)) || matches!(found, Err(RETRY)) {
+                error = RETRY;
+            }
+            let ((StaleReply::Expected(expected), ..), Ok((StaleReply::Read(found), mut bytes, _))) = (expected?, found) else {
+                continue;
+            };
+            if let Some(sealed) = &found.sealed {
+                let fetched = self.shards.read(shard::Reader::default(), sealed, &bytes).await;
+                bytes = fetched.map_err(|_| FsError::Io)?.bytes;
+            }
+            let local = match &local {
+                Ok((StaleReply::Expected(local), ..)) => Some(local),
+                _ => None,
+            };
+            if is_content(&expected, (&found, local), (&read, snapshot.is_some()), &bytes) {
+                return Ok(bytes);
+            }
         }
-        match is_content(&expected, &found, (&read, snapshot.is_some()), &bytes) {
-            true => Ok(bytes),
-            false => Err(FsError::Io),
-        }
+        Err(error)
     }
 }
 

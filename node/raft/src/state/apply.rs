@@ -189,6 +189,8 @@ impl<R: Runtime> GroupState<R> {
             answers.push(applied?);
         }
         let inodes = kv.inodes();
+        let now = self.log.runtime().now().mono;
+        self.shared.timeline().note_files(kv.files(), now);
         drop(kv);
         let born = due
             .iter()

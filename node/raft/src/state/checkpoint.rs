@@ -17,6 +17,7 @@ use thiserror::Error;
 use super::{ReplicaRecord, SharedState};
 use crate::layout::LOG_SEGMENTS;
 use crate::log_driver::SharedLog;
+use crate::timeline;
 
 /// The retry interval while space is short.
 const CHECKPOINT_RETRY: Duration = Duration::from_millis(100);
@@ -57,6 +58,19 @@ impl<R: Runtime> SharedState<R> {
         Ok(())
     }
 
+    /// The caller holds the commit lock, so the record covers every change in its checkpoint.
+    fn save_timeline(&self) -> Result<(), StoreError> {
+        let now = self.inner.runtime.now().mono;
+        let Some(bytes) = self.timeline().take_unsaved(now) else {
+            return Ok(());
+        };
+        let saved = self.inner.db.begin().and_then(|mut batch| {
+            batch.set_node(timeline::RECORD, &bytes)?;
+            batch.commit()
+        });
+        saved.inspect_err(|_| self.timeline().request_save())
+    }
+
     /// Makes everything applied so far durable: first the log (rule 4), then the data files, then the state. Entries
     /// that are applied meanwhile belong to the next checkpoint. Returns `None` if nothing has changed.
     ///
@@ -73,6 +87,7 @@ impl<R: Runtime> SharedState<R> {
         }
         let (plan, by_snapshot) = {
             let _turn = self.inner.turn.lock().await;
+            self.save_timeline().inspect_err(|_| self.mark_changed())?;
             let plan = self.inner.db.prepare_checkpoint();
             let plan = plan.inspect_err(|_| self.mark_changed())?;
             (plan, self.inner.by_snapshot.lock().clone())

@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::catch_up::StagedDifference;
+use polyfs_schema::ids::GroupId;
 use polyfs_store::state::StoreError;
 
 use super::{GroupState, ReplicaRecord, SetAside, SharedState};
@@ -161,6 +162,10 @@ fn switch<R: Runtime>(
             (staged.is_merging, rest) = (true, Some(merge));
             staging::set(&mut batch, staged.changes, Some(staged))?;
         }
+    }
+    if state.group != GroupId::MASTER {
+        let now = state.log.runtime().now().mono;
+        state.shared.timeline().note_snapshot(now);
     }
     batch.commit()?;
     let mut by_snapshot = state.shared.inner.by_snapshot.lock();

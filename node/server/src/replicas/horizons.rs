@@ -10,6 +10,7 @@ use polyfs_net::runtime::Runtime;
 use polyfs_raft::replica::Replica;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::level::Level;
+use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::stale::Horizons;
 use polyfs_schema::stored::Stored as _;
@@ -63,7 +64,7 @@ impl<R: Runtime> HorizonTracker<R> {
         })
     }
 
-    /// Loads the record. Without a valid one, stale reads are only more cautious.
+    /// Loads the record. Without a valid one, stale mounts only report a greater age.
     pub(crate) fn load(&self) -> Result<(), NodeError> {
         if let Some(bytes) = self.context.read_record(RECORD)?
             && !planted!("horizons_forgotten")
@@ -73,7 +74,7 @@ impl<R: Runtime> HorizonTracker<R> {
         Ok(())
     }
 
-    /// The latest time at which the replica was seen to have every committed entry.
+    /// The latest time at which the replica was seen to have every committed entry, by the wall clock.
     pub(crate) fn of(&self, replica: &Replica<R>) -> Option<Timestamp> {
         let now = self.context.runtime().now();
         let known = self
@@ -92,12 +93,26 @@ impl<R: Runtime> HorizonTracker<R> {
             .max(Some(now.wall.earlier_by(lag)))
     }
 
+    /// As [`Self::of`], in the node's running time.
+    pub(crate) fn on_timeline(&self, replica: &Replica<R>) -> Option<Duration> {
+        let now = self.context.runtime().now().mono;
+        let is_connected = self.master_client.contact().is_recent(now);
+        let (key, lag) = ((replica.group(), replica.id()), replica.lag(now, is_connected));
+        self.context.state().timeline().horizon(key, lag, now)
+    }
+
+    /// The running time by which this node had applied a file's last change.
+    pub(crate) fn changed(&self, ino: Ino) -> Duration {
+        self.context.state().timeline().changed(ino)
+    }
+
     /// Call it before each periodic checkpoint, which makes the record durable together with the state that it describes.
     pub(crate) async fn update(&self) {
         if self.sample()
             && self.context.links().gate().level() >= Some(Level::OPERATIONS)
             && !self.context.state().reserve_only()
         {
+            self.context.state().timeline().request_save();
             let bytes = self.known.lock().to_stored();
             if let Err(error) = self.context.state().set_node_unpaced(RECORD, &bytes).await {
                 tracing::info!(%error, "cannot save the horizons of the replicas");
@@ -134,6 +149,12 @@ impl<R: Runtime> HorizonTracker<R> {
         });
         let horizons = Horizons(horizons.collect());
         *self.known.lock() = horizons;
+        let horizons = regions.iter().filter_map(|group| {
+            let replica = group.replica();
+            Some(((replica.group(), replica.id()), self.on_timeline(replica)?))
+        });
+        let horizons = horizons.collect();
+        self.context.state().timeline().set_horizons(horizons);
         is_busy
     }
 }
