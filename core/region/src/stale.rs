@@ -35,7 +35,9 @@ pub fn respond(
 ) -> Result<(StaleReply, Bytes), KvError> {
     match query {
         StaleQuery::Meta(query) => Ok((meta(state, query)?, Bytes::new())),
-        StaleQuery::Expect(ino, chunk) => Ok((expect(state, *ino, chunk, changed(*ino))?, Bytes::new())),
+        StaleQuery::Expect(ino, chunk) => {
+            Ok((expect(state, *ino, chunk, changed(*ino))?, Bytes::new()))
+        }
         StaleQuery::Read(range, snapshot) => read(state, *range, *snapshot, horizon),
     }
 }
@@ -72,7 +74,12 @@ fn meta(state: &dyn KvRead, query: &MetaQuery) -> Result<StaleReply, KvError> {
     Ok(StaleReply::Meta(reply))
 }
 
-fn expect(state: &dyn KvRead, ino: Ino, chunk: &ChunkName, changed: Duration) -> Result<StaleReply, KvError> {
+fn expect(
+    state: &dyn KvRead,
+    ino: Ino,
+    chunk: &ChunkName,
+    changed: Duration,
+) -> Result<StaleReply, KvError> {
     let Some(inode) = inode::get(state, ino)? else {
         return Ok(LACKING);
     };

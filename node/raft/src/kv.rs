@@ -14,8 +14,8 @@ use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::records::Inode;
-use polyfs_schema::stored::Stored as _;
 use polyfs_schema::request::ChunkName;
+use polyfs_schema::stored::Stored as _;
 use polyfs_schema::volume::Tally;
 use polyfs_store::disk::Dir;
 use polyfs_store::extent_ref::ExtentRef;
@@ -96,7 +96,8 @@ impl<'b, D: Dir> BatchKv<'b, D> {
             extent: None,
             stamp: u64::MAX,
             is_stamped: false,
-            inodes: Tally::default(), files: Vec::new(),
+            inodes: Tally::default(),
+            files: Vec::new(),
         }
     }
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::place::Ino;
-use polyfs_schema::time::Instant;
 use polyfs_schema::planted;
 use polyfs_schema::stale::TimelineRecord;
 use polyfs_schema::stored::Stored as _;
+use polyfs_schema::time::Instant;
 
 pub(crate) const RECORD: &str = "timeline";
 /// Above this many files, the older half is forgotten.
@@ -53,7 +53,9 @@ impl Timeline {
             return;
         }
         let time = self.time(now);
-        self.record.files.extend(files.iter().map(|ino| (*ino, time)));
+        self.record
+            .files
+            .extend(files.iter().map(|ino| (*ino, time)));
         self.is_dirty = true;
         if self.record.files.len() > FILES_MAX {
             let mut times: Vec<_> = self.record.files.values().copied().collect();
@@ -84,7 +86,12 @@ impl Timeline {
 
     /// The horizon of a replica that was up to date `lag` before `now`, if that is known.
     #[must_use]
-    pub fn horizon(&self, replica: (GroupId, ReplicaId), lag: Option<Duration>, now: Instant) -> Option<Duration> {
+    pub fn horizon(
+        &self,
+        replica: (GroupId, ReplicaId),
+        lag: Option<Duration>,
+        now: Instant,
+    ) -> Option<Duration> {
         let known = self.record.horizons.get(&replica).copied();
         known.max(lag.and_then(|lag| self.time(now).checked_sub(lag)))
     }
@@ -105,8 +112,7 @@ impl Timeline {
     /// The record, if the checkpoint that begins now must save it.
     pub(crate) fn take_unsaved(&mut self, now: Instant) -> Option<Vec<u8>> {
         self.record.saved = self.time(now);
-        (self.is_stored && std::mem::take(&mut self.is_dirty))
-            .then(|| self.record.to_stored())
+        (self.is_stored && std::mem::take(&mut self.is_dirty)).then(|| self.record.to_stored())
     }
 }
 

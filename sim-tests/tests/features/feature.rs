@@ -115,6 +115,7 @@ pub(super) const MARKS: &Table = &[
             "all space returned",
         ],
     ),
+    ("stale mounts", &["file read without a quorum"]),
     ("quotas", &["quota enforced", "quota enforced on a clone"]),
     (
         "tokens",

@@ -36,6 +36,7 @@ mod run;
 mod scratch;
 mod scripted;
 mod session_ends;
+mod stale;
 mod unequal_disks;
 mod walk;
 mod workload;

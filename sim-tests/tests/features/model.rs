@@ -350,6 +350,19 @@ impl Tree {
         }
     }
 
+    /// Returns the violations in a listing that may lack whatever returned an error.
+    pub(super) fn check_readable(&self, listing: &Listing) -> Vec<String> {
+        let verdicts = self.existing().map(|(id, file)| {
+            let verdict = match listing.files.get(&id) {
+                Some(found) => file.check_content(found, false),
+                None if listing.has_error_for(file.path()) => Ok(()),
+                None => Err("missing file".into()),
+            };
+            verdict.map_err(|what| format!("{what}: {}", file.path()))
+        });
+        verdicts.filter_map(Result::err).collect()
+    }
+
     /// Returns the violations in a listing, and from then on expects exactly that listing.
     pub(super) fn check(&mut self, listing: &Listing) -> Vec<String> {
         let is_first = std::mem::take(&mut self.is_unread_since_recover);

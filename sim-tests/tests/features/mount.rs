@@ -127,6 +127,36 @@ impl Mount {
         })
     }
 
+    /// A stale mount. `None` if the running nodes lack the volume's name or root.
+    pub(super) async fn open_stale(cluster: &Rc<Cluster>, volume: &str) -> Option<Self> {
+        let machine = cluster.idle_guests.borrow_mut().remove(0);
+        let process = cluster.bed.start_process(&machine, Principal::Cluster);
+        let config = ClientConfig {
+            volume: volume.into(),
+            read_only: true,
+            write_back_bytes_max: WRITE_BACK_BYTES_MAX,
+        };
+        let opened = process.clone().run(|access| async move {
+            let found = driver::StaleVolume::find(access, config.volume.clone())
+                .await
+                .ok()?;
+            // Without the catalog the age is unknown, and `default` may name a replaced volume.
+            found.staleness().horizon?;
+            driver::open_stale(found, config).await.ok()
+        });
+        let Some((client, root)) = opened.await else {
+            release(cluster, &machine);
+            return None;
+        };
+        Some(Self {
+            cluster: Rc::clone(cluster),
+            process,
+            root,
+            machine,
+            client,
+        })
+    }
+
     /// As [`Self::open`], but waits while another writer holds the volume, as `--wait` does.
     pub(super) async fn open_when_free(
         cluster: &Rc<Cluster>,

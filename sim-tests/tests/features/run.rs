@@ -164,6 +164,10 @@ async fn phases(workload: &mut Workload) {
     }
     if cluster.one_in(2) {
         delete_everything(workload, is_recovered).await;
+    } else if !is_recovered {
+        // The restarts must not repair anything before it is checked.
+        run_checkers(&cluster).await;
+        super::stale::read_from_one_node(workload).await;
     }
 }
 

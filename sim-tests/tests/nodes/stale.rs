@@ -214,7 +214,10 @@ fn writes_that_a_data_replica_missed_fail_instead_of_reading_as_zeros() {
         // The second node has non-voting replicas.
         let mut cluster = grown(1, 2).await;
         // Its clock is right, ahead or behind, and later jumps the other way.
-        let (machine, skew) = (cluster.fabric.machine("m2"), [0, 1, -1][(seed % 3) as usize] * 600_000_000_000_i64);
+        let (machine, skew) = (
+            cluster.fabric.machine("m2"),
+            [0, 1, -1][(seed % 3) as usize] * 600_000_000_000_i64,
+        );
         machine.clock().set_wall_skew(skew);
         let writer = cluster.mount(1).await;
         let files = fill(&writer).await;
@@ -269,7 +272,9 @@ fn files_at_rest_read_right_although_others_changed_until_the_power_cut() {
         let writer = cluster.mount(1).await;
         let files = fill(&writer).await;
         for number in 0..80 {
-            writer.write(writer.root, &format!("f{number}"), &[9; 5000]).await;
+            writer
+                .write(writer.root, &format!("f{number}"), &[9; 5000])
+                .await;
             time::sleep(Duration::from_millis(50)).await;
         }
         kill_all_but(&mut cluster, &[]).await;

@@ -92,7 +92,12 @@ mod tests {
         reads_with(pair, Some(&pair.0), len, is_borrowed)
     }
 
-    fn reads_with((expected, found): &(ExpectedChunk, FoundChunk), local: Option<&ExpectedChunk>, len: u32, is_borrowed: bool) -> bool {
+    fn reads_with(
+        (expected, found): &(ExpectedChunk, FoundChunk),
+        local: Option<&ExpectedChunk>,
+        len: u32,
+        is_borrowed: bool,
+    ) -> bool {
         let read = ChunkRead {
             chunk: ChunkName {
                 ino: Ino(1),
@@ -106,7 +111,12 @@ mod tests {
         };
         let mut bytes = vec![1; 5000];
         bytes.resize(len as usize, 0);
-        is_content(expected, (found, local), (&read, is_borrowed), &bytes[100..])
+        is_content(
+            expected,
+            (found, local),
+            (&read, is_borrowed),
+            &bytes[100..],
+        )
     }
 
     #[test]

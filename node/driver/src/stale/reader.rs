@@ -200,18 +200,28 @@ impl<R: Runtime> Reader<'_, R> {
             if matches!(local, Err(RETRY)) || matches!(found, Err(RETRY)) {
                 error = RETRY;
             }
-            let ((StaleReply::Expected(expected), ..), Ok((StaleReply::Read(found), mut bytes, _))) = (expected?, found) else {
+            let ((StaleReply::Expected(expected), ..), Ok((StaleReply::Read(found), mut bytes, _))) =
+                (expected?, found)
+            else {
                 continue;
             };
             if let Some(sealed) = &found.sealed {
-                let fetched = self.shards.read(shard::Reader::default(), sealed, &bytes).await;
+                let fetched = self
+                    .shards
+                    .read(shard::Reader::default(), sealed, &bytes)
+                    .await;
                 bytes = fetched.map_err(|_| FsError::Io)?.bytes;
             }
             let local = match &local {
                 Ok((StaleReply::Expected(local), ..)) => Some(local),
                 _ => None,
             };
-            if is_content(&expected, (&found, local), (&read, snapshot.is_some()), &bytes) {
+            if is_content(
+                &expected,
+                (&found, local),
+                (&read, snapshot.is_some()),
+                &bytes,
+            ) {
                 return Ok(bytes);
             }
         }

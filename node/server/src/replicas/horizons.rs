@@ -97,7 +97,10 @@ impl<R: Runtime> HorizonTracker<R> {
     pub(crate) fn on_timeline(&self, replica: &Replica<R>) -> Option<Duration> {
         let now = self.context.runtime().now().mono;
         let is_connected = self.master_client.contact().is_recent(now);
-        let (key, lag) = ((replica.group(), replica.id()), replica.lag(now, is_connected));
+        let (key, lag) = (
+            (replica.group(), replica.id()),
+            replica.lag(now, is_connected),
+        );
         self.context.state().timeline().horizon(key, lag, now)
     }
 
