@@ -1,9 +1,11 @@
-//! Shows the policies of volumes, where their data is, and the tags of nodes.
+//! Checks and shows the policies of volumes, and shows where their data is and the tags of nodes.
 
 use std::collections::BTreeSet;
 
 use polyfs_access::placement;
 use polyfs_access::status::Known;
+use polyfs_cli_support::output::usage;
+use polyfs_master::volume::DEFAULT_NAME;
 use polyfs_schema::ids::{NodeId, VolumeId};
 use polyfs_schema::level::Level;
 use polyfs_schema::placement::{PlacementStatus, Tags};
@@ -13,6 +15,16 @@ use serde_json::Value;
 
 use crate::cluster::ClusterAccess;
 use crate::status::report::health_name;
+
+/// Refuses one replica for `default`, whose loss would leave the cluster degraded.
+pub(crate) fn check(name: &str, policy: &Policy) -> anyhow::Result<()> {
+    if name == DEFAULT_NAME && policy.replicas == Replicas::Count(1) {
+        return Err(usage(
+            "volume default cannot have --replicas 1, because it could not be removed after the loss of its disk; use another volume",
+        ));
+    }
+    Ok(())
+}
 
 /// The value of `--replicas`.
 pub(crate) fn replicas_text(replicas: Replicas) -> String {
@@ -130,5 +142,18 @@ impl Placement {
             leaders: volume.leaders,
             behind: volume.behind,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_removable_volume_may_have_one_replica() {
+        let policy = |count| Policy::new(Replicas::Count(count), None, false);
+        assert!(check("default", &policy(1)).is_err());
+        assert!(check("default", &policy(3)).is_ok());
+        assert!(check("scratch", &policy(1)).is_ok());
     }
 }

@@ -423,9 +423,12 @@ async fn set_policy(
     access: &ClusterAccess,
     found: VolumeInfo,
     flags: &PolicyFlags,
-) -> Result<VolumeInfo, VolumeError> {
+) -> anyhow::Result<VolumeInfo> {
     match flags.change(volume::policy::get(access, found.id).await?) {
-        Some(new) => volume::policy::set(access, &found, new).await,
+        Some(new) => {
+            policy::check(&found.record.name, &new)?;
+            Ok(volume::policy::set(access, &found, new).await?)
+        }
         None => Ok(found),
     }
 }

@@ -118,6 +118,7 @@ async fn stage(
         kept.settings.has(Setting::Exclusive),
     );
     let wanted = options.policy.over(extras.policy.unwrap_or(default));
+    crate::policy::check(name, &wanted)?;
     let root = VolumeOptions {
         uid: Some(extras.uid),
         gid: Some(extras.gid),
