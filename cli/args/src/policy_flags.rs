@@ -7,7 +7,6 @@ use clap::{Arg, ArgAction, ArgMatches};
 use polyfs_schema::placement::{PolicyError, VOTERS_MAX, check_tag};
 use polyfs_schema::pool::{Policy, Replicas};
 
-use crate::configuration::before_operands;
 use crate::extra_flag::{extra_flag, value};
 
 const REPLICAS: &str = "replicas";
@@ -84,7 +83,10 @@ pub(crate) fn flags() -> [Arg; 3] {
 
 /// Rewrites `--local false` as `--local=false`. Otherwise `volume copy` would take the value for the name of the copy.
 pub(crate) fn join_local_value(mut words: Vec<OsString>) -> Vec<OsString> {
-    let flag = before_operands(&words).position(|word| word == "--local");
+    let flag = words
+        .iter()
+        .take_while(|word| *word != "--")
+        .position(|word| word == "--local");
     if let Some(at) = flag
         && let Some(next) = words.get(at + 1)
         && let Some(text) = ["true", "false", "yes", "no", "on", "off"]
