@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use polyfs_access::placement;
 use polyfs_access::status::Known;
-use polyfs_cli_support::output::usage;
 use polyfs_master::volume::DEFAULT_NAME;
 use polyfs_schema::ids::{NodeId, VolumeId};
 use polyfs_schema::level::Level;
@@ -15,11 +14,13 @@ use serde_json::Value;
 
 use crate::cluster::ClusterAccess;
 use crate::status::report::health_name;
+use crate::transfer::failure;
 
 /// Refuses one replica for `default`, whose loss would leave the cluster degraded.
 pub(crate) fn check(name: &str, policy: &Policy) -> anyhow::Result<()> {
     if name == DEFAULT_NAME && policy.replicas == Replicas::Count(1) {
-        return Err(usage(
+        return Err(failure(
+            "refused",
             "volume default cannot have --replicas 1, because it could not be removed after the loss of its disk; use another volume",
         ));
     }
