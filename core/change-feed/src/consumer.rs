@@ -161,7 +161,7 @@ impl Consumer {
             }
             (Stage::Following(regions), FeedReply::Changes { changes, is_last }) => {
                 for (stamp, change) in changes {
-                    let time = polyfs_region::clock::time_of(stamp);
+                    let time = polyfs_schema::stamp::time_of(stamp);
                     let last = self.last_keys.get(&request.place);
                     let key = last.map_or(time, |it| it.next().max(time));
                     self.read.insert(request.place, stamp);
@@ -372,7 +372,7 @@ mod tests {
         let changes = vec![
             (at(9000), Unlinked(link(1, "old", 10))),
             (
-                polyfs_region::clock::in_generation(1, at(100)),
+                polyfs_schema::stamp::in_generation(1, at(100)),
                 Linked(link(1, "new", 11)),
             ),
         ];

@@ -11,33 +11,11 @@ use polyfs_schema::level::Level;
 use polyfs_schema::place::Places;
 use polyfs_schema::planted;
 use polyfs_schema::records::Inode;
+pub(crate) use polyfs_schema::stamp::{generation_of, in_generation, time_of};
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::txn::Decision;
 
 use super::record;
-
-/// One generation spans the years 1970 to 2514. Linux's clock ends in 2262.
-const GENERATION_SECONDS: i64 = 1 << 34;
-
-/// The time in a stamp.
-#[must_use]
-pub const fn time_of(stamp: Timestamp) -> Timestamp {
-    let seconds = stamp.seconds % GENERATION_SECONDS;
-    Timestamp { seconds, ..stamp }
-}
-
-/// How often the clock had been set back before a stamp.
-pub(crate) const fn generation_of(stamp: Timestamp) -> i64 {
-    stamp.seconds / GENERATION_SECONDS
-}
-
-/// The stamp of a time in a generation.
-#[must_use]
-pub const fn in_generation(generation: i64, time: Timestamp) -> Timestamp {
-    let start = generation.saturating_mul(GENERATION_SECONDS);
-    let seconds = start.saturating_add(time.seconds);
-    Timestamp { seconds, ..time }
-}
 
 pub(crate) fn last_stamp(state: &dyn KvRead) -> Result<Option<Timestamp>, KvError> {
     record::read(state, "clock", &key::clock())

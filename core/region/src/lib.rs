@@ -26,7 +26,7 @@ mod batch;
 mod blocks;
 mod bootstrap;
 mod changed_pages;
-pub mod clock;
+mod clock;
 mod clone;
 mod content;
 mod data;
@@ -76,6 +76,7 @@ mod volume;
 mod volume_boundary;
 mod xattr;
 
+pub use polyfs_change_feed as change_feed;
 pub use polyfs_schema::{command, key, kv, large_map};
 pub use polyfs_spill as spill;
 

@@ -74,6 +74,7 @@ pub mod shard_health;
 pub mod snapshot;
 pub mod split;
 pub mod stale;
+pub mod stamp;
 pub mod status;
 pub mod stored;
 #[cfg(test)]

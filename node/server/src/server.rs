@@ -40,13 +40,11 @@ type AppendStream<R> = (AppendSender<R>, Replica<R>, Option<Fetcher<R>>);
 pub struct Server<R: Runtime> {
     node: Node<R>,
     gateway: Arc<Gateway<R>>,
-    admission: Admission<R>,
+    /// Boxed, so that the server is `Unpin` with any runtime.
+    admission: Box<Admission<R>>,
     /// Open append streams, by connection and stream.
     streams: Mutex<BTreeMap<(u64, u64), AppendStream<R>>>,
 }
-
-// Part of the released API, whatever the runtime.
-impl<R: Runtime> Unpin for Server<R> {}
 
 impl<R: Runtime> Server<R> {
     /// The server of `node`.
@@ -55,7 +53,7 @@ impl<R: Runtime> Server<R> {
         let limit = node.parts.context.log().memory().request_bytes();
         Self {
             gateway: node.parts.gateway(),
-            admission: Admission::new(node.runtime().clone(), limit),
+            admission: Box::new(Admission::new(node.runtime().clone(), limit)),
             node,
             streams: Mutex::default(),
         }

@@ -8,6 +8,7 @@ mod usage;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -40,6 +41,7 @@ struct Shared {
     stores: StoreQueue,
     stats: Mutex<CacheStats>,
     warned_at: Mutex<Option<Instant>>,
+    is_closed: AtomicBool,
 }
 
 /// Makes the job that looks a range up and responds.
@@ -67,6 +69,7 @@ impl DiskCache {
             stores: StoreQueue::default(),
             stats: Mutex::default(),
             warned_at: Mutex::default(),
+            is_closed: AtomicBool::new(false),
         });
         let (writer, counted) = (Pool::new("cache-store", 1), Arc::clone(&shared));
         if !writer.run(Box::new(move || counted.recount())) {
@@ -118,6 +121,13 @@ impl DiskCache {
     }
 }
 
+impl Drop for DiskCache {
+    /// Ends a recount early.
+    fn drop(&mut self) {
+        self.shared.is_closed.store(true, Ordering::Relaxed);
+    }
+}
+
 impl std::fmt::Debug for DiskCache {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter
@@ -141,7 +151,7 @@ impl Shared {
 
     /// A crash may have left the counters too low. Stores take turns with the recount, which is slow in a large cache.
     fn recount(&self) {
-        for bucket in 0..BUCKETS {
+        for bucket in (0..BUCKETS).take_while(|_| !self.is_closed.load(Ordering::Relaxed)) {
             if let Err(error) = self.directory.recount(bucket) {
                 self.warn(&error);
             }
