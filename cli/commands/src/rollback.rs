@@ -7,6 +7,7 @@ use polyfs_access::status::{Known, look};
 use polyfs_args::Forcible;
 use polyfs_cli_support::output;
 use polyfs_daemon::offline;
+use polyfs_master::status::may_hold_last_replica;
 use polyfs_runtime_tokio::lock_data_dir;
 use polyfs_schema::messages::HealthReason;
 use serde_json::json;
@@ -24,7 +25,7 @@ pub(crate) fn release(Forcible { of, force }: &Forcible) -> anyhow::Result<()> {
                 bail!("there is no node {node}; `polyfs status` lists the nodes")
             }
             Known::Cluster(status)
-                if status.regions.unavailable == 0 && !status.reasons().iter().any(is_electing) => {
+                if !may_hold_last_replica(&status, node) && !status.reasons().iter().any(is_electing) => {
             }
             _ => ensure!(
                 *force,

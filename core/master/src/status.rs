@@ -39,6 +39,18 @@ fn disk_faults(node: NodeId, address: &str, vitals: &Vitals) -> Vec<HealthReason
     faults
 }
 
+/// Whether a replica that `node` has retired or set aside may be the last of its group. A lost volume with one replica
+/// counts only on the nodes that it was placed on.
+#[must_use]
+pub fn may_hold_last_replica(status: &ClusterStatus, node: NodeId) -> bool {
+    let is_elsewhere = |reason: &HealthReason| {
+        matches!(reason, HealthReason::SoleReplicaUnavailable { nodes, .. }
+            if nodes.more == 0 && !nodes.named.contains(&node))
+    };
+    status.regions.unavailable > 0
+        && (status.health == Verdict::Unavailable || !status.reasons().iter().any(is_elsewhere))
+}
+
 impl StatusSource for Controller {
     type State = MasterState;
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use polyfs_collections::SortedMap;
 use polyfs_master::controller::LOST_AFTER;
+use polyfs_master::status::may_hold_last_replica;
 use polyfs_net::replica::ReplicaRecord;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::{GroupId, ReplicaId};
@@ -108,7 +109,7 @@ impl<R: Runtime> ReplicaGc<R> {
         else {
             return false;
         };
-        status.regions.under_replicated == 0 && status.regions.unavailable == 0
+        status.regions.under_replicated == 0 && !may_hold_last_replica(&status, self.context.identity().node)
     }
 
     async fn delete(&self, group: GroupId, retired: &ReplicaRecord) -> Result<(), NodeError> {

@@ -15,6 +15,7 @@ use super::elastic::{Content, REGION_SIZE};
 use super::world::{Group, World};
 use super::{join, stable};
 use crate::entry::Reply;
+use crate::status::{ClusterStatus, may_hold_last_replica};
 
 fn policy(replicas: Replicas, disks: Option<&str>) -> Policy {
     Policy::new(replicas, disks.map(String::from), false)
@@ -354,6 +355,10 @@ fn a_lost_volume_is_named_until_it_is_removed() {
     world.run(300);
     let node = *world.down.keys().next().expect("one");
     world.assert_degraded(&format!("the data of scratch is unavailable on {node}"));
+    let status = ClusterStatus::new(NodeId(1), &world.state, &world.controller, true, world.now().mono);
+    for other in world.state.nodes.keys() {
+        assert_eq!(may_hold_last_replica(&status, *other), *other == node);
+    }
     assert!(
         world
             .controller
