@@ -25,8 +25,8 @@ pub(crate) fn release(Forcible { of, force }: &Forcible) -> anyhow::Result<()> {
                 bail!("there is no node {node}; `polyfs status` lists the nodes")
             }
             Known::Cluster(status)
-                if !may_hold_last_replica(&status, node) && !status.reasons().iter().any(is_electing) => {
-            }
+                if !may_hold_last_replica(&status, node)
+                    && !status.reasons().iter().any(is_electing) => {}
             _ => ensure!(
                 *force,
                 "some regions are unavailable, so a set-aside replica may be their last; see `polyfs status`, or add --force"

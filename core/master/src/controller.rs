@@ -129,6 +129,8 @@ pub struct Controller {
     vitals: BTreeMap<NodeId, Vitals>,
     boot_ids: BTreeMap<NodeId, u128>,
     locality: locality::Locality,
+    /// The regions of pools that have sealed blocks, in order.
+    sealed: Vec<GroupId>,
     lag: lag::Lag,
     stalls: stalls::Stalls,
     /// The groups that each node led in its last heartbeat.
@@ -202,6 +204,7 @@ impl Controller {
             vitals: BTreeMap::new(),
             boot_ids: BTreeMap::new(),
             locality: locality::Locality::NONE,
+            sealed: Vec::new(),
             lag: lag::Lag::NONE,
             stalls: stalls::Stalls::NONE,
             replaced: BTreeMap::new(),
@@ -264,6 +267,11 @@ impl Controller {
     /// Records the boot ID of a node's kernel. Repeated with each heartbeat.
     pub fn record_boot_id(&mut self, node: NodeId, id: u128) {
         self.boot_ids.insert(node, id);
+    }
+
+    /// Sets the regions of pools that have sealed blocks, in ascending order. No copy of those is complete.
+    pub fn set_sealed(&mut self, regions: Vec<GroupId>) {
+        self.sealed = regions;
     }
 
     /// Records a node's counts of writes, by which local volumes follow their writers.

@@ -167,6 +167,19 @@ impl ShardLedger {
         })
     }
 
+    /// The regions of pools whose last count had shards, in ascending order.
+    #[must_use]
+    pub fn sealed_pool_regions(&self, state: &MasterState) -> Vec<GroupId> {
+        let pooled =
+            data_regions(state).filter(|(_, it)| it.region.is_some_and(|it| it.1.pool().is_some()));
+        let has_shards = |id: &GroupId| {
+            self.reports
+                .get(id)
+                .is_some_and(|it| !it.1.shards.is_empty())
+        };
+        pooled.map(|(id, _)| *id).filter(has_shards).collect()
+    }
+
     /// The length of all blocks, and of their shards.
     #[must_use]
     pub fn bytes(&self, state: &MasterState) -> (u64, u64) {

@@ -228,6 +228,7 @@ fn copies_behind(survey: &Survey<'_>, info: &GroupSurvey<'_>) -> Vec<usize> {
     let is_current = |held: &ReplicaSurvey<'_>| {
         held.serves()
             && !held.is_blocked
+            && survey.controller.sealed.binary_search(&info.id).is_err()
             && held.member.is_some_and(|it| it.matched > 0)
             && (!survey.controller.lag.is_behind(survey, held) || planted!("lagging_copy_counts"))
     };

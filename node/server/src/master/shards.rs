@@ -34,6 +34,7 @@ pub(super) fn poll<R: Runtime>(
             // Until a new master has had every heartbeat, its plans would make blocks too narrow.
             let is_due = shards.is_poll_due(now, &state) && controller.can_judge(now, &state);
             is_due.then(|| {
+                controller.set_sealed(shards.sealed_pool_regions(&state));
                 (
                     now,
                     shards.plans((term, now), &state, &holders(now, &state, controller)),

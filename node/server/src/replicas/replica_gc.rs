@@ -109,7 +109,8 @@ impl<R: Runtime> ReplicaGc<R> {
         else {
             return false;
         };
-        status.regions.under_replicated == 0 && !may_hold_last_replica(&status, self.context.identity().node)
+        status.regions.under_replicated == 0
+            && !may_hold_last_replica(&status, self.context.identity().node)
     }
 
     async fn delete(&self, group: GroupId, retired: &ReplicaRecord) -> Result<(), NodeError> {

@@ -355,7 +355,13 @@ fn a_lost_volume_is_named_until_it_is_removed() {
     world.run(300);
     let node = *world.down.keys().next().expect("one");
     world.assert_degraded(&format!("the data of scratch is unavailable on {node}"));
-    let status = ClusterStatus::new(NodeId(1), &world.state, &world.controller, true, world.now().mono);
+    let status = ClusterStatus::new(
+        NodeId(1),
+        &world.state,
+        &world.controller,
+        true,
+        world.now().mono,
+    );
     for other in world.state.nodes.keys() {
         assert_eq!(may_hold_last_replica(&status, *other), *other == node);
     }
@@ -439,6 +445,18 @@ fn a_voter_that_fails_with_the_master_keeps_its_vote() {
     world.controller = Controller::new(world.now());
     world.run(30);
     assert_eq!(world.voter_nodes(group), before, "a vote has moved");
+}
+
+#[test]
+fn no_copy_is_current_until_its_blocks_are_unsealed() {
+    let mut world = cluster(6, 5, 0);
+    let (volume, group) = world.create("shared", policy(Replicas::All, None));
+    assert_eq!(world.converge(), Ok(()));
+    world.controller.set_sealed([group].into());
+    world.assert_degraded("the copies of shared on");
+    assert_eq!(world.placement(volume).behind.len(), 5);
+    world.controller.set_sealed(Vec::new());
+    assert!(world.placement(volume).behind.is_empty());
 }
 
 #[test]
