@@ -6,6 +6,7 @@ use std::time::Duration;
 use polyfs_region::offline;
 use polyfs_schema::attr::Attr;
 use polyfs_schema::ids::VolumeId;
+use polyfs_schema::place::Places;
 use polyfs_schema::request::Space;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::Call;
@@ -19,7 +20,7 @@ use super::{outage, scripted};
 const YEAR_NANOS: i64 = 365 * 86_400 * 1_000_000_000;
 /// Longer than a mount waits after a region has declined to set a file's times back.
 const RETRY_MS: usize = 11_000;
-/// Enough new files to reach every data region.
+/// Enough new files to reach every data region of a volume.
 const FILES_MAX: usize = 200;
 
 pub(super) async fn and_back(workload: &mut Workload) {
@@ -59,7 +60,10 @@ async fn jump(workload: &mut Workload, node: Option<usize>, offset_nanos: i64) {
 
     machine.clock().set_wall_skew(0);
     cluster.sleep_ms(RETRY_MS).await;
-    journal.mark_if(is_ahead(&cluster, Space::Meta, now()), "region clock ahead");
+    journal.mark_if(
+        is_ahead(&cluster, (Space::Meta, Places::ALL), now()),
+        "region clock ahead",
+    );
     let corrected = now();
     let check = |attr: Attr| {
         let is_wrong = |it: Timestamp| it.is_far_after(now()) || corrected.is_far_after(it);
@@ -81,16 +85,27 @@ async fn jump(workload: &mut Workload, node: Option<usize>, offset_nanos: i64) {
         check(stat(workload, volume, file).await);
     }
     // A data region's clock returns with its next write. Until then, `recover` could not find missed appends by it.
-    for count in 1..=FILES_MAX {
-        let file = create(workload, volume).await;
-        check(stat(workload, volume, file).await);
-        workload.save(volume, (file, vec![Edit::Delete])).await;
-        if count >= 3 && !is_ahead(&cluster, Space::Data, now()) {
-            break;
+    let mut volumes = Vec::from_iter(workload.volumes.keys().copied());
+    volumes.sort_by_key(|it| *it != volume);
+    for id in volumes {
+        let is_wrong = || {
+            is_ahead(
+                &cluster,
+                (Space::Data, id.pool().unwrap_or(Places::ALL)),
+                now(),
+            )
+        };
+        for count in 0..FILES_MAX {
+            if (count >= 3 || id != volume) && !is_wrong() {
+                break;
+            }
+            let file = create(workload, id).await;
+            check(stat(workload, id, file).await);
+            workload.save(id, (file, vec![Edit::Delete])).await;
         }
-    }
-    if is_ahead(&cluster, Space::Data, now()) {
-        journal.violation("a data region's clock does not return to real time".into());
+        if is_wrong() {
+            journal.violation("a data region's clock does not return to real time".into());
+        }
     }
     if let Some(snapshot) = snapshot {
         workload.verify_snapshot(snapshot).await;
@@ -114,10 +129,11 @@ async fn stat(workload: &mut Workload, volume: VolumeId, file: FileId) -> Attr {
     attr.expect("a stat failed although a quorum exists")
 }
 
-/// Whether the clock of any region in `space` is more than a day ahead.
-fn is_ahead(cluster: &Cluster, space: Space, now: Timestamp) -> bool {
+/// Whether the clock of any region within these places is more than a day ahead.
+fn is_ahead(cluster: &Cluster, (space, places): (Space, Places), now: Timestamp) -> bool {
     let clocks = cluster.collect(|state| {
-        let is_wanted = polyfs_region::descriptor(state)?.space == space;
+        let region = polyfs_region::descriptor(state)?;
+        let is_wanted = region.space == space && places.covers(region.places);
         Ok(Vec::from_iter(
             offline::last_entry_time(state)?.filter(|_| is_wanted),
         ))
