@@ -121,12 +121,6 @@ impl Admin {
         assert!(matches!(answer, Answer::Done { .. }), "{answer:?}");
     }
 
-    pub(super) async fn release(&self, node: NodeId) {
-        let release =
-            |access, node| async move { polyfs_access::rollback::release(&access, node).await };
-        self.retry("node release", node, release).await;
-    }
-
     pub(super) async fn volumes(&self) -> Vec<VolumeInfo> {
         let list = |access, ()| async move { volume::list(&access).await };
         self.retry("volume list", (), list).await

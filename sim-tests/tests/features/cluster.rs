@@ -170,30 +170,12 @@ impl Cluster {
                 && status.regions.unavailable == 0
                 && (status.regions.under_replicated == 0 || running.len() < 3);
             if is_settled {
-                self.release_dropped().await;
                 return status;
             }
             assert!(
                 self.world().now() < deadline,
                 "the cluster does not settle: {status:?}"
             );
-        }
-    }
-
-    /// After a rollback, a node sets aside the replicas of a dropped pool that it has not compared with a leader since.
-    /// This releases those, and no others.
-    async fn release_dropped(&self) {
-        let is_dropped = |group| self.latest_state().is_some_and(|it| it.is_unmapped(group));
-        let holders = Vec::from_iter(self.bed.nodes().values().filter_map(|node| {
-            let aside = node.set_aside().ok().filter(|it| !it.is_empty())?;
-            aside
-                .iter()
-                .all(|it| is_dropped(it.group))
-                .then(|| node.identity().node)
-        }));
-        for node in holders {
-            tracing::info!("releasing the dropped replicas of {node}");
-            self.admin.release(node).await;
         }
     }
 

@@ -118,11 +118,6 @@ impl Table {
     /// Any of the unacknowledged pages may survive, but none may appear after the first read.
     /// The first may have grown the file alone, which leaves holes at the others.
     async fn crash(self, workload: &mut Workload, pages: Vec<Page>) {
-        workload
-            .volume(self.volume)
-            .tree
-            .file(self.id)
-            .note_unsynced(&pages);
         let first = Edit::Pages(pages.iter().take(1).cloned().collect());
         let (volume, id, edit) = (self.volume, self.id, Edit::Pages(pages));
         tracing::info!("crashed in {volume:?}: f{id}: {edit:?}");

@@ -125,8 +125,6 @@ pub(super) struct File {
     history: Vec<Option<State>>,
     /// The states before those, which only a replica that was rolled back may hold.
     forgotten: Vec<Option<State>>,
-    /// The pages that a crashed writer left unsynced in chunks without data. `recover` may make them holes again.
-    unsynced: Vec<(usize, Bytes)>,
     /// The chunks that returned EIO at the first read after `recover`. No others may later.
     damaged: BTreeSet<usize>,
     /// fsck has found that it lost a block. Writes may then fail, even if one surviving shard holds all of its bytes.
@@ -145,7 +143,6 @@ impl File {
             possible: vec![None],
             history: vec![None],
             forgotten: Vec::new(),
-            unsynced: Vec::new(),
             damaged: BTreeSet::new(),
             has_lost_block: false,
             ino: None,
@@ -183,33 +180,10 @@ impl File {
         !self.damaged.is_empty() || self.has_lost_block
     }
 
-    /// Records the pages of a writer that crashed before its fsync returned. Call it before they are applied.
-    pub(super) fn note_unsynced(&mut self, pages: &[(usize, Bytes)]) {
-        for page in pages {
-            let mut chunk = self
-                .newest()
-                .bytes
-                .iter()
-                .skip(page.0 / CHUNK * CHUNK)
-                .take(CHUNK);
-            if chunk.all(|byte| *byte == 0) {
-                self.unsynced.push(page.clone());
-            }
-        }
-    }
-
-    fn is_unsynced(&self, offset: usize, byte: u8) -> bool {
-        let mut pages = self.unsynced.iter();
-        pages.any(|(start, page)| offset >= *start && page.get(offset - start) == Some(&byte))
-    }
-
     /// A lagging data region lacks an append, or a fresh one has a truncation. The rest of that chunk then reads as zeros.
     fn allows(&self, offset: usize, byte: u8, regions_may_differ: bool) -> bool {
         self.states().any(|state| match state.bytes.get(offset) {
-            Some(expected) => {
-                *expected == byte
-                    || regions_may_differ && byte == 0 && self.is_unsynced(offset, *expected)
-            }
+            Some(expected) => *expected == byte,
             None => regions_may_differ && byte == 0 && state.bytes.len() > offset / CHUNK * CHUNK,
         })
     }
