@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 
 use self::build::Broken;
-use self::hunt::{Found, Hunt};
+use self::hunt::{Found, Hunt, PassedControls};
 use crate::test_binaries::LIB;
 use crate::workspace::Workspace;
 
@@ -108,6 +108,7 @@ pub(crate) struct Bugs<'a> {
     workspace: &'a Workspace,
     table: Table,
     broken: Broken,
+    controls: PassedControls,
 }
 
 impl<'a> Bugs<'a> {
@@ -118,6 +119,7 @@ impl<'a> Bugs<'a> {
             workspace,
             table,
             broken,
+            controls: PassedControls::default(),
         })
     }
 
@@ -130,6 +132,7 @@ impl<'a> Bugs<'a> {
                 workspace: self.workspace,
                 planted,
                 broken: &self.broken,
+                controls: &self.controls,
             };
             let row = look_for(&hunt, 1);
             let row = row.with_context(|| format!("not found by {}", planted.test))?;
@@ -158,10 +161,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         return Ok(());
     }
     let broken = Broken::build(&workspace, &chosen)?;
+    let controls = PassedControls::default();
     let hunt = |planted| Hunt {
         workspace: &workspace,
         planted,
         broken: &broken,
+        controls: &controls,
     };
     if let Some(picture) = &arguments.explain {
         return draw(chosen.iter().copied().map(hunt), picture);

@@ -2,9 +2,11 @@
 //!
 //! Owns how a test is asked for seeds and how its words are read. Building is [`build`](super::build)'s business.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -25,11 +27,22 @@ pub(super) struct Found {
     pub(super) seed: Option<(u64, u64)>,
 }
 
+/// The command lines, with their environment, that have passed without a bug. Many bugs share a test.
+#[derive(Default)]
+pub(super) struct PassedControls(Mutex<BTreeSet<String>>);
+
+impl PassedControls {
+    fn lock(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// A bug, and the build that has it.
 pub(super) struct Hunt<'a> {
     pub(super) workspace: &'a Workspace,
     pub(super) planted: &'a Planted,
     pub(super) broken: &'a Broken,
+    pub(super) controls: &'a PassedControls,
 }
 
 impl Hunt<'_> {
@@ -55,6 +68,10 @@ impl Hunt<'_> {
                 .seed
                 .map(|(seed, _)| ("POLYFS_SEEDS", format!("{seed}..{}", seed + 1))),
         );
+        let command_line = format!("{finder:?} {:?}", Vec::from_iter(finder.get_envs()));
+        if self.controls.lock().contains(&command_line) {
+            return Ok(());
+        }
         let budget = Duration::from_secs(self.planted.budget_seconds);
         let finished = process::run(&mut finder, budget, process::Echo::Hide)?;
         // A test may well complain that one seed alone exercises too little.
@@ -66,6 +83,7 @@ impl Hunt<'_> {
             "its finder fails without the bug too:\n{}",
             finished.tail()
         );
+        self.controls.lock().insert(command_line);
         Ok(())
     }
 
