@@ -16,6 +16,7 @@ mod lanes;
 mod log;
 mod nemesis;
 mod network;
+mod policies;
 mod report;
 mod run;
 mod seats;

@@ -78,7 +78,9 @@ impl<'a> Deployment<'a> {
             last_name: 0,
         };
         for name in names {
-            let mut reply = this.cluster.admin(&["volume", "create", name])?;
+            let mut create = vec!["volume", "create", *name];
+            create.extend(this.features.has(Feature::Pools).then_some("--local"));
+            let mut reply = this.cluster.admin(&create)?;
             if this.features.has(Feature::Quotas) {
                 reply = this
                     .cluster

@@ -11,6 +11,7 @@ use polyfs_schema::limits::{CALL_DEADLINE, SESSION_TERM};
 
 use super::deployment::{AMPLE_QUOTA, Deployment, LEASES_RETURNED};
 use super::image::BLOCK_BYTES;
+use super::selection::Feature;
 use crate::cluster::{Cluster, HEAL_LIMIT, until};
 
 /// Far below the rate at which an uplink counts as slow.
@@ -52,9 +53,12 @@ pub(super) fn start_forwarding(deployment: &Deployment<'_>) -> Result<()> {
 /// Has all volumes seal their cold chunks. Later clones inherit the option.
 pub(super) fn seal(deployment: &Deployment<'_>) -> Result<String> {
     for volume in &deployment.volumes {
-        deployment
-            .cluster
-            .admin(&["volume", "set", &volume.name, "--erasure-after", "2s"])?;
+        let mut set = vec!["volume", "set", volume.name.as_str(), "--erasure-after=2s"];
+        if deployment.features.has(Feature::Pools) {
+            // `--replicas all` prevents sealing.
+            set.push("--replicas=default");
+        }
+        deployment.cluster.admin(&set)?;
     }
     let blocks = |status: &Status| status.erasure.map_or(0, |erasure| erasure.blocks);
     let driver = &deployment.cluster.driver;

@@ -15,6 +15,7 @@ use super::writer::{self, PAUSE_MAX};
 use super::{incidents, recovery};
 use crate::cluster::Cluster;
 use crate::log::{Log, Reach};
+use crate::policies::{self, DEFAULT_REPLICAS};
 use crate::run::{CALM, FAULT, Outcome, Setup, between};
 use crate::verdict::alarms;
 
@@ -30,10 +31,12 @@ enum Round {
     PausedMount,
     ClusterOutage,
     Rollback,
+    /// Changes a policy and drops a pool, just before a fault of the nemesis.
+    Policy,
 }
 
 /// The rounds that a feature requires.
-const REQUIRED: [(Feature, Round); 9] = [
+const REQUIRED: [(Feature, Round); 10] = [
     (Feature::Clones, Round::Clone),
     (Feature::Clones, Round::Clone),
     (Feature::Restores, Round::Restore),
@@ -43,6 +46,7 @@ const REQUIRED: [(Feature, Round); 9] = [
     (Feature::Outages, Round::PausedMount),
     (Feature::Outages, Round::ClusterOutage),
     (Feature::Rollbacks, Round::Rollback),
+    (Feature::Pools, Round::Policy),
 ];
 
 /// Runs the workload with the `named` features, or else with those of its seed. It takes longer than `setup.span` if its features require that.
@@ -138,6 +142,7 @@ fn play_round(
         );
         let (what, reach) = match round {
             Round::Nemesis | Round::Clone | Round::Restore => suffer(deployment, mount, random)?,
+            Round::Policy => change_pools_and_suffer(deployment, mount, random)?,
             Round::Seal => (incidents::seal(deployment)?, Reach::Node),
             Round::Split => (incidents::split(deployment)?, Reach::Node),
             Round::FullQuota => (incidents::exhaust_quota(deployment)?, Reach::Node),
@@ -189,6 +194,30 @@ fn suffer(
         incidents::throttle(&deployment.cluster)?;
     }
     Ok((harm.what, harm.reach))
+}
+
+/// The fault strikes while a mounted volume gets new copies, and the pool of its clone is dropped.
+fn change_pools_and_suffer(
+    deployment: &mut Deployment<'_>,
+    mount: usize,
+    random: &mut ChaCha8Rng,
+) -> Result<(String, Reach)> {
+    let (cluster, volume) = (
+        &deployment.cluster,
+        deployment.volume_of(mount).name.clone(),
+    );
+    let (change, copies) = match deployment.setup.nemesis.name {
+        // It waits until the dead node is empty, but that would keep its copies.
+        "loss" => ("--local=false", DEFAULT_REPLICAS),
+        _ => ("--replicas=all", cluster.size()),
+    };
+    cluster.admin(&["volume", "clone", &volume, "dropped"])?;
+    cluster.admin(&["volume", "set", &volume, change])?;
+    cluster.admin(&["volume", "remove", "dropped", "--now"])?;
+    let (what, reach) = suffer(deployment, mount, random)?;
+    policies::await_copies(&deployment.cluster, &volume, |nodes| nodes >= copies)?;
+    policies::await_purges(&deployment.cluster)?;
+    Ok((format!("{volume} set to {change}; {what}"), reach))
 }
 
 /// Runs `body` while the writers of all mounts but `idle` work.

@@ -25,6 +25,7 @@ pub(crate) enum Feature {
     Outages,
     Rollbacks,
     Recover,
+    Pools,
 }
 
 impl fmt::Display for Feature {
@@ -79,6 +80,9 @@ impl Features {
     fn with_prerequisites(mut features: BTreeSet<Feature>) -> Self {
         if features.contains(&Feature::Clones) || features.contains(&Feature::Restores) {
             features.insert(Feature::Snapshots);
+        }
+        if features.contains(&Feature::Pools) {
+            features.insert(Feature::Volumes);
         }
         Self(features)
     }

@@ -5,7 +5,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `rounds` | the schedule: load, a fault, a task, then checks and a sample at a quiet point |
-//! | `activity`, `faults`, `tasks` | what a round can do, and the order in which it is drawn |
+//! | `activity`, `faults`, `tasks`, `pools` | what a round can do, and the order in which it is drawn |
 //! | `site` | the cluster with its volumes and mounts, and their expected content |
 //! | `services` | what runs throughout: mirror, watcher, metrics, snapshot schedule and disk cache |
 //! | `probes`, `samples` | what is measured; the series and their table |
@@ -14,6 +14,7 @@
 
 mod activity;
 mod faults;
+mod pools;
 mod probes;
 mod rounds;
 mod samples;

@@ -123,7 +123,11 @@ impl Probes {
             add(name, Unit::Bytes, tolerance_mib * MIB, bytes);
         }
         let metrics = services.metrics(site, 0)?;
+        // The master does not count the replicas of a dropped pool.
+        let replicas = |node| gauge(&services.metrics(site, node)?, "polyfs_node_replicas");
+        let replicas = (0..NODES).map(replicas).sum::<Result<u64>>()?;
         for (name, tolerance, count) in [
+            ("nodes.replicas", 1, replicas),
             ("cluster.regions", 1, status.region_count()),
             (
                 "cluster.volumes",
@@ -139,6 +143,13 @@ impl Probes {
         }
         Ok(sample)
     }
+}
+
+/// The value of a series in a node's `/metrics`.
+pub(super) fn gauge(metrics: &str, name: &str) -> Result<u64> {
+    let line = metrics.lines().find(|line| line.starts_with(name));
+    let value = line.and_then(|line| line.rsplit(' ').next()?.trim_end_matches(".0").parse().ok());
+    value.with_context(|| format!("the metrics lack {name}"))
 }
 
 /// The space in use on all nodes, as the master knows it.

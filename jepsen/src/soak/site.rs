@@ -14,6 +14,7 @@ use polyfs_processes::cluster::Host;
 use polyfs_processes::metadata::Metadata;
 use polyfs_processes::mount::Mount;
 use polyfs_processes::{self as processes, Echo};
+use rand_chacha::ChaCha8Rng;
 
 use crate::client::Cache;
 use crate::cluster::{Cluster, HEAL_LIMIT, Plan, until};
@@ -60,6 +61,8 @@ const COLD_DIRECTORY: usize = WRITERS.len();
 /// Two chunks.
 pub(super) const COLD_FILE_BLOCKS: usize = 512;
 pub(super) const COLD_FILES: usize = 3;
+/// The steps of a writer on a temporary volume.
+const STEPS: usize = 20;
 
 pub(super) type SharedLedger = Arc<Mutex<Ledger>>;
 
@@ -121,11 +124,20 @@ impl Site {
     }
 
     fn create_volumes(&self) -> Result<()> {
-        for volume in VOLUMES.map(Metadata::name) {
-            self.admin(&["volume", "create", volume, "--metadata", volume])?;
+        let (durable, deferred) = (Metadata::Durable.name(), Metadata::Deferred.name());
+        // One uses the shared regions, and the other a pool.
+        self.admin(&["volume", "create", durable, "--metadata", durable])?;
+        self.admin(&[
+            "volume",
+            "create",
+            deferred,
+            "--metadata",
+            deferred,
+            "--local",
+        ])?;
+        for volume in [durable, deferred] {
             self.create_token(volume, volume)?;
         }
-        let (durable, deferred) = (Metadata::Durable.name(), Metadata::Deferred.name());
         self.admin(&[
             "volume",
             "set",
@@ -241,6 +253,21 @@ impl Site {
             Metadata::Durable,
             &self.durable,
         )
+    }
+
+    /// Changes the first directory of a temporary volume. The last change is an fsync.
+    pub(super) fn write_some(
+        &self,
+        root: &Path,
+        mode: Metadata,
+        ledger: &SharedLedger,
+        random: &mut ChaCha8Rng,
+    ) -> Result<()> {
+        std::fs::create_dir_all(root.join(image::directory_of(0)))?;
+        let mut writer = self.writer_at(root, 0, mode, ledger);
+        (0..STEPS).for_each(|_| writer.step(random));
+        writer.create(1, true)?;
+        Ok(())
     }
 
     /// Waits until the cluster is healthy, and every writer has completed an fsync since.

@@ -18,13 +18,14 @@ use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
 use super::activity::Activity;
+use super::pools;
 use super::site::{
     AMPLE_QUOTA, COLD_FILE_BLOCKS, COLD_FILES, CRASHING_WRITER, DURABLE_WRITER, IDLE_MOUNT,
     SharedLedger, Site, VOLUMES, check, none, read,
 };
 use crate::client::Cache;
 use crate::cluster::{HEAL_LIMIT, until};
-use crate::features::image::{self, BLOCK_BYTES, Image};
+use crate::features::image::{BLOCK_BYTES, Image};
 use crate::features::ledger::{self, Damage, Ledger};
 use crate::log::Log;
 use crate::nemesis::admin;
@@ -38,8 +39,6 @@ pub(super) const REPOSITORY: &str = "backups";
 const MIX_SPAN: Duration = Duration::from_secs(6);
 /// How often each of two mounts takes each kind of lock.
 const LOCK_TURNS: u64 = 25;
-/// The steps of a writer on a temporary volume.
-const STEPS: usize = 20;
 /// Two renewals of a session.
 const TRAFFIC_SPAN: Duration = Duration::from_secs(4);
 
@@ -55,6 +54,8 @@ pub(super) const TABLE: &[Activity] = &[
     Activity::new("backup", back_up),
     Activity::new("seal", seal),
     Activity::new("exclusive", take_over),
+    Activity::new("policy", pools::change_policy),
+    Activity::new("pools", pools::churn),
     Activity::new("dormant", wake_dormant_mount).without_load(),
 ];
 
@@ -198,21 +199,6 @@ fn snapshot(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
     site.admin(&["snapshot", "remove", name, "manual"])
 }
 
-/// Changes the first directory of a temporary volume. The last change is an fsync.
-fn write_some(
-    site: &Site,
-    root: &Path,
-    mode: Metadata,
-    ledger: &SharedLedger,
-    random: &mut ChaCha8Rng,
-) -> Result<()> {
-    std::fs::create_dir_all(root.join(image::directory_of(0)))?;
-    let mut writer = site.writer_at(root, 0, mode, ledger);
-    (0..STEPS).for_each(|_| writer.step(random));
-    writer.create(1, true)?;
-    Ok(())
-}
-
 /// Clones a volume, changes the clone, and restores it to its first state.
 fn clone_and_restore(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
     let volume = any_volume(random);
@@ -226,7 +212,7 @@ fn clone_and_restore(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
     site.admin(&["snapshot", "create", "clone", "first"])?;
     let ledger = Arc::new(Mutex::new(Ledger::inheriting(&first)));
     let mount = site.mount_temporarily(&["--volume=clone"])?;
-    write_some(site, &mount.point, volume, &ledger, random)?;
+    site.write_some(&mount.point, volume, &ledger, random)?;
     mount.stop()?;
     let reply = site
         .cluster
@@ -302,7 +288,7 @@ fn take_over(site: &mut Site, random: &mut ChaCha8Rng) -> Result<()> {
         site.mount_temporarily(&["--volume=exclusive"])?,
         SharedLedger::default(),
     );
-    write_some(site, &holder.point, Metadata::Deferred, &ledger, random)?;
+    site.write_some(&holder.point, Metadata::Deferred, &ledger, random)?;
     let (host, point) = (Host::Client(DURABLE_WRITER), site.home().join("refused"));
     std::fs::create_dir_all(&point)?;
     let mut second = (site.cluster.driver).mount_command(host, &point, &["--volume=exclusive"]);

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use polyfs_processes::metadata::Metadata;
 
-use super::probes::{listed, node_file_bytes};
+use super::probes::{gauge, listed, node_file_bytes};
 use super::samples::MIB;
 use super::services::Services;
 use super::site::{DEFERRED_WRITER, DURABLE_WRITER, MOUNTS, NODES, Site, VOLUMES};
@@ -95,12 +95,6 @@ impl Space {
             && self.used <= self.pinned + USED_BYTES_MAX
             && self.data_files <= self.pinned + DATA_FILE_BYTES_MAX
     }
-}
-
-fn gauge(metrics: &str, name: &str) -> Result<u64> {
-    let line = metrics.lines().find(|line| line.starts_with(name));
-    let value = line.and_then(|line| line.rsplit(' ').next()?.trim_end_matches(".0").parse().ok());
-    value.with_context(|| format!("the metrics lack {name}"))
 }
 
 fn await_space(site: &Site, services: &Services) -> Result<()> {
