@@ -11,6 +11,7 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::ids::Fence;
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
+use polyfs_schema::level::Level;
 use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX, INLINE_BYTES_MAX};
 use polyfs_schema::open_tail::{TailEnd, TailId};
 use polyfs_schema::place::Ino;
@@ -25,6 +26,7 @@ use super::fences;
 use super::garbage;
 use super::inode::{self, Inode};
 use super::open_tail;
+use super::record;
 use super::reservation;
 use super::runs::{self, Piece};
 use super::tail_clears;
@@ -391,13 +393,19 @@ pub(super) fn recover_tail(
     inode::put(state, ino, &inode)
 }
 
-/// Frees the chunks from the end on, except that a written chunk that contains the end gets a pending truncation.
+/// Frees the chunks from the end on, except that one with content before the end gets a pending truncation.
 fn discard_beyond_end(state: &mut dyn Kv, ino: Ino, inode: &mut Inode) -> Result<(), KvError> {
     let at = inode.size / CHUNK_BYTES;
     let inside = !inode.size.is_multiple_of(CHUNK_BYTES);
     let last = runs::list(state, ino, at, at + 1, 1)?;
-    let has_content =
-        |run: &Run| run.written || run.is_borrowed() && !planted!("takeover_frees_borrowed_tail");
+    // It may hold what an earlier crashed writer left, and others have read since.
+    let keeps_unwritten = record::level(state)? >= Level::OPERATIONS
+        && !has_inline(state, ino)?
+        && !planted!("takeover_frees_unwritten_tail");
+    let has_content = |run: &Run| match run.is_borrowed() {
+        true => !planted!("takeover_frees_borrowed_tail"),
+        false => run.written || keeps_unwritten,
+    };
     let stays = inside && last.iter().any(has_content);
     if stays {
         inode.cut = Some(inode.cut.map_or(inode.size, |cut| cut.min(inode.size)));
@@ -426,6 +434,12 @@ fn truncate(state: &mut dyn Kv, ino: Ino, inode: &mut Inode, size: u64) -> Resul
     }
     inode.size = size;
     Ok(())
+}
+
+/// Whether a file has inline bytes, which take precedence over chunk 0.
+pub(super) fn has_inline(state: &dyn KvRead, ino: Ino) -> Result<bool, KvError> {
+    let content = state.get(&key::of_inode(Kind::Inline, ino))?;
+    Ok(content.is_some_and(|it| !it.is_empty()))
 }
 
 /// A file's inline content. It has the written length, and the rest up to the file's size is zeros. A file keeps it until

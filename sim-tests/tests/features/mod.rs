@@ -38,6 +38,7 @@ mod scripted;
 mod session_ends;
 mod stale;
 mod unequal_disks;
+mod unwritten;
 mod walk;
 mod workload;
 
@@ -51,7 +52,8 @@ const COVERAGE_SEEDS: u64 = 200;
 #[test]
 fn seeds() {
     let mut marks = Marks::of(feature::MARKS);
-    support::sweep(1..11, 2).run(|seed| {
+    // The journal has its own subscriber. A global one would be asked to close its spans.
+    polyfs_seeds::Sweep::new(1..11, 2).run(|seed| {
         let outcome = run::run(seed, false);
         marks.add(&outcome.marks);
         if !outcome.violations.is_empty() || std::env::var_os("POLYFS_LOG").is_some() {

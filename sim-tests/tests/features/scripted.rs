@@ -57,7 +57,7 @@ pub(super) fn check_reaching(
 }
 
 /// The nodes that have a replica with this property, and the one among them that leads.
-fn replicas(
+pub(super) fn replicas(
     cluster: &Cluster,
     is_wanted: impl Fn(GroupId, &dyn KvRead) -> Result<bool, KvError>,
 ) -> (BTreeSet<usize>, Option<usize>) {
@@ -79,7 +79,7 @@ fn replicas(
 }
 
 /// The replicas of a file's metadata region, and those of the data region with its first chunk.
-fn replicas_of(cluster: &Cluster, ino: Ino) -> [(BTreeSet<usize>, Option<usize>); 2] {
+pub(super) fn replicas_of(cluster: &Cluster, ino: Ino) -> [(BTreeSet<usize>, Option<usize>); 2] {
     let (from, to) = key::all_of(Kind::Chunk);
     let meta = replicas(cluster, |group, state| {
         Ok(group != GroupId::MASTER && offline::inode(state, ino)?.is_some())

@@ -216,7 +216,7 @@ impl Workload {
         }
     }
 
-    fn new_path(&mut self, volume: VolumeId) -> (FileId, String) {
+    pub(super) fn new_path(&mut self, volume: VolumeId) -> (FileId, String) {
         let number = self.next_number();
         let dir = self.cluster.pick(&self.volumes[&volume].tree.dirs);
         // A clone's root lies in another region than its origin's, unlike most of its directories.

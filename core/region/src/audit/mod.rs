@@ -463,19 +463,27 @@ impl Auditor {
 
     /// All chunks whose data was committed, in order of their files.
     pub fn written(&self) -> impl Iterator<Item = ChunkName> + '_ {
-        let written = |(ino, runs): (&Ino, &Vec<Run>)| {
+        self.chunks_in(|run| run.written)
+    }
+
+    /// The chunks before the ends of files that are neither written nor borrowed. They may hold a crashed writer's data.
+    pub fn unwritten(&self) -> impl Iterator<Item = ChunkName> + '_ {
+        self.chunks_in(|run| !run.written && !run.is_borrowed())
+            .filter(|chunk| self.length_of(chunk) > 0)
+    }
+
+    fn chunks_in(&self, is_wanted: fn(&Run) -> bool) -> impl Iterator<Item = ChunkName> + '_ {
+        let chunks = move |(ino, runs): (&Ino, &Vec<Run>)| {
             let (ino, runs) = (*ino, runs.clone());
-            runs.into_iter()
-                .filter(|run| run.written)
-                .flat_map(move |run| {
-                    (run.first..run.first + run.count).map(move |number| ChunkName {
-                        ino,
-                        version: run.version,
-                        number,
-                    })
+            runs.into_iter().filter(is_wanted).flat_map(move |run| {
+                (run.first..run.first + run.count).map(move |number| ChunkName {
+                    ino,
+                    version: run.version,
+                    number,
                 })
+            })
         };
-        self.runs.iter().flat_map(written)
+        self.runs.iter().flat_map(chunks)
     }
 
     /// All borrowed chunks, each with its origin unless that record is lost.

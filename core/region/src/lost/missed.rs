@@ -11,7 +11,7 @@ use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::snapshot::Era;
 
-use super::{RANGES_MAX, is_placeholder, key_of};
+use super::{CHUNK_END, RANGES_MAX, is_placeholder, key_of};
 use crate::era;
 
 const RECORD_NAME: &str = "missed ranges";
@@ -32,6 +32,11 @@ impl MissedRanges {
         let decode = |value: Vec<u8>| codec::decode_versioned(RECORD_NAME, RECORD_VERSION, &value);
         let entries = state.get(&key_of(chunk))?.map(decode).transpose()?;
         Ok(entries.map(Self))
+    }
+
+    /// The record of a chunk that is lost in all snapshots before `era`.
+    pub(crate) fn whole_before(era: Era) -> Self {
+        Self(Vec::from([(0, CHUNK_END, Era(0), Some(era))]))
     }
 
     /// The lost parts of a range, at a snapshot or else at present.

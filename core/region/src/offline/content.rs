@@ -17,7 +17,7 @@ use polyfs_schema::snapshot::Era;
 use polyfs_schema::volume::{change_number, chunk_version};
 
 use super::repair::{Draft, RepairContext, at, is_dropped};
-use super::{Patch, Scan, chunk_in, has_chunk, ino_in, number_in};
+use super::{Patch, Scan, chunk_in, has_chunk, held, ino_in, number_in};
 use crate::data::{self, Chunk};
 use crate::{garbage, inode, lost, old_pages, record, runs, sealed};
 
@@ -77,8 +77,10 @@ fn is_unwritten_content(home: &Patch<'_>, chunk: &ChunkName) -> Result<bool, KvE
         return Ok(false);
     };
     let size = inode::get(home, chunk.ino)?.map_or(0, |it| it.size);
-    // Inline content takes precedence over chunk 0, and reports do not show whether a file has any.
-    let may_be_inline = size <= INLINE_BYTES_MAX as u64 && !run.is_borrowed();
+    // Inline content takes precedence over chunk 0.
+    let may_be_inline = size <= INLINE_BYTES_MAX as u64
+        && !run.is_borrowed()
+        && !held::lacks_inline(home, chunk.ino)?;
     Ok(lost::length_within(size, chunk.number) > 0 && !may_be_inline)
 }
 
@@ -115,7 +117,7 @@ pub(super) fn replace_missing_chunks(
         let mut scan = Scan::new(Kind::Run, region.places);
         while let Some((key, value)) = scan.next(state)? {
             let (ino, run) = (ino_in(&key)?, runs::decode(&key, &value)?);
-            if !run.written && !run.is_borrowed() {
+            if !run.written && !run.is_borrowed() && planted!("recovery_trusts_unwritten_runs") {
                 continue;
             }
             let Some(inode) = inode::get(state, ino)?.filter(|it| !is_dropped(data, it.volume))
@@ -206,6 +208,15 @@ fn remains(
             false => Ok(Remains::Nothing),
         };
     }
+    if !run.is_borrowed() {
+        // Only its region knew whether a crashed writer had left data in it.
+        let is_lost = at(data, chunk.place())?.is_lost()? && is_unwritten_content(home, &chunk)?;
+        return Ok(if is_lost {
+            Remains::Nothing
+        } else {
+            Remains::All
+        });
+    }
     let origin = super::origin(home, chunk.ino, chunk.number)?;
     let Some(origin) =
         origin.filter(|it| !context.is_swept(it.snapshot) && !is_dropped(data, it.snapshot.volume))
@@ -213,14 +224,15 @@ fn remains(
         return Ok(Remains::Nothing);
     };
     let (source, era) = (origin.chunk(chunk.number), origin.snapshot.era);
-    let state = &at(data, source.place())?.state;
+    let draft = &*at(data, source.place())?;
+    let state = &draft.state;
     match old_pages::locate(state, era, &source)? {
         Some(pages) => {
             let reads_block = pages.iter().any(|(_, old)| old.is_none());
             part_of(state, source, Some(era), reads_block)
         }
-        None if origin.written => Ok(Remains::Nothing),
-        None => Ok(Remains::All),
+        None if origin.written || draft.is_lost()? => Ok(Remains::Nothing),
+        None => part_of(state, source, Some(era), false),
     }
 }
 

@@ -7,18 +7,20 @@ use polyfs_schema::codec;
 use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::old_pages::PageMask;
-use polyfs_schema::place::Places;
+use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::recovery::RecordSink;
 use polyfs_schema::request::ChunkName;
 
-use super::{Extract, Scan, chunk_in};
-use crate::sealed;
+use super::{Extract, Scan, chunk_in, ino_in};
+use crate::{content, runs, sealed};
 
 pub(super) const PAGE: u32 = 4096;
 const _: () = assert!(PAGE as usize == polyfs_schema::limits::PAGE_BYTES);
 
 /// The key kind of these records. They exist only in extracts.
 const KIND: u8 = 0xfe;
+/// The key kind of the empty records for [`lacks_inline`].
+const NO_INLINE_KIND: u8 = 0xfd;
 const RECORD_NAME: &str = "held ranges";
 const RECORD_VERSION: u8 = 1;
 
@@ -54,6 +56,7 @@ pub fn extract(state: &dyn KvRead) -> Result<Extract, KvError> {
 /// # Errors
 /// If the state cannot be accessed or is corrupt, or `sink` fails.
 pub fn visit_held_ranges(state: &dyn KvRead, sink: &mut RecordSink<'_>) -> Result<(), KvError> {
+    visit_files_without_inline(state, sink)?;
     let mut scan = Scan::new(Kind::Chunk, Places::DATA);
     let mut read = || scan.next(state)?.map(|(key, _)| chunk_in(&key)).transpose();
     let mut following = read()?;
@@ -83,6 +86,32 @@ pub fn visit_held_ranges(state: &dyn KvRead, sink: &mut RecordSink<'_>) -> Resul
         sink(key_of(chunk), value)?;
     }
     Ok(())
+}
+
+fn no_inline_key(ino: Ino) -> Vec<u8> {
+    let mut key = key::of_inode(Kind::Inline, ino);
+    key[0] = NO_INLINE_KIND;
+    key
+}
+
+fn visit_files_without_inline(
+    state: &dyn KvRead,
+    sink: &mut RecordSink<'_>,
+) -> Result<(), KvError> {
+    let mut scan = Scan::new(Kind::Run, Places::ALL);
+    while let Some((key, value)) = scan.next(state)? {
+        let (ino, run) = (ino_in(&key)?, runs::decode(&key, &value)?);
+        if run.first == 0 && !run.written && !run.is_borrowed() && !content::has_inline(state, ino)?
+        {
+            sink(no_inline_key(ino), Vec::new())?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether the extract shows that a file with an unwritten chunk 0 has no inline content.
+pub(super) fn lacks_inline(home: &dyn KvRead, ino: Ino) -> Result<bool, KvError> {
+    Ok(home.get(&no_inline_key(ino))?.is_some())
 }
 
 /// The sorted ranges that a replica holds of a chunk. `None` if it is full, or the extract does not tell.

@@ -16,6 +16,7 @@ mod shard_list;
 mod shards;
 #[cfg(test)]
 mod tests;
+mod unwritten;
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -22,7 +22,9 @@ use polyfs_schema::snapshot::{RegionEra, VolumeEra};
 use polyfs_schema::time::Timestamp;
 
 use super::missed_writes::{self, DataSurvivor};
-use super::{Edits, Extract, Patch, Scan, chunk_in, content, decode, missed_clears, namespace};
+use super::{
+    Edits, Extract, Patch, Scan, chunk_in, content, decode, missed_clears, namespace, unwritten,
+};
 use crate::spill::Scratch;
 use crate::{
     bootstrap, data, entry, era, fences, garbage, inode, lost, old, open_tail, record, runs,
@@ -57,6 +59,11 @@ impl<'a> Draft<'a> {
     pub fn changes_places(&self) -> bool {
         let mut keys = self.state.edits.keys();
         keys.any(|key| key::place_of(key).is_some())
+    }
+
+    /// Whether no replica of the region survives.
+    pub(super) fn is_lost(&self) -> Result<bool, KvError> {
+        Ok(self.state.base.get(&key::descriptor())?.is_none())
     }
 
     /// Repeats the edits since `earlier` in a way that saves what they replace for snapshots.
@@ -238,6 +245,7 @@ pub fn repair_spilling(
     let (meta, data) = drafts.split_at_mut(count);
     let outdated = missed_writes::mark(meta, data, context)?;
     missed_clears::mark(meta, data)?;
+    unwritten::mark(meta, data, context)?;
     repairs.freed_chunks = free_unreferenced_chunks(meta, data)?;
     let mut earlier = Vec::new();
     for Draft { state, .. } in meta.iter_mut() {

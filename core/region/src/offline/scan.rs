@@ -6,6 +6,8 @@ use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead, Pair};
 use polyfs_schema::place::Places;
 
+use crate::old;
+
 const PAGE: usize = if cfg!(test) { 2 } else { 1024 };
 
 /// A position in the records of one kind. It does not borrow the state, so the caller may change the records behind it.
@@ -20,7 +22,16 @@ impl Scan {
     /// Starts at the first record.
     #[must_use]
     pub fn new(kind: Kind, places: Places) -> Self {
+        Self::between(key::kind_in(kind, places))
+    }
+
+    /// Starts at the first version that snapshots keep of such records.
+    pub(super) fn of_old(kind: Kind, places: Places) -> Self {
         let (from, to) = key::kind_in(kind, places);
+        Self::between((old::bound(&from), old::bound(&to)))
+    }
+
+    fn between((from, to): (Vec<u8>, Vec<u8>)) -> Self {
         Self {
             from: Some(from),
             to,

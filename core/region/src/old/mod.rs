@@ -14,7 +14,7 @@ mod view;
 pub(super) use self::fragments::split_fragments;
 pub(super) use self::save::preserving;
 pub(super) use self::sweep::{apply_raise, apply_sweep};
-pub(super) use self::version::earlier_values;
+pub(super) use self::version::{bound, earlier_values, saved_record};
 pub use polyfs_schema::key::is_old_of;
 
 pub use self::version::is_old;

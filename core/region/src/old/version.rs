@@ -68,8 +68,14 @@ pub(crate) fn earlier_values(state: &dyn KvRead, live: &[u8]) -> Result<Vec<Vec<
     Ok(values)
 }
 
+/// The record that a version keeps, unless it keeps its absence.
+pub(crate) fn saved_record(version: &Pair) -> Result<Option<Pair>, KvError> {
+    let Version { live, record, .. } = Version::decode(version)?;
+    Ok(record.value.map(|value| (live, Vec::from(value))))
+}
+
 /// Translates a bound on live keys to one on their versions. Escaping zeros keeps the order when one name is a prefix of another.
-pub(super) fn bound(live: &[u8]) -> Vec<u8> {
+pub(crate) fn bound(live: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(live.len() + 24);
     for (index, &byte) in live.iter().enumerate() {
         key.push(if index == 0 {

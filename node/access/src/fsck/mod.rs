@@ -213,6 +213,8 @@ struct Survey {
     suspects: Vec<Finding>,
     unclaimed: Vec<ChunkName>,
     written: Written,
+    /// Unwritten chunks that no snapshot has lost, because a recovery would have renamed them.
+    unwritten: SpillMap,
     borrowed: Borrowed,
 }
 
@@ -320,6 +322,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
             suspects: Vec::new(),
             unclaimed: Vec::new(),
             written: Written::new(&self.scratch),
+            unwritten: SpillMap::new(&self.scratch),
             borrowed: Borrowed::new(&self.scratch),
         };
         let mut done = 0;
@@ -333,6 +336,10 @@ impl<'a, R: Runtime> Auditor<'a, R> {
                 .retain(|chunk| self.reader.gap(Space::Meta, chunk.ino.place()).is_none());
             survey.unclaimed.extend(batch.unclaimed);
             survey.written.add_all(&batch.auditor)?;
+            // Chunk 0 keeps its name if inline content may hide it.
+            for chunk in batch.auditor.unwritten().filter(|it| it.number > 0) {
+                survey.unwritten.insert(&chunks::by_file(&chunk), &[])?;
+            }
             survey.borrowed.add_all(&batch.auditor, &|_| true)?;
             done += batch.auditor.inodes();
             self.tell("checking metadata", done, Some(total));
@@ -345,7 +352,9 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         let mut report = Report::default();
         let survey = self.survey(&mut report).await?;
         let origins = self.check_borrowed(&survey.borrowed, &mut report).await?;
-        let (live, broken) = self.verify(survey.written, &mut report).await?;
+        let (live, broken) = self
+            .verify(survey.written, survey.unwritten, &mut report)
+            .await?;
         self.settle(survey.suspects, &mut report).await?;
         self.check_incomplete(&broken, &mut report).await?;
         self.check_unclaimed(&survey.unclaimed, &mut report).await?;
@@ -387,13 +396,14 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         Ok(findings)
     }
 
-    /// Reads all written chunks. Returns those that are whole, and the others.
+    /// Reads all written chunks. Returns `whole` with those that are, and the others.
     async fn verify(
         &mut self,
         mut written: Written,
+        mut whole: SpillMap,
         report: &mut Report,
     ) -> Result<(SpillMap, Vec<ChunkName>), AuditError> {
-        let (mut whole, mut broken, mut done) = (SpillMap::new(&self.scratch), Vec::new(), 0);
+        let (mut broken, mut done) = (Vec::new(), 0);
         while let Some(page) = written.next_page()? {
             let mut rest = &page[..];
             while !rest.is_empty() {

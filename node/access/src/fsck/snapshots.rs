@@ -20,7 +20,7 @@ const AUDITED: u8 = 8;
 
 /// The chunks that are known to exist, and so need no request. It has no placeholders.
 pub(super) struct Present {
-    /// Live chunks. A snapshot that has one as written reads it or its old pages.
+    /// Live chunks. A snapshot that names one reads it or its old pages.
     pub(super) live: SpillMap,
     /// Chunks at a snapshot.
     pub(super) origins: SpillMap,
@@ -105,13 +105,14 @@ fn examine(
         for dir in audit.incomplete_directories(&batch, snapshot.volume, regions)? {
             damage.push(format!("directory {dir:?} has lost entries"));
         }
-        for chunk in census.written() {
+        let unwritten = census.unwritten().map(|chunk| (chunk, false));
+        for (chunk, written) in census.written().map(|chunk| (chunk, true)).chain(unwritten) {
             if is_own(chunk.ino) && !live.contains(&chunks::by_file(&chunk))? {
                 let origin = Origin {
                     snapshot,
                     ino: chunk.ino,
                     version: chunk.version,
-                    written: true,
+                    written,
                 };
                 needed.add(census, chunk, origin)?;
             }

@@ -467,8 +467,8 @@ impl<K: Disk> Walk<'_, K> {
                     }
                 }
             }
-            // Preallocated, or never committed.
-            _ if !written => {}
+            // Preallocated, or never committed. Only a replica can tell that.
+            Ok((None, _)) if !written => drop(self.lost_ranges((chunk, snapshot), size, gaps)),
             Ok((None, _)) => gaps.add(whole, "the newest replica does not have them"),
             Err(why) => gaps.add(whole, &why),
         }

@@ -5,7 +5,7 @@ use polyfs_schema::attr::SetAttr;
 use polyfs_schema::error::FsError;
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::request::Space;
-use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply};
+use polyfs_schema::vfs::{AllocateMode, Call, Handle, OpenFlags, Reply};
 
 use super::*;
 use crate::nodes::support::handmade::FLAGS;
@@ -15,9 +15,13 @@ const SIZE: u32 = 9000;
 
 /// One node that has lost its data regions, and with them the content of `f`.
 async fn recovered(newest: Level) -> Cluster {
-    let mut cluster = Cluster::bootstrap_with_levels(1, Levels::BUILD.up_to(newest)).await;
+    let cluster = Cluster::bootstrap_with_levels(1, Levels::BUILD.up_to(newest)).await;
     let mount = cluster.mount(1).await;
     mount.write(mount.root, "f", &[7; SIZE as usize]).await;
+    lose_data_regions(cluster).await
+}
+
+async fn lose_data_regions(mut cluster: Cluster) -> Cluster {
     kill_all(&mut cluster).await;
     let dirs = dirs(&cluster, &[1]);
     let image = Image::open(&*dirs[0], &store_config()).expect("it opens");
@@ -85,6 +89,17 @@ impl File {
             data_only: false,
         };
         self.mount.call(sync).await
+    }
+
+    async fn allocate(&self, mode: AllocateMode) {
+        let call = Call::Allocate {
+            ino: self.ino,
+            handle: self.handle,
+            offset: 0,
+            len: SIZE.into(),
+            mode,
+        };
+        self.mount.call(call).await.expect("fallocate succeeds");
     }
 
     pub(super) async fn truncate(&self, size: u32) {
@@ -174,6 +189,25 @@ fn an_append_that_the_data_survivor_missed_fails_and_the_rest_stays_readable() {
         assert_eq!(file.read(0, 2 * SIZE).await, held);
         file.write(SIZE + 1, b"y").await.unwrap();
         assert_eq!(file.read(SIZE, 9).await, Ok(Reply::Data("\0y".into())));
+        assert_eq!(findings(&cluster).await, [""; 0]);
+    });
+}
+
+#[test]
+fn a_preallocated_chunk_of_a_lost_region_fails_until_it_is_zeroed() {
+    once(async || {
+        let cluster = Cluster::bootstrap(1).await;
+        let mount = cluster.mount(1).await;
+        mount.write(mount.root, "f", b"x").await;
+        let file = File::open_in(mount).await;
+        file.truncate(0).await;
+        file.allocate(AllocateMode::Extend).await;
+        let cluster = lose_data_regions(cluster).await;
+        let file = File::open(&cluster).await;
+        assert_eq!(file.read(0, 1).await, Err(FsError::Io));
+        assert_eq!(findings(&cluster).await, ["chunk-missing"]);
+        file.allocate(AllocateMode::Zero).await;
+        assert_eq!(file.read(0, 1).await, Ok(Reply::Data("\0".into())));
         assert_eq!(findings(&cluster).await, [""; 0]);
     });
 }

@@ -177,6 +177,60 @@ fn a_lost_or_swept_origin_becomes_a_placeholder() {
     }
 }
 
+#[test]
+fn an_unwritten_chunk_is_lost_only_if_its_file_reads_it_and_no_replica_survives() {
+    for (size, inline, has_replica, is_lost) in [
+        (5000, "", false, true),
+        (5000, "", true, false),
+        (0, "", false, false),
+        (1, "", false, true),
+        (1, "x", false, false),
+    ] {
+        let mut regions = with_file(2, false);
+        let mut file = inode::expect(&regions[0], FILE).unwrap();
+        file.size = size;
+        inode::put(&mut regions[0], FILE, &file).unwrap();
+        let key = key::of_inode(Kind::Inline, FILE);
+        regions[0].put(&key, inline.as_bytes()).unwrap();
+        if !has_replica {
+            regions[DATA] = MemKv::default();
+        }
+        let (after, repairs) = repaired(&regions);
+        assert_eq!(lost::is_placeholder(&mapped(&after[0]).0), is_lost);
+        assert_eq!(repairs.incomplete.len(), usize::from(is_lost));
+    }
+}
+
+#[test]
+fn the_loss_of_an_unwritten_chunk_is_recorded_until_its_snapshot_is_removed() {
+    let (mut state, chunk) = {
+        let mut regions = with_file(2, false);
+        let (chunk, _) = mapped(&regions[0]);
+        // In the second recovery, only the snapshot names the chunk.
+        for _ in 0..2 {
+            regions[DATA] = MemKv::default();
+            regions = repaired_with(&regions, &after_snapshot()).0;
+        }
+        (regions.remove(DATA), chunk)
+    };
+    apply(&mut state, &DataOp::delete(vec![chunk], &[]), "");
+    old_pages::sweep(&mut state, Places::ALL, &[]).unwrap();
+    assert_eq!(
+        lost::ranges(&state, &chunk, Some(Era(0)), 0..1)
+            .unwrap()
+            .len(),
+        1
+    );
+    let none = SnapshotList {
+        revision: 1,
+        until: Era(1),
+        kept: [].into(),
+    };
+    crate::era::learn(&mut state, VolumeId::DEFAULT, &none).unwrap();
+    old_pages::sweep(&mut state, Places::ALL, &[]).unwrap();
+    assert_eq!(lost::is_affected(&state, &chunk), Ok(false));
+}
+
 fn snapshot_of(state: &MemKv) -> Vec<Pair> {
     let view = SnapshotView::new(state, ORIGIN.snapshot);
     view.scan(&[0], &[u8::MAX], usize::MAX).unwrap()
