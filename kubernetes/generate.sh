@@ -16,7 +16,7 @@ kind: Namespace
 metadata:
   name: polyfs
   labels: {pod-security.kubernetes.io/enforce: privileged}'
-objects=$("$helm" template polyfs chart --namespace polyfs --kube-version 1.34.0 | sed '/^# Source: /d; /^$/d; s/: "polyfs"/: polyfs/')
+objects=$("$helm" template polyfs chart --namespace polyfs | sed '/^# Source: /d; /^$/d; s/: "polyfs"/: polyfs/')
 
 if [ $# = 0 ]; then
   printf '%s\n' "$header" "$objects" >polyfs.yml

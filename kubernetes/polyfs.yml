@@ -10,7 +10,7 @@ metadata:
   name: polyfs
   labels: {pod-security.kubernetes.io/enforce: privileged}
 ---
-# `kubectl drain` skips DaemonSets, so each agent keeps an idle guard pod for its storage node.
+# `kubectl drain` skips DaemonSets, so each storage node has an idle guard pod.
 # The agents raise this to 1 while a node is cordoned and `polyfs node ok-to-stop` agrees.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -68,8 +68,9 @@ rules:
   - {apiGroups: [""], resources: [configmaps], resourceNames: [polyfs-waypoints], verbs: [get, patch]}
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create]}
   - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [polyfs-leader], verbs: [get, patch]}
-  # The guard pods. The ValidatingAdmissionPolicy polyfs-guards permits no other Deployment.
-  - {apiGroups: [apps], resources: [deployments], verbs: [get, create, patch, delete]}
+  # The guard pods.
+  - {apiGroups: [apps], resources: [replicasets/scale], resourceNames: [polyfs-guard], verbs: [get, patch]}
+  - {apiGroups: [""], resources: [pods/binding], verbs: [create]}
   - {apiGroups: [policy], resources: [poddisruptionbudgets], resourceNames: [polyfs], verbs: [get, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -162,6 +163,36 @@ spec:
         - {name: state, hostPath: {path: /var/lib/polyfs-kubernetes, type: DirectoryOrCreate}}
         - {name: kubelet, hostPath: {path: /var/lib/kubelet, type: DirectoryOrCreate}}
 ---
+# The agents set the number of pods, and bind one to each storage node. A Deployment's update would move them.
+apiVersion: apps/v1
+kind: ReplicaSet
+metadata: {name: polyfs-guard, namespace: polyfs}
+spec:
+  selector:
+    matchLabels: {app.kubernetes.io/name: polyfs, app.kubernetes.io/component: guard}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: polyfs, app.kubernetes.io/component: guard}
+    spec:
+      schedulerName: polyfs-agent
+      automountServiceAccountToken: false
+      priorityClassName: system-node-critical
+      # The drain of a dead node must not wait for its kubelet.
+      terminationGracePeriodSeconds: 0
+      enableServiceLinks: false
+      # Karpenter would not evict a pod that tolerates its NoSchedule taint. Binding ignores such taints.
+      tolerations: [{operator: Exists, effect: NoExecute}]
+      securityContext: {runAsNonRoot: true, runAsUser: 65534, seccompProfile: {type: RuntimeDefault}}
+      containers:
+        - name: guard
+          image: polyfs:latest
+          imagePullPolicy: IfNotPresent
+          # The image has no sleep(1).
+          command: [/bin/sh, -c, trap exit TERM; read -r line]
+          stdin: true
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+          resources: {requests: {memory: 4Mi}}
+---
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata: {name: polyfs}
@@ -169,41 +200,3 @@ spec:
   # An attachment would delay a failover by six minutes. Exclusive volumes enforce ReadWriteOnce instead.
   attachRequired: false
   fsGroupPolicy: File
----
-# Keeps one node's agent from starting a privileged pod on another node, or one that reads Secrets.
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata: {name: polyfs-guards}
-spec:
-  matchConstraints:
-    resourceRules:
-      - {apiGroups: [apps], apiVersions: [v1], resources: [deployments], operations: [CREATE, UPDATE, DELETE], scope: Namespaced}
-    # These are the defaults. Without them, a server-side apply would see a conflict.
-    matchPolicy: Equivalent
-    namespaceSelector: {}
-    objectSelector: {}
-  matchConditions:
-    - name: agent
-      expression: request.userInfo.username == 'system:serviceaccount:' + request.namespace + ':polyfs-agent'
-  validations:
-    - message: an agent may only manage guards
-      expression: request.name.startsWith('polyfs-guard-')
-    - message: a guard must be unprivileged, and have no volumes or credentials
-      expression: >-
-        request.operation == 'DELETE' ||
-        object.spec.template.metadata.labels['app.kubernetes.io/component'] == 'guard' &&
-        [object.spec.template.spec].all(pod,
-          !has(pod.hostNetwork) && !has(pod.hostPID) && !has(pod.hostIPC) &&
-          !has(pod.volumes) && !has(pod.initContainers) && !has(pod.resourceClaims) &&
-          !has(pod.serviceAccountName) && !pod.automountServiceAccountToken &&
-          pod.securityContext.runAsNonRoot && pod.securityContext.seccompProfile.type == 'RuntimeDefault' &&
-          pod.containers.all(it,
-            !has(it.env) && !has(it.envFrom) && !has(it.ports) && !has(it.lifecycle) &&
-            !has(it.livenessProbe) && !has(it.readinessProbe) && !has(it.startupProbe) &&
-            !it.securityContext.allowPrivilegeEscalation && !has(it.securityContext.capabilities.add) &&
-            !has(it.securityContext.runAsNonRoot) && !has(it.securityContext.seccompProfile)))
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata: {name: polyfs-guards}
-spec: {policyName: polyfs-guards, validationActions: [Deny]}

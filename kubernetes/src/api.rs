@@ -38,12 +38,12 @@ impl Kind {
     pub(crate) const CLAIM: Self =
         Self::new("v1", "PersistentVolumeClaim", "persistentvolumeclaims");
     pub(crate) const CONFIG_MAP: Self = Self::new("v1", "ConfigMap", "configmaps");
-    pub(crate) const DEPLOYMENT: Self = Self::new("apps/v1", "Deployment", "deployments");
     pub(crate) const EVENT: Self = Self::new("v1", "Event", "events");
     pub(crate) const LEASE: Self = Self::new("coordination.k8s.io/v1", "Lease", "leases");
     pub(crate) const NAMESPACE: Self = Self::new("v1", "Namespace", "namespaces");
     pub(crate) const NODE: Self = Self::new("v1", "Node", "nodes");
     pub(crate) const POD: Self = Self::new("v1", "Pod", "pods");
+    pub(crate) const REPLICA_SET: Self = Self::new("apps/v1", "ReplicaSet", "replicasets");
     pub(crate) const SECRET: Self = Self::new("v1", "Secret", "secrets");
     pub(crate) const SNAPSHOT: Self = Self::new(
         "snapshot.storage.k8s.io/v1",
@@ -242,6 +242,18 @@ impl Api {
         let request = self.request(Method::PATCH, &path)?;
         let request = with_body(request, "application/merge-patch+json", &patch);
         Ok(send(request, &OUTDATED).await?.is_some())
+    }
+
+    /// Assigns a pod to a node, unless it has one or is gone.
+    pub(crate) async fn bind(&self, pod: &Metadata, node: &str) -> Result<()> {
+        let binding = json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": pod.name}, "target": {"name": node}});
+        let path = Kind::POD.object(&pod.namespace, &pod.name) + "/binding";
+        let request = with_body(
+            self.request(Method::POST, &path)?,
+            "application/json",
+            &binding,
+        );
+        send(request, &OUTDATED).await.map(drop)
     }
 
     /// Deletes this object, but no successor of the same name. `grace_seconds` overrides a pod's own period.

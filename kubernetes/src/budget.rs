@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::api::{Api, Kind};
 use crate::cache::Cache;
-use crate::objects::{Budget, Deployment, Node, Pod};
+use crate::objects::{Budget, Node};
 use crate::{events, guard};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -153,14 +153,8 @@ impl BudgetKeeper<'_> {
 
     /// A deletion is not subject to the budget.
     async fn release(&self, node: &str) -> Result<()> {
-        let selector = format!("spec.nodeName={node}");
-        let pods = self
-            .api
-            .list_in::<Pod>(Kind::POD, &self.api.namespace, &selector);
-        for pod in pods.await?.items {
-            if pod.metadata.annotation(guard::NODE_KEY) == Some(node) {
-                self.api.delete(Kind::POD, &pod.metadata, None).await?;
-            }
+        for pod in guard::pods(self.api, &format!("spec.nodeName={node}")).await? {
+            self.api.delete(Kind::POD, &pod.metadata, None).await?;
         }
         Ok(())
     }
@@ -168,13 +162,7 @@ impl BudgetKeeper<'_> {
     async fn set_open(&self, is_open: bool) -> Result<Budget> {
         let wanted = json!(u8::from(is_open));
         loop {
-            let Some(budget) = self
-                .api
-                .get::<Budget>(Kind::BUDGET, &self.api.namespace, guard::BUDGET)
-                .await?
-            else {
-                bail!("it does not exist; apply this release's manifest");
-            };
+            let budget = guard::budget(self.api).await?;
             let patch = json!({"spec": {"maxUnavailable": wanted}});
             if budget.spec["maxUnavailable"] == wanted
                 || self
@@ -188,30 +176,19 @@ impl BudgetKeeper<'_> {
     }
 
     async fn guards(&self) -> Result<Guards> {
-        let pods = self
-            .api
-            .list_in::<Pod>(Kind::POD, &self.api.namespace, "")
-            .await?;
+        let members = guard::members(&guard::budget(self.api).await?)?;
+        let running = guard::pods(self.api, "status.phase=Running").await?;
         let mut guards = Guards::new();
-        for pod in pods.items.iter().filter(|it| !it.metadata.is_deleted()) {
-            let address = pod
-                .metadata
-                .annotation(guard::ADDRESS_KEY)
-                .and_then(|it| it.parse().ok());
-            let Some((name, address)) = pod.metadata.annotation(guard::NODE_KEY).zip(address)
-            else {
-                continue;
-            };
-            let node = self.nodes.get("", name).unwrap_or_default();
+        for (name, address) in members {
+            let node = self.nodes.get("", &name).unwrap_or_default();
+            let has_pod = running.iter().any(|it| it.spec.node_name == name);
             let guard = Guard {
                 address,
-                is_running: pod.status.phase == "Running" && !node.metadata.name.is_empty(),
+                is_running: has_pod && !node.metadata.name.is_empty(),
                 is_cordoned: node.is_cordoned(),
                 is_node_ready: node.readiness() == Some("True"),
             };
-            if guard.is_running || !guards.contains_key(name) {
-                guards.insert(name.into(), guard);
-            }
+            guards.insert(name, guard);
         }
         Ok(guards)
     }
@@ -236,18 +213,8 @@ impl BudgetKeeper<'_> {
                     || guards
                         .values()
                         .any(|it| it.is_node_ready && it.address == guard.address));
-            if !is_gone && !status.is_vacated(guard.address) {
-                continue;
-            }
-            if let Some(found) = api
-                .get::<Deployment>(
-                    Kind::DEPLOYMENT,
-                    &api.namespace,
-                    &guard::deployment_name(name),
-                )
-                .await?
-            {
-                api.delete(Kind::DEPLOYMENT, &found.metadata, None).await?;
+            if is_gone || status.is_vacated(guard.address) {
+                guard::set_member(api, name, None).await?;
             }
         }
         Ok(())
@@ -264,13 +231,14 @@ impl Guard {
 mod tests {
     use super::*;
     use crate::api::fake::FakeServer;
+    use crate::objects::COMPONENT_LABEL;
 
     #[tokio::test]
     async fn releasing_a_node_deletes_only_its_guard() {
         let server = FakeServer::start().await;
         let pods = json!([
             {"metadata": {"namespace": "polyfs", "name": "host"}},
-            {"metadata": {"namespace": "polyfs", "name": "guard", "annotations": {guard::NODE_KEY: "a"}}},
+            {"metadata": {"namespace": "polyfs", "name": "guard", "labels": {COMPONENT_LABEL: "guard"}}},
         ]);
         server.script([
             (200, json!({"metadata": {}, "items": pods})),

@@ -15,6 +15,7 @@ mod discovery;
 mod events;
 mod failover;
 mod guard;
+mod guard_scheduler;
 pub mod host;
 mod leader;
 mod lease;

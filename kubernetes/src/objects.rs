@@ -19,13 +19,13 @@ pub(crate) struct Object<Spec, Status> {
     pub(crate) status: Status,
 }
 
-pub(crate) type Budget = Object<serde_json::Value, IgnoredAny>;
+pub(crate) type Budget = Object<serde_json::Value, serde_json::Value>;
 pub(crate) type Claim = Object<ClaimSpec, ClaimStatus>;
-pub(crate) type Deployment = Object<IgnoredAny, IgnoredAny>;
 pub(crate) type Lease = Object<LeaseSpec, IgnoredAny>;
 pub(crate) type Namespace = Object<IgnoredAny, IgnoredAny>;
 pub(crate) type Node = Object<NodeSpec, NodeStatus>;
 pub(crate) type Pod = Object<PodSpec, PodStatus>;
+pub(crate) type Scale = Object<ScaleSpec, IgnoredAny>;
 pub(crate) type Snapshot = Object<IgnoredAny, SnapshotStatus>;
 pub(crate) type SnapshotContent = Object<ContentSpec, ContentStatus>;
 pub(crate) type Volume = Object<VolumeSpec, VolumeStatus>;
@@ -174,6 +174,19 @@ pub(crate) struct ContainerStatus {
 #[serde(default)]
 pub(crate) struct ContainerState {
     pub(crate) running: Option<IgnoredAny>,
+    pub(crate) waiting: Waiting,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Waiting {
+    pub(crate) reason: String,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct ScaleSpec {
+    pub(crate) replicas: usize,
 }
 
 #[derive(Clone, Default, Deserialize)]

@@ -6,7 +6,6 @@ import re
 import sys
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from docker_hosts import ENVIRONMENT, attempt, output, passed, sh, timed, until
 from docker_swarm import POSTGRES
@@ -68,7 +67,7 @@ def values() -> None:
     text = sh(f"{TEMPLATE} -n other -f values.yaml --set '{flags}'")
     assert set(re.findall(r"namespace: \W?(\w+)", text)) == {"other"}
     assert "/var/lib" not in text and "polyfs:latest" not in text
-    assert text.count("imagePullSecrets") == text.count(" containers:") == 5
+    assert text.count("imagePullSecrets") == text.count(" containers:") == 6
     for part in 'files: "1000000"', '"/a,/b"', "port: 7781", "/k0s/plugins", ":1.10":
         assert part in text, part
     assert "kind: StorageClass" not in sh(
@@ -261,27 +260,17 @@ def from_release(nodes: list[Node], commit: str, is_adopted: bool) -> None:
         reinstall(nodes, ledger, f"kubectl delete -f {MANIFEST}", install)
 
 
-def check_guard_policy() -> None:
+def check_agent_rights() -> None:
     account = "kubectl -n storage --as system:serviceaccount:storage:polyfs-agent"
 
-    def refusal(**spec: Any) -> str:
-        patch = json.dumps({"spec": {"template": {"spec": spec}}})
-        command = f"{account} patch deploy polyfs-guard-node1 --dry-run=server"
-        return attempt(f"{command} -p '{patch}'").stderr
+    def may(action: str) -> str:
+        return attempt(f"{account} auth can-i {action}").stdout.strip()
 
-    assert not refusal(terminationGracePeriodSeconds=1)
-    context = {"privileged": True, "allowPrivilegeEscalation": True}
-    source = {"secretRef": {"name": "a"}}
-    for message in (
-        refusal(hostPID=True),
-        refusal(volumes=[{"name": "a", "secret": {"secretName": "a"}}]),
-        refusal(automountServiceAccountToken=None),
-        refusal(containers=[{"name": "guard", "securityContext": context}]),
-        refusal(containers=[{"name": "guard", "envFrom": [source]}]),
-        attempt(f"{account} create deploy a --image app:1 --dry-run=server").stderr,
-    ):
-        assert "ValidatingAdmissionPolicy 'polyfs-guards'" in message, message
-    passed("an agent can create only unprivileged guards")
+    assert may("patch rs/polyfs-guard --subresource scale") == "yes"
+    for kind in "pods", "deploy", "rs/polyfs-guard", "ds/polyfs-host", "sts", "jobs":
+        for verb in "create", "patch", "update":
+            assert may(f"{verb} {kind}") == "no", (verb, kind)
+    passed("an agent can neither create nor change a pod")
 
 
 def check_recreate() -> None:
@@ -315,14 +304,17 @@ def kustomize() -> None:
     write_kustomization()
     sh("kubectl apply -k overlay; kubectl -n storage rollout status ds/polyfs-agent")
     assert get("configmaps", "polyfs-cluster", "kube-system")
-    sh("kubectl -n storage wait pdb/polyfs --for jsonpath={.status.currentHealthy}=1")
-    check_guard_policy()
+    guards = "kubectl -n storage wait pdb/polyfs --for jsonpath={.status.currentHealthy}"
+    sh(f"{guards}=1")
+    check_agent_rights()
     sh(f"""{TEMPLATE} -n storage --set snapshots.enabled=true -s templates/snapshotter.yaml |
         kubectl create --dry-run=server -f -""")
     check_recreate()
     free_full_cluster()
     sh("kubectl drain node1 --ignore-daemonsets --timeout 150s")
     passed("the budget opens for a drain")
+    sh(f"{guards}=0; kubectl uncordon node1; {guards}=1")
+    passed("an uncordoned node gets a new guard")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-# `kubectl drain` skips DaemonSets, so each agent keeps an idle guard pod for its storage node.
+# `kubectl drain` skips DaemonSets, so each storage node has an idle guard pod.
 # The agents raise this to 1 while a node is cordoned and `polyfs node ok-to-stop` agrees.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -7,43 +7,36 @@ spec:
   maxUnavailable: 0
   selector:
     matchLabels: {app.kubernetes.io/name: polyfs, app.kubernetes.io/component: guard}
-{{- if semverCompare ">=1.30-0" .Capabilities.KubeVersion.Version }}
 ---
-# Keeps one node's agent from starting a privileged pod on another node, or one that reads Secrets.
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata: {name: polyfs-guards}
+# The agents set the number of pods, and bind one to each storage node. A Deployment's update would move them.
+apiVersion: apps/v1
+kind: ReplicaSet
+metadata: {name: polyfs-guard, namespace: {{ quote .Release.Namespace }}}
 spec:
-  matchConstraints:
-    resourceRules:
-      - {apiGroups: [apps], apiVersions: [v1], resources: [deployments], operations: [CREATE, UPDATE, DELETE], scope: Namespaced}
-    # These are the defaults. Without them, a server-side apply would see a conflict.
-    matchPolicy: Equivalent
-    namespaceSelector: {}
-    objectSelector: {}
-  matchConditions:
-    - name: agent
-      expression: request.userInfo.username == 'system:serviceaccount:' + request.namespace + ':polyfs-agent'
-  validations:
-    - message: an agent may only manage guards
-      expression: request.name.startsWith('polyfs-guard-')
-    - message: a guard must be unprivileged, and have no volumes or credentials
-      expression: >-
-        request.operation == 'DELETE' ||
-        object.spec.template.metadata.labels['app.kubernetes.io/component'] == 'guard' &&
-        [object.spec.template.spec].all(pod,
-          !has(pod.hostNetwork) && !has(pod.hostPID) && !has(pod.hostIPC) &&
-          !has(pod.volumes) && !has(pod.initContainers) && !has(pod.resourceClaims) &&
-          !has(pod.serviceAccountName) && !pod.automountServiceAccountToken &&
-          pod.securityContext.runAsNonRoot && pod.securityContext.seccompProfile.type == 'RuntimeDefault' &&
-          pod.containers.all(it,
-            !has(it.env) && !has(it.envFrom) && !has(it.ports) && !has(it.lifecycle) &&
-            !has(it.livenessProbe) && !has(it.readinessProbe) && !has(it.startupProbe) &&
-            !it.securityContext.allowPrivilegeEscalation && !has(it.securityContext.capabilities.add) &&
-            !has(it.securityContext.runAsNonRoot) && !has(it.securityContext.seccompProfile)))
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata: {name: polyfs-guards}
-spec: {policyName: polyfs-guards, validationActions: [Deny]}
-{{- end }}
+  selector:
+    matchLabels: {app.kubernetes.io/name: polyfs, app.kubernetes.io/component: guard}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: polyfs, app.kubernetes.io/component: guard}
+    spec:
+      schedulerName: polyfs-agent
+      automountServiceAccountToken: false
+      priorityClassName: system-node-critical
+      # The drain of a dead node must not wait for its kubelet.
+      terminationGracePeriodSeconds: 0
+      enableServiceLinks: false
+      {{- with .Values.imagePullSecrets }}
+      imagePullSecrets: {{ toJson . }}
+      {{- end }}
+      # Karpenter would not evict a pod that tolerates its NoSchedule taint. Binding ignores such taints.
+      tolerations: [{operator: Exists, effect: NoExecute}]
+      securityContext: {runAsNonRoot: true, runAsUser: 65534, seccompProfile: {type: RuntimeDefault}}
+      containers:
+        - name: guard
+          image: {{ include "polyfs.image" . }}
+          imagePullPolicy: IfNotPresent
+          # The image has no sleep(1).
+          command: [/bin/sh, -c, trap exit TERM; read -r line]
+          stdin: true
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+          resources: {requests: {memory: 4Mi}}

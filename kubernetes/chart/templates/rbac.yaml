@@ -39,8 +39,9 @@ rules:
   - {apiGroups: [""], resources: [configmaps], resourceNames: [polyfs-waypoints], verbs: [get, patch]}
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create]}
   - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [polyfs-leader], verbs: [get, patch]}
-  # The guard pods. The ValidatingAdmissionPolicy polyfs-guards permits no other Deployment.
-  - {apiGroups: [apps], resources: [deployments], verbs: [get, create, patch, delete]}
+  # The guard pods.
+  - {apiGroups: [apps], resources: [replicasets/scale], resourceNames: [polyfs-guard], verbs: [get, patch]}
+  - {apiGroups: [""], resources: [pods/binding], verbs: [create]}
   - {apiGroups: [policy], resources: [poddisruptionbudgets], resourceNames: [polyfs], verbs: [get, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
