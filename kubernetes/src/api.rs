@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{Certificate, Client, Method, RequestBuilder, Response, StatusCode, Url};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -118,6 +119,7 @@ impl Api {
             .user_agent(concat!("polyfs/", env!("CARGO_PKG_VERSION")))
             .tls_certs_only(authorities)
             .http1_only()
+            .dns_resolver(Resolver)
             .no_proxy()
             .connect_timeout(CONNECT_TIMEOUT);
         Ok(Self {
@@ -280,6 +282,19 @@ impl Api {
         Ok(request
             .bearer_auth(account_file(&self.account, "token")?)
             .timeout(TIMEOUT))
+    }
+}
+
+/// The default resolver panics if it cannot start a thread.
+struct Resolver;
+
+impl Resolve for Resolver {
+    fn resolve(&self, name: Name) -> Resolving {
+        let address = format!("{}:0", name.as_str());
+        Box::pin(async move {
+            let found: Addrs = Box::new(polyfs_threads::lookup_host(&address).await?);
+            Ok(found)
+        })
     }
 }
 

@@ -226,7 +226,9 @@ async fn listen(
     address: &str,
     credentials: Option<Credentials>,
 ) -> Result<SocketListener, NetError> {
-    let listener = TcpListener::bind(address)
+    let found = polyfs_threads::lookup_host(address).await;
+    let found = found.map_err(|error| unheard(address, &error))?;
+    let listener = TcpListener::bind(found.as_slice())
         .await
         .map_err(|error| unheard(address, &error))?;
     let address = listener.local_addr().map_err(|error| failed(&error))?;

@@ -36,7 +36,7 @@ impl FakeServer {
             std::fs::write(account.path().join(name), text).unwrap();
         }
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
+        let url = format!("http://localhost:{}", listener.local_addr().unwrap().port());
         let server = Self {
             api: Api::new(url, account.path().into()).unwrap(),
             objects: Arc::default(),

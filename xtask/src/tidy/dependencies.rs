@@ -32,7 +32,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("supervisor", "schema"),
     ("docker", "schema supervisor threads"),
     ("csi", "supervisor threads"),
-    ("kubernetes", "csi schema supervisor"),
+    ("kubernetes", "csi schema supervisor threads"),
     ("fuse", "briefcase client collections driver page-cache schema threads"),
     ("client-tests", ""),
     ("decoders", "master recovery schema"),

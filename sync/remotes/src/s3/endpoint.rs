@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use url::{Host, Url};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -109,6 +110,7 @@ impl Endpoint {
         let mut builder = reqwest::Client::builder()
             .user_agent(concat!("polyfs/", env!("CARGO_PKG_VERSION")))
             .http1_only()
+            .dns_resolver(Resolver)
             .connect_timeout(CONNECT_TIMEOUT)
             .read_timeout(timeout);
         builder = match self.url.scheme() {
@@ -131,5 +133,18 @@ impl Endpoint {
             }
         }
         builder.build()
+    }
+}
+
+/// The default resolver panics if it cannot start a thread.
+struct Resolver;
+
+impl Resolve for Resolver {
+    fn resolve(&self, name: Name) -> Resolving {
+        let address = format!("{}:0", name.as_str());
+        Box::pin(async move {
+            let found: Addrs = Box::new(polyfs_threads::lookup_host(&address).await?);
+            Ok(found)
+        })
     }
 }
