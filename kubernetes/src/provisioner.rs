@@ -92,10 +92,12 @@ fn find_jobs(caches: &Caches) -> BTreeMap<String, Job> {
         })
     });
     let volumes = caches.volumes.filter(|it| plan::for_volume(it).is_some());
-    let volumes = volumes.into_iter().map(|volume| Job {
-        kind: Kind::VOLUME,
-        failure: "VolumeFailedDelete",
-        object: volume.metadata,
+    let volumes = volumes.into_iter().filter_map(|volume| {
+        Some(Job {
+            kind: Kind::VOLUME,
+            failure: plan::for_volume(&volume)?.failure(),
+            object: volume.metadata,
+        })
     });
     let jobs = claims.chain(volumes);
     jobs.map(|job| (job.object.uid.clone(), job)).collect()

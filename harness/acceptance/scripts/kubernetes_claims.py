@@ -288,6 +288,7 @@ def restore(node: Node) -> None:
             (
                 it["metadata"]["name"],
                 it["metadata"].get("labels"),
+                it["metadata"].get("annotations", {}).get("polyfs/kubernetes-cluster"),
                 it["status"]["phase"],
                 it["spec"] | {"claimRef": None},
             )

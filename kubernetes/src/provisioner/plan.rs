@@ -43,6 +43,17 @@ pub(super) enum VolumeAction {
     Delete,
     /// Let the PersistentVolume go, and keep the volume.
     RemoveFinalizer,
+    /// Record this cluster as the origin of a restored PersistentVolume.
+    Adopt,
+}
+
+impl VolumeAction {
+    pub(super) const fn failure(self) -> &'static str {
+        match self {
+            Self::Delete | Self::RemoveFinalizer => "VolumeFailedDelete",
+            Self::Adopt => "ProvisioningFailed",
+        }
+    }
 }
 
 /// The name of both the volume and the PersistentVolume that are provisioned for a claim.
@@ -78,7 +89,7 @@ pub(crate) fn is_provisioned(volume: &Volume) -> bool {
 ///
 /// One that waits for the provisioner does not count. Otherwise it and a new cluster would wait for each other.
 pub(crate) fn holds_data(volume: &Volume) -> bool {
-    is_provisioned(volume) && for_volume(volume).is_none()
+    is_provisioned(volume) && for_volume(volume).is_none_or(|it| it == VolumeAction::Adopt)
 }
 
 /// Fails if something else may still need the volume of a released PersistentVolume. `users` are the PersistentVolumes with
@@ -130,6 +141,10 @@ pub(super) fn for_claim(claim: &Claim, volume: Option<&Volume>) -> Option<ClaimA
 
 pub(super) fn for_volume(volume: &Volume) -> Option<VolumeAction> {
     let (metadata, spec) = (&volume.metadata, &volume.spec);
+    let is_in_use = volume.status.phase == "Bound" && !metadata.is_deleted();
+    if is_in_use && is_provisioned(volume) && metadata.annotation(ORIGIN).is_none() {
+        return Some(VolumeAction::Adopt);
+    }
     let is_claimed = spec.claim_ref.as_ref().is_some_and(|it| !it.uid.is_empty());
     let is_to_delete =
         is_provisioned(volume) && is_claimed && spec.persistent_volume_reclaim_policy == "Delete";
@@ -236,6 +251,16 @@ mod tests {
         users.push(released.clone());
         users[1].metadata.uid = "other".into();
         assert!(check_deletion(&released, &users, "here").is_err());
+    }
+
+    #[test]
+    fn a_restored_volume_gets_an_origin_while_it_is_bound() {
+        let mut restored = volume("Delete", "Bound");
+        restored.metadata.annotations.remove(ORIGIN);
+        assert_eq!(for_volume(&restored), Some(VolumeAction::Adopt));
+        assert!(holds_data(&restored));
+        restored.status.phase = "Released".into();
+        assert_eq!(for_volume(&restored), Some(VolumeAction::Delete));
     }
 
     #[test]

@@ -77,6 +77,15 @@ impl<'a> Steps<'a> {
         let Some(action) = plan::for_volume(&volume) else {
             return Ok(());
         };
+        if action == VolumeAction::Adopt {
+            let origin = self.cluster_id().await?;
+            let patch = json!({"metadata": {"annotations": {ORIGIN: origin}}});
+            return self
+                .api
+                .patch(Kind::VOLUME, &volume.metadata, patch)
+                .await
+                .map(drop);
+        }
         if action == VolumeAction::Delete {
             let handle = &volume.spec.csi.volume_handle;
             let users = self.volumes.filter(|it| it.handle() == volume.handle());
