@@ -56,18 +56,22 @@ impl Controller {
         };
         command(&plan.options)?;
         let _guard = self.volumes.enter(name)?;
+        let existing = volumes::find(&self.dir, name).await?;
+        let mut is_source_known = true;
         if let Some(source) = request
             .volume_content_source
             .as_ref()
             .and_then(|it| it.snapshot.as_ref())
         {
-            let found = snapshots::find(&self.dir, &source.id).await?;
-            let found = found.ok_or_else(|| {
-                Code::NotFound.with(format!("there is no snapshot {}", source.id))
-            })?;
-            plan.options.insert(FROM.into(), found.reference);
+            match snapshots::find(&self.dir, &source.id).await? {
+                Some(found) => drop(plan.options.insert(FROM.into(), found.reference)),
+                // A clone outlives its snapshot, whose ID may not name the volume.
+                None if existing.is_some() => is_source_known = source.id.contains('@'),
+                None => {
+                    return Err(Code::NotFound.with(format!("there is no snapshot {}", source.id)));
+                }
+            }
         }
-        let existing = volumes::find(&self.dir, name).await?;
         if let Some(volume) = &existing {
             if !parameters::satisfies(volume.size, &range) || volume.exclusive != plan.is_exclusive
             {
@@ -75,7 +79,11 @@ impl Controller {
                     "volume {name} exists with another capacity or access mode"
                 )));
             }
-            if volume.has_other_source(plan.options.get(FROM).map(String::as_str)) {
+            let has_other_source = match is_source_known {
+                true => volume.has_other_source(plan.options.get(FROM).map(String::as_str)),
+                false => !volume.may_be_clone(),
+            };
+            if has_other_source {
                 return Err(
                     Code::AlreadyExists.with(format!("volume {name} exists with another source"))
                 );

@@ -50,6 +50,11 @@ impl VolumeInfo {
                 .is_some_and(|origin| origin.volume.as_deref() != wanted)
     }
 
+    /// False only if it is known to have started empty.
+    pub fn may_be_clone(&self) -> bool {
+        self.origin.as_ref().is_none_or(|it| it.volume.is_some())
+    }
+
     /// Whether it can be mounted.
     pub fn is_ready(&self) -> bool {
         self.state == "ready"

@@ -102,6 +102,13 @@ class Snapshotter:
         status = {"readyToUse": True, "boundVolumeSnapshotContentName": name}
         apply(content, snapshot | {"status": status})
 
+    def restore(self, name: str, volume: str) -> int:
+        """Returns the status code of a CreateVolume for many writers."""
+        capability = field(3, field(2, b"") + field(3, field(1, 5)))
+        source = field(6, field(1, field(1, f"csi.{name}")))
+        method = "Controller/CreateVolume"
+        return csi(self.node, method, field(1, volume), capability, source)
+
     def delete(self, name: str) -> None:
         for _ in range(2):
             assert (
@@ -186,6 +193,10 @@ def check_snapshots(snapshotter: Snapshotter) -> None:
     await_bound("uploads-monday")
     snapshotter.delete("monday")
     assert polyfs("snapshot list") == []
+    sh(f"{AGENT} volume create empty")
+    names = volume_of("uploads-monday"), "new", "empty"
+    codes = [snapshotter.restore("monday", it) for it in names]
+    assert codes == [0, 5, 6], codes
     assert polyfs("volume remove default/uploads --now")["done"]
     assert run_once("uploads-monday", "cat /data/dir/file") == "old"
     passed("a snapshot outlives its claim, and a restored claim outlives both")
