@@ -7,7 +7,7 @@ import sys
 from functools import partial
 from pathlib import Path
 
-from docker_hosts import ENVIRONMENT, attempt, output, passed, sh, timed, until
+from docker_hosts import ENVIRONMENT, Done, attempt, output, passed, sh, timed, until
 from docker_swarm import POSTGRES
 from kubernetes_cluster import (
     MANIFEST,
@@ -59,6 +59,37 @@ def write_kustomization() -> None:
     Path("overlay/kustomization.yaml").write_text(text)
 
 
+def check_class_parameters() -> None:
+    def render(parameters: dict[str, object]) -> Done:
+        setting = f"storageClasses.a.parameters={json.dumps(parameters)}"
+        return attempt(f"{TEMPLATE} --set-json '{setting}'")
+
+    good_and_bad: dict[str, tuple[object, object]] = {
+        "csi.storage.k8s.io/fstype": ("polyfs", "ext4"),
+        "disks": ("SSD", "ssd,hdd"),
+        "erasure_after": ("1day 12h", 7),
+        "exclusive": (False, "maybe"),
+        "files": ("1.5M", 0),
+        "gid": ("0", -1),
+        "local": ("Yes", 2),
+        "metadata": ("Durable", "lazy"),
+        "mode": ("u=rwx,g=rx", "999"),
+        "replicas": (1, 2),
+        "schedule": ("15min:4, daily=7", "hourly"),
+        "snapshot-dir": ("off", "hidden"),
+        "snapshot-limit": ("1.5 GiB", "10%"),
+        "uid": (1000000, "postgres"),
+    }
+    good = {key: pair[0] for key, pair in good_and_bad.items()}
+    bad = {key: pair[1] for key, pair in good_and_bad.items()}
+    output(render(good))
+    output(render({"from": "shop/db@monday", "csi.storage.k8s.io/other": ""}))
+    for key, value in (bad | {"size": "1G", "replica": 1, "from": "db"}).items():
+        done = render(good | {key: value})
+        assert done.returncode and key in done.stderr, done
+    passed("bad parameters of a class are named")
+
+
 def values() -> None:
     """Needs no cluster."""
     monitor = guide("The console and Prometheus", 1)
@@ -81,12 +112,14 @@ def values() -> None:
         "image.repository=polyfs:1",
         "settings.POLYFS_HEADROM=1",
         "storageClasses.a.parameters.mode=750",
+        "storageClasses.a.mountOptions={hard}",
         "console.port=0",
         "backups.enabled=true",
     ):
         done = attempt(f"{TEMPLATE} --set '{bad}'")
         assert done.returncode and bad.split("=")[0].split(".")[-1] in done.stderr, done
     passed("bad values are named")
+    check_class_parameters()
     write_kustomization()
     text = sh("kubectl kustomize overlay")
     assert set(re.findall(r"namespace: (\S+)", text)) == {"storage"}
@@ -304,7 +337,9 @@ def kustomize() -> None:
     write_kustomization()
     sh("kubectl apply -k overlay; kubectl -n storage rollout status ds/polyfs-agent")
     assert get("configmaps", "polyfs-cluster", "kube-system")
-    guards = "kubectl -n storage wait pdb/polyfs --for jsonpath={.status.currentHealthy}"
+    guards = (
+        "kubectl -n storage wait pdb/polyfs --for jsonpath={.status.currentHealthy}"
+    )
     sh(f"{guards}=1")
     check_agent_rights()
     sh(f"""{TEMPLATE} -n storage --set snapshots.enabled=true -s templates/snapshotter.yaml |
