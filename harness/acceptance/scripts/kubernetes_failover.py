@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Iterator
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from docker_hosts import output, passed, sh, timed, until
 from docker_swarm import POSTGRES, SERVERS
@@ -31,10 +31,12 @@ from kubernetes_cluster import (
 )
 from kubernetes_single import (
     RWO,
+    RWX,
     await_replacement,
     check_writer,
     install,
     stateful_set,
+    storage_class,
 )
 
 ROLLOUT = "kubectl -n polyfs rollout status ds/polyfs-agent --timeout 380s"
@@ -75,9 +77,51 @@ def sharing(nodes: list[Node]) -> None:
     passed("ReadWriteOnce admits one node at a time")
 
     sh("kubectl label node node3 polyfs/storage-")
+    sh("kubectl annotate node node2 polyfs/tags=fast")
     sh(f"kubectl -n polyfs rollout restart ds/polyfs-agent; {ROLLOUT}")
     await_health(3)
     check_writer()
+    check_policies(nodes)
+
+
+def check_policies(nodes: list[Node]) -> None:
+    names = {it.address: it.name for it in nodes}
+    hosts = {
+        it["id"]: names[it["address"].split(":")[0]] for it in polyfs("status")["nodes"]
+    }
+
+    def show(name: str) -> Any:
+        return polyfs(f"volume show default/{name}").get("volume", {})
+
+    def holders(name: str) -> set[str]:
+        return {hosts[it] for it in show(name).get("placement", {}).get("nodes", [])}
+
+    classes = {
+        "tagged": {"replicas": "1", "disks": "fast", "local": "false"},
+        "near": {"replicas": "1", "local": "true"},
+        "everywhere": {"replicas": "all"},
+        "unmet": {"replicas": "3", "disks": "fast"},
+    }
+    for name, parameters in classes.items():
+        mode = RWO if name == "tagged" else RWX
+        apply(
+            storage_class(name, parameters=parameters),
+            claim(name, mode, storageClassName=name),
+        )
+    await_event("unmet", "fast")
+    assert get("persistentvolumeclaims", "unmet")["status"]["phase"] == "Pending"
+    until("each node has a copy", lambda: len(holders("everywhere")) == 3)
+    assert show("everywhere")["policy"]["replicas"] == "all"
+    until("a volume has one replica", lambda: len(holders("near")) == 1)
+    remote = min({"node1", "node3"} - holders("near"))
+    write = "while sleep 0.5; do dd if=/dev/urandom of=/data/file bs=256k count=1 conv=notrunc,fsync; done"
+    apply(*(pod(it, it, write, nodeName=remote) for it in ("tagged", "near")))
+    await_pods("tagged", "near")
+    until("a local volume follows its pod", lambda: holders("near") == {remote})
+    assert holders("tagged") == {"node2"}
+    assert show("tagged")["policy"] == {"replicas": 1, "disks": "fast", "local": False}
+    assert all(is_ready(get("pods", it)) for it in ("tagged", "near"))
+    passed("the parameters replicas, disks and local place a claim's data")
 
 
 class Commit(NamedTuple):
