@@ -6,7 +6,7 @@
 //!
 //! `sequence` always means the last batch of this node's log that is synced and holds an entry or a vote.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use core::time::Duration;
 
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
@@ -52,6 +52,7 @@ pub struct RollbackMonitor {
     last_broadcast: Alerts,
     set_aside: usize,
     saw_rollback: bool,
+    unconfirmed: BTreeSet<(GroupId, ReplicaId)>,
 }
 
 impl RollbackMonitor {
@@ -166,6 +167,22 @@ impl RollbackMonitor {
     #[must_use]
     pub const fn suspects_fork(&self) -> bool {
         self.saw_rollback || self.set_aside > 0
+    }
+
+    /// Records all of this node's replicas of pools, at the start and at each sign of a rollback. The master may have forgotten any of them.
+    pub fn require_confirmation(&mut self, replicas: BTreeSet<(GroupId, ReplicaId)>) {
+        self.unconfirmed.extend(replicas);
+    }
+
+    /// The replicas of pools that the master has not listed since then. They are kept if the node [suspects a fork](Self::suspects_fork).
+    #[must_use]
+    pub const fn unconfirmed(&self) -> &BTreeSet<(GroupId, ReplicaId)> {
+        &self.unconfirmed
+    }
+
+    /// Records that a replica agrees with its group, and that the master lists it in the same pool.
+    pub fn confirm(&mut self, group: GroupId, replica: ReplicaId) {
+        self.unconfirmed.remove(&(group, replica));
     }
 
     /// This node's alerts. `leader_refused` is when one of its replicas last refused a leader.

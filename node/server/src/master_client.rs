@@ -9,6 +9,7 @@ use openraft_rt::AsyncRuntime as _;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use polyfs_master::controller::{ReplicaTerms, SpaceShortage};
+use polyfs_master::operator::{Answer, Request};
 use polyfs_net::conn::Answerer;
 use polyfs_net::notify::Notify;
 use polyfs_net::runtime::Runtime;
@@ -17,7 +18,9 @@ use polyfs_schema::heartbeat::{Heard, Heartbeat};
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::limits::REQUEST_DEADLINE;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::pool::PoolList;
 use polyfs_schema::time::Instant;
+use polyfs_schema::volume::{VolumeReply, VolumeRequest};
 
 use crate::context::Context;
 use crate::group::Group;
@@ -222,6 +225,15 @@ impl<R: Runtime> MasterClient<R> {
             }
         }
         None
+    }
+
+    /// The pools that exist, if the master responds.
+    pub(crate) async fn pool_list(&self) -> Option<PoolList> {
+        let request = MasterRequest::Operator(Request::Volume(VolumeRequest::Pools));
+        match self.ask_master(request).await {
+            Some(MasterReply::Operator(Answer::Volume(VolumeReply::Pools(list)))) => Some(list),
+            _ => None,
+        }
     }
 
     /// The members and leaders that this node knows.

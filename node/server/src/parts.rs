@@ -247,6 +247,10 @@ impl<R: Runtime> Parts<R> {
         context.spawn(database_check::run(Arc::clone(context)));
         runtime.spawn(Arc::clone(&self.faults).run());
         runtime.spawn(Arc::clone(&self.splits).run());
+        context.spawn(crate::rollback::pools::run(
+            Arc::clone(&self.rollback),
+            Arc::clone(master_client),
+        ));
         context.spawn(Arc::clone(&self.scrubber).run());
         context.spawn(crate::erasure::scheduler::run(ErasureContext::new(
             context,

@@ -44,7 +44,11 @@ pub(super) fn access(cluster: &Cluster) -> Access<SimRuntime> {
     Access::inside(cluster.nodes[&master(cluster)].clone())
 }
 
-async fn create(access: &Access<SimRuntime>, name: &str, replicas: Replicas) -> VolumeId {
+pub(super) async fn create(
+    access: &Access<SimRuntime>,
+    name: &str,
+    replicas: Replicas,
+) -> VolumeId {
     let (options, policy) = (VolumeOptions::default(), Policy::new(replicas, None, true));
     let created = policy::create(access, name, &options, &[], Some(&policy)).await;
     created.expect("it is created").id
@@ -90,7 +94,7 @@ pub(super) fn regions(cluster: &Cluster, id: VolumeId) -> Vec<GroupId> {
     groups.into_keys().collect()
 }
 
-async fn assert_no_pool_remains(cluster: &Cluster) {
+pub(super) async fn assert_no_pool_remains(cluster: &Cluster) {
     pause(15).await;
     assert_eq!(state(cluster).catalog.iter().count(), 1);
     assert!(state(cluster).catalog.pools().is_empty());

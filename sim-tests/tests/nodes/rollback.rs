@@ -8,12 +8,14 @@ use polyfs_master::status::ClusterStatus;
 use polyfs_raft::state::SetAside;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::level::{Level, Levels};
+use polyfs_schema::pool::Replicas;
 use polyfs_store::disk::Dir as _;
 use polyfs_store::memory::MemoryDir;
 use polyfs_store::state::StateDb;
 use polyfs_store::wal;
 
 use crate::nodes::digests::{compare, operator};
+use crate::nodes::pool_life::{access, assert_no_pool_remains, create, filled, purge, regions};
 use crate::nodes::support::cluster::{Cluster, store_config};
 use crate::nodes::support::{data_dir, disk, each, once, sample, time};
 
@@ -365,4 +367,67 @@ fn nothing_is_lost_when_all_nodes_start_together() {
         cluster.until_ok(3).await;
         check(&cluster, 2, "unseen", 3).await;
     });
+}
+
+#[test]
+fn pools_that_are_purged_after_a_rollback_leave_nothing() {
+    once(async || {
+        let mut cluster = three_nodes(1, Levels::BUILD).await;
+        filled(&cluster, "db", 1).await;
+        lead_all(&cluster, 1).await;
+        create(&access(&cluster), "older", Replicas::Count(1)).await;
+        wait(3).await;
+        let image = snapshot(&cluster.dirs[&2]);
+        write(&cluster, 1, "seen", 1).await;
+        wait(3).await;
+        cluster.kill(2).await;
+        cluster.dirs.insert(2, image);
+        cluster.start(2).await;
+        wait(10).await;
+        cluster.until_ok(3).await;
+        create(&access(&cluster), "newer", Replicas::Count(1)).await;
+        for name in ["newer", "older", "db"] {
+            purge(&cluster, name).await;
+        }
+        assert_no_pool_remains(&cluster).await;
+    });
+}
+
+#[test]
+fn a_forgotten_pool_survives_the_reuse_of_its_ids() {
+    for returns_before in ["create", "purge", "end"] {
+        once(async move || {
+            let mut cluster = three_nodes(1, Levels::BUILD).await;
+            cluster.kill(3).await;
+            let image = snapshot(&cluster.dirs[&2]);
+            wait(6).await;
+            let volume = filled(&cluster, "lost", 1).await;
+            let group = regions(&cluster, volume)[0];
+            restore(&mut cluster, image).await;
+            cluster.start(2).await;
+            cluster.start(3).await;
+            wait(10).await;
+            let assert_kept = |cluster: &Cluster| {
+                let aside = cluster.nodes[&1].set_aside().unwrap();
+                let count = aside.iter().filter(|it| it.group == group).count();
+                assert_eq!(
+                    count, 1,
+                    "the forgotten pool is not set aside: {returns_before}"
+                );
+            };
+            for step in ["create", "purge", "end"] {
+                if step == returns_before {
+                    cluster.start(1).await;
+                    wait(10).await;
+                    assert_kept(&cluster);
+                }
+                match step {
+                    "create" => assert_eq!(filled(&cluster, "new", 1).await, volume),
+                    "purge" => purge(&cluster, "new").await,
+                    _ => wait(5).await,
+                }
+            }
+            assert_kept(&cluster);
+        });
+    }
 }

@@ -4,19 +4,16 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use polyfs_master::operator::{Answer, Request};
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::state::first_voter;
 use polyfs_schema::command::Descriptor;
 use polyfs_schema::ids::{BootNumber, Epoch, GroupId, ReplicaId, VolumeId};
-use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::node::Peers;
 use polyfs_schema::place::Places;
 use polyfs_schema::planted;
 use polyfs_schema::pool::FirstRegion;
 use polyfs_schema::request::Space;
-use polyfs_schema::volume::{VolumeReply, VolumeRequest};
 
 use crate::context::Context;
 use crate::error::NodeError;
@@ -136,9 +133,8 @@ pub(super) async fn is_dropped<R: Runtime>(
     master_client: &Arc<MasterClient<R>>,
     volume: VolumeId,
 ) -> bool {
-    let request = MasterRequest::Operator(Request::Volume(VolumeRequest::Pools));
-    matches!(
-        master_client.ask_master(request).await,
-        Some(MasterReply::Operator(Answer::Volume(VolumeReply::Pools(list)))) if list.is_dropped(volume)
-    )
+    master_client
+        .pool_list()
+        .await
+        .is_some_and(|list| list.is_dropped(volume))
 }

@@ -5,6 +5,7 @@
 //! * Status reports both ([`Alerts`]).
 
 mod monitor;
+pub(crate) mod pools;
 pub(crate) mod quarantine;
 
 pub use polyfs_schema::rollback::{Alerts, Ledger, LogPosition};

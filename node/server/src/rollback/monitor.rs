@@ -17,7 +17,7 @@ use polyfs_raft::store::WATERMARK;
 use polyfs_raft::wakeups::WakeReason;
 use polyfs_replication::rollback;
 use polyfs_replication::rollback::RollbackMonitor;
-use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
+use polyfs_schema::ids::{GroupId, NodeId, ReplicaId, VolumeId};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{RAFT_HEARTBEAT, REQUEST_DEADLINE};
 use polyfs_schema::planted;
@@ -34,6 +34,11 @@ use crate::groups::Groups;
 use crate::shard_health::SealExchange;
 
 const SAVE_EVERY: Duration = Duration::from_millis(500);
+
+/// The volume whose pool a replica belongs to.
+pub(super) fn pool_of<R: Runtime>(replica: &Replica<R>) -> Option<VolumeId> {
+    replica.state().descriptor()?.places.pool()
+}
 
 /// The monitor of one node.
 pub(crate) struct Monitor<R: Runtime> {
@@ -71,6 +76,9 @@ impl<R: Runtime> Monitor<R> {
             state.restore(Ledger::decode(&bytes).map_err(StoreError::from)?);
         }
         self.begin_run(&mut state, lost_tail);
+        drop(state);
+        // A replica may already be closing when a peer reveals a rollback.
+        self.require_confirmation();
         let (saver, poller) = (Arc::clone(self), Arc::clone(self));
         self.context
             .runtime()
@@ -110,6 +118,36 @@ impl<R: Runtime> Monitor<R> {
     /// Whether replicas here may hold writes that their groups have lost.
     pub(super) fn suspects_fork(&self) -> bool {
         self.state.lock().suspects_fork()
+    }
+
+    /// Protects the current replicas of pools until the master has [confirmed](super::pools) them.
+    pub(super) fn require_confirmation(&self) {
+        let groups = self.groups.all();
+        let pooled = groups
+            .iter()
+            .map(|it| it.replica())
+            .filter(|it| pool_of(it).is_some());
+        let ids = pooled.map(|it| (it.group(), it.id())).collect();
+        self.state.lock().require_confirmation(ids);
+    }
+
+    /// The running replicas that wait for that.
+    pub(super) fn unconfirmed(&self) -> Vec<Replica<R>> {
+        let ids = self.state.lock().unconfirmed().clone();
+        ids.into_iter()
+            .filter_map(|(group, id)| self.groups.replica(group).filter(|it| it.id() == id))
+            .collect()
+    }
+
+    pub(super) fn is_unconfirmed(&self, replica: &Replica<R>) -> bool {
+        self.state
+            .lock()
+            .unconfirmed()
+            .contains(&(replica.group(), replica.id()))
+    }
+
+    pub(super) fn confirm(&self, replica: &Replica<R>) {
+        self.state.lock().confirm(replica.group(), replica.id());
     }
 
     pub(super) fn count_set_aside(&self, count: usize) {
@@ -202,14 +240,17 @@ impl<R: Runtime> Monitor<R> {
                 Ok(Ok((Reply::Position(report), _))) => Some(report),
                 _ => None,
             };
-            let mut state = asker.state.lock();
-            if state.end_poll(poll, report) {
+            let was_rolled_back = asker.state.lock().end_poll(poll, report);
+            if was_rolled_back {
                 tracing::warn!(%peer, "a peer was rolled back and has lost writes that it acknowledged");
-// It may lack shards too, and its absence may have been too short to cause a probe.
-if !planted!("rolled_back_holder_not_probed") { asker.seal_exchange.request_scrub(); }
+                // It may lack shards too, and its absence may have been too short to cause a probe.
+                if !planted!("rolled_back_holder_not_probed") {
+                    asker.seal_exchange.request_scrub();
+                }
                 for group in asker.groups.all() {
                     group.replica().fork_guard().reset_verification();
                 }
+                asker.require_confirmation();
             }
         });
     }

@@ -9,9 +9,10 @@ use polyfs_raft::replica::Replica;
 use polyfs_raft::retired::Marked;
 use polyfs_raft::state::SetAside;
 use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::planted;
 
 use crate::error::NodeError;
-use crate::rollback::Monitor;
+use crate::rollback::monitor::{Monitor, pool_of};
 
 /// The replicas that are set aside, with the reasons. Updates the count that status shows.
 pub(crate) fn load<R: Runtime>(monitor: &Monitor<R>) -> Result<Marked, NodeError> {
@@ -36,6 +37,7 @@ pub(crate) async fn set_aside<R: Runtime>(
         return;
     };
     replica.fall_silent();
+    monitor.require_confirmation();
     match keep(&monitor, &replica, &reason).await {
         Ok(()) => monitor
             .context
@@ -53,7 +55,12 @@ pub(crate) async fn keep_if_unverified<R: Runtime>(
     replica: &Replica<R>,
 ) -> Result<(), NodeError> {
     let is_empty = replica.state().record().applied.is_none();
-    if is_empty || replica.fork_guard().is_verified() || !monitor.suspects_fork() {
+    // A forgotten pool can have a quorum of its own, so agreeing with a leader is not enough.
+    let is_verified = match pool_of(replica) {
+        Some(_) => !monitor.is_unconfirmed(replica) || planted!("unconfirmed_pool_destroyed"),
+        None => replica.fork_guard().is_verified(),
+    };
+    if is_empty || is_verified || !monitor.suspects_fork() {
         return Ok(());
     }
     let reason = "it was removed after a rollback, before it could be compared with a leader";
