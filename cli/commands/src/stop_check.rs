@@ -33,7 +33,12 @@ pub(crate) async fn ok_to_stop(options: &OkToStop) -> anyhow::Result<()> {
             return operator::print(&options.common, &json, &format!("{nodes} may stop now"));
         };
         let mut why = vec![obstacle.to_string()];
-        why.extend(causes.iter().map(ToString::to_string));
+        why.extend(
+            causes
+                .iter()
+                .filter(|it| may_explain(it, &obstacle))
+                .map(ToString::to_string),
+        );
         let text = escaped(&why.join("; ")).to_string();
         let waits = options.wait && !matches!(obstacle, RefusalReason::UnknownNode { .. });
         if !waits && options.common.json {
@@ -46,6 +51,28 @@ pub(crate) async fn ok_to_stop(options: &OkToStop) -> anyhow::Result<()> {
         }
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// Whether a reason in status can be the cause of a refusal to stop nodes.
+fn may_explain(reason: &HealthReason, obstacle: &RefusalReason) -> bool {
+    let is_unrelated = matches!(
+        reason,
+        HealthReason::OldMounts { .. }
+            | HealthReason::SlowUplinks { .. }
+            | HealthReason::OftenAway { .. }
+            | HealthReason::ReplicasSetAside { .. }
+            | HealthReason::SealingPaused { .. }
+            | HealthReason::SealingOverridden { .. }
+            | HealthReason::SoleReplicaUnavailable { .. }
+            | HealthReason::WrongDisks { .. }
+            | HealthReason::CopiesBehind { .. }
+            | HealthReason::TooManyNodes { .. }
+    );
+    !is_unrelated
+        && matches!(
+            obstacle,
+            RefusalReason::StopLosesQuorum | RefusalReason::StateUnknown
+        )
 }
 
 /// The reason to refuse a removal, which makes the node exit. The master checks its replicas and shards.
@@ -76,4 +103,22 @@ async fn assess(access: &ClusterAccess, flags: &Cluster) -> (Tolerance, Vec<Heal
     let hosts = Hosts::fetch(access, &known).await;
     let assessment = tolerance::assess(access, (&known, &hosts), &flags.waypoint, Depth::Normal);
     (assessment.await.tolerance, known.reasons())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_lists_only_its_possible_causes() {
+        let (node, count) = (NodeId(1), 1);
+        let degraded = HealthReason::UnderReplicated { count };
+        let set_aside = HealthReason::ReplicasSetAside { node, count };
+        assert!(may_explain(&degraded, &RefusalReason::StopLosesQuorum));
+        assert!(!may_explain(&set_aside, &RefusalReason::StopLosesQuorum));
+        assert!(!may_explain(
+            &degraded,
+            &RefusalReason::UnknownNode { node }
+        ));
+    }
 }

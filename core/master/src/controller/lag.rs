@@ -12,8 +12,8 @@ use polyfs_schema::messages::HealthReason;
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
 
-use super::NAMED_MAX;
 use super::survey::{ReplicaSurvey, Survey};
+use super::{ALIVE_WITHIN, NAMED_MAX};
 
 /// Well above the delay of batching plus the interval of heartbeats.
 const LAG_MAX: Duration = Duration::from_secs(5);
@@ -96,7 +96,11 @@ impl Lag {
         let target = self.0.get(&held.replica);
         let has_met_target =
             matched > 0 && target.is_some_and(|it| it.follows_another || matched >= it.index);
-        let is_near = held.is_caught_up && (matched >= last_log || survey.has_all_heartbeats());
+        // A voter that was behind when this master took over may have been stuck for any time.
+        let behind_since = target.map_or(survey.now, |it| it.since);
+        let is_recent = behind_since.since(survey.controller.since) >= ALIVE_WITHIN
+            || survey.has_all_heartbeats() && planted!("new_master_trusts_stuck_voter");
+        let is_near = held.is_caught_up && (matched >= last_log || is_recent);
         (has_met_target || is_near) && !self.is_lagging(survey, held)
     }
 }

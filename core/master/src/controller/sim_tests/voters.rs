@@ -181,3 +181,28 @@ fn quorums_count_neither_dead_voters_nor_learners() {
         }
     }
 }
+
+#[test]
+fn a_new_master_never_counts_a_voter_that_is_stuck_a_few_entries_behind() {
+    let (mut world, group) = (stable(1, 3), GroupId(1));
+    world.elastic.is_steady = true;
+    world.run(20);
+    let leader = world.groups[&group].leader;
+    let stuck = world
+        .voters(group)
+        .into_iter()
+        .find(|it| Some(*it) != leader)
+        .unwrap();
+    let (_, node) = world.created[&stuck];
+    world.elastic.stuck.insert(stuck);
+    world.run(6);
+    world.controller = Controller::new(world.now());
+    for _ in 0..6 {
+        world.run(1);
+        let quorums = world.controller.quorums(world.now().mono, &world.state);
+        assert!(
+            quorums.iter().any(|it| !it.voters.contains(&node)),
+            "a stuck voter counts"
+        );
+    }
+}
