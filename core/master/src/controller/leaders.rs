@@ -30,8 +30,10 @@ const SESSION_END_KNOWN_AFTER: Duration = SESSION_TERM.saturating_add(LEASE_TERM
 const OVERDUE_MAX: Duration = Duration::from_secs(60);
 /// A transfer has failed if heartbeats do not show it within this time.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The most regions that a node transfers in one pass, for any cause. A higher `moves_per_node` raises the limit.
+/// The most regions that a node transfers in one pass. A higher `moves_per_node` raises the limit.
 const TRANSFERS_MAX: usize = 32;
+/// The limit for regions that follow their writer. It is steady within 40 s, which leaves 20 passes for a pool's 1,024 regions.
+const LOCAL_TRANSFERS_MAX: usize = 64;
 
 /// The start and end of the latest continuous period with an overdue mount.
 pub(super) struct OverduePeriod(Option<(Instant, Instant)>);
@@ -64,6 +66,19 @@ impl Survey<'_> {
         (is_new || self.controller.overdue.holds_back(self.now)) && info.is_metadata()
     }
 
+    /// A region's optional transfer waits for the next pass if either node already has this many.
+    fn transfer_pace(&self, info: &GroupSurvey<'_>, leader: Leader<'_>) -> usize {
+        let follows_writer = info.goal.pool.is_some()
+            && !self.is_home(info, leader.site)
+            && info
+                .caught_up_followers()
+                .any(|it| self.is_home(info, it.site));
+        match follows_writer {
+            true => self.settings.moves_per_node.max(LOCAL_TRANSFERS_MAX),
+            false => self.settings.moves_per_node,
+        }
+    }
+
     /// The target of a transfer that is too recent to show in heartbeats.
     fn pending_transfer_target(&self, info: &GroupSurvey<'_>) -> Option<NodeId> {
         let (at, node) = self.controller.transferred.get(&info.id)?;
@@ -91,7 +106,7 @@ impl Plan<'_, '_> {
         // The transfers from or to each node in this pass, for balance, uplinks or locality.
         let mut turns = vec![0; leads.len()];
         let mut given = vec![0; leads.len()];
-        let (limits, pace) = (survey.split_limits(), survey.settings.moves_per_node);
+        let limits = survey.split_limits();
         // Queued elections will change the balance, and need the nodes' time.
         let is_electing = survey.controller.leaderless.len() > UNPACED_REPLICAS_MAX;
         let is_young = survey.has_only_initial_regions();
@@ -100,6 +115,7 @@ impl Plan<'_, '_> {
             let Some(leader) = info.leader.filter(|leader| !leader.report.joint) else {
                 continue;
             };
+            let pace = survey.transfer_pace(info, leader);
             if survey.pending_transfer_target(info).is_some()
                 || given[leader.site] >= TRANSFERS_MAX.max(pace)
             {

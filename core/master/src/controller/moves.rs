@@ -12,6 +12,7 @@ use polyfs_schema::planted;
 
 use super::Liveness;
 use super::decide::Plan;
+use super::locality::Home;
 use super::shortages::REBUILD_MARGIN_PART;
 use super::survey::{GroupSurvey, NodeSurvey, ReplicaSurvey, Survey};
 use crate::entry::{Entry, Why};
@@ -241,14 +242,21 @@ impl Plan<'_, '_> {
             let size = sizes.entry(pool).or_default();
             *size = size.saturating_add(info.bytes());
         }
-        for (load, info, pool) in pooled() {
-            if survey
-                .controller
-                .locality
-                .is_worth_copying(pool, sizes[&pool])
-                && let Some(shift) = self
-                    .layout
-                    .move_home(load, |site| survey.is_home(info, site))
+        let (locality, mut machines) = (
+            &survey.controller.locality,
+            SortedMap::<_, Vec<usize>>::new(),
+        );
+        for (node, machine) in &survey.controller.boot_ids {
+            machines
+                .entry(*machine)
+                .or_default()
+                .extend(survey.site(*node));
+        }
+        for (load, _, pool) in pooled() {
+            if let Home::Machine(machine) = locality.home(pool)
+                && let Some(homes) = machines.get(&machine)
+                && locality.is_worth_copying(pool, sizes[&pool])
+                && let Some(shift) = self.layout.move_home(load, homes)
             {
                 self.layout.shift(shift);
                 self.propose_move(shift, Why::Locality);

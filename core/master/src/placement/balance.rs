@@ -82,27 +82,23 @@ impl Layout {
         moves
     }
 
-    /// Plans a move to a node of the writer's machine, if that has space and the failure domains stay as distinct.
-    pub(crate) fn move_home(
-        &self,
-        group: usize,
-        is_home: impl Fn(usize) -> bool,
-    ) -> Option<PlannedMove> {
+    /// Plans a move to one of `homes`, the nodes of the writer's machine, if it has space and the failure domains stay as distinct.
+    pub(crate) fn move_home(&self, group: usize, homes: &[usize]) -> Option<PlannedMove> {
         let known = &self.groups[group];
         if !known.is_movable || known.home.is_some() || self.is_at_send_limit(group) {
             return None;
         }
         let fits = |to: &usize| {
             let target = &self.nodes[*to];
-            is_home(*to)
-                && self.can_take(group, *to)
+            self.can_take(group, *to)
                 && self.has_space(*to, known.bytes.saturating_add(target.headroom))
                 && self.fill(*to) + known.bytes as f64 / target.capacity as f64
                     <= HOME_FILL_MAX.max(self.mean)
                 && !(target.is_doubtful || target.is_often_away || self.is_at_receive_limit(*to))
         };
-        let to = self
-            .open()
+        let to = homes
+            .iter()
+            .copied()
             .filter(fits)
             .min_by_key(|to| self.fill(*to).to_bits())?;
         let sources = self.others(group, None).filter(|from| {

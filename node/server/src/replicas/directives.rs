@@ -33,6 +33,8 @@ const PURGE_POLL: Duration = Duration::from_millis(20);
 const PURGE_POLLS_MAX: u32 = 100;
 /// The most directives of one pass that wake a replica or cause an election. The master repeats the others.
 const COSTLY_MAX: usize = 32;
+/// The limit for leadership transfers, of which the master sends this many when a local volume follows its writer.
+const TRANSFERS_MAX: usize = 64;
 
 /// The group a directive is about.
 const fn group_of(directive: &Directive) -> GroupId {
@@ -139,10 +141,11 @@ impl<R: Runtime> Directives<R> {
 
     /// Starts executing directives. A directive is ignored while an earlier one for its group is running.
     pub(crate) fn start(self: &Arc<Self>, directives: Vec<Directive>) {
-        let limit = match self.context.replica_context().lull.wakeups().is_throttled() {
-            true => usize::from(!self.context.must_defer()),
-            false => COSTLY_MAX,
-        };
+        let [costly_max, transfers_max] =
+            match self.context.replica_context().lull.wakeups().is_throttled() {
+                true => [usize::from(!self.context.must_defer()); 2],
+                false => [COSTLY_MAX, TRANSFERS_MAX],
+            };
         // Counted apart, because a child may have to wait for its parent, and must not hold up the other directives.
         let (mut children, mut unmapped, mut others) = (0, 0, 0);
         for directive in directives {
@@ -159,6 +162,10 @@ impl<R: Runtime> Directives<R> {
                 Directive::Split { births, .. } => (&mut others, births.len()),
                 Directive::TransferLeader { .. } => (&mut others, 1),
                 _ => (&mut others, usize::from(wakes())),
+            };
+            let limit = match directive {
+                Directive::TransferLeader { .. } => transfers_max,
+                _ => costly_max,
             };
             if cost > 0 && *count >= limit || !self.groups.reserve(group) {
                 continue;

@@ -193,3 +193,23 @@ fn a_small_writer_gets_only_the_part_that_fits() {
     local.write(&[writer], 200);
     assert_eq!(local.changes(), before);
 }
+
+#[test]
+fn the_leaders_of_a_large_pool_follow_64_at_a_time() {
+    let mut local = Local::new(1, Replicas::Count(5));
+    local
+        .world
+        .elastic
+        .capacities
+        .extend((1..=6).map(|it| (NodeId(it), 1 << 40)));
+    local.fill(128);
+    local.write(&[], 400);
+    let (writer, mut counts) = (local.followers()[0], Vec::new());
+    for _ in 0..22 {
+        local.write(&[writer], 2);
+        let now = local.world.now().mono;
+        let transfers = local.world.controller.transferred.values();
+        counts.push(transfers.filter(|it| **it == (now, writer)).count());
+    }
+    assert_eq!(counts.iter().max(), Some(&64), "{counts:?}");
+}
