@@ -42,9 +42,15 @@ impl SealedBlocks {
         self.0.as_ref().map(|status| status.shards_on(node))
     }
 
-    /// The lines of `polyfs status`, each after a newline.
-    pub(crate) fn to_text(&self) -> String {
-        self.0.as_ref().map(to_text).unwrap_or_default()
+    /// The lines of `polyfs status`, each after a newline. `has_unreplicated` is whether some volume has one replica.
+    pub(crate) fn to_text(&self, has_unreplicated: bool) -> String {
+        match &self.0 {
+            Some(status) if has_unreplicated => {
+                to_text(status) + "; none for volumes with one replica"
+            }
+            Some(status) => to_text(status),
+            None => String::new(),
+        }
     }
 }
 
@@ -105,7 +111,7 @@ mod tests {
     #[test]
     fn the_raft_groups_limit_the_fault_tolerance() {
         let none = SealedBlocks(None);
-        assert!(none.summary().is_none() && none.to_text().is_empty());
+        assert!(none.summary().is_none() && none.to_text(true).is_empty());
         assert_eq!(none.shards_on(NodeId(2)), None);
         let status = ErasureStatus {
             shards: [(NodeId(2), 7)].into(),
@@ -116,7 +122,11 @@ mod tests {
         let blocks = SealedBlocks(Some(status));
         assert_eq!(blocks.summary().unwrap().fault_tolerance, 1);
         assert_eq!(blocks.shards_on(NodeId(2)), Some(7));
-        let text = blocks.to_text();
+        let text = blocks.to_text(false);
+        assert_eq!(
+            blocks.to_text(true),
+            format!("{text}; none for volumes with one replica")
+        );
         assert!(
             text.contains("1 node, limited by the Raft groups"),
             "{text}"

@@ -8,7 +8,7 @@ use polyfs_master::volume::DEFAULT_NAME;
 use polyfs_schema::ids::{NodeId, VolumeId};
 use polyfs_schema::level::Level;
 use polyfs_schema::placement::{PlacementStatus, Tags};
-use polyfs_schema::pool::{Policy, Replicas};
+use polyfs_schema::pool::{Policy, PolicyError, Replicas};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -21,7 +21,7 @@ pub(crate) fn check(name: &str, policy: &Policy) -> anyhow::Result<()> {
     if name == DEFAULT_NAME && policy.replicas == Replicas::Count(1) {
         return Err(failure(
             "refused",
-            "volume default cannot have --replicas 1, because it could not be removed after the loss of its disk; use another volume",
+            PolicyError::UnreplicatedDefault.to_string(),
         ));
     }
     Ok(())

@@ -254,7 +254,8 @@ impl Observation {
             nodes_text(&self.known, &self.hosts, &self.placement),
             tolerance_text(&self.tolerance),
             listing.map_or_else(String::new, volume::status_text),
-            self.blocks.to_text(),
+            self.blocks
+                .to_text(!self.tolerance.unreplicated().is_empty()),
             self.security.to_text(),
             self.hosts.to_text(),
             self.mirrors.to_text(),

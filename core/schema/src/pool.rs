@@ -114,6 +114,11 @@ pub enum PolicyError {
         /// The suitable nodes.
         found: usize,
     },
+    /// The volume `default` would have one replica.
+    #[error(
+        "volume default cannot have --replicas 1, because it could not be removed after the loss of its disk; use another volume"
+    )]
+    UnreplicatedDefault,
 }
 
 /// The IDs of a pool's first region.

@@ -172,16 +172,13 @@ fn replace(
         return Ok(new);
     }
     let name = previous.name.clone();
+    pools::check_removable(&name, state.catalog.policy(new))?;
     let aside = match is_successor {
         true => original_name(&name, old),
         false => replaced_name(&name, old),
     };
-    let is_copied = copy.phase == Phase::Creating
-        && state
-            .catalog
-            .clones()
-            .get(&new)
-            .is_some_and(|it| it.is_copied);
+    let clone = state.catalog.clones().get(&new);
+    let is_copied = copy.phase == Phase::Creating && clone.is_some_and(|it| it.is_copied);
     if !(is_copied || is_successor)
         || previous.phase != Phase::Ready
         || previous.revision != revision

@@ -14,7 +14,9 @@ use alloc::vec::Vec;
 use polyfs_schema::ids::{Epoch, GroupId, VolumeId};
 use polyfs_schema::place::Places;
 use polyfs_schema::planted;
-use polyfs_schema::pool::{FirstRegion, Policy, PoolEntry, PoolList, PoolPhase, Replicas};
+use polyfs_schema::pool::{
+    FirstRegion, Policy, PolicyError, PoolEntry, PoolList, PoolPhase, Replicas,
+};
 use polyfs_schema::request::Space;
 use polyfs_schema::snapshot::Holder;
 use polyfs_schema::volume::{Phase, VolumeChange, VolumeEntry, VolumeError};
@@ -169,9 +171,20 @@ pub(super) fn check(state: &MasterState, entry: &VolumeEntry) -> Result<(), Volu
         if state.catalog.policy(*id).is_none() {
             return Err(VolumeError::NoPolicy(record.name.clone()));
         }
+        check_removable(&record.name, Some(policy))?;
         check_shared_data(state, *id, policy)?;
     }
     Ok(())
+}
+
+/// Only its removal restores health after the loss of a volume with one replica, and `default` cannot be removed.
+pub(super) fn check_removable(name: &str, policy: Option<&Policy>) -> Result<(), VolumeError> {
+    match name == crate::volume::DEFAULT_NAME
+        && policy.is_some_and(|it| it.replicas == Replicas::Count(1))
+    {
+        true => Err(VolumeError::Policy(PolicyError::UnreplicatedDefault)),
+        false => Ok(()),
+    }
 }
 
 /// A volume cannot be mounted while its first region may still be abandoned.

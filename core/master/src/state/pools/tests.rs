@@ -5,7 +5,6 @@ use alloc::vec;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Salt;
-use polyfs_schema::placement::PolicyError;
 use polyfs_schema::pool::POOLS_MAX;
 use polyfs_schema::snapshot::{NewSnapshot, SnapshotEntry, VolumeEra};
 use polyfs_schema::volume::{
@@ -240,4 +239,29 @@ fn a_restore_cannot_put_a_demanding_volume_back_into_the_shared_regions() {
     );
     change(state, copy, VolumeChange::SetPolicy(LOCAL)).unwrap();
     submit(state, restore, true).unwrap();
+}
+
+#[test]
+fn the_default_volume_never_gets_one_replica() {
+    let state = &mut bootstrapped();
+    let (old, record) = state.catalog.named("default").unwrap();
+    let revision = record.revision;
+    let mut restore = new_clone(state, old);
+    restore.replaces = Some(old);
+    let apply = |state: &mut MasterState, entry| submit(state, VolumeRequest::Clone(entry), true);
+    let new = apply(state, CloneEntry::CreateWithPolicy(restore, SCRATCH)).unwrap();
+    let group = reserve(state, new);
+    state.apply(Entry::Pool(new, PoolEntry::Activate(group)));
+    apply(state, CloneEntry::Copied(new, None)).unwrap();
+    let replace = || CloneEntry::Replace { old, revision, new };
+    assert_eq!(
+        apply(state, replace()),
+        Err(VolumeError::Policy(PolicyError::UnreplicatedDefault))
+    );
+    change(state, new, VolumeChange::SetPolicy(LOCAL)).unwrap();
+    assert_eq!(apply(state, replace()), Ok(new));
+    assert_eq!(
+        change(state, new, VolumeChange::SetPolicy(SCRATCH)),
+        Err(VolumeError::Policy(PolicyError::UnreplicatedDefault))
+    );
 }
