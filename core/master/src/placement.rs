@@ -339,6 +339,7 @@ impl Layout {
                 self.nodes[node].is_doubtful,
                 crowding,
                 self.nodes[node].is_often_away,
+                self.would_leave_soon(group, node),
                 !self.is_preferred(group, node),
                 self.is_too_wide(node, new_partners),
             );

@@ -277,6 +277,7 @@ impl Layout {
             && self.can_take(group, to)
             && !self.is_pinned(group, from)
             && !target.is_doubtful
+            && (!self.would_leave_soon(group, to) || self.is_full(from))
             && (self.is_preferred(group, to)
                 || !self.is_preferred(group, from)
                 || self.is_full(from))

@@ -4,7 +4,23 @@ use alloc::vec::Vec;
 
 use polyfs_schema::planted;
 
-use super::{GroupInfo, Layout, PlannedMove};
+use super::{GroupInfo, Layout, NodeInfo, PlannedMove};
+
+/// Metadata and small regions leave a node that a pool is filling once less than its capacity divided by this is free.
+const MARGIN_PART: u64 = 10;
+/// The largest such margin. It lasts a fast writer for longer than the moves take.
+const MARGIN_BYTES_MAX: u64 = 16 << 30;
+
+impl NodeInfo {
+    fn margin(&self) -> u64 {
+        MARGIN_BYTES_MAX.min(self.capacity / MARGIN_PART)
+    }
+
+    /// Whether a pool may fill the node, and less than `bytes` are free.
+    fn is_filling(&self, bytes: u64) -> bool {
+        self.has_bound_data && self.spare_bytes + self.headroom < bytes
+    }
+}
 
 impl Layout {
     /// Chooses `count` of `nodes` for an empty group: those with space first, and unreachable ones last.
@@ -52,23 +68,40 @@ impl Layout {
             // With less space, it would soon have to leave again.
             target.is_ssd
                 && !target.is_often_away
+                && !self.would_leave_soon(group, shift.to)
                 && self.has_space(shift.to, known.bytes.saturating_add(target.headroom))
                 && self.is_harmless(shift)
         })
     }
 
-    /// Plans a move of metadata or of a small region off a node that a pool has filled. That frees no space, but the node
+    /// Plans a move of metadata or of a small region off a node that a pool is filling. That frees no space, but the node
     /// may stay full, and would refuse the writes of other volumes.
     pub(crate) fn leave_full_tier(&self, group: usize) -> Option<PlannedMove> {
         let known = &self.groups[group];
         let should_leave = |from: usize| {
-            self.is_full(from)
-                && self.nodes[from].has_bound_data
-                && known.bytes > 0
-                && (known.prefers_ssd || !self.is_worth_moving(group, from))
+            let node = &self.nodes[from];
+            (node.is_full && node.has_bound_data
+                || node.is_filling(node.margin()) && known.home != Some(from))
+                && self.yields_to_pools(group, from)
                 && !planted!("full_tier_keeps_metadata")
         };
-        self.find_move(group, should_leave, |shift| self.is_harmless(shift))
+        self.find_move(group, should_leave, |shift| {
+            self.is_harmless(shift)
+                && (self.is_full(shift.from) || !self.would_leave_soon(group, shift.to))
+        })
+    }
+
+    /// Whether a group is metadata, or too small for balancing to move it off this node.
+    fn yields_to_pools(&self, group: usize, node: usize) -> bool {
+        let known = &self.groups[group];
+        known.bytes > 0 && (known.prefers_ssd || !self.is_worth_moving(group, node))
+    }
+
+    /// Whether a new replica would be within one margin of [leaving](Self::leave_full_tier) the node again.
+    pub(super) fn would_leave_soon(&self, group: usize, to: usize) -> bool {
+        let node = &self.nodes[to];
+        node.is_filling(self.groups[group].bytes.saturating_add(2 * node.margin()))
+            && self.yields_to_pools(group, to)
     }
 
     fn is_harmless(&self, PlannedMove { group, from, to }: PlannedMove) -> bool {

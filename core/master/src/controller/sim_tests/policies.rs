@@ -320,6 +320,20 @@ fn a_full_tier_keeps_only_its_pools() {
 }
 
 #[test]
+fn metadata_leaves_a_tier_before_it_is_full_and_does_not_flap() {
+    let mut world = cluster(3, 6, 3);
+    let (_, group) = world.create("db", policy(Replicas::Default, Some("ssd")));
+    assert_eq!(world.converge(), Ok(()));
+    world.elastic.capacities = (4..=6).map(|node| (NodeId(node), REGION_SIZE)).collect();
+    let (hdds, ssds) = ([1, 2, 3], [4, 5, 6]);
+    for (percent, nodes) in [(85, ssds), (92, hdds), (85, hdds), (75, ssds)] {
+        world.content(group.0).bytes = REGION_SIZE * percent / 100;
+        world.run(400);
+        assert_eq!(world.voter_nodes(GroupId(1)), nodes.into(), "at {percent}%");
+    }
+}
+
+#[test]
 fn metadata_prefers_distinct_zones_to_ssds() {
     let mut world = cluster(4, 6, 3);
     world
