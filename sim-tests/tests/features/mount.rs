@@ -17,7 +17,7 @@ use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::security::Principal;
 use polyfs_schema::vfs::{
     AllocateMode, Call, Handle, LockKind, LockOwner, LockRange, OpenFlags, Outcome, RenameMode,
-    Reply,
+    Reply, SeekWhat,
 };
 use polyfs_sim_tests::cluster::testbed::Process;
 
@@ -334,6 +334,17 @@ impl Mount {
         flags: OpenFlags,
     ) -> Result<OpenFile, FsError> {
         self.open_inode(self.resolve(path).await?, flags).await
+    }
+
+    pub(super) async fn seek_data(&self, OpenFile { ino, handle }: OpenFile) -> Outcome {
+        let (offset, what) = (0, SeekWhat::Data);
+        self.call(Call::Seek {
+            ino,
+            handle,
+            offset,
+            what,
+        })
+        .await
     }
 
     pub(super) async fn fsync(&self, file: OpenFile) -> Result<(), FsError> {

@@ -9,8 +9,10 @@ use polyfs_region::offline;
 use polyfs_schema::ids::{GroupId, VolumeId};
 use polyfs_schema::place::Ino;
 use polyfs_schema::pool::{Policy, Replicas};
+use polyfs_schema::vfs::{OpenFlags, Reply};
 
 use super::model::{CHUNK, Edit, FileId, Tree};
+use super::mount::Mode;
 use super::recovery::{self, CATCH_UP_MS};
 use super::scripted::{check, replicas, replicas_of};
 use super::workload::{SMALL, Workload};
@@ -58,6 +60,21 @@ async fn lose_region_after(workload: &mut Workload, edit: Edit) {
     let (file, ino) = crash_in_first_write(workload, volume).await;
     let [_, (holders, _)] = replicas_of(&cluster, ino);
     let snapshot = workload.snapshot(volume).await;
+    let name = workload.snapshots[&snapshot].name.clone();
+    let reader = workload.new_mount(volume, Mode::Snapshot(&name)).await;
+    let flags = OpenFlags {
+        write: false,
+        ..OpenFlags::READ_WRITE
+    };
+    let path = workload.volume(volume).tree.file(file).path();
+    let opened = reader.open_with(path, flags).await.expect("open succeeds");
+    assert_eq!(
+        reader.seek_data(opened).await,
+        Ok(Reply::Offset(0)),
+        "an export would skip the chunk"
+    );
+    reader.close(opened).await.expect("close succeeds");
+    reader.unmount().await;
     let shared = || Some(Policy::default());
     let earlier = workload
         .clone_with_policy(volume, Some(snapshot), shared())
