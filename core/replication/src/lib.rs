@@ -15,6 +15,7 @@ pub mod fork_guard;
 pub mod forwarding;
 pub mod history;
 pub mod ids;
+pub mod log_ends;
 pub mod pacer;
 pub mod quiescence;
 #[cfg(test)]

@@ -16,7 +16,6 @@ use crate::erasure::SealedRead;
 use crate::error::FsError;
 use crate::ids::{Epoch, GroupId, ReplicaId, VolumeId};
 use crate::meta::{MetaQuery, MetaReply};
-use crate::old_pages::PageMask;
 use crate::place::Ino;
 use crate::snapshot::VolumeEra;
 use crate::time::Timestamp;
@@ -32,10 +31,33 @@ pub struct TimelineRecord {
     pub saved: Duration,
     /// Any file may have changed until this time.
     pub floor: Duration,
-    /// The later changes of files with chunks.
-    pub files: BTreeMap<Ino, Duration>,
-    /// The horizons of the replicas.
+    /// The later changes of files with chunks, each with a lower bound on the file's ctime.
+    pub files: BTreeMap<Ino, (Duration, Timestamp)>,
+    /// Changes that did not fit, oldest first: until that time, any file with at least that ctime may have changed.
+    pub bursts: Vec<(Duration, Timestamp)>,
+    /// The horizons of the data replicas.
     pub horizons: BTreeMap<(GroupId, ReplicaId), Duration>,
+}
+
+/// How far a replica has applied its log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppliedPosition {
+    /// The index of its last applied entry.
+    pub index: u64,
+    /// The voters as of that entry. A joint configuration has two sets.
+    pub voters: Vec<Vec<ReplicaId>>,
+}
+
+impl AppliedPosition {
+    /// The greatest value that a majority of each set of voters reaches.
+    pub fn quorum<T: Ord>(&self, value: impl Fn(ReplicaId) -> Option<T>) -> Option<T> {
+        let majority = |voters: &Vec<ReplicaId>| {
+            let mut values: Vec<_> = voters.iter().map(|it| value(*it)).collect();
+            values.sort_unstable();
+            values.into_iter().nth_back(voters.len() / 2).flatten()
+        };
+        self.voters.iter().map(majority).min().flatten()
+    }
 }
 
 /// A stale mount's request to a node.
@@ -45,6 +67,8 @@ pub enum StaleRequest {
     Survey(String),
     /// Reads the replica of a region, if it is still in this epoch.
     Query(GroupId, Epoch, StaleQuery),
+    /// Asks where the logs of these groups end. Nodes send it too.
+    LogEnds(Vec<GroupId>),
 }
 
 /// A read of one replica.
@@ -73,6 +97,8 @@ pub enum StaleReply {
     Failed(FsError),
     /// The replica has been split or removed since the survey.
     Moved,
+    /// The response to [`StaleRequest::LogEnds`]: none of these replicas has an entry above that index.
+    LogEnds(Vec<(GroupId, ReplicaId, u64)>),
 }
 
 /// What a node can serve.
@@ -104,13 +130,11 @@ pub struct SurveyedReplica {
 pub struct ExpectedChunk {
     /// The chunk's length within the file's size.
     pub len: u32,
-    /// The pages that may have been written.
-    pub allocated: PageMask,
     /// The offset and the serial of each clearing of a truncated tail (P15).
     pub clears: Vec<(u32, u64)>,
     /// The file's change number.
     pub change: u64,
-    /// The running time by which the node had applied that change.
+    /// The running time by which the node had applied the last change of its content.
     pub changed: Duration,
 }
 
@@ -119,8 +143,8 @@ pub struct ExpectedChunk {
 pub struct FoundChunk {
     /// Where the data is, if the chunk is sealed.
     pub sealed: Option<SealedRead>,
-    /// The pages that it stores.
-    pub stored: PageMask,
+    /// The replica had applied at least this much.
+    pub applied: AppliedPosition,
     /// The serial of the last clearing that it has applied.
     pub cleared: Option<u64>,
     /// The read is at a snapshot, all of whose writes the replica has applied.

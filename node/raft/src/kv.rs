@@ -16,6 +16,7 @@ use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::records::Inode;
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::stored::Stored as _;
+use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::Tally;
 use polyfs_store::disk::Dir;
 use polyfs_store::extent_ref::ExtentRef;
@@ -82,8 +83,8 @@ pub struct BatchKv<'b, D: Dir> {
     is_stamped: bool,
     /// The batch's change to each volume's usage.
     inodes: Tally,
-    /// The files with chunks whose inodes the batch has written.
-    files: Vec<Ino>,
+    /// The files with chunks whose content the batch has changed, and their ctimes.
+    files: Vec<(Ino, Timestamp)>,
 }
 
 impl<'b, D: Dir> BatchKv<'b, D> {
@@ -130,7 +131,7 @@ impl<'b, D: Dir> BatchKv<'b, D> {
     }
 
     /// The files with chunks that the batch has changed.
-    pub(super) fn files(&self) -> &[Ino] {
+    pub(super) fn files(&self) -> &[(Ino, Timestamp)] {
         &self.files
     }
 
@@ -140,8 +141,13 @@ impl<'b, D: Dir> BatchKv<'b, D> {
             let before = self.get(key)?;
             self.inodes
                 .replace(before.as_deref().map(inode_usage), after.map(inode_usage));
-            if after.is_some_and(|it| Inode::from_stored(it).is_ok_and(|inode| inode.mapped > 0)) {
-                self.files.extend(key::number(key, 0).map(Ino));
+            let decode = |bytes: Option<&[u8]>| Inode::from_stored(bytes?).ok();
+            let content = |it: &Inode| (it.content, it.size, it.mapped, it.mtime);
+            // The timeline relies on a lower bound of the ctime.
+            if let Some(new) = decode(after).filter(|it| it.mapped > 0)
+                && decode(before.as_deref()).is_none_or(|old| content(&old) != content(&new) || old.ctime > new.ctime)
+            {
+                self.files.extend(key::number(key, 0).map(|ino| (Ino(ino), new.ctime)));
             }
         }
         Ok(())

@@ -29,6 +29,7 @@ use polyfs_net::wire::{
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::limits::{RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT};
 use polyfs_schema::planted;
+use polyfs_schema::stale::AppliedPosition;
 use polyfs_schema::time::Instant;
 use thiserror::Error;
 
@@ -432,6 +433,27 @@ impl<R: Runtime> Replica<R> {
             return Some(RAFT_ELECTION_MIN);
         }
         Some(now.since(self.leader_contact.caught_up_at(index)?))
+    }
+
+    /// Its last applied entry, and the voters as of that entry.
+    #[must_use]
+    pub fn applied_position(&self) -> AppliedPosition {
+        let record = self.state.record();
+        let sets = record.membership.membership().get_joint_config().iter();
+        AppliedPosition {
+            index: record.applied_index(),
+            voters: sets.map(|set| set.iter().copied().map(ReplicaId).collect()).collect(),
+        }
+    }
+
+    /// The index of its last entry, unless it is empty or may have lost one that it acknowledged. It does not wake.
+    #[must_use]
+    pub fn log_end(&self) -> Option<u64> {
+        let log = self.state.log.log_state().index.group(self.group)?;
+        let purged = log.purged.map(|it| it.0);
+        let logged = log.entries.map(|it| it.last).or(purged).unwrap_or(0);
+        let end = logged.max(self.state.applied_entry().1);
+        (end > 0 && !self.is_broken() && !self.is_held_back()).then_some(end)
     }
 
     /// Whether it is held back.

@@ -2,7 +2,7 @@
 //!
 //! Times are the node's *running time*: its monotonic clock, continued across restarts. No wall clock affects them.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use polyfs_schema::ids::{GroupId, ReplicaId};
@@ -10,13 +10,13 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::stale::TimelineRecord;
 use polyfs_schema::stored::Stored as _;
-use polyfs_schema::time::Instant;
+use polyfs_schema::time::{Instant, Timestamp};
 
 pub(crate) const RECORD: &str = "timeline";
-/// Above this many files, the older half is forgotten.
+/// Above this many files, the older half becomes a burst.
 const FILES_MAX: usize = 4096;
-/// A change is forgotten once every replica was up to date this long after it.
-const RETENTION: Duration = Duration::from_secs(1);
+/// Above this many bursts, the oldest two are merged.
+const BURSTS_MAX: usize = 64;
 
 /// When a node applied the recent changes of files, and when its replicas had every committed entry.
 #[derive(Debug)]
@@ -24,6 +24,8 @@ pub struct Timeline {
     record: TimelineRecord,
     /// The start of this process, and the running time then.
     start: (Instant, Duration),
+    /// The time of the latest change or snapshot.
+    last_event: Duration,
     /// Once the record exists, each checkpoint must keep it in step with the inodes.
     is_stored: bool,
     is_dirty: bool,
@@ -31,77 +33,122 @@ pub struct Timeline {
 
 impl Timeline {
     pub(crate) fn load(stored: Option<&[u8]>, now: Instant) -> Self {
-        let record = stored
+        let record: TimelineRecord = stored
             .filter(|_| !planted!("horizons_forgotten"))
             .and_then(|bytes| TimelineRecord::from_stored(bytes).ok())
             .unwrap_or_default();
+        let changes = record.files.values().chain(&record.bursts);
         Self {
             start: (now, record.saved),
+            last_event: changes.map(|it| it.0).fold(record.floor, Duration::max),
             record,
             is_stored: stored.is_some(),
             is_dirty: false,
         }
     }
 
-    fn time(&self, now: Instant) -> Duration {
+    /// The running time.
+    #[must_use]
+    pub fn time(&self, now: Instant) -> Duration {
         self.start.1.saturating_add(now.since(self.start.0))
     }
 
-    /// Records changes of files, before readers can see them.
-    pub(crate) fn note_files(&mut self, files: &[Ino], now: Instant) {
+    /// Records changes of files with their ctimes, before readers can see them.
+    pub(crate) fn note_files(&mut self, files: &[(Ino, Timestamp)], now: Instant) {
         if files.is_empty() || planted!("file_changes_undated") {
             return;
         }
         let time = self.time(now);
-        self.record
-            .files
-            .extend(files.iter().map(|ino| (*ino, time)));
-        self.is_dirty = true;
+        for (ino, ctime) in files {
+            // A reader may still see the earlier inode.
+            let known = self.record.files.entry(*ino).or_insert((time, *ctime));
+            *known = (time, known.1.min(*ctime));
+        }
+        (self.last_event, self.is_dirty) = (time, true);
         if self.record.files.len() > FILES_MAX {
-            let mut times: Vec<_> = self.record.files.values().copied().collect();
-            times.sort_unstable();
-            self.forget(times[times.len() - FILES_MAX / 2]);
+            self.summarise();
         }
     }
 
-    /// Records the installation of a snapshot, which may change any file.
-    pub(crate) fn note_snapshot(&mut self, now: Instant) {
-        self.record.floor = self.time(now);
-        self.record.files.clear();
-        self.is_dirty = true;
+    /// Replaces the older changes with a burst, which spares the files at rest.
+    fn summarise(&mut self) {
+        let TimelineRecord { files, bursts, .. } = &mut self.record;
+        let mut times: Vec<_> = files.values().map(|it| it.0).collect();
+        times.sort_unstable();
+        let until = times[times.len() - FILES_MAX / 2];
+        let ctimes = files.values().filter(|it| it.0 <= until).map(|it| it.1);
+        bursts.extend(ctimes.min().map(|ctime| (until, ctime)));
+        files.retain(|_, it| it.0 > until);
+        if bursts.len() > BURSTS_MAX {
+            let (_, ctime) = bursts.remove(0);
+            bursts[0].1 = bursts[0].1.min(ctime);
+        }
     }
 
-    fn forget(&mut self, until: Duration) {
-        let TimelineRecord { floor, files, .. } = &mut self.record;
-        let old = files.values().copied().filter(|time| *time <= until);
-        *floor = old.fold(*floor, Duration::max);
-        files.retain(|_, time| *time > until);
+    /// Records the installation of a snapshot. One of metadata may change any file.
+    pub(crate) fn note_snapshot(&mut self, is_data: bool, now: Instant) {
+        self.last_event = self.time(now);
+        if !is_data {
+            self.forget(Duration::MAX);
+            (self.record.floor, self.is_dirty) = (self.last_event, true);
+        }
+    }
+
+    /// Gives a child its parent's horizon, which precedes the split.
+    pub(crate) fn note_split(&mut self, parent: (GroupId, ReplicaId), child: (GroupId, ReplicaId)) {
+        if let Some(horizon) = self.horizon(parent) {
+            self.raise_horizon(child, horizon);
+        }
+    }
+
+    fn forget(&mut self, before: Duration) {
+        let TimelineRecord { floor, files, bursts, .. } = &mut self.record;
+        let times = files.values().chain(bursts.iter()).map(|it| it.0);
+        *floor = times.filter(|it| *it < before).fold(*floor, Duration::max);
+        files.retain(|_, it| it.0 >= before);
+        bursts.retain(|it| it.0 >= before);
     }
 
     /// An upper bound on when this node applied the last change of a file with chunks.
     #[must_use]
-    pub fn changed(&self, ino: Ino) -> Duration {
-        *self.record.files.get(&ino).unwrap_or(&self.record.floor)
+    pub fn changed(&self, ino: Ino, ctime: Timestamp) -> Duration {
+        let burst = self.record.bursts.iter().rfind(|it| it.1 <= ctime);
+        let change = self.record.files.get(&ino).or(burst);
+        change.map_or(self.record.floor, |it| it.0)
     }
 
-    /// The horizon of a replica that was up to date `lag` before `now`, if that is known.
+    /// A horizon after this time covers every file.
     #[must_use]
-    pub fn horizon(
-        &self,
-        replica: (GroupId, ReplicaId),
-        lag: Option<Duration>,
-        now: Instant,
-    ) -> Option<Duration> {
-        let known = self.record.horizons.get(&replica).copied();
-        known.max(lag.and_then(|lag| self.time(now).checked_sub(lag)))
+    pub const fn last_event(&self) -> Duration {
+        self.last_event
     }
 
-    /// Replaces the horizons of all replicas.
-    pub fn set_horizons(&mut self, horizons: BTreeMap<(GroupId, ReplicaId), Duration>) {
-        if let Some(oldest) = horizons.values().min() {
-            self.forget(oldest.saturating_sub(RETENTION));
+    /// The proven horizon of a data replica.
+    #[must_use]
+    pub fn horizon(&self, replica: (GroupId, ReplicaId)) -> Option<Duration> {
+        self.record.horizons.get(&replica).copied()
+    }
+
+    /// Records that a replica has applied all that was committed before `horizon`.
+    pub fn raise_horizon(&mut self, replica: (GroupId, ReplicaId), horizon: Duration) {
+        if self.horizon(replica) < Some(horizon) {
+            self.record.horizons.insert(replica, horizon);
+            self.is_dirty = true;
         }
-        self.record.horizons = horizons;
+    }
+
+    /// Forgets the replicas that are gone, and the changes that all others have passed.
+    pub fn prune(&mut self, open: &BTreeSet<(GroupId, ReplicaId)>, opening: &[GroupId]) {
+        self.record.horizons.retain(|it, _| open.contains(it) || opening.contains(&it.0));
+        if let Some(oldest) = self.record.horizons.values().min().copied() {
+            self.forget(oldest);
+        }
+    }
+
+    /// Whether it has changed since it was last saved.
+    #[must_use]
+    pub const fn is_dirty(&self) -> bool {
+        self.is_dirty
     }
 
     /// Makes the next checkpoint save the record. Requires level 9.
@@ -120,22 +167,48 @@ impl Timeline {
 mod tests {
     use super::*;
 
+    fn at(seconds: u64) -> Instant {
+        Instant(0) + Duration::from_secs(seconds)
+    }
+
+    fn ctime(seconds: u64) -> Timestamp {
+        Timestamp::default() + Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn a_file_at_rest_stays_proven_through_bursts_splits_and_data_snapshots() {
+        let [parent, child] = [1, 2].map(|id| (GroupId(id), ReplicaId(id)));
+        let mut timeline = Timeline::load(None, at(0));
+        timeline.note_files(&[(Ino(0), ctime(1))], at(1));
+        timeline.raise_horizon(parent, Duration::from_secs(2));
+        timeline.note_split(parent, child);
+        timeline.prune(&BTreeSet::from([parent]), &[child.0]);
+        for number in 3..150_000 {
+            timeline.note_files(&[(Ino(number), ctime(number))], at(number));
+        }
+        timeline.note_snapshot(true, at(150_000));
+        assert_eq!(timeline.record.bursts.len(), BURSTS_MAX);
+        let is_proven = |ino, time| timeline.horizon(child) > Some(timeline.changed(Ino(ino), ctime(time)));
+        assert!(is_proven(0, 1) && !is_proven(3, 3));
+    }
+
     #[test]
     fn no_change_is_dated_too_early() {
-        let at = |seconds| Instant(0) + Duration::from_secs(seconds);
+        // The wall clock jumps back and forth.
+        let ctime = |number: u64| ctime(number * 7919 % 1000);
         let mut timeline = Timeline::load(None, at(0));
         for number in 0..5000 {
-            timeline.note_files(&[Ino(number)], at(number));
+            timeline.note_files(&[(Ino(number), ctime(number))], at(number));
         }
         assert!(timeline.record.files.len() <= FILES_MAX);
         assert_eq!(timeline.take_unsaved(at(5000)), None, "below level 9");
         timeline.request_save();
         let stored = timeline.take_unsaved(at(5000));
         let mut timeline = Timeline::load(stored.as_deref(), at(7));
-        assert!((0..5000).all(|number| timeline.changed(Ino(number)).as_secs() >= number));
+        assert!((0..5000).all(|number| timeline.changed(Ino(number), ctime(number)).as_secs() >= number));
         assert_eq!(timeline.take_unsaved(at(7)), None, "nothing has changed");
-        timeline.note_snapshot(at(8));
-        assert_eq!(timeline.changed(Ino(4999)).as_secs(), 5001);
+        timeline.note_snapshot(false, at(8));
+        assert_eq!(timeline.changed(Ino(4999), ctime(4999)).as_secs(), 5001);
         assert!(timeline.take_unsaved(at(8)).is_some());
     }
 }

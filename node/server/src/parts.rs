@@ -39,6 +39,7 @@ use crate::replicas::directives::Directives;
 use crate::replicas::disk_faults::DiskFaults;
 use crate::replicas::disk_monitor::DiskMonitor;
 use crate::replicas::horizons::HorizonTracker;
+use crate::replicas::log_ends::LogEndPoller;
 use crate::replicas::lifecycle::{Lifecycle, Machines};
 use crate::replicas::log_compaction::LogCompactor;
 use crate::replicas::marks::ReplicaMarks;
@@ -276,6 +277,7 @@ impl<R: Runtime> Parts<R> {
             Arc::clone(context),
             Arc::clone(groups),
         ));
+        context.spawn(LogEndPoller::new(context, groups).run());
     }
 
     /// A new gateway for the calls of tokens.

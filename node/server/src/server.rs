@@ -158,10 +158,16 @@ impl<R: Runtime> Server<R> {
     /// Serves [`Call::Stale`].
     fn read_stale(&self, to: &Arc<Conn>, id: u64, request: StaleRequest) {
         let (parts, to) = (Arc::clone(&self.node.parts), Arc::clone(to));
-        drop(self.node.runtime().blocking(Lane::Read, move || {
+        let needs_disk = !matches!(request, StaleRequest::LogEnds(_));
+        let respond = move || {
             let (reply, bytes) = crate::stale::respond(&parts.groups, &parts.horizons, &request);
             to.reply(id, Reply::Stale(Box::new(reply)), bytes);
-        }));
+        };
+        if needs_disk {
+            drop(self.node.runtime().blocking(Lane::Read, respond));
+        } else {
+            respond();
+        }
     }
 
     /// Sends the reply when it is ready.

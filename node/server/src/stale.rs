@@ -12,7 +12,7 @@ use polyfs_schema::stale::{NodeSurvey, StaleReply, StaleRequest, SurveyedReplica
 use crate::groups::Groups;
 use crate::replicas::horizons::HorizonTracker;
 
-/// The reply and its payload. It may wait for the disk.
+/// The reply and its payload. It may wait for the disk, except for the ends of logs.
 pub(crate) fn respond<R: Runtime>(
     groups: &Groups<R>,
     horizons: &HorizonTracker<R>,
@@ -20,6 +20,13 @@ pub(crate) fn respond<R: Runtime>(
 ) -> (StaleReply, Bytes) {
     let (group, epoch, query) = match request {
         StaleRequest::Query(group, epoch, query) => (*group, *epoch, query),
+        StaleRequest::LogEnds(wanted) => {
+            let ends = wanted.iter().filter_map(|id| {
+                let group = groups.group(*id)?;
+                Some((*id, group.replica().id(), group.replica().log_end()?))
+            });
+            return (StaleReply::LogEnds(ends.collect()), Bytes::new());
+        }
         StaleRequest::Survey(volume) => {
             return (
                 StaleReply::Survey(survey(groups, horizons, volume)),
@@ -31,12 +38,12 @@ pub(crate) fn respond<R: Runtime>(
     let Some(replica) = replica.filter(|it| it.state().descriptor().is_some()) else {
         return (StaleReply::Moved, Bytes::new());
     };
-    let horizon = horizons.on_timeline(&replica);
+    let progress = (replica.applied_position(), horizons.on_timeline(&replica));
     let found = replica.state().read_intact(|state| {
         if polyfs_region::descriptor(state)?.epoch != epoch {
             return Ok((StaleReply::Moved, Bytes::new()));
         }
-        polyfs_region::stale::respond(state, query, horizon, &|ino| horizons.changed(ino))
+        polyfs_region::stale::respond(state, query, progress.clone(), &|ino, ctime| horizons.changed(ino, ctime))
     });
     found.unwrap_or((StaleReply::Failed(FsError::Io), Bytes::new()))
 }

@@ -221,9 +221,10 @@ fn writes_that_a_data_replica_missed_fail_instead_of_reading_as_zeros() {
         machine.clock().set_wall_skew(skew);
         let writer = cluster.mount(1).await;
         let files = fill(&writer).await;
-        for name in ["in-page", "new-pages", "regrown"] {
+        for name in ["in-page", "new-pages", "regrown", "gap", "overwritten"] {
             writer.write(writer.root, name, &[7; 9000]).await;
         }
+        writer.overwrite("gap", 100, &[0; 100]).await;
         writer.write(writer.root, "hole", &[7; 8192]).await;
         writer.overwrite("hole", 40_960, &[7; 4096]).await;
         pause(4).await;
@@ -239,6 +240,8 @@ fn writes_that_a_data_replica_missed_fail_instead_of_reading_as_zeros() {
         }
         machine.clock().set_wall_skew(-skew);
         writer.overwrite("hole", 20_000, &[8; 10]).await;
+        writer.overwrite("gap", 100, &[8; 100]).await;
+        writer.overwrite("overwritten", 100, &[8; 100]).await;
         writer.overwrite("in-page", 9000, &[8; 10]).await;
         writer.overwrite("new-pages", 9000, &[8; 9000]).await;
         truncate(&writer, "regrown", 5000).await;
@@ -248,7 +251,7 @@ fn writes_that_a_data_replica_missed_fail_instead_of_reading_as_zeros() {
         cluster.kill(1).await;
         for _ in 0..2 {
             let (mount, _) = mount_stale(&cluster, "default").await;
-            for name in ["in-page", "new-pages", "regrown", "new", "hole"] {
+            for name in ["in-page", "new-pages", "regrown", "new", "hole", "gap", "overwritten"] {
                 let found = read(&mount, name).await.map(|it| it.len());
                 assert_eq!(found, Err(FsError::Io), "missed bytes were read: {name}");
             }
@@ -261,6 +264,21 @@ fn writes_that_a_data_replica_missed_fail_instead_of_reading_as_zeros() {
             }
             cluster.kill(2).await;
             cluster.start(2).await;
+        }
+    });
+}
+
+#[test]
+fn a_running_quorum_proves_data_on_a_node_without_metadata() {
+    once(async || {
+        let cluster = grown(5, 5).await;
+        let access = Access::inside(cluster.nodes[&1].clone());
+        let policy = Policy::new(Replicas::Count(1), None, false);
+        for name in ["a", "b", "c", "d", "e"] {
+            volume::policy::create(&access, name, &VolumeOptions::default(), &[], Some(&policy)).await.unwrap();
+            let files = fill(&cluster.mount_volume(1, name).await).await;
+            pause(2).await;
+            verify(&mount_stale(&cluster, name).await.0, &files).await;
         }
     });
 }

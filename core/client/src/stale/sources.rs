@@ -57,6 +57,13 @@ impl Sources {
         Self(self.0.iter().filter(|it| it.0 == node).cloned().collect())
     }
 
+    /// The nodes with a replica of a group.
+    #[must_use]
+    pub fn holders(&self, group: GroupId) -> Vec<NodeId> {
+        let replicas = self.0.iter().filter(|it| it.1.group == group);
+        replicas.map(|it| it.0).collect()
+    }
+
     fn of(&self, space: Space) -> impl Iterator<Item = &(NodeId, SurveyedReplica)> {
         self.0.iter().filter(move |it| it.1.region.space == space)
     }

@@ -6,11 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyfs_access::Access;
 use polyfs_access::shard::ShardClient;
-use polyfs_client::stale::{Sources, is_content};
+use polyfs_client::stale::{Sources, commit_bound, has_writes, is_content};
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::attr::{Attr, FileKind};
 use polyfs_schema::error::FsError;
+use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::place::{Cookie, Ino, NameHash, Place, Places};
 use polyfs_schema::request::{DataQuery, MetaQuery, MetaReply, Seen, Space};
 use polyfs_schema::shard;
@@ -18,6 +19,10 @@ use polyfs_schema::stale::{StaleQuery, StaleReply, StaleRequest};
 
 /// A read may share a slow link with others. A dead connection closes itself sooner.
 const DEADLINE: Duration = Duration::from_secs(60);
+/// How long a voter may take to report the end of its log, on a fast link.
+const POLL_DEADLINE: Duration = Duration::from_secs(2);
+/// The pauses in which a replica of a working region may apply the entries in flight.
+const CATCH_UP_PAUSES_MS: [u64; 4] = [10, 50, 200, 750];
 
 /// The query may succeed after the next survey.
 pub(super) const RETRY: FsError = FsError::Busy;
@@ -170,6 +175,24 @@ impl<R: Runtime> Reader<'_, R> {
         }
     }
 
+    /// Where the logs of a group's reachable replicas end.
+    async fn log_ends(&self, group: GroupId) -> Vec<(GroupId, ReplicaId, u64)> {
+        let deadline = self.access.links().deadline(POLL_DEADLINE);
+        let (mut calls, mut all) = (Vec::new(), Vec::new());
+        for node in self.sources.holders(group) {
+            let call = Call::Stale(Box::new(StaleRequest::LogEnds(vec![group])));
+            calls.push(self.access.call(node, call, vec![], deadline));
+        }
+        for reply in futures::future::join_all(calls).await {
+            if let Some((Reply::Stale(reply), _)) = reply
+                && let StaleReply::LogEnds(ends) = *reply
+            {
+                all.extend(ends);
+            }
+        }
+        all
+    }
+
     /// Reads file data. Any other query is the client's probe for a leader, and returns nothing.
     pub(super) async fn data(&self, query: &DataQuery) -> Result<Bytes, FsError> {
         let Some(read) = query.chunk_read() else {
@@ -184,8 +207,8 @@ impl<R: Runtime> Reader<'_, R> {
         let (place, expect) = (read.chunk.place(), StaleQuery::Expect(ino, read.chunk));
         let source = self.sources.find(Space::Data, place).ok_or(FsError::Io)?;
         let mut error = FsError::Io;
-        // Of equally fresh replicas, only some may be able to prove that their zeros are content.
-        for node in source.nodes {
+        // Of equally fresh replicas, only some may be able to prove that they have the file's writes.
+        'nodes: for node in source.nodes {
             let one = Reader {
                 access: self.access,
                 shards: self.shards,
@@ -200,11 +223,33 @@ impl<R: Runtime> Reader<'_, R> {
             if matches!(local, Err(RETRY)) || matches!(found, Err(RETRY)) {
                 error = RETRY;
             }
-            let ((StaleReply::Expected(expected), ..), Ok((StaleReply::Read(found), mut bytes, _))) =
+            let ((StaleReply::Expected(expected), ..), Ok((StaleReply::Read(mut found), mut bytes, _))) =
                 (expected?, found)
             else {
                 continue;
             };
+            let local = match &local {
+                Ok((StaleReply::Expected(local), ..)) => Some(local),
+                _ => None,
+            };
+            if !has_writes(&expected, &found, local) {
+                // The voters are asked after the metadata, so their logs have the writes that it describes.
+                let ends = self.log_ends(source.group).await;
+                let mut pauses = CATCH_UP_PAUSES_MS.into_iter();
+                loop {
+                    let pause = match (commit_bound(&found, &ends), pauses.next()) {
+                        (Some(bound), _) if bound <= found.applied.index => break,
+                        (Some(_), Some(pause)) => Duration::from_millis(pause),
+                        _ => continue 'nodes,
+                    };
+                    self.access.runtime().sleep(pause).await;
+                    let again = one.ask(Space::Data, place, StaleQuery::Read(read, snapshot));
+                    let (StaleReply::Read(newer), payload, _) = again.await? else {
+                        continue 'nodes;
+                    };
+                    (found, bytes) = (newer, payload);
+                }
+            }
             if let Some(sealed) = &found.sealed {
                 let fetched = self
                     .shards
@@ -212,16 +257,7 @@ impl<R: Runtime> Reader<'_, R> {
                     .await;
                 bytes = fetched.map_err(|_| FsError::Io)?.bytes;
             }
-            let local = match &local {
-                Ok((StaleReply::Expected(local), ..)) => Some(local),
-                _ => None,
-            };
-            if is_content(
-                &expected,
-                (&found, local),
-                (&read, snapshot.is_some()),
-                &bytes,
-            ) {
+            if bytes.len() == read.len as usize && is_content(&expected, &found, &read, snapshot.is_some()) {
                 return Ok(bytes);
             }
         }

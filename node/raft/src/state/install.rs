@@ -8,10 +8,12 @@ use parking_lot::Mutex;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::catch_up::StagedDifference;
 use polyfs_schema::ids::GroupId;
+use polyfs_schema::request::Space;
 use polyfs_store::state::StoreError;
 
 use super::{GroupState, ReplicaRecord, SetAside, SharedState};
 use crate::holding::Holding;
+use crate::kv::BatchKv;
 use crate::snapshot::Snapshot;
 use crate::staging::{self, Merge, Remnant, Remnants};
 use crate::types::{LogId, SnapshotMeta};
@@ -165,7 +167,9 @@ fn switch<R: Runtime>(
     }
     if state.group != GroupId::MASTER {
         let now = state.log.runtime().now().mono;
-        state.shared.timeline().note_snapshot(now);
+        let kv = BatchKv::new(batch.lineage(new.lineage)?, new);
+let is_data = polyfs_region::descriptor(&kv).is_ok_and(|it| it.space == Space::Data);
+ state.shared.timeline().note_snapshot(is_data, now);
     }
     batch.commit()?;
     let mut by_snapshot = state.shared.inner.by_snapshot.lock();

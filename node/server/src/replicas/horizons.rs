@@ -93,20 +93,14 @@ impl<R: Runtime> HorizonTracker<R> {
             .max(Some(now.wall.earlier_by(lag)))
     }
 
-    /// As [`Self::of`], in the node's running time.
+    /// A data replica's proven horizon, in the node's running time.
     pub(crate) fn on_timeline(&self, replica: &Replica<R>) -> Option<Duration> {
-        let now = self.context.runtime().now().mono;
-        let is_connected = self.master_client.contact().is_recent(now);
-        let (key, lag) = (
-            (replica.group(), replica.id()),
-            replica.lag(now, is_connected),
-        );
-        self.context.state().timeline().horizon(key, lag, now)
+        self.context.state().timeline().horizon((replica.group(), replica.id()))
     }
 
     /// The running time by which this node had applied a file's last change.
-    pub(crate) fn changed(&self, ino: Ino) -> Duration {
-        self.context.state().timeline().changed(ino)
+    pub(crate) fn changed(&self, ino: Ino, ctime: Timestamp) -> Duration {
+        self.context.state().timeline().changed(ino, ctime)
     }
 
     /// Call it before each periodic checkpoint, which makes the record durable together with the state that it describes.
@@ -131,6 +125,7 @@ impl<R: Runtime> HorizonTracker<R> {
             return false;
         }
         schedule.scanned = now;
+        let children = self.context.state().pending_children().waiting();
         let mut regions = self.groups.all();
         regions.retain(|it| it.replica().group() != GroupId::MASTER);
         let indexes = regions
@@ -140,7 +135,7 @@ impl<R: Runtime> HorizonTracker<R> {
         if std::mem::replace(&mut schedule.applied, applied) != applied {
             schedule.changed = Some(now);
         }
-        let is_busy = schedule.changed.is_some();
+        let is_busy = schedule.changed.is_some() || self.context.state().timeline().is_dirty();
         schedule.changed.take_if(|at| now >= *at + SETTLE_TIME);
         if !is_busy && now < schedule.sampled + IDLE_INTERVAL {
             return false;
@@ -152,12 +147,9 @@ impl<R: Runtime> HorizonTracker<R> {
         });
         let horizons = Horizons(horizons.collect());
         *self.known.lock() = horizons;
-        let horizons = regions.iter().filter_map(|group| {
-            let replica = group.replica();
-            Some(((replica.group(), replica.id()), self.on_timeline(replica)?))
-        });
-        let horizons = horizons.collect();
-        self.context.state().timeline().set_horizons(horizons);
+        let open = regions.iter().map(|it| (it.replica().group(), it.replica().id())).collect();
+        let opening = Vec::from_iter(children.iter().map(|it| it.birth.group));
+        self.context.state().timeline().prune(&open, &opening);
         is_busy
     }
 }

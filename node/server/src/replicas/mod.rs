@@ -10,6 +10,7 @@ pub(crate) mod disk_monitor;
 pub(crate) mod horizons;
 pub(crate) mod lifecycle;
 pub(crate) mod log_compaction;
+pub(crate) mod log_ends;
 pub(crate) mod marks;
 mod pool_regions;
 pub(crate) mod replica_gc;
