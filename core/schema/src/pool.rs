@@ -5,6 +5,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -89,7 +90,7 @@ pub enum PolicyError {
     },
     /// Too few nodes have the tag.
     #[error(
-        "too few nodes have the tag {tag} ({found} of {needed} needed): start nodes with `--tag {tag}`, or change --disks or --replicas"
+        "too few nodes have the tag {tag} ({found} of {needed} needed): start nodes with `--tag {tag}`, or change --disks or --replicas; tags in use: {list}", list = list_tags(.known)
     )]
     TooFewTagged {
         /// The policy's tag.
@@ -98,6 +99,8 @@ pub enum PolicyError {
         needed: usize,
         /// The nodes with the tag that are not draining.
         found: usize,
+        /// The tags of the nodes that are not draining.
+        known: Vec<String>,
     },
     /// The cluster has this many nodes, which exceeds [`ALL_NODES_MAX`].
     #[error(
@@ -119,6 +122,10 @@ pub enum PolicyError {
         "volume default cannot have --replicas 1, because it could not be removed after the loss of its disk; use another volume"
     )]
     UnreplicatedDefault,
+}
+
+fn list_tags(tags: &[String]) -> String {
+    if tags.is_empty() { "none".into() } else { tags.join(", ") }
 }
 
 /// The IDs of a pool's first region.

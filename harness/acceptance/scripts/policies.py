@@ -67,6 +67,7 @@ def check_creation(cluster: Cluster, ssds: list[int]) -> Tree:
     run("volume create db --disks SSD")
     run("volume create db --replicas 1", 1, "already exists")
     run("volume create bad --disks nvme", 1, "tag nvme")
+    run("volume create bad --disks sdd", 1, "tags in use: bulk, hdd, ssd")
     run("volume create bad --replicas 5", 1, "5 nodes")
     run("volume set db --disks hdd", 1, "tag hdd")
     run("volume show bad", 1)

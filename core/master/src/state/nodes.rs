@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::messages::{Action, Cause, Name};
 use polyfs_schema::placement::{
-    ALL_NODES_MAX, PolicyError, TAGS_MAX, TagReport, VOTERS_MAX, check_tag,
+    ALL_NODES_MAX, PolicyError, TAGS_MAX, TagReport, Tags, VOTERS_MAX, check_tag,
 };
 use polyfs_schema::planted;
 use polyfs_schema::pool::{Policy, Replicas};
@@ -51,9 +51,13 @@ impl MasterState {
             Replicas::All if all > ALL_NODES_MAX => return Err(PolicyError::TooManyNodes(all)),
             Replicas::Default | Replicas::All => self.chosen().replicas.min((all - 1) | 1),
         };
-        let found = enrolled.filter(|(id, _)| self.has_tag(**id, tag)).count();
+        let found = enrolled.clone().filter(|(id, _)| self.has_tag(**id, tag)).count();
         match policy.disks.clone() {
-            Some(tag) if found < needed => Err(PolicyError::TooFewTagged { tag, needed, found }),
+            Some(tag) if found < needed => {
+                let tags = enrolled.filter_map(|(id, _)| self.tags.get(id)).flatten();
+                let known = Vec::from_iter(tags.cloned().collect::<Tags>());
+                Err(PolicyError::TooFewTagged { tag, needed, found, known })
+            }
             None if all < needed => Err(PolicyError::TooFewNodes { needed, found }),
             Some(_) | None => Ok(needed),
         }

@@ -256,6 +256,7 @@ fn a_new_pool_keeps_its_voters_while_a_node_is_down() {
     assert!(refusal(Replicas::Count(2), None).contains("odd number"));
     assert!(refusal(Replicas::Count(5), None).contains("the cluster has 3"));
     assert!(refusal(Replicas::Default, Some("ssd")).contains("(1 of 3 needed)"));
+    assert!(refusal(Replicas::Default, Some("sdd")).ends_with("tags in use: hdd, ssd"));
     assert!(refusal(Replicas::Count(1), Some("a b")).contains("invalid tag"));
     world.down.insert(NodeId(3), u64::MAX);
     world.run(5);
