@@ -9,6 +9,7 @@ use polyfs_schema::ids::{NodeId, VolumeId};
 use polyfs_schema::level::Level;
 use polyfs_schema::placement::{PlacementStatus, Tags};
 use polyfs_schema::pool::{Policy, PolicyError, Replicas};
+use polyfs_schema::volume::VolumeError;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -25,6 +26,16 @@ pub(crate) fn check(name: &str, policy: &Policy) -> anyhow::Result<()> {
         ));
     }
     Ok(())
+}
+
+/// Whether the cluster would refuse the policy even with all its nodes running.
+pub(crate) fn is_never_met(error: &VolumeError) -> bool {
+    matches!(
+        error,
+        VolumeError::PolicyUnsupported
+            | VolumeError::TooManyPools
+            | VolumeError::Policy(PolicyError::TooFewNodes { .. } | PolicyError::TooFewTagged { .. } | PolicyError::TooManyNodes(_))
+    )
 }
 
 /// The value of `--replicas`.
@@ -149,6 +160,20 @@ impl Placement {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_outage_is_no_reason_to_weaken_a_policy() {
+        let (needed, found) = (3, 1);
+        assert!(is_never_met(&VolumeError::Policy(PolicyError::TooFewNodes { needed, found })));
+        for error in [
+            VolumeError::Policy(PolicyError::TooFewRunning { needed, found }),
+            VolumeError::Unavailable,
+            VolumeError::Conflict("db".into()),
+            VolumeError::TooManyLive,
+        ] {
+            assert!(!is_never_met(&error), "{error}");
+        }
+    }
 
     #[test]
     fn only_a_removable_volume_may_have_one_replica() {

@@ -26,7 +26,7 @@ use serde_json::json;
 
 use super::{Meter, Outcome, Site, on_thread, parse_path, to_json, volume_options};
 use crate::cluster::{self, ClusterAccess};
-use crate::policy::to_flags;
+use crate::policy::{is_never_met, to_flags};
 use crate::transfer::{Session, failure, local_failure, problems};
 
 /// An interrupted restore repeats at most this much work, and the file that it was writing.
@@ -371,7 +371,7 @@ async fn create_with_policy(
         let result = volume::policy::create(access, name, &root, &[], policy.as_ref()).await;
         let (refused, error) = match (policy, result) {
             (Some(refused), Err(error))
-                if job.policy_flags.is_empty() && error != VolumeError::Unavailable =>
+                if job.policy_flags.is_empty() && is_never_met(&error) =>
             {
                 (refused, error)
             }
