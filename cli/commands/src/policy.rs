@@ -34,7 +34,11 @@ pub(crate) fn is_never_met(error: &VolumeError) -> bool {
         error,
         VolumeError::PolicyUnsupported
             | VolumeError::TooManyPools
-            | VolumeError::Policy(PolicyError::TooFewNodes { .. } | PolicyError::TooFewTagged { .. } | PolicyError::TooManyNodes(_))
+            | VolumeError::Policy(
+                PolicyError::TooFewNodes { .. }
+                    | PolicyError::TooFewTagged { .. }
+                    | PolicyError::TooManyNodes(_)
+            )
     )
 }
 
@@ -164,7 +168,9 @@ mod tests {
     #[test]
     fn an_outage_is_no_reason_to_weaken_a_policy() {
         let (needed, found) = (3, 1);
-        assert!(is_never_met(&VolumeError::Policy(PolicyError::TooFewNodes { needed, found })));
+        assert!(is_never_met(&VolumeError::Policy(
+            PolicyError::TooFewNodes { needed, found }
+        )));
         for error in [
             VolumeError::Policy(PolicyError::TooFewRunning { needed, found }),
             VolumeError::Unavailable,

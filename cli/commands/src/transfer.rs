@@ -2,6 +2,7 @@
 
 pub(crate) mod export;
 pub(crate) mod import;
+pub(crate) mod outage;
 pub(crate) mod problems;
 pub(crate) mod volume_copy;
 

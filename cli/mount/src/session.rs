@@ -5,8 +5,10 @@ use std::path::{Component, Path};
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use polyfs_access::placement;
 use polyfs_access::volume::clones::CloneError;
 use polyfs_access::volume::{self, history};
+use polyfs_cli_support::output;
 use polyfs_client::ClientConfig;
 use polyfs_connect::client;
 use polyfs_connect::cluster;
@@ -77,7 +79,20 @@ pub(crate) async fn open(
     let open = async || open_session(options, &access, end, None).await;
     let (client, root) = client::wait_for_volume(Some(end), open).await?;
     let directory = resolve_subdir(&client, root, options.subdir.as_deref()).await?;
+    warn_of_outage(&access, &options.volume).await;
     Ok((access, client, root, directory))
+}
+
+/// The mount goes on, because its nodes may be starting too, and the volume's other files can be read.
+async fn warn_of_outage(access: &ClusterAccess, name: &str) {
+    if stale::is_enabled() || token::installed().is_some() {
+        return;
+    }
+    let outage =
+        async { placement::outage(access, volume::find(access, name).await.ok()?.id).await };
+    if let Ok(Some(outage)) = tokio::time::timeout(MASTER_DEADLINE, outage).await {
+        output::notice(&format!("warning: {outage}"));
+    }
 }
 
 /// `crashed` has the latest session of the worker that this one follows, and its volume's root.

@@ -34,9 +34,7 @@ pub fn respond(
 ) -> Result<(StaleReply, Bytes), KvError> {
     match query {
         StaleQuery::Meta(query) => Ok((meta(state, query)?, Bytes::new())),
-        StaleQuery::Expect(ino, chunk) => {
-            Ok((expect(state, *ino, chunk, changed)?, Bytes::new()))
-        }
+        StaleQuery::Expect(ino, chunk) => Ok((expect(state, *ino, chunk, changed)?, Bytes::new())),
         StaleQuery::Read(range, snapshot) => read(state, *range, *snapshot, progress),
     }
 }
@@ -117,7 +115,11 @@ fn read(
     let DataFound::Reply(reply, bytes) = found else {
         return Ok((LACKING, Bytes::new()));
     };
-    let sealed = if let DataReply::Sealed(sealed) = reply { Some(*sealed) } else { None };
+    let sealed = if let DataReply::Sealed(sealed) = reply {
+        Some(*sealed)
+    } else {
+        None
+    };
     let found = FoundChunk {
         sealed,
         applied,

@@ -28,7 +28,12 @@ impl LogEnds {
     /// Records a voter's last index. `asked` is when the request was sent.
     pub fn record(&mut self, voter: ReplicaId, asked: Duration, end: u64) {
         let report = Report { voter, asked, end };
-        match self.0.iter_mut().filter(|it| it.voter == voter).nth(REPORTS_MAX - 1) {
+        match self
+            .0
+            .iter_mut()
+            .filter(|it| it.voter == voter)
+            .nth(REPORTS_MAX - 1)
+        {
             Some(latest) => *latest = report,
             None => self.0.push(report),
         }
@@ -36,7 +41,8 @@ impl LogEnds {
 
     /// A time before which only applied entries were committed.
     pub fn horizon(&mut self, applied: &AppliedPosition) -> Option<Duration> {
-        let is_applied = |it: &Report| it.end <= applied.index || planted!("horizon_ignores_log_end");
+        let is_applied =
+            |it: &Report| it.end <= applied.index || planted!("horizon_ignores_log_end");
         let confirmed = |voter: ReplicaId| {
             let is_own = |it: &Report| it.voter == voter || planted!("horizon_without_quorum");
             let reports = self.0.iter().filter(|it| is_own(it) && is_applied(it));
@@ -60,15 +66,23 @@ mod tests {
         for (delay, lag) in [(0, 0), (0, 3), (0, 40), (5, 0), (5, 9), (40, 45)] {
             let (mut ends, mut horizon) = (LogEnds::default(), None);
             for now in 50..500_u64 {
-                for (voter, asked, end) in [(1, now, now), (2, now - delay, now - delay), (3, now, 0)] {
+                for (voter, asked, end) in
+                    [(1, now, now), (2, now - delay, now - delay), (3, now, 0)]
+                {
                     ends.record(ReplicaId(voter), Duration::from_secs(asked), end);
                 }
                 let (index, voters) = (now - lag, vec![[1, 2, 3].map(ReplicaId).to_vec()]);
                 horizon = horizon.max(ends.horizon(&AppliedPosition { index, voters }));
-                assert!(horizon <= Some(Duration::from_secs(index)), "a horizon covers a missed commit");
+                assert!(
+                    horizon <= Some(Duration::from_secs(index)),
+                    "a horizon covers a missed commit"
+                );
                 assert!(ends.0.len() <= 3 * REPORTS_MAX);
             }
-            assert!(horizon >= Some(Duration::from_secs(498 - 2 * lag)), "{delay}, {lag}: {horizon:?}");
+            assert!(
+                horizon >= Some(Duration::from_secs(498 - 2 * lag)),
+                "{delay}, {lag}: {horizon:?}"
+            );
         }
     }
 }

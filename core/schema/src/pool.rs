@@ -125,7 +125,11 @@ pub enum PolicyError {
 }
 
 fn list_tags(tags: &[String]) -> String {
-    if tags.is_empty() { "none".into() } else { tags.join(", ") }
+    if tags.is_empty() {
+        "none".into()
+    } else {
+        tags.join(", ")
+    }
 }
 
 /// The IDs of a pool's first region.

@@ -146,12 +146,21 @@ def check_loss(cluster: Cluster, db: Tree, hdd: int) -> None:
     cluster.nodes[3].kill()
     with ThreadPoolExecutor() as pool:
         fsck = pool.submit(run, "fsck --json", 1)
+        readers = [
+            pool.submit(run, words, 1, "data of volume scratch is unavailable")
+            for words in (
+                "volume export scratch lost.tar",
+                "volume copy scratch rescued --disks any",
+            )
+        ]
         until("status names it", lambda: "scratch" in str(status()["why"]), 0.5)
         cluster.unmount("db")
         assert cluster.mount("db").get("file") == expected
         backup("create db target")
         run("volume remove beside --now")
         until("a purge", lambda: "beside" not in run("volume list --all"), 0.5)
+        for reader in readers:
+            reader.result()
         report = json.loads(fsck.result())
     assert report["unchecked_volumes"] == ["scratch"], report
     assert report["unchecked_paths"] == ["scratch:/own"], report

@@ -2,9 +2,11 @@
 
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::admin::{Answer, Request};
+use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::placement::PlacementStatus;
+use polyfs_schema::status::Verdict;
 
 use crate::Access;
 
@@ -20,4 +22,25 @@ pub async fn status<R: Runtime>(access: &Access<R>, level: Level) -> Option<Plac
         MasterReply::Operator(Answer::Placement(status)) => Some(status),
         _ => None,
     }
+}
+
+/// A pool that a volume reads from has an unavailable region.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the data of volume {volume} is unavailable: start the nodes that hold it; `polyfs status` shows them, and what to do if they are lost"
+)]
+#[non_exhaustive]
+pub struct Outage {
+    /// The volume's name.
+    pub volume: String,
+}
+
+/// The volume's outage, if the master reports one.
+pub async fn outage<R: Runtime>(access: &Access<R>, volume: VolumeId) -> Option<Outage> {
+    volume.pool()?;
+    let found = status(access, Level::OPERATIONS)
+        .await?
+        .volumes
+        .remove(&volume)?;
+    (found.health == Verdict::Unavailable).then_some(Outage { volume: found.name })
 }

@@ -145,9 +145,11 @@ impl<'b, D: Dir> BatchKv<'b, D> {
             let content = |it: &Inode| (it.content, it.size, it.mapped, it.mtime);
             // The timeline relies on a lower bound of the ctime.
             if let Some(new) = decode(after).filter(|it| it.mapped > 0)
-                && decode(before.as_deref()).is_none_or(|old| content(&old) != content(&new) || old.ctime > new.ctime)
+                && decode(before.as_deref())
+                    .is_none_or(|old| content(&old) != content(&new) || old.ctime > new.ctime)
             {
-                self.files.extend(key::number(key, 0).map(|ino| (Ino(ino), new.ctime)));
+                self.files
+                    .extend(key::number(key, 0).map(|ino| (Ino(ino), new.ctime)));
             }
         }
         Ok(())

@@ -442,7 +442,9 @@ impl<R: Runtime> Replica<R> {
         let sets = record.membership.membership().get_joint_config().iter();
         AppliedPosition {
             index: record.applied_index(),
-            voters: sets.map(|set| set.iter().copied().map(ReplicaId).collect()).collect(),
+            voters: sets
+                .map(|set| set.iter().copied().map(ReplicaId).collect())
+                .collect(),
         }
     }
 

@@ -102,7 +102,12 @@ impl Timeline {
     }
 
     fn forget(&mut self, before: Duration) {
-        let TimelineRecord { floor, files, bursts, .. } = &mut self.record;
+        let TimelineRecord {
+            floor,
+            files,
+            bursts,
+            ..
+        } = &mut self.record;
         let times = files.values().chain(bursts.iter()).map(|it| it.0);
         *floor = times.filter(|it| *it < before).fold(*floor, Duration::max);
         files.retain(|_, it| it.0 >= before);
@@ -139,7 +144,9 @@ impl Timeline {
 
     /// Forgets the replicas that are gone, and the changes that all others have passed.
     pub fn prune(&mut self, open: &BTreeSet<(GroupId, ReplicaId)>, opening: &[GroupId]) {
-        self.record.horizons.retain(|it, _| open.contains(it) || opening.contains(&it.0));
+        self.record
+            .horizons
+            .retain(|it, _| open.contains(it) || opening.contains(&it.0));
         if let Some(oldest) = self.record.horizons.values().min().copied() {
             self.forget(oldest);
         }
@@ -188,7 +195,8 @@ mod tests {
         }
         timeline.note_snapshot(true, at(150_000));
         assert_eq!(timeline.record.bursts.len(), BURSTS_MAX);
-        let is_proven = |ino, time| timeline.horizon(child) > Some(timeline.changed(Ino(ino), ctime(time)));
+        let is_proven =
+            |ino, time| timeline.horizon(child) > Some(timeline.changed(Ino(ino), ctime(time)));
         assert!(is_proven(0, 1) && !is_proven(3, 3));
     }
 
@@ -205,7 +213,10 @@ mod tests {
         timeline.request_save();
         let stored = timeline.take_unsaved(at(5000));
         let mut timeline = Timeline::load(stored.as_deref(), at(7));
-        assert!((0..5000).all(|number| timeline.changed(Ino(number), ctime(number)).as_secs() >= number));
+        assert!(
+            (0..5000)
+                .all(|number| timeline.changed(Ino(number), ctime(number)).as_secs() >= number)
+        );
         assert_eq!(timeline.take_unsaved(at(7)), None, "nothing has changed");
         timeline.note_snapshot(false, at(8));
         assert_eq!(timeline.changed(Ino(4999), ctime(4999)).as_secs(), 5001);

@@ -43,7 +43,9 @@ pub(crate) fn respond<R: Runtime>(
         if polyfs_region::descriptor(state)?.epoch != epoch {
             return Ok((StaleReply::Moved, Bytes::new()));
         }
-        polyfs_region::stale::respond(state, query, progress.clone(), &|ino, ctime| horizons.changed(ino, ctime))
+        polyfs_region::stale::respond(state, query, progress.clone(), &|ino, ctime| {
+            horizons.changed(ino, ctime)
+        })
     });
     found.unwrap_or((StaleReply::Failed(FsError::Io), Bytes::new()))
 }

@@ -251,7 +251,15 @@ fn writes_that_a_data_replica_missed_fail_instead_of_reading_as_zeros() {
         cluster.kill(1).await;
         for _ in 0..2 {
             let (mount, _) = mount_stale(&cluster, "default").await;
-            for name in ["in-page", "new-pages", "regrown", "new", "hole", "gap", "overwritten"] {
+            for name in [
+                "in-page",
+                "new-pages",
+                "regrown",
+                "new",
+                "hole",
+                "gap",
+                "overwritten",
+            ] {
                 let found = read(&mount, name).await.map(|it| it.len());
                 assert_eq!(found, Err(FsError::Io), "missed bytes were read: {name}");
             }
@@ -275,7 +283,9 @@ fn a_running_quorum_proves_data_on_a_node_without_metadata() {
         let access = Access::inside(cluster.nodes[&1].clone());
         let policy = Policy::new(Replicas::Count(1), None, false);
         for name in ["a", "b", "c", "d", "e"] {
-            volume::policy::create(&access, name, &VolumeOptions::default(), &[], Some(&policy)).await.unwrap();
+            volume::policy::create(&access, name, &VolumeOptions::default(), &[], Some(&policy))
+                .await
+                .unwrap();
             let files = fill(&cluster.mount_volume(1, name).await).await;
             pause(2).await;
             verify(&mount_stale(&cluster, name).await.0, &files).await;

@@ -30,7 +30,7 @@ use super::snapshots::Snapshots;
 use super::{Interrupted, Meter, Outcome, Site, on_thread, parse_target, to_json, volume_options};
 use crate::cluster::{self, ClusterAccess};
 use crate::passphrase;
-use crate::transfer::{Session, failure};
+use crate::transfer::{Session, failure, outage};
 
 /// A concurrent backup holds its snapshot within this many seconds of taking it.
 const UNHELD_SECONDS_MAX: i64 = 60;
@@ -330,9 +330,8 @@ impl<'a> Runner<'a> {
             options,
         );
         let sent_before = repository.sent_bytes();
-        let result = self
-            .copy(Arc::clone(&repository), volume, summary, extras, baseline)
-            .await;
+        let work = self.copy(Arc::clone(&repository), volume, summary, extras, baseline);
+        let result = outage::guard(access, volume.id, work).await;
         session.close().await;
         let is_resumable = repository.sent_bytes() - sent_before >= RESUMABLE_BYTES_MIN;
         let is_obsolete = |it: &SnapshotInfo| {

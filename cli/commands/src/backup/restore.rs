@@ -370,9 +370,7 @@ async fn create_with_policy(
     loop {
         let result = volume::policy::create(access, name, &root, &[], policy.as_ref()).await;
         let (refused, error) = match (policy, result) {
-            (Some(refused), Err(error))
-                if job.policy_flags.is_empty() && is_never_met(&error) =>
-            {
+            (Some(refused), Err(error)) if job.policy_flags.is_empty() && is_never_met(&error) => {
                 (refused, error)
             }
             (_, result) => return result,

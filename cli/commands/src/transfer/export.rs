@@ -19,7 +19,7 @@ use polyfs_transfer::{EntryPath, Problems, Sink, Source, Tolerant, Totals, direc
 use serde_json::{Value, json};
 use tempfile::TempPath;
 
-use super::{Session, copy, describe, local_failure, on_thread, problems, progress_bar};
+use super::{Session, copy, describe, local_failure, on_thread, outage, problems, progress_bar};
 use crate::cluster;
 
 /// File name extensions that promise a compressed or encrypted archive.
@@ -186,7 +186,8 @@ async fn execute(options: &Export, format: Format) -> anyhow::Result<(Value, Str
     let bar = progress_bar("exporting", options.common.json);
     bar.set_length(source.usage.bytes);
     let shown = bar.clone();
-    let result = on_thread(&mut signals, move || output.fill(&mut *reader, &bar)).await;
+    let work = on_thread(&mut signals, move || output.fill(&mut *reader, &bar));
+    let result = outage::guard(access, snapshot.id.volume, work).await;
     shown.finish_and_clear();
     session.close().await;
     if named.is_none() {

@@ -12,13 +12,14 @@ use polyfs_cli_support::signals::{self, ShutdownSignals};
 use polyfs_connect::client;
 use polyfs_master::volume::original_name;
 use polyfs_net::runtime::Runtime as _;
+use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::volume::{Setting, VolumeError, VolumeInfo, VolumeOptions};
 use polyfs_transfer::Totals;
 use serde_json::{Value, json};
 
-use super::{Session, copy, describe, failure, on_thread, progress_bar};
+use super::{Session, copy, describe, failure, on_thread, outage, progress_bar};
 use crate::backup::volume_options;
 use crate::cluster::{self, ClusterAccess};
 use crate::volume::{Settings, report, to_row};
@@ -210,7 +211,9 @@ impl Job<'_> {
             found.snapshot.name,
         ))
         .await?;
-        let result = self.fill_from(&from, original).await;
+        let result = self
+            .fill_from(&from, found.snapshot.id.volume, original)
+            .await;
         from.close().await;
         if found.snapshot.is_temporary {
             // If this fails, the master removes the snapshot once it is unused.
@@ -222,6 +225,7 @@ impl Job<'_> {
     async fn fill_from(
         &mut self,
         from: &Session,
+        holder: VolumeId,
         original: Option<&VolumeInfo>,
     ) -> anyhow::Result<Totals> {
         let (access, config) = (
@@ -238,7 +242,7 @@ impl Job<'_> {
             copy(&mut *reader, &mut *sink, &bar)
         };
         let result = tokio::select! {
-            result = on_thread(&mut self.signals, work) => result,
+            result = outage::guard(access, holder, on_thread(&mut self.signals, work)) => result,
             Some(error) = until_outdated(access, original) => Err(error),
         };
         shown.finish_and_clear();

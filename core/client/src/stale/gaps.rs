@@ -13,7 +13,11 @@ use polyfs_schema::stale::{ExpectedChunk, FoundChunk};
 ///
 /// `local` is the metadata on that node. Only its time can be compared with the horizon.
 #[must_use]
-pub fn has_writes(expected: &ExpectedChunk, found: &FoundChunk, local: Option<&ExpectedChunk>) -> bool {
+pub fn has_writes(
+    expected: &ExpectedChunk,
+    found: &FoundChunk,
+    local: Option<&ExpectedChunk>,
+) -> bool {
     // Data is committed before the metadata that depends on it.
     found.is_final
         || local.is_some_and(|it| it.change >= expected.change && found.horizon > Some(it.changed))
@@ -30,7 +34,12 @@ pub fn commit_bound(found: &FoundChunk, ends: &[(GroupId, ReplicaId, u64)]) -> O
 
 /// Whether a replica that has the file's writes also agrees with the metadata on its truncations.
 #[must_use]
-pub fn is_content(expected: &ExpectedChunk, found: &FoundChunk, read: &ChunkRead, is_borrowed: bool) -> bool {
+pub fn is_content(
+    expected: &ExpectedChunk,
+    found: &FoundChunk,
+    read: &ChunkRead,
+    is_borrowed: bool,
+) -> bool {
     let end = read.offset.saturating_add(read.len);
     let missed_clear =
         |(offset, serial): &(u32, u64)| end > *offset && Some(*serial) > found.cleared;
@@ -54,7 +63,12 @@ mod tests {
     /// A file of 5,000 bytes that changed at second 100, and a replica with this horizon.
     fn chunk(horizon: u64) -> (ExpectedChunk, FoundChunk) {
         let at = Duration::from_secs;
-        let expected = ExpectedChunk { len: 5000, clears: vec![], change: 7, changed: at(100) };
+        let expected = ExpectedChunk {
+            len: 5000,
+            clears: vec![],
+            change: 7,
+            changed: at(100),
+        };
         let found = FoundChunk {
             sealed: None,
             applied: AppliedPosition::default(),
@@ -86,14 +100,18 @@ mod tests {
     #[test]
     fn a_bound_needs_a_majority_of_each_set_of_voters() {
         let (_, mut found) = chunk(0);
-        let ends = [(1, 10), (2, 30), (3, 20), (4, 40)].map(|(id, end)| (GroupId(9), ReplicaId(id), end));
+        let ends =
+            [(1, 10), (2, 30), (3, 20), (4, 40)].map(|(id, end)| (GroupId(9), ReplicaId(id), end));
         assert_eq!(commit_bound(&found, &ends), None);
         for (voters, expected) in [
             ([1, 2, 3], [None, Some(30), Some(20), Some(20)]),
             ([3, 4, 5], [None, None, None, Some(40)]),
         ] {
             found.applied.voters.push(voters.map(ReplicaId).to_vec());
-            assert_eq!([1, 2, 3, 4].map(|count: usize| commit_bound(&found, &ends[..count])), expected);
+            assert_eq!(
+                [1, 2, 3, 4].map(|count: usize| commit_bound(&found, &ends[..count])),
+                expected
+            );
         }
     }
 
@@ -101,7 +119,11 @@ mod tests {
     fn a_truncation_must_be_known_to_both_replicas() {
         let (mut expected, mut found) = chunk(900);
         let read = |len| ChunkRead {
-            chunk: ChunkName { ino: Ino(1), version: 1, number: 0 },
+            chunk: ChunkName {
+                ino: Ino(1),
+                version: 1,
+                number: 0,
+            },
             fence: Fence(0),
             offset: 0,
             len,
@@ -112,7 +134,11 @@ mod tests {
         assert!(is_content(&expected, &found, &read(4096), false));
         for (cleared, reads) in [(None, false), (Some(5), true), (Some(8), false)] {
             found.cleared = cleared;
-            assert_eq!(is_content(&expected, &found, &read(5000), false), reads, "a truncation is ignored: {cleared:?}");
+            assert_eq!(
+                is_content(&expected, &found, &read(5000), false),
+                reads,
+                "a truncation is ignored: {cleared:?}"
+            );
         }
     }
 }

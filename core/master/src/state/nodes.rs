@@ -51,12 +51,20 @@ impl MasterState {
             Replicas::All if all > ALL_NODES_MAX => return Err(PolicyError::TooManyNodes(all)),
             Replicas::Default | Replicas::All => self.chosen().replicas.min((all - 1) | 1),
         };
-        let found = enrolled.clone().filter(|(id, _)| self.has_tag(**id, tag)).count();
+        let found = enrolled
+            .clone()
+            .filter(|(id, _)| self.has_tag(**id, tag))
+            .count();
         match policy.disks.clone() {
             Some(tag) if found < needed => {
                 let tags = enrolled.filter_map(|(id, _)| self.tags.get(id)).flatten();
                 let known = Vec::from_iter(tags.cloned().collect::<Tags>());
-                Err(PolicyError::TooFewTagged { tag, needed, found, known })
+                Err(PolicyError::TooFewTagged {
+                    tag,
+                    needed,
+                    found,
+                    known,
+                })
             }
             None if all < needed => Err(PolicyError::TooFewNodes { needed, found }),
             Some(_) | None => Ok(needed),

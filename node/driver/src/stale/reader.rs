@@ -223,8 +223,10 @@ impl<R: Runtime> Reader<'_, R> {
             if matches!(local, Err(RETRY)) || matches!(found, Err(RETRY)) {
                 error = RETRY;
             }
-            let ((StaleReply::Expected(expected), ..), Ok((StaleReply::Read(mut found), mut bytes, _))) =
-                (expected?, found)
+            let (
+                (StaleReply::Expected(expected), ..),
+                Ok((StaleReply::Read(mut found), mut bytes, _)),
+            ) = (expected?, found)
             else {
                 continue;
             };
@@ -257,7 +259,9 @@ impl<R: Runtime> Reader<'_, R> {
                     .await;
                 bytes = fetched.map_err(|_| FsError::Io)?.bytes;
             }
-            if bytes.len() == read.len as usize && is_content(&expected, &found, &read, snapshot.is_some()) {
+            if bytes.len() == read.len as usize
+                && is_content(&expected, &found, &read, snapshot.is_some())
+            {
                 return Ok(bytes);
             }
         }

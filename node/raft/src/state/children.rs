@@ -157,7 +157,9 @@ impl<R: Runtime> GroupState<R> {
     pub(super) fn publish_child(&self, parent: &ReplicaRecord, due: ChildRegion, is_created: bool) {
         if let Some(child) = due.seat_of(parent.replica.0).filter(|_| is_created) {
             let child = (due.newborn.birth.group, child);
-            self.shared.timeline().note_split((self.group, parent.replica), child);
+            self.shared
+                .timeline()
+                .note_split((self.group, parent.replica), child);
         }
         let (shared, birth) = (&self.shared, due.newborn.birth);
         self.inodes.forget();

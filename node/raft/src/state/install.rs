@@ -168,8 +168,8 @@ fn switch<R: Runtime>(
     if state.group != GroupId::MASTER {
         let now = state.log.runtime().now().mono;
         let kv = BatchKv::new(batch.lineage(new.lineage)?, new);
-let is_data = polyfs_region::descriptor(&kv).is_ok_and(|it| it.space == Space::Data);
- state.shared.timeline().note_snapshot(is_data, now);
+        let is_data = polyfs_region::descriptor(&kv).is_ok_and(|it| it.space == Space::Data);
+        state.shared.timeline().note_snapshot(is_data, now);
     }
     batch.commit()?;
     let mut by_snapshot = state.shared.inner.by_snapshot.lock();

@@ -95,7 +95,10 @@ impl<R: Runtime> HorizonTracker<R> {
 
     /// A data replica's proven horizon, in the node's running time.
     pub(crate) fn on_timeline(&self, replica: &Replica<R>) -> Option<Duration> {
-        self.context.state().timeline().horizon((replica.group(), replica.id()))
+        self.context
+            .state()
+            .timeline()
+            .horizon((replica.group(), replica.id()))
     }
 
     /// The running time by which this node had applied a file's last change.
@@ -147,7 +150,10 @@ impl<R: Runtime> HorizonTracker<R> {
         });
         let horizons = Horizons(horizons.collect());
         *self.known.lock() = horizons;
-        let open = regions.iter().map(|it| (it.replica().group(), it.replica().id())).collect();
+        let open = regions
+            .iter()
+            .map(|it| (it.replica().group(), it.replica().id()))
+            .collect();
         let opening = Vec::from_iter(children.iter().map(|it| it.birth.group));
         self.context.state().timeline().prune(&open, &opening);
         is_busy

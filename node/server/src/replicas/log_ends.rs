@@ -49,7 +49,9 @@ impl<R: Runtime> LogEndPoller<R> {
     pub(crate) async fn run(self: Arc<Self>) {
         let (runtime, mut ticks) = (self.context.runtime(), 0_u64);
         while !self.context.is_stopped() {
-            runtime.rest(RAFT_HEARTBEAT + self.groups.scan_interval()).await;
+            runtime
+                .rest(RAFT_HEARTBEAT + self.groups.scan_interval())
+                .await;
             let now = self.context.state().timeline().time(runtime.now().mono);
             let changed = self.context.state().timeline().last_event();
             if now < changed + BUSY_TIME || ticks.is_multiple_of(IDLE_TICKS) {
@@ -72,7 +74,10 @@ impl<R: Runtime> LogEndPoller<R> {
             let horizon = self.context.state().timeline().horizon((id, own));
             if horizon > Some(changed)
                 || id == GroupId::MASTER
-                || replica.state().descriptor().is_some_and(|it| it.space == Space::Meta)
+                || replica
+                    .state()
+                    .descriptor()
+                    .is_some_and(|it| it.space == Space::Meta)
             {
                 continue;
             }
@@ -82,7 +87,9 @@ impl<R: Runtime> LogEndPoller<R> {
             };
             self.record(replica, own, now, end);
             for voter in replica.applied_position().voters.concat() {
-                if voter != own && let Some(node) = self.context.links().node_of(id, voter) {
+                if voter != own
+                    && let Some(node) = self.context.links().node_of(id, voter)
+                {
                     requests.entry(node).or_default().push(id);
                 }
             }
@@ -113,7 +120,10 @@ impl<R: Runtime> LogEndPoller<R> {
         let ends = reports.entry(group).or_default();
         ends.record(voter, asked, end);
         if let Some(horizon) = ends.horizon(&applied) {
-            self.context.state().timeline().raise_horizon((group, replica.id()), horizon);
+            self.context
+                .state()
+                .timeline()
+                .raise_horizon((group, replica.id()), horizon);
         }
     }
 }

@@ -1,0 +1,54 @@
+//! Ends an export, a copy or a backup whose source has an unavailable pool.
+
+use std::time::Duration;
+
+use polyfs_access::placement;
+use polyfs_cli_support::output;
+use polyfs_schema::ids::VolumeId;
+use tokio::time::{Instant, sleep};
+
+use super::failure;
+use crate::cluster::ClusterAccess;
+
+/// By then the master has noticed an outage that began before the work.
+const START: Duration = Duration::from_secs(15);
+/// How long such an outage may last. It covers an election.
+const EARLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Work that is under way also waits for a node's restart.
+const LATE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs `work`, unless the data of `volume` stays unavailable.
+pub(crate) async fn guard<T>(
+    access: &ClusterAccess,
+    volume: VolumeId,
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    tokio::select! {
+        biased;
+        result = work => result,
+        error = watch(access, volume) => Err(error),
+    }
+}
+
+async fn watch(access: &ClusterAccess, volume: VolumeId) -> anyhow::Error {
+    let (started, mut deadline) = (Instant::now(), None);
+    loop {
+        let timeout = if started.elapsed() < START {
+            EARLY_TIMEOUT
+        } else {
+            LATE_TIMEOUT
+        };
+        sleep(timeout / 5).await;
+        match (placement::outage(access, volume).await, deadline) {
+            (None, _) => deadline = None,
+            (Some(outage), None) => {
+                output::notice(&format!("waiting for the data of volume {}", outage.volume));
+                deadline = Some(Instant::now() + timeout);
+            }
+            (Some(outage), Some(end)) if Instant::now() >= end => {
+                return failure("unavailable", outage.to_string());
+            }
+            (Some(_), Some(_)) => {}
+        }
+    }
+}
