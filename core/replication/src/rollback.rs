@@ -169,7 +169,7 @@ impl RollbackMonitor {
         self.saw_rollback || self.set_aside > 0
     }
 
-    /// Records all of this node's replicas of pools, at the start and at each sign of a rollback. The master may have forgotten any of them.
+    /// Records replicas of pools, at the start and at each sign of a rollback. The master may have forgotten any of them.
     pub fn require_confirmation(&mut self, replicas: BTreeSet<(GroupId, ReplicaId)>) {
         self.unconfirmed.extend(replicas);
     }

@@ -81,6 +81,17 @@ impl<R: Runtime> Lifecycle<R> {
         }
     }
 
+    /// [`Self::start_group`] for the child of a split.
+    pub(super) fn start_child(
+        &self,
+        parent: GroupId,
+        replica: Replica<R>,
+        machine: Arc<dyn Machine>,
+    ) {
+        self.rollback.note_child(parent, &replica);
+        self.start_group(replica, machine);
+    }
+
     /// Creates a replica durably. Only a bootstrap, a split or a directive does that, never a Raft message (P1). `fill`
     /// writes its initial state, which must be equal on all replicas of a bootstrap.
     pub(crate) async fn create_replica(

@@ -213,7 +213,8 @@ impl<R: Runtime> Splits<R> {
             return Ok(());
         }
         tracing::info!(name: LogEvent::ChildReplicaCreated.name(), %group, parent = %child.parent, "split created a child replica");
-        self.lifecycle.start_group(replica.clone(), machine);
+        self.lifecycle
+            .start_child(child.parent, replica.clone(), machine);
         if self
             .groups
             .replica(child.parent)

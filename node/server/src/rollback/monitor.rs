@@ -40,6 +40,15 @@ pub(super) fn pool_of<R: Runtime>(replica: &Replica<R>) -> Option<VolumeId> {
     replica.state().descriptor()?.places.pool()
 }
 
+/// A region's descriptor can be unknown until it has installed a snapshot.
+fn may_be_pooled<R: Runtime>(replica: &Replica<R>) -> bool {
+    replica.group() != GroupId::MASTER
+        && replica
+            .state()
+            .descriptor()
+            .is_none_or(|it| it.places.pool().is_some())
+}
+
 /// The monitor of one node.
 pub(crate) struct Monitor<R: Runtime> {
     pub(super) context: Arc<Context<R>>,
@@ -126,12 +135,22 @@ impl<R: Runtime> Monitor<R> {
         let pooled = groups
             .iter()
             .map(|it| it.replica())
-            .filter(|it| pool_of(it).is_some());
+            .filter(|it| may_be_pooled(it));
         let ids = pooled.map(|it| (it.group(), it.id())).collect();
         self.state.lock().require_confirmation(ids);
     }
 
-    /// The running replicas that wait for that.
+    /// Protects the child of a split too, unless its parent is running and confirmed.
+    pub(crate) fn note_child(&self, parent: GroupId, child: &Replica<R>) {
+        let parent = self.groups.replica(parent);
+        if may_be_pooled(child) && parent.is_none_or(|it| self.is_unconfirmed(&it)) {
+            self.state
+                .lock()
+                .require_confirmation([(child.group(), child.id())].into());
+        }
+    }
+
+    /// The running replicas that wait for confirmation.
     pub(super) fn unconfirmed(&self) -> Vec<Replica<R>> {
         let ids = self.state.lock().unconfirmed().clone();
         ids.into_iter()
