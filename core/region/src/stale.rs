@@ -8,7 +8,9 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Fence, SessionId};
 use polyfs_schema::key;
 use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::old_pages::PageMask;
 use polyfs_schema::place::Ino;
+use polyfs_schema::records::Blocks;
 use polyfs_schema::request::{
     ChunkName, ChunkRead, DataQuery, DataReply, LeaseKind, LeaseSerial, MetaQuery, MetaReply,
 };
@@ -17,20 +19,20 @@ use polyfs_schema::stale::{AppliedPosition, ExpectedChunk, FoundChunk, StaleQuer
 use polyfs_schema::time::Timestamp;
 
 use crate::query::{self, DataFound, Miss};
-use crate::{data, era, inode, lost, old_pages, tail_clears};
+use crate::{blocks, data, era, inode, lost, old_pages, tail_clears};
 
 const LACKING: StaleReply = StaleReply::Failed(FsError::Io);
 
-/// The reply and its payload. `progress` is the replica's position and horizon from before `state` was taken. `changed`
-/// dates the last change of a file with a given ctime. Times are the node's running time.
+/// The reply and its payload. `progress` is the replica's position and horizons from before `state` was taken. `changed`
+/// dates the last change of a file with a given ctime, and tells whether it is recent.
 ///
 /// # Errors
 /// If the state cannot be accessed or is corrupt.
 pub fn respond(
     state: &dyn KvRead,
     query: &StaleQuery,
-    progress: (AppliedPosition, Option<Duration>),
-    changed: &dyn Fn(Ino, Timestamp) -> Duration,
+    progress: (AppliedPosition, Option<Duration>, Option<Timestamp>),
+    changed: &dyn Fn(Ino, Timestamp) -> (Duration, bool),
 ) -> Result<(StaleReply, Bytes), KvError> {
     match query {
         StaleQuery::Meta(query) => Ok((meta(state, query)?, Bytes::new())),
@@ -75,11 +77,18 @@ fn expect(
     state: &dyn KvRead,
     ino: Ino,
     chunk: &ChunkName,
-    changed: &dyn Fn(Ino, Timestamp) -> Duration,
+    changed: &dyn Fn(Ino, Timestamp) -> (Duration, bool),
 ) -> Result<StaleReply, KvError> {
     let Some(inode) = inode::get(state, ino)? else {
         return Ok(LACKING);
     };
+    let mut allocated = PageMask::NONE;
+    for (page, is_allocated) in (0..).zip(blocks::allocated(state, ino, &inode, chunk.number)?) {
+        if is_allocated || inode.blocks == Blocks::Untracked {
+            allocated = allocated.with(PageMask::single(page));
+        }
+    }
+    let (changed, is_recent) = changed(ino, inode.ctime);
     let clears = state.get(&key::tail_clears(ino, chunk.number))?;
     let clears = clears.as_deref().map(tail_clears::decode).transpose()?;
     let (_, clears) = clears
@@ -87,9 +96,12 @@ fn expect(
         .unwrap_or_default();
     Ok(StaleReply::Expected(ExpectedChunk {
         len: lost::length_within(inode.size, chunk.number),
+        allocated,
         clears: clears.iter().map(|it| (it.0, it.1)).collect(),
         change: inode.change,
-        changed: changed(ino, inode.ctime),
+        changed,
+        is_recent,
+        ctime: inode.ctime,
     }))
 }
 
@@ -97,7 +109,7 @@ fn read(
     state: &dyn KvRead,
     mut read: ChunkRead,
     snapshot: Option<VolumeEra>,
-    (applied, horizon): (AppliedPosition, Option<Duration>),
+    (applied, horizon, estimate): (AppliedPosition, Option<Duration>, Option<Timestamp>),
 ) -> Result<(StaleReply, Bytes), KvError> {
     let known = era::of(state, read.chunk.volume())?;
     read.fence = data::chunk(state, &read.chunk)?.map_or(Fence(0), |it| it.fence);
@@ -115,17 +127,20 @@ fn read(
     let DataFound::Reply(reply, bytes) = found else {
         return Ok((LACKING, Bytes::new()));
     };
-    let sealed = if let DataReply::Sealed(sealed) = reply {
-        Some(*sealed)
+    let (stored, sealed) = if let DataReply::Sealed(sealed) = reply {
+        let pages = sealed.layout.length.div_ceil(old_pages::PAGE);
+        (Some(PageMask::of(0..pages)), Some(*sealed))
     } else {
-        None
+        (state.stored_pages(&read.chunk)?, None)
     };
     let found = FoundChunk {
         sealed,
+        stored: stored.unwrap_or(PageMask::NONE),
         applied,
         cleared: tail_clears::last_applied(state, &read.chunk)?,
         is_final: snapshot.is_some_and(|id| known.era > id.era),
         horizon,
+        estimate,
     };
     Ok((StaleReply::Read(found), bytes))
 }

@@ -16,6 +16,7 @@ use crate::erasure::SealedRead;
 use crate::error::FsError;
 use crate::ids::{Epoch, GroupId, ReplicaId, VolumeId};
 use crate::meta::{MetaQuery, MetaReply};
+use crate::old_pages::PageMask;
 use crate::place::Ino;
 use crate::snapshot::VolumeEra;
 use crate::time::Timestamp;
@@ -130,12 +131,18 @@ pub struct SurveyedReplica {
 pub struct ExpectedChunk {
     /// The chunk's length within the file's size.
     pub len: u32,
+    /// The pages that may have been written.
+    pub allocated: PageMask,
     /// The offset and the serial of each clearing of a truncated tail (P15).
     pub clears: Vec<(u32, u64)>,
     /// The file's change number.
     pub change: u64,
     /// The running time by which the node had applied the last change of its content.
     pub changed: Duration,
+    /// That time is of a recent change, and not the bound for all files.
+    pub is_recent: bool,
+    /// The file's ctime.
+    pub ctime: Timestamp,
 }
 
 /// What a data replica has of a chunk.
@@ -143,6 +150,8 @@ pub struct ExpectedChunk {
 pub struct FoundChunk {
     /// Where the data is, if the chunk is sealed.
     pub sealed: Option<SealedRead>,
+    /// The pages that it stores.
+    pub stored: PageMask,
     /// The replica had applied at least this much.
     pub applied: AppliedPosition,
     /// The serial of the last clearing that it has applied.
@@ -151,4 +160,6 @@ pub struct FoundChunk {
     pub is_final: bool,
     /// The replica's horizon in its node's running time, if that is known.
     pub horizon: Option<Duration>,
+    /// Its estimated horizon by its node's wall clock, if that is known.
+    pub estimate: Option<Timestamp>,
 }

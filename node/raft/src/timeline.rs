@@ -122,6 +122,12 @@ impl Timeline {
         change.map_or(self.record.floor, |it| it.0)
     }
 
+    /// The bound for the files without a recent change.
+    #[must_use]
+    pub const fn floor(&self) -> Duration {
+        self.record.floor
+    }
+
     /// A horizon after this time covers every file.
     #[must_use]
     pub const fn last_event(&self) -> Duration {

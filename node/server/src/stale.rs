@@ -38,7 +38,11 @@ pub(crate) fn respond<R: Runtime>(
     let Some(replica) = replica.filter(|it| it.state().descriptor().is_some()) else {
         return (StaleReply::Moved, Bytes::new());
     };
-    let progress = (replica.applied_position(), horizons.on_timeline(&replica));
+    let progress = (
+        replica.applied_position(),
+        horizons.on_timeline(&replica),
+        horizons.of(&replica),
+    );
     let found = replica.state().read_intact(|state| {
         if polyfs_region::descriptor(state)?.epoch != epoch {
             return Ok((StaleReply::Moved, Bytes::new()));

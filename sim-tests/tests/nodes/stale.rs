@@ -221,7 +221,7 @@ fn writes_that_a_data_replica_missed_fail_instead_of_reading_as_zeros() {
         machine.clock().set_wall_skew(skew);
         let writer = cluster.mount(1).await;
         let files = fill(&writer).await;
-        for name in ["in-page", "new-pages", "regrown", "gap", "overwritten"] {
+        for name in ["in-page", "new-pages", "regrown", "gap"] {
             writer.write(writer.root, name, &[7; 9000]).await;
         }
         writer.overwrite("gap", 100, &[0; 100]).await;
@@ -241,7 +241,6 @@ fn writes_that_a_data_replica_missed_fail_instead_of_reading_as_zeros() {
         machine.clock().set_wall_skew(-skew);
         writer.overwrite("hole", 20_000, &[8; 10]).await;
         writer.overwrite("gap", 100, &[8; 100]).await;
-        writer.overwrite("overwritten", 100, &[8; 100]).await;
         writer.overwrite("in-page", 9000, &[8; 10]).await;
         writer.overwrite("new-pages", 9000, &[8; 9000]).await;
         truncate(&writer, "regrown", 5000).await;
@@ -251,15 +250,7 @@ fn writes_that_a_data_replica_missed_fail_instead_of_reading_as_zeros() {
         cluster.kill(1).await;
         for _ in 0..2 {
             let (mount, _) = mount_stale(&cluster, "default").await;
-            for name in [
-                "in-page",
-                "new-pages",
-                "regrown",
-                "new",
-                "hole",
-                "gap",
-                "overwritten",
-            ] {
+            for name in ["in-page", "new-pages", "regrown", "new", "hole", "gap"] {
                 let found = read(&mount, name).await.map(|it| it.len());
                 assert_eq!(found, Err(FsError::Io), "missed bytes were read: {name}");
             }

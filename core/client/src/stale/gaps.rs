@@ -1,10 +1,11 @@
 //! Decides whether a data replica matches a file's metadata, which may be of another age.
 //!
-//! No byte shows a missed write, so every read needs a proof that the replica has missed none.
+//! A missed write can look like zeros in the file. Only a proof that the replica has missed none tells them apart.
 
 use core::cmp::Reverse;
 
 use polyfs_schema::ids::{GroupId, ReplicaId};
+use polyfs_schema::limits::PAGE_BYTES;
 use polyfs_schema::planted;
 use polyfs_schema::request::ChunkRead;
 use polyfs_schema::stale::{ExpectedChunk, FoundChunk};
@@ -32,7 +33,33 @@ pub fn commit_bound(found: &FoundChunk, ends: &[(GroupId, ReplicaId, u64)]) -> O
     found.applied.quorum(end).map(|it| it.0)
 }
 
-/// Whether a replica that has the file's writes also agrees with the metadata on its truncations.
+/// Whether zeros in the `bytes` that a replica without a proof has returned for `read` may be a missed write.
+#[must_use]
+pub fn may_have_gap(
+    expected: &ExpectedChunk,
+    (found, local): (&FoundChunk, Option<&ExpectedChunk>),
+    read: &ChunkRead,
+    bytes: &[u8],
+) -> bool {
+    let is_behind = found.estimate.is_some_and(|it| it < expected.ctime)
+        || found.horizon.is_some()
+            && local.is_some_and(|it| it.is_recent && found.horizon <= Some(it.changed));
+    let start = read.offset as usize;
+    let end = start + bytes.len();
+    let pages = (0_u16..).zip((0..end).step_by(PAGE_BYTES));
+    !read.absent_is_hole
+        && pages.skip(start / PAGE_BYTES).any(|(page, at)| {
+            let part = &bytes[at.max(start) - start..end.min(at + PAGE_BYTES) - start];
+            // A sealed chunk stores its holes, so zeros count as absent.
+            let is_absent = part.iter().all(|byte| *byte == 0);
+            let may_be_padded = part.last() == Some(&0) && !found.stored.contains(page + 1);
+            let may_be_filled =
+                is_behind && part.contains(&0) && !planted!("stale_trusts_stored_pages");
+            expected.allocated.contains(page) && (is_absent || may_be_padded || may_be_filled)
+        })
+}
+
+/// Whether a replica agrees with the metadata on the file's truncations.
 #[must_use]
 pub fn is_content(
     expected: &ExpectedChunk,
@@ -54,9 +81,11 @@ mod tests {
     use core::time::Duration;
 
     use polyfs_schema::ids::Fence;
+    use polyfs_schema::old_pages::PageMask;
     use polyfs_schema::place::Ino;
     use polyfs_schema::request::ChunkName;
     use polyfs_schema::stale::AppliedPosition;
+    use polyfs_schema::time::Timestamp;
 
     use super::*;
 
@@ -65,18 +94,60 @@ mod tests {
         let at = Duration::from_secs;
         let expected = ExpectedChunk {
             len: 5000,
+            allocated: PageMask::of(0..5),
             clears: vec![],
             change: 7,
             changed: at(100),
+            is_recent: false,
+            ctime: Timestamp::default() + at(100),
         };
         let found = FoundChunk {
             sealed: None,
+            stored: PageMask::of(0..2),
             applied: AppliedPosition::default(),
             cleared: None,
             is_final: false,
             horizon: Some(at(horizon)),
+            estimate: None,
         };
         (expected, found)
+    }
+
+    fn read(len: u32) -> ChunkRead {
+        let chunk = ChunkName {
+            ino: Ino(1),
+            version: 1,
+            number: 0,
+        };
+        ChunkRead {
+            chunk,
+            fence: Fence(0),
+            offset: 0,
+            len,
+            absent_is_hole: false,
+        }
+    }
+
+    #[test]
+    fn unproven_zeros_pass_only_inside_a_page_of_a_replica_that_seems_current() {
+        for (len, byte, estimate, is_recent, has_gap) in [
+            (5000_u32, 0_u8, None, false, false),
+            (5000, 0, Some(101), false, false),
+            (5000, 0, Some(99), false, true),
+            (5000, 0, Some(101), true, true),
+            (5000, 1, Some(99), true, false),
+            (6000, 1, Some(101), false, true),
+            (20_000, 1, Some(101), false, true),
+        ] {
+            let (mut expected, mut found) = chunk(99);
+            expected.is_recent = is_recent;
+            found.estimate = estimate.map(|it| Timestamp::default() + Duration::from_secs(it));
+            let mut bytes = vec![1; 5000];
+            bytes[9] = byte;
+            bytes.resize(len as usize, 0);
+            let result = may_have_gap(&expected, (&found, Some(&expected)), &read(len), &bytes);
+            assert_eq!(result, has_gap, "{len} {byte} {estimate:?} {is_recent}");
+        }
     }
 
     #[test]
@@ -118,17 +189,6 @@ mod tests {
     #[test]
     fn a_truncation_must_be_known_to_both_replicas() {
         let (mut expected, mut found) = chunk(900);
-        let read = |len| ChunkRead {
-            chunk: ChunkName {
-                ino: Ino(1),
-                version: 1,
-                number: 0,
-            },
-            fence: Fence(0),
-            offset: 0,
-            len,
-            absent_is_hole: false,
-        };
         assert!(!is_content(&expected, &found, &read(6000), false));
         expected.clears.push((4096, 5));
         assert!(is_content(&expected, &found, &read(4096), false));

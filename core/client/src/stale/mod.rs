@@ -3,5 +3,5 @@
 mod gaps;
 mod sources;
 
-pub use self::gaps::{commit_bound, has_writes, is_content};
+pub use self::gaps::{commit_bound, has_writes, is_content, may_have_gap};
 pub use self::sources::{Source, Sources, Staleness};

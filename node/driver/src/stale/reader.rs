@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyfs_access::Access;
 use polyfs_access::shard::ShardClient;
-use polyfs_client::stale::{Sources, commit_bound, has_writes, is_content};
+use polyfs_client::stale::{Sources, commit_bound, has_writes, is_content, may_have_gap};
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::attr::{Attr, FileKind};
@@ -234,15 +234,16 @@ impl<R: Runtime> Reader<'_, R> {
                 Ok((StaleReply::Expected(local), ..)) => Some(local),
                 _ => None,
             };
-            if !has_writes(&expected, &found, local) {
+            let mut is_proven = has_writes(&expected, &found, local);
+            if !is_proven {
                 // The voters are asked after the metadata, so their logs have the writes that it describes.
                 let ends = self.log_ends(source.group).await;
                 let mut pauses = CATCH_UP_PAUSES_MS.into_iter();
-                loop {
+                is_proven = loop {
                     let pause = match (commit_bound(&found, &ends), pauses.next()) {
-                        (Some(bound), _) if bound <= found.applied.index => break,
+                        (Some(bound), _) if bound <= found.applied.index => break true,
                         (Some(_), Some(pause)) => Duration::from_millis(pause),
-                        _ => continue 'nodes,
+                        _ => break false,
                     };
                     self.access.runtime().sleep(pause).await;
                     let again = one.ask(Space::Data, place, StaleQuery::Read(read, snapshot));
@@ -250,7 +251,7 @@ impl<R: Runtime> Reader<'_, R> {
                         continue 'nodes;
                     };
                     (found, bytes) = (newer, payload);
-                }
+                };
             }
             if let Some(sealed) = &found.sealed {
                 let fetched = self
@@ -261,6 +262,9 @@ impl<R: Runtime> Reader<'_, R> {
             }
             if bytes.len() == read.len as usize
                 && is_content(&expected, &found, &read, snapshot.is_some())
+                && (is_proven
+                    || snapshot.is_none()
+                        && !may_have_gap(&expected, (&found, local), &read, &bytes))
             {
                 return Ok(bytes);
             }

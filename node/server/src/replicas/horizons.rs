@@ -101,9 +101,11 @@ impl<R: Runtime> HorizonTracker<R> {
             .horizon((replica.group(), replica.id()))
     }
 
-    /// The running time by which this node had applied a file's last change.
-    pub(crate) fn changed(&self, ino: Ino, ctime: Timestamp) -> Duration {
-        self.context.state().timeline().changed(ino, ctime)
+    /// The running time by which this node had applied a file's last change, and whether that is recent.
+    pub(crate) fn changed(&self, ino: Ino, ctime: Timestamp) -> (Duration, bool) {
+        let timeline = self.context.state().timeline();
+        let time = timeline.changed(ino, ctime);
+        (time, time > timeline.floor())
     }
 
     /// Call it before each periodic checkpoint, which makes the record durable together with the state that it describes.
