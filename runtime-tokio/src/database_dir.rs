@@ -5,7 +5,9 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, symlink};
+use std::os::unix::fs::{
+    DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, symlink,
+};
 use std::path::{Path, PathBuf};
 
 use polyfs_schema::ids::StoreId;
@@ -165,7 +167,7 @@ pub fn attach(data: &Path, parent: &Path, store: StoreId) -> Result<(), Database
             {
                 return Err(DatabaseDirError::Poisoned);
             }
-            if dir.canonicalize().ok() == data.canonicalize().ok() {
+            if is_same_directory(&dir, data) {
                 return Err(failed(io::Error::other("it is the data directory")));
             }
             let copied = copy_all(data, &dir, store);
@@ -185,6 +187,12 @@ pub fn attach(data: &Path, parent: &Path, store: StoreId) -> Result<(), Database
         fs::remove_file(data.join(DATABASE)).map_err(failed)?;
     }
     Ok(())
+}
+
+/// Compares inodes: a bind mount has two canonical paths, and a container has none for its host's directories.
+fn is_same_directory(first: &Path, second: &Path) -> bool {
+    let inode = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    inode(first).is_some_and(|it| inode(second) == Some(it))
 }
 
 /// Checks the database directory of `data`, if any, completes a move, and raises the generation. The caller has locked
@@ -290,6 +298,8 @@ fn sync(dir: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::fd::AsRawFd as _;
+
     use super::*;
 
     const STORE: StoreId = StoreId(7);
@@ -348,6 +358,18 @@ mod tests {
             }
             assert_eq!(begin_run(&data).is_ok(), is_pair, "{own} and {other}");
         }
+    }
+
+    #[test]
+    fn a_data_directory_needs_no_canonical_path() {
+        let (root, real, ssd) = node();
+        // Only the kernel can follow this link, like /proc/1/root in a container.
+        let removed = File::open(tempfile::tempdir_in(&root).unwrap().path()).unwrap();
+        let data = PathBuf::from(format!("/proc/self/fd/{}/../{STORE}", removed.as_raw_fd()));
+        assert!(data.is_dir() && data.canonicalize().is_err());
+        assert!(attach(&data, &real, STORE).is_err());
+        attach(&data, &ssd, STORE).unwrap();
+        assert!(linked(&data).unwrap().join(DATABASE).exists());
     }
 
     #[test]
