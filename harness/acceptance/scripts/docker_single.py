@@ -206,6 +206,33 @@ def boots(host: Host) -> None:
     host.sh("docker volume rm many1")
 
 
+def policies(host: Host) -> None:
+    """Of the three nodes, only the last has the tag `fast`."""
+
+    def volume(name: str) -> Any:
+        return json.loads(host.sh(f"polyfs volume show {name} --json"))["volume"]
+
+    def check(name: str, options: str, nodes: list[int], **policy: object) -> None:
+        save = "sh -c 'seq 100000 | dd of=/data/file bs=1M conv=fsync'"
+        host.sh(f"{CREATE} {options} {name}; {RUN} --rm -v {name}:/data app {save}")
+        defaults = {"replicas": "default", "disks": None, "local": False}
+        assert volume(name)["policy"] == defaults | policy, volume(name)
+        until(
+            f"{options} places the data on {nodes}",
+            lambda: (volume(name).get("placement") or {}).get("nodes") == nodes,
+        )
+        assert host.sh(f"{RUN} --rm -v {name}:/data app tail -1 /data/file") == "100000"
+
+    check("all", "-o replicas=all -o exclusive -o local=no", [1, 2, 3], replicas="all")
+    check("near", "-o local", [1, 2, 3], local=True)
+    check("one", "-o replicas=1 -o disks=Fast", [3], replicas=1, disks="fast")
+    host.sh("polyfs volume remove one --now")
+    host.refuses(f"{CREATE} -o disks=fast bad", "tag fast")
+    host.refuses(f"{CREATE} -o replicas=5 bad", "5 nodes")
+    host.refuses(f"{CREATE} -o local=perhaps bad", "perhaps")
+    assert "bad" not in host.sh("docker volume ls -q").split()
+
+
 def disks(host: Host) -> None:
     def alive() -> list[int]:
         nodes = host.status().get("nodes", [])
@@ -214,12 +241,13 @@ def disks(host: Host) -> None:
     host.sh(f"""on_host mkdir /var/lib/{{a,b,ssd}}; on_host ln -s /var/lib/b /var/lib/link
         {COMPOSE} down
         docker run -d --name agent --network host -v /var/lib:/host -v /var/run/docker.sock:/var/run/docker.sock \
-            -e POLYFS_DATABASE_DIR=/var/lib/ssd \
+            -e POLYFS_DATABASE_DIR=/var/lib/ssd -e POLYFS_TAGS=/var/lib/link=fast \
             -e POLYFS_DATA=/var/lib/a,/var/lib/link,/var/lib/absent polyfs docker agent""")
     until("a running plugin gets two more disks", lambda: alive() == [1, 2, 3])
     assert (host.home / "lib/b/polyfs-node/identity").exists() and has_data(host)
     assert len(list(host.home.glob("lib/ssd/*/state.redb"))) == 3
     assert "no directory /var/lib/absent" in (host.state / "plugin.log").read_text()
+    policies(host)
 
     host.sh("polyfs node ok-to-stop n3 --wait")
     host.sh("polyfs node drain n3 --force --wait; polyfs node remove n3")
@@ -233,6 +261,8 @@ def disks(host: Host) -> None:
     host.sh("on_host rm -r /var/lib/a; polyfs docker recover --yes")
     until("the last disk recovers", lambda: len(alive()) == 1 and has_data(host))
     assert not (host.state / "node").exists()
+    for name in "all", "near":
+        assert host.sh(f"{RUN} --rm -v {name}:/data app tail -1 /data/file") == "100000"
 
 
 if __name__ == "__main__":

@@ -40,7 +40,7 @@ pub(super) const FAULTS: TestCase = TestCase {
 
 pub(super) const DISKS: TestCase = TestCase {
     id: "docker-disks",
-    title: "one engine: a running plugin gets a list of disks, of which one rejoins and then recovers the cluster",
+    title: "one engine: a running plugin gets a list of disks, volume options place data on them, and one rejoins and then recovers the cluster",
     run: |context| script(context, "docker_single.py", "disks"),
     ..FAULTS
 };
