@@ -8,8 +8,6 @@ acknowledges is noticed.
 import contextlib
 import itertools
 import json
-import os
-import signal
 import subprocess
 import threading
 import time
@@ -19,7 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import docker_swarm
-from docker_hosts import Host, network, passed, sh, timed, until
+from docker_hosts import Host, frozen, network, passed, sh, timed, until
 from docker_swarm import (
     BACKGROUND,
     DEPLOY,
@@ -135,24 +133,8 @@ def partition(host: Host, others: list[Host]) -> Iterator[None]:
         sh(f"nsenter -t {source.pid} -n ip neigh del {target.address} dev eth0")
 
 
-def stop_descendants(pid: int) -> Iterator[int]:
-    for task in Path(f"/proc/{pid}/task").glob("*/children"):
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-            for child in map(int, task.read_text().split()):
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(child, signal.SIGSTOP)
-                    yield child
-                yield from stop_descendants(child)
-
-
-@contextlib.contextmanager
-def freeze(host: Host, _others: list[Host]) -> Iterator[None]:
-    """The host's kernel keeps all connections open."""
-    stopped = [*stop_descendants(host.pid), *stop_descendants(host.pid)]
-    yield
-    for pid in reversed(stopped):
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGCONT)
+def freeze(host: Host, _others: list[Host]) -> AbstractContextManager[None]:
+    return frozen(host.pid)
 
 
 @contextlib.contextmanager

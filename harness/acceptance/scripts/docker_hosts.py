@@ -108,6 +108,26 @@ def timed(what: str, limit: float = float("inf")) -> Iterator[None]:
     assert took <= limit, f"{what} took {took:.1f} s, more than {limit} s"
 
 
+def stop_descendants(pid: int) -> Iterator[int]:
+    for task in Path(f"/proc/{pid}/task").glob("*/children"):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            for child in map(int, task.read_text().split()):
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(child, signal.SIGSTOP)
+                    yield child
+                yield from stop_descendants(child)
+
+
+@contextlib.contextmanager
+def frozen(init: int) -> Iterator[None]:
+    """Stops a host's processes. Its kernel keeps all connections open."""
+    stopped = [*stop_descendants(init), *stop_descendants(init)]
+    yield
+    for pid in reversed(stopped):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGCONT)
+
+
 class Host:
     def __init__(self, number: int, flags: str, has_disk: bool = False) -> None:
         self.number, self.address = number, f"10.77.0.{number}"

@@ -38,6 +38,11 @@ const RESTIC: Tool = Tool {
     name: "restic",
     version: "0.18.1",
 };
+/// A database of the takeover tests, from conda-forge.
+const VALKEY: Tool = Tool {
+    name: "valkey-server",
+    version: "9.1.0",
+};
 /// The linter of the release workflow, from conda-forge.
 const ACTIONLINT: Tool = Tool {
     name: "actionlint",
@@ -48,7 +53,7 @@ const HELM: Tool = Tool {
     name: "kubernetes-helm",
     version: "4.2.0",
 };
-/// A Debian server of the mirror, metrics and share tests. It is unpacked into the cache, since an installation would enable it on all interfaces.
+/// A Debian server that tests run. It is unpacked into the cache, since an installation would enable it on all interfaces.
 struct Server {
     /// The first names the directory in the cache.
     packages: &'static [&'static str],
@@ -103,6 +108,18 @@ const SERVERS: &[Server] = &[
     },
 ];
 
+/// The other databases of the takeover tests.
+const DATABASES: &[Server] = &[
+    Server {
+        packages: &["mariadb-server-core", "mariadb-client-core"],
+        dependencies: "^lib",
+    },
+    Server {
+        packages: &["etcd-server", "etcd-client"],
+        dependencies: "^lib",
+    },
+];
+
 /// Linters from PyPI, pinned for the same reason.
 const PYTHON_TOOLS: &[(&str, &str)] = &[("ruff", "0.17.8"), ("mypy", "2.5.0")];
 /// Debian packages that the linters and the acceptance runner need.
@@ -147,17 +164,18 @@ pub fn install(packages: &[&str]) -> Result<()> {
     }
     python_tools()?;
     npm_packages(&Workspace::load()?)?;
-    test_servers()
+    unpack(SERVERS)?;
+    seaweedfs()
 }
 
-/// Installs [`SERVERS`] and [`SEAWEEDFS`] into the cache.
-fn test_servers() -> Result<()> {
+/// Unpacks the servers that the cache lacks.
+fn unpack(servers: &[Server]) -> Result<()> {
     let script = r#"mkdir -p "$1"; work=$(mktemp -d -p "$1"); trap 'rm -rf "$work"' EXIT; cd "$work"
         apt-get download "${@:3}" || { apt-get update; apt-get download "${@:3}"; }
         needed=$(for deb in ./*.deb; do dpkg-deb -f "$deb" Depends; done | sed 's/, /\n/g' | { grep "$2" || true; } | paste -sd,)
         DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 satisfy -y --no-install-recommends "$needed"
         for deb in ./*.deb; do dpkg-deb -x "$deb" tree; done; mv tree "../$3""#;
-    for server in SERVERS {
+    for server in servers {
         let name = server.packages[0];
         if !cache().join(name).is_dir() {
             let mut command = process::bash(script, &[cache()]);
@@ -165,7 +183,16 @@ fn test_servers() -> Result<()> {
             process::check(name, &mut command, APT_LIMIT)?;
         }
     }
-    seaweedfs()
+    Ok(())
+}
+
+/// Installs MariaDB, etcd and Valkey into the cache. Only long tests need them.
+pub fn databases() -> Result<()> {
+    ensure!(
+        cache().join("bin").join(VALKEY.name).is_file() || fetch_built(&VALKEY, VALKEY.name),
+        "cannot install Valkey from conda-forge; install micromamba"
+    );
+    unpack(DATABASES)
 }
 
 /// Installs SeaweedFS into the cache.

@@ -113,7 +113,7 @@ pub(super) fn script_case(context: &Context, script: &str, name: &str) -> Result
     script_output(context, script, name, LIMIT).map(|it| count_checks(&it))
 }
 
-fn count_checks(output: &str) -> Measurement {
+pub(super) fn count_checks(output: &str) -> Measurement {
     let checks = output.lines().filter(|line| line.starts_with("ok "));
     Measurement::count(checks.count(), "checks", "")
 }
