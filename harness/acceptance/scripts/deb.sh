@@ -37,6 +37,17 @@ zgrep -q 'serve.*waypoint' /usr/share/man/man1/polyfs-node.1.gz
 bash -c '. /usr/share/bash-completion/completions/polyfs; complete -p polyfs'
 systemd-analyze verify --man=no polyfs-mirror@web.service polyfs-backup@all.service polyfs-node.service polyfs-waypoint.service polyfs-mount@mnt.service polyfs-briefcase@dev-sdb1.service
 
+# The README's first job. The file must survive a restart.
+for check in 'cp /bin/true web/first' 'cmp /bin/true web/first'; do
+    : >up.log
+    polyfs up web --data single >>up.log 2>&1 &
+    until grep -q ^mounted up.log; do kill -0 $!; sleep 0.1; done
+    $check
+    kill -TERM $!
+    wait $!
+    [ ! -e web/first ]
+done
+
 (umask 077; polyfs secret new >/etc/polyfs/secret)
 secret='secret-file=/etc/polyfs/secret'
 start_node n1 --listen 127.0.0.1 --serve-waypoint --$secret
