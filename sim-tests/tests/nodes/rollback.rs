@@ -383,7 +383,8 @@ fn pools_that_are_purged_after_a_rollback_leave_nothing() {
         cluster.kill(2).await;
         cluster.dirs.insert(2, image);
         cluster.start(2).await;
-        wait(10).await;
+        // Node 2 replaces the replicas that have lost entries, and then deletes them.
+        wait(65).await;
         cluster.until_ok(3).await;
         create(&access(&cluster), "newer", Replicas::Count(1)).await;
         for name in ["newer", "older", "db"] {
@@ -423,7 +424,13 @@ fn a_forgotten_pool_survives_the_reuse_of_its_ids() {
                 }
                 match step {
                     "create" => assert_eq!(filled(&cluster, "new", 1).await, volume),
-                    "purge" => purge(&cluster, "new").await,
+                    "purge" => {
+                        if returns_before != "end" {
+                            let is_whole = |it: &ClusterStatus| it.regions.under_replicated == 0;
+                            cluster.until("repaired", is_whole).await;
+                        }
+                        purge(&cluster, "new").await;
+                    }
                     _ => wait(5).await,
                 }
             }

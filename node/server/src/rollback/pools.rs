@@ -3,14 +3,15 @@
 //! A master that has forgotten a pool issues its IDs again, and may then drop a different pool of the same ID. Once a pool is
 //! dropped, nothing distinguishes the two, so the node asks at once.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::wakeups::WakeReason;
-use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::ids::VolumeId;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine, ReplicaPlace};
 use polyfs_schema::planted;
 
 use super::monitor::{Monitor, pool_of};
@@ -23,8 +24,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn run<R: Runtime>(monitor: Arc<Monitor<R>>, master: Arc<MasterClient<R>>) {
     while !monitor.context.is_stopped() {
         if monitor.suspects_fork() {
-            confirm_mapped(&monitor, &master).await;
-            set_forgotten_aside(&monitor, &master).await;
+            compare(&monitor, &master).await;
         }
         monitor.context.runtime().rest(INTERVAL).await;
     }
@@ -39,54 +39,50 @@ fn agrees_with_group<R: Runtime>(replica: &Replica<R>) -> bool {
         }
 }
 
-async fn confirm_mapped<R: Runtime>(monitor: &Monitor<R>, master: &MasterClient<R>) {
-    let mut replicas = monitor.unconfirmed();
-    for replica in &replicas {
-        // A quiescent leader would not know that it has been deposed.
-        if replica.is_leader() && !agrees_with_group(replica) {
-            replica.wake_paced(WakeReason::CatchUp);
-        }
-    }
-    replicas.retain(agrees_with_group);
-    if replicas.is_empty() {
-        return;
-    }
-    let Some(MasterReply::Map { lines, .. }) = master.ask_master(MasterRequest::Map).await else {
-        return;
+/// Whether the master has issued the IDs of this node's replica again. Otherwise a group never changes its pool, a replica
+/// never changes its node, and a successor has a higher ID.
+fn is_reissued(line: &RegionLine, pool: VolumeId, own: &ReplicaPlace) -> bool {
+    let conflicts = |it: &ReplicaPlace| match it.node == own.node {
+        true => it.replica < own.replica,
+        false => it.replica == own.replica,
     };
-    let (node, mut mapped) = (monitor.context.identity().node, BTreeSet::new());
-    for line in &lines {
-        let here = line.replicas.iter().filter(|it| it.node == node);
-        mapped.extend(here.map(|it| (line.places.pool(), line.group, it.replica)));
-    }
-    for replica in &replicas {
-        if mapped.contains(&(pool_of(replica), replica.group(), replica.id()))
-            && agrees_with_group(replica)
-        {
-            monitor.confirm(replica);
-        }
-    }
+    line.places.pool() != Some(pool) || line.replicas.iter().any(conflicts)
 }
 
-/// Otherwise a restart would end their protection, and a new pool with the same IDs would adopt them.
-async fn set_forgotten_aside<R: Runtime>(monitor: &Arc<Monitor<R>>, master: &MasterClient<R>) {
+/// The replicas are listed first, so the master's responses are newer than all of them.
+async fn compare<R: Runtime>(monitor: &Arc<Monitor<R>>, master: &MasterClient<R>) {
     let replicas = monitor.unconfirmed();
-    if replicas.is_empty() || planted!("forgotten_pool_keeps_running") {
+    if replicas.is_empty() {
         return;
     }
     let Some(pools) = master.pool_list().await else {
         return;
     };
+    let Some(MasterReply::Map { lines, .. }) = master.ask_master(MasterRequest::Map).await else {
+        return;
+    };
+    let lines: SortedMap<_, _> = lines.into_iter().map(|it| (it.group, it)).collect();
     for replica in replicas {
-        if pool_of(&replica) > Some(pools.last_volume) {
-            let reason = "the master has forgotten its volume in a rollback".to_owned();
-            quarantine::set_aside(
-                Arc::clone(monitor),
-                replica.group(),
-                Some(replica.id()),
-                reason,
-            )
-            .await;
+        let (group, pool) = (replica.group(), pool_of(&replica));
+        let own = ReplicaPlace {
+            replica: replica.id(),
+            node: monitor.context.identity().node,
+        };
+        let line = lines.get(&group);
+        let is_forgotten = pool.is_some_and(|pool| {
+            pool > pools.last_volume || line.is_some_and(|it| is_reissued(it, pool, &own))
+        });
+        if is_forgotten && !planted!("forgotten_pool_keeps_running") {
+            // A new pool with the same IDs would adopt it, or be unable to use this node.
+            let reason = "the master has forgotten it in a rollback".to_owned();
+            quarantine::set_aside(Arc::clone(monitor), group, Some(own.replica), reason).await;
+        } else if agrees_with_group(&replica) {
+            if line.is_some_and(|it| it.places.pool() == pool && it.replicas.contains(&own)) {
+                monitor.confirm(&replica);
+            }
+        } else if replica.is_leader() {
+            // A quiescent leader would not know that it has been deposed.
+            replica.wake_paced(WakeReason::CatchUp);
         }
     }
 }
