@@ -37,10 +37,9 @@ fn run(workload: Workload, rare: &[Mark]) {
         });
         let end = world.tasks.run(|| world.tick());
         if let Some(failure) = world.violation.take().or(end.err()) {
-            failures.push(format!(
-                "POLYFS_SEED={seed} {workload:?} {:?} {failure}",
-                world.linux
-            ));
+            // `cargo xtask planted` parses this line.
+            eprintln!("{workload:?} seed {seed} failed: {:?} {failure}", world.linux);
+            failures.push(seed);
         }
         match world.race.get() {
             Some(race) => *races.entry(race).or_default() += 1,
@@ -48,7 +47,7 @@ fn run(workload: Workload, rare: &[Mark]) {
         }
     }
     eprintln!("{workload:?}: {count} seeds, with excluded races in {races:?}");
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert!(failures.is_empty(), "seeds {failures:?} failed; replay one with POLYFS_SEED");
     if count >= SEEDS {
         let missed = Vec::from_iter(MARKS.iter().filter(|it| !marks.contains(it)));
         assert!(missed.is_empty(), "no seed reached {missed:?}");
