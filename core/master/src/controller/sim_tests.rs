@@ -210,9 +210,19 @@ fn a_replica_that_is_being_replaced_never_gets_the_only_vote() {
     }
 }
 
-/// A leader that is partitioned from its peers still reaches the master. Its successor adds a voter, and dies.
 #[test]
 fn a_deposed_leader_is_ignored_when_its_successor_is_unreachable() {
+    // As below feature level 3.
+    assert_deposed_leader_is_ignored(|world| world.controller.replica_terms.clear());
+}
+
+#[test]
+fn a_new_master_ignores_a_leader_that_no_quorum_confirms() {
+    assert_deposed_leader_is_ignored(|world| world.controller = Controller::new(world.now()));
+}
+
+/// A leader that is partitioned from its peers still reaches the master. Its successor adds a voter, and dies.
+fn assert_deposed_leader_is_ignored(forget_terms: fn(&mut World)) {
     let mut world = stable(50, 4);
     world.elastic.is_steady = true;
     (0..5).for_each(|_| world.step());
@@ -227,8 +237,7 @@ fn a_deposed_leader_is_ignored_when_its_successor_is_unreachable() {
     let mut other = || others.next().map(|(id, at)| (*id, at.1)).expect("three");
     let (deposed, newcomer) = (other(), other());
     old.term -= 1;
-    // As below feature level 3.
-    world.controller.replica_terms.clear();
+    forget_terms(&mut world);
     let seat = old.members.iter_mut().find(|it| it.replica == newcomer.0);
     seat.expect("it is a member").replica = ReplicaId(0);
     world.state.apply(Entry::SetDraining {

@@ -38,7 +38,10 @@ fn run(workload: Workload, rare: &[Mark]) {
         let end = world.tasks.run(|| world.tick());
         if let Some(failure) = world.violation.take().or(end.err()) {
             // `cargo xtask planted` parses this line.
-            eprintln!("{workload:?} seed {seed} failed: {:?} {failure}", world.linux);
+            eprintln!(
+                "{workload:?} seed {seed} failed: {:?} {failure}",
+                world.linux
+            );
             failures.push(seed);
         }
         match world.race.get() {
@@ -47,7 +50,10 @@ fn run(workload: Workload, rare: &[Mark]) {
         }
     }
     eprintln!("{workload:?}: {count} seeds, with excluded races in {races:?}");
-    assert!(failures.is_empty(), "seeds {failures:?} failed; replay one with POLYFS_SEED");
+    assert!(
+        failures.is_empty(),
+        "seeds {failures:?} failed; replay one with POLYFS_SEED"
+    );
     if count >= SEEDS {
         let missed = Vec::from_iter(MARKS.iter().filter(|it| !marks.contains(it)));
         assert!(missed.is_empty(), "no seed reached {missed:?}");
