@@ -49,6 +49,15 @@ impl File {
         Self::open_in(cluster.mount(1).await).await
     }
 
+    async fn preallocated(cluster: &Cluster) -> Self {
+        let mount = cluster.mount(1).await;
+        mount.write(mount.root, "f", b"x").await;
+        let file = Self::open_in(mount).await;
+        file.truncate(0).await;
+        file.allocate(AllocateMode::Extend).await;
+        file
+    }
+
     pub(super) async fn open_in(mount: Mount) -> Self {
         let (dir, name) = (mount.root, "f".into());
         let Ok(Reply::Attr(attr)) = mount.call(Call::Lookup { dir, name }).await else {
@@ -197,16 +206,35 @@ fn an_append_that_the_data_survivor_missed_fails_and_the_rest_stays_readable() {
 fn a_preallocated_chunk_of_a_lost_region_fails_until_it_is_zeroed() {
     once(async || {
         let cluster = Cluster::bootstrap(1).await;
-        let mount = cluster.mount(1).await;
-        mount.write(mount.root, "f", b"x").await;
-        let file = File::open_in(mount).await;
-        file.truncate(0).await;
-        file.allocate(AllocateMode::Extend).await;
+        File::preallocated(&cluster).await;
         let cluster = lose_data_regions(cluster).await;
         let file = File::open(&cluster).await;
         assert_eq!(file.read(0, 1).await, Err(FsError::Io));
         assert_eq!(findings(&cluster).await, ["chunk-missing"]);
         file.allocate(AllocateMode::Zero).await;
+        assert_eq!(file.read(0, 1).await, Ok(Reply::Data("\0".into())));
+        assert_eq!(findings(&cluster).await, [""; 0]);
+    });
+}
+
+#[test]
+fn a_punched_preallocated_chunk_survives_a_recovery() {
+    once(async || {
+        let mut cluster = grown(1, 3).await;
+        let file = File::preallocated(&cluster).await;
+        file.allocate(AllocateMode::Punch).await;
+        pause(2).await;
+        kill_all(&mut cluster).await;
+        let survivor = dirs(&cluster, &[1]);
+        let inventory = Image::open(&*survivor[0], &store_config())
+            .unwrap()
+            .inventory();
+        let (plan, loss) = rebuild::plan(&[inventory.unwrap()]).unwrap();
+        assert!(loss.repairs.incomplete.is_empty());
+        rebuild::apply(&survivor, &plan, &store_config()).unwrap();
+        drop(survivor);
+        restart(&mut cluster, &[1]).await;
+        let file = File::open(&cluster).await;
         assert_eq!(file.read(0, 1).await, Ok(Reply::Data("\0".into())));
         assert_eq!(findings(&cluster).await, [""; 0]);
     });
