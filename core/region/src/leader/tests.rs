@@ -5,6 +5,7 @@ mod feed;
 mod held_replies;
 mod rename;
 mod session_end;
+mod split;
 mod unseal;
 mod waiters;
 

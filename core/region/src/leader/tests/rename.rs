@@ -1,4 +1,4 @@
-//! P7: a rename across regions returns ENOTEMPTY only if its target had entries while it was the target.
+//! P7: a rename creates no cycle, and returns ENOTEMPTY only if its target had entries while it was the target.
 
 use alloc::collections::VecDeque;
 
@@ -193,4 +193,28 @@ fn a_target_with_entries_is_not_replaced() {
         let refused = Answer::Meta(Err(FsError::NotEmpty));
         assert_eq!(rename_onto(target, false), refused);
     }
+}
+
+#[test]
+fn a_directory_cannot_move_into_itself() {
+    let (from, ino) = (dir(0, 1), dir(0, 2));
+    let mut regions = regions_with(&[from, ino]);
+    change(&mut regions, &entry(from, "a", ino).0);
+    let op = MetaOp::Rename {
+        dir: from,
+        salt: SALT,
+        name: "a".into(),
+        source: Seen { ino, kind: KIND },
+        to_dir: ino,
+        to_salt: SALT,
+        to_name: "b".into(),
+        target: None,
+        mode: RenameMode::Replace,
+    };
+    let refused = Answer::Meta(Err(FsError::Invalid));
+    assert_eq!(
+        run(&mut regions, op, Vec::new()),
+        refused,
+        "the cycle was not refused"
+    );
 }
