@@ -207,7 +207,10 @@ def boots(host: Host) -> None:
 
 
 def policies(host: Host) -> None:
-    """Of the three nodes, only the last has the tag `fast`."""
+    """Only the third disk has the tag `fast`. Its node's ID depends on which disk joined first."""
+    until("status has the tag", lambda: "fast" in str(host.status()["nodes"]))
+    [fast] = [it for it in host.status()["nodes"] if "fast" in (it["tags"] or [])]
+    assert fast["address"].endswith(":7793"), fast
 
     def volume(name: str) -> Any:
         return json.loads(host.sh(f"polyfs volume show {name} --json"))["volume"]
@@ -225,7 +228,7 @@ def policies(host: Host) -> None:
 
     check("all", "-o replicas=all -o exclusive -o local=no", [1, 2, 3], replicas="all")
     check("near", "-o local", [1, 2, 3], local=True)
-    check("one", "-o replicas=1 -o disks=Fast", [3], replicas=1, disks="fast")
+    check("one", "-o replicas=1 -o disks=Fast", [fast["id"]], replicas=1, disks="fast")
     host.sh("polyfs volume remove one --now")
     host.refuses(f"{CREATE} -o disks=fast bad", "tag fast")
     host.refuses(f"{CREATE} -o replicas=5 bad", "5 nodes")
