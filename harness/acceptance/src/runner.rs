@@ -258,6 +258,12 @@ fn prepare(workspace: &Workspace, test: &TestCase) -> Result<()> {
     if test.id.starts_with("kubernetes-upgrade-") {
         released::binary(workspace, released::LATEST)?;
     }
+    if test.id.starts_with("takeover-") {
+        install::databases()?;
+    }
+    if test.id == "backup-bench" {
+        install::restic()?;
+    }
     suites::install(test.id, &workspace.root)
 }
 

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::mirrors::script;
 use super::{Requires, TestCase};
-use polyfs_tooling::install;
 
 pub(super) const TREE: TestCase = TestCase {
     id: "backup-tree",
@@ -70,7 +69,6 @@ pub(super) const BENCHMARK: TestCase = TestCase {
     title: "backup and restore match restic; 1% of changes is 5 times as fast and costs 3%; 100,000 files take 200 MB",
     packages: &["fuse3", "iproute2", "python3", "time"],
     run: |context| {
-        install::restic()?;
         script(
             context,
             "backup_bench.py",

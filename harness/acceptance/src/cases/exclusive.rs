@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use polyfs_tooling::install;
 
 use super::cluster::Cluster;
 use super::hosts::{count_checks, script_output};
@@ -45,7 +44,6 @@ pub(super) const ETCD: TestCase = TestCase {
 };
 
 fn takeover(context: &Context, engine: &str) -> Result<Measurement> {
-    install::databases()?;
     script_output(context, "takeover.py", engine, TAKEOVER_LIMIT).map(|it| count_checks(&it))
 }
 
