@@ -146,6 +146,7 @@ def check_loss(cluster: Cluster, db: Tree, hdd: int) -> None:
     cluster.nodes[3].kill()
     with ThreadPoolExecutor() as pool:
         fsck = pool.submit(run, "fsck --json", 1)
+        until("status names it", lambda: "scratch" in str(status()["why"]), 0.5)
         readers = [
             pool.submit(run, words, 1, "data of volume scratch is unavailable")
             for words in (
@@ -153,7 +154,6 @@ def check_loss(cluster: Cluster, db: Tree, hdd: int) -> None:
                 "volume copy scratch rescued --disks any",
             )
         ]
-        until("status names it", lambda: "scratch" in str(status()["why"]), 0.5)
         cluster.unmount("db")
         assert cluster.mount("db").get("file") == expected
         backup("create db target")

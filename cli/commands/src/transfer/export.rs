@@ -168,6 +168,11 @@ async fn execute(options: &Export, format: Format) -> anyhow::Result<(Value, Str
         Some(snapshot) => Some(history::find(access, &source, snapshot).await?),
         None => None,
     };
+    outage::check(
+        access,
+        found.as_ref().map_or(source.id, |it| it.snapshot.id.volume),
+    )
+    .await?;
     // Opening a FIFO blocks until it has a reader, and the default signal handlers must be able to end that.
     let failed = |error| local_failure("write", path, &error);
     let (output, temporary) = Output::open(path, format).map_err(failed)?;

@@ -30,6 +30,17 @@ pub(crate) async fn guard<T>(
     }
 }
 
+/// Fails before the work begins, because a session with stuck reads is slow to close and delays the volume's removal.
+pub(crate) async fn check(access: &ClusterAccess, volume: VolumeId) -> anyhow::Result<()> {
+    let available = async {
+        while placement::outage(access, volume).await.is_some() {
+            sleep(EARLY_TIMEOUT / 10).await;
+        }
+        Ok(())
+    };
+    guard(access, volume, available).await
+}
+
 async fn watch(access: &ClusterAccess, volume: VolumeId) -> anyhow::Error {
     let (started, mut deadline) = (Instant::now(), None);
     loop {

@@ -48,6 +48,11 @@ async fn execute(options: &CopyVolume) -> anyhow::Result<(Value, String)> {
         Some(snapshot) => Some(history::find(access, source, snapshot).await?),
         None => None,
     };
+    outage::check(
+        access,
+        named.as_ref().map_or(source.id, |it| it.snapshot.id.volume),
+    )
+    .await?;
     let staged = &stage(access, source, options).await?;
     let mut job = Job {
         access,
