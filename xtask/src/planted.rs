@@ -328,6 +328,7 @@ mod tests {
             found: Found {
                 took: Duration::from_secs(2),
                 seed: Some((307, 8)),
+                failed_seeds: Some(307..308),
             },
             median,
         };

@@ -25,6 +25,8 @@ pub(super) struct Found {
     pub(super) took: Duration,
     /// Of a randomised test: the first seed that found it, and how many were tried up to that.
     pub(super) seed: Option<(u64, u64)>,
+    /// From the first seed that failed to the last, which failed for the expected reason.
+    pub(super) failed_seeds: Option<Range<u64>>,
 }
 
 /// The command lines, with their environment, that have passed without a bug. Many bugs share a test.
@@ -63,11 +65,9 @@ impl Hunt<'_> {
     pub(super) fn control(&self, found: &Found) -> Result<()> {
         let mut finder = self.broken.finder(self.workspace, self.planted)?;
         finder.env_remove("POLYFS_PLANTED");
-        finder.envs(
-            found
-                .seed
-                .map(|(seed, _)| ("POLYFS_SEEDS", format!("{seed}..{}", seed + 1))),
-        );
+        if let Some(seeds) = &found.failed_seeds {
+            finder.env("POLYFS_SEEDS", format!("{}..{}", seeds.start, seeds.end));
+        }
         let command_line = format!("{finder:?} {:?}", Vec::from_iter(finder.get_envs()));
         if self.controls.lock().contains(&command_line) {
             return Ok(());
@@ -112,14 +112,17 @@ impl Hunt<'_> {
     ) -> Result<Found> {
         let planted = self.planted;
         if let Some(seeds) = &seeds {
+            // Another checker may catch the bug in an earlier seed.
             finder
                 .env("POLYFS_SEEDS", format!("{}..{}", seeds.start, seeds.end))
-                .env("POLYFS_FAILURES", "1");
+                .env("POLYFS_FAILURES", (seeds.end - seeds.start).to_string());
         }
         let started = Instant::now();
         let (mut seen, mut said) = (false, planted.says.is_none());
         let finished = process::run_until(finder, limit, |line| {
             say(line);
+            // The message of a panic precedes the line that names its seed.
+            seen &= !line.contains(" panicked at ");
             seen |= first_seed(line).is_some();
             let says = planted.says.as_ref();
             said |= says.is_some_and(|says| line.contains(says));
@@ -129,13 +132,26 @@ impl Hunt<'_> {
         let took = started.elapsed();
         self.must_have_failed(&finished)?;
         let Some(seeds) = seeds else {
-            return Ok(Found { took, seed: None });
+            return Ok(Found {
+                took,
+                seed: None,
+                failed_seeds: None,
+            });
         };
         let first = first_seed(&finished.text);
         let first = first.with_context(|| format!("no seed failed:\n{}", finished.tail()))?;
         let tried = first.saturating_sub(seeds.start) + 1;
         let seed = Some((first, tried));
-        Ok(Found { took, seed })
+        let last = finished
+            .text
+            .lines()
+            .filter_map(first_seed)
+            .fold(first, u64::max);
+        Ok(Found {
+            took,
+            seed,
+            failed_seeds: Some(first..last + 1),
+        })
     }
 
     fn must_have_failed(&self, finished: &Finished) -> Result<()> {
