@@ -59,6 +59,10 @@ fn regions_with(dirs: &[Ino]) -> Regions {
         ..Places::ALL
     };
     let all = (0..3).map(|bucket| Bucket(bucket).places()).chain([rest]);
+    regions_at(all, dirs)
+}
+
+fn regions_at(all: impl Iterator<Item = Places>, dirs: &[Ino]) -> Regions {
     let mut regions = all
         .map(|own| (own, bootstrapped(Space::Meta, own)))
         .collect();
@@ -198,7 +202,8 @@ fn a_target_with_entries_is_not_replaced() {
 #[test]
 fn a_directory_cannot_move_into_itself() {
     let (from, ino) = (dir(0, 1), dir(0, 2));
-    let mut regions = regions_with(&[from, ino]);
+    // In one region there is no coordinator, which would check the ancestors again.
+    let mut regions = regions_at([Places::ALL].into_iter(), &[from, ino]);
     change(&mut regions, &entry(from, "a", ino).0);
     let op = MetaOp::Rename {
         dir: from,
