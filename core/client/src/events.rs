@@ -101,7 +101,10 @@ fn on_timer(parts: &mut Parts, wake: Wake) {
         Wake::Deferred => {}
         Wake::Era => era_notices::on_timer(parts),
         Wake::DiskCache(id) => disk_results::on_timeout(&mut parts.content_context(), id),
-        Wake::Leases => leaders::drive(&mut parts.content_context()),
+        Wake::Leases => {
+            leaders::drive(&mut parts.content_context());
+            runner::report_volume(parts);
+        }
         Wake::Request(id) => {
             if parts
                 .requests

@@ -183,6 +183,20 @@ async fn until_healthy(cluster: &Cluster) {
 }
 
 #[test]
+fn a_crashed_exclusive_writer_keeps_no_files_of_other_volumes() {
+    check_reaching(&[], 3, &[], |workload| {
+        Box::pin(async {
+            let volume = workload.create_volume("data", false, true).await;
+            let edits = workload.draw_file(volume, SMALL);
+            workload.save(volume, edits).await;
+            workload.cluster.sleep_ms(3_000).await;
+            drop(workload.take_mount(volume).await);
+            use_bystander(&workload.cluster, false).await;
+        })
+    });
+}
+
+#[test]
 fn a_lost_pool_harms_no_other_volume() {
     check_reaching(
         &[Feature::Sealing],

@@ -7,18 +7,19 @@ use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::level::Level;
 use polyfs_schema::place::{Cookie, Ino};
+use polyfs_schema::planted;
 use polyfs_schema::request::{Answer, MetaOp, MetaQuery, MetaReply, RequestBody};
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Outcome, Reply};
 
 use super::{gather, locking};
 use crate::content::cache::Barrier;
-use crate::content::{barrier, grant, handles, prefetch, replies};
+use crate::content::{barrier, grant, handles, leaders, prefetch, replies};
 use crate::deferred::gate;
 use crate::ids::TaskId;
 use crate::ops::machine::{Next, Op, OpContext, OpEvent, event_of};
 use crate::ops::single::Single;
-use crate::parts::Parts;
+use crate::parts::{Parts, Unmount};
 use crate::port::CallId;
 use crate::requests::send;
 use crate::routing::Route;
@@ -419,6 +420,24 @@ fn step_barrier(parts: &mut Parts, task: TaskId, barrier: Barrier) {
 pub(crate) fn on_orphan_query(parts: &mut Parts, inos: Vec<Ino>) {
     parts.tasks.add_orphan_query(inos);
     report_orphans(parts);
+}
+
+/// Names an exclusive writer's volume to its regions. Its session outlives a crash by minutes (P16), for which they would
+/// otherwise keep the deleted files of all volumes.
+pub(crate) fn report_volume(parts: &mut Parts) {
+    if let Some(volume) = parts.env.volume
+        && parts.session.is_sole_writer(&parts.env) == Some(true)
+        && parts.env.level >= Level::OPERATIONS
+        && parts.unmount == Unmount::No
+        && !planted!("retained_writer_keeps_all_orphans")
+    {
+        for place in leaders::take_uninformed(&mut parts.files) {
+            // It only routes the request: no file has the number 0.
+            let inos = Vec::from([Ino::new(place, 0)]);
+            let report = Single::op(MetaOp::NotOpenIn { inos, volume });
+            start(parts, Continuation::OrphansReported(Vec::new()), report);
+        }
+    }
 }
 
 /// Reports the queried unlinked inodes that are closed, once no running create can open them.

@@ -69,6 +69,8 @@ pub(super) struct Leaders {
     pub(super) frames: SortedMap<MessageId, Frame>,
     pub(super) frames_at: Option<Instant>,
     pub(super) dormancy: Dormancy,
+    /// The regions that were told this session's volume unasked.
+    pub(super) informed: SortedSet<GroupId>,
 }
 
 impl Leaders {

@@ -15,7 +15,7 @@ use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::{Epoch, GroupId, NodeId};
 use polyfs_schema::lease::LeaseFrame;
 use polyfs_schema::limits::{LEASE_RENEWAL, LEASE_TERM};
-use polyfs_schema::place::Places;
+use polyfs_schema::place::{Place, Places};
 use polyfs_schema::planted;
 use polyfs_schema::request::{Assertion, Leadership};
 
@@ -77,6 +77,17 @@ pub(crate) fn track_region(cx: &mut ContentContext<'_>, route: &Route) {
     send_frames_soon(cx.files, cx.env);
     // It may have been split since it answered.
     follow_splits(cx);
+}
+
+/// A place in each reachable region that no earlier call has returned in this session.
+pub(crate) fn take_uninformed(files: &mut ContentCache) -> Vec<Place> {
+    let mut places = Vec::new();
+    for (group, led) in &files.leaders.led {
+        if !led.suspected && files.leaders.informed.insert(*group) {
+            places.push(Place(led.places.start));
+        }
+    }
+    places
 }
 
 /// Contacts the regions that were split from tracked ones, because their leaders wait for this mount.
