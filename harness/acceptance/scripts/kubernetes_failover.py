@@ -85,6 +85,8 @@ def sharing(nodes: list[Node]) -> None:
 
 
 def check_policies(nodes: list[Node]) -> None:
+    boot_id = "cat /proc/sys/kernel/random/boot_id"
+    assert len({output(run_in(it.name, boot_id)) for it in nodes}) == 3
     names = {it.address: it.name for it in nodes}
     hosts = {
         it["id"]: names[it["address"].split(":")[0]] for it in polyfs("status")["nodes"]

@@ -57,6 +57,22 @@ protect_kernel() {
   done
 }
 
+# PolyFS tells machines apart by their boot IDs. A container has its own /proc, where runc permits no such mount, so a hook adds it.
+assign_boot_id() {
+  cat /proc/sys/kernel/random/uuid >/run/boot_id
+  mount --bind /run/boot_id /proc/sys/kernel/random/boot_id
+  mkdir /run/bin
+  cat >/run/bin/runc <<'END'
+#!/bin/bash
+hook='{"path": "/bin/mount", "args": ["mount", "-n", "--bind", "/run/boot_id", "proc/sys/kernel/random/boot_id"]}'
+if [[ $* =~ create\ --bundle\ ([^ ]+) ]]; then
+  sed -i "1s|{|{\"hooks\": {\"createContainer\": [$hook]},|" "${BASH_REMATCH[1]}/config.json"
+fi
+exec /tools/bin/runc "$@"
+END
+  chmod +x /run/bin/runc
+}
+
 configure() {
   hostname "node$number"
   echo 'root:x:0:0::/root:/bin/sh' >/etc/passwd
@@ -98,6 +114,7 @@ END
 
 enter_root
 protect_kernel
+assign_boot_id
 configure
 echo started
 exec >&2
@@ -106,7 +123,7 @@ ip link set lo up
 ip link set eth0 up
 ip address add "10.77.0.$number/24" dev eth0
 ip route add default via 10.77.0.254
-export PATH=/tools/bin:$PATH
+export PATH=/run/bin:/tools/bin:$PATH
 while :; do containerd --config /etc/containerd.toml --log-level warn || sleep 1; done &
 while :; do
   kubelet --config /etc/kubelet.yaml --kubeconfig "/share/node$number.conf" --node-ip "10.77.0.$number" || true
