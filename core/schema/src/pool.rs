@@ -165,7 +165,7 @@ pub struct PoolRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PoolEntry {
     /// Allocates the IDs for voters on these nodes, and abandons any earlier reservation. An active pool ignores it.
-    Reserve(alloc::vec::Vec<NodeId>),
+    Reserve(Vec<NodeId>),
     /// Adds the reserved region to the map, if it is still this group.
     Activate(GroupId),
 }
