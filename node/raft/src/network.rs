@@ -12,7 +12,7 @@ mod snapshot_sender;
 
 use std::future::Future;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -85,6 +85,8 @@ pub struct Networks<R: Runtime> {
     campaign_delay: Arc<CampaignDelay<R>>,
     leader_contact: Arc<LeaderContact>,
     confirmations: Arc<Confirmations>,
+    /// Dropped with openraft's core, which owns this factory.
+    core: Arc<()>,
 }
 
 impl<R: Runtime> Networks<R> {
@@ -117,6 +119,7 @@ impl<R: Runtime> Networks<R> {
             campaign_delay: Arc::clone(campaign_delay),
             leader_contact: Arc::clone(leader_contact),
             confirmations: Arc::clone(confirmations),
+            core: Arc::default(),
         }
     }
 
@@ -140,6 +143,7 @@ impl<R: Runtime> Networks<R> {
             campaign_delay: Arc::clone(&self.campaign_delay),
             leader_contact: Arc::clone(&self.leader_contact),
             confirmations: Arc::clone(&self.confirmations),
+            core: Arc::downgrade(&self.core),
             ends,
             heartbeat,
             applied_at_start: self.state.record().applied,
@@ -175,6 +179,7 @@ pub struct Network<R: Runtime> {
     campaign_delay: Arc<CampaignDelay<R>>,
     leader_contact: Arc<LeaderContact>,
     confirmations: Arc<Confirmations>,
+    core: Weak<()>,
     pub(super) ends: Ends,
     heartbeat: bool,
     /// The last applied entry when replication began, so part of this leader's log. `None` once the follower was asked for it.
@@ -583,6 +588,10 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
             if self.heartbeat {
                 // A heartbeat is not worth a stream.
                 let item = self.send_heartbeat(request).await;
+                // openraft logs an error if it cannot pass a response to its core.
+                if self.core.strong_count() == 0 {
+                    return Err(unreachable_rpc::<R>("the replica has stopped"));
+                }
                 return Ok(Box::pin(futures::stream::iter([item])) as BoxStream<'s, _>);
             }
             if let Some(last) = self.already_replicated(&request).await? {
