@@ -169,6 +169,17 @@ impl RollbackMonitor {
         self.saw_rollback || self.set_aside > 0
     }
 
+    /// Whether a restart must remember a peer's rollback. Store this before the ledger, which no longer shows it.
+    #[must_use]
+    pub fn has_pending_rollback(&self) -> bool {
+        self.saw_rollback && !self.unconfirmed.is_empty()
+    }
+
+    /// Takes over a [pending rollback](Self::has_pending_rollback) from before a restart.
+    pub const fn restore_pending_rollback(&mut self) {
+        self.saw_rollback = true;
+    }
+
     /// Records replicas of pools, at the start and at each sign of a rollback. The master may have forgotten any of them.
     pub fn require_confirmation(&mut self, replicas: BTreeSet<(GroupId, ReplicaId)>) {
         self.unconfirmed.extend(replicas);
@@ -180,7 +191,7 @@ impl RollbackMonitor {
         &self.unconfirmed
     }
 
-    /// Records that a replica agrees with its group, and that the master lists it in the same pool.
+    /// Records that a replica agrees with its group and the master lists it in the same pool, or that it is set aside or deleted.
     pub fn confirm(&mut self, group: GroupId, replica: ReplicaId) {
         self.unconfirmed.remove(&(group, replica));
     }

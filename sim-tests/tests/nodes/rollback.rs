@@ -438,3 +438,43 @@ fn a_forgotten_pool_survives_the_reuse_of_its_ids() {
         });
     }
 }
+
+#[test]
+fn a_restart_keeps_the_protection_of_unconfirmed_pools() {
+    once(async || {
+        let mut cluster = three_nodes(1, Levels::BUILD).await;
+        let volume = filled(&cluster, "db", 1).await;
+        let group = regions(&cluster, volume)[0];
+        wait(3).await;
+        let image = snapshot(&cluster.dirs[&2]);
+        write(&cluster, 1, "seen", 1).await;
+        wait(3).await;
+        cluster.nodes[&1].checkpoint().await.unwrap();
+        for node in 1..=3 {
+            cluster.kill(node).await;
+        }
+        // A copy of node 2 shows node 1 a rollback while there is no master.
+        let current = cluster.dirs.insert(2, image).unwrap();
+        cluster.start(1).await;
+        cluster.start(2).await;
+        wait(5).await;
+        cluster.nodes[&1].checkpoint().await.unwrap();
+        cluster.kill(1).await;
+        cluster.kill(2).await;
+        cluster.dirs.insert(2, current);
+        cluster.start(2).await;
+        cluster.start(3).await;
+        wait(10).await;
+        purge(&cluster, "db").await;
+        wait(15).await;
+        // Only its own record can now tell node 1 of the rollback.
+        cluster.kill(2).await;
+        cluster.start(1).await;
+        wait(60).await;
+        let aside = cluster.nodes[&1].set_aside().unwrap();
+        assert!(
+            aside.iter().any(|it| it.group == group),
+            "the unconfirmed pool is not set aside"
+        );
+    });
+}

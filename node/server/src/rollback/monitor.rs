@@ -34,6 +34,8 @@ use crate::groups::Groups;
 use crate::shard_health::SealExchange;
 
 const SAVE_EVERY: Duration = Duration::from_millis(500);
+/// The name of the record that stores [`RollbackMonitor::has_pending_rollback`] as one byte.
+const PENDING_ROLLBACK: &str = "pending rollback";
 
 /// The volume whose pool a replica belongs to.
 pub(super) fn pool_of<R: Runtime>(replica: &Replica<R>) -> Option<VolumeId> {
@@ -84,6 +86,9 @@ impl<R: Runtime> Monitor<R> {
         if let Some(bytes) = self.context.read_record(Ledger::NAME)? {
             state.restore(Ledger::decode(&bytes).map_err(StoreError::from)?);
         }
+        if self.read_pending_rollback()? && !planted!("restart_forgets_rollback") {
+            state.restore_pending_rollback();
+        }
         self.begin_run(&mut state, lost_tail);
         drop(state);
         // A replica may already be closing when a peer reveals a rollback.
@@ -96,6 +101,17 @@ impl<R: Runtime> Monitor<R> {
             .runtime()
             .spawn(async move { poller.poll_often().await });
         Ok(())
+    }
+
+    fn read_pending_rollback(&self) -> Result<bool, NodeError> {
+        let record = self.context.read_record(PENDING_ROLLBACK)?;
+        Ok(record.is_some_and(|it| it.first() == Some(&1)))
+    }
+
+    /// The ledger, and whether a rollback is pending.
+    fn durable_state(&self) -> (Ledger, bool) {
+        let state = self.state.lock();
+        (state.ledger().clone(), state.has_pending_rollback())
     }
 
     fn sequence(&self) -> u64 {
@@ -187,7 +203,7 @@ impl<R: Runtime> Monitor<R> {
     async fn save_often(&self) {
         let mut saved = None;
         while !self.context.is_stopped() {
-            let latest = Some((self.state.lock().ledger().clone(), self.watermark.get()));
+            let latest = Some((self.durable_state(), self.watermark.get()));
             if latest != saved {
                 match self.save().await {
                     Ok(()) => saved = latest,
@@ -199,7 +215,13 @@ impl<R: Runtime> Monitor<R> {
     }
 
     async fn save(&self) -> Result<(), NodeError> {
-        let ledger = self.state.lock().ledger().clone();
+        let (ledger, is_pending) = self.durable_state();
+        if is_pending != self.read_pending_rollback()? {
+            self.context
+                .write_record(PENDING_ROLLBACK, &[u8::from(is_pending)])
+                .await?;
+            self.context.checkpoint().await?;
+        }
         self.context
             .write_record(Ledger::NAME, &ledger.to_stored())
             .await?;
@@ -259,8 +281,7 @@ impl<R: Runtime> Monitor<R> {
                 Ok(Ok((Reply::Position(report), _))) => Some(report),
                 _ => None,
             };
-            let was_rolled_back = asker.state.lock().end_poll(poll, report);
-            if was_rolled_back {
+            if report.as_ref().is_some_and(|it| it.was_rolled_back) {
                 tracing::warn!(%peer, "a peer was rolled back and has lost writes that it acknowledged");
                 // It may lack shards too, and its absence may have been too short to cause a probe.
                 if !planted!("rolled_back_holder_not_probed") {
@@ -271,6 +292,8 @@ impl<R: Runtime> Monitor<R> {
                 }
                 asker.require_confirmation();
             }
+            // Last, because it replaces the position that showed the rollback.
+            asker.state.lock().end_poll(poll, report);
         });
     }
 

@@ -61,6 +61,7 @@ pub(crate) async fn keep_if_unverified<R: Runtime>(
         None => replica.fork_guard().is_verified(),
     };
     if is_empty || is_verified || !monitor.suspects_fork() {
+        monitor.confirm(replica);
         return Ok(());
     }
     let reason = "it was removed after a rollback, before it could be compared with a leader";
@@ -81,6 +82,7 @@ async fn keep<R: Runtime>(
     };
     kept.keep(&ground.state).await?;
     load(monitor)?;
+    monitor.confirm(replica);
     let wanted = || !monitor.context.is_stopped();
     Ok(ground.state.checkpoint_in_time(&ground.log, wanted).await?)
 }
