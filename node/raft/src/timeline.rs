@@ -158,10 +158,10 @@ impl Timeline {
         }
     }
 
-    /// Whether it has changed since it was last saved.
+    /// Whether the next checkpoint will save it.
     #[must_use]
     pub const fn is_dirty(&self) -> bool {
-        self.is_dirty
+        self.is_stored && self.is_dirty
     }
 
     /// Makes the next checkpoint save the record. Requires level 9.
