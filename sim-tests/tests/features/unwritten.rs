@@ -112,6 +112,27 @@ fn lost_first_pages_fail_in_the_snapshot_of_a_deleted_file() {
 }
 
 #[test]
+fn seeking_finds_first_pages_that_a_successor_has_synced() {
+    check(&[], 3, |workload| {
+        Box::pin(async move {
+            let volume = workload.create_volume("data", false, false).await;
+            let (id, _) = crash_in_first_write(workload, volume).await;
+            let path = workload.volume(volume).tree.file(id).path().to_owned();
+            let mount = workload.take_mount(volume).await;
+            let file = mount.open_file(&path).await.expect("open succeeds");
+            mount.fsync(file).await.expect("fsync succeeds");
+            assert_eq!(
+                mount.seek_data(file).await,
+                Ok(Reply::Offset(0)),
+                "a sparse copy would skip the chunk"
+            );
+            mount.close(file).await.expect("close succeeds");
+            mount.unmount().await;
+        })
+    });
+}
+
+#[test]
 fn first_pages_at_the_end_of_a_file_survive_another_takeover() {
     check(&[], 3, |workload| {
         Box::pin(async move {

@@ -133,7 +133,7 @@ fn try_start(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall) -> Start
         ContentCall::Read { .. } if file.content.head.is_in_flight() => return Started::Waits,
         ContentCall::Read { .. } => read::start(cx, ino, call.clone()),
         ContentCall::Seek { id, offset, what } => {
-            let outcome = read::seek(cx, ino, *offset, *what);
+            let outcome = read::seek(cx.files, ino, *offset, *what);
             replies::send(cx, *id, outcome);
         }
         ContentCall::Revalidate { id } => pages::reply_revalidation(cx, *id, ino),

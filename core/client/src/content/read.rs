@@ -11,9 +11,11 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::request::{ChunkRead, DataQuery, Leadership, LeaseKind, Space};
 use polyfs_schema::vfs::{Reply, SeekWhat};
 
+use super::cache::ContentCache;
 use super::context::ContentContext;
 use super::disk_lookups::Reader;
 use super::file::FileState;
+use super::inode::Content;
 use super::pending_read::{Part, PendingRead, near};
 use super::positions::ConfirmedPositions;
 use super::queued::ContentCall;
@@ -208,19 +210,19 @@ pub(super) fn finish(cx: &mut ContentContext<'_>, id: u64) {
 
 /// lseek(2) under the lease.
 pub(super) fn seek(
-    cx: &ContentContext<'_>,
+    files: &ContentCache,
     ino: Ino,
     offset: u64,
     what: SeekWhat,
 ) -> Result<Reply, FsError> {
-    let file = &cx.files.by_ino[&ino];
-    let (content, is_snapshot) = (&file.content, cx.env.era.snapshot_era().is_some());
+    let file = &files.by_ino[&ino];
+    let content = &file.content;
     if offset >= content.size {
         return Err(FsError::NoSuchAddress);
     }
     let at = match what {
-        SeekWhat::Data => next_data(file, offset, is_snapshot),
-        SeekWhat::Hole => Some(next_hole(file, offset, is_snapshot).min(content.size)),
+        SeekWhat::Data => next_data(content, file, offset),
+        SeekWhat::Hole => Some(next_hole(content, file, offset).min(content.size)),
     };
     at.filter(|at| what == SeekWhat::Hole || *at < content.size)
         .map(Reply::Offset)
@@ -228,8 +230,7 @@ pub(super) fn seek(
 }
 
 /// The first data extent that ends after `offset`.
-fn stretch(file: &FileState, offset: u64, is_snapshot: bool) -> Option<(u64, u64)> {
-    let content = &file.content;
+fn stretch(content: &Content, file: &FileState, offset: u64) -> Option<(u64, u64)> {
     let mut best: Option<(u64, u64)> = None;
     let mut take = |from: u64, to: u64| {
         if to > offset && best.is_none_or(|(start, _)| from.max(offset) < start) {
@@ -243,17 +244,12 @@ fn stretch(file: &FileState, offset: u64, is_snapshot: bool) -> Option<(u64, u64
     if let Some((from, to)) = file.pages.touched {
         take(from, to);
     }
-    let mut chunk = offset / CHUNK_BYTES;
-    while let Some(run) = content.map.from(chunk) {
-        // A snapshot's unwritten chunks may hold data or be lost, so a copy must read them.
-        if run.written || run.is_borrowed() || is_snapshot {
-            take(
-                run.first * CHUNK_BYTES,
-                (run.first + run.count) * CHUNK_BYTES,
-            );
-            break;
-        }
-        chunk = run.first + run.count;
+    // Unwritten chunks count too. They may hold a crashed writer's data or be lost, so a copy must read them.
+    if let Some(run) = content.map.from(offset / CHUNK_BYTES) {
+        take(
+            run.first * CHUNK_BYTES,
+            (run.first + run.count) * CHUNK_BYTES,
+        );
     }
     for (start, piece) in file.back.in_flight.pieces().chain(file.back.dirty.pieces()) {
         take(
@@ -264,13 +260,13 @@ fn stretch(file: &FileState, offset: u64, is_snapshot: bool) -> Option<(u64, u64
     best
 }
 
-fn next_data(file: &FileState, offset: u64, is_snapshot: bool) -> Option<u64> {
-    stretch(file, offset, is_snapshot).map(|(from, _)| from)
+fn next_data(content: &Content, file: &FileState, offset: u64) -> Option<u64> {
+    stretch(content, file, offset).map(|(from, _)| from)
 }
 
-fn next_hole(file: &FileState, offset: u64, is_snapshot: bool) -> u64 {
+fn next_hole(content: &Content, file: &FileState, offset: u64) -> u64 {
     let mut at = offset;
-    while let Some((from, to)) = stretch(file, at, is_snapshot) {
+    while let Some((from, to)) = stretch(content, file, at) {
         if from > at {
             break;
         }
