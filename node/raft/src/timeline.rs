@@ -216,7 +216,9 @@ mod tests {
         }
         assert!(timeline.record.files.len() <= FILES_MAX);
         assert_eq!(timeline.take_unsaved(at(5000)), None, "below level 9");
+        assert!(!timeline.is_dirty(), "the node would never become idle");
         timeline.request_save();
+        assert!(timeline.is_dirty());
         let stored = timeline.take_unsaved(at(5000));
         let mut timeline = Timeline::load(stored.as_deref(), at(7));
         assert!(
