@@ -589,7 +589,7 @@ impl<R: Runtime> RaftNetworkV2<Config<R>> for Network<R> {
                 // A heartbeat is not worth a stream.
                 let item = self.send_heartbeat(request).await;
                 // openraft logs an error if it cannot pass a response to its core.
-                if self.core.strong_count() == 0 {
+                if self.core.strong_count() == 0 && !planted!("heartbeat_outlives_replica") {
                     return Err(unreachable_rpc::<R>("the replica has stopped"));
                 }
                 return Ok(Box::pin(futures::stream::iter([item])) as BoxStream<'s, _>);

@@ -1,5 +1,7 @@
 //! Pools are created, split, shared with clones and dropped, while nodes fail (P19).
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::channel::oneshot;
@@ -174,6 +176,38 @@ fn a_node_that_was_away_follows_creations_splits_and_drops() {
         pause(5).await;
         cluster.start(away).await;
         assert_no_pool_remains(&cluster).await;
+    });
+}
+
+/// A purge closes a leader while its followers still respond.
+#[test]
+fn a_heartbeat_response_that_outlives_its_leader_is_no_error() {
+    once(async || {
+        let has_error = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&has_error);
+        let errors = tracing_subscriber::fmt()
+            .with_env_filter("openraft::core::heartbeat=error")
+            .with_writer(move || {
+                flag.store(true, Ordering::Relaxed);
+                std::io::stderr()
+            });
+        let _guard = tracing::subscriber::set_default(errors.finish());
+        let cluster = three_nodes(1).await;
+        let group = regions(&cluster, filled(&cluster, "db", 1).await)[0];
+        time::sleep(Duration::from_millis(500)).await;
+        let leader = cluster.leader(group).unwrap();
+        let replica = cluster.nodes[&leader].replica(group).unwrap();
+        cluster.fabric.freeze(&name(leader));
+        replica.raft().trigger().heartbeat().await.unwrap();
+        time::sleep(Duration::from_millis(10)).await;
+        replica.fall_silent();
+        replica.close().await;
+        cluster.fabric.thaw(&name(leader));
+        time::sleep(Duration::from_millis(100)).await;
+        assert!(
+            !has_error.load(Ordering::Relaxed),
+            "openraft logged an error"
+        );
     });
 }
 
