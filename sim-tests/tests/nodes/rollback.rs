@@ -3,12 +3,15 @@
 use std::time::Duration;
 
 use polyfs_access::rollback;
+use polyfs_master::controller::Directive;
 use polyfs_master::controller::health::Verdict;
+use polyfs_master::entry::Entry;
 use polyfs_master::status::ClusterStatus;
 use polyfs_raft::state::SetAside;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::pool::Replicas;
+use polyfs_schema::split::Measure;
 use polyfs_store::disk::Dir as _;
 use polyfs_store::memory::MemoryDir;
 use polyfs_store::state::StateDb;
@@ -16,7 +19,7 @@ use polyfs_store::wal;
 
 use crate::nodes::digests::{compare, operator};
 use crate::nodes::pool_life::{access, assert_no_pool_remains, create, filled, purge, regions};
-use crate::nodes::support::cluster::{Cluster, store_config};
+use crate::nodes::support::cluster::{Cluster, name, store_config};
 use crate::nodes::support::{data_dir, disk, each, once, sample, time};
 
 pub(crate) async fn wait(seconds: u64) {
@@ -59,20 +62,24 @@ pub(crate) async fn check(cluster: &Cluster, node: u64, stem: &str, count: usize
     }
 }
 
+async fn lead(cluster: &Cluster, group: GroupId, node: u64) {
+    let replica = |node| {
+        cluster.nodes[&node]
+            .replica(group)
+            .expect("every node has one")
+    };
+    if let Some(leader) = cluster.leader(group).filter(|it| *it != node) {
+        let raft = replica(leader).raft();
+        raft.trigger()
+            .transfer_leader(replica(node).id().0)
+            .await
+            .expect("it runs");
+    }
+}
+
 async fn lead_all(cluster: &Cluster, node: u64) {
     for group in cluster.groups() {
-        let replica = |node| {
-            cluster.nodes[&node]
-                .replica(group)
-                .expect("every node has one")
-        };
-        if let Some(leader) = cluster.leader(group).filter(|it| *it != node) {
-            let raft = replica(leader).raft();
-            raft.trigger()
-                .transfer_leader(replica(node).id().0)
-                .await
-                .expect("it runs");
-        }
+        lead(cluster, group, node).await;
     }
     wait(1).await;
 }
@@ -439,32 +446,43 @@ fn a_forgotten_pool_survives_the_reuse_of_its_ids() {
     }
 }
 
+/// Stops node 1 after it has seen a rollback, and before it can confirm its pools.
+async fn stop_with_pending_rollback(cluster: &mut Cluster) {
+    wait(3).await;
+    let image = snapshot(&cluster.dirs[&2]);
+    write(cluster, 1, "seen", 1).await;
+    wait(3).await;
+    cluster.nodes[&1]
+        .checkpoint()
+        .await
+        .expect("the disk works");
+    for node in 1..=3 {
+        cluster.kill(node).await;
+    }
+    // A copy of node 2 shows node 1 a rollback while there is no master.
+    let current = cluster.dirs.insert(2, image).expect("the disk works");
+    cluster.start(1).await;
+    cluster.start(2).await;
+    wait(5).await;
+    cluster.nodes[&1]
+        .checkpoint()
+        .await
+        .expect("the disk works");
+    cluster.kill(1).await;
+    cluster.kill(2).await;
+    cluster.dirs.insert(2, current);
+    cluster.start(2).await;
+    cluster.start(3).await;
+    wait(10).await;
+}
+
 #[test]
 fn a_restart_keeps_the_protection_of_unconfirmed_pools() {
     once(async || {
         let mut cluster = three_nodes(1, Levels::BUILD).await;
         let volume = filled(&cluster, "db", 1).await;
         let group = regions(&cluster, volume)[0];
-        wait(3).await;
-        let image = snapshot(&cluster.dirs[&2]);
-        write(&cluster, 1, "seen", 1).await;
-        wait(3).await;
-        cluster.nodes[&1].checkpoint().await.unwrap();
-        for node in 1..=3 {
-            cluster.kill(node).await;
-        }
-        // A copy of node 2 shows node 1 a rollback while there is no master.
-        let current = cluster.dirs.insert(2, image).unwrap();
-        cluster.start(1).await;
-        cluster.start(2).await;
-        wait(5).await;
-        cluster.nodes[&1].checkpoint().await.unwrap();
-        cluster.kill(1).await;
-        cluster.kill(2).await;
-        cluster.dirs.insert(2, current);
-        cluster.start(2).await;
-        cluster.start(3).await;
-        wait(10).await;
+        stop_with_pending_rollback(&mut cluster).await;
         purge(&cluster, "db").await;
         wait(15).await;
         // Only its own record can now tell node 1 of the rollback.
@@ -475,6 +493,59 @@ fn a_restart_keeps_the_protection_of_unconfirmed_pools() {
         assert!(
             aside.iter().any(|it| it.group == group),
             "the unconfirmed pool is not set aside"
+        );
+    });
+}
+
+#[test]
+fn the_child_of_an_unconfirmed_pool_region_is_protected_too() {
+    once(async || {
+        let mut cluster = three_nodes(1, Levels::BUILD).await;
+        let volume = filled(&cluster, "db", 12).await;
+        let group = regions(&cluster, volume)[0];
+        stop_with_pending_rollback(&mut cluster).await;
+        // Node 1 reaches the region's leader, but not the master.
+        let master = cluster.leader(GroupId::MASTER).unwrap();
+        let other = if master == 2 { 3 } else { 2 };
+        cluster.fabric.cut(&name(1), &name(master), true);
+        cluster.start(1).await;
+        wait(5).await;
+        let (epoch, by) = (cluster.state(master).groups[&group].epoch, Measure::Size);
+        cluster
+            .propose(Entry::DrawSplit {
+                group,
+                epoch,
+                births: 1,
+                by,
+            })
+            .await;
+        let births = cluster.state(master).groups[&group].split.clone();
+        let child = births[0].group;
+        let leader = cluster.leader(group).unwrap();
+        cluster.nodes[&leader].obey(vec![Directive::Split {
+            group,
+            epoch,
+            by,
+            births,
+        }]);
+        for group in [group, child] {
+            wait(2).await;
+            lead(&cluster, group, other).await;
+        }
+        wait(2).await;
+        assert!(
+            cluster.nodes[&1].replica(child).is_some(),
+            "node 1 missed the split"
+        );
+        purge(&cluster, "db").await;
+        wait(15).await;
+        cluster.kill(2).await;
+        cluster.fabric.heal(&name(1), &name(master));
+        wait(60).await;
+        let aside = cluster.nodes[&1].set_aside().unwrap();
+        assert!(
+            aside.iter().any(|it| it.group == child),
+            "the child is not set aside"
         );
     });
 }

@@ -88,7 +88,9 @@ impl<R: Runtime> Lifecycle<R> {
         replica: Replica<R>,
         machine: Arc<dyn Machine>,
     ) {
-        self.rollback.note_child(parent, &replica);
+        if !planted!("late_child_unprotected") {
+            self.rollback.note_child(parent, &replica);
+        }
         self.start_group(replica, machine);
     }
 
