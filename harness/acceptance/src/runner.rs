@@ -25,6 +25,8 @@ const RESULT: &str = "result.json";
 const PREFIX: &str = "pfs-";
 /// How the failure of a test that reached its limit begins.
 pub(crate) const TIMED_OUT: &str = "timed out after";
+/// Marks the output of a worker's commands, which is shown only after a timeout.
+const ECHO_PREFIX: &str = "[output] ";
 const BUILD_LIMIT: Duration = Duration::from_secs(25 * 60);
 
 /// How tests are run.
@@ -108,6 +110,7 @@ pub fn run_worker(arguments: &WorkerArguments) -> Result<()> {
         old_binary: arguments.old_binary.clone(),
         scratch: arguments.scratch.clone(),
     };
+    process::echo_all(ECHO_PREFIX);
     let measurement = (test.run)(&context)?;
     std::fs::write(
         context.scratch.join(RESULT),
@@ -318,7 +321,14 @@ fn spawn_worker(
     let finished = process::run(&mut command, limit, Echo::Hide)?;
     match finished.status {
         Some(status) if status.success() => {}
-        Some(_) => bail!("{}", finished.text.trim().trim_start_matches("error: ")),
+        Some(_) => {
+            let own = finished
+                .text
+                .lines()
+                .filter(|line| !line.starts_with(ECHO_PREFIX.trim_end()));
+            let text = Vec::from_iter(own).join("\n");
+            bail!("{}", text.trim().trim_start_matches("error: "))
+        }
         None => bail!("{TIMED_OUT} {} s\n{}", limit.as_secs(), finished.tail()),
     }
     let text = std::fs::read_to_string(scratch.join(RESULT))?;

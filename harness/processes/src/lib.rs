@@ -8,6 +8,7 @@
 )]
 
 pub mod cluster;
+mod hang_report;
 pub mod inspect;
 pub mod ledger;
 pub mod metadata;
@@ -36,12 +37,21 @@ const DRAIN: Duration = Duration::from_millis(500);
 /// How long a process has between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(10);
 
+static ECHO_PREFIX: OnceLock<&str> = OnceLock::new();
+
+/// From now on, prints each line of every command after `prefix`, so that it is not lost if this process is killed.
+pub fn echo_all(prefix: &'static str) {
+    ECHO_PREFIX.get_or_init(|| prefix);
+}
+
 /// The result of a command.
 pub struct Finished {
     /// Standard output and error, interleaved as they arrived.
     pub text: String,
     /// `None` if the command was killed.
     pub status: Option<ExitStatus>,
+    /// Empty unless it reached its time limit.
+    hang_report: String,
 }
 
 impl Finished {
@@ -50,9 +60,9 @@ impl Finished {
         self.status.is_some_and(|status| status.success())
     }
 
-    /// The last lines of its output.
+    /// The last lines of its output and, if it reached its time limit, the state of its processes.
     pub fn tail(&self) -> String {
-        tail(&self.text, 25)
+        format!("{}{}", tail(&self.text, 25), self.hang_report)
     }
 }
 
@@ -102,6 +112,8 @@ pub fn run(command: &mut Command, limit: Duration, echo: Echo) -> Result<Finishe
     run_until(command, limit, |line| {
         if echo == Echo::Show {
             println!("{line}");
+        } else if let Some(prefix) = ECHO_PREFIX.get() {
+            println!("{prefix}{line}");
         }
         false
     })
@@ -149,18 +161,34 @@ pub fn run_until(
             None => ended = child.try_wait()?.map(|status| (status, Instant::now())),
         }
         if ended.is_none() && (told || started.elapsed() > limit) {
-            let _gone = killpg(group(&child), Signal::SIGKILL);
-            child.wait()?;
+            let mut hang_report = String::new();
             if !told {
+                hang_report = hang_report::capture(group(&child).as_raw());
                 text.push_str(&format!("killed: no end within {} s\n", limit.as_secs()));
             }
-            return Ok(Finished { text, status: None });
+            kill_group(&mut child)?;
+            return Ok(Finished {
+                text,
+                status: None,
+                hang_report,
+            });
         }
     }
     Ok(Finished {
         text,
         status: ended.map(|(status, _)| status),
+        hang_report: String::new(),
     })
+}
+
+/// The wait is bounded, because a process cannot exit while a hung mount has one of its requests.
+fn kill_group(child: &mut Child) -> Result<()> {
+    let _gone = killpg(group(child), Signal::SIGKILL);
+    let killed = Instant::now();
+    while child.try_wait()?.is_none() && killed.elapsed() < GRACE {
+        std::thread::sleep(EXIT_POLL_INTERVAL);
+    }
+    Ok(())
 }
 
 /// Runs a command that must succeed, and returns its output.
@@ -350,6 +378,17 @@ mod tests {
             std::thread::sleep(POLL_INTERVAL);
         }
         assert!(gone(), "the child outlived its group");
+    }
+
+    #[test]
+    fn a_command_past_its_limit_reports_its_children_and_orphans() {
+        let mut command = bash("(sleep ${1}1 &); env -i sleep ${1}2 & wait", &["60"]);
+        command.env(orphans::MARK, format!("report-{}", std::process::id()));
+        let finished = run(&mut command, Duration::from_secs(5), Echo::Hide).unwrap();
+        let report = finished.tail();
+        for expected in ["sleep 601", "sleep 602", "\n    sleep: "] {
+            assert!(report.contains(expected), "{report}");
+        }
     }
 
     #[test]

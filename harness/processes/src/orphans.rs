@@ -28,7 +28,7 @@ pub fn end(value: &Path) {
     }
 }
 
-fn marked(value: &Path) -> Vec<i32> {
+pub(crate) fn marked(value: &Path) -> Vec<i32> {
     let is_marked = |process: &Process| {
         let environment = process.environ().unwrap_or_default();
         environment
