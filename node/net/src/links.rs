@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures::channel::oneshot;
 use futures::future::{AbortHandle, abortable};
 use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
@@ -386,13 +385,8 @@ impl<R: Runtime> Links<R> {
             if let Some(live) = peer.live() {
                 return Some(live);
             }
-            let (sender, waiting) = oneshot::channel();
-            peer.waiting.push(sender);
             self.begin_dial(node, peer);
-            if !peer.dialling {
-                return None;
-            }
-            waiting
+            peer.wait_for_dial()?
         };
         // The dialling task signals both success and failure.
         let _ = R::Async::timeout(self.deadline(REQUEST_DEADLINE), waiting).await;

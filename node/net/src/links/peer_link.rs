@@ -29,6 +29,15 @@ impl PeerLink {
         self.conns.iter().find(|conn| conn.is_open()).cloned()
     }
 
+    /// Registers a waiter for the running dial. Without one, nothing would ever remove the waiter.
+    pub(super) fn wait_for_dial(&mut self) -> Option<oneshot::Receiver<()>> {
+        self.dialling.then(|| {
+            let (sender, receiver) = oneshot::channel();
+            self.waiting.push(sender);
+            receiver
+        })
+    }
+
     /// Adds a connection, and returns those to earlier starts of the peer (P1), possibly including the new one.
     pub(super) fn add(&mut self, conn: Arc<Conn>) -> Vec<Arc<Conn>> {
         self.conns.retain(|conn| conn.is_open());
@@ -37,5 +46,19 @@ impl PeerLink {
         let latest = self.identity.map(Peer::Node);
         let is_stale = |conn: &mut Arc<Conn>| Some(conn.peer()) != latest;
         self.conns.extract_if(.., is_stale).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_running_dial_has_waiters() {
+        let mut peer = PeerLink::default();
+        assert!(peer.wait_for_dial().is_none() && peer.waiting.is_empty());
+        peer.dialling = true;
+        assert!(peer.wait_for_dial().is_some());
+        assert_eq!(peer.waiting.len(), 1);
     }
 }
