@@ -25,6 +25,8 @@ struct State {
     full_at: Instant,
     /// The latest visit to each region, which may be in the future.
     visits: SortedMap<GroupId, Instant>,
+    /// When the expired visits are next removed.
+    prune_at: Instant,
 }
 
 impl VisitPacer {
@@ -49,6 +51,10 @@ impl VisitPacer {
     /// Schedules a visit, and returns the time until it is due.
     pub(crate) fn reserve(&self, now: Instant, group: GroupId) -> Duration {
         let mut state = self.state.lock();
+        if now >= state.prune_at {
+            state.visits.retain(|_, at| now < *at + AWAKE_FOR);
+            state.prune_at = now + AWAKE_FOR;
+        }
         let wait = match state.visits.get(&group).copied() {
             Some(at) if now < at + AWAKE_FOR => at.since(now),
             Some(_) | None => {
@@ -76,5 +82,14 @@ mod tests {
         assert_eq!([65, 66, 1, 65].map(wait), [100, 200, 0, 100]);
         let later = Instant(0) + Duration::from_secs(1);
         assert_eq!(pacer.reserve(later, GroupId(67)), Duration::ZERO);
+    }
+
+    #[test]
+    fn expired_visits_are_removed() {
+        let pacer = VisitPacer::new(10);
+        for second in 0..=100 {
+            pacer.reserve(Instant(0) + Duration::from_secs(second), GroupId(second));
+        }
+        assert_eq!(pacer.state.lock().visits.len(), 5);
     }
 }
