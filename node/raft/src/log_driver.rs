@@ -132,6 +132,14 @@ impl<R: Runtime> LogState<R> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
         }
+        if let Record::Purge {
+            group, upto_index, ..
+        } = &record
+        {
+            self.evict_bulk(*group, *upto_index);
+        } else if let Record::Destroy { group } = &record {
+            self.evict_bulk(*group, u64::MAX);
+        }
         self.last_ticket = self.index.push(record)?;
         Ok(self.last_ticket)
     }

@@ -106,6 +106,34 @@ async fn terms(log: &mut GroupLog<SimRuntime>) -> Vec<(u64, u64)> {
 }
 
 #[test]
+fn purged_and_destroyed_entries_leave_the_payload_cache() {
+    once(async || {
+        let shared = open(&disk(1), 1);
+        let mut logs = [BUSY, QUIET].map(|group| GroupLog::new(shared.clone(), group));
+        let mut payloads = Vec::new();
+        for log in &mut logs {
+            for index in 0..2 {
+                let payload = Bytes::from(vec![7; 1 << 20]);
+                let command = GroupCommand::new(&index, payload.clone());
+                let entry = Entry {
+                    log_id: log_id(1, index),
+                    payload: openraft::EntryPayload::Normal(command),
+                };
+                append(log, vec![entry]).await;
+                payloads.push(payload);
+            }
+        }
+        time::sleep(Duration::from_secs(1)).await;
+        let cached = || Vec::from_iter(payloads.iter().map(|it| !it.is_unique()));
+        assert_eq!(cached(), [true; 4]);
+        logs[0].purge(log_id(1, 0)).await.unwrap();
+        assert_eq!(cached(), [false, true, true, true]);
+        shared.forget_group_durably(QUIET).await.unwrap();
+        assert_eq!(cached(), [false, true, false, false]);
+    });
+}
+
+#[test]
 fn a_committed_id_does_not_overtake_pending_entries() {
     once(async || {
         let dir = disk(1);

@@ -59,12 +59,7 @@ impl<R: Runtime> SharedLog<R> {
     pub(in super::super) fn uncache(&self, group: GroupId) {
         let mut log_state = self.log_state();
         log_state.index.uncache(group);
-        let own = log_state
-            .bulk
-            .extract_if((group, 0)..=(group, u64::MAX), |_, _| true);
-        let bytes: usize = own.map(|(_, bulk)| bulk.payload.len()).sum();
-        log_state.bulk_bytes -= bytes;
-        log_state.bulk_order.retain(|(of, _)| *of != group);
+        log_state.evict_bulk(group, u64::MAX);
     }
 
     /// Waits for a group's staged appends, which the next record would otherwise overtake. It does not wait for free
@@ -219,6 +214,15 @@ impl<R: Runtime> LogState<R> {
     pub(crate) fn bulk(&self, group: GroupId, index: u64, term: u64) -> Option<Bytes> {
         let bulk = self.bulk.get(&(group, index))?;
         (bulk.term == term).then(|| bulk.payload.clone())
+    }
+
+    /// Evicts a group's cached payloads up to an index.
+    pub(super) fn evict_bulk(&mut self, group: GroupId, upto_index: u64) {
+        let keys = (group, 0)..=(group, upto_index);
+        let evicted = self.bulk.extract_if(keys.clone(), |_, _| true);
+        let bytes: usize = evicted.map(|(_, bulk)| bulk.payload.len()).sum();
+        self.bulk_bytes -= bytes;
+        self.bulk_order.retain(|key| !keys.contains(key));
     }
 
     pub(super) fn keep_bulk(&mut self, group: GroupId, index: u64, term: u64, payload: Bytes) {
