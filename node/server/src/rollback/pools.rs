@@ -10,21 +10,52 @@ use polyfs_collections::SortedMap;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::wakeups::WakeReason;
-use polyfs_schema::ids::VolumeId;
+use polyfs_schema::ids::{GroupId, ReplicaId, VolumeId};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine, ReplicaPlace};
 use polyfs_schema::planted;
+use polyfs_schema::pool::PoolList;
 
 use super::monitor::{Monitor, pool_of};
 use super::quarantine;
 use crate::master_client::MasterClient;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The most checks per request for the region map.
+const CHECKS_PER_MAP_MAX: u64 = 30;
+
+/// The master's pools, and whether each unconfirmed replica agrees with its group.
+type Observation = (PoolList, Vec<(GroupId, ReplicaId, bool)>);
+
+/// Spaces out requests for the whole region map while nothing changes. A replica without a quorum can stay unconfirmed for days.
+#[derive(Default)]
+struct MapBackoff {
+    observed: Option<Observation>,
+    /// The checks since that changed.
+    checks: u64,
+    next_due: u64,
+}
+
+impl MapBackoff {
+    /// Counts a check, and returns whether it fetches the map.
+    fn should_fetch(&mut self, observed: Observation) -> bool {
+        if self.observed.as_ref() != Some(&observed) {
+            (self.observed, self.checks, self.next_due) = (Some(observed), 0, 0);
+        }
+        self.checks += 1;
+        let is_due = self.checks >= self.next_due;
+        if is_due {
+            self.next_due = self.checks + (self.checks / 4).min(CHECKS_PER_MAP_MAX);
+        }
+        is_due
+    }
+}
 
 /// Sends no request unless a replica is unconfirmed after a rollback.
 pub(crate) async fn run<R: Runtime>(monitor: Arc<Monitor<R>>, master: Arc<MasterClient<R>>) {
+    let mut backoff = MapBackoff::default();
     while !monitor.context.is_stopped() {
         if monitor.suspects_fork() {
-            compare(&monitor, &master).await;
+            compare(&monitor, &master, &mut backoff).await;
         }
         monitor.context.runtime().rest(INTERVAL).await;
     }
@@ -50,14 +81,26 @@ fn is_reissued(line: &RegionLine, pool: VolumeId, own: &ReplicaPlace) -> bool {
 }
 
 /// The replicas are listed first, so the master's responses are newer than all of them.
-async fn compare<R: Runtime>(monitor: &Arc<Monitor<R>>, master: &MasterClient<R>) {
+async fn compare<R: Runtime>(
+    monitor: &Arc<Monitor<R>>,
+    master: &MasterClient<R>,
+    backoff: &mut MapBackoff,
+) {
     let replicas = monitor.unconfirmed();
     if replicas.is_empty() {
+        *backoff = MapBackoff::default();
         return;
     }
     let Some(pools) = master.pool_list().await else {
         return;
     };
+    let agreement = replicas
+        .iter()
+        .map(|it| (it.group(), it.id(), agrees_with_group(it)))
+        .collect();
+    if !backoff.should_fetch((pools.clone(), agreement)) {
+        return;
+    }
     let Some(MasterReply::Map { lines, .. }) = master.ask_master(MasterRequest::Map).await else {
         return;
     };
@@ -83,6 +126,34 @@ async fn compare<R: Runtime>(monitor: &Arc<Monitor<R>>, master: &MasterClient<R>
         } else if replica.is_leader() {
             // A quiescent leader would not know that it has been deposed.
             replica.wake_paced(WakeReason::CatchUp);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_map_is_fetched_rarely_until_a_pool_or_a_replica_changes() {
+        let mut backoff = MapBackoff::default();
+        for (last_volume, agrees) in [(2, false), (1, false), (1, true)] {
+            let pools = PoolList {
+                last_volume: VolumeId(last_volume),
+                active: BTreeSet::new(),
+                pending: BTreeSet::new(),
+            };
+            let observed = (pools, vec![(GroupId(7), ReplicaId(9), agrees)]);
+            let mut fetches = |checks: u32| {
+                (0..checks)
+                    .filter(|_| backoff.should_fetch(observed.clone()))
+                    .count()
+            };
+            assert_eq!(fetches(8), 8);
+            assert!(fetches(150) < 20);
+            assert_eq!(fetches(3600), 120);
         }
     }
 }
