@@ -438,14 +438,7 @@ impl<R: Runtime> Replica<R> {
     /// Its last applied entry, and the voters as of that entry.
     #[must_use]
     pub fn applied_position(&self) -> AppliedPosition {
-        let record = self.state.record();
-        let sets = record.membership.membership().get_joint_config().iter();
-        AppliedPosition {
-            index: record.applied_index(),
-            voters: sets
-                .map(|set| set.iter().copied().map(ReplicaId).collect())
-                .collect(),
-        }
+        self.state.applied_position()
     }
 
     /// The index of its last entry, unless it is empty or may have lost one that it acknowledged. It does not wake.

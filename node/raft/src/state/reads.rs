@@ -9,11 +9,12 @@ use polyfs_net::runtime::Runtime;
 use polyfs_region as region;
 use polyfs_region::split;
 use polyfs_schema::command::Descriptor;
-use polyfs_schema::ids::GroupId;
+use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::request::{ChunkName, DataReply, Request};
 use polyfs_schema::security::Rights;
 use polyfs_schema::split::Split;
+use polyfs_schema::stale::AppliedPosition;
 use polyfs_store::state::StateView;
 
 use super::GroupState;
@@ -114,6 +115,18 @@ impl<R: Runtime> GroupState<R> {
     pub fn applied_entry(&self) -> (u64, u64) {
         let applied = self.record.lock().applied;
         applied.map_or((0, 0), |id| (term_of(id), id.index()))
+    }
+
+    /// The last applied entry and its voters, without copying the record.
+    pub(crate) fn applied_position(&self) -> AppliedPosition {
+        let record = self.record.lock();
+        let sets = record.membership.membership().get_joint_config().iter();
+        AppliedPosition {
+            index: record.applied_index(),
+            voters: sets
+                .map(|set| set.iter().copied().map(ReplicaId).collect())
+                .collect(),
+        }
     }
 
     /// The data for a read with a log position, if this replica has it intact. May run on any thread.

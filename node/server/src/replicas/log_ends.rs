@@ -19,11 +19,28 @@ use polyfs_schema::stale::{StaleReply, StaleRequest};
 
 use crate::context::Context;
 use crate::groups::Groups;
+use crate::scan_interval::scan_interval;
 
-/// For this long after a change, there is a round with every heartbeat.
+/// A round visits every data replica on each of its voters, so its interval grows with the groups.
+const TICK_PER_GROUP: Duration = Duration::from_millis(10);
+/// Leaves time to save the proof before a file has been at rest for 10 s.
+const TICK_MAX: Duration = Duration::from_secs(2);
+/// For at least this long after a change, there is a round with every tick.
 const BUSY_TIME: Duration = Duration::from_secs(2);
-/// The heartbeats per round afterwards.
-const IDLE_TICKS: u64 = 8;
+/// Afterwards, rounds are up to this many heartbeats and scan intervals apart.
+const IDLE_FACTOR: u32 = 8;
+
+/// The least time between the rounds of a node with this many groups.
+fn tick_interval(groups: usize) -> Duration {
+    (TICK_PER_GROUP * u32::try_from(groups).unwrap_or(u32::MAX)).clamp(RAFT_HEARTBEAT, TICK_MAX)
+}
+
+fn is_round_due(groups: usize, ticks: u64, since_change: Duration) -> bool {
+    let tick = tick_interval(groups);
+    let idle_interval = (RAFT_HEARTBEAT + scan_interval(groups)) * IDLE_FACTOR;
+    let idle_ticks = (idle_interval.as_millis() / tick.as_millis()).max(1);
+    since_change < BUSY_TIME.max(tick * 3) || u128::from(ticks).is_multiple_of(idle_ticks)
+}
 
 /// Raises the horizons in a node's timeline.
 pub(crate) struct LogEndPoller<R: Runtime> {
@@ -49,12 +66,11 @@ impl<R: Runtime> LogEndPoller<R> {
     pub(crate) async fn run(self: Arc<Self>) {
         let (runtime, mut ticks) = (self.context.runtime(), 0_u64);
         while !self.context.is_stopped() {
-            runtime
-                .rest(RAFT_HEARTBEAT + self.groups.scan_interval())
-                .await;
+            let count = self.groups.lock().len();
+            runtime.rest(tick_interval(count)).await;
             let now = self.context.state().timeline().time(runtime.now().mono);
             let changed = self.context.state().timeline().last_event();
-            if now < changed + BUSY_TIME || ticks.is_multiple_of(IDLE_TICKS) {
+            if is_round_due(count, ticks, now.saturating_sub(changed)) {
                 for (node, groups) in self.begin_round(now, changed) {
                     if self.awaited.lock().insert(node) {
                         self.context.spawn(Arc::clone(&self).ask(node, groups, now));
@@ -124,6 +140,24 @@ impl<R: Runtime> LogEndPoller<R> {
                 .state()
                 .timeline()
                 .raise_horizon((group, replica.id()), horizon);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_groups_make_rounds_rarer_but_every_change_gets_two_in_time() {
+        assert_eq!(tick_interval(20), RAFT_HEARTBEAT);
+        assert_eq!(tick_interval(200), RAFT_HEARTBEAT * 10);
+        for groups in [0, 20, 100, 200, 450, 4000, 100_000] {
+            let tick = tick_interval(groups);
+            assert!(tick * 2 < Duration::from_secs(5));
+            assert!((0..8).all(|ticks| is_round_due(groups, ticks, tick * 2)));
+            let retry = (1..=8_u32).find(|it| is_round_due(groups, u64::from(*it), Duration::MAX));
+            assert!(retry.is_some_and(|it| tick * it < Duration::from_secs(10)));
         }
     }
 }
