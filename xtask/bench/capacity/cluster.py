@@ -93,6 +93,11 @@ class Cluster(PolyFs):
         _, calls, size = SHARED.unpack((self.runtime / node).read_bytes())
         return calls, size
 
+    def written_bytes(self) -> float:
+        """The mean over the running nodes, to their disks."""
+        counters = [Path(f"/proc/{pid}/io").read_text().split() for pid in self.running()]
+        return sum(int(it[it.index("write_bytes:") + 1]) for it in counters) / len(counters)
+
     def received_bytes(self, node: str) -> int:
         line = next(it for it in Path("/proc/net/dev").read_text().splitlines() if it.split()[0] == f"{node}:")
         return int(line.split()[9])

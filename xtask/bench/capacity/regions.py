@@ -4,6 +4,7 @@ import collections
 import contextlib
 import itertools
 import os
+import statistics
 import threading
 import time
 from collections.abc import Iterator
@@ -102,6 +103,28 @@ def takeover(cluster: Cluster) -> float:
     return seconds
 
 
+def slow_writes(cluster: Cluster, figures: Figures) -> None:
+    """Shows the background work that any change causes."""
+
+    def totals() -> dict[str, float]:
+        return {
+            "CPU (% of a core)": cluster.cpu_seconds() * 100,
+            "received (kB/s)": statistics.mean(map(cluster.received_bytes, cluster.hosts)) / 1e3,
+            "written (kB/s)": cluster.written_bytes() / 1e3,
+        }
+
+    progress(f"{time.strftime('%T')} slow writes")
+    (path := cluster.point / "slow").touch()
+    before, began = totals(), time.monotonic()
+    while (seconds := time.monotonic() - began) < 2 * WATCH_SECONDS:
+        with path.open("r+b", buffering=0) as file:
+            os.pwrite(file.fileno(), bytes(4096), 1 << 24)
+            os.fsync(file.fileno())
+        time.sleep(0.25)
+    for name, total in totals().items():
+        figures[f"four writes a second, {name}"] = (total - before[name]) / seconds
+
+
 def measure(cluster: Cluster, figures: Figures) -> None:
     unused = cluster.mount_beside("unused")
     cluster.await_health()
@@ -112,6 +135,7 @@ def measure(cluster: Cluster, figures: Figures) -> None:
     cluster.unmount(unused)
     time.sleep(WATCH_SECONDS)
     figures["CPU for an unmount (s)"] = max(0, cluster.cpu_seconds() - before - (time.monotonic() - began) * idle / 100)
+    slow_writes(cluster, figures)
     with event(cluster, figures, "unmounts"):
         unmounts(cluster)
     with event(cluster, figures, "takeover"):
