@@ -130,7 +130,7 @@ def check_move(cluster: Cluster, db: Tree, hdd: int) -> None:
     cluster.unmount("scratch")
     assert "scratch" in run(f"node ok-to-stop {hdd} --json", 1)
     run("volume set scratch --disks any")
-    run(f"node drain {hdd} --wait")
+    assert spawn(f"node drain {hdd} --wait").wait(300) == 0
     assert hdd not in volume("show scratch")["placement"]["nodes"]
     assert cluster.mount("scratch").get("own") == DATA
     cluster.unmount("scratch")

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use openraft_rt::watch::WatchReceiver;
+use polyfs_master::controller::Directive;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_raft::types::GroupCommand;
 use polyfs_region::query::{self, DataFound};
@@ -411,5 +412,58 @@ fn a_replica_is_a_member_until_its_removal_is_committed() {
         cluster.fabric.resume_disk(&name(leader));
         cluster.put(3, 3, Bytes::new()).await;
         assert_eq!(told(), Some((false, 1)));
+    });
+}
+
+/// While it exists, its node cannot get another replica of the group, so a move or a drain would never end.
+#[test]
+fn a_leader_that_misses_its_own_removal_is_destroyed() {
+    once(async || {
+        let cluster = Cluster::masterless(91).await;
+        cluster.put(1, 1, Bytes::new()).await;
+        cluster
+            .fabric
+            .delay_between_machines(Duration::from_millis(10));
+        cluster.put(2, 2, Bytes::new()).await;
+        let old = cluster.leader(GROUP).expect("somebody leads");
+        let new = 1 + old % NODES;
+        let held = |node: u64| cluster.nodes[&node].replica(GROUP).expect("it runs");
+        let (group, replica) = (GROUP, held(old).id());
+        let from = (1..=NODES).map(|node| held(node).id()).collect();
+        let voters = BTreeSet::from([held(new).id()]);
+        cluster.nodes[&old].obey(vec![Directive::ChangeVoters {
+            group,
+            from,
+            voters,
+        }]);
+        let (metrics, began) = (held(old).metrics(), time::Instant::now());
+        let members = || {
+            metrics
+                .borrow_watched()
+                .membership_config
+                .membership()
+                .nodes()
+                .count()
+        };
+        while members() > 1 {
+            assert!(began.elapsed() < Duration::from_secs(5), "no change began");
+            time::sleep(Duration::from_millis(1)).await;
+        }
+        // The new voter receives the end of the change, but cannot acknowledge it.
+        cluster.fabric.stall_disk(&name(new));
+        time::sleep(Duration::from_millis(100)).await;
+        cluster.fabric.cut(&name(old), &name(new), true);
+        cluster.fabric.resume_disk(&name(new));
+        time::sleep(Duration::from_secs(5)).await;
+        assert!(held(new).is_leader());
+        cluster.fabric.heal(&name(old), &name(new));
+        for _ in 0..20 {
+            cluster.nodes[&old].obey(vec![Directive::DestroyReplica { group, replica }]);
+            time::sleep(Duration::from_secs(1)).await;
+        }
+        assert!(
+            cluster.nodes[&old].replica(GROUP).is_none(),
+            "the removed replica stays"
+        );
     });
 }

@@ -35,6 +35,8 @@ const PURGE_POLLS_MAX: u32 = 100;
 const COSTLY_MAX: usize = 32;
 /// The limit for leadership transfers, of which the master sends this many when a local volume follows its writer.
 const TRANSFERS_MAX: usize = 64;
+/// How long a directive waits for a membership change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The group a directive is about.
 const fn group_of(directive: &Directive) -> GroupId {
@@ -227,13 +229,9 @@ impl<R: Runtime> Directives<R> {
                 {
                     let gone = BTreeSet::from([replica.0]);
                     let change = ChangeMembers::RemoveNodes(gone);
-                    let changed = leader.raft().change_membership(change, false).await;
-                    // The master repeats the directive while it is needed.
-                    drop(
-                        changed.inspect_err(
-                            |error| tracing::info!(%group, %error, "directive deferred"),
-                        ),
-                    );
+                    let raft = leader.raft();
+                    self.await_change(group, raft.change_membership(change, false))
+                        .await;
                 }
                 Ok(())
             }
@@ -304,9 +302,9 @@ impl<R: Runtime> Directives<R> {
         if !self.purge_first_entries(&leader).await? {
             return Ok(());
         }
-        let added = leader.raft().add_learner(replica.0, (), false).await;
-        // The master repeats the directive while it is needed.
-        drop(added.inspect_err(|error| tracing::info!(%group, %error, "directive deferred")));
+        let raft = leader.raft();
+        self.await_change(group, raft.add_learner(replica.0, (), false))
+            .await;
         Ok(())
     }
 
@@ -362,9 +360,26 @@ impl<R: Runtime> Directives<R> {
         }
         // Raft would let a demoted leader go on leading.
         let retains = demotes && voters.contains(&leader.id());
-        let changed = leader.raft().change_membership(goal, retains).await;
-        if let Err(error) = changed {
-            tracing::info!(%group, %error, "membership change is not complete");
+        let raft = leader.raft();
+        self.await_change(group, raft.change_membership(goal, retains))
+            .await;
+    }
+
+    /// The wait is bounded, because a leader that is deposed and removed never learns the result, and would block the
+    /// directive that destroys it. The master repeats an unfinished change.
+    async fn await_change<T, E: std::fmt::Display>(
+        &self,
+        group: GroupId,
+        change: impl Future<Output = Result<T, E>> + Send,
+    ) {
+        let timeout = match planted!("membership_change_unbounded") {
+            true => Duration::from_secs(3600),
+            false => self.context.links().deadline(CHANGE_TIMEOUT),
+        };
+        match R::Async::timeout(timeout, change).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(error)) => tracing::info!(%group, %error, "membership change is not complete"),
+            Err(_) => tracing::info!(%group, "membership change timed out"),
         }
     }
 }
