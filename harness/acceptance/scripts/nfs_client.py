@@ -36,10 +36,13 @@ class Client:
         return handle
 
     def read(self, handle: c_void_p) -> bytes:
+        """Ends at a short read: a file that keeps growing may never give an empty one."""
         data, buffer = b"", ctypes.create_string_buffer(READ_BYTES)
         size = c_uint64(READ_BYTES)
         while count := self.call("pread", handle, c_uint64(len(data)), size, buffer):
             data += buffer.raw[:count]
+            if count < READ_BYTES:
+                break
         return data
 
     def get(self, path: str) -> bytes:
