@@ -66,6 +66,11 @@ impl QuiescentGroups {
         self.0.lock().awake().clone()
     }
 
+    /// Forgets a closed replica that is being deleted.
+    pub fn forget(&self, group: GroupId) {
+        self.0.lock().set_awake(group, false);
+    }
+
     /// Whether so many replicas are awake that background work must yield.
     #[must_use]
     pub fn is_crowded(&self) -> bool {

@@ -284,6 +284,12 @@ impl<R: Runtime> Node<R> {
         self.parts.groups.all()
     }
 
+    /// The groups that periodic work visits, because they are not quiescent.
+    #[must_use]
+    pub fn awake_groups(&self) -> BTreeSet<GroupId> {
+        self.parts.context.replica_context().lull.awake()
+    }
+
     /// Passes a request to the region that it names. `answer` is called once.
     pub fn request(&self, request: Request, payload: Bytes, answer: Answerer) {
         self.parts.groups.request(request, payload, answer);

@@ -55,6 +55,9 @@ pub(crate) async fn run<R: Runtime>(
                 delivered.clear();
             }
             delivered.extend(sent);
+            if delivered.len() > groups.lock().len() {
+                delivered.retain(|id, _| groups.lock().contains_key(id));
+            }
             (due, master, has_more) = (now + IDLE_INTERVAL, target, is_new || is_partial);
         }
     }

@@ -52,7 +52,7 @@ impl<R: Runtime> UsageReporter<R> {
         // The applied index of each region that the master is known to have.
         let mut delivered = BTreeMap::new();
         // A region never changes its space, so each data region is examined only once.
-        let mut data_regions = BTreeSet::new();
+        let mut data_regions = BTreeSet::<GroupId>::new();
         let (mut due, mut master) = (Instant::default(), None);
         while !self.context.is_stopped() {
             let woken = R::Async::select2(
@@ -67,6 +67,9 @@ impl<R: Runtime> UsageReporter<R> {
             if master != self.master_client.master_node() {
                 (master, due) = (self.master_client.master_node(), now);
                 delivered.clear();
+            }
+            if data_regions.len() > self.groups.lock().len() {
+                data_regions.retain(|id| self.groups.lock().contains_key(id));
             }
             let led = self
                 .groups

@@ -129,6 +129,7 @@ async fn churn(volumes: usize) {
     pause(2).await;
     for node in cluster.nodes.values() {
         assert_eq!(node.peers().replicas.len(), 3 * (INITIAL_GROUPS + 1));
+        assert!(node.awake_groups().is_subset(&cluster.groups()));
         let groups = 0..state(&cluster).header.last_group.0;
         let tombstones = groups.filter(|id| {
             node.was_destroyed(GroupId(*id), ReplicaId(0))

@@ -45,6 +45,21 @@ impl SpaceLedger {
         }
     }
 
+    /// Removes the reports of dropped pools, once the reports outnumber the groups.
+    pub fn prune(&mut self, state: &MasterState) {
+        if self.reports.len() > state.groups.len() {
+            self.follow(state);
+            // A later epoch may belong to the child of a split that the map does not have yet.
+            self.reports
+                .retain(|id, it| it.epoch > Epoch(1) || !state.is_unmapped(*id));
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn reported(&self) -> Vec<u64> {
+        self.reports.keys().map(|id| id.0).collect()
+    }
+
     /// Records a node's report. Returns the ledger's ID, which is the first `random` that it was given.
     pub fn report(&mut self, report: SpaceReport, random: u64) -> u64 {
         for (group, new) in report {

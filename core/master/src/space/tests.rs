@@ -131,6 +131,21 @@ fn a_limit_removes_the_fewest_oldest_scheduled_snapshots() {
 }
 
 #[test]
+fn reports_of_dropped_pools_are_pruned() {
+    let mut master = Master::new("ssss", EVEN, 40);
+    master.state.header.last_group = GroupId(30);
+    for dropped in 10..30 {
+        master.report(dropped, 1, 5, EVEN);
+    }
+    let (child, newer) = (30, 31);
+    master.report(child, 2, 5, EVEN);
+    master.report(newer, 1, 5, EVEN);
+    master.ledger.prune(&master.state);
+    assert_eq!(master.ledger.reported(), [1, child, newer]);
+    assert_eq!(master.status(0).snapshot_bytes, 40);
+}
+
+#[test]
 fn a_stale_report_removes_nothing_more() {
     let mut master = Master::new("ssss", EVEN, 30);
     master.apply(master.next_trim());

@@ -27,7 +27,11 @@ pub(super) fn receive<R: Runtime>(
     report: SpaceReport,
 ) -> Option<VolumeReply> {
     let random = master.context.runtime().random();
-    master.with_term(|it, _| VolumeReply::SpaceLedger(it.volumes.space.report(report, random)))
+    let state = master.state()?;
+    master.with_term(|it, _| {
+        it.volumes.space.prune(&state);
+        VolumeReply::SpaceLedger(it.volumes.space.report(report, random))
+    })
 }
 
 pub(super) fn status<R: Runtime>(master: &MasterLeader<R>) -> Option<VolumeReply> {

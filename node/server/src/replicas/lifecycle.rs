@@ -201,6 +201,7 @@ impl<R: Runtime> Lifecycle<R> {
         ended: &ReplicaRecord,
     ) -> Result<(), NodeError> {
         let replicas = self.context.replica_context();
+        replicas.lull.forget(group);
         let (replica, holding) = (ended.replica, ended.holding());
         let note = |gone: &mut Gone| {
             gone.replicas.insert(group, replica);
