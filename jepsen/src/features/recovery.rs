@@ -141,6 +141,7 @@ fn salvage_only_paths(output: &str) -> Vec<&str> {
     section
         .skip(1)
         .map_while(|line| line.strip_prefix("  "))
+        .map(without_default_label)
         .collect()
 }
 
@@ -244,8 +245,13 @@ fn named_paths(report: &Value, is_selected: fn(&str) -> bool) -> Result<Vec<Stri
         .filter_map(|it| it["paths"].as_array())
         .flatten();
     Ok(paths
-        .filter_map(|path| Some(path.as_str()?.to_owned()))
+        .filter_map(|path| Some(without_default_label(path.as_str()?).to_owned()))
         .collect())
+}
+
+/// The paths in `default` have a label only after a restore of it.
+fn without_default_label(path: &str) -> &str {
+    path.strip_prefix("default:").unwrap_or(path)
 }
 
 fn fsck_prefix(volume: &str) -> String {
@@ -258,6 +264,14 @@ fn fsck_prefix(volume: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_restored_default_volume_has_the_paths_of_the_first() {
+        let paths = ["/a", "default:/b", "default.old:/c"];
+        let report = serde_json::json!({"findings": [{"kind": "block-lost", "paths": paths}]});
+        let named = named_paths(&report, |_| true).unwrap();
+        assert_eq!(named, ["/a", "/b", "default.old:/c"]);
+    }
 
     #[test]
     fn only_the_paths_that_recover_leaves_to_salvage_are_excused() {

@@ -66,6 +66,17 @@ impl Records {
     }
 }
 
+/// As in fsck, only the first volume has no label, until a restore gives its name to another.
+fn labelled_roots(volumes: &[(String, Volume)]) -> Paths {
+    let mut roots = Paths::new(volumes.iter().map(|(_, volume)| volume.root).collect());
+    for (label, volume) in volumes {
+        if volume.id != VolumeId::DEFAULT || label != "default" {
+            roots.label_root(volume.root, label);
+        }
+    }
+    roots
+}
+
 /// Repairs the tree, and returns its paths. `gaps` are the ranges without a surviving replica.
 pub(super) fn repair(
     meta: &mut [Draft<'_>],
@@ -75,10 +86,7 @@ pub(super) fn repair(
     repairs: &mut Repairs,
     scratch: &Scratch,
 ) -> Result<PathIndex, KvError> {
-    let mut roots = Paths::new(volumes.iter().map(|(_, volume)| volume.root).collect());
-    for (label, volume) in volumes.iter().filter(|(_, it)| it.id != VolumeId::DEFAULT) {
-        roots.label_root(volume.root, label);
-    }
+    let roots = labelled_roots(volumes);
     let mut tree = Tree {
         meta,
         repairs,
@@ -393,5 +401,18 @@ impl Tree<'_, '_> {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_volume_is_labelled_once_it_is_renamed() {
+        let (id, root) = (VolumeId::DEFAULT, VolumeId::DEFAULT.root());
+        let path = |name: &str| labelled_roots(&[(name.into(), Volume { id, root })]).of(root);
+        assert_eq!(path("default"), b"/");
+        assert_eq!(path("previous"), b"previous:/");
     }
 }
