@@ -66,13 +66,12 @@ pub fn binary(workspace: &Workspace, commit: &str) -> Result<PathBuf> {
     let (source, target) = (home.join("source"), home.join("target"));
     check_out(workspace, commit, &source)
         .context("cannot build the release without --old-binary")?;
-    // Its manifest optimises the dependencies slightly, which is fast enough for the test.
+    // The dev profile has level 1. At level 0, the nodes miss their deadlines on a busy machine.
     let mut build = workspace.cargo(&["build", "--locked", "--package", "polyfs-cli"]);
     build
         .current_dir(&source)
         .env("CARGO_TARGET_DIR", &target)
         .env("CARGO_INCREMENTAL", "0")
-        .env("CARGO_PROFILE_DEV_OPT_LEVEL", "0")
         .env("CARGO_PROFILE_DEV_DEBUG", "false");
     process::check("the build of the release", &mut build, BUILD_LIMIT)?;
     std::fs::rename(target.join("debug/polyfs"), &binary)?;
