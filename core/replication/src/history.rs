@@ -6,7 +6,9 @@
 
 use alloc::collections::BTreeMap;
 
+use polyfs_schema::ids::ClusterId;
 use polyfs_schema::planted;
+use polyfs_schema::stored::Stored;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::LogId;
@@ -47,6 +49,52 @@ pub struct Announcement {
     pub(crate) role: Role,
     pub(crate) committed: Option<LogId>,
     pub(crate) history: History,
+}
+
+/// A group's history up to a committed entry. From two of them, a node outside the group can tell that it has forked.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommittedHistory {
+    /// Recovery begins new logs under a new ID.
+    cluster: ClusterId,
+    committed: LogId,
+    history: History,
+}
+
+impl Stored for CommittedHistory {
+    const NAME: &'static str = "committed history";
+}
+
+impl CommittedHistory {
+    /// The history of a replica that has applied `committed`.
+    #[must_use]
+    pub const fn new(cluster: ClusterId, committed: LogId, history: History) -> Self {
+        Self {
+            cluster,
+            committed,
+            history,
+        }
+    }
+
+    /// Replaces this history, unless `received` is an earlier state of it. Returns whether the two have diverged.
+    pub(crate) fn advance(&mut self, received: Self) -> bool {
+        let is_comparable = self.cluster == received.cluster;
+        let is_late = is_comparable && received.committed < self.committed;
+        let has_forked = is_comparable
+            && match is_late {
+                true => self.excludes(&received),
+                false => received.excludes(self),
+            };
+        if has_forked || !is_late {
+            *self = received;
+        }
+        has_forked
+    }
+
+    fn excludes(&self, earlier: &Self) -> bool {
+        let (ours, entry) = (&self.history, earlier.committed);
+        ours.reused_term(&earlier.history, entry.term).is_some()
+            || ours.excludes(self.committed, entry)
+    }
 }
 
 /// The receiver's own Raft state.
@@ -115,6 +163,14 @@ impl History {
         tip.term != entry.term || tip.index < entry.index
     }
 
+    /// The first term up to `last` that began differently in `other`.
+    fn reused_term(&self, other: &Self, last: u64) -> Option<u64> {
+        self.0
+            .range(..=last)
+            .find(|(term, ours)| other.0.get(term).is_some_and(|it| it != *ours))
+            .map(|(term, _)| *term)
+    }
+
     /// Compares a peer with the replica that has this history.
     pub(crate) fn conflict(&self, local: Local, peer: &Announcement) -> Option<Conflict> {
         if planted!("histories_not_compared") {
@@ -125,10 +181,8 @@ impl History {
             Role::Leader { term } => (LogId::new(term, u64::MAX), term >= local.term),
             Role::Candidate { last } => (last?, last > local.last),
         };
-        for (term, ours) in self.0.range(..=tip.min(local.last?).term) {
-            if peer.history.0.get(term).is_some_and(|it| it != ours) {
-                return Some(Conflict::TermReused(*term));
-            }
+        if let Some(term) = self.reused_term(&peer.history, tip.min(local.last?).term) {
+            return Some(Conflict::TermReused(term));
         }
         let ours = local.committed?;
         let is_forked = |theirs: &LogId| match *theirs > ours {
@@ -174,6 +228,48 @@ mod tests {
 
     const fn leader(term: u64) -> Role {
         Role::Leader { term }
+    }
+
+    fn committed(term: u64, index: u64, terms: &[(u64, u64, (u64, u64))]) -> CommittedHistory {
+        CommittedHistory::new(ClusterId(1), LogId::new(term, index), history(terms))
+    }
+
+    #[test]
+    fn an_observer_finds_forks_in_either_order_and_ignores_late_messages() {
+        let base = committed(3, 20, &[(3, 33, (2, 10))]);
+        for (later, is_fork) in [
+            (committed(3, 21, &[(3, 33, (2, 10))]), false),
+            (committed(5, 30, &[(5, 55, (3, 20))]), false),
+            (committed(99, 300, &[]), false),
+            (committed(3, 21, &[(3, 34, (2, 10))]), true),
+            (committed(5, 30, &[(5, 55, (3, 19))]), true),
+            (committed(5, 15, &[]), true),
+        ] {
+            let mut observed = base.clone();
+            assert_eq!(observed.advance(later.clone()), is_fork, "{later:?}");
+            assert_eq!(observed, later);
+            assert_eq!(observed.advance(base.clone()), is_fork, "{later:?}");
+            assert_eq!(&observed, if is_fork { &base } else { &later });
+        }
+    }
+
+    #[test]
+    fn a_recovered_cluster_is_no_fork() {
+        let mut observed = committed(3, 20, &[(3, 33, (2, 10))]);
+        let mut recovered = committed(3, 5, &[(3, 34, (2, 1))]);
+        recovered.cluster = ClusterId(2);
+        assert!(!observed.advance(recovered.clone()));
+        assert_eq!(observed, recovered);
+    }
+
+    #[test]
+    fn a_committed_history_keeps_its_format() {
+        let (value, bytes) = (
+            committed(3, 20, &[(3, 33, (2, 10))]),
+            [1, 1, 3, 20, 1, 3, 33, 1, 2, 10],
+        );
+        assert_eq!(value.to_stored(), bytes);
+        assert_eq!(CommittedHistory::from_stored(&bytes), Ok(value));
     }
 
     #[test]

@@ -13,6 +13,8 @@ use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::rollback::{Alerts, Ledger, LogPosition, PositionReport};
 use polyfs_schema::time::Instant;
 
+use crate::history::CommittedHistory;
+
 /// An alert that is not repeated expires after this.
 const ALERT_LIFETIME: Duration = Duration::from_secs(5);
 
@@ -52,6 +54,7 @@ pub struct RollbackMonitor {
     last_broadcast: Alerts,
     set_aside: usize,
     saw_rollback: bool,
+    master_history: Option<CommittedHistory>,
     unconfirmed: BTreeSet<(GroupId, ReplicaId)>,
 }
 
@@ -156,6 +159,24 @@ impl RollbackMonitor {
             self.polls.insert(poll.peer, poll.on_success);
         }
         report.was_rolled_back
+    }
+
+    /// Records the master's history, as stored or as received with directives. Returns whether the master has lost entries
+    /// that it had committed, which shows a rollback even if the restored node is gone.
+    pub fn observe_master(&mut self, history: CommittedHistory) -> bool {
+        let Some(known) = &mut self.master_history else {
+            self.master_history = Some(history);
+            return false;
+        };
+        let has_forked = known.advance(history);
+        self.saw_rollback |= has_forked;
+        has_forked
+    }
+
+    /// The master's history to store, after any [pending rollback](Self::has_pending_rollback).
+    #[must_use]
+    pub const fn master_history(&self) -> Option<&CommittedHistory> {
+        self.master_history.as_ref()
     }
 
     /// Sets the number of this node's replicas that are set aside.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crc_fast::crc32_iscsi;
 use polyfs_decoders::{self as decoders, Decoder};
 use polyfs_net::replica::ReplicaRecord;
-use polyfs_net::replica::history::History;
+use polyfs_net::replica::history::{CommittedHistory, History};
 use polyfs_net::replica::{Membership, SnapshotMeta, Vote};
 use polyfs_net::wire::{Call, Message, RaftCall, RaftReply, Reply, SnapshotPiece};
 use polyfs_raft::identity::StoreIdentity;
@@ -39,6 +39,7 @@ const DECODERS: &[Decoder] = &[
     Decoder::of::<polyfs_schema::stale::Horizons>("horizons"),
     Decoder::of::<polyfs_schema::stale::TimelineRecord>("timeline"),
     Decoder::of::<(ReplicaId, History)>("history"),
+    Decoder::of::<CommittedHistory>("committed history"),
     Decoder::of::<Ledger>("rollback ledger"),
     Decoder::of::<Vec<SetAside>>("set-aside replicas"),
     Decoder::of::<(BTreeMap<GroupId, ReplicaId>, BTreeSet<Lineage>)>("gone replicas"),

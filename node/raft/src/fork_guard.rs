@@ -24,7 +24,7 @@ use polyfs_schema::node::HistoryRecord;
 pub use polyfs_schema::raft::ForkResponse;
 use polyfs_schema::stored::Stored;
 
-use super::history::{Announcement, Conflict, History, Role};
+use super::history::{Announcement, CommittedHistory, Conflict, History, Role};
 use super::log::GroupLog;
 use super::read_index::read_index;
 use super::replica::Replica;
@@ -90,6 +90,17 @@ impl<R: Runtime> ForkGuard<R> {
     /// A peer was rolled back, so the group may have forked since the replica was verified.
     pub fn reset_verification(&self) {
         self.machine.lock().reset_verification();
+    }
+
+    /// The replica's history up to its last applied entry, if it has one.
+    pub fn committed_history(&self) -> Option<CommittedHistory> {
+        let applied = plain_id(self.state.record().applied?);
+        let history = self.machine.lock().history().clone();
+        Some(CommittedHistory::new(
+            self.links.cluster(),
+            applied,
+            history,
+        ))
     }
 
     fn save(self: &Arc<Self>) {

@@ -186,9 +186,19 @@ impl<R: Runtime> MasterClient<R> {
 
     /// Sends a call to another node; `None` if there is no response in time.
     pub(crate) async fn ask_node(&self, node: NodeId, call: Call) -> Option<Reply> {
+        self.ask_node_with(node, call, vec![]).await
+    }
+
+    /// [`Self::ask_node`] with a payload.
+    pub(crate) async fn ask_node_with(
+        &self,
+        node: NodeId,
+        call: Call,
+        payload: Vec<Bytes>,
+    ) -> Option<Reply> {
         let asked = async {
             let conn = self.context.links().reach(node).await?;
-            let (reply, _) = conn.call(call, vec![]).await.ok()?;
+            let (reply, _) = conn.call(call, payload).await.ok()?;
             Some(reply)
         };
         // Heartbeats and surveys take longer with many groups, and repeating one costs as much again.

@@ -161,6 +161,7 @@ impl<R: Runtime> Parts<R> {
             &router,
             &sessions,
             &directives,
+            &rollback,
         );
         let controller = ControllerDriver::new(&context, &rollback, &shard_reporter, &leader);
         let ends = SessionEnds::new(&leader);
@@ -315,8 +316,15 @@ impl<R: Runtime> Parts<R> {
             shard_reporter,
             ..
         } = self;
-        let leader =
-            MasterLeader::new(context, groups, master_client, router, sessions, directives);
+        let leader = MasterLeader::new(
+            context,
+            groups,
+            master_client,
+            router,
+            sessions,
+            directives,
+            rollback,
+        );
         let controller = ControllerDriver::new(context, rollback, shard_reporter, &leader);
         let ends = SessionEnds::new(&leader);
         Master::new(context, groups, &leader, &controller, &ends)

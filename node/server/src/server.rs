@@ -18,11 +18,13 @@ use polyfs_raft::network::append_request;
 use polyfs_raft::network::fetch::{Fetcher, Payloads, read_payloads};
 use polyfs_raft::replica::{AppendSender, Replica};
 use polyfs_replication::forwarding::PAYLOAD_BYTES_MIN;
+use polyfs_replication::history::CommittedHistory;
 use polyfs_schema::master_rpc::{Joiner, MasterRequest};
 use polyfs_schema::planted;
 use polyfs_schema::request::Request;
 use polyfs_schema::security::{Principal, PublicKey};
 use polyfs_schema::stale::StaleRequest;
+use polyfs_schema::stored::Stored as _;
 
 use crate::admission::Admission;
 use crate::compare;
@@ -288,7 +290,7 @@ impl<R: Runtime> Server<R> {
             }
             Call::Stale(request) => self.read_stale(from, id, *request),
             Call::Shard(it) => self.node.parts.shards.serve_peer(from, id, it, payload),
-            Call::CheckPosition(_) => self.cluster_call(from, id, body),
+            Call::CheckPosition(_) => self.cluster_call(from, id, body, &payload),
             Call::Members => {
                 let level = self.node.links().gate().announcement(from);
                 from.reply(id, Reply::Members(self.node.members()), level);
@@ -302,7 +304,7 @@ impl<R: Runtime> Server<R> {
             | Call::FenceSessions { .. }
             | Call::EndedSessions { .. }
             | Call::EndSessions { .. } => {
-                self.cluster_call(from, id, body);
+                self.cluster_call(from, id, body, &payload);
             }
         }
     }
@@ -341,7 +343,7 @@ impl<R: Runtime> Server<R> {
     }
 
     /// Serves the calls that only nodes may make.
-    fn cluster_call(&self, from: &Arc<Conn>, id: u64, body: Call) {
+    fn cluster_call(&self, from: &Arc<Conn>, id: u64, body: Call, payload: &[u8]) {
         let Peer::Node(peer) = from.peer() else {
             return from.reply(id, Reply::Refused(Refused::NotYours), Bytes::new());
         };
@@ -372,6 +374,10 @@ impl<R: Runtime> Server<R> {
                 Reply::ShardReport(self.node.parts.shard_reporter.respond(plan))
             }
             Call::Direct(directives) => {
+                // A master of an earlier release sends no history.
+                if let Ok(history) = CommittedHistory::from_stored(payload) {
+                    self.node.parts.rollback.observe_master(history);
+                }
                 self.node.parts.directives.receive(directives);
                 Reply::Directed
             }

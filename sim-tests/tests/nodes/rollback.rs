@@ -446,6 +446,46 @@ fn a_forgotten_pool_survives_the_reuse_of_its_ids() {
     }
 }
 
+#[test]
+fn a_forgotten_pool_survives_on_a_node_that_never_meets_the_restored_one() {
+    once(async || {
+        let mut cluster = three_nodes(1, Levels::BUILD).await;
+        cluster.kill(3).await;
+        wait(6).await;
+        cluster.join().await;
+        wait(3).await;
+        let image = snapshot(&cluster.dirs[&2]);
+        let volume = filled(&cluster, "lost", 1).await;
+        let group = regions(&cluster, volume)[0];
+        // No other replica can reveal the fork to node 4.
+        let held = Vec::from_iter(
+            cluster.nodes[&4]
+                .groups()
+                .iter()
+                .map(|it| it.replica().group()),
+        );
+        assert_eq!(held, [group]);
+        cluster.kill(4).await;
+        restore(&mut cluster, image).await;
+        cluster.start(2).await;
+        cluster.start(3).await;
+        wait(10).await;
+        assert_eq!(filled(&cluster, "new", 1).await, volume);
+        purge(&cluster, "new").await;
+        wait(15).await;
+        lead_all(&cluster, 3).await;
+        cluster.fabric.cut(&name(4), &name(2), true);
+        cluster.start(4).await;
+        wait(30).await;
+        assert!(cluster.nodes[&4].replica(group).is_none(), "it still runs");
+        let aside = cluster.nodes[&4].set_aside().unwrap();
+        assert!(
+            aside.iter().any(|it| it.group == group),
+            "the forgotten pool was deleted"
+        );
+    });
+}
+
 /// Stops node 1 after it has seen a rollback, and before it can confirm its pools.
 async fn stop_with_pending_rollback(cluster: &mut Cluster) {
     wait(3).await;

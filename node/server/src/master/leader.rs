@@ -19,6 +19,7 @@ use polyfs_raft::read_index::read_index;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::types::{GroupApplied, GroupCommand};
 use polyfs_schema::ids::{GroupId, NodeId, SessionId, VolumeId};
+use polyfs_schema::stored::Stored as _;
 use polyfs_schema::time::Now;
 use polyfs_schema::vfs::FsStats;
 use polyfs_schema::{codec, planted};
@@ -28,6 +29,7 @@ use crate::groups::Groups;
 use crate::master::term_state::TermState;
 use crate::master_client::MasterClient;
 use crate::replicas::directives::Directives;
+use crate::rollback::Monitor;
 use crate::router::Router;
 use crate::scan_interval::scan_interval;
 
@@ -62,6 +64,7 @@ pub(crate) struct MasterLeader<R: Runtime> {
     /// The same for the pools whose first region is being created.
     pub(super) pool_starters: Mutex<BTreeSet<VolumeId>>,
     directives: Arc<Directives<R>>,
+    rollback: Arc<Monitor<R>>,
     term: Mutex<Option<Term>>,
     /// The state as of an applied entry for which the state machine has none, such as the first of a term.
     decoded: Mutex<Option<(LogId, Arc<MasterState>)>>,
@@ -75,6 +78,7 @@ impl<R: Runtime> MasterLeader<R> {
         router: &Router<R>,
         mounts: &Arc<polyfs_net::sessions::Sessions>,
         directives: &Arc<Directives<R>>,
+        rollback: &Arc<Monitor<R>>,
     ) -> Arc<Self> {
         Arc::new(Self {
             context: Arc::clone(context),
@@ -85,6 +89,7 @@ impl<R: Runtime> MasterLeader<R> {
             copiers: Mutex::default(),
             pool_starters: Mutex::default(),
             directives: Arc::clone(directives),
+            rollback: Arc::clone(rollback),
             term: Mutex::default(),
             decoded: Mutex::default(),
         })
@@ -150,12 +155,23 @@ impl<R: Runtime> MasterLeader<R> {
     /// The caller repeats a lost directive.
     pub(super) fn send_directives(&self, node: NodeId, directives: Vec<Directive>) {
         tracing::info!(%node, ?directives, "directing");
+        let Some(history) = self
+            .replica()
+            .and_then(|it| it.fork_guard().committed_history())
+        else {
+            return;
+        };
         if node == self.context.identity().node {
+            self.rollback.observe_master(history);
             return self.directives.start(directives);
         }
+        // Earlier releases ignore the payload.
+        let payload = vec![history.to_stored().into()];
         let client = Arc::clone(&self.master_client);
         self.context.runtime().spawn(async move {
-            client.ask_node(node, Call::Direct(directives)).await;
+            client
+                .ask_node_with(node, Call::Direct(directives), payload)
+                .await;
         });
     }
 

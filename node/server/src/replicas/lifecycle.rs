@@ -118,6 +118,8 @@ impl<R: Runtime> Lifecycle<R> {
             return Err(NodeError::Exists(group));
         }
         self.marks.prepare_to_create(group, id).await?;
+        // The history of the master that ordered the replica must become durable with it.
+        self.rollback.save().await?;
         let replicas = self.context.replica_context();
         let record = record(Lineage(self.context.runtime().random()));
         replicas.state.create(group, &record, fill).await?;

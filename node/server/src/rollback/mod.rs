@@ -2,7 +2,8 @@
 //!
 //! * Peers remember how far a node's log was synced ([`Ledger`]). A node that is behind its own past holds its votes back.
 //! * If no such peer was reachable, replicas may have diverged ([`polyfs_net::replica::history`]). The minority is set aside.
-//! * Status reports both ([`Alerts`]).
+//! * Directives carry the master's history, so a node notices a fork of the master before it destroys a replica.
+//! * Status reports held and set-aside replicas ([`Alerts`]).
 
 mod monitor;
 pub(crate) mod pools;

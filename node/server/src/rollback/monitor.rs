@@ -15,6 +15,7 @@ use polyfs_net::wire::{Call, Message, Reply};
 use polyfs_raft::replica::Replica;
 use polyfs_raft::store::WATERMARK;
 use polyfs_raft::wakeups::WakeReason;
+use polyfs_replication::history::CommittedHistory;
 use polyfs_replication::rollback;
 use polyfs_replication::rollback::RollbackMonitor;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId, VolumeId};
@@ -36,6 +37,8 @@ use crate::shard_health::SealExchange;
 const SAVE_EVERY: Duration = Duration::from_millis(500);
 /// The name of the record that stores [`RollbackMonitor::has_pending_rollback`] as one byte.
 const PENDING_ROLLBACK: &str = "pending rollback";
+/// The name of the record that stores [`RollbackMonitor::master_history`].
+const MASTER_HISTORY: &str = "master history";
 
 /// The volume whose pool a replica belongs to.
 pub(super) fn pool_of<R: Runtime>(replica: &Replica<R>) -> Option<VolumeId> {
@@ -60,6 +63,8 @@ pub(crate) struct Monitor<R: Runtime> {
     /// The last batch of the previous run.
     recovered: u64,
     state: Mutex<RollbackMonitor>,
+    /// Keeps an older state from being written after a newer one.
+    saving: futures::lock::Mutex<()>,
 }
 
 impl<R: Runtime> Monitor<R> {
@@ -77,6 +82,7 @@ impl<R: Runtime> Monitor<R> {
             watermark,
             recovered,
             state: Mutex::default(),
+            saving: futures::lock::Mutex::new(()),
         }
     }
 
@@ -85,6 +91,9 @@ impl<R: Runtime> Monitor<R> {
         let mut state = self.state.lock();
         if let Some(bytes) = self.context.read_record(Ledger::NAME)? {
             state.restore(Ledger::decode(&bytes).map_err(StoreError::from)?);
+        }
+        if let Some(bytes) = self.context.read_record(MASTER_HISTORY)? {
+            state.observe_master(CommittedHistory::from_stored(&bytes).map_err(StoreError::from)?);
         }
         if self.read_pending_rollback()? && !planted!("restart_forgets_rollback") {
             state.restore_pending_rollback();
@@ -108,10 +117,14 @@ impl<R: Runtime> Monitor<R> {
         Ok(record.is_some_and(|it| it.first() == Some(&1)))
     }
 
-    /// The ledger, and whether a rollback is pending.
-    fn durable_state(&self) -> (Ledger, bool) {
+    /// The ledger, the master's history, and whether a rollback is pending.
+    fn durable_state(&self) -> (Ledger, Option<CommittedHistory>, bool) {
         let state = self.state.lock();
-        (state.ledger().clone(), state.has_pending_rollback())
+        (
+            state.ledger().clone(),
+            state.master_history().cloned(),
+            state.has_pending_rollback(),
+        )
     }
 
     fn sequence(&self) -> u64 {
@@ -200,6 +213,25 @@ impl<R: Runtime> Monitor<R> {
         state.report(verdict, self.sequence())
     }
 
+    /// Compares the master's history with the last one, before its directives are executed.
+    pub(crate) fn observe_master(&self, history: CommittedHistory) {
+        let has_forked =
+            !planted!("master_fork_unnoticed") && self.state.lock().observe_master(history);
+        if has_forked {
+            tracing::warn!(
+                "the master has lost committed entries; a node may have been restored from a snapshot"
+            );
+            self.reset_verification();
+        }
+    }
+
+    fn reset_verification(&self) {
+        for group in self.groups.all() {
+            group.replica().fork_guard().reset_verification();
+        }
+        self.require_confirmation();
+    }
+
     async fn save_often(&self) {
         let mut saved = None;
         while !self.context.is_stopped() {
@@ -214,8 +246,10 @@ impl<R: Runtime> Monitor<R> {
         }
     }
 
-    async fn save(&self) -> Result<(), NodeError> {
-        let (ledger, is_pending) = self.durable_state();
+    /// Writes the monitor's records. They are durable after the next checkpoint.
+    pub(crate) async fn save(&self) -> Result<(), NodeError> {
+        let _saving = self.saving.lock().await;
+        let (ledger, master_history, is_pending) = self.durable_state();
         if is_pending != self.read_pending_rollback()? {
             self.context
                 .write_record(PENDING_ROLLBACK, &[u8::from(is_pending)])
@@ -225,6 +259,11 @@ impl<R: Runtime> Monitor<R> {
         self.context
             .write_record(Ledger::NAME, &ledger.to_stored())
             .await?;
+        if let Some(bytes) = master_history.map(|it| it.to_stored())
+            && self.context.read_record(MASTER_HISTORY)?.as_ref() != Some(&bytes)
+        {
+            self.context.write_record(MASTER_HISTORY, &bytes).await?;
+        }
         if let Some(batch) = self.watermark.get() {
             self.context
                 .write_record(WATERMARK, &batch.encode())
@@ -287,10 +326,7 @@ impl<R: Runtime> Monitor<R> {
                 if !planted!("rolled_back_holder_not_probed") {
                     asker.seal_exchange.request_scrub();
                 }
-                for group in asker.groups.all() {
-                    group.replica().fork_guard().reset_verification();
-                }
-                asker.require_confirmation();
+                asker.reset_verification();
             }
             // Last, because it replaces the position that showed the rollback.
             asker.state.lock().end_poll(poll, report);
