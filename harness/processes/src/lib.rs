@@ -44,14 +44,15 @@ pub fn echo_all(prefix: &'static str) {
     ECHO_PREFIX.get_or_init(|| prefix);
 }
 
+/// Separates the output of a command that reached its time limit from the state of its processes.
+const TIME_LIMIT_NOTICE: &str = "killed: no end within";
+
 /// The result of a command.
 pub struct Finished {
-    /// Standard output and error, interleaved as they arrived.
+    /// Standard output and error, interleaved as they arrived. At the time limit, the state of its processes follows.
     pub text: String,
     /// `None` if the command was killed.
     pub status: Option<ExitStatus>,
-    /// Empty unless it reached its time limit.
-    hang_report: String,
 }
 
 impl Finished {
@@ -62,7 +63,14 @@ impl Finished {
 
     /// The last lines of its output and, if it reached its time limit, the state of its processes.
     pub fn tail(&self) -> String {
-        format!("{}{}", tail(&self.text, 25), self.hang_report)
+        let report = self
+            .text
+            .rsplit_once(TIME_LIMIT_NOTICE)
+            .filter(|_| self.status.is_none());
+        tail(
+            &self.text,
+            25 + report.map_or(0, |(_, it)| it.lines().count()),
+        )
     }
 }
 
@@ -161,23 +169,20 @@ pub fn run_until(
             None => ended = child.try_wait()?.map(|status| (status, Instant::now())),
         }
         if ended.is_none() && (told || started.elapsed() > limit) {
-            let mut hang_report = String::new();
             if !told {
-                hang_report = hang_report::capture(group(&child).as_raw());
-                text.push_str(&format!("killed: no end within {} s\n", limit.as_secs()));
+                let report = hang_report::capture(group(&child).as_raw());
+                text.push_str(&format!(
+                    "{TIME_LIMIT_NOTICE} {} s{report}\n",
+                    limit.as_secs()
+                ));
             }
             kill_group(&mut child)?;
-            return Ok(Finished {
-                text,
-                status: None,
-                hang_report,
-            });
+            return Ok(Finished { text, status: None });
         }
     }
     Ok(Finished {
         text,
         status: ended.map(|(status, _)| status),
-        hang_report: String::new(),
     })
 }
 
