@@ -6,6 +6,7 @@ use std::rc::Rc;
 use polyfs_master::entry::Role;
 use polyfs_master::state::{Group, MasterState};
 use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
+use polyfs_schema::limits::FAST_RATE;
 use polyfs_schema::placement::SSD;
 use polyfs_schema::pool::{Policy, Replicas};
 use polyfs_schema::request::Space;
@@ -134,6 +135,17 @@ pub(super) async fn move_writer(workload: &mut Workload) {
         network.set_machine_id(guest, host as u128 + 1);
     }
     let beside = maintenance::hosts(&cluster).swap_remove(host);
+    // Leaders avoid a slow uplink, and a node's estimate outlasts the limit by up to an hour.
+    let has_slow_uplink = cluster.bed.nodes().iter().any(|(index, node)| {
+        beside.contains(index)
+            && node
+                .links()
+                .uplink_rate()
+                .is_some_and(|it| it < FAST_RATE / 2)
+    });
+    if has_slow_uplink {
+        return;
+    }
     let is_led_elsewhere = || {
         let others = cluster
             .bed
