@@ -17,6 +17,8 @@ const STEEP: u64 = 4;
 pub(super) struct Levels {
     pub(super) quartiles: [u64; WINDOWS],
     first_median: u64,
+    /// The maximum of all samples.
+    peak: u64,
     /// The minimum of each part of the last window.
     end: [u64; END_WINDOWS],
 }
@@ -42,6 +44,7 @@ impl Levels {
         });
         Some(Self {
             end,
+            peak: samples.iter().copied().max()?,
             quartiles: windows.each_ref().map(|values| values[values.len() / 4]),
             first_median: windows[0][windows[0].len() / 2],
         })
@@ -49,6 +52,10 @@ impl Levels {
 
     /// Whether the series still grows at its end. A rise below `tolerance` from one window to the next is noise.
     pub(super) fn grows(self, tolerance: u64) -> bool {
+        // Connections close and reopen below a fixed ceiling, which makes the quartile alternate.
+        if self.first_median == self.peak {
+            return false;
+        }
         let [first, second, last] =
             std::array::from_fn(|at| self.quartiles[at + 1].saturating_sub(self.quartiles[at]));
         // In a series that swings widely, the quartile can rise three times by chance.
@@ -165,6 +172,13 @@ mod tests {
         assert!(grows(1, |at| pool(at) + at / 12));
         assert!(!grows(1, pool));
         assert!(!grows(1, |at| pool(at) + 2 * u64::from(at > 70)));
+    }
+
+    #[test]
+    fn dips_below_a_ceiling_are_no_leak_unless_the_ceiling_rises() {
+        let connections = |at: u64| 28 - 4 * u64::from(at % 40 < 7);
+        assert!(!grows(1, connections));
+        assert!(grows(1, |at| connections(at) + at / 12));
     }
 
     #[test]
