@@ -223,6 +223,14 @@ fn elsewhere(context: &Context, point: &Path) -> Result<()> {
     Ok(())
 }
 
+/// The offset of the last commit's root page, in a redb file below 4 GiB.
+fn root_page_offset(database: &[u8]) -> Result<usize> {
+    let slot = &database[64 + 128 * usize::from(database[9] & 1)..];
+    let number = u64::from_le_bytes(slot[8..16].try_into()?);
+    let (index, order) = (number & 0xf_ffff, number >> 59);
+    Ok(usize::try_from(4096 * (1 + (index << order)))?)
+}
+
 fn losses(context: &Context) -> Result<Measurement> {
     let mount = up::up(context)?;
     std::fs::write(mount.point.join("file"), b"kept")?;
@@ -238,10 +246,13 @@ fn losses(context: &Context) -> Result<Measurement> {
     let state = data.join("state.redb");
     let good = std::fs::read(&state)?;
     let mut cases = 0;
-    for cut in [0, 1, 4096, good.len() / 2, good.len() - 1] {
+    // A database that lost only whole free pages is intact, and how much is free depends on the checkpoints so far.
+    let (root, middle) = (root_page_offset(&good)?, good.len() / 2 + 1);
+    for cut in [0, 1, 4096, root, middle, good.len() - 1] {
         std::fs::write(&state, &good[..cut])?;
         let what = format!("state.redb cut to {cut} bytes");
         slowest = slowest.max(refused(&what, &["database is damaged", "empty one"])?);
+        ensure!(std::fs::read(&state)? == good[..cut], "{what} was modified");
         cases += 1;
     }
     std::fs::write(&state, &good)?;

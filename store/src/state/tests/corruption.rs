@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use polyfs_schema::ids::{GroupId, Lineage};
 
-use super::{CONFIG, checkpoint, open};
-use crate::disk::Dir;
+use super::{CONFIG, checkpoint, open, start};
+use crate::disk::{Dir, Disk as _, OpenMode};
 use crate::memory::{MemoryDir, Rng};
 use crate::state::{RegionKv, StateDb, StoreError, check_database};
 
@@ -337,4 +337,41 @@ fn a_database_block_that_was_written_over_is_noticed() {
         }
     }
     assert!(noticed > 5, "{noticed}");
+}
+
+/// redb takes its layout from the file's length, and the header still names the previous commit.
+#[test]
+fn a_truncated_database_is_refused_or_holds_its_last_commit() {
+    let mode = OpenMode {
+        create: false,
+        direct: false,
+    };
+    let stride = if polyfs_seeds::runs_all() { 1 } else { 7 };
+    let (mut refused, mut intact) = (0, 0);
+    for last in 1..=4 {
+        let original = MemoryDir::new(1);
+        let db = open(&original, &[]).unwrap().db;
+        (1..=last).for_each(|generation| write_generation(&db, generation));
+        drop(db);
+        let image = original.restart(1).image("state.redb");
+        for length in (0..image.len()).step_by(4096 * stride) {
+            let dir = original.restart(1);
+            let file = dir.open("state.redb", mode).unwrap();
+            file.set_len(length as u64).unwrap();
+            match start(&dir, &[]) {
+                Ok(opened) => {
+                    assert_eq!(generation(&opened.db).unwrap(), last, "{length} bytes");
+                    write_generation(&opened.db, 9);
+                    check_database(&dir.restart(1), CONFIG.cache_bytes).unwrap();
+                    intact += 1;
+                }
+                Err(StoreError::CorruptDatabase(_)) => {
+                    assert!(dir.image("state.redb") == image[..length], "{length} bytes");
+                    refused += 1;
+                }
+                Err(other) => panic!("{length} bytes: {other}"),
+            }
+        }
+    }
+    assert!(refused > 0 && intact > 0, "{refused} and {intact}");
 }
