@@ -346,10 +346,15 @@ fn a_truncated_database_is_refused_or_holds_its_last_commit() {
         create: false,
         direct: false,
     };
-    let stride = if polyfs_seeds::runs_all() { 1 } else { 7 };
+    let stride = if polyfs_seeds::runs_all() { 1 } else { 37 };
     let (mut refused, mut intact) = (0, 0);
-    for last in 1..=4 {
+    for (last, has_free_tail) in [(2, false), (3, false), (1, true)] {
         let original = MemoryDir::new(1);
+        if has_free_tail {
+            drop(open(&original, &[]).unwrap());
+            let file = original.open("state.redb", mode).unwrap();
+            file.set_len(4096 + (4 << 20)).unwrap();
+        }
         let db = open(&original, &[]).unwrap().db;
         (1..=last).for_each(|generation| write_generation(&db, generation));
         drop(db);
