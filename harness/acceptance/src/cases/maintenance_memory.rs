@@ -18,7 +18,8 @@ pub(super) const PEAKS: TestCase = TestCase {
 };
 
 fn run(context: &Context) -> Result<Measurement> {
-    let (first, second) = (free_address()?, free_address()?);
+    // `polyfs up` also uses the port after `first`, so that address is taken last.
+    let (second, first) = (free_address()?, free_address()?);
     let script = include_str!("../../scripts/maintenance_memory.py");
     std::fs::write(context.scratch.join("measure.py"), script)?;
     let arguments = [
