@@ -129,11 +129,12 @@ impl Survey<'_> {
             .values()
             .map(|split| split.cuts.len())
             .sum();
+        let regions = self.groups.iter().filter(|it| it.group.region.is_some());
         Limits {
             data_bytes: grown(size, Space::Data, DATA_REGIONS_PER_NODE),
             movable_bytes: grown(movable_bytes, Space::Data, DATA_REGIONS_PER_NODE),
             meta_bytes: grown(size / META_PART, Space::Meta, META_REGIONS_PER_NODE),
-            regions_left: regions_max.saturating_sub(self.groups.len() + unrecorded),
+            regions_left: regions_max.saturating_sub(regions.count() + unrecorded),
             load: self.settings.split_load,
             replicas: self.nodes.iter().map(|node| node.placed).sum(),
             nodes: self.usable.max(1),
