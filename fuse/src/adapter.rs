@@ -27,7 +27,9 @@ use crate::handlers::allocate::Allocation;
 use crate::handlers::copy::RangeCopy;
 use crate::handlers::export::HandleLookup;
 use crate::handlers::writes::Write;
-use crate::handlers::{attributes, directories, lookup, names, opens, reads, snapshots, xattrs};
+use crate::handlers::{
+    attributes, directories, fill, lookup, names, opens, reads, snapshots, xattrs,
+};
 use crate::notify::barrier::Barrier;
 use crate::process::caller::Caller;
 use crate::process::privileges;
@@ -401,8 +403,8 @@ impl Filesystem for Adapter {
     fn ioctl(
         &self,
         request: &Request,
-        _ino: INodeNo,
-        _fh: FileHandle,
+        ino: INodeNo,
+        fh: FileHandle,
         _flags: IoctlFlags,
         cmd: u32,
         _in_data: &[u8],
@@ -413,6 +415,8 @@ impl Filesystem for Adapter {
             self.cx.mount_sync.ioctl(request, reply);
         } else if cmd == u32::from(IOCTL_WRITE_BACK) {
             self.cx.mount_sync.write_back(request, reply);
+        } else if ino == INodeNo::ROOT {
+            fill::ioctl(&self.cx, request.into(), handle(fh), cmd, reply);
         } else {
             reply.error(Errno::ENOTTY);
         }

@@ -43,6 +43,8 @@ pub(super) struct Env {
     /// The ID of the mounted volume, once its root's attributes have been read.
     pub(super) volume: Option<VolumeId>,
     pub(super) volume_settings: VolumeSettings,
+    /// See [`Client::force_deferred_metadata`](crate::Client::force_deferred_metadata).
+    pub(super) forces_deferral: bool,
     pub(super) era: MountEra,
     pub(super) rng: Rng,
     pub(super) out: VecDeque<Output>,
@@ -65,6 +67,7 @@ impl Env {
             minimises_idle_traffic: false,
             volume: None,
             volume_settings: VolumeSettings::default(),
+            forces_deferral: false,
             era: MountEra::default(),
             rng: Rng::new(seed),
             out: VecDeque::new(),

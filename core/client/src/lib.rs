@@ -172,6 +172,11 @@ impl Client {
         self.parts.env.volume_settings = settings;
     }
 
+    /// Defers metadata changes from the next call on, whatever the volume's setting.
+    pub const fn force_deferred_metadata(&mut self, enabled: bool) {
+        self.parts.env.forces_deferral = enabled;
+    }
+
     /// The volume's settings as last reported.
     #[must_use]
     pub const fn volume_settings(&self) -> VolumeSettings {

@@ -28,6 +28,7 @@ pub mod escape;
 pub mod extensions;
 pub mod extents;
 pub mod feed;
+pub mod fill;
 pub mod finding;
 pub mod footprint;
 #[doc(hidden)]

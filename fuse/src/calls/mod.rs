@@ -1,5 +1,6 @@
 //! Calls to the client that are in progress.
 
 pub(crate) mod activity;
+pub(crate) mod fill;
 pub(crate) mod requests;
 pub(crate) mod syncfs;

@@ -19,6 +19,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
 
 use crate::calls::activity::Activity;
+use crate::calls::fill::{Continuity, FillMonitor};
 use crate::process::caller::Caller;
 use crate::process::{privileges, signals};
 use crate::saved::journal;
@@ -94,6 +95,7 @@ pub(crate) struct Requests {
     held: Mutex<Option<HeldWaits>>,
     /// Lock waits that are held do not count.
     pub(crate) activity: Activity,
+    pub(crate) fill: FillMonitor,
 }
 
 impl Requests {
@@ -107,6 +109,7 @@ impl Requests {
             files: OnceLock::new(),
             held: Mutex::default(),
             activity: Activity::default(),
+            fill: FillMonitor::default(),
         }))
     }
 
@@ -174,6 +177,9 @@ impl Requests {
     }
 
     fn admit(self: &Arc<Self>, caller: Caller, mut call: Call, done: Done) {
+        if self.fill.fences(&call, || Continuity::of(&self.client)) {
+            return done(Err(FsError::Io));
+        }
         let (Some(files), None) = (self.files.get(), SnapshotDir::subject(&call)) else {
             return self.submit(caller, call, done);
         };
@@ -306,6 +312,9 @@ impl Requests {
                 && waiting.is_some_and(|waiting| waiting.withdrawn && !waiting.interrupted)
             {
                 return requests.submit(caller, *call, done);
+            }
+            if let Err(error) = outcome {
+                requests.fill.on_error(error);
             }
             done(match outcome {
                 Err(FsError::Interrupted)

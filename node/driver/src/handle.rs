@@ -214,6 +214,18 @@ impl ClientHandle {
         self.0.write_losses()
     }
 
+    /// The mount's latest session, even if it has ended.
+    #[must_use]
+    pub fn latest_session(&self) -> Option<polyfs_schema::ids::SessionId> {
+        self.0.inner().lock().client.latest_session()
+    }
+
+    /// Defers metadata changes from the next call on, whatever the volume's setting.
+    pub fn force_deferred_metadata(&self, enabled: bool) {
+        let client = &mut self.0.inner().lock().client;
+        client.force_deferred_metadata(enabled);
+    }
+
     /// Makes close(2) of every descriptor that writes wait until its file is durable.
     pub fn set_sync_on_close(&self, enabled: bool) {
         self.0.set_sync_on_close(enabled);

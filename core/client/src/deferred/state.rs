@@ -76,7 +76,8 @@ pub(crate) struct Deferral {
 }
 
 pub(super) fn is_configured(env: &Env) -> bool {
-    env.level >= Level::BATCHES && env.volume_settings.has(Setting::DeferredMetadata)
+    env.level >= Level::BATCHES
+        && (env.forces_deferral || env.volume_settings.has(Setting::DeferredMetadata))
 }
 
 impl Deferral {
