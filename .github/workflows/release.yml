@@ -1,4 +1,5 @@
-# Builds the packages for both architectures. For a tag `vVERSION`, it also attaches them to a draft release.
+# Builds and smoke-tests the packages for both architectures. For a tag `vVERSION`, it also pushes the image and the chart
+# to this repository's registry, and attaches the packages to a draft release.
 name: release
 
 on:
@@ -10,8 +11,27 @@ permissions:
   contents: read
 
 jobs:
+  version:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      version: ${{ steps.version.outputs.version }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+
+      - name: Compare the tag and the chart with the version
+        id: version
+        env:
+          TAG: ${{ github.ref_type == 'tag' && github.ref_name || '' }}
+        run: |
+          version=$(.github/scripts/version.sh "$TAG")
+          echo "version=$version" >>"$GITHUB_OUTPUT"
+
   package:
     name: package (${{ matrix.architecture }})
+    needs: version
     runs-on: ubuntu-24.04
     # The Dockerfile's build image. Its glibc is the oldest that the packages run on, and the cross build needs Debian.
     container: rust:1.95-bookworm
@@ -37,15 +57,6 @@ jobs:
           apt-get update
           apt-get install -y --no-install-recommends binutils ca-certificates dpkg-dev openssh-client
 
-      - name: Compare the tag with the version
-        if: github.ref_type == 'tag'
-        run: |
-          id=$(cargo pkgid --package polyfs-cli)
-          if [ "$GITHUB_REF_NAME" != "v${id##*[@#]}" ]; then
-            echo "the tag is $GITHUB_REF_NAME, but Cargo.toml has version ${id##*[@#]}" >&2
-            exit 1
-          fi
-
       - name: Package for x86_64
         if: matrix.architecture == 'x86_64'
         run: cargo xtask package
@@ -62,9 +73,70 @@ jobs:
           path: target/packages/
           if-no-files-found: error
 
+  smoke-test:
+    name: smoke test (${{ matrix.architecture }})
+    needs: [version, package]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 15
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {architecture: x86_64, runner: ubuntu-24.04}
+          - {architecture: aarch64, runner: ubuntu-24.04-arm}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+
+      - uses: actions/download-artifact@v4
+        with:
+          name: packages-${{ matrix.architecture }}
+          path: packages
+
+      - name: Mount a filesystem with each package
+        env:
+          VERSION: ${{ needs.version.outputs.version }}
+        run: |
+          sudo apt-get update
+          sudo .github/scripts/smoke-test.sh packages "$VERSION"
+
+  push:
+    if: github.ref_type == 'tag'
+    needs: [version, smoke-test]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: read
+      packages: write
+    env:
+      REGISTRY: ghcr.io
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: packages-*
+          merge-multiple: true
+          path: packages
+
+      - name: Log in
+        env:
+          TOKEN: ${{ github.token }}
+        run: |
+          docker login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          helm registry login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+
+      - name: Push the image and the chart
+        env:
+          VERSION: ${{ needs.version.outputs.version }}
+        run: .github/scripts/push.sh packages "$VERSION" "$REGISTRY/$GITHUB_REPOSITORY"
+
   draft:
     if: github.ref_type == 'tag'
-    needs: package
+    needs: push
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:
