@@ -50,6 +50,12 @@ pub enum Entry {
     MaintenanceLock,
     /// The survivors and their reports, until a recovery has finished.
     Recovery,
+    /// Locked while the agent or a command enables or restarts Docker's plugin.
+    PluginLock,
+    /// The stopped containers that Docker's agent must start, and those that it must not.
+    Restarts,
+    /// Since when the agent has followed edits of volume options, in milliseconds since the Unix epoch.
+    OptionsSince,
 }
 
 /// The host directory, at the path where this process sees it.
@@ -85,6 +91,9 @@ impl HostDir {
             Entry::Stopped => "stopped",
             Entry::MaintenanceLock => "maintenance.lock",
             Entry::Recovery => "recovery",
+            Entry::OptionsSince => "options-since",
+            Entry::PluginLock => "plugin.lock",
+            Entry::Restarts => "restarts.json",
         })
     }
 

@@ -106,6 +106,16 @@ impl Catalog {
         state.volumes.get(name).is_some_and(Volume::is_exclusive)
     }
 
+    /// The options that were last declared for the volume, or null.
+    pub(super) fn declared(&self, name: &str) -> serde_json::Value {
+        let state = self.state.borrow();
+        let declared = state
+            .volumes
+            .get(name)
+            .and_then(|it| it.details.get("declared"));
+        declared.map(|it| it["options"].clone()).unwrap_or_default()
+    }
+
     /// Keeps only the name of a volume that was just created or changed, until a later refresh.
     pub(super) fn invalidate(&self, name: &str) {
         self.update(|state| {
@@ -166,6 +176,7 @@ impl Catalog {
                 _ => bail!(failure.why),
             }
         }
+        super::options::on_create(&self.dir, name, options).await;
         self.invalidate(name);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Finds the option `exclusive` in the Compose files that a container was created from.
+//! Finds a volume's options in the Compose files that a container was created from.
 //!
 //! Compose passes the options of an existing volume neither to the driver nor to the container. It only labels the
 //! container with the paths of its files.
@@ -13,6 +13,7 @@ use anyhow::{Result, ensure};
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use serde_yaml_ng::Value as Yaml;
 
+use crate::declared::{Options, add_option, unix_ms};
 use crate::options::{EXCLUSIVE, asks_for_exclusive};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -22,7 +23,7 @@ const INCLUDES_MAX: usize = 64;
 /// A Compose container's use of one volume.
 pub(super) struct VolumeUse {
     volume: String,
-    project: String,
+    pub(super) project: String,
     service: String,
     /// Where the container mounts the volume.
     targets: Vec<String>,
@@ -41,9 +42,21 @@ struct ComposeFile {
 #[derive(Default)]
 struct Declaration {
     name: Option<String>,
-    exclusive: Option<String>,
+    options: BTreeMap<String, String>,
+    /// Whether the project leaves its options to others.
+    is_external: bool,
     /// Whether the service mounts it where the container has the volume.
     is_at_target: bool,
+}
+
+/// The content of a project's files.
+#[derive(Default)]
+struct Project {
+    declarations: BTreeMap<String, Declaration>,
+    /// When the last of them was changed, since the Unix epoch.
+    modified_ms: u64,
+    /// Why some were not read.
+    errors: Vec<String>,
 }
 
 impl VolumeUse {
@@ -74,14 +87,13 @@ impl VolumeUse {
 
     /// Reads the files below `host_root`, and warns of each that may hide the option.
     pub(super) fn asks_for_exclusive(&self, host_root: &Path) -> bool {
-        let mut declarations = BTreeMap::new();
-        for file in &self.files {
-            self.read(host_root, file, &mut 0, &mut declarations);
-        }
-        let mut values = declarations
+        let project = self.read_all(host_root);
+        project.errors.iter().for_each(|reason| self.warn(reason));
+        let mut values = project
+            .declarations
             .iter()
             .filter(|(key, declaration)| self.matches(key, declaration))
-            .filter_map(|(_, declaration)| declaration.exclusive.as_ref());
+            .filter_map(|(_, declaration)| declaration.options.get(EXCLUSIVE));
         values.any(|value| {
             let has_variable = value.contains('$');
             if has_variable {
@@ -91,31 +103,50 @@ impl VolumeUse {
         })
     }
 
+    /// The volume's options, and when the files were last changed. `None` unless all of them can be read.
+    pub(super) fn options(&self, host_root: &Path) -> Option<(Options, u64)> {
+        let project = Some(self.read_all(host_root)).filter(|it| it.errors.is_empty())?;
+        let (_, found) = project
+            .declarations
+            .iter()
+            .find(|(key, it)| self.matches(key, it) && !it.is_external)?;
+        let mut options = Options::new();
+        for (key, value) in &found.options {
+            add_option(&mut options, key, (!value.contains('$')).then_some(value));
+        }
+        Some((options, project.modified_ms))
+    }
+
+    fn read_all(&self, host_root: &Path) -> Project {
+        let mut project = Project::default();
+        for file in &self.files {
+            self.read(host_root, file, &mut 0, &mut project);
+        }
+        project
+    }
+
     /// Merges the files that `file` includes, and then its own declarations. `count` counts the included files.
-    fn read(
-        &self,
-        host_root: &Path,
-        file: &ComposeFile,
-        count: &mut usize,
-        declarations: &mut BTreeMap<String, Declaration>,
-    ) {
+    fn read(&self, host_root: &Path, file: &ComposeFile, count: &mut usize, project: &mut Project) {
         let path = file.path.display();
-        let yaml = match load(host_root, &file.path) {
-            Ok(yaml) => yaml,
-            Err(error) => return self.warn(&format!("cannot read {path}: {error}")),
+        let (yaml, modified_ms) = match load(host_root, &file.path) {
+            Ok(loaded) => loaded,
+            Err(error) => return project.errors.push(format!("cannot read {path}: {error}")),
         };
         let entries = yaml["include"].as_sequence().into_iter().flatten();
         for next in entries.flat_map(|entry| included(entry, &file.directory)) {
             *count += 1;
             if *count == INCLUDES_MAX + 1 {
-                self.warn(&format!("more than {INCLUDES_MAX} files are included"));
+                project
+                    .errors
+                    .push(format!("more than {INCLUDES_MAX} files are included"));
             }
             if *count > INCLUDES_MAX {
                 break;
             }
-            self.read(host_root, &next, count, declarations);
+            self.read(host_root, &next, count, project);
         }
-        self.merge(&yaml, declarations);
+        project.modified_ms = project.modified_ms.max(modified_ms);
+        self.merge(&yaml, &mut project.declarations);
     }
 
     fn merge(&self, file: &Yaml, declarations: &mut BTreeMap<String, Declaration>) {
@@ -124,11 +155,18 @@ impl VolumeUse {
             let entry = entry.or_default();
             let options = &volume["driver_opts"];
             if is_replaced(volume) || is_replaced(options) {
-                entry.exclusive = None;
+                entry.options.clear();
+            }
+            if let Some(value) = volume.get("external") {
+                entry.is_external = text(value).as_deref() != Some("false");
             }
             entry.name = text(&volume["name"]).or(entry.name.take());
-            if let Some(value) = options.get(EXCLUSIVE) {
-                entry.exclusive = text(value).filter(|_| !has_tag(value, "reset"));
+            for (key, value) in options.as_mapping().into_iter().flatten() {
+                let key = text(key).unwrap_or_default();
+                match text(value).filter(|_| !has_tag(value, "reset")) {
+                    Some(value) => entry.options.insert(key, value),
+                    None => entry.options.remove(&key),
+                };
             }
         }
         let mounts = file["services"][&self.service]["volumes"].as_sequence();
@@ -181,19 +219,21 @@ fn included(entry: &Yaml, directory: &Path) -> Vec<ComposeFile> {
     paths.into_iter().map(file).collect()
 }
 
-fn load(host_root: &Path, path: &Path) -> Result<Yaml> {
+/// Returns the modification time too.
+fn load(host_root: &Path, path: &Path) -> Result<(Yaml, u64)> {
     let file = open(host_root, path)?;
     let metadata = file.metadata()?;
     ensure!(
         metadata.is_file() && metadata.len() <= FILE_BYTES_MAX,
         "it is not a regular file of at most {FILE_BYTES_MAX} bytes"
     );
+    let modified_ms = unix_ms(metadata.modified()?);
     let mut bytes = Vec::new();
     file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
     // The parser's message could quote a password.
     let parsed = serde_yaml_ng::from_slice(&bytes).and_then(|mut yaml: Yaml| {
         yaml.apply_merge()?;
-        Ok(yaml)
+        Ok((yaml, modified_ms))
     });
     parsed.map_err(|_| anyhow::anyhow!("it is not one valid YAML document"))
 }
@@ -303,6 +343,22 @@ mod tests {
             );
             assert_eq!(asks("moved", &[ASKS, &file]), expected, "{mount}");
         }
+    }
+
+    #[test]
+    fn options_are_known_only_from_all_files_and_without_variables() {
+        let root = tempfile::tempdir().unwrap();
+        let text = "volumes: {db: {driver_opts: {size: $SIZE, erasure_after: 7d, files: 5}}}";
+        fs::write(root.path().join("a"), text).unwrap();
+        let options =
+            |files| VolumeUse::of(&container("shop_db", files), "shop_db")?.options(root.path());
+        assert_eq!(
+            json!(options("/a").unwrap().0),
+            json!({"size": [], "erasure-after": ["7d"], "files": ["5"]})
+        );
+        assert!(options("/a,/absent").is_none());
+        fs::write(root.path().join("b"), "volumes: {db: {external: true}}").unwrap();
+        assert!(options("/b").is_none());
     }
 
     #[test]

@@ -25,17 +25,23 @@ const COMPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const ENGINE_SOCKET: &str = "run/docker.sock";
 
 /// The host's root, as the engine's shim sees it. A bind mount would not do, because an installed plugin cannot get one.
-fn host_root() -> PathBuf {
+pub(super) fn host_root() -> PathBuf {
     format!("/proc/{}/root", std::os::unix::process::parent_id()).into()
 }
 
-/// The IDs of this host's containers, running or not, that ask for `volume` to be exclusive.
-pub(super) async fn asking_for_exclusive(dir: &HostDir, volume: &str) -> Result<Vec<String>> {
+/// Where the engine keeps a directory for each container.
+pub(super) fn directory(dir: &HostDir) -> Result<PathBuf> {
     let engine_root = dir.read(Entry::EngineRoot)?;
     let engine_root = engine_root.context("the agent has not saved the engine's directory")?;
     let directory = host_root()
         .join(engine_root.trim_start_matches('/'))
         .join("containers");
+    Ok(directory)
+}
+
+/// The IDs of this host's containers, running or not, that ask for `volume` to be exclusive.
+pub(super) async fn asking_for_exclusive(dir: &HostDir, volume: &str) -> Result<Vec<String>> {
+    let directory = directory(dir)?;
     let name = volume.to_owned();
     let search = move || {
         search(&directory, &name).with_context(|| format!("cannot read {}", directory.display()))

@@ -1,0 +1,123 @@
+//! Reads the volumes and options in the services of a swarm.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result};
+use bollard::Docker;
+use bollard::models::SwarmInfo;
+use serde_json::Value;
+
+use super::{Declared, Source, Survey, mounted, parse_time_ms};
+use crate::engine;
+
+const SLOT: &str = "{{.Task.Slot}}";
+
+/// What a host can know about services.
+#[non_exhaustive]
+pub enum Membership {
+    /// It is in no swarm.
+    Standalone,
+    /// Only the managers' report tells.
+    Worker,
+    Manager(Survey),
+}
+
+/// # Errors
+/// If the engine is unreachable, or the swarm has no leader.
+pub async fn membership(socket: &str) -> Result<Membership> {
+    let docker = engine::connect(socket).await?;
+    let info = docker.info().await?.swarm.unwrap_or_default();
+    Ok(match info {
+        SwarmInfo {
+            control_available: Some(true),
+            ..
+        } => Membership::Manager(survey(&docker).await?),
+        SwarmInfo {
+            node_id: Some(id), ..
+        } if !id.is_empty() => Membership::Worker,
+        _ => Membership::Standalone,
+    })
+}
+
+/// Fails with the status 503 on any host but a manager.
+pub(crate) async fn survey(docker: &Docker) -> Result<Survey> {
+    let swarm = docker.inspect_swarm().await?.id;
+    let services = serde_json::to_value(docker.list_services(None).await?)?;
+    Ok(read(&swarm.context("the swarm has no ID")?, &services))
+}
+
+fn read(swarm: &str, services: &Value) -> Survey {
+    let mut services = Vec::from_iter(services.as_array().into_iter().flatten());
+    services.sort_by_key(|it| it["Spec"]["Name"].as_str());
+    let (mut users, mut declared) = (BTreeMap::new(), BTreeMap::new());
+    for service in services {
+        let spec = &service["Spec"];
+        let name = spec["Name"].as_str().unwrap_or_default();
+        let stack = spec["Labels"]["com.docker.stack.namespace"].as_str();
+        for (template, options) in mounted(&spec["TaskTemplate"]["ContainerSpec"]["Mounts"]) {
+            let volume = template.replace(' ', "").replace("{{.Service.Name}}", name);
+            users.entry(volume.clone()).or_insert_with(|| name.into());
+            let Some(options) = options else { continue };
+            let merged = declared.entry(volume.clone()).or_insert_with(|| Declared {
+                volume,
+                ..Declared::default()
+            });
+            // The removal of a stack must not look like the removal of its options from another.
+            if merged.options.is_empty() {
+                merged.source = Source::Services(swarm.into(), stack.unwrap_or(name).into());
+            }
+            merged.time_ms = merged.time_ms.max(parse_time_ms(&service["UpdatedAt"]));
+            for (key, values) in options {
+                merged.options.entry(key).or_default().extend(values);
+            }
+        }
+    }
+    Survey {
+        reporter: Some(format!("swarm/{swarm}")),
+        declared: declared.into_values().collect(),
+        services: Some(users),
+    }
+}
+
+/// Whether `pattern` is the volume's name, or gives it for some value of `{{.Task.Slot}}`.
+#[must_use]
+pub fn names_volume(pattern: &str, volume: &str) -> bool {
+    let Some((before, after)) = pattern.split_once(SLOT) else {
+        return pattern == volume;
+    };
+    let slot = volume
+        .strip_prefix(before)
+        .and_then(|it| it.strip_suffix(after));
+    slot.is_some_and(|it| it.parse::<u64>().is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn services_name_external_volumes_and_declare_only_ours() {
+        let service = |name, source, driver, size| {
+            let config = json!({"Name": driver, "Options": {"snapshot_limit": size}});
+            let mount = json!({"Type": "volume", "Source": source, "VolumeOptions": {"DriverConfig": config}});
+            json!({"UpdatedAt": "1970-01-01T00:00:01.5Z", "Spec": {"Name": name, "TaskTemplate": {"ContainerSpec": {"Mounts": [mount]}}}})
+        };
+        let services = json!([
+            service("b", "db", "polyfs:latest", "1G"),
+            service("a", "db", "polyfs", "2G"),
+            service("c", "{{.Service.Name}}-{{ .Task.Slot }}", "", "3G"),
+            service("d", "nfs", "local", "4G"),
+        ]);
+        let survey = read("id", &services);
+        let [db] = &survey.declared[..] else {
+            panic!("{survey:?}")
+        };
+        assert_eq!((db.time_ms, db.options["snapshot-limit"].len()), (1500, 2));
+        let users = survey.services.unwrap();
+        let is_named = |volume| users.keys().any(|it| names_volume(it, volume));
+        assert_eq!(["db", "c-12"].map(is_named), [true; 2]);
+        assert_eq!(["db2", "c-", "c-x", "nfs"].map(is_named), [false; 4]);
+    }
+}
