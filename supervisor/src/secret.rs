@@ -101,7 +101,8 @@ fn accepts(server: &str, client: &str) -> bool {
     secrets(server).any(|secret| Some(secret) == presented)
 }
 
-fn secrets(file: &str) -> impl Iterator<Item = &str> {
+/// The secrets in a secret file.
+pub fn secrets(file: &str) -> impl Iterator<Item = &str> {
     let lines = file.trim_start_matches('\u{feff}').lines().map(str::trim);
     let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.map(|line| line.trim_matches(['"', '\'']))

@@ -53,6 +53,16 @@ pub struct Recover {
 }
 
 #[derive(clap::Args, Debug)]
+#[non_exhaustive]
+pub struct RotateSecret {
+    #[command(flatten)]
+    pub engine: Engine,
+    /// Stop while the old secret still works, so that you can give the new one to machines outside the swarm.
+    #[arg(long)]
+    pub keep_old: bool,
+}
+
+#[derive(clap::Args, Debug)]
 pub struct Unshadow {
     #[command(flatten)]
     pub engine: Engine,
@@ -61,6 +71,17 @@ pub struct Unshadow {
     /// The new cluster volume that receives the local files [default: VOLUME-HOSTNAME].
     #[arg(long, value_name = "NAME")]
     pub to: Option<String>,
+}
+
+#[derive(clap::Args, Debug)]
+#[non_exhaustive]
+pub struct Refill {
+    /// The volume's name.
+    #[arg(value_parser = crate::volume_options::name)]
+    pub volume: String,
+    /// Remove nothing, and let containers start on the files as they are.
+    #[arg(long)]
+    pub keep: bool,
 }
 
 #[derive(clap::Args, Debug)]

@@ -2,13 +2,17 @@
 
 mod exchange;
 pub(crate) mod maintenance;
+mod options;
 pub(crate) mod recover;
+pub(crate) mod removal;
 mod report;
+mod rotate;
 mod survivors;
 
 use anyhow::{Context as _, bail};
 use polyfs_args::data_options::DataOptions;
 use polyfs_args::docker_options::{Agent, DockerCommand};
+use polyfs_args::extra_commands::ExtraDockerCommand;
 use polyfs_args::security_options::CredentialOptions;
 use polyfs_cli_support::output;
 use polyfs_connect::cluster::{ClusterAddress, reach};
@@ -18,7 +22,7 @@ use polyfs_schema::level::Level;
 use polyfs_supervisor::agent::{mount_flags, node_flags};
 use polyfs_supervisor::local_host::LocalHost;
 
-use crate::cluster::block_on;
+use crate::cluster::{ClusterAccess, block_on};
 
 pub(crate) fn run(
     command: DockerCommand,
@@ -56,6 +60,29 @@ pub(crate) fn run(
     }
 }
 
+pub(crate) fn run_extra(command: &ExtraDockerCommand) -> anyhow::Result<()> {
+    match command {
+        ExtraDockerCommand::RotateSecret(options) => block_on(rotate::run(&local_host()?, options)),
+        ExtraDockerCommand::Refill(options) => {
+            let volume = &options.volume;
+            let snapshot = polyfs_docker::refill(&local_host()?, volume, options.keep)?;
+            output::print(&match snapshot {
+                Some(snapshot) => format!(
+                    "volume {volume} is empty, and the next new container fills it; its files are in the snapshot {snapshot}"
+                ),
+                None => format!("containers can now start on volume {volume} as it is"),
+            })
+        }
+        ExtraDockerCommand::ApplyOptions => block_on(options::run(&local_host()?)),
+        _ => unreachable!("every command has an arm"),
+    }
+}
+
+async fn connect(host: &LocalHost) -> anyhow::Result<ClusterAccess> {
+    let (waypoints, nodes) = (host.waypoints(false)?, Vec::new());
+    Ok(reach(ClusterAddress { waypoints, nodes }).await?)
+}
+
 fn local_host() -> anyhow::Result<LocalHost> {
     LocalHost::detect().filter(|host| host.tool() == "docker").context(
         "this command needs the host's own polyfs, which the agent installs; run it as `sudo /var/lib/polyfs-docker/polyfs docker ...`",
@@ -64,11 +91,7 @@ fn local_host() -> anyhow::Result<LocalHost> {
 
 pub(crate) async fn report(host: &LocalHost) -> anyhow::Result<()> {
     let (reporter, report) = host.report()?;
-    let access = reach(ClusterAddress {
-        waypoints: host.waypoints(false)?,
-        nodes: Vec::new(),
-    })
-    .await?;
+    let access = connect(host).await?;
     output::print(&access.cluster().to_string())?;
     let level = access.links().gate().level();
     match polyfs_access::hosts::request(&access, HostRequest::Report(reporter, report)).await {

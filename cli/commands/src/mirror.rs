@@ -5,9 +5,10 @@ use std::process::ExitCode;
 use polyfs_args::mirror_options::Mirror;
 use polyfs_mirror_runner::MirrorConfig;
 
-use crate::cluster;
+use crate::{cluster, rejection};
 
 pub(crate) fn run(options: Mirror) -> anyhow::Result<ExitCode> {
+    rejection::exit_in_background(&options.common.cluster)?;
     polyfs_mirror_runner::run(&MirrorConfig {
         cluster: cluster::address(&options.common.cluster),
         volume: options.volume,

@@ -59,7 +59,7 @@ async fn create(volume: &str, read_only: bool, options: &CommonOptions) -> anyho
     Ok(())
 }
 
-async fn fetch(access: &ClusterAccess) -> anyhow::Result<Vec<TokenLine>> {
+pub(crate) async fn fetch(access: &ClusterAccess) -> anyhow::Result<Vec<TokenLine>> {
     match security::request(access, TokenRequest::List).await? {
         TokenResponse::List(lines) => Ok(lines),
         _ => bail!("unexpected response from the master"),

@@ -84,6 +84,11 @@ def basics(host: Host) -> None:
     assert (host.state / "secret").read_text().strip() not in visible
     passed("the agent relays the log, which holds no secret")
 
+    old = (host.state / "secret").read_text()
+    host.sh("polyfs docker rotate-secret; docker exec first mkdir /data/rotated")
+    assert old.strip() not in (host.state / "secret").read_text()
+    passed("a single host rotates its secret under a running container")
+
     host.refuses("polyfs docker uninstall", "first")
     host.sh(f"{COMPOSE} down")
     assert has_data(host)
@@ -160,9 +165,9 @@ def outage(host: Host) -> None:
         lambda: "elsewhere" in (host.state / "volumes.json").read_text(),
     )
     [node] = host.processes("polyfs", "node")
-    [mounted] = host.sh("docker volume inspect -f '{{.Mountpoint}}' late").split()
+    mounted = request(host, "Path", Name="late")["Mountpoint"]
     [plugin] = host.processes("polyfs", "docker", "plugin")
-    with open(f"/proc/{plugin}/root/mnt/{Path(mounted).name}/file", "wb", 0) as file:
+    with open(f"/proc/{plugin}/root{mounted}/file", "wb", 0) as file:
         file.write(b"ke")
         os.kill(node, signal.SIGSTOP)
         file.write(b"pt")  # Buffered under the lease that the first write took.

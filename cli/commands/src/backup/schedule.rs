@@ -21,9 +21,9 @@ use serde_json::json;
 
 use super::create::{Runner, clip, parse_excludes, tracked};
 use super::{Interrupted, Outcome, Site, maintain, now, on_thread};
-use crate::cluster;
 use crate::transfer::failure;
 use crate::volume::code;
+use crate::{cluster, rejection};
 
 /// The time between two looks for new volumes.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
@@ -131,7 +131,11 @@ fn schedule(options: &ScheduleBackups, flags: &BackupFlags) -> anyhow::Result<()
             has_failed: false,
         };
         scheduler.check_names().await?;
-        scheduler.run().await
+        let address = cluster::address(&options.location.common.cluster);
+        tokio::select! {
+            result = scheduler.run() => result,
+            denied = rejection::wait(address) => Err(denied.into()),
+        }
     })
 }
 

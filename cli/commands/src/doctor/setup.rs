@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use polyfs_access::status::Known;
 use polyfs_master::status::ClusterStatus;
+use polyfs_schema::host::Installation;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Levels;
 use polyfs_schema::time::Timestamp;
@@ -13,7 +14,7 @@ use super::facts::{Facts, Node};
 use super::finding::{Check, Finding, list};
 use super::host;
 use super::problem::Problem;
-use crate::advice::Remedy;
+use crate::advice::{Remedy, polyfs_command};
 use crate::secure::SecurityWarning;
 use crate::tolerance::shared_machines;
 
@@ -216,8 +217,13 @@ fn versions(facts: &Facts, status: &ClusterStatus, found: &mut Vec<Finding>) {
 }
 
 fn plaintext(facts: &Facts, found: &mut Vec<Finding>) {
+    let nodes = &facts.hosts.advisor.nodes;
+    let rotate = format!("{} docker rotate-secret", polyfs_command(nodes));
     for warning in &facts.security_warnings {
         let fix = match warning {
+            SecurityWarning::SecretRotation(_) if matches!(nodes, Installation::Swarm { .. }) => {
+                ("Finish the rotation, on a manager:", rotate.as_str())
+            }
             SecurityWarning::SecretRotation(_) => (
                 "Finish the rotation, until every secret file holds only the new secret. To compare fingerprints:",
                 "polyfs status",

@@ -37,6 +37,20 @@ pub(super) const HOSTS: TestCase = TestCase {
     ..BASICS
 };
 
+pub(super) const OPTIONS: TestCase = TestCase {
+    id: "swarm-options",
+    title: "one engine: edited volume options apply or get a warning, and a service's volume cannot be removed",
+    run: |context| script(context, "docker_stacks.py", "options"),
+    ..BASICS
+};
+
+pub(super) const ROTATION: TestCase = TestCase {
+    id: "swarm-rotation",
+    title: "two engines: a worker keeps a service's volume, a killed rotation resumes, and backups continue",
+    run: |context| script(context, "docker_stacks.py", "rotation"),
+    ..HOSTS
+};
+
 pub(super) const RECOVERY: TestCase = TestCase {
     id: "swarm-recovery",
     title: "four engines: one command per host recovers a lost quorum with two survivors and with one, and a fenced host rejoins",
