@@ -63,6 +63,11 @@ pub enum Order {
         /// The new value.
         value: String,
     },
+    /// Marks an unreachable node dead without waiting for `dead_after`. Its next heartbeat undoes that. Level 10.
+    MarkDead {
+        /// The unreachable node.
+        node: NodeId,
+    },
 }
 
 /// The response to an admin request.

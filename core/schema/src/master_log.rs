@@ -291,6 +291,8 @@ pub enum Entry {
     SetTags(super::placement::TagReport),
     /// A step in creating a volume's pool. Level 9.
     Pool(VolumeId, super::pool::PoolEntry),
+    /// Like [`Self::SetDead`], but its event names an admin command as the cause. Level 10.
+    MarkDead(NodeId),
 }
 
 impl Entry {

@@ -71,6 +71,11 @@ impl Controller {
                 let name = name.clone();
                 (Entry::Set { name, value }, Vec::new(), false)
             }
+            Order::MarkDead { node } => {
+                known(node)?;
+                self.check_mark_dead(now, state, *node)?;
+                (Entry::MarkDead(*node), Vec::new(), false)
+            }
             Order::Undrain { node } => {
                 let (node, draining) = known(node).map(|_| (*node, false))?;
                 (Entry::SetDraining { node, draining }, Vec::new(), false)
@@ -112,6 +117,23 @@ impl Controller {
         }
         losses.push(RefusalReason::ForceRequired);
         Err(AdminRefusal(losses))
+    }
+
+    fn check_mark_dead(
+        &self,
+        now: Instant,
+        state: &MasterState,
+        node: NodeId,
+    ) -> Result<(), RefusalReason> {
+        let needed = Level::MARK_DEAD;
+        let reason = if state.level < needed {
+            alloc::format!("this needs feature level {needed}; upgrade all nodes and mounts first")
+        } else if self.liveness(now, node) == Liveness::Alive {
+            alloc::format!("{node} is running; drain it instead")
+        } else {
+            return Ok(());
+        };
+        Err(RefusalReason::Other(reason))
     }
 
     /// Whether this master can check an admin command: it has a heartbeat of every node, or has waited long enough for one.

@@ -163,6 +163,16 @@ impl MasterState {
         Reply::Done
     }
 
+    pub(super) fn mark_dead(&mut self, node: NodeId) -> Reply {
+        if !self.nodes.contains_key(&node) {
+            return Reply::NotFound;
+        }
+        if self.dead.insert(node) {
+            self.record_admin_event(&Action::NodeDead { node });
+        }
+        Reply::Done
+    }
+
     pub(super) fn set_draining(&mut self, id: NodeId, draining: bool) -> Reply {
         let Some(node) = self.nodes.get_mut(&id) else {
             return Reply::NotFound;

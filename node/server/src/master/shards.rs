@@ -114,6 +114,6 @@ pub(super) fn risks<R: Runtime>(master: &MasterLeader<R>, order: &Order) -> Opti
         Order::Drain { node, .. } => {
             Vec::from_iter(term_state.shards.drain_warning(state, holders, *node))
         }
-        Order::Undrain { .. } | Order::Set { .. } => Vec::new(),
+        Order::Undrain { .. } | Order::Set { .. } | Order::MarkDead { .. } => Vec::new(),
     })
 }

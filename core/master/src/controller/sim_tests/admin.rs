@@ -121,6 +121,24 @@ fn a_removed_unreachable_node_is_replaced_at_once_unless_it_is_needed() {
     assert_eq!(world.health().verdict, Verdict::Ok);
 }
 
+#[test]
+fn a_node_that_is_marked_dead_is_replaced_at_once_and_may_return() {
+    let (mut world, node) = (filled(3, 5, 4), NodeId(2));
+    world.state.level = polyfs_schema::level::Level::MARK_DEAD;
+    assert_contains(world.order(Order::MarkDead { node }).err(), "is running");
+    world.kill(2);
+    for _ in 0..2 {
+        assert_eq!(world.order(Order::MarkDead { node }), Ok(String::new()));
+    }
+    let began = world.now().mono;
+    assert_eq!(world.settle(), Ok(()));
+    assert!(world.now().mono.since(began) < DEAD_AFTER / 2);
+    assert_eq!(world.health().verdict, Verdict::Ok);
+    world.down.remove(&node);
+    (0..8).for_each(|_| world.step());
+    assert!(world.state.dead.is_empty());
+}
+
 /// The node may return, and two nodes would have only one voter.
 #[test]
 fn an_unreachable_one_of_three_is_removed_only_when_another_has_joined() {
