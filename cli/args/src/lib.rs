@@ -12,11 +12,13 @@ pub mod docker_options;
 pub mod extra_commands;
 mod extra_flag;
 pub mod help;
+pub mod installed;
 pub mod kubernetes_options;
 pub mod memory_options;
 pub mod mirror_options;
 pub mod mount_options;
 mod node_commands;
+pub mod node_names;
 pub mod output_format;
 pub mod policy_flags;
 pub mod recovery_options;
@@ -42,6 +44,8 @@ use clap_complete::Shell;
 
 use crate::docker_options::DockerCommand;
 use crate::extra_commands::{Parsed, all_commands};
+use crate::extra_flag::selected_command;
+use crate::installed::Installed;
 use crate::mount_options::{CacheOptions, MountOptions};
 pub use crate::node_commands::{Drain, Forcible, NodeCommand, NodeTarget, OkToStop};
 use crate::output_format::{OutputFormat, json_flag};
@@ -86,6 +90,8 @@ pub struct Invocation {
     #[command(flatten)]
     pub snapshot_dir: snapshot_dir::SnapshotDir,
     #[command(flatten)]
+    pub snapshot_access: snapshot_dir::SnapshotAccess,
+    #[command(flatten)]
     pub stale: stale::Stale,
     #[command(flatten)]
     pub data: data_options::DataOptions,
@@ -93,6 +99,8 @@ pub struct Invocation {
     pub policy: policy_flags::PolicyFlags,
     #[command(flatten)]
     pub tags: policy_flags::TagList,
+    #[command(flatten)]
+    pub nodes: node_names::NodeNames,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -161,7 +169,7 @@ pub enum Command {
     /// Show or change cluster-wide settings.
     #[command(subcommand)]
     Settings(SettingsCommand),
-    /// Create, list, change, clone, copy, import and remove volumes.
+    /// Create, list, change, clone, copy, export, import and remove volumes.
     #[command(subcommand)]
     Volume(VolumeCommand),
     /// Take, schedule, list, restore and remove snapshots.
@@ -540,7 +548,7 @@ const fn version() -> &'static str {
 
 /// Like [`parse_any`], but without the [extra commands](extra_commands).
 pub fn parse(typed: Vec<OsString>) -> Result<Invocation, clap::Error> {
-    match parse_with(typed, || help::decorated(Invocation::command()))? {
+    match parse_with(typed, || help::decorated(Invocation::command()), None)? {
         Parsed::Standard(invocation) => Ok(invocation),
         Parsed::Extra(_) => unreachable!("these commands include no extra one"),
     }
@@ -548,12 +556,16 @@ pub fn parse(typed: Vec<OsString>) -> Result<Invocation, clap::Error> {
 
 /// Parses the command line, with the configuration file's flags added.
 pub fn parse_any(typed: Vec<OsString>) -> Result<Parsed, clap::Error> {
-    parse_with(typed, help::command)
+    parse_with(typed, help::command, None)
 }
 
-fn parse_with(typed: Vec<OsString>, root: fn() -> clap::Command) -> Result<Parsed, clap::Error> {
+fn parse_with(
+    typed: Vec<OsString>,
+    root: fn() -> clap::Command,
+    installed: Option<&Installed>,
+) -> Result<Parsed, clap::Error> {
     let typed = policy_flags::join_local_value(typed);
-    let invocation = parse_flags(root(), &typed);
+    let invocation = parse_flags(root(), &typed, installed);
     // The file may supply a required argument.
     if let Err(error) = &invocation
         && error.kind() != ErrorKind::MissingRequiredArgument
@@ -575,7 +587,7 @@ fn parse_with(typed: Vec<OsString>, root: fn() -> clap::Command) -> Result<Parse
         }
     }
     // The command line is valid, so any error comes from the file.
-    parse_flags(root(), &all).map_err(|error| match error.kind() {
+    parse_flags(root(), &all, installed).map_err(|error| match error.kind() {
         ErrorKind::MissingRequiredArgument => error,
         kind => {
             let text = error.render().to_string();
@@ -586,16 +598,20 @@ fn parse_with(typed: Vec<OsString>, root: fn() -> clap::Command) -> Result<Parse
 }
 
 /// Parses a command line without reading its configuration file.
-fn parse_flags(mut root: clap::Command, words: &[OsString]) -> Result<Parsed, clap::Error> {
+fn parse_flags(
+    mut root: clap::Command,
+    words: &[OsString],
+    installed: Option<&Installed>,
+) -> Result<Parsed, clap::Error> {
     let matches = root.try_get_matches_from_mut(words)?;
-    Parsed::from_matches(&matches).map_err(|error| {
-        // Show the usage of the selected command, as clap's own errors do.
-        let path = std::iter::successors(matches.subcommand(), |(_, at)| at.subcommand());
-        let selected = path.fold(&root, |at, (name, _)| {
-            at.find_subcommand(name).unwrap_or(at)
-        });
-        error.format(&mut selected.clone())
-    })
+    let added = installed.map_or_else(Vec::new, |it| it.missing_flags(&root, &matches));
+    if !added.is_empty() {
+        let (flags, operands) = words.split_at(configuration::before_operands(words).count());
+        return parse_flags(root, &[flags, &added, operands].concat(), None);
+    }
+    // Show the usage of the selected command, as clap's own errors do.
+    Parsed::from_matches(&matches)
+        .map_err(|error| error.format(&mut selected_command(&root, &matches).clone()))
 }
 
 #[cfg(test)]

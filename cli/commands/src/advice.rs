@@ -3,6 +3,7 @@
 //! Checks and errors name a [`Remedy`]. Only this module knows how to carry one out.
 
 mod kubernetes;
+mod native;
 
 use polyfs_cli_support::output;
 use polyfs_daemon::repair::Repair;
@@ -10,6 +11,8 @@ use polyfs_net::find::FindError;
 use polyfs_runtime_tokio::LockError;
 use polyfs_schema::host::Installation;
 use polyfs_supervisor::local_host::LocalHost;
+
+pub(crate) use self::native::Launcher;
 
 /// What fixes a problem. A `&'static str` is the first sentence of the advice, which holds for every installation.
 #[derive(Clone, Debug)]
@@ -92,9 +95,9 @@ impl Remedy {
         )
     }
 
-    pub(crate) fn fix(&self, installation: &Installation) -> Fix {
+    fn fix(&self, installation: &Installation, launcher: Launcher) -> Fix {
         match installation {
-            Installation::Native => self.native(),
+            Installation::Native => launcher.fix(self),
             Installation::Docker { dir } => self.docker(dir, None),
             Installation::Swarm { dir, service } => self.docker(dir, Some(service)),
             Installation::Kubernetes { dir, namespace } => kubernetes::fix(self, dir, namespace),
@@ -335,13 +338,18 @@ pub(crate) struct Advisor {
     pub(crate) local: Installation,
     /// That of the cluster's nodes.
     pub(crate) nodes: Installation,
+    /// What starts the processes where they are native.
+    pub(crate) launcher: Launcher,
 }
 
 impl Advisor {
     /// Without any report from the cluster, its nodes are taken to be installed like this host's.
     pub(crate) fn local() -> Self {
         let Some(host) = LocalHost::detect() else {
-            return Self::default();
+            return Self {
+                launcher: Launcher::local(),
+                ..Self::default()
+            };
         };
         let local = host.installation();
         Self {
@@ -349,6 +357,7 @@ impl Advisor {
                 .node_address()
                 .map_or(Installation::Native, |_| local.clone()),
             local,
+            launcher: Launcher::Unknown,
         }
     }
 
@@ -359,7 +368,7 @@ impl Advisor {
             false => &self.nodes,
         };
         let installation = site.unwrap_or(usual);
-        let (advice, command) = remedy.fix(installation);
+        let (advice, command) = remedy.fix(installation, self.launcher);
         let steps = command
             .split(" && ")
             .map(|step| match step.strip_prefix("polyfs ") {
@@ -369,16 +378,31 @@ impl Advisor {
         (advice, steps.collect::<Vec<_>>().join(" && "))
     }
 
-    /// The fix as one line, unless it is the native one, which messages already give.
+    /// The fix as one line, unless the operator starts the processes, as the messages assume.
     pub(crate) fn hint(&self, remedy: &Remedy) -> Option<String> {
         let (advice, command) = self.fix(remedy, None);
-        (command != remedy.native().1).then(|| format!("{advice} `{command}`"))
+        let is_new = command != self.launcher.fix(remedy).1
+            || (self.launcher == Launcher::Units && command.starts_with("systemctl"));
+        is_new.then(|| format!("{advice} `{command}`"))
+    }
+
+    /// The settings that limit a node's space. `site` is its installation, if that is known.
+    pub(crate) fn space_settings(&self, site: Option<&Installation>) -> &'static str {
+        match (site.unwrap_or(&self.nodes), self.launcher) {
+            (Installation::Native, Launcher::Units) => {
+                "--headroom or --capacity in /etc/polyfs/node.env"
+            }
+            (Installation::Native, _) => "--headroom or --capacity",
+            _ => "POLYFS_HEADROOM or POLYFS_CAPACITY",
+        }
     }
 
     /// Why the cluster was not found, without a command that does not suit its nodes.
     pub(crate) fn describe(&self, error: &FindError) -> String {
         match error {
-            FindError::NoCluster(waypoints) if self.nodes != Installation::Native => {
+            FindError::NoCluster(waypoints)
+                if self.nodes != Installation::Native || self.launcher == Launcher::Units =>
+            {
                 format!("the waypoints {} know of no cluster", waypoints.join(", "))
             }
             _ => error.to_string(),
@@ -387,7 +411,11 @@ impl Advisor {
 
     /// Adds the fix for this kind of installation. It stays on one line, which the Docker plugin relays.
     pub(crate) fn with_hint(&self, error: anyhow::Error) -> anyhow::Error {
-        self.explain(&error).map_or(error, anyhow::Error::msg)
+        match self.explain(&error) {
+            Some(text) if output::is_usage(&error) => output::usage(text),
+            Some(text) => anyhow::Error::msg(text),
+            None => error,
+        }
     }
 
     /// The message of [`Self::with_hint`], or `None` if the error's own suits this installation.
@@ -401,10 +429,15 @@ impl Advisor {
     }
 
     fn hint_for_error(&self, error: &anyhow::Error) -> Option<String> {
-        let (dir, tool) = maintenance(&self.local)?;
+        if self.launcher == Launcher::Units
+            && let Some(hint) = native::hint_for_error(error)
+        {
+            return Some(hint.into());
+        }
         if let Some(error) = error.downcast_ref() {
             return self.hint(&Remedy::of_search(error)?);
         }
+        let (dir, tool) = maintenance(&self.local)?;
         let polyfs = host_command(dir);
         if let Some(LockError::InUse(_)) = error.downcast_ref() {
             return self.hint_for_running_node();
@@ -424,6 +457,9 @@ impl Advisor {
 
     /// How to stop a node whose data directory a command needs.
     pub(crate) fn hint_for_running_node(&self) -> Option<String> {
+        if self.launcher == Launcher::Units {
+            return Some(native::STOP_NODE.into());
+        }
         maintenance(&self.local).map(|(dir, tool)| {
             let polyfs = host_command(dir);
             format!(
@@ -447,11 +483,15 @@ mod tests {
     }
 
     fn advisor(local: Installation, nodes: Installation) -> Advisor {
-        Advisor { local, nodes }
+        Advisor {
+            local,
+            nodes,
+            ..Advisor::default()
+        }
     }
 
     #[test]
-    fn no_remedy_in_containers_starts_a_process_by_hand_or_through_systemd() {
+    fn no_remedy_uses_the_tools_of_another_installation() {
         let all = [
             Remedy::AddNode(""),
             Remedy::AddMachine,
@@ -474,6 +514,14 @@ mod tests {
             Remedy::RestartMirror(String::new()),
             Remedy::RetryBackup(String::new()),
         ];
+        for remedy in &all {
+            let [units, by_hand] = [Launcher::Units, Launcher::Operator].map(|it| it.fix(remedy).1);
+            assert!(
+                !units.contains("polyfs node --") && !units.contains("--listen"),
+                "{units}"
+            );
+            assert!(!by_hand.contains("ctl "), "{by_hand}");
+        }
         let kubernetes = Installation::Kubernetes {
             dir: "/d".into(),
             namespace: "polyfs".into(),

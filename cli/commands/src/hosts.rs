@@ -1,6 +1,9 @@
 //! The reports of hosts: sends them, and adds their names and problems to the status.
 
-use std::collections::BTreeMap;
+mod stranded;
+pub(crate) mod unapplied;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -14,7 +17,7 @@ use polyfs_schema::admin::{Answer, Request};
 use polyfs_schema::escape::escaped;
 use polyfs_schema::host::{
     HostProblem, HostReply, HostReport, HostRequest, Installation, MissingAgent, MissingAgentCause,
-    Reporter,
+    Reporter, UnappliedOption,
 };
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
@@ -22,8 +25,9 @@ use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_supervisor::local_host::LocalHost;
 use serde::Serialize;
 
-use crate::advice::{Advisor, Fix, polyfs_command, quoted};
+use crate::advice::{Advisor, Fix, Launcher, polyfs_command, quoted};
 use crate::cluster::ClusterAccess;
+use crate::package;
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_MIN: Duration = Duration::from_millis(250);
@@ -39,6 +43,7 @@ impl NodeReport {
         let report = HostReport {
             name: name.to_string_lossy().into_owned(),
             installation: Advisor::local().local,
+            orchestrator_id: package::is_node_unit().then(|| package::NODE_UNIT.into()),
             ..HostReport::default()
         };
         let task = tokio::runtime::Handle::current().spawn(async move {
@@ -65,6 +70,8 @@ pub(crate) enum HostWarning<'a> {
     /// The first host is the manager that reported it.
     MissingAgent(&'a HostReport, &'a MissingAgent),
     StaleSecret(Vec<&'a HostReport>),
+    UnappliedOption(&'a HostReport, &'a UnappliedOption),
+    StrandedFiles(&'a HostReport, &'a str),
 }
 
 impl HostWarning<'_> {
@@ -73,6 +80,8 @@ impl HostWarning<'_> {
             Self::ShadowedVolume(..) => "shadowed_volume",
             Self::MissingAgent(..) => "missing_agent",
             Self::StaleSecret(_) => "stale_secret",
+            Self::UnappliedOption(..) => "unapplied_option",
+            Self::StrandedFiles(..) => "stranded_files",
         }
     }
 
@@ -89,7 +98,9 @@ impl HostWarning<'_> {
                     quoted(volume)
                 ),
             ),
+            Self::UnappliedOption(host, option) => unapplied::fix(host, option),
             Self::MissingAgent(manager, missing) => missing_agent_fix(manager, missing),
+            Self::StrandedFiles(host, path) => stranded::fix(host, path),
             Self::StaleSecret(_) => (
                 "Deploy the stack again with the Docker secret that the last rotation created."
                     .into(),
@@ -146,6 +157,8 @@ impl fmt::Display for HostWarning<'_> {
                     "the swarm host {name} runs no agent ({cause}), so its containers may get local volumes"
                 )
             }
+            Self::StrandedFiles(host, path) => f.write_str(&stranded::message(host, path)),
+            Self::UnappliedOption(_, option) => f.write_str(&unapplied::text(option)),
             Self::StaleSecret(hosts) => {
                 let names: Vec<_> = hosts.iter().map(|it| it.name.as_str()).collect();
                 write!(
@@ -180,6 +193,13 @@ async fn list(
     }
 }
 
+/// Restores the local agent's problems that the cluster's feature level kept out of its stored report.
+fn add_unsent(reports: &mut [(Reporter, HostReport)], (agent, local): (Reporter, HostReport)) {
+    if let Some((_, stored)) = reports.iter_mut().find(|(reporter, _)| *reporter == agent) {
+        stored.problems = local.problems;
+    }
+}
+
 /// What is known about the cluster's hosts. Below feature level 8, that is only the local agent's report.
 #[derive(Default)]
 pub(crate) struct Hosts {
@@ -200,7 +220,16 @@ impl Hosts {
             attempts.extend(others.map(|node| list(access, Some(node)).boxed()));
         }
         match tokio::time::timeout(LIST_TIMEOUT, select_ok(attempts)).await {
-            Ok(Ok((reports, _))) => Self::new(reports, Advisor::local()),
+            Ok(Ok((mut reports, _))) => {
+                if access.links().gate().level() < Some(Level::AGENT_PROBLEMS)
+                    && let Some(local) = LocalHost::detect().and_then(|host| host.report().ok())
+                {
+                    add_unsent(&mut reports, local);
+                }
+                let mut hosts = Self::new(reports, Advisor::local());
+                hosts.advisor.launcher = hosts.launcher(access.links().gate().level());
+                hosts
+            }
             Ok(Err(())) | Err(_) => Self::local(),
         }
     }
@@ -239,6 +268,44 @@ impl Hosts {
         (!name.is_empty()).then_some(name)
     }
 
+    /// The host's own name, and any other that Kubernetes has for it.
+    pub(crate) fn names(&self, node: NodeId) -> Vec<&str> {
+        let own = self.name(node);
+        let agents = self.agents.iter().filter(|it| {
+            Some(it.name.as_str()) == own
+                && matches!(it.installation, Installation::Kubernetes { .. })
+        });
+        let mut names = Vec::from_iter(own);
+        names.extend(agents.filter_map(|it| it.orchestrator_id.as_deref()));
+        names.dedup();
+        names
+    }
+
+    /// What starts the native nodes. Releases before feature level 10 do not report their unit.
+    fn launcher(&self, level: Option<Level>) -> Launcher {
+        let native = self
+            .nodes
+            .values()
+            .filter(|it| it.installation == Installation::Native);
+        let units = native.clone().filter(|it| it.orchestrator_id.is_some());
+        match (units.count(), self.advisor.launcher) {
+            (0, Launcher::Operator) if level < Some(Level::AGENT_PROBLEMS) => Launcher::Unknown,
+            (0, local) => local,
+            (count, _) if count == native.count() => Launcher::Units,
+            _ => Launcher::Unknown,
+        }
+    }
+
+    /// `installation` of a node in `polyfs status --json`.
+    pub(crate) fn installation_name(&self, node: NodeId) -> Option<&'static str> {
+        Some(match self.installation(node)? {
+            Installation::Native => "native",
+            Installation::Docker { .. } => "docker",
+            Installation::Swarm { .. } => "swarm",
+            Installation::Kubernetes { .. } => "kubernetes",
+        })
+    }
+
     /// A node reports only when it starts, so its agent may know of a later deployment.
     pub(crate) fn installation(&self, node: NodeId) -> Option<&Installation> {
         let own = self.nodes.get(&node)?;
@@ -252,6 +319,7 @@ impl Hosts {
         let mut agents: Vec<_> = self.agents.iter().collect();
         agents.sort_by_key(|it| &it.name);
         let (mut warnings, mut stale) = (Vec::new(), Vec::new());
+        let mut options = BTreeSet::new();
         for host in agents {
             for problem in &host.problems {
                 match problem {
@@ -259,6 +327,13 @@ impl Hosts {
                         warnings.push(HostWarning::ShadowedVolume(host, volume));
                     }
                     HostProblem::StaleSecret => stale.push(host),
+                    HostProblem::UnappliedOption(option) if options.insert(option) => {
+                        warnings.push(HostWarning::UnappliedOption(host, option));
+                    }
+                    HostProblem::UnappliedOption(_) | HostProblem::ServiceVolume { .. } => {}
+                    HostProblem::StrandedFiles(path) => {
+                        warnings.push(HostWarning::StrandedFiles(host, path));
+                    }
                 }
             }
         }
@@ -313,7 +388,9 @@ impl Hosts {
             };
             match warning {
                 HostWarning::ShadowedVolume(host, volume) => add(&host.name, Some(volume)),
+                HostWarning::UnappliedOption(host, it) => add(&host.name, Some(&it.volume)),
                 HostWarning::MissingAgent(_, missing) => add(&missing.name, None),
+                HostWarning::StrandedFiles(host, _) => add(&host.name, None),
                 HostWarning::StaleSecret(hosts) => hosts.iter().for_each(|it| add(&it.name, None)),
             }
         }
@@ -398,6 +475,18 @@ pub(crate) mod tests {
             json!({ "code": "shadowed_volume", "host": "b", "volume": "db", "command": command })
         );
         assert!(text.contains("volume db on a") && text.contains(command));
+    }
+
+    #[test]
+    fn the_local_host_shows_problems_that_it_could_not_send() {
+        let stored = |name: &str| (Reporter::Agent(name.into()), swarm_host(name));
+        let (mut reports, mut local) = ([stored("a"), stored("b")], stored("b"));
+        local
+            .1
+            .problems
+            .push(HostProblem::StrandedFiles("/d".into()));
+        add_unsent(&mut reports, local.clone());
+        assert_eq!(reports, [stored("a"), local]);
     }
 
     #[test]

@@ -10,6 +10,7 @@
 mod advice;
 mod backup;
 mod backup_status;
+mod boot_id;
 mod briefcase;
 mod claims;
 mod cluster;
@@ -23,6 +24,7 @@ mod doctor;
 mod drain;
 mod erasure;
 mod fsck;
+mod fstab;
 mod hosts;
 mod http;
 mod kubernetes;
@@ -34,15 +36,19 @@ mod metrics;
 mod mirror;
 mod mirror_status;
 mod mount;
+mod mount_guard;
 mod mount_helper;
 mod node;
+mod node_names;
 mod operator;
 mod overview;
+mod package;
 mod passphrase;
 mod path_checks;
 mod policy;
 mod prompt;
 mod recover;
+mod rejection;
 mod reporter;
 mod rollback;
 mod salvage;
@@ -56,6 +62,7 @@ mod space;
 mod status;
 mod stop_check;
 mod stopped_nodes;
+mod systemd_helper;
 mod tags;
 mod temp_files;
 mod token;
@@ -87,7 +94,15 @@ pub fn main() -> ExitCode {
     if mount_helper::is_invoked() {
         return mount_helper::run();
     }
-    let invocation = match polyfs_args::parse_any(std::env::args_os().collect()) {
+    if let Some(result) = systemd_helper::run_if_invoked() {
+        return result.map_or_else(|error| output::fail(&error), |()| ExitCode::SUCCESS);
+    }
+    let typed = std::env::args_os().collect();
+    let parsed = match package::settings() {
+        Some(installed) => installed.parse(typed),
+        None => polyfs_args::parse_any(typed),
+    };
+    let invocation = match parsed {
         Ok(Parsed::Standard(invocation)) => invocation,
         Ok(Parsed::Extra(invocation)) => return exit_code(run_extra(&invocation)),
         Err(error) => {
@@ -140,7 +155,11 @@ fn run_extra(invocation: &ExtraInvocation) -> anyhow::Result<ExitCode> {
     match &invocation.command {
         ExtraCommand::Node(ExtraNodeCommand::OkToStop(options)) => {
             credentials::install_secret(&invocation.credentials)?;
-            cluster::block_on(stop_check::ok_to_stop(options))?;
+            cluster::block_on(stop_check::ok_to_stop(options, &invocation.nodes))?;
+        }
+        ExtraCommand::Node(ExtraNodeCommand::MarkDead(target)) => {
+            credentials::install_secret(&invocation.credentials)?;
+            operator::mark_dead(&target.common, &invocation.nodes)?;
         }
         ExtraCommand::Volume(ExtraVolumeCommand::Copy(options)) => {
             credentials::install_secret(&invocation.credentials)?;
@@ -149,6 +168,10 @@ fn run_extra(invocation: &ExtraInvocation) -> anyhow::Result<ExitCode> {
         ExtraCommand::Kubernetes(command) => {
             credentials::install_secret(&invocation.credentials)?;
             claims::run(command)?;
+        }
+        ExtraCommand::Docker(command) => {
+            credentials::install_secret(&invocation.credentials)?;
+            docker::run_extra(command)?;
         }
         ExtraCommand::Backup(command, flags) => backup::run_extra(command, flags)?,
         _ => unreachable!("every command has an arm"),
@@ -164,11 +187,11 @@ fn run(invocation: Invocation) -> anyhow::Result<ExitCode> {
     match invocation.command {
         Command::Up(options) => up::run(&options)?,
         Command::Node(Node::Run(options)) => disks::run(options, &invocation.data, node::run)?,
-        Command::Node(Node::Admin(command)) => operator::node(&command)?,
+        Command::Node(Node::Admin(command)) => operator::node(&command, &invocation.nodes)?,
         Command::Volume(command) => volume::run(
             &command,
             invocation.snapshot_limit,
-            invocation.snapshot_dir,
+            invocation.snapshot_access,
             &invocation.policy,
         )?,
         Command::Snapshot(command) => snapshot::run(&command)?,

@@ -1,8 +1,10 @@
-//! `polyfs node drain|undrain|remove`, `polyfs settings` and `polyfs events`.
+//! `polyfs node drain|undrain|remove|mark-dead`, `polyfs settings` and `polyfs events`.
 //!
 //! The master decides whether an admin command is allowed. A refusal is printed as an error, with its reason.
 
 use anyhow::{Context as _, bail};
+use polyfs_access::status::{Known, look};
+use polyfs_args::node_names::NodeNames;
 use polyfs_args::{CommonOptions, Drain, Forcible, NodeCommand, SettingsCommand};
 use polyfs_cli_support::format::table;
 use polyfs_cli_support::format::utc;
@@ -11,20 +13,21 @@ use polyfs_master::events::{Event, Topic};
 use polyfs_master::operator::{Answer, Order, Request};
 use polyfs_master::settings::{self, SettingLine};
 use polyfs_schema::escape::escaped;
+use polyfs_schema::level::Level;
 use polyfs_schema::messages::{AdminRefusal, RefusalReason, SettingHelp};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::prompt::{Confirmation, confirm};
-use crate::{cluster, drain, setting_change, stop_check};
+use crate::{cluster, drain, node_names, setting_change, stop_check};
 
 const OTHER_ANSWER: &str = "unexpected response from the master";
 
 /// An order about a node.
-pub(crate) fn node(command: &NodeCommand) -> anyhow::Result<()> {
+pub(crate) fn node(command: &NodeCommand, names: &NodeNames) -> anyhow::Result<()> {
     match command {
         NodeCommand::Drain(Drain { of, force, wait }) => {
-            let (node, force) = (of.id, *force);
+            let (node, force) = (node_names::one(names, &of.common)?, *force);
             if *wait {
                 let (json, warnings) = submit(&of.common, Order::Drain { node, force })?;
                 if !warnings.is_empty() {
@@ -41,14 +44,17 @@ pub(crate) fn node(command: &NodeCommand) -> anyhow::Result<()> {
             );
             order(&of.common, Order::Drain { node, force }, &done)
         }
-        NodeCommand::Release(options) => crate::rollback::release(options),
+        NodeCommand::Release(options) => {
+            crate::rollback::release(options, node_names::one(names, &options.of.common)?)
+        }
         NodeCommand::AcceptLogLoss { data } => crate::rollback::accept_log_loss(data),
         NodeCommand::Undrain(of) => {
-            let done = format!("{} accepts replicas again", of.id);
-            order(&of.common, Order::Undrain { node: of.id }, &done)
+            let node = node_names::one(names, &of.common)?;
+            let done = format!("{node} accepts replicas again");
+            order(&of.common, Order::Undrain { node }, &done)
         }
         NodeCommand::Remove(Forcible { of, force }) => {
-            let (node, force) = (of.id, *force);
+            let (node, force) = (node_names::one(names, &of.common)?, *force);
             if !force
                 && let Some(reason) =
                     cluster::block_on(stop_check::check_removal(&of.common.cluster, node))?
@@ -62,6 +68,26 @@ pub(crate) fn node(command: &NodeCommand) -> anyhow::Result<()> {
             order(&of.common, Order::Remove { node, force }, &done)
         }
     }
+}
+
+/// `polyfs node mark-dead`.
+pub(crate) fn mark_dead(options: &CommonOptions, names: &NodeNames) -> anyhow::Result<()> {
+    let (node, needed) = (node_names::one(names, options)?, Level::MARK_DEAD);
+    let known =
+        cluster::block_on(async { Ok(look(&cluster::reach(&options.cluster).await?).await) })?;
+    // An earlier master could not decode the order.
+    let reason = match known {
+        Known::Cluster(status) if status.level.current >= needed => {
+            let done =
+                format!("{node} is marked dead; its data is rebuilt if other nodes can take it");
+            return order(options, Order::MarkDead { node }, &done);
+        }
+        Known::Cluster(_) => RefusalReason::Other(format!(
+            "this needs feature level {needed}; upgrade all nodes and mounts first"
+        )),
+        Known::Headless(_) => RefusalReason::StateUnknown,
+    };
+    refuse(options, &reason.into())
 }
 
 /// `polyfs settings`. What is wrong with a name or a value is said before anybody is asked.

@@ -9,14 +9,14 @@ use polyfs_cli_support::output;
 use polyfs_daemon::offline;
 use polyfs_master::status::may_hold_last_replica;
 use polyfs_runtime_tokio::lock_data_dir;
+use polyfs_schema::ids::NodeId;
 use polyfs_schema::messages::HealthReason;
 use serde_json::json;
 
 use crate::cluster;
 
 /// Deletes a node's set-aside replicas.
-pub(crate) fn release(Forcible { of, force }: &Forcible) -> anyhow::Result<()> {
-    let node = of.id;
+pub(crate) fn release(Forcible { of, force }: &Forcible, node: NodeId) -> anyhow::Result<()> {
     let count = cluster::block_on(async {
         let access = cluster::reach(&of.common.cluster).await?;
         let is_electing = |it: &HealthReason| matches!(it, HealthReason::ElectionsPending { .. });

@@ -36,6 +36,7 @@ use crate::policy::Placement;
 use crate::secure::Survey;
 use crate::snapshot_limit::LimitWarning;
 use crate::tolerance::{self, ToleranceReport};
+use crate::volume::recreated::Recreated;
 use crate::{cluster, volume};
 
 /// The refresh interval of `--watch`.
@@ -196,7 +197,11 @@ impl Observation {
             .map(|it| (it.to_string(), LimitWarning::CODE));
         let machines = tolerance::shared_machines(&self.tolerance).into_iter();
         let machines = machines.map(|it| (it, "quorum_on_one_machine"));
-        let (warnings, warning_codes) = security.chain(hosts).chain(machines).chain(limits).unzip();
+        let recreated = self.recreated();
+        let names = recreated.iter().map(|it| (it.to_string(), Recreated::CODE));
+        let volumes = limits.chain(names);
+        let (warnings, warning_codes) =
+            security.chain(hosts).chain(machines).chain(volumes).unzip();
         StatusReport {
             cluster_id: Some(cluster.to_string()),
             health: status.map_or(Verdict::Unavailable, |it| it.health),
@@ -221,9 +226,15 @@ impl Observation {
             volumes: self.volume_rows(),
             space: listing.and_then(volume::Listing::space),
             limit_warnings,
+            recreated,
             mirrors: self.mirrors.rows(),
             backups: self.backups.rows(),
         }
+    }
+
+    fn recreated(&self) -> Vec<Recreated> {
+        let listing = self.volumes.as_ref();
+        listing.map_or_else(Vec::new, |it| Recreated::find(&it.volumes))
     }
 
     fn volume_rows(&self) -> Option<Vec<volume::VolumeRow>> {
@@ -241,6 +252,7 @@ impl Observation {
         };
         for row in &mut rows {
             row.host = row.id.and_then(|id| self.hosts.name(id)).map(Into::into);
+            row.installation = row.id.and_then(|id| self.hosts.installation_name(id));
             row.tags = row.id.and_then(|id| self.placement.tags(id));
             row.shards = row.id.and_then(|id| self.blocks.shards_on(id));
         }
@@ -254,6 +266,10 @@ impl Observation {
             nodes_text(&self.known, &self.hosts, &self.placement),
             tolerance_text(&self.tolerance),
             listing.map_or_else(String::new, volume::status_text),
+            self.recreated()
+                .iter()
+                .map(|it| it.to_text(&self.hosts.advisor))
+                .collect(),
             self.blocks
                 .to_text(!self.tolerance.unreplicated().is_empty()),
             self.security.to_text(),
@@ -358,16 +374,22 @@ fn cluster_text(status: &ClusterStatus, hosts: &Hosts, placement: &Placement) ->
         regions.under_replicated,
         regions.unavailable,
         moves_text(&status.moves),
-        String::from_iter(status.nodes.iter().filter_map(space_warning)),
+        String::from_iter(
+            status
+                .nodes
+                .iter()
+                .filter_map(|it| space_warning(it, hosts))
+        ),
     )
 }
 
 /// A line for a node that has used 90% of its space, which is earlier than the master reports it as nearly full.
-fn space_warning(line: &NodeLine) -> Option<String> {
+fn space_warning(line: &NodeLine, hosts: &Hosts) -> Option<String> {
+    let settings = hosts.advisor.space_settings(hosts.installation(line.id));
     let free = line.capacity_bytes.saturating_sub(line.used_bytes);
     (free < line.capacity_bytes / 10).then(|| {
         format!(
-            "\nwarning: node {} has only {} left for files; delete files, free space on its disk, add a node, or change its --headroom or --capacity (POLYFS_HEADROOM or POLYFS_CAPACITY in Docker or Kubernetes)",
+            "\nwarning: node {} has only {} left for files; delete files, free space on its disk, add a node, or change its {settings}",
             line.id,
             bytes(free)
         )
@@ -486,6 +508,7 @@ mod tests {
         let advisor = Advisor {
             local: installation.clone(),
             nodes: installation,
+            ..Advisor::default()
         };
         let error = FindError::NoCluster(vec!["w".into()]);
         let json = not_found_json(&error, &advisor);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use polyfs_access::status::look;
 use polyfs_access::tolerance::Depth;
+use polyfs_args::node_names::NodeNames;
 use polyfs_args::{Cluster, OkToStop};
 use polyfs_cli_support::output;
 use polyfs_master::tolerance::Tolerance;
@@ -15,20 +16,22 @@ use serde_json::json;
 
 use crate::cluster::{self, ClusterAccess};
 use crate::hosts::Hosts;
+use crate::node_names::{self, Scope};
 use crate::{operator, tolerance};
 
 const POLL: Duration = Duration::from_secs(1);
 
 /// Fails unless all data stays available without these nodes.
-pub(crate) async fn ok_to_stop(options: &OkToStop) -> anyhow::Result<()> {
+pub(crate) async fn ok_to_stop(options: &OkToStop, names: &NodeNames) -> anyhow::Result<()> {
     let flags = &options.common.cluster;
     let access = cluster::reach(flags).await?;
-    let nodes = List::abridged(options.nodes.clone(), usize::MAX);
+    let ids = node_names::resolve(names, &options.common, Scope::Machine).await?;
+    let nodes = List::abridged(ids.clone(), usize::MAX);
     let mut announced = None;
     loop {
-        let held = polyfs_access::tolerance::ok_to_stop(&access, &options.nodes).await;
+        let held = polyfs_access::tolerance::ok_to_stop(&access, &ids).await;
         let (tolerance, causes) = assess(&access, flags).await;
-        let Err(obstacle) = held.and_then(|()| tolerance.check(&options.nodes)) else {
+        let Err(obstacle) = held.and_then(|()| tolerance.check(&ids)) else {
             let json = json!({ "ok_to_stop": true, "code": null, "why": [] });
             return operator::print(&options.common, &json, &format!("{nodes} may stop now"));
         };

@@ -20,7 +20,7 @@ pub(super) fn fix(remedy: &Remedy, dir: &str, namespace: &str) -> Fix {
     };
     let upgrade = |more: &str| {
         (
-            format!("Give the agents the newest image; they upgrade one node at a time.{more}"),
+            format!("Give the agents the newest image; they upgrade one node at a time. With Helm, change image.tag instead.{more}"),
             format!("{kubectl} set image ds/polyfs-agent agent=IMAGE"),
         )
     };
@@ -37,7 +37,7 @@ pub(super) fn fix(remedy: &Remedy, dir: &str, namespace: &str) -> Fix {
         Remedy::AddNode(lead) => add_node(lead),
         Remedy::AddMachine => add_node("Use at least three machines."),
         Remedy::AddSpace(lead) => add_node(&format!(
-            "{lead} POLYFS_CAPACITY or lower POLYFS_HEADROOM in the ConfigMap polyfs-settings, or add a node."
+            "{lead} POLYFS_CAPACITY or lower POLYFS_HEADROOM in the ConfigMap polyfs-settings or the chart's settings, or add a node."
         )),
         Remedy::UpgradeNodes | Remedy::UpgradeThisHost => upgrade(""),
         Remedy::UpgradeMounts => upgrade(" A mount outside Kubernetes needs `polyfs reload`."),
@@ -61,7 +61,7 @@ pub(super) fn fix(remedy: &Remedy, dir: &str, namespace: &str) -> Fix {
             format!("kubectl label --overwrite node NODE topology.kubernetes.io/zone=NAME && {kubectl} rollout restart ds/polyfs-agent"),
         ),
         Remedy::MoveData(lead) => (
-            format!("{lead} The hostPath in the manifest chooses the disk. It is now on:"),
+            format!("{lead} POLYFS_DATA or the node annotation polyfs/data chooses the disks. The default is on:"),
             format!("sudo df -hT {dir}"),
         ),
         Remedy::UseClusterSecret => (

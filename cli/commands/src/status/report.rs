@@ -18,6 +18,7 @@ use crate::snapshot_limit::LimitWarning;
 use crate::space::SpaceSummary;
 use crate::tolerance::ToleranceReport;
 use crate::volume::VolumeRow;
+use crate::volume::recreated::Recreated;
 
 /// A value that could not be fetched is `None`.
 #[derive(Clone, Serialize)]
@@ -48,6 +49,9 @@ pub(crate) struct StatusReport {
     /// The JSON has them in `warnings`.
     #[serde(skip)]
     pub(crate) limit_warnings: Vec<LimitWarning>,
+    /// The JSON has them in `warnings`.
+    #[serde(skip)]
+    pub(crate) recreated: Vec<Recreated>,
     pub(crate) mirrors: Option<Vec<MirrorRow>>,
     pub(crate) backups: Option<Vec<BackupRow>>,
 }
@@ -64,6 +68,7 @@ pub(crate) struct NodeRow {
     pub(crate) id: Option<NodeId>,
     address: String,
     pub(super) host: Option<String>,
+    pub(super) installation: Option<&'static str>,
     zone: String,
     pub(super) tags: Option<Tags>,
     state: &'static str,
@@ -82,6 +87,7 @@ impl NodeRow {
             id: Some(line.id),
             address: line.address.clone(),
             host: None,
+            installation: None,
             tags: None,
             zone: line.zone.clone(),
             state: state_name(line.state),

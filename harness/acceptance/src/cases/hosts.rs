@@ -26,6 +26,13 @@ pub(super) const NAMES: TestCase = TestCase {
     ..VALUES
 };
 
+pub(super) const ADMIN: TestCase = TestCase {
+    id: "host-admin",
+    title: "admin commands find the units' settings, and take a host name or an address for a node",
+    run: |context| script_case(context, "admin_names.py", "admin"),
+    ..VALUES
+};
+
 pub(super) const BTRFS: TestCase = TestCase {
     id: "host-btrfs",
     title: "new and existing data directories on btrfs become NOCOW, and the node survives a full disk",

@@ -1,0 +1,147 @@
+"""Names nodes by their hosts, with the units' settings: admin_names.py CASE BINARY REPOSITORY.
+
+Runs in an empty directory, as the first process of new PID, mount and network namespaces.
+"""
+
+import json
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+BINARY = sys.argv[2]
+HOSTS = {
+    "127.0.0.2": "Web",
+    "127.0.0.3": "db.a.test",
+    "127.0.0.3:7792": "db.a.test",
+    "[::1]": "n1",
+}
+SECRET = "--secret-file /etc/polyfs/secret"
+CLUSTER = f"--waypoint 127.0.0.2 {SECRET}"
+
+
+def run(
+    words: str, code: int | None = 0, **variables: str
+) -> subprocess.CompletedProcess[str]:
+    done = subprocess.run(
+        [BINARY, *words.split()],
+        env=variables,
+        capture_output=True,
+        text=True,
+        timeout=90,
+        check=False,
+    )
+    assert code in (None, done.returncode), done
+    return done
+
+
+def query(words: str, code: int | None = None) -> Any:
+    return json.loads(run(f"{words} --json", code).stdout)
+
+
+def until(what: str, condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 90
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out: {what}"
+        time.sleep(0.3)
+    print("ok", what, flush=True)
+
+
+def start(words: str, host: str = "other") -> subprocess.Popen[bytes]:
+    script = f'echo {host} >/proc/sys/kernel/hostname; exec "$0" "$@"'
+    server = subprocess.Popen(
+        ["unshare", "--uts", "sh", "-ec", script, BINARY, *words.split()],
+        stdout=subprocess.PIPE,
+    )
+    assert server.stdout and server.stdout.readline(), f"{words} did not start"
+    return server
+
+
+def start_node(address: str) -> subprocess.Popen[bytes]:
+    flags = f"--data d{address} --listen {address} --capacity 1G --headroom 0"
+    return start(f"node {flags} {CLUSTER}", HOSTS[address])
+
+
+def column(key: str) -> list[str]:
+    return [it[key] for it in query("status")["nodes"]]
+
+
+def check_settings() -> None:
+    for words in "volume list", "events --waypoint 127.0.0.2:7790":
+        run(words)
+    # The same secret would open this waypoint.
+    start(f"waypoint --listen 127.0.0.9 {SECRET}")
+    Path("other.toml").write_text("waypoint = '127.0.0.9'")
+    for done in (
+        run("status --waypoint 127.0.0.9", 1),
+        run("status --config other.toml", 1),
+        run("status", 1, POLYFS_WAYPOINT="127.0.0.9"),
+    ):
+        assert "only with the waypoints named there" in done.stderr, done
+    trial = start("waypoint --listen 127.0.0.1")
+    assert "127.0.0.1:7790" in run("status", 1).stderr
+    trial.terminate()
+    trial.wait()
+    print("ok the installed settings yield to all others")
+
+
+def check_names() -> None:
+    for node, words in {
+        "n1": "WEB web.lan alias 127.0.0.2",
+        "n3": "db:7792",
+        "n4": "::1 [0::1]:7791",
+    }.items():
+        for word in words.split():
+            assert run(f"node undrain {word}").stdout.split()[0] == node, word
+    assert "n1 has no" in run("node release web").stdout
+    refusal = query("node remove --force db", 1)
+    assert refusal["code"] == "ambiguous_node"
+    assert "n2 (db.a.test" in refusal["why"] and "n3 (" in refusal["why"]
+    assert query("node ok-to-stop --wait nowhere", 1)["code"] == "unknown_node"
+    assert "n2, n3, n1, n4 must not" in run("node ok-to-stop db web,n4 2", 1).stderr
+    assert "is running" in run("node mark-dead web", 1).stderr
+    until(
+        "a host named like an ID is pointed out",
+        lambda: "runs n4" in run("node undrain n1").stderr,
+    )
+
+
+def main() -> None:
+    assert os.getpid() == 1, "run this in namespaces of its own"
+    # This namespace's copies of other tests' mounts would keep those busy.
+    script = """umount -alci -t fuse.polyfs,fuse || true; ip link set lo up
+        mount -t tmpfs none /etc; mkdir /etc/polyfs; echo 127.0.0.2 alias >/etc/hosts
+        "$0" secret new >/etc/polyfs/secret"""
+    subprocess.check_call(["sh", "-ec", script, BINARY])
+    settings = Path("/etc/polyfs/node.env")
+    settings.write_text("POLYFS_WAYPOINT=http://wrong")
+    assert str(settings) in run("status", 2).stderr
+    settings.write_text(
+        'POLYFS_WAYPOINT="127.0.0.2"\nPOLYFS_SECRET_FILE=/etc/polyfs/secret\n'
+    )
+    assert "systemctl" in run("status", 1).stderr
+    start(f"waypoint --listen 127.0.0.2 {SECRET}")
+    *_, last = map(start_node, HOSTS)
+    until("status needs no flags", lambda: column("host") == [*HOSTS.values()])
+    until("the cluster is ok", lambda: query("status")["health"] == "ok")
+    check_settings()
+    check_names()
+    last.terminate()
+    last.wait()
+    until("a stopped node is noticed", lambda: column("state")[3:] == ["silent"])
+    settings.rename("/etc/aside")
+    advice = run(f"doctor {CLUSTER}", None).stdout
+    assert "polyfs node --data DIR ..." in advice and "polyfs-node" not in advice, (
+        advice
+    )
+    Path("/etc/aside").rename(settings)
+    run("node mark-dead ::1")
+    until("it is marked dead", lambda: column("state")[3:] == ["dead"])
+    start_node("[::1]")
+    until("it returns", lambda: column("state")[3:] == ["alive"])
+
+
+main()
