@@ -10,13 +10,22 @@ metadata:
   name: polyfs
   labels: {pod-security.kubernetes.io/enforce: privileged}
 ---
+# GKE admits critical pods outside kube-system only if a quota covers them. It is not meant as a limit.
+apiVersion: v1
+kind: ResourceQuota
+metadata: {name: polyfs-critical-pods, namespace: polyfs}
+spec:
+  hard: {pods: 1M}
+  scopeSelector:
+    matchExpressions: [{scopeName: PriorityClass, operator: In, values: [system-node-critical]}]
+---
 # `kubectl drain` skips DaemonSets, so each storage node has an idle guard pod.
-# The agents raise this to 1 while a node is cordoned and `polyfs node ok-to-stop` agrees.
+# A budget without a limit permits no eviction, like one of 0, which would make AKS refuse upgrades.
+# The agents set maxUnavailable to 1 while a node is cordoned and `polyfs node ok-to-stop` agrees.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: polyfs, namespace: polyfs}
 spec:
-  maxUnavailable: 0
   selector:
     matchLabels: {app.kubernetes.io/name: polyfs, app.kubernetes.io/component: guard}
 ---

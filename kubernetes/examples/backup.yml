@@ -39,6 +39,8 @@ spec:
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
+            # SELinux denies ordinary containers the host directory.
+            seLinuxOptions: {type: spc_t}
           volumeMounts:
             - {name: state, mountPath: /state, readOnly: true, mountPropagation: HostToContainer}
             - {name: passphrase, mountPath: /backup, readOnly: true}

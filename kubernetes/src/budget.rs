@@ -2,6 +2,9 @@
 //!
 //! An open budget permits one eviction, of any guard, and Kubernetes admits only one of several concurrent drains. If a sole
 //! cordoned node may stop but others may not, the budget stays closed and the leader deletes that node's guard pod.
+//!
+//! A closed budget has no `maxUnavailable`, because AKS refuses to upgrade beside one of 0. Kubernetes' controller then expects
+//! no pods, and so permits no eviction.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -160,7 +163,7 @@ impl BudgetKeeper<'_> {
     }
 
     async fn set_open(&self, is_open: bool) -> Result<Budget> {
-        let wanted = json!(u8::from(is_open));
+        let wanted = json!(is_open.then_some(1));
         loop {
             let budget = guard::budget(self.api).await?;
             let patch = json!({"spec": {"maxUnavailable": wanted}});

@@ -43,23 +43,24 @@ async fn round(api: &Api, has_storage: bool, version: &mut String) -> Result<()>
     loop {
         let budget = guard::budget(api).await?;
         let members = guard::members(&budget)?;
-        let is_settled = ["currentHealthy", "expectedPods"]
-            .iter()
-            .all(|key| budget.status[*key] == members.len());
+        let is_settled = budget.status["currentHealthy"] == members.len();
         let is_due = budget.metadata.resource_version != *version
             || (!is_settled && Instant::now() >= retry);
         // A new ReplicaSet has one pod, for which an installer may be waiting.
         let is_starting = has_storage && members.is_empty();
         if is_due && !is_starting {
-            reconcile(api, &members).await?;
-            *version = budget.metadata.resource_version;
+            // The status of a closed budget does not show the scale.
+            if reconcile(api, &members).await? {
+                *version = budget.metadata.resource_version;
+            }
             return Ok(());
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn reconcile(api: &Api, members: &Members) -> Result<()> {
+/// Returns whether the ReplicaSet already had the right scale.
+async fn reconcile(api: &Api, members: &Members) -> Result<bool> {
     let scale = api
         .get::<Scale>(Kind::REPLICA_SET, &api.namespace, SCALE)
         .await?;
@@ -90,7 +91,7 @@ async fn reconcile(api: &Api, members: &Members) -> Result<()> {
             api.bind(&pod.metadata, node).await?;
         }
     }
-    Ok(())
+    Ok(replicas == wanted)
 }
 
 /// A ReplicaSet does not update its pods, so only a successor gets a corrected image.

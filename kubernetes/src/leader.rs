@@ -12,7 +12,7 @@ use crate::api::{Api, Kind};
 use crate::cache::{Cache, Caches};
 use crate::failover::Failover;
 use crate::lease::Election;
-use crate::{budget, claim_records, discovery, guard_scheduler, provisioner};
+use crate::{budget, claim_records, deleted_nodes, discovery, guard_scheduler, provisioner};
 
 /// How often the leader checks that it can reach the storage cluster. It resigns for as long if it cannot.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -45,6 +45,7 @@ pub(crate) async fn run(api: &Api, dir: &HostDir, config: &Config, controller: &
             () = claim_records::run(dir, &caches.claims, &caches.volumes) => {}
             () = budget::run(api, dir, &caches.nodes) => {}
             () = guard_scheduler::run(api, config.waypoints.is_empty()) => {}
+            () = deleted_nodes::run(api, dir, &caches.nodes), if config.waypoints.is_empty() => {}
             () = failover.run() => {}
             () = discovery::prune_waypoints(api) => {}
         }

@@ -11,6 +11,7 @@ mod cache;
 mod claim_records;
 mod dead_mounts;
 mod defaults;
+mod deleted_nodes;
 mod discovery;
 mod events;
 mod failover;

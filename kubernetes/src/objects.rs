@@ -211,6 +211,12 @@ pub(crate) struct Taint {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct NodeStatus {
     pub(crate) conditions: Vec<Condition>,
+    pub(crate) addresses: Vec<NodeAddress>,
+}
+
+#[derive(Clone, Deserialize)]
+pub(crate) struct NodeAddress {
+    pub(crate) address: String,
 }
 
 #[derive(Clone, Default, Deserialize)]

@@ -53,6 +53,7 @@ struct Node {
     replicas: u64,
     #[serde(default)]
     shards: u64,
+    installation: Option<String>,
 }
 
 impl Node {
@@ -135,6 +136,14 @@ impl Status {
         self.is_available() && own.all(|it| matches!(it.state.as_str(), "silent" | "dead"))
     }
 
+    /// The ID and host of each node that runs in Kubernetes and is not marked dead.
+    pub fn kubernetes_nodes(&self) -> impl Iterator<Item = (u64, IpAddr)> {
+        self.nodes
+            .iter()
+            .filter(|it| it.installation.as_deref() == Some("kubernetes") && it.state != "dead")
+            .filter_map(|it| Some((it.id?, it.address.parse::<SocketAddr>().ok()?.ip())))
+    }
+
     pub(crate) fn ids_on(&self, host: IpAddr) -> impl Iterator<Item = u64> {
         self.nodes
             .iter()
@@ -208,6 +217,7 @@ mod tests {
             state: state.into(),
             replicas,
             shards: 0,
+            installation: None,
         };
         Status {
             health: health.into(),

@@ -54,7 +54,7 @@ daemon kube-apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address {
     --kubelet-client-certificate admin.crt --kubelet-client-key admin.key --kubelet-preferred-address-types InternalIP \
     --service-account-issuer https://kubernetes.default.svc \
     --service-account-key-file admin.crt --service-account-signing-key-file admin.key \
-    --service-cluster-ip-range {SERVICE}/24 --authorization-mode Node,RBAC --allow-privileged
+    --service-cluster-ip-range {SERVICE}/24 --authorization-mode Node,RBAC --allow-privileged ${{SERVER_FLAGS-}}
 for _ in $(seq 300); do
     ! curl -sf --cacert ca.crt --cert admin.crt --key admin.key https://{SERVER}/readyz || break
     sleep 1
@@ -142,6 +142,33 @@ def pods_of(*components: str) -> list[Any]:
 
 def count_guards() -> int:
     return sum(map(is_ready, pods_of("guard")))
+
+
+def check_budget(guards: int) -> None:
+    """While nothing is drained, the budget refuses evictions, but has no limit that AKS rejects."""
+    until(
+        "each node has a guard",
+        lambda: count_guards() == len(pods_of("guard")) == guards,
+    )
+
+    def is_closed() -> bool:
+        budget = json.loads(sh("kubectl -n polyfs get pdb polyfs -o json"))
+        seen = [
+            budget["status"].get(it) for it in ("observedGeneration", "currentHealthy")
+        ]
+        return [*budget["spec"]] == ["selector"] and seen == [
+            budget["metadata"]["generation"],
+            guards,
+        ]
+
+    until("the budget has no limit", is_closed)
+    name = pods_of("guard")[0]["metadata"]["name"]
+    body = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
+    path = f"/api/v1/namespaces/polyfs/pods/{name}/eviction"
+    done = attempt(
+        f'kubectl create --raw {path} -f - <<<"$BODY"', BODY=json.dumps(body)
+    )
+    assert done.returncode and "disruption budget" in done.stderr, done
 
 
 def await_agents(count: int) -> None:
@@ -341,7 +368,9 @@ def print_diagnosis() -> None:
 
 
 @contextlib.contextmanager
-def cluster(count: int, has_disks: bool = False) -> Iterator[list[Node]]:
+def cluster(
+    count: int, has_disks: bool = False, server_flags: str = ""
+) -> Iterator[list[Node]]:
     """Yields ready nodes that have the images polyfs:latest and app:1."""
     assert os.getpid() == 1, "run this under `unshare --net --pid --mount-proc --fork`"
     is_unified = Path("/sys/fs/cgroup/cgroup.controllers").exists()
@@ -356,7 +385,7 @@ def cluster(count: int, has_disks: bool = False) -> Iterator[list[Node]]:
     app = build_image("app", "app:1", Cmd=["sh", "-c", IDLE])
     nodes = [Node(number + 1, has_disks) for number in range(count)]
     try:
-        sh(CONTROL_PLANE)
+        output(attempt(CONTROL_PLANE, SERVER_FLAGS=server_flags))
         passed("the control plane is up")
         for node in nodes:
             node.power_on()

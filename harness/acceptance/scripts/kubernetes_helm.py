@@ -16,9 +16,9 @@ from kubernetes_cluster import (
     apply,
     await_pods,
     build_image,
+    check_budget,
     claim,
     cluster,
-    count_guards,
     documented,
     get,
     pod,
@@ -76,7 +76,7 @@ def check_class_parameters() -> None:
         "mode": ("u=rwx,g=rx", "999"),
         "replicas": (1, 2),
         "schedule": ("15min:4, daily=7", "hourly"),
-        "snapshot-dir": ("off", "hidden"),
+        "snapshot-dir": ("root", "hidden"),
         "snapshot-limit": ("1.5 GiB", "10%"),
         "uid": (1000000, "postgres"),
     }
@@ -105,6 +105,9 @@ def values() -> None:
         f"{TEMPLATE} --set storageClasses.polyfs.enabled=false"
     )
     passed("the values reach every object")
+    assert "kind: ResourceQuota" in text and "maxUnavailable: 0" not in text
+    assert text.count("seLinuxOptions: {type: spc_t}") == 3
+    passed("the objects suit GKE, AKS and SELinux")
     for bad in (
         "kubeletdir=/a",
         "hostDir=/",
@@ -189,7 +192,7 @@ def upgrade(nodes: list[Node], ledger: Ledger, commands: str) -> None:
         sh(commands)
     check_binary(nodes)
     await_health(3)
-    until("each node has a guard", lambda: count_guards() == 3)
+    check_budget(3)
     ledger.await_commits()
     check_writer()
     waits = [it.acknowledged - it.sent for it in ledger.commits[first:]]

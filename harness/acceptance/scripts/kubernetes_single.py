@@ -18,6 +18,7 @@ from kubernetes_cluster import (
     await_agents,
     await_event,
     await_pods,
+    check_budget,
     claim,
     cluster,
     documented,
@@ -311,6 +312,7 @@ def basics(node: Node) -> None:
     check_abandoned_pod(node)
     check_default_metadata()
     check_deletion_guards()
+    check_budget(1)
     sh("kubectl -n polyfs rollout restart ds/polyfs-agent")
     sh("kubectl -n polyfs rollout status ds/polyfs-agent --timeout 200s")
     check_writer()

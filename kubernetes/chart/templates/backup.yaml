@@ -33,6 +33,8 @@ spec:
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
+            # SELinux denies ordinary containers the host directory.
+            seLinuxOptions: {type: spc_t}
           resources: {{ toJson $.Values.resources.backup }}
           volumeMounts:
             - {name: state, mountPath: /state, readOnly: true, mountPropagation: HostToContainer}

@@ -1,10 +1,10 @@
 # `kubectl drain` skips DaemonSets, so each storage node has an idle guard pod.
-# The agents raise this to 1 while a node is cordoned and `polyfs node ok-to-stop` agrees.
+# A budget without a limit permits no eviction, like one of 0, which would make AKS refuse upgrades.
+# The agents set maxUnavailable to 1 while a node is cordoned and `polyfs node ok-to-stop` agrees.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: polyfs, namespace: {{ quote .Release.Namespace }}}
 spec:
-  maxUnavailable: 0
   selector:
     matchLabels: {app.kubernetes.io/name: polyfs, app.kubernetes.io/component: guard}
 ---

@@ -60,6 +60,8 @@ spec:
             runAsUser: 0
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
+            # SELinux denies ordinary containers the agent's socket.
+            seLinuxOptions: {type: spc_t}
           resources: {{ toJson .Values.resources.snapshotter }}
           volumeMounts:
             - {name: socket, mountPath: /csi}

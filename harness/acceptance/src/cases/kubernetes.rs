@@ -110,6 +110,13 @@ pub(super) const DRAIN: TestCase = TestCase {
     ..CLAIMS
 };
 
+pub(super) const MANAGED: TestCase = TestCase {
+    id: "kubernetes-managed",
+    title: "four nodes: critical pods have a quota, and a deleted node is rebuilt at once and may return",
+    run: |context| script(context, "kubernetes_managed.py", "managed"),
+    ..CLAIMS
+};
+
 pub(super) const MANUAL: TestCase = TestCase {
     id: "kubernetes-manual",
     title: "three nodes: the manual's commands install, rotate the secret, remove a node and replace a host pod",
