@@ -301,6 +301,7 @@ impl MasterState {
             Entry::SetDraining { node, draining } => self.set_draining(node, draining),
             Entry::Drain { node, others_min } => self.drain(node, others_min),
             Entry::SetDead { node, dead } => self.set_dead(node, dead),
+            Entry::MarkDead(node) => self.mark_dead(node),
             Entry::SetAbsences { node, ends } => self.set_absences(node, ends),
             Entry::SetTags(report) => self.set_tags(report),
             Entry::Remove { node } => self.remove(node),
@@ -593,6 +594,7 @@ impl MasterState {
         let removed = self.removed.iter().map(|(id, v)| Piece::Removed(*id, *v));
         let events = self.events.iter().map(|(n, v)| Piece::Event(*n, v.clone()));
         let claims = self.catalog.claims.iter();
+        let declarations = self.catalog.declarations.iter();
         header
             .chain(nodes)
             .chain(groups)
@@ -646,6 +648,7 @@ impl MasterState {
             .chain(backups.map(|(k, v)| Piece::Backup(k.clone(), v.clone())))
             .chain(pools.map(|(id, v)| Piece::Pool(*id, v.clone())))
             .chain(claims.map(|(id, v)| Piece::Claim(*id, v.clone())))
+            .chain(declarations.map(|(id, v)| Piece::Declaration(*id, v.clone())))
             .chain(sessions)
             .chain(settings)
             .chain(self.tokens.iter().map(|(k, v)| Piece::Token(*k, v.clone())))
@@ -694,6 +697,7 @@ impl MasterState {
                 Piece::WriterEpoch(id, value) => state.catalog.set_writer_epoch(id, value),
                 Piece::Backup(key, value) => state.catalog.backups.insert(key, value),
                 Piece::Claim(id, value) => _ = state.catalog.claims.insert(id, value),
+                Piece::Declaration(id, value) => _ = state.catalog.declarations.insert(id, value),
                 Piece::Volume(id, value) => drop(state.volumes.insert(id, value)),
                 Piece::Session(id, value) => drop(state.sessions.insert(id, value)),
                 Piece::Setting(id, value) => drop(state.settings.insert(id, value)),

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::ids::NodeId;
+use super::level::Level;
 use super::time::Timestamp;
 
 /// How PolyFS is installed on a host, which decides the commands that manage it.
@@ -51,12 +52,19 @@ pub struct HostReport {
     pub name: String,
     /// How PolyFS is installed.
     pub installation: Installation,
-    /// The host's ID in its orchestrator, such as a Swarm node ID.
+    /// The host's ID in its orchestrator, such as a Swarm node ID. A native node names the packaged unit if that runs it.
     pub orchestrator_id: Option<String>,
     /// The host's own problems.
     pub problems: Vec<HostProblem>,
     /// The orchestrator's hosts that run no agent; `None` if this host cannot list them.
     pub missing_agents: Option<Vec<MissingAgent>>,
+}
+
+impl HostReport {
+    /// Drops the problems that a cluster at `level` cannot decode.
+    pub fn limit_to(&mut self, level: Level) {
+        self.problems.retain(|problem| problem.level() <= level);
+    }
 }
 
 /// A problem that an agent has found on its host.
@@ -66,6 +74,68 @@ pub enum HostProblem {
     ShadowedVolume(String),
     /// The agent was deployed with a secret that the cluster no longer uses, and keeps the host's.
     StaleSecret,
+    /// This directory on the host's own disk has files that were written while their volume was not mounted. Level 10.
+    StrandedFiles(String),
+    /// A volume differs from its stack file. Level 10.
+    UnappliedOption(UnappliedOption),
+    /// No fault: a manager's note for the workers, which cannot list services and must not remove the volume. Level 10.
+    ServiceVolume {
+        /// The volume's name.
+        volume: String,
+        /// A service that names it.
+        service: String,
+    },
+}
+
+impl HostProblem {
+    /// The feature level that introduced it.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        match self {
+            Self::ShadowedVolume(_) | Self::StaleSecret => Level::INTEGRITY,
+            Self::StrandedFiles(_) | Self::UnappliedOption(_) | Self::ServiceVolume { .. } => {
+                Level::AGENT_PROBLEMS
+            }
+        }
+    }
+}
+
+/// An option in a stack file that its volume does not have.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct UnappliedOption {
+    /// The volume's name.
+    pub volume: String,
+    /// The option's key.
+    pub option: String,
+    /// Its value in the stack file.
+    pub wanted: String,
+    /// Why it was not applied.
+    pub cause: UnappliedCause,
+}
+
+/// Why an option in a stack file was not applied.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum UnappliedCause {
+    /// The volume would have fewer replicas.
+    DropsCopies,
+    /// Snapshots would be removed.
+    DropsSnapshots,
+    /// No option has that key.
+    UnknownOption,
+    /// The option does not take that value.
+    InvalidValue,
+    /// The volume differed before its first declaration was stored, so the difference may be intended.
+    PredatesUpgrade,
+    /// Only a new volume takes the option.
+    CreationOnly,
+    /// Several services declare different values.
+    ConflictingDeclarations,
+    /// The cluster refused the change, with this message.
+    Refused(String),
+    /// The volume was changed by hand since the option was declared.
+    Differs,
+    /// The agent cannot read the declaration.
+    Unreadable,
 }
 
 /// A host on which the orchestrator runs no agent.

@@ -31,6 +31,14 @@ impl Level {
     pub const INTEGRITY: Self = Self(8);
     /// Reports of used space, limits of snapshots' space, and recovery from a wrong clock.
     pub const OPERATIONS: Self = Self(9);
+    /// Hosts report stranded files, and volume options that were not applied.
+    pub const AGENT_PROBLEMS: Self = Self(10);
+    /// The master stores the options that a stack file declares for a volume.
+    pub const DECLARED_OPTIONS: Self = Self(10);
+    /// A volume can restrict `.snapshots` to root.
+    pub const ROOT_SNAPSHOT_DIR: Self = Self(10);
+    /// An admin command marks an unreachable node dead.
+    pub const MARK_DEAD: Self = Self(10);
 }
 
 impl fmt::Display for Level {
@@ -52,7 +60,7 @@ impl Levels {
     /// The levels that this build supports.
     pub const BUILD: Self = Self {
         oldest: Level::FIRST,
-        newest: Level::OPERATIONS,
+        newest: Level::DECLARED_OPTIONS,
     };
 
     /// Caps the range at `newest`, keeping at least the oldest level.

@@ -179,6 +179,8 @@ pub enum Piece {
     Pool(VolumeId, super::pool::PoolRecord),
     /// A volume's claim, if it has one. Level 9.
     Claim(VolumeId, super::volume::claim::Claim),
+    /// A volume's declared options, if it has any. Level 10.
+    Declaration(VolumeId, super::volume::declaration::Declaration),
 }
 
 impl Group {

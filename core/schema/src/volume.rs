@@ -2,6 +2,7 @@
 
 pub mod backup;
 pub mod claim;
+pub mod declaration;
 mod lifecycle;
 mod naming;
 mod options;
@@ -172,6 +173,8 @@ pub enum VolumeChange {
     SetPolicy(Policy),
     /// Replaces or removes its claim. Level 9.
     Claim(Option<claim::Claim>),
+    /// Replaces its declaration, unless that is newer. The revision is neither checked nor raised. Level 10.
+    Declare(declaration::Declaration),
 }
 
 /// A metadata operation that only the cluster itself proposes.
@@ -265,6 +268,8 @@ pub enum VolumeRequest {
     Retained,
     /// A node's counts of writes to pools. Level 9.
     ReportWrites(Vec<super::writer::WriteCount>),
+    /// A page of the declarations of the volumes with higher IDs. Level 10.
+    Declarations(VolumeId),
 }
 
 impl VolumeRequest {
@@ -325,6 +330,19 @@ impl VolumeRequest {
     /// The feature level that introduced it.
     #[must_use]
     pub const fn level(&self) -> Level {
+        if self.turns_on(Setting::RootSnapshotDir) {
+            return Level::ROOT_SNAPSHOT_DIR;
+        }
+        if matches!(
+            self,
+            Self::Declarations(_)
+                | Self::Propose(VolumeEntry::Change {
+                    change: VolumeChange::Declare(_),
+                    ..
+                })
+        ) {
+            return Level::DECLARED_OPTIONS;
+        }
         if matches!(
             self,
             Self::ReportSpace(_)
@@ -434,6 +452,8 @@ pub enum VolumeReply {
     Retained(BTreeSet<VolumeId>),
     /// The response to [`VolumeRequest::ReportWrites`]. Level 9.
     WritesCounted,
+    /// A page of declarations. Level 10.
+    Declarations(BTreeMap<VolumeId, declaration::Declaration>),
 }
 
 /// A volume as an operator sees it.
@@ -621,4 +641,14 @@ pub enum VolumeError {
     /// The limit on volumes that are not removed is reached. Level 9.
     #[error("the cluster has too many volumes: the limit is 4,096; remove some")]
     TooManyLive,
+    /// The cluster's feature level is too low for declarations. It is never sent.
+    #[error(
+        "declared options need feature level 10; upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
+    )]
+    DeclarationsUnsupported,
+    /// The cluster's feature level is too low to restrict `.snapshots`. It is never sent.
+    #[error(
+        "--snapshot-dir root needs feature level 10; use `off`, or upgrade all nodes and mounts (`polyfs status` lists those that hold it back)"
+    )]
+    RootSnapshotDirUnsupported,
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use polyfs_access::tolerance::{Depth, assess};
 use polyfs_access::volume::clones::{self, CloneError, Overrides};
-use polyfs_access::volume::{self, erasure, staging};
+use polyfs_access::volume::{self, declarations, erasure, staging};
 use polyfs_access::{Access, fsck, security, snapshot, status};
 use polyfs_master::operator::{Answer, Order, Request};
 use polyfs_master::tolerance::Tolerance;
@@ -21,6 +21,7 @@ use polyfs_schema::request::{self, Aside, Header, RequestBody, Space};
 use polyfs_schema::security::{NewToken, Principal, PublicKey, TokenRequest};
 use polyfs_schema::snapshot::{SnapshotError, SnapshotInfo, VolumeEra};
 use polyfs_schema::time::Timestamp;
+use polyfs_schema::volume::declaration::Declaration;
 use polyfs_schema::volume::space::SpaceStatus;
 use polyfs_schema::volume::{Quota, Setting, VolumeError, VolumeInfo, VolumeOptions};
 use polyfs_sim_tests::cluster::testbed::{Process, Testbed};
@@ -188,6 +189,19 @@ impl Admin {
         let read = |access, ()| async move { volume::settings(&access).await };
         let settings = self.retry("volume list", (), read).await;
         settings.get(&id).is_some_and(|it| it.has(setting))
+    }
+
+    pub(super) async fn declare(&self, name: &str, declaration: Declaration) {
+        let set = |access, (name, declaration): (String, Declaration)| async move {
+            declarations::set(&access, &volume::find(&access, &name).await?, declaration).await
+        };
+        self.retry("declare", (name.to_owned(), declaration), set)
+            .await;
+    }
+
+    pub(super) async fn declaration(&self, id: VolumeId) -> Option<Declaration> {
+        let read = |access, id| async move { declarations::of(&access, id).await };
+        self.retry("volume show", id, read).await
     }
 
     /// The first steps of an import: purges what earlier ones have left, and creates the volume to fill.

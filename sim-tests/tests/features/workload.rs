@@ -12,6 +12,7 @@ use polyfs_schema::pool::Policy;
 use polyfs_schema::security::{Principal, PublicKey};
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::volume::Quota;
+use polyfs_schema::volume::declaration::Declaration;
 
 use super::cluster::Cluster;
 use super::feature::Feature;
@@ -379,7 +380,14 @@ impl Workload {
         let (cluster, old) = (Rc::clone(&self.cluster), snapshot.volume);
         self.unmount(old).await;
         let (name, from) = (self.volumes[&old].name.clone(), &self.snapshots[&snapshot]);
+        let declared = Declaration::new(old.0.into(), [("from".into(), from.name.clone())].into());
+        cluster.admin.declare(&name, declared.clone()).await;
         let new = cluster.admin.restore(old, &name, &from.name).await.id;
+        if cluster.admin.declaration(new).await != Some(declared) {
+            cluster
+                .journal
+                .violation(format!("declared options lost: in {name}"));
+        }
         tracing::info!("restored {name}@{} as {new:?}", from.name);
         let tree = from.tree.cloned(&cluster.sealed_inodes());
         self.volume(old).name = replaced_name(&name, old);

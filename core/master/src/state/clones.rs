@@ -16,7 +16,7 @@ use polyfs_schema::volume::{
 
 use super::{MasterState, Volume, pools, successors};
 use crate::entry::Reply;
-use crate::volume::{original_name, replaced_name};
+use crate::volume::{Catalog, original_name, replaced_name};
 
 pub(super) fn apply(state: &mut MasterState, entry: CloneEntry) -> Reply {
     let changed = match entry {
@@ -235,18 +235,7 @@ fn replace(
             ..previous
         },
     );
-    state.catalog.configure(new, state.catalog.settings(old));
-    let schedule = state.catalog.set_schedule(old, Schedule::default());
-    state.catalog.set_schedule(new, schedule);
-    let limit = state.catalog.snapshot_limit(old);
-    state.catalog.set_snapshot_limit(old, None);
-    state.catalog.set_snapshot_limit(new, limit);
-    state.catalog.backups.transfer(old, new);
-    let claim = state.catalog.set_claim(old, None);
-    state.catalog.set_claim(new, claim);
-    state
-        .catalog
-        .set_erasure_after(new, state.catalog.erasure_after(old));
+    transfer_options(&mut state.catalog, old, new);
     for token in state
         .tokens
         .values_mut()
@@ -256,6 +245,23 @@ fn replace(
     }
     state.record_admin_event(&action);
     Ok(new)
+}
+
+/// Gives `new` what belongs to the name that it takes from `old`.
+fn transfer_options(catalog: &mut Catalog, old: VolumeId, new: VolumeId) {
+    catalog.configure(new, catalog.settings(old));
+    let schedule = catalog.set_schedule(old, Schedule::default());
+    catalog.set_schedule(new, schedule);
+    let limit = catalog.snapshot_limit(old);
+    catalog.set_snapshot_limit(old, None);
+    catalog.set_snapshot_limit(new, limit);
+    catalog.backups.transfer(old, new);
+    let claim = catalog.set_claim(old, None);
+    catalog.set_claim(new, claim);
+    catalog.set_erasure_after(new, catalog.erasure_after(old));
+    if let Some(declaration) = catalog.declarations.remove(&old) {
+        catalog.declarations.insert(new, declaration);
+    }
 }
 
 #[cfg(test)]
@@ -269,6 +275,7 @@ mod tests {
     use polyfs_schema::security::{NewToken, PublicKey, TokenEntry};
     use polyfs_schema::snapshot::{NewSnapshot, SnapshotEntry};
     use polyfs_schema::time::Timestamp;
+    use polyfs_schema::volume::declaration::Declaration;
     use polyfs_schema::volume::{Quota, VolumeSettings};
 
     const FIRST: VolumeId = VolumeId::DEFAULT;
@@ -455,7 +462,10 @@ mod tests {
             at: Timestamp::default(),
         }));
         let origin = snapshot(state, FIRST);
+        let declaration = Declaration::new(1, [].into());
+        state.catalog.declarations.insert(FIRST, declaration);
         let new = start(state, "copy", origin, Some(FIRST)).unwrap();
+        assert!(state.catalog.declarations.keys().eq([&FIRST]));
         let claim = polyfs_schema::volume::claim::Claim::new("shop/db".into(), "{}".into());
         state.catalog.set_claim(FIRST, Some(claim));
         let replace = CloneEntry::Replace {
@@ -492,6 +502,7 @@ mod tests {
         );
         assert_eq!(state.tokens[&key].rights.volume, new);
         assert!(state.catalog.claims.keys().eq([&new]));
+        assert!(state.catalog.declarations.keys().eq([&new]));
         purge(state, new);
         purge(state, FIRST);
         assert!(run(state, replace).is_err());

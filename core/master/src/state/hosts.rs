@@ -50,8 +50,9 @@ pub fn decide(
     state: &MasterState,
     now: Timestamp,
     reporter: Reporter,
-    report: HostReport,
+    mut report: HostReport,
 ) -> Decision {
+    report.limit_to(state.level);
     let is_stored = |old: &HostRecord| old.report == report && age(old, now) < REFRESH_AFTER;
     if state.hosts.get(&reporter).is_some_and(is_stored) {
         return Decision::Unchanged;
@@ -108,6 +109,9 @@ fn fits(state: &MasterState, reporter: &Reporter, record: &HostRecord) -> bool {
 mod tests {
     use std::string::{String, ToString as _};
 
+    use polyfs_schema::host::HostProblem;
+    use polyfs_schema::level::Level;
+
     use super::*;
     use crate::state::tests::bootstrapped;
 
@@ -158,6 +162,27 @@ mod tests {
         assert_eq!(report(&mut state, 300, &agent, "x"), Some(Reply::Done));
         assert_eq!(report(&mut state, 301, &agent, "y"), Some(Reply::Done));
         assert_eq!(names(&state, 1200), ["y"]);
+    }
+
+    #[test]
+    fn a_problem_is_logged_only_from_its_level() {
+        let mut state = bootstrapped();
+        let all = [
+            HostProblem::StaleSecret,
+            HostProblem::StrandedFiles("/d".into()),
+        ];
+        for (level, count) in [(Level::OPERATIONS, 1), (Level::AGENT_PROBLEMS, 2)] {
+            state.level = level;
+            let report = HostReport {
+                problems: all.to_vec(),
+                ..HostReport::default()
+            };
+            let decision = decide(&state, at(0), Reporter::Agent("a".into()), report);
+            let Decision::Propose(Entry::Host(_, record)) = decision else {
+                panic!("{decision:?}");
+            };
+            assert_eq!(record.report.problems, all[..count]);
+        }
     }
 
     #[test]

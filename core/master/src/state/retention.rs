@@ -57,6 +57,7 @@ mod tests {
     use polyfs_schema::snapshot::{Era, NewSnapshot, SnapshotEntry, VolumeEra};
     use polyfs_schema::time::Timestamp;
     use polyfs_schema::volume::claim::{Claim, DETAILS_BYTES_MAX};
+    use polyfs_schema::volume::declaration::{Declaration, OPTIONS_BYTES_MAX};
     use polyfs_schema::volume::{VolumeRecord, VolumeReply};
 
     use super::super::tests::bootstrapped;
@@ -191,5 +192,42 @@ mod tests {
         }
         change(state, id, VolumeChange::Forget).unwrap();
         assert!(state.catalog.claims.is_empty());
+    }
+
+    fn declare(time_ms: u64, value: &str) -> VolumeChange {
+        VolumeChange::Declare(Declaration::new(
+            time_ms,
+            [("size".into(), value.into())].into(),
+        ))
+    }
+
+    #[test]
+    fn the_newest_declaration_is_stored_unless_its_clock_was_wrong() {
+        let (state, id) = (&mut with_volumes(0, 1), VolumeId(2));
+        let record = state.catalog.get(id).cloned();
+        for (time_ms, value, expected) in [
+            (5, "first", "first"),
+            (4, "older", "first"),
+            (5, "equal", "equal"),
+            (u64::MAX, "future", "future"),
+            (6, "corrected", "corrected"),
+        ] {
+            change(state, id, declare(time_ms, value)).unwrap();
+            assert_eq!(state.catalog.declarations[&id].options["size"], expected);
+        }
+        assert_eq!(state.catalog.get(id), record.as_ref());
+    }
+
+    #[test]
+    fn a_declaration_is_bounded_and_stored_until_its_volume_is_forgotten() {
+        let (state, id) = (&mut with_volumes(0, 1), VolumeId(2));
+        assert!(change(state, id, declare(1, &"x".repeat(OPTIONS_BYTES_MAX))).is_err());
+        for step in [declare(1, "1G"), VolumeChange::Remove, VolumeChange::Purge] {
+            change(state, id, step).unwrap();
+            let stored = MasterState::from_pieces(state.pieces()).unwrap();
+            assert_eq!(listing::declarations(&stored.catalog, VolumeId(0)).len(), 1);
+        }
+        change(state, id, VolumeChange::Forget).unwrap();
+        assert!(state.catalog.declarations.is_empty());
     }
 }

@@ -21,6 +21,7 @@ use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::backup::{BackupEntry, BackupInfo};
 use polyfs_schema::volume::check_name;
 use polyfs_schema::volume::claim::Claim;
+use polyfs_schema::volume::declaration::Declaration;
 use polyfs_schema::volume::space::SnapshotLimit;
 use polyfs_schema::volume::{
     Phase, Setting, VolumeChange, VolumeEntry, VolumeError, VolumeRecord, VolumeSettings,
@@ -73,6 +74,7 @@ pub struct Catalog {
     /// An epoch outlasts the setting, so that a fenced mount stays fenced.
     writer_epochs: BTreeMap<VolumeId, WriterEpoch>,
     pub(crate) claims: BTreeMap<VolumeId, Claim>,
+    pub(crate) declarations: BTreeMap<VolumeId, Declaration>,
     pub(crate) backups: BackupTable,
     pub(crate) snapshot_limits: BTreeMap<VolumeId, SnapshotLimit>,
     pub(crate) pools: BTreeMap<VolumeId, PoolRecord>,
@@ -89,6 +91,7 @@ impl Default for Catalog {
             erasure: None,
             writer_epochs: BTreeMap::new(),
             claims: BTreeMap::new(),
+            declarations: BTreeMap::new(),
             backups: BackupTable::default(),
             snapshot_limits: BTreeMap::new(),
             pools: BTreeMap::new(),
@@ -412,6 +415,22 @@ impl Catalog {
         Ok(outcome(id, new))
     }
 
+    /// The revision stays, so that an agent never makes an operator's restore or copy fail.
+    fn declare(
+        &mut self,
+        id: VolumeId,
+        record: VolumeRecord,
+        new: &Declaration,
+        now: Timestamp,
+    ) -> Outcome {
+        let stored = self.declarations.get(&id);
+        if stored.is_none_or(|stored| new.replaces(stored, now)) {
+            self.declarations.insert(id, new.clone());
+        }
+        let event = None;
+        Outcome { id, record, event }
+    }
+
     fn change(
         &mut self,
         id: VolumeId,
@@ -424,6 +443,9 @@ impl Catalog {
             .get(id)
             .ok_or_else(|| VolumeError::NotFound(format!("with ID {}", id.0)))?;
         let mut record = transition(old, change, now)?;
+        if let VolumeChange::Declare(new) = change {
+            return Ok(self.declare(id, record, new, now));
+        }
         let (name, forgets) = (record.name.clone(), *change == VolumeChange::Forget);
         let mut settings = self.settings(id);
         if let VolumeChange::Configure(new) = change {
@@ -473,6 +495,7 @@ impl Catalog {
         self.configure(id, settings);
         if forgets {
             self.claims.remove(&id);
+            self.declarations.remove(&id);
             self.clones.remove(&id);
             self.copies.remove(&id);
             self.writer_epochs.remove(&id);
@@ -503,7 +526,9 @@ fn action(change: &VolumeChange, record: &VolumeRecord) -> Action {
     match change {
         VolumeChange::Activate => Action::VolumeCreated { volume },
         VolumeChange::SetQuota(_) => Action::QuotaChanged { volume },
-        VolumeChange::Configure(_) | VolumeChange::Claim(_) => Action::VolumeConfigured { volume },
+        VolumeChange::Configure(_) | VolumeChange::Claim(_) | VolumeChange::Declare(_) => {
+            Action::VolumeConfigured { volume }
+        }
         VolumeChange::Schedule(_) => Action::ScheduleChanged { volume },
         VolumeChange::ErasureAfter(_) => Action::ErasurePolicyChanged { volume },
         VolumeChange::SnapshotLimit(_) => Action::SnapshotLimitChanged { volume },
@@ -529,6 +554,7 @@ fn transition(
             old.phase
         }
         (VolumeChange::Configure(_), Phase::Creating | Phase::Ready) => old.phase,
+        (VolumeChange::Declare(new), Phase::Creating | Phase::Ready) if new.is_valid() => old.phase,
         (VolumeChange::Claim(new), Phase::Creating | Phase::Ready)
             if new.as_ref().is_none_or(Claim::is_valid) =>
         {

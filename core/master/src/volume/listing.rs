@@ -6,10 +6,11 @@ use alloc::vec::Vec;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::volume::VolumeRecord;
 use polyfs_schema::volume::claim::Claim;
+use polyfs_schema::volume::declaration::Declaration;
 
 use super::catalog::{Catalog, VOLUMES_MAX};
 
-/// A shorter page of volumes or claims is the last.
+/// A shorter page of volumes, claims or declarations is the last.
 pub const PAGE_ROWS: usize = 256;
 
 /// All volumes, or those with a name or claim, oldest first. Beyond [`VOLUMES_MAX`], it omits the oldest removed ones.
@@ -39,7 +40,17 @@ pub fn page(catalog: &Catalog, after: VolumeId) -> Vec<(VolumeId, &VolumeRecord)
 /// A page of the claims of the volumes with higher IDs.
 #[must_use]
 pub fn claims(catalog: &Catalog, after: VolumeId) -> BTreeMap<VolumeId, Claim> {
-    let later = catalog.claims.iter().filter(|(id, _)| **id > after);
+    page_of(&catalog.claims, after)
+}
+
+/// A page of the declarations of the volumes with higher IDs.
+#[must_use]
+pub fn declarations(catalog: &Catalog, after: VolumeId) -> BTreeMap<VolumeId, Declaration> {
+    page_of(&catalog.declarations, after)
+}
+
+fn page_of<T: Clone>(table: &BTreeMap<VolumeId, T>, after: VolumeId) -> BTreeMap<VolumeId, T> {
+    let later = table.iter().filter(|(id, _)| **id > after);
     let page = later.take(PAGE_ROWS);
-    page.map(|(id, claim)| (*id, claim.clone())).collect()
+    page.map(|(id, row)| (*id, row.clone())).collect()
 }

@@ -9,7 +9,7 @@ use super::{
     SnapshotTable, VolumeEra,
 };
 use crate::time::Timestamp;
-use crate::volume::{Setting, VolumeSettings, check_name};
+use crate::volume::{VolumeSettings, check_name};
 
 /// The most named snapshots of one volume, and the most temporary ones. Their list must fit in one frame.
 pub const SNAPSHOTS_MAX: usize = 1024;
@@ -35,7 +35,7 @@ impl SnapshotTable {
         settings: VolumeSettings,
         name: Option<&str>,
     ) -> Option<Vec<SnapshotName>> {
-        let is_on = settings.has(Setting::SnapshotDir) || crate::planted!("snapshot_dir_always_on");
+        let is_on = settings.shows_snapshots() || crate::planted!("snapshot_dir_always_on");
         let all = self.snapshots.values();
         let shown = all.filter(|it| !it.is_temporary && name.is_none_or(|name| name == it.name));
         let entry = |it: &SnapshotInfo| SnapshotName {

@@ -28,6 +28,9 @@ pub enum Setting {
     Exclusive = 1,
     /// Mounts show the snapshots in `.snapshots`. New volumes have it on. Level 9.
     SnapshotDir = 2,
+    /// Mounts show `.snapshots`, and only root may enter it. Set it in place of [`Self::SnapshotDir`], so that a release
+    /// that does not know it shows nothing. Level 10.
+    RootSnapshotDir = 3,
 }
 
 impl VolumeSettings {
@@ -35,6 +38,12 @@ impl VolumeSettings {
     #[must_use]
     pub const fn has(self, setting: Setting) -> bool {
         self.0 & (1 << setting as u32) != 0
+    }
+
+    /// Whether mounts show `.snapshots`, at least to root.
+    #[must_use]
+    pub const fn shows_snapshots(self) -> bool {
+        self.has(Setting::SnapshotDir) || self.has(Setting::RootSnapshotDir)
     }
 
     /// Turns a setting on or off.

@@ -423,6 +423,10 @@ pub(super) async fn request<R: Runtime>(
             Some(MasterReply::Operator(Answer::Volume(reply))) => return Ok(reply),
             Some(MasterReply::Status(status)) if status.level.current < request.level() => {
                 return Err(match request.level() {
+                    _ if request.turns_on(Setting::RootSnapshotDir) => {
+                        VolumeError::RootSnapshotDirUnsupported
+                    }
+                    Level::DECLARED_OPTIONS => VolumeError::DeclarationsUnsupported,
                     _ if request.needs_pools() => VolumeError::PolicyUnsupported,
                     _ if request.turns_on(Setting::SnapshotDir) => {
                         VolumeError::SnapshotDirUnsupported

@@ -6,6 +6,7 @@ mod admin;
 pub mod backups;
 pub mod claims;
 pub mod clones;
+pub mod declarations;
 pub mod erasure;
 pub mod history;
 pub mod policy;

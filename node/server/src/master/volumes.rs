@@ -123,6 +123,10 @@ async fn execute<R: Runtime>(
             &master.state()?.catalog,
             after,
         ))),
+        VolumeRequest::Declarations(after) => {
+            let page = listing::declarations(&master.state()?.catalog, after);
+            Some(VolumeReply::Declarations(page))
+        }
         VolumeRequest::Retained => Some(retained(&*master.state()?)),
         VolumeRequest::Propose(entry) => {
             let is_change = matches!(entry, VolumeEntry::Change { .. });
