@@ -1,6 +1,7 @@
 //! `polyfs volume`: runs the commands and prints their results.
 
 pub(crate) mod creation;
+pub(crate) mod recreated;
 mod status;
 
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use polyfs_access::volume::erasure::{self, ErasureError};
 use polyfs_access::volume::staging::shown_phase;
 use polyfs_args::CommonOptions;
 use polyfs_args::policy_flags::PolicyFlags;
-use polyfs_args::snapshot_dir::SnapshotDir;
+use polyfs_args::snapshot_dir::{SnapshotAccess, Visibility};
 use polyfs_args::snapshot_limit::SnapshotLimit;
 use polyfs_args::volume_options::{
     CloneVolume, Create, ErasureAfter, Limits, Modes, VolumeCommand, bare_name,
@@ -24,6 +25,7 @@ use polyfs_schema::ids::VolumeId;
 use polyfs_schema::pool::Policy;
 use polyfs_schema::snapshot::SnapshotError;
 use polyfs_schema::volume::claim::{Claim, is_claim_name};
+use polyfs_schema::volume::declaration::Declaration;
 use polyfs_schema::volume::space::{SpaceStatus, VolumeSpace};
 use polyfs_schema::volume::{
     CloneRecord, Phase, Quota, Setting, VolumeError, VolumeInfo, VolumeSettings,
@@ -46,6 +48,7 @@ pub(crate) struct Settings {
     erasure: BTreeMap<VolumeId, Duration>,
     policies: BTreeMap<VolumeId, Policy>,
     claims: BTreeMap<VolumeId, Claim>,
+    declarations: BTreeMap<VolumeId, Declaration>,
     /// The host that holds each exclusive volume.
     writers: BTreeMap<VolumeId, String>,
     /// `None` below feature level 9.
@@ -54,11 +57,12 @@ pub(crate) struct Settings {
 
 impl Settings {
     pub(crate) async fn fetch(access: &ClusterAccess) -> Result<Self, VolumeError> {
-        let (flags, erasure, policies, claims, space) = tokio::try_join!(
+        let (flags, erasure, policies, claims, declarations, space) = tokio::try_join!(
             volume::settings(access),
             erasure::policies(access),
             volume::policy::list(access),
             volume::claims::list(access),
+            volume::declarations::list(access),
             volume::space::status(access)
         )?;
         let writers = match flags.values().any(|it| it.has(Setting::Exclusive)) {
@@ -70,6 +74,7 @@ impl Settings {
             erasure,
             policies,
             claims,
+            declarations,
             writers,
             space,
         })
@@ -106,10 +111,8 @@ impl Settings {
             .is_some_and(|it| it.has(Setting::Exclusive))
     }
 
-    fn has_snapshot_dir(&self, id: VolumeId) -> bool {
-        self.flags
-            .get(&id)
-            .is_some_and(|it| it.has(Setting::SnapshotDir))
+    fn snapshot_dir(&self, id: VolumeId) -> Visibility {
+        Visibility::of(self.flags.get(&id).copied().unwrap_or_default())
     }
 
     fn access_text(&self, id: VolumeId) -> String {
@@ -179,7 +182,7 @@ fn metadata_mode(settings: &Settings, id: VolumeId) -> &'static str {
 pub(crate) fn run(
     command: &VolumeCommand,
     limit: SnapshotLimit,
-    dir: SnapshotDir,
+    dir: SnapshotAccess,
     policy: &PolicyFlags,
 ) -> anyhow::Result<()> {
     let common = match command {
@@ -262,7 +265,7 @@ pub(crate) fn report(
 async fn execute(
     command: &VolumeCommand,
     limit: SnapshotLimit,
-    dir: SnapshotDir,
+    dir: SnapshotAccess,
     policy: &PolicyFlags,
     common: &CommonOptions,
 ) -> anyhow::Result<(Value, String)> {
@@ -314,7 +317,10 @@ async fn execute(
                 None => found,
             }
         }
-        VolumeCommand::Remove { target, now } => volume::remove(access, &target.name, *now).await?,
+        VolumeCommand::Remove { target, now } => {
+            crate::docker::removal::check(access, &target.name).await?;
+            volume::remove(access, &target.name, *now).await?
+        }
         VolumeCommand::Restore { target, new_name } => {
             volume::restore(
                 access,
@@ -333,8 +339,9 @@ async fn execute(
     }
     settings.warn_of_unused_erasure(&changed);
     let note = match dir.0 {
-        Some(true) => "; .snapshots is on",
-        Some(false) => "; .snapshots is off",
+        Some(Visibility::Root) => "; .snapshots is only for root",
+        Some(Visibility::Off) => "; .snapshots is off",
+        Some(_) => "; .snapshots is on",
         None => "",
     };
     Ok((
@@ -587,6 +594,8 @@ pub(crate) struct VolumeRow {
     pub(crate) snapshot_bytes: Option<u64>,
     pub(crate) snapshot_limit: Option<u64>,
     pub(crate) snapshot_dir: bool,
+    pub(crate) snapshot_dir_access: &'static str,
+    pub(crate) declared: Option<Declaration>,
     pub(crate) mounts: Vec<String>,
     pub(crate) created: Option<String>,
     pub(crate) purge_at: Option<String>,
@@ -646,7 +655,9 @@ pub(crate) fn to_row(
         file_bytes: settings.space_of(*id).map(|it| it.file_bytes),
         snapshot_bytes: settings.space_of(*id).map(|it| it.snapshot_bytes),
         snapshot_limit: settings.snapshot_limit(*id),
-        snapshot_dir: settings.has_snapshot_dir(*id),
+        snapshot_dir: settings.snapshot_dir(*id) != Visibility::Off,
+        snapshot_dir_access: settings.snapshot_dir(*id).word(),
+        declared: settings.declarations.get(id).cloned(),
         mounts: mounts.clone(),
         created: record.created.map(utc),
         purge_at: record.phase.purge_at().map(utc),

@@ -33,10 +33,10 @@ from mirrors import CASE, passed, run, spawn, stop
 VOLUMES = {
     "db": "--exclusive --uid 999 --gid 998 --mode 700",
     "logs": "--metadata deferred --snapshot-dir=off",
-    "uploads": "--size 1G --files 5000",
+    "uploads": "--size 1G --files 5000 --snapshot-dir root",
     "web": "--schedule daily:7,weekly:4 --snapshot-limit 50M",
 }
-OPTIONS = "state size files metadata exclusive root snapshot_limit snapshot_dir"
+OPTIONS = "state size files metadata exclusive root snapshot_limit snapshot_dir_access"
 
 
 def options() -> tuple[dict[str, Any], list[Any]]:

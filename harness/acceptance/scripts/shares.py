@@ -161,7 +161,7 @@ def check_previous_versions(client: Smb) -> None:
         # Samba lists the snapshots again only for a time after its last listing.
         time.sleep(1)
         names = sorted((OTHER.parent / ".snapshots").glob(f"{prefix}-*"))
-        taken = time.strptime(names[-1].name, f"{prefix}-%Y%m%dT%H%M%SZ")
+        taken = time.strptime(names[-1].name.partition("Z")[0], f"{prefix}-%Y%m%dT%H%M%S")
         return time.strftime("@GMT-%Y.%m.%d-%H.%M.%S", taken)
 
     report = OTHER / "folder/report"

@@ -5,7 +5,9 @@ import fcntl
 import json
 import mmap
 import os
+import re
 import signal
+import stat
 import struct
 import subprocess
 import sys
@@ -216,6 +218,34 @@ def removal_and_option() -> None:
     assert shown == ["chosen", "db", "default"], shown
 
 
+def web_server() -> None:
+    def may_read(path: Path) -> bool:
+        return run("sh", "-c", f"cat {path} || true", user=33) == "hidden"
+
+    polyfs("volume create www --uid 33 --gid 33 --snapshot-dir root")
+    snapshots = mount("www", "--volume www")
+    Path("www/key").write_text("hidden")
+    os.mknod("www/null", stat.S_IFCHR | 0o666, os.makedev(1, 3))
+    polyfs("snapshot schedule www yearly:2")
+    until(snapshots.exists)
+    taken = next(snapshots.iterdir())
+    assert re.fullmatch(r"auto-365d-\d{8}T\d{6}Z-[0-9a-f]{16}", taken.name), taken
+    assert not may_read(taken / "key")
+    polyfs("volume set www --snapshot-dir on")
+    until(lambda: may_read(taken / "key"))
+    polyfs("volume set www --snapshot-dir root")
+    until(lambda: not may_read(taken / "key"))
+    # Root's read fills the kernel's caches.
+    assert (taken / "key").read_text() == "hidden"
+    assert not may_read(taken / "key")
+    assert Path("www/null").read_bytes() == b""
+    fails(errno.ENXIO, os.open, taken / "null", os.O_RDONLY)
+    run("ls", "-l", taken)
+    fails(errno.ENXIO, os.open, taken / "null", os.O_WRONLY)
+    clone = json.loads(polyfs("volume clone www staging --json"))["volume"]
+    assert clone["snapshot_dir"] and clone["snapshot_dir_access"] == "root", clone
+
+
 def unmount_closes_sessions() -> None:
     polyfs("snapshot create chosen@empty")
     assert os.listdir(mount("chosen", "--volume chosen") / "empty") == []
@@ -231,6 +261,7 @@ try:
     real_entry()
     subdirectories_and_tokens()
     removal_and_option()
+    web_server()
     unmount_closes_sessions()
     while_in_use(lambda: run(BINARY, "reload", LIVE))
     while_in_use(crash)

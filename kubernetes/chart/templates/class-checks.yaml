@@ -17,7 +17,7 @@
   "mode" (list `(0o)?0*[0-7]{1,4}|d?([r-][w-][x-]){3}|[ugoa]+=[rwxst]*(,[ugoa]+=[rwxst]*)*` "a mode such as 750 or u=rwx,g=rx")
   "replicas" (list "[1357]|all|default" "1, 3, 5, 7, all or default")
   "schedule" (list (printf "%s([,;+]%s)*%s" $rule $rule $none) "rules such as hourly:24,daily:7, or none")
-  "snapshot-dir" $switch
+  "snapshot-dir" (list (print (first $switch) "|root") "on, off or root")
   "snapshot-limit" (list (print $number "([kmgtpe]i?)?b?" $none) "a size such as 10G, or none")
   "uid" $id
 }}

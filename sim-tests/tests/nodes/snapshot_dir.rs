@@ -155,6 +155,36 @@ fn a_volume_from_before_the_upgrade_shows_its_snapshots_only_after_opting_in() {
 }
 
 #[test]
+fn only_root_may_enter_a_restricted_directory_and_that_needs_level_10() {
+    for level in [Level::OPERATIONS, Level::ROOT_SNAPSHOT_DIR] {
+        once(async move || {
+            let mut cluster = Cluster::bootstrap_with_levels(93, Levels::BUILD.up_to(level)).await;
+            cluster.join().await;
+            cluster.join().await;
+            cluster.until_ok(3).await;
+            let access = &access(&cluster);
+            let found = volume::find(access, "default").await.unwrap();
+            let root = [
+                (Setting::SnapshotDir, false),
+                (Setting::RootSnapshotDir, true),
+            ];
+            let refusal = volume::configure(access, &found, &root).await.err();
+            let mount = cluster.mount(1).await;
+            let browser = Browser(SnapshotDir::new(&mount.client, mount.root));
+            let outcome = browser.call(None, Call::GetAttr { ino: DIRECTORY }).await;
+            let Ok(Reply::Attr(attr)) = outcome else {
+                panic!("getattr: {outcome:?}");
+            };
+            let expected = match level {
+                Level::OPERATIONS => (Some(VolumeError::RootSnapshotDirUnsupported), 0o555),
+                _ => (None, 0o500),
+            };
+            assert_eq!((refusal, attr.mode), expected);
+        });
+    }
+}
+
+#[test]
 fn a_reader_gets_its_own_snapshot_or_estale() {
     once(async || {
         let mut cluster = Cluster::bootstrap_with_levels(92, Levels::BUILD).await;

@@ -10,7 +10,7 @@ use polyfs_schema::volume::{Setting, VolumeError, VolumeInfo};
 use crate::cluster::ClusterAccess;
 
 /// Each setting, with its flag and the feature level that it needs.
-const SETTINGS: [(Setting, &str, Level); 3] = [
+const SETTINGS: [(Setting, &str, Level); 4] = [
     (
         Setting::DeferredMetadata,
         "--metadata deferred",
@@ -18,6 +18,11 @@ const SETTINGS: [(Setting, &str, Level); 3] = [
     ),
     (Setting::Exclusive, "--exclusive", Level::INTEGRITY),
     (Setting::SnapshotDir, "--snapshot-dir", Level::OPERATIONS),
+    (
+        Setting::RootSnapshotDir,
+        "--snapshot-dir root",
+        Level::ROOT_SNAPSHOT_DIR,
+    ),
 ];
 
 pub(crate) async fn read(

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use polyfs_access::volume::{self, staging};
 use polyfs_args::policy_flags::PolicyFlags;
-use polyfs_args::snapshot_dir::SnapshotDir;
+use polyfs_args::snapshot_dir::SnapshotAccess;
 use polyfs_args::snapshot_limit::SnapshotLimit;
 use polyfs_args::transfer_options::Import;
 use polyfs_cli_support::output::{self, usage};
@@ -86,7 +86,7 @@ impl Sink for FileDetector<'_> {
 pub(crate) fn run(
     options: &Import,
     limit: SnapshotLimit,
-    dir: SnapshotDir,
+    dir: SnapshotAccess,
     policy: &PolicyFlags,
 ) -> anyhow::Result<(Value, String)> {
     let path = &options.source;
@@ -102,7 +102,7 @@ pub(crate) fn run(
 async fn execute(
     options: &Import,
     limit: SnapshotLimit,
-    dir: SnapshotDir,
+    dir: SnapshotAccess,
     policy: &PolicyFlags,
     input: Input,
 ) -> anyhow::Result<(Value, String)> {

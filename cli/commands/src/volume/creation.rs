@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use polyfs_access::volume::clones::{self, CloneError, Overrides};
 use polyfs_access::volume::{self, policy};
 use polyfs_args::policy_flags::PolicyFlags;
-use polyfs_args::snapshot_dir::SnapshotDir;
+use polyfs_args::snapshot_dir::SnapshotAccess;
 use polyfs_args::volume_options::{CloneVolume, Create};
 use polyfs_schema::volume::{Setting, VolumeError, VolumeInfo, VolumeOptions};
 
@@ -23,7 +23,7 @@ pub(crate) fn owned_by_caller(mut options: VolumeOptions) -> VolumeOptions {
 pub(super) async fn create(
     access: &ClusterAccess,
     create: &Create,
-    dir: SnapshotDir,
+    dir: SnapshotAccess,
     flags: &PolicyFlags,
 ) -> Result<VolumeInfo, CloneError> {
     let (name, mut options) = (&create.target.name, create.options());
@@ -60,7 +60,7 @@ pub(super) async fn create(
 pub(super) async fn clone(
     access: &ClusterAccess,
     options: &CloneVolume,
-    dir: SnapshotDir,
+    dir: SnapshotAccess,
     flags: &PolicyFlags,
 ) -> Result<VolumeInfo, CloneError> {
     let source = volume::find_retained(access, &options.source.0).await?;

@@ -3,6 +3,8 @@
 //! The snapshots themselves are the only replicated progress, so a failover neither repeats nor skips one. Retention counts
 //! snapshots in the order of their eras, so a wrong clock cannot expire them.
 
+use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -86,6 +88,30 @@ impl Scheduler {
         volumes: &Catalog,
         snapshots: &SnapshotCatalog,
     ) -> Vec<NewSnapshot> {
+        self.due_with_suffix(now, date, volumes, snapshots, &String::new)
+    }
+
+    /// [`Self::due`] with a number from `random` at the end of each name, so that its path in `.snapshots` cannot be guessed.
+    pub fn due_with_random_names(
+        &mut self,
+        now: Now,
+        date: &str,
+        volumes: &Catalog,
+        snapshots: &SnapshotCatalog,
+        random: &dyn Fn() -> u64,
+    ) -> Vec<NewSnapshot> {
+        let suffix = || format!("-{:016x}", random());
+        self.due_with_suffix(now, date, volumes, snapshots, &suffix)
+    }
+
+    fn due_with_suffix(
+        &mut self,
+        now: Now,
+        date: &str,
+        volumes: &Catalog,
+        snapshots: &SnapshotCatalog,
+        suffix: &dyn Fn() -> String,
+    ) -> Vec<NewSnapshot> {
         self.latest.retain(|(volume, interval), _| {
             volumes
                 .schedules()
@@ -106,7 +132,8 @@ impl Scheduler {
             volume, interval, ..
         } in due
         {
-            let new = interval.snapshot(volume, date);
+            let mut new = interval.snapshot(volume, date);
+            new.name += &suffix();
             let is_paused = self
                 .failed
                 .get(&volume)

@@ -7,11 +7,13 @@ use futures::channel::oneshot;
 use parking_lot::Mutex;
 use polyfs_schema::admin::{Answer, Request};
 use polyfs_schema::error::FsError;
+use polyfs_schema::ids::SessionId;
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::snapshot::{Era, SnapshotName, SnapshotReply, SnapshotRequest};
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{Call, Outcome};
+use polyfs_schema::volume::{Setting, VolumeReply, VolumeRequest};
 
 use crate::handle::ClientHandle;
 
@@ -61,6 +63,35 @@ impl Readers {
 
     /// All snapshots, oldest first, or the one with this name. Returns `NotFound` if the volume has no `.snapshots`.
     pub(super) async fn list(&self, name: Option<&str>) -> Result<Vec<SnapshotName>, FsError> {
+        let request = |session| {
+            let name = name.map(String::from);
+            Request::Snapshot(SnapshotRequest::Browse { session, name })
+        };
+        match self.ask_master(request).await? {
+            Answer::Snapshot(SnapshotReply::Names(names)) => names.ok_or(FsError::NotFound),
+            _ => Err(FsError::Io),
+        }
+    }
+
+    /// Whether only root may enter `.snapshots`.
+    pub(super) async fn is_restricted(&self) -> Result<bool, FsError> {
+        let known = self.mount.0.inner().lock().client.volume_settings();
+        if known.shows_snapshots() {
+            return Ok(known.has(Setting::RootSnapshotDir));
+        }
+        // The mount has just started, or the directory has just been turned on.
+        let request = |session| Request::Volume(VolumeRequest::Settings(Some(session)));
+        match self.ask_master(request).await? {
+            Answer::Volume(VolumeReply::Settings(all)) => {
+                let current = all.into_values().next();
+                Ok(current.is_none_or(|it| it.has(Setting::RootSnapshotDir)))
+            }
+            _ => Err(FsError::Io),
+        }
+    }
+
+    /// Repeats a request until the mount's timeout. Returns `NotFound` if this mount cannot have a `.snapshots`.
+    async fn ask_master(&self, request: impl Fn(SessionId) -> Request) -> Result<Answer, FsError> {
         let (mount, started) = (&self.mount, self.mount.now());
         let is_snapshot = mount.0.inner().lock().client.snapshot().is_some();
         if is_snapshot || mount.level() < Level::OPERATIONS {
@@ -69,12 +100,12 @@ impl Readers {
         loop {
             let session = mount.0.inner().lock().client.session_id();
             if let Some(session) = session {
-                let name = name.map(String::from);
-                let request = Request::Snapshot(SnapshotRequest::Browse { session, name });
-                if let Some(MasterReply::Operator(Answer::Snapshot(SnapshotReply::Names(names)))) =
-                    mount.0.ask_master(MasterRequest::Operator(request)).await
+                let request = MasterRequest::Operator(request(session));
+                if let Some(MasterReply::Operator(
+                    answer @ (Answer::Snapshot(_) | Answer::Volume(_)),
+                )) = mount.0.ask_master(request).await
                 {
-                    return names.ok_or(FsError::NotFound);
+                    return Ok(answer);
                 }
             } else {
                 // This fails at once if the mount was fenced or its token revoked.

@@ -11,12 +11,14 @@ use polyfs_schema::error::FsError;
 use polyfs_schema::place::{Cookie, Ino};
 use polyfs_schema::snapshot::{Era, SnapshotName};
 use polyfs_schema::vfs::{Call, DirEntry, Handle, OpenFlags, Outcome, Reply};
-use polyfs_schema::volume::{Setting, check_name};
+use polyfs_schema::volume::check_name;
 
 use super::readers::{self, Reader, Readers};
 use crate::handle::ClientHandle;
 
 const DIRECTORY_MODE: u16 = 0o555;
+/// The kernel enforces it. It never caches the name `.snapshots`, so each path through it sees the current mode.
+const RESTRICTED_MODE: u16 = 0o500;
 
 pub(super) struct Tree {
     mount: ClientHandle,
@@ -55,7 +57,7 @@ impl Tree {
         match call {
             Call::Lookup { name, .. } if name == b"." => {
                 let settings = self.mount.0.inner().lock().client.volume_settings();
-                if !settings.has(Setting::SnapshotDir) || !self.was_shown.load(Ordering::Relaxed) {
+                if !settings.shows_snapshots() || !self.was_shown.load(Ordering::Relaxed) {
                     self.readers.list(Some("")).await?;
                     self.was_shown.store(true, Ordering::Relaxed);
                 }
@@ -85,9 +87,15 @@ impl Tree {
 
     async fn directory_attr(&self) -> Outcome {
         let root = self.root_attr().await?;
+        let (mode, uid, gid) = match self.readers.is_restricted().await? {
+            true => (RESTRICTED_MODE, 0, 0),
+            false => (DIRECTORY_MODE, root.uid, root.gid),
+        };
         Ok(Reply::Attr(Attr {
             ino: DIRECTORY,
-            mode: DIRECTORY_MODE,
+            mode,
+            uid,
+            gid,
             // To find(1), this means that the number of subdirectories is unknown.
             nlink: 1,
             size: 0,
@@ -163,7 +171,7 @@ impl Tree {
         }
         let mut reply = readers::call(client, call).await?;
         match &mut reply {
-            Reply::Attr(attr) => attr.ino = translate(era, attr.ino),
+            Reply::Attr(attr) => *attr = shown_attr(translate(era, attr.ino), attr),
             Reply::Entries(entries) => {
                 for entry in entries {
                     entry.ino = match ino == self.root && entry.cookie == Cookie::DOT_DOT {
@@ -171,13 +179,23 @@ impl Tree {
                         false => translate(era, entry.ino),
                     };
                     if let Some(attr) = &mut entry.attr {
-                        attr.ino = entry.ino;
+                        *attr = shown_attr(entry.ino, attr);
                     }
                 }
             }
             _ => {}
         }
         Ok(reply)
+    }
+}
+
+/// The kernel opens a device node without a request, and no administrator can remove one from a snapshot. So each gets
+/// the number 0, which no driver has.
+const fn shown_attr(ino: Ino, stored: &Attr) -> Attr {
+    Attr {
+        ino,
+        rdev: 0,
+        ..*stored
     }
 }
 

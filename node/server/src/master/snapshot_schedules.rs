@@ -46,7 +46,9 @@ async fn turn<R: Runtime>(
     scheduler: &mut Scheduler,
 ) -> Option<bool> {
     let (now, state) = (master.with_term(|_, now| now)?, master.state()?);
-    let due = scheduler.due(now, &date(now.wall), &state.catalog, &state.snapshots);
+    let (date, random) = (date(now.wall), || master.context.runtime().random());
+    let due =
+        scheduler.due_with_random_names(now, &date, &state.catalog, &state.snapshots, &random);
     let expired = Scheduler::expired(&state.catalog, &state.snapshots).into_iter();
     let removals = join_all(expired.map(|id| propose(master, SnapshotEntry::Remove(id))));
     let (replies, _) = join(

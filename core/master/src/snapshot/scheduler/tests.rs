@@ -1,6 +1,6 @@
 //! Schedules under failovers, wrong clocks and failures.
 
-use alloc::format;
+use core::cell::Cell;
 
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::schedule::Schedule;
@@ -21,6 +21,7 @@ struct Master {
     volumes: Catalog,
     snapshots: SnapshotCatalog,
     scheduler: Scheduler,
+    draws: Cell<u64>,
 }
 
 impl Master {
@@ -47,8 +48,14 @@ impl Master {
 
     fn due(&mut self) -> Vec<NewSnapshot> {
         let date = format!("{}", self.now.wall.seconds);
-        self.scheduler
-            .due(self.now, &date, &self.volumes, &self.snapshots)
+        let random = || self.draws.replace(self.draws.get() + 1);
+        self.scheduler.due_with_random_names(
+            self.now,
+            &date,
+            &self.volumes,
+            &self.snapshots,
+            &random,
+        )
     }
 
     /// Returns the number of new snapshots.
@@ -207,4 +214,21 @@ fn weeks_begin_on_monday() {
     let period = |seconds| Interval(7 * 86_400).period(Timestamp { seconds, nanos: 0 });
     // 2024-01-01T00:00:00Z
     assert_eq!(period(1_704_067_200), period(1_704_067_199) + 1);
+}
+
+#[test]
+fn each_snapshot_has_its_own_suffix_and_keeps_it_while_it_is_in_progress() {
+    let (mut master, other) = (Master::new(&[(1, 3)]), VolumeId(2));
+    let schedule = master.volumes.schedules()[&VOLUME].clone();
+    master
+        .volumes
+        .insert(other, VolumeRecord::plain("other".into()));
+    master.volumes.set_schedule(other, schedule);
+    for _ in 0..2 {
+        let names = Vec::from_iter(master.due().into_iter().map(|it| it.name));
+        assert_eq!(
+            names,
+            ["auto-1h-0-0000000000000000", "auto-1h-0-0000000000000001"]
+        );
+    }
 }

@@ -78,7 +78,7 @@ fn directory(context: &Context) -> Result<Measurement> {
     let command = r#"python3 snapshot_dir.py "$@""#;
     context.bash(".snapshots", command, &arguments, LIMIT)?;
     cluster.fsck()?;
-    Ok(Measurement::count(4, "mounts", "checked"))
+    Ok(Measurement::count(5, "mounts", "checked"))
 }
 
 #[derive(Debug, Deserialize)]
