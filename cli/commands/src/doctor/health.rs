@@ -50,6 +50,9 @@ pub(crate) fn check(facts: &Facts) -> Vec<Finding> {
     Check::Health.conclude(&mut found, headline(facts));
     found.extend(facts.status.volumes.iter().flatten().filter_map(quota));
     found.extend(facts.status.limit_warnings.iter().map(snapshot_limit));
+    for name in &facts.status.recreated {
+        found.push(Problem::RecreatedVolume.warning(name.to_string(), name.remedy()));
+    }
     found.extend(facts.status.mirrors.iter().flatten().filter_map(mirror));
     found.extend(facts.status.backups.iter().flatten().filter_map(backup));
     for warning in facts.hosts.warnings() {

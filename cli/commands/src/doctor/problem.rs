@@ -7,6 +7,7 @@ use crate::advice::Remedy;
 use crate::hosts::HostWarning;
 use crate::secure::SecurityWarning;
 use crate::snapshot_limit::LimitWarning;
+use crate::volume::recreated::Recreated;
 
 #[derive(Clone, Copy)]
 pub(super) enum Problem<'a> {
@@ -20,6 +21,9 @@ pub(super) enum Problem<'a> {
     LocalNodeStopped,
     KernelTooOld,
     CannotMount,
+    UnsafeFstab,
+    StrandedFiles,
+    ContainerBootId,
     DataNotWritable,
     DataInPolyfs,
     LowFreeSpace,
@@ -51,6 +55,7 @@ pub(super) enum Problem<'a> {
     ClusterConflict,
     QuotaNearlyFull,
     SnapshotLimit,
+    RecreatedVolume,
     MirrorFailing,
     BackupBehind,
 }
@@ -69,6 +74,9 @@ impl Problem<'_> {
             Self::LocalNodeStopped => (Check::Hosts, "local_node_stopped"),
             Self::KernelTooOld => (Check::Kernel, "kernel_too_old"),
             Self::CannotMount => (Check::Fuse, "cannot_mount"),
+            Self::UnsafeFstab => (Check::Mounts, "unsafe_fstab"),
+            Self::StrandedFiles => (Check::Mounts, "stranded_files"),
+            Self::ContainerBootId => (Check::Zones, "container_boot_id"),
             Self::DataNotWritable => (Check::Filesystem, "data_not_writable"),
             Self::DataInPolyfs => (Check::Filesystem, "data_in_polyfs"),
             Self::LowFreeSpace => (Check::Filesystem, "low_free_space"),
@@ -100,6 +108,7 @@ impl Problem<'_> {
             Self::ClusterConflict => (Check::Health, "cluster_conflict"),
             Self::QuotaNearlyFull => (Check::Health, "quota_nearly_full"),
             Self::SnapshotLimit => (Check::Health, LimitWarning::CODE),
+            Self::RecreatedVolume => (Check::Health, Recreated::CODE),
             Self::MirrorFailing => (Check::Health, "mirror_failing"),
             Self::BackupBehind => (Check::Health, "backup_behind"),
         }

@@ -69,11 +69,14 @@ soon 'touch b/4'
 fails 1 'mounted on 127' volume remove a
 "$polyfs" umount a; "$polyfs" umount b
 volume remove a; volume create a
+for report in status doctor; do soon '[[ $("$polyfs" $report) == *"a was removed and created again"*"restore a+removed-2 --as"* ]]'; done
+soon '[[ $("$polyfs" status --json) == *recreated_volume* ]]'
 fails 1 '--as' volume restore a
 volume remove a --now
 soon '[ $(volume list --all | grep -c purging) = 0 ]'
 fails 1 'a+removed-2 --now' volume remove a --now
 volume restore a+removed-2 --as old
+[[ $("$polyfs" status --json) != *recreated_volume* ]]
 mount a --volume old; cmp kept a/dir/kept; "$polyfs" umount a
 volume remove b
 volume remove old --now
