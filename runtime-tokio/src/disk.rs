@@ -45,7 +45,8 @@ pub struct TokioDir {
 #[derive(Debug)]
 struct Inner {
     path: PathBuf,
-    handle: File,
+    /// `None` if each sync opens the directory.
+    handle: Option<File>,
     pacer: Arc<WritePacer>,
 }
 
@@ -67,7 +68,7 @@ impl TokioDir {
         let name = path.display().to_string();
         let failed = |error: io::Error| disk_error(&error, &name, 0);
         fs::create_dir_all(path).map_err(failed)?;
-        let handle = File::open(path).map_err(failed)?;
+        let handle = Some(File::open(path).map_err(failed)?);
         let path = path.to_owned();
         Ok(Self {
             limitations: Limitations::default(),
@@ -79,6 +80,17 @@ impl TokioDir {
                 pacer: Arc::default(),
             }),
         })
+    }
+
+    /// Closes the directory's descriptor, so that its disk can be unmounted while no file is open.
+    #[must_use]
+    pub fn without_descriptor(mut self) -> Self {
+        self.inner = Arc::new(Inner {
+            path: self.inner.path.clone(),
+            handle: None,
+            pacer: Arc::clone(&self.inner.pacer),
+        });
+        self
     }
 
     /// Opens a node's data directory, which the caller has locked. Turns off copy-on-write where that is possible, and logs a
@@ -220,10 +232,11 @@ impl Dir for TokioDir {
         if let Some(database) = &self.database {
             database.sync()?;
         }
-        self.inner
-            .handle
-            .sync_all()
-            .map_err(|error| self.failed(&error))
+        let synced = match &self.inner.handle {
+            Some(handle) => handle.sync_all(),
+            None => File::open(&self.inner.path).and_then(|it| it.sync_all()),
+        };
+        synced.map_err(|error| self.failed(&error))
     }
 
     fn space(&self) -> Result<Space, DiskError> {
