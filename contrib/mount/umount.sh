@@ -8,6 +8,12 @@ save=yes
 while getopts flnrvN:t: flag; do
     case $flag in f | l | N) save=no ;; *) ;; esac
 done
+
+# systemd does not retry at shutdown, and stops the network next. So the mount must end now, even if it is in use.
+if [ $save = yes ] && grep -q '\.mount$' /proc/self/cgroup && [ "$(systemctl is-system-running)" = stopping ]; then
+    polyfs systemd-helper stop "$directory" || exit 32
+    findmnt --types fuse.polyfs --mountpoint "$directory" >/dev/null || exit 0
+fi
 if [ $save = yes ] && ! error=$(polyfs sync "$directory" 2>&1); then
     case $error in
     # ENOTCONN: a dead mount has nothing to save. EACCES: root cannot enter another user's private mount.
@@ -19,4 +25,8 @@ if [ $save = yes ] && ! error=$(polyfs sync "$directory" 2>&1); then
         ;;
     esac
 fi
-exec umount --internal-only "$@" -- "$directory"
+umount --internal-only "$@" -- "$directory" || exit
+# systemd would take the guard below the volume for the volume.
+if [ -d /run/systemd/system ] && [ "$(findmnt --noheadings --output SOURCE --mountpoint "$directory")" = polyfs-guard ]; then
+    exec umount --internal-only --lazy -- "$directory"
+fi

@@ -12,11 +12,10 @@ use polyfs_runtime_tokio::database_dir;
 use polyfs_schema::host::Installation;
 use polyfs_supervisor::host_disks::{HOST_ROOT, below, host_path, resolve};
 use polyfs_supervisor::local_host::LocalHost;
-use procfs::process::MountInfo;
 
 use crate::data_dir::data_dir;
+use crate::fstab::{self, Entry, OWN_MOUNTS, PATH as FSTAB, read, unescape};
 
-const FSTAB: &str = "/etc/fstab";
 const HOST_MOUNTS: &str = "/proc/1/mountinfo";
 /// Every node's data directory has this file, or a link to its database directory.
 const DATABASE: &str = "state.redb";
@@ -53,13 +52,27 @@ pub(crate) fn check_database(data: &Path, database: &Path) -> anyhow::Result<()>
         return check_mounted(Path::new(HOST_ROOT), HOST_MOUNTS, &path, true)
             .context("POLYFS_DATABASE_DIR");
     }
-    check_mounted(
-        Path::new("/"),
-        "/proc/self/mountinfo",
-        &real(database),
-        true,
-    )
-    .context("--database-dir")
+    check_mounted(Path::new("/"), OWN_MOUNTS, &real(database), true).context("--database-dir")
+}
+
+/// Checks the disk of a waypoint's state file. Without that file, the waypoint could let a second cluster form.
+pub(crate) fn check_waypoint(state: &Path) -> anyhow::Result<()> {
+    if state.exists() {
+        return Ok(());
+    }
+    let (root, state, table) = (Path::new("/"), real(state), read(OWN_MOUNTS));
+    let Some((mounted, _)) = disk_of(&table, &state) else {
+        return Ok(());
+    };
+    for point in listed_disks(root, &table) {
+        ensure!(
+            !state.starts_with(&point) || mounted.starts_with(&point),
+            "the disk at {} is not mounted, so the state file {} is missing; mount the disk, or remove its line in {FSTAB}",
+            point.display(),
+            state.display()
+        );
+    }
+    Ok(())
 }
 
 /// Checks the disk of a data directory, and records it. For Docker and Kubernetes, it uses the host's files.
@@ -78,12 +91,7 @@ pub(crate) fn check(data: &Path) -> anyhow::Result<()> {
     let host = LocalHost::detect().filter(|host| host.node_data() == data);
     let dir = match host.map(|it| it.installation()).unwrap_or_default() {
         Installation::Native => {
-            return check_mounted(
-                Path::new("/"),
-                "/proc/self/mountinfo",
-                &real(data),
-                is_empty,
-            );
+            return check_mounted(Path::new("/"), OWN_MOUNTS, &real(data), is_empty);
         }
         Installation::Docker { dir }
         | Installation::Swarm { dir, .. }
@@ -104,18 +112,15 @@ pub(crate) fn check(data: &Path) -> anyhow::Result<()> {
 
 /// `data` is a path without symbolic links in the tree at `root`, whose mounts are in the file `table`.
 fn check_mounted(root: &Path, table: &str, data: &Path, is_empty: bool) -> anyhow::Result<()> {
-    let read = |path: &Path| {
-        String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
-    };
-    let Some((mounted, kind)) = disk_of(&read(table.as_ref()), data) else {
+    let table = read(table);
+    let Some((mounted, kind)) = disk_of(&table, data) else {
         return Ok(());
     };
     let record = record_path(data);
     let reach = |path: &Path| below(root, &real_parent(root, path));
     if is_empty {
-        let listed = mount_points(&read(&below(root, &resolve(root, FSTAB.as_ref())))).into_iter();
-        let listed =
-            listed.map(|point| (real_parent(root, &point), format!("its line in {FSTAB}")));
+        let listed = listed_disks(root, &table).into_iter();
+        let listed = listed.map(|point| (point, format!("its line in {FSTAB}")));
         let recorded = record
             .as_ref()
             .and_then(|it| Some((reach(it).read_link().ok()?, it.display().to_string())));
@@ -138,14 +143,11 @@ fn check_mounted(root: &Path, table: &str, data: &Path, is_empty: bool) -> anyho
 
 /// The mount point and filesystem type of `data`. A directory that is bound to itself, as by systemd's `ReadWritePaths`, is no disk.
 fn disk_of(table: &str, data: &Path) -> Option<(PathBuf, String)> {
-    let above = table
-        .lines()
-        .flat_map(MountInfo::from_line)
-        .filter_map(|mount| {
-            let point = unescape(&mount.mount_point.to_string_lossy());
-            let inside = unescape(&mount.root).join(data.strip_prefix(&point).ok()?);
-            Some((point, mount.fs_type, (mount.majmin, inside)))
-        });
+    let above = fstab::mounts(table).into_iter().filter_map(|mount| {
+        let point = mount.mount_point;
+        let inside = unescape(&mount.root).join(data.strip_prefix(&point).ok()?);
+        Some((point, mount.fs_type, (mount.majmin, inside)))
+    });
     let mut above = Vec::from_iter(above);
     above.sort_by_key(|(point, ..)| point.components().count());
     above.dedup_by(|inner, outer| inner.2 == outer.2);
@@ -179,29 +181,32 @@ fn save(root: &Path, record: &Path, mounted: &Path) -> std::io::Result<()> {
     std::os::unix::fs::symlink(mounted, record)
 }
 
-fn mount_points(fstab: &str) -> Vec<PathBuf> {
-    let lines = fstab
-        .lines()
-        .filter(|line| !line.trim_start().starts_with('#'));
-    let fields = lines.map(|line| line.split_whitespace().map(unescape));
-    fields
-        .filter_map(|mut it| it.next().zip(it.next()))
-        .filter_map(|(source, point)| (source != point).then_some(point))
-        .collect()
+/// The mount points in fstab that [`disk_of`] must find.
+fn listed_disks(root: &Path, table: &str) -> Vec<PathBuf> {
+    let entries = fstab::entries(&read(below(root, &resolve(root, FSTAB.as_ref()))));
+    let disk = |entry: &Entry| {
+        let point = real_parent(root, &unescape(&entry.target));
+        let is_self_bind = unescape(&entry.source) == unescape(&entry.target);
+        (!is_self_bind && !is_mounted_subvolume(entry, &point, table)).then_some(point)
+    };
+    entries.iter().filter_map(disk).collect()
 }
 
-/// Decodes the escapes of getmntent(3).
-fn unescape(field: &str) -> PathBuf {
-    let escapes = [
-        ("\\040", " "),
-        ("\\011", "\t"),
-        ("\\012", "\n"),
-        ("\\134", "\\"),
-    ];
-    escapes
-        .iter()
-        .fold(field.to_owned(), |text, (from, to)| text.replace(from, to))
-        .into()
+/// A btrfs subvolume that is mounted at its own place in its parent looks like a directory that is bound to itself.
+fn is_mounted_subvolume(entry: &Entry, point: &Path, table: &str) -> bool {
+    let path = entry
+        .value("subvol")
+        .map(|it| Path::new("/").join(unescape(it)));
+    let id = entry.value("subvolid");
+    fstab::mounts(table).iter().any(|mount| {
+        let mounted_id = mount
+            .super_options
+            .get("subvolid")
+            .and_then(Option::as_deref);
+        mount.mount_point == point
+            && mount.fs_type == "btrfs"
+            && (path == Some(unescape(&mount.root)) || id.is_some() && id == mounted_id)
+    })
 }
 
 #[cfg(test)]
@@ -224,8 +229,19 @@ mod tests {
     }
 
     #[test]
-    fn fstab_has_comments_tabs_and_escapes() {
-        let fstab = " #/dev/a /old ext4\n\nUUID=1\t/my\\040disk/ xfs nofail 0 2\r\nbroken\n";
-        assert_eq!(mount_points(fstab), [Path::new("/my disk")]);
+    fn a_nested_subvolume_counts_if_fstab_names_it() {
+        let table = "3 2 0:9 /@/var /var rw - btrfs a rw,subvolid=257,subvol=/@/var";
+        for (options, is_mounted) in [
+            ("subvol=/@/var", true),
+            ("noatime,subvol=@/var/", true),
+            ("subvolid=257", true),
+            ("subvol=@var", false),
+            ("subvolid=258", false),
+            ("defaults", false),
+        ] {
+            let entry = &fstab::entries(&format!("a /var btrfs {options}"))[0];
+            let found = is_mounted_subvolume(entry, Path::new("/var"), table);
+            assert_eq!(found, is_mounted, "{options}");
+        }
     }
 }

@@ -4,6 +4,7 @@ pub(crate) mod facts;
 pub(crate) mod finding;
 pub(crate) mod health;
 mod host;
+mod mounts;
 mod network;
 mod problem;
 pub(crate) mod setup;
@@ -36,6 +37,8 @@ struct Report {
     tolerance: Option<Tolerance>,
     links: Vec<Value>,
     advisor: Advisor,
+    /// Whether a cluster was found, all of whose nodes have a zone.
+    has_zones: bool,
 }
 
 /// Exits with 1 after an error, or with `--strict` a warning.
@@ -46,6 +49,12 @@ pub(crate) fn run(options: &Doctor) -> anyhow::Result<ExitCode> {
         Ok(report)
     })?;
     report.findings.extend([host::kernel(), host::fuse()]);
+    report.findings.extend(mounts::check());
+    if !report.has_zones && crate::boot_id::is_overridden() {
+        let is_passed = |it: &Finding| (it.check, it.severity) == (Check::Zones, Severity::Ok);
+        report.findings.retain(|it| !is_passed(it));
+        report.findings.push(host::container_boot_id());
+    }
     // Running nodes report on their own disks, and this machine may only mount.
     if options.data.is_some() || report.tolerance.is_none() {
         let installed = LocalHost::detect().map(|host| host.node_data());
@@ -81,6 +90,7 @@ async fn examine(named: &Cluster) -> Report {
         }
     };
     let facts = Facts::gather(&access, &named.waypoint, Depth::Full).await;
+    report.has_zones = facts.nodes.iter().all(|it| !it.zone.is_empty());
     report.findings = health::check(&facts);
     report.findings.extend(setup::check(&facts));
     report.findings.extend(setup::local_clock(&facts));

@@ -2,6 +2,7 @@
 
 mod escaping;
 mod rate_limit;
+pub(crate) mod syslog;
 mod targets;
 
 use std::fs::File;
@@ -43,7 +44,7 @@ pub(crate) fn start(filter: Option<&str>, file: Option<&Path>) -> anyhow::Result
     match file {
         None => lines
             .event_format(format)
-            .with_writer(std::io::stderr)
+            .with_writer(|| syslog::StderrAndSyslog)
             .init(),
         Some(path) => {
             let opened = File::options().create(true).append(true).open(path);

@@ -16,6 +16,9 @@ use crate::cluster;
 
 /// `polyfs mount`.
 pub(crate) fn run(options: Mount, Stale(is_stale): Stale) -> anyhow::Result<()> {
+    if polyfs_mount::background::is_child() {
+        crate::logging::syslog::enable();
+    }
     let options = with_defaults(options);
     let piped = PIPED.get().map(|text| (PIPED_VARIABLE, text.clone()));
     let config = MountConfig {

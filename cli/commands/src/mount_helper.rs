@@ -2,13 +2,15 @@
 //!
 //! It is this binary under another name. It translates its arguments and runs `polyfs mount --daemon`.
 
+mod attempts;
+
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
+use std::process::ExitCode;
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use clap::{CommandFactory as _, Parser};
 use polyfs_args::Invocation;
 use polyfs_cli_support::output;
@@ -20,6 +22,10 @@ const EXIT_USAGE: u8 = 1;
 const EXIT_FAILED: u8 = 32;
 /// At boot the cluster may still be starting. systemd gives a mount 90 s.
 const BOOT_WAIT: &str = "--wait=60s";
+/// Repeats attempts of [`BOOT_WAIT`].
+pub(crate) const FOREVER: &str = "wait=forever";
+/// Makes [`FOREVER`] the default. The generator sets it for a mount unit.
+pub(crate) const WAIT_FOREVER_VARIABLE: &str = "POLYFS_MOUNT_WAIT_FOREVER";
 
 /// Options that are meant for mount(8) or systemd, or that change nothing here.
 const IGNORED: &[&str] = &[
@@ -102,6 +108,9 @@ impl Helper {
                 "-netdev" => {
                     flags.entry("wait".into()).or_insert(BOOT_WAIT.into());
                 }
+                "wait" if option == FOREVER.as_bytes() => {
+                    flags.insert(name, BOOT_WAIT.into());
+                }
                 "remount" => bail!("remount is not supported; unmount, and mount again"),
                 name if IGNORED.contains(&name) || name.to_lowercase().starts_with("x-") => {}
                 _ => match known.get(&name) {
@@ -127,21 +136,6 @@ impl Helper {
         words.extend(flags.into_values());
         words.extend(["--".into(), self.directory.clone().into()]);
         Ok(words)
-    }
-
-    fn mount(&self, words: &[OsString]) -> anyhow::Result<ExitCode> {
-        let binary = std::env::current_exe().context("cannot find the polyfs binary")?;
-        let mut command = Command::new(&binary);
-        command.args(&words[1..]);
-        if !self.verbose {
-            command.stdout(Stdio::null());
-        }
-        let status = command.status().context("cannot run polyfs mount")?;
-        Ok(match status.code() {
-            Some(0) => ExitCode::SUCCESS,
-            Some(code) if code == i32::from(output::USAGE) => EXIT_USAGE.into(),
-            _ => EXIT_FAILED.into(),
-        })
     }
 }
 
@@ -192,9 +186,9 @@ pub(crate) fn run() -> ExitCode {
             Ok(_) => ExitCode::SUCCESS,
             Err(error) => fail(error.into(), EXIT_USAGE),
         },
-        Ok(words) => helper
-            .mount(&words)
-            .unwrap_or_else(|error| fail(error, EXIT_FAILED)),
+        Ok(words) => {
+            attempts::run(&helper, &words).unwrap_or_else(|error| fail(error, EXIT_FAILED))
+        }
     }
 }
 
@@ -223,6 +217,7 @@ mod tests {
             ("-o rw,ro,nodev,noexec,exec", "--nodev --read-only"),
             ("-o ro -o rw", ""),
             ("-o _netdev", "--wait=60s"),
+            ("-o wait=5,wait=forever", "--wait=60s"),
             ("-o wait=5,_netdev", "--wait=5"),
             (
                 "-o volume=a,volume=b,subdir=x_=y",

@@ -81,6 +81,7 @@ async fn serve(options: &NodeOptions, database: Option<&Path>) -> anyhow::Result
         expect: options.expect.unwrap_or(1),
         join_only: options.join_only,
     };
+    crate::boot_id::warn_without(&config.zone);
     let mut end = signals::listen()?;
     let mut running = tokio::select! {
         biased;

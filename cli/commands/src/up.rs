@@ -153,6 +153,9 @@ async fn start_nodes(
     if let Some(listen) = options.listen.filter(|_| opened.len() > 1) {
         share_zone(&opened, listen)?;
     }
+    if options.listen.is_some() {
+        crate::boot_id::warn_without(&opened[0].zone(None)?);
+    }
     let waypoint = serve_waypoint(runtime, options.listen).await?;
     // Start the members first: they admit the nodes that have lost their data.
     let (members, fresh): (Vec<_>, Vec<_>) = opened.into_iter().partition(|node| node.is_member());

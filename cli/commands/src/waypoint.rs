@@ -34,6 +34,7 @@ pub(crate) fn run(options: &WaypointOptions) -> anyhow::Result<()> {
 async fn run_at(listen: &str, state: Option<&Path>) -> anyhow::Result<()> {
     warn_if_open(listen);
     let runtime = TokioRuntime::new();
+    state.map(crate::data_disk::check_waypoint).transpose()?;
     let (state, _lock) = state.map(state_file).transpose()?.unzip();
     let mut end = signals::listen()?;
     let address = serve(&runtime, listen, state)
@@ -114,7 +115,8 @@ fn state_file(path: &Path) -> anyhow::Result<((Arc<TokioDir>, String), Lock)> {
     let dir = TokioDir::open(parent).with_context(|| parent.display().to_string())?;
     let lock = lock_file(path)?;
     persist_tls_mode(path)?;
-    Ok(((Arc::new(dir), name.to_owned()), lock))
+    // The waypoint outlives a failed disk, which must be unmounted for its replacement.
+    Ok(((Arc::new(dir.without_descriptor()), name.to_owned()), lock))
 }
 
 async fn forget_at(options: &Forget) -> anyhow::Result<()> {

@@ -119,7 +119,7 @@ pub fn exit_with_parent() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Detaches from the parent and the terminal after mounting. From then on, logs go only to `--log-file`.
+/// Detaches from the parent and the terminal after mounting. From then on, stderr is discarded.
 pub fn detach() -> anyhow::Result<()> {
     set_pdeathsig(None)?;
     lead_group()?;

@@ -85,6 +85,11 @@ async fn keep(options: &MountConfig) -> anyhow::Result<()> {
     };
     let announced = keeper.announce().inspect_err(|_| keeper.stop(&worker));
     let result = keeper.supervise(worker).await;
+    if let (true, Err(error)) = (background::is_child(), &result) {
+        // The error may name lost files, and stderr is closed.
+        let path = keeper.connection.info().path().display();
+        tracing::error!(%path, %error, "the mount ended with an error");
+    }
     if let (Some(shutdown), Err(error)) = (&mut keeper.inputs.shutdown, &result) {
         shutdown.notify_failed(&error.to_string()).await;
     }

@@ -11,13 +11,17 @@ use std::os::unix::net::{SocketAddr, UnixListener as StdListener, UnixStream as 
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::Context as _;
+use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
-use nix::unistd::geteuid;
+use nix::unistd::{Pid, geteuid};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{UnixListener, UnixStream};
 
 /// How often a waiting `polyfs umount` logs the reason, and how long sending it an error may take.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(2);
+/// How long [`terminate`] waits for a write-back that makes progress, or for a process that hangs.
+const TERMINATE_LIMIT: Duration = Duration::from_secs(600);
 
 fn address(device: &str) -> std::io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(format!("polyfs-mount-{device}"))
@@ -111,6 +115,34 @@ pub fn unmount(mountpoint: &Path, lazy: bool) -> anyhow::Result<()> {
     }
 }
 
+/// Ends the mount of `device`, even if it is in use, and waits for its write-back. Does nothing if its process is out of reach.
+///
+/// # Errors
+/// If writes were lost. The message names the files.
+pub fn terminate(device: &str) -> anyhow::Result<()> {
+    let Some(mut stream) = connect(device) else {
+        return Ok(());
+    };
+    // It is 0 for a process outside this PID namespace.
+    let pid @ 1.. = getsockopt(&stream, PeerCredentials)?.pid() else {
+        return Ok(());
+    };
+    let mut received = Vec::new();
+    let mut signal_and_wait = |limit| {
+        let _may_have_exited = kill(Pid::from_raw(pid), Signal::SIGTERM);
+        stream.set_read_timeout(Some(limit))?;
+        match stream.read_to_end(&mut received) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Err(error),
+            _ => Ok(()),
+        }
+    };
+    // The second signal makes a mount with a long `--timeout` give up without progress.
+    signal_and_wait(NOTICE_INTERVAL)
+        .or_else(|_| signal_and_wait(TERMINATE_LIMIT))
+        .context("the mount did not end in time, so its buffered writes may be lost")?;
+    outcome(&received)
+}
+
 /// Waits until the mount's process closes the stream.
 fn wait(mut stream: StdStream, device: &str) -> anyhow::Result<()> {
     stream.set_read_timeout(Some(NOTICE_INTERVAL))?;
@@ -125,7 +157,11 @@ fn wait(mut stream: StdStream, device: &str) -> anyhow::Result<()> {
             Ok(_) | Err(_) => break,
         }
     }
-    let failure = String::from_utf8_lossy(received.get(1..).unwrap_or_default());
+    outcome(&received)
+}
+
+fn outcome(received: &[u8]) -> anyhow::Result<()> {
+    let failure = String::from_utf8_lossy(received.strip_prefix(&[0]).unwrap_or(received));
     anyhow::ensure!(failure.is_empty(), "{failure}");
     Ok(())
 }

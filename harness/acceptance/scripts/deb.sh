@@ -35,7 +35,7 @@ dpkg --log=dpkg.log --no-triggers --path-include='/*' --install "$1"
 [ -z "$(dpkg --verify polyfs)" ]
 zgrep -q 'serve.*waypoint' /usr/share/man/man1/polyfs-node.1.gz
 bash -c '. /usr/share/bash-completion/completions/polyfs; complete -p polyfs'
-systemd-analyze verify --man=no polyfs-mirror@web.service polyfs-backup@all.service polyfs-node.service polyfs-waypoint.service polyfs-mount@mnt.service polyfs-briefcase@dev-sdb1.service
+systemd-analyze verify --man=no polyfs-mirror@web.service polyfs-backup@all.service polyfs-node.service polyfs-waypoint.service polyfs-{mount,guard,retry,save}@mnt.service polyfs-briefcase@dev-sdb1.service
 
 # The README's first job. The file must survive a restart.
 for check in 'cp /bin/true web/first' 'cmp /bin/true web/first'; do
@@ -76,6 +76,8 @@ cmp expected part/file
 fails 1 'Read-only' touch part/new
 fails 126 'Permission denied' part/true
 polyfs umount part
+fails 1 'not permitted\|Read-only' touch part/stray
+chattr -i part || umount part
 
 fails 1 volum mount -t polyfs 127.0.0.1 web -o volum=web,$secret
 fails 32 absent mount -t polyfs 127.0.0.1 web -o volume=absent,$secret

@@ -153,6 +153,9 @@ impl Packager<'_> {
             self.copy(from, &tree.join(to))?;
         }
         symlink("../bin/polyfs", tree.join("sbin/mount.polyfs"))?;
+        let generator = tree.join("lib/systemd/system-generators/polyfs-fstab-generator");
+        create_parent(&generator)?;
+        symlink("../../../bin/polyfs", generator)?;
         for unit in fs::read_dir(self.root.join("contrib/systemd"))? {
             let unit = unit?;
             let text = fs::read_to_string(unit.path())?.replace("/usr/local", prefix);

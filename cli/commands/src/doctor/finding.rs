@@ -15,6 +15,7 @@ pub(super) type Fix<'a> = (&'a str, &'a str);
 pub(crate) enum Check {
     Kernel,
     Fuse,
+    Mounts,
     Filesystem,
     SyncLatency,
     Reachability,
@@ -52,6 +53,7 @@ impl Check {
         match self {
             Self::Kernel => "kernel",
             Self::Fuse => "fuse",
+            Self::Mounts => "mounts",
             Self::Filesystem => "filesystem",
             Self::SyncLatency => "sync-latency",
             Self::Reachability => "reachability",

@@ -54,6 +54,13 @@ pub(super) fn kernel_release(release: &str) -> Finding {
     }
 }
 
+pub(super) fn container_boot_id() -> Finding {
+    Problem::ContainerBootId.warning(
+        crate::boot_id::PROBLEM.into(),
+        Remedy::SetZone("Give each node the name of its physical machine as its zone."),
+    )
+}
+
 pub(super) fn fuse() -> Finding {
     let fail = |cause: &str, fix: Fix<'_>| {
         Problem::CannotMount.error(format!("this machine cannot mount: {cause}"), fix)

@@ -3,6 +3,7 @@
 mod backups;
 mod bad_input;
 mod bad_usage;
+mod boot;
 mod briefcase;
 mod build;
 pub(crate) mod console;
@@ -58,6 +59,7 @@ mod snapshots;
 mod space;
 mod stale;
 pub(crate) mod suites;
+pub(crate) mod systemd;
 mod transfer;
 mod tree;
 mod up;
@@ -160,14 +162,19 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &bad_usage::MOUNTS,
     &bad_usage::LOSSES,
     &docker::SINGLE,
+    &docker::PROPAGATION,
     &docker_volumes::OPTIONS,
+    &docker_volumes::FILL,
     &kubernetes::SINGLE,
     &hosts::VALUES,
     &hosts::NAMES,
+    &hosts::ADMIN,
     &hosts::BTRFS,
     &hosts::FALLOCATE,
     &hosts::MOUNTPOINT,
     &hosts::UNIT,
+    &boot::FSTAB,
+    &boot::DISKS,
     &hosts::MAINTENANCE,
     &hosts::DISKS,
     &hosts::DATABASE,
@@ -177,6 +184,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &doctor::PROGRESS,
     &operate::NAMES,
     &operate::BASICS,
+    &operate::OPTIONS,
     &damage::SINGLE,
     &links::SHORT,
     &recovery::ONE_SURVIVOR,
@@ -185,6 +193,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &format::RELEASED,
     &fixture::RELEASED_VOLUMES,
     &fixture::RELEASED_BACKUPS,
+    &fixture::RELEASED_POOLS,
     &packages::DEB,
     &packages::TARBALL,
     &idle::IDLE,
@@ -227,13 +236,18 @@ pub(crate) const LONG: &[&TestCase] = &[
     &exclusive::VALKEY,
     &exclusive::ETCD,
     &docker::FAULTS,
+    &docker::LATE,
     &docker::DISKS,
     &docker::SWARM,
     &docker::MANAGERS,
+    &boot::UNITS,
+    &systemd::HOSTS,
     &docker_volumes::EXCLUSIVE,
+    &docker_volumes::FILL_FAULTS,
     &docker_volumes::FAILOVER,
     &docker_volumes::MIRRORS,
     &operate::HOSTS,
+    &operate::ROTATION,
     &operate::RECOVERY,
     &kubernetes::CLAIMS,
     &kubernetes::FAULTS,
@@ -245,6 +259,7 @@ pub(crate) const LONG: &[&TestCase] = &[
     &kubernetes::SOURCES,
     &kubernetes::RESTORE,
     &kubernetes::DRAIN,
+    &kubernetes::MANAGED,
     &kubernetes::HOSTS,
     &kubernetes::MANUAL,
     &helm::CHART,

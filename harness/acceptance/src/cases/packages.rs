@@ -19,7 +19,14 @@ pub(super) const DEB: TestCase = TestCase {
     id: "package-deb",
     title: "the .deb installs, a node serves the waypoint, and mount -t polyfs and fstab mount volumes",
     requires: Requires::Mount,
-    packages: &["binutils", "dpkg-dev", "fuse3", "iproute2", "systemd"],
+    packages: &[
+        "binutils",
+        "dpkg-dev",
+        "e2fsprogs",
+        "fuse3",
+        "iproute2",
+        "systemd",
+    ],
     limit: Duration::from_secs(600),
     run: deb,
 };
@@ -44,7 +51,7 @@ pub(super) const CARGO_INSTALL: TestCase = TestCase {
     run: cargo_install,
 };
 
-fn packager(context: &Context) -> Packager<'_> {
+pub(super) fn packager(context: &Context) -> Packager<'_> {
     Packager {
         root: &context.root,
         binary: &context.binary,

@@ -1,0 +1,42 @@
+//! Paths in the names of units, as `systemd-escape --path` writes them.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+
+/// `path` is absolute and normalised.
+pub(crate) fn escape(path: &Path) -> String {
+    let bytes = path.as_os_str().as_encoded_bytes().iter().skip(1);
+    let escape = |(index, &byte): (usize, &u8)| match byte {
+        b'/' => "-".into(),
+        b'.' if index > 0 => ".".into(),
+        b':' | b'_' | b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' => char::from(byte).into(),
+        _ => format!("\\x{byte:02x}"),
+    };
+    bytes.enumerate().map(escape).collect()
+}
+
+pub(crate) fn unescape(name: &str) -> Option<PathBuf> {
+    let name = format!("/{}", name.replace('-', "/"));
+    let mut parts = name.split("\\x");
+    let mut path = Vec::from(parts.next()?);
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2)?;
+        path.push(u8::from_str_radix(digits, 16).ok()?);
+        path.extend(rest.bytes());
+    }
+    Some(OsString::from_vec(path).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_those_of_systemd() {
+        let (path, name) = ("/.a/b-c d/é.f_%", r"\x2ea-b\x2dc\x20d-\xc3\xa9.f_\x25");
+        assert_eq!(escape(Path::new(path)), name);
+        assert_eq!(unescape(name), Some(path.into()));
+        assert_eq!(unescape(r"a\x2"), None);
+    }
+}

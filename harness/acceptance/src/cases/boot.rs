@@ -1,0 +1,48 @@
+//! Acceptance tests for permanent mounts and late disks.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use polyfs_processes as process;
+use polyfs_tooling::install;
+
+use super::hosts::{VALUES, count_checks, script_case};
+use super::{Context, Measurement, TestCase, packages, systemd};
+
+const UNITS_LIMIT: Duration = Duration::from_secs(1800);
+
+pub(super) const FSTAB: TestCase = TestCase {
+    id: "boot-fstab",
+    title: "an fstab mount guards its mount point, waits for the cluster and logs losses, and doctor checks it",
+    packages: &["e2fsprogs", "iproute2", "python3"],
+    run: |context| script_case(context, "boot.py", "fstab"),
+    ..VALUES
+};
+
+pub(super) const DISKS: TestCase = TestCase {
+    id: "boot-disks",
+    title: "a nested btrfs subvolume, a container's boot ID, and a waypoint's disk that is missing or has failed",
+    packages: &["btrfs-progs", "e2fsprogs", "iproute2", "python3"],
+    run: |context| script_case(context, "boot.py", "disks"),
+    ..VALUES
+};
+
+pub(super) const UNITS: TestCase = TestCase {
+    id: "boot-units",
+    title: "a systemd host with late disks starts its node, mounts and services, and saves their writes at shutdown",
+    limit: UNITS_LIMIT,
+    run: units,
+    ..systemd::HOSTS
+};
+
+fn units(context: &Context) -> Result<Measurement> {
+    let deb = packages::packager(context).deb()?;
+    let tree = std::path::absolute(install::cache().join("systemd-root"))?;
+    let script = r#"[ -d "$3" ] || bash "$1/harness/tooling/scripts/fetch-systemd-root.sh" "$3"
+        exec unshare --net --pid --mount-proc --kill-child python3 -B "$1/harness/acceptance/scripts/systemd_boot.py" "$2" "$3""#;
+    let mut command = process::command("bash");
+    command.args(["-ec", script, "boot-units"]);
+    command.args([&context.root, &deb, &tree]);
+    command.current_dir(context.directory("host")?);
+    process::check("systemd_boot.py", &mut command, UNITS_LIMIT).map(|it| count_checks(&it))
+}
