@@ -16,6 +16,8 @@ use crate::capability::MOUNT_FLAGS;
 
 /// Set-group-ID, and full access for the owner and the group, as kubelet sets them for `fsGroup`.
 const GROUP_MODE: u32 = 0o2770;
+/// A bare target is not immutable, because kubelet and a driver of an earlier release must be able to delete it.
+const TARGET_MODE: u32 = 0o500;
 /// Holds the staging directories. It is in the driver's container, so they end with it.
 const STAGING_ROOT: &str = "/run/polyfs-staging";
 
@@ -72,7 +74,7 @@ impl Staged {
             "mounts at {} do not reach the host; give the driver that directory with bidirectional propagation",
             target.display()
         );
-        match DirBuilder::new().mode(0o750).create(target) {
+        match DirBuilder::new().mode(TARGET_MODE).create(target) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => {
                 return Err(error).with_context(|| format!("cannot create {}", target.display()));
             }

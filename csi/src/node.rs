@@ -66,7 +66,8 @@ impl Node {
         })?;
         let _guard = self.targets.enter(user)?;
         if let Some(entry) = mount_table()?.at(&target) {
-            return self.check_published(entry, &source, &access).await;
+            self.check_published(entry, &source, &access).await?;
+            return self.confirm(&target).await;
         }
         let volume = controller::find(&self.dir, id).await?;
         controller::check_access(&volume, &access, &request.volume_context)?;
@@ -77,13 +78,25 @@ impl Node {
             if volume.exclusive && access.writers == Writers::OneNode {
                 self.check_neighbours(&mount).await?;
             }
-            blocking(move || bind_mount(&mount, &access, &target, &binding)).await
+            let path = target.clone();
+            blocking(move || bind_mount(&mount, &access, &path, &binding)).await?;
+            let confirmed = self.confirm(&target).await;
+            if confirmed.is_err() {
+                blocking(move || bind::unpublish(&target).map_err(internal)).await?;
+            }
+            confirmed
         };
         let result = bound.await;
         if result.is_err() {
             self.release(id, user).await;
         }
         result
+    }
+
+    /// Fails if the workload would get the bare target. Only the supervisor can read the host's mount table.
+    async fn confirm(&self, target: &Path) -> Result<()> {
+        let confirmed = mount_service::confirm(&self.dir, target).await;
+        confirmed.map_err(unavailable)
     }
 
     /// Fails while a workload that was abandoned has the mount. The new one may be its replacement.

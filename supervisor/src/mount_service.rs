@@ -4,6 +4,7 @@
 //! a missing request leaks a mount. The two sides may be of different releases: only add fields.
 
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use crate::host_dir::{Entry, HostDir};
 use crate::mount_table::Scope;
 use crate::mounts::{ActiveMount, Config, Mounts, Source};
 use crate::reconciler::{Progress, Reconciler};
-use crate::{cgroup, socket, volumes};
+use crate::{cgroup, propagation, socket, volumes};
 
 /// Short, because the orchestrator shows the reason only after a failure, and then retries.
 const MOUNT_WAIT: Duration = Duration::from_secs(25);
@@ -34,6 +35,8 @@ struct Request {
     acquire: Option<Source>,
     release: Vec<Source>,
     user: String,
+    /// A bind mount of the driver, which the host must see.
+    published: Option<PathBuf>,
 }
 
 /// The supervisor's response.
@@ -54,8 +57,8 @@ pub async fn state(dir: &HostDir) -> Result<State> {
 pub async fn acquire(dir: &HostDir, source: &Source, user: &str) -> Result<ActiveMount> {
     let request = Request {
         acquire: Some(source.clone()),
-        release: Vec::new(),
         user: user.into(),
+        ..Request::default()
     };
     let mut mounts = call(dir, &request, CALL_TIMEOUT).await?.mounts.into_iter();
     let mount = mounts.find(|mount| mount.source == *source);
@@ -65,11 +68,20 @@ pub async fn acquire(dir: &HostDir, source: &Source, user: &str) -> Result<Activ
 /// Saves the writes to a volume, and stops its mounts if they are unused.
 pub async fn release(dir: &HostDir, volume: &str, user: &str) -> Result<()> {
     let request = Request {
-        acquire: None,
         release: vec![Source::writable(volume), Source::read_only(volume)],
         user: user.into(),
+        ..Request::default()
     };
     call(dir, &request, CALL_TIMEOUT).await.map(drop)
+}
+
+/// Fails unless the driver's bind mount at `target` has reached the host. A supervisor of an earlier release does not check.
+pub async fn confirm(dir: &HostDir, target: &Path) -> Result<()> {
+    let request = Request {
+        published: Some(target.into()),
+        ..Request::default()
+    };
+    call(dir, &request, socket::TIMEOUT).await.map(drop)
 }
 
 async fn call(dir: &HostDir, request: &Request, limit: Duration) -> Result<State> {
@@ -188,7 +200,13 @@ async fn respond(
     for source in &request.release {
         mounts.release(source, &request.user).await;
     }
-    let mut error = None;
+    let hidden = request.published.filter(|it| propagation::host_lacks(it));
+    let mut error = hidden.map(|target| {
+        format!(
+            "the mount at {} does not reach the host; make sure that kubelet's directory is a shared mount, and restart this node's agent",
+            target.display()
+        )
+    });
     if let Some(source) = request.acquire {
         let (mounts, user) = (mounts.clone(), request.user);
         // The driver decides who may share an exclusive volume on this host.

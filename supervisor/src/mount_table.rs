@@ -32,6 +32,11 @@ pub struct MountEntry {
     pub is_polyfs: bool,
     /// Whether mounts below it propagate to its peers.
     pub is_shared: bool,
+    pub(crate) parent_id: i32,
+    pub(crate) peer_group: Option<u32>,
+    /// The directory of the filesystem that it shows.
+    pub(crate) root: PathBuf,
+    pub(crate) source: String,
 }
 
 /// All mounts that this process sees.
@@ -39,11 +44,17 @@ pub struct MountTable(Vec<MountEntry>);
 
 impl MountTable {
     pub fn read() -> anyhow::Result<Self> {
-        let table = std::fs::read("/proc/self/mountinfo").context("cannot read the mount table")?;
+        Self::of("self")
+    }
+
+    /// The table of another process.
+    pub(crate) fn of(pid: impl std::fmt::Display) -> anyhow::Result<Self> {
+        let table = std::fs::read(format!("/proc/{pid}/mountinfo"))
+            .context("cannot read the mount table")?;
         Ok(Self::parse(&String::from_utf8_lossy(&table)))
     }
 
-    fn parse(table: &str) -> Self {
+    pub(crate) fn parse(table: &str) -> Self {
         let entries = table.lines().flat_map(MountInfo::from_line).map(|mount| {
             // The backslash comes last, so that nothing is unescaped twice.
             let escapes = [
@@ -56,13 +67,18 @@ impl MountTable {
             let path = escapes
                 .iter()
                 .fold(path, |path, (from, to)| path.replace(from, to));
+            let peer_group = mount.opt_fields.iter().find_map(|field| match field {
+                MountOptFields::Shared(group) => Some(*group),
+                _ => None,
+            });
             MountEntry {
                 path: path.into(),
                 is_polyfs: is_polyfs(&mount),
-                is_shared: mount
-                    .opt_fields
-                    .iter()
-                    .any(|it| matches!(it, MountOptFields::Shared(_))),
+                is_shared: peer_group.is_some(),
+                parent_id: mount.pid,
+                peer_group,
+                root: mount.root.into(),
+                source: mount.mount_source.unwrap_or_default(),
                 device: mount.majmin,
                 options: mount.mount_options.into_keys().collect(),
             }

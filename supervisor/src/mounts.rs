@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use futures::future::join_all;
-use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -21,11 +20,12 @@ use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use tokio::time::{sleep, timeout_at};
 
 use crate::host_dir::{Entry, HostDir};
+use crate::mount_point::{self, MountPoint};
 use crate::mount_table::{self, HostMounts, Scope};
 use crate::process::Process;
 use crate::settings::Settings;
 use crate::users::Users;
-use crate::{cgroup, command};
+use crate::{cgroup, command, propagation};
 
 /// How much longer than [`Config::wait`] a request for a mount may take.
 const START_MARGIN: Duration = Duration::from_secs(10);
@@ -86,26 +86,16 @@ pub struct ActiveMount {
     pub device: String,
 }
 
-/// A mount point, which is detached and deleted on drop.
-struct Directory(PathBuf);
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        let _not_mounted = umount2(&self.0, MntFlags::MNT_DETACH);
-        if let Err(error) = fs::remove_dir(&self.0) {
-            tracing::warn!(path = %self.0.display(), %error, "cannot delete a mount point");
-        }
-    }
-}
-
 struct Mount {
     keeper: Process,
-    directory: Directory,
+    directory: MountPoint,
     device: String,
     users: Users,
     requested_at: Instant,
     release: String,
     upgrade: Option<Upgrade>,
+    /// Whether the last request for it failed, because the engine did not see it.
+    is_hidden: bool,
 }
 
 /// An upgrade that the keeper was asked for.
@@ -118,15 +108,16 @@ struct Upgrade {
 
 impl Mount {
     fn is_bound(&self, host: &HostMounts) -> bool {
-        host.is_bound(&self.device, &self.directory.0)
+        host.is_bound(&self.device, &self.directory.path)
     }
 
     /// Adds a user, unless the volume is exclusive and another container has it.
     fn admit(&mut self, user: &str, is_shared: bool, scope: Scope) -> bool {
         let now = Instant::now();
         let is_bound = || {
-            HostMounts::read(scope)
-                .map_or(true, |host| host.is_bound(&self.device, &self.directory.0))
+            HostMounts::read(scope).map_or(true, |host| {
+                host.is_bound(&self.device, &self.directory.path)
+            })
         };
         let is_admitted = is_shared || self.users.admit_alone(user, now, is_bound);
         if is_admitted {
@@ -139,7 +130,7 @@ impl Mount {
     /// Names the container that has the mount.
     fn holder(&self, scope: Scope) -> String {
         let host = HostMounts::read(scope).ok();
-        let id = host.and_then(|host| host.container_of(&self.device, &self.directory.0));
+        let id = host.and_then(|host| host.container_of(&self.device, &self.directory.path));
         id.map_or_else(
             || "another container".into(),
             |id| format!("container {id}"),
@@ -186,13 +177,15 @@ pub struct Mounts {
     deaths: AtomicU64,
     /// Each mount that is starting holds a reference.
     starting: Arc<()>,
+    /// Whether the engine binds the mount points, without checking them as the CSI driver does.
+    is_for_engine: bool,
 }
 
 impl Mounts {
     /// Clears the mount points that an earlier supervisor left.
     pub fn new(dir: HostDir, config: Config) -> Result<Self> {
         for entry in fs::read_dir(&config.root)? {
-            drop(Directory(entry?.path()));
+            mount_point::remove(&entry?.path());
         }
         Ok(Self {
             dir,
@@ -203,17 +196,43 @@ impl Mounts {
             instance: crate::unique_id()?,
             deaths: AtomicU64::new(0),
             starting: Arc::default(),
+            is_for_engine: false,
         })
     }
 
+    /// For a Docker plugin: guards the mount points, and refuses a mount that the engine does not see.
+    #[must_use]
+    pub const fn for_engine(mut self) -> Self {
+        self.is_for_engine = true;
+        self
+    }
+
+    /// Whether mounts fail to reach the engine, which takes a restart of the plugin to repair.
+    pub fn has_lost_propagation(&self) -> bool {
+        self.table.lock().values().any(|mount| mount.is_hidden)
+            || propagation::is_lost(&self.config.root)
+    }
+
+    /// As [`Self::path`], but `None` unless the engine sees the mount.
+    pub fn visible_path(&self, source: &Source) -> Option<PathBuf> {
+        let table = self.table.lock();
+        let mount = table.get(source).filter(|mount| self.is_visible(mount))?;
+        Some(mount.directory.path.clone())
+    }
+
+    fn is_visible(&self, mount: &Mount) -> bool {
+        !self.is_for_engine || propagation::runtime_sees(&mount.device, &mount.directory.path)
+    }
+
     pub fn path(&self, source: &Source) -> Option<PathBuf> {
-        Some(self.table.lock().get(source)?.directory.0.clone())
+        Some(self.table.lock().get(source)?.directory.path.clone())
     }
 
     /// Whether the volume is mounted at `path`, and no container has it.
     pub fn is_unbound(&self, source: &Source, path: &Path) -> bool {
         self.table.lock().get(source).is_some_and(|mount| {
-            mount.directory.0 == path && self.host_mounts().is_ok_and(|host| !mount.is_bound(&host))
+            mount.directory.path == path
+                && self.host_mounts().is_ok_and(|host| !mount.is_bound(&host))
         })
     }
 
@@ -244,8 +263,14 @@ impl Mounts {
                 {
                     let mut table = self.table.lock();
                     let mount = table.get_mut(source).context("the mount has exited")?;
+                    mount.is_hidden = !self.is_visible(mount);
+                    ensure!(
+                        !mount.is_hidden,
+                        "the Docker engine does not see the mount of volume {}; the PolyFS agent restarts the plugin to repair this, so try again shortly",
+                        source.volume
+                    );
                     if mount.admit(user, is_shared, self.config.scope) {
-                        return Ok(mount.directory.0.clone());
+                        return Ok(mount.directory.path.clone());
                     }
                     if Instant::now() >= end {
                         let (name, holder) = (&source.volume, mount.holder(self.config.scope));
@@ -298,11 +323,18 @@ impl Mounts {
         }
     }
 
+    /// Keeps the mount's users from becoming stale, although no container has it.
+    pub fn renew(&self, source: &Source) {
+        if let Some(mount) = self.table.lock().get_mut(source) {
+            mount.requested_at = Instant::now();
+        }
+    }
+
     pub fn active(&self) -> Vec<ActiveMount> {
         let table = self.table.lock();
         let mounts = table.iter().map(|(source, mount)| ActiveMount {
             source: source.clone(),
-            path: mount.directory.0.clone(),
+            path: mount.directory.path.clone(),
             device: mount.device.clone(),
         });
         mounts.collect()
@@ -382,7 +414,8 @@ impl Mounts {
         format!("{}/{}", self.instance, self.deaths.load(Ordering::Relaxed))
     }
 
-    /// Whether the container with this process lacks the live mount of one of its volumes, and has an unknown one instead.
+    /// Whether the container with this process lacks the live mount of one of its volumes, and has an unknown one or a
+    /// bare mount point instead.
     pub fn is_disconnected(&self, pid: i32, volumes: &[String]) -> bool {
         let mut devices = mount_table::devices_of(pid);
         let table = self.table.lock();
@@ -393,7 +426,8 @@ impl Mounts {
         };
         let has_all = volumes.iter().all(is_live);
         devices.retain(|device| table.values().all(|mount| mount.device != *device));
-        !has_all && !devices.is_empty()
+        !has_all
+            && (!devices.is_empty() || propagation::has_bare_mount_point(pid, &self.config.root))
     }
 
     /// Whether the container with this process has a mount that has lost its exclusive volume.
@@ -438,8 +472,7 @@ impl Mounts {
         );
         let _starting = Arc::clone(&self.starting);
         let (name, settings) = (&source.volume, Settings::load(&self.dir)?);
-        let directory = Directory(self.config.root.join(crate::unique_id()?));
-        fs::create_dir(&directory.0)?;
+        let directory = MountPoint::create(&self.config.root, self.is_for_engine)?;
         let mut command = command::polyfs(&self.dir, &settings);
         command.args([
             "mount",
@@ -452,17 +485,18 @@ impl Mounts {
         command.args(source.is_read_only.then_some("--read-only"));
         // The directory is new for each mount, so as a label it would start new series.
         command.env("POLYFS_MOUNT_LABEL", self.config.label);
-        command.args(&settings.mount_flags).arg(&directory.0);
+        command.args(&settings.mount_flags).arg(&directory.path);
         let keeper = Process::spawn(&format!("mount {name}"), &mut command)?;
         keeper.printed(1).await?;
         Ok(Mount {
             keeper,
-            device: mount_table::device_at(&directory.0).context("the mount has disappeared")?,
+            device: mount_table::device_at(&directory.path).context("the mount has disappeared")?,
             directory,
             users: Users::default(),
             requested_at: Instant::now(),
             release: settings.release,
             upgrade: None,
+            is_hidden: false,
         })
     }
 
