@@ -5,15 +5,18 @@
 mod discovery;
 mod exclusive;
 mod missing_agents;
+mod options;
 mod registration;
 mod report;
 mod restarts;
 mod retry;
+mod watchdog;
 
 use std::convert::Infallible;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -30,6 +33,7 @@ use crate::settings::Settings;
 use crate::{control, engine};
 use discovery::Discovery;
 use report::HostReporter;
+use retry::{Starter, Verdicts};
 
 /// Where the agent's container mounts [`Config::host_path`].
 const HOST_MOUNT: &str = "/host";
@@ -83,8 +87,10 @@ pub fn run(config: &Config) -> Result<()> {
 }
 
 async fn serve(config: &Config) -> Result<Infallible> {
-    let docker = engine::connect(&config.socket).await?;
+    let docker = engine::connect_after_boot(&config.socket).await?;
     let dir = HostDir(Path::new(HOST_MOUNT).join(crate::HOST_DIR_NAME));
+    let source = config.host_path.join(crate::HOST_DIR_NAME);
+    registration::check_disk(&docker, &dir, &source).await?;
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir.0);
     created.with_context(|| format!("cannot create {}", dir.0.display()))?;
     let _lock = dir.lock_for_agent()?;
@@ -96,16 +102,28 @@ async fn serve(config: &Config) -> Result<Infallible> {
         }
     });
     let mut agent = Agent::install(config, docker.clone(), dir.clone()).await?;
+    options::start(docker.clone(), dir.clone())?;
     tokio::spawn(exclusive::watch(docker.clone(), dir.clone()));
-    let host_path = config
-        .host_path
-        .join(crate::HOST_DIR_NAME)
-        .display()
-        .to_string();
+    let host_path = source.display().to_string();
     let reporter = HostReporter::new(docker.clone(), dir.clone(), host_path).await?;
     tokio::spawn(reporter.run(agent.has_stale_secret.subscribe()));
-    tokio::spawn(restarts::watch(docker, dir));
-    Ok(agent::run(STARTING_INTERVAL, async || agent.reconcile().await).await)
+    let verdicts = Arc::new(Verdicts::load(dir.clone())?);
+    tokio::spawn(restarts::watch(
+        docker.clone(),
+        dir.clone(),
+        verdicts.clone(),
+    ));
+    let watchdog = watchdog::watch(docker.clone(), dir.clone(), &source);
+    let starter = Starter {
+        docker,
+        dir,
+        verdicts,
+    };
+    tokio::spawn(starter.watch());
+    tokio::select! {
+        error = watchdog => Err(error),
+        never = agent::run(STARTING_INTERVAL, async || agent.reconcile().await) => Ok(never),
+    }
 }
 
 struct Agent<'a> {
@@ -183,10 +201,10 @@ impl<'a> Agent<'a> {
         }
         let saved = self.gate.save(&self.dir, &settings).await;
         install::wrapper(&self.dir, &settings.waypoints)?;
-        // A recovery restarts the plugin itself, and Docker mishandles concurrent attempts to enable it.
+        // A recovery restarts the plugin itself, and one of an earlier release does so without the lock.
         if !self.dir.is_recovery_running() {
             let source = self.config.host_path.join(crate::HOST_DIR_NAME);
-            registration::ensure(&self.docker, &source).await?;
+            registration::ensure(&self.docker, &self.dir, &source).await?;
         }
         saved?;
         ensure!(

@@ -14,6 +14,16 @@ use crate::host_dir::HostDir;
 pub(crate) struct Request {
     /// Running containers to check for dead mounts.
     pub(crate) containers: Vec<Container>,
+    pub(crate) wants_survey: bool,
+}
+
+impl Request {
+    pub(crate) fn survey() -> Self {
+        Self {
+            wants_survey: true,
+            ..Self::default()
+        }
+    }
 }
 
 /// A running container that uses PolyFS volumes.
@@ -31,10 +41,21 @@ pub(crate) struct Response {
     pub(crate) progress: Progress,
     /// Changes whenever a mount may have died.
     pub(crate) mount_epoch: String,
-    /// IDs of the requested containers that have a dead mount.
+    /// IDs of the requested containers that have a dead mount, or a bare mount point.
     pub(crate) disconnected: Vec<String>,
     /// IDs of the requested containers whose mount has lost its exclusive volume. They may also be disconnected.
     pub(crate) fenced: Vec<String>,
+    /// `None` also from a plugin of release 0.3.0 or earlier.
+    pub(crate) survey: Option<Survey>,
+}
+
+/// The state of the plugin's mount points.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Survey {
+    pub(crate) has_lost_propagation: bool,
+    /// The names of those that have files on the host's disk.
+    pub(crate) stranded: Vec<String>,
 }
 
 pub(crate) async fn call(dir: &HostDir, request: &Request) -> Result<Response> {

@@ -1,19 +1,14 @@
 //! Access to the local Docker engine, shared by the agent and the commands.
 
-use std::time::{Duration, Instant};
-
 use anyhow::{Context as _, Result};
 use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::ContainerSummary;
-use bollard::query_parameters::{DisablePluginOptions, EnablePluginOptions};
 
 /// The plugin's name, and so the volume driver's.
 pub(crate) const PLUGIN: &str = "polyfs";
 const TIMEOUT_SECONDS: u64 = 180;
-/// How long a restart of the plugin tries to enable it, and the pause between its attempts.
-const ENABLE_TIME: Duration = Duration::from_secs(60);
-const ENABLE_PAUSE: Duration = Duration::from_secs(2);
+const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
 pub(crate) async fn connect(socket: &str) -> Result<Docker> {
     let connect = async {
@@ -23,6 +18,18 @@ pub(crate) async fn connect(socket: &str) -> Result<Docker> {
     };
     let context = || format!("cannot reach the Docker engine at {socket}");
     connect.await.with_context(context)
+}
+
+/// Waits for an engine that is booting. It responds only after its containers have started, and they may wait for the cluster.
+pub(crate) async fn connect_after_boot(socket: &str) -> Result<Docker> {
+    loop {
+        match connect(socket).await {
+            Err(error) if matches!(error.downcast_ref(), Some(Error::RequestTimeoutError)) => {
+                tracing::info!("the engine does not respond yet; waiting");
+            }
+            result => return result,
+        }
+    }
 }
 
 /// Turns "not found" into `None`.
@@ -46,35 +53,10 @@ pub(crate) async fn kill(docker: &Docker, id: &str) -> Result<()> {
     }
 }
 
-pub(crate) async fn enable_plugin(docker: &Docker) -> Result<()> {
-    // Without a timeout of its own, a plugin gets Docker's timeout for each kind of request.
-    let options = EnablePluginOptions { timeout: 0 };
-    let enabled = docker.enable_plugin(PLUGIN, Some(options)).await;
-    enabled.context("cannot enable the plugin")
-}
-
-/// Ends all mounts and starts the plugin again, if it is installed.
-pub(crate) async fn restart_plugin(docker: &Docker) -> Result<()> {
-    let Some(plugin) = found(docker.inspect_plugin(PLUGIN).await)? else {
-        return Ok(());
-    };
-    if plugin.enabled {
-        let options = DisablePluginOptions { force: Some(true) };
-        let disabled = docker.disable_plugin(PLUGIN, Some(options)).await;
-        disabled.context("cannot disable the plugin")?;
-    }
-    // An earlier agent enables it too, and Docker can fail both of two concurrent attempts.
-    let deadline = Instant::now() + ENABLE_TIME;
-    while let Err(error) = enable_plugin(docker).await {
-        tokio::time::sleep(ENABLE_PAUSE).await;
-        if docker.inspect_plugin(PLUGIN).await?.enabled {
-            break;
-        }
-        if Instant::now() >= deadline {
-            return Err(error);
-        }
-    }
-    Ok(())
+/// Whether Swarm replaces the container when it fails.
+pub(crate) fn is_task(container: &ContainerSummary) -> bool {
+    let labels = container.labels.as_ref();
+    labels.is_some_and(|labels| labels.contains_key(TASK_LABEL))
 }
 
 pub(crate) fn is_agent(container: &ContainerSummary) -> bool {

@@ -6,10 +6,15 @@
 
 pub mod agent;
 mod control;
+pub mod declared;
 mod engine;
 mod exclusive;
+mod fill;
+mod lifecycle;
 mod log_file;
 pub mod plugin;
+mod stranded;
+pub mod rotation;
 mod uninstall;
 mod unshadow;
 
@@ -35,10 +40,21 @@ pub fn unshadow(
     block_on(unshadow::run(host.dir(), socket, name, to))
 }
 
+/// Ends an interrupted first fill of `volume`. Unless it `keeps_files`, it empties the volume, and returns the name of a
+/// snapshot of its files.
+///
+/// # Errors
+/// If the volume has no interrupted fill, or cannot be mounted or changed.
+pub fn refill(host: &LocalHost, volume: &str, keeps_files: bool) -> anyhow::Result<Option<String>> {
+    fill::repair::run(host.dir(), volume, keeps_files)
+}
+
 /// Ends all mounts of this host. The agent then restarts their containers.
 ///
 /// # Errors
 /// If the engine is unreachable, or cannot restart the plugin.
 pub async fn restart_plugin(socket: &str) -> anyhow::Result<()> {
-    engine::restart_plugin(&engine::connect(socket).await?).await
+    let (docker, host) = (engine::connect(socket).await?, LocalHost::detect());
+    let lifecycle = lifecycle::Lifecycle::lock(&docker, host.as_ref().map(LocalHost::dir));
+    lifecycle.await?.restart().await
 }

@@ -7,7 +7,10 @@ mod api;
 mod catalog;
 mod compose;
 mod containers;
+mod creations;
+mod fill_gate;
 mod leaked_masks;
+mod options;
 mod root_options;
 
 use std::path::Path;
@@ -16,18 +19,18 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use polyfs_supervisor::mount_table::Scope;
-use polyfs_supervisor::mounts::{self, Mounts, Source};
+use polyfs_supervisor::mounts::{self, Mounts};
 use polyfs_supervisor::reconciler::{Progress, Reconciler};
 use polyfs_supervisor::socket::{self, listen};
 use tokio::net::UnixListener;
 use tokio::sync::watch;
 
-use crate::control::{Request, Response};
+use crate::control::{Request, Response, Survey};
 use crate::host_dir::{Entry, HostDir};
 use crate::log_file;
 use admission::Admission;
 use catalog::Catalog;
-use root_options::RootMarks;
+use fill_gate::FillGate;
 
 /// Where the plugin sees the host directory.
 pub const HOST_DIR: &str = "/state";
@@ -64,21 +67,23 @@ async fn serve(dir: HostDir) -> Result<()> {
     tracing::info!("plugin started");
     leaked_masks::remove();
     let catalog = Catalog::start(dir.clone());
+    tokio::spawn(options::watch_compose(dir.clone()));
     let config = mounts::Config {
         root: MOUNT_ROOT.into(),
         label: "docker",
         wait: MOUNT_WAIT,
         scope: Scope::AllNamespaces,
     };
-    let mounts = Arc::new(Mounts::new(dir.clone(), config)?);
+    let mounts = Arc::new(Mounts::new(dir.clone(), config)?.for_engine());
     let (progress, progress_receiver) = watch::channel(Progress::default());
-    let marks = Arc::new(RootMarks::default());
+    let fills = Arc::new(FillGate::default());
     let admission = Admission {
         dir: dir.clone(),
         catalog: catalog.clone(),
         mounts: mounts.clone(),
+        fills: fills.clone(),
     };
-    let router = api::router(admission, marks.clone());
+    let router = api::router(admission);
     tokio::spawn(axum::serve(api_socket, router).into_future());
     tokio::spawn(serve_agent(
         control_socket,
@@ -90,7 +95,10 @@ async fn serve(dir: HostDir) -> Result<()> {
         loop {
             tokio::time::sleep(UPKEEP_INTERVAL).await;
             reopen_log(&dir);
-            marks.sweep(|name, path| mounts.is_unbound(&Source::writable(name), path));
+            // No container has the mount of a long fill, so it would count as abandoned.
+            for volume in fills.volumes() {
+                mounts.renew(&mounts::Source::writable(&volume));
+            }
             mounts.sweep(|name| catalog.contains(name)).await;
         }
     };
@@ -124,7 +132,10 @@ async fn serve_agent(
     loop {
         let exchange = async {
             let (mut stream, _) = listener.accept().await?;
-            let Request { mut containers } = socket::receive(&mut stream, socket::TIMEOUT).await?;
+            let Request {
+                mut containers,
+                wants_survey,
+            } = socket::receive(&mut stream, socket::TIMEOUT).await?;
             let fenced = containers
                 .iter()
                 .filter(|container| mounts.is_fenced(container.pid));
@@ -139,6 +150,10 @@ async fn serve_agent(
                     .map(|container| container.id)
                     .collect(),
                 fenced,
+                survey: wants_survey.then(|| Survey {
+                    has_lost_propagation: mounts.has_lost_propagation(),
+                    stranded: crate::stranded::names(MOUNT_ROOT.as_ref()).unwrap_or_default(),
+                }),
             };
             socket::send(&mut stream, &response).await
         };

@@ -10,7 +10,8 @@ use crate::engine::{self, PLUGIN, found};
 /// plugin was not installed.
 ///
 /// # Errors
-/// If the engine is unreachable, the agent is running, or a running container uses a PolyFS volume.
+/// If the engine is unreachable, the agent is running, a running container uses a PolyFS volume, or a mount point has
+/// files on the host's disk.
 pub fn uninstall(socket: &str) -> Result<Option<String>> {
     crate::block_on(async {
         let docker = engine::connect(socket).await?;
@@ -18,6 +19,7 @@ pub fn uninstall(socket: &str) -> Result<Option<String>> {
             return Ok(None);
         };
         ensure_unused(&docker).await?;
+        crate::stranded::ensure_none(&docker).await?;
         // Docker counts every volume as a use of the plugin, even if no container has it.
         if plugin.enabled {
             let options = DisablePluginOptions { force: Some(true) };

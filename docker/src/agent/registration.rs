@@ -8,18 +8,49 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use bollard::Docker;
+use bollard::models::Plugin;
 use bollard::query_parameters::CreatePluginOptions;
+use procfs::process::Process;
 use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
 
-use crate::engine::{PLUGIN, enable_plugin, found};
+use crate::engine::{PLUGIN, found};
 use crate::host_dir::{Entry, HostDir};
+use crate::lifecycle::Lifecycle;
 use crate::plugin::{HOST_DIR, MOUNT_ROOT, SOCKET_NAME};
 
 const BACKING_DEVICES: &str = "/sys/devices/virtual/bdi";
 
-/// Makes sure that the plugin runs on the host directory `source`.
-pub(super) async fn ensure(docker: &Docker, source: &Path) -> Result<()> {
+/// The plugin, if it uses the host directory `source`.
+pub(super) async fn installed_on(docker: &Docker, source: &Path) -> Result<Option<Plugin>> {
+    let plugin = found(docker.inspect_plugin(PLUGIN).await)?;
+    Ok(plugin.filter(|plugin| {
+        let mut binds = plugin.settings.mounts.iter();
+        binds.any(|bind| Path::new(&bind.source) == source)
+    }))
+}
+
+/// Fails if the installed plugin's directory is missing, and may be on a disk that is not mounted yet. The agent must then
+/// exit: only a restarted container sees that disk. `dir` is the agent's view of `source`.
+pub(super) async fn check_disk(docker: &Docker, dir: &HostDir, source: &Path) -> Result<()> {
+    if dir.0.exists() || installed_on(docker, source).await?.is_none() {
+        return Ok(());
+    }
+    let engine_root = docker.info().await?.docker_root_dir.unwrap_or_default();
+    let holds_engine = Path::new(&engine_root).starts_with(source.with_file_name(""));
+    let mut mounts = Process::myself()?.mountinfo()?.into_iter();
+    let is_new_disk = mounts.any(|it| Some(&*it.mount_point) == dir.0.parent() && it.root == "/");
+    ensure!(
+        holds_engine || is_new_disk,
+        "the plugin's directory {} is missing; mount its disk, or create the directory to continue without its data",
+        source.display()
+    );
+    Ok(())
+}
+
+/// Makes sure that the plugin is enabled on the host directory `source`, which the agent sees as `dir`.
+pub(super) async fn ensure(docker: &Docker, dir: &HostDir, source: &Path) -> Result<()> {
+    let lifecycle = Lifecycle::lock(docker, Some(dir)).await?;
     if let Some(plugin) = found(docker.inspect_plugin(PLUGIN).await)? {
         let installed = plugin
             .settings
@@ -34,6 +65,7 @@ pub(super) async fn ensure(docker: &Docker, source: &Path) -> Result<()> {
         if plugin.enabled {
             return Ok(());
         }
+        lifecycle.enable_again().await?;
     } else {
         let options = CreatePluginOptions {
             name: PLUGIN.into(),
@@ -41,8 +73,8 @@ pub(super) async fn ensure(docker: &Docker, source: &Path) -> Result<()> {
         let body = bollard::body_full(archive(source)?.into());
         let created = docker.create_plugin(options, body).await;
         created.context("cannot create the plugin")?;
+        lifecycle.enable().await?;
     }
-    enable_plugin(docker).await?;
     tracing::info!("plugin enabled");
     Ok(())
 }

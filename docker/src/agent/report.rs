@@ -13,12 +13,15 @@ use tokio::time::{sleep, timeout};
 use super::discovery;
 use super::missing_agents::MissingAgents;
 use crate::host_dir::{Entry, HostDir};
-use crate::{command, engine, unshadow};
+use crate::lifecycle::Lifecycle;
+use crate::{command, engine, stranded, unshadow};
 
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
 /// An unchanged report is sent this often. The response also reveals a recovery.
 const SEND_INTERVAL: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(25);
+/// The master refuses a large report. Further directories appear as these are removed.
+const STRANDED_MAX: usize = 20;
 const SERVICE_LABEL: &str = "com.docker.swarm.service.name";
 
 pub(super) struct HostReporter {
@@ -94,6 +97,11 @@ impl HostReporter {
         report
             .problems
             .extend(has_stale_secret.then_some(HostProblem::StaleSecret));
+        let stranded = stranded::directories(&self.docker, Some(&self.dir)).await?;
+        for path in stranded.iter().take(STRANDED_MAX) {
+            let path = path.display().to_string();
+            report.problems.push(HostProblem::StrandedFiles(path));
+        }
         if is_manager {
             let service = match &report.installation {
                 Installation::Swarm { service, .. } => Some(service.as_str()),
@@ -109,6 +117,14 @@ impl HostReporter {
 
     fn log_new_problems(&self, new: &HostReport) {
         for problem in &new.problems {
+            if let HostProblem::StrandedFiles(path) = problem
+                && !self.report.problems.contains(problem)
+            {
+                tracing::warn!(
+                    path,
+                    "a container wrote files to this host's disk instead of its volume; `polyfs doctor` gives the fix"
+                );
+            }
             if let HostProblem::ShadowedVolume(volume) = problem
                 && !self.report.problems.contains(problem)
             {
@@ -163,7 +179,8 @@ impl HostReporter {
             Some(known) if supersedes(cluster, known) && self.dir.is_recovering() => return Ok(()),
             Some(known) if supersedes(cluster, known) => {
                 tracing::warn!(%cluster, "the cluster was recovered; restarting the plugin and its containers");
-                let restarted = engine::restart_plugin(&self.docker).await;
+                let lifecycle = Lifecycle::lock(&self.docker, Some(&self.dir)).await?;
+                let restarted = lifecycle.restart().await;
                 restarted.context("cannot replace the mounts of the old cluster")?;
             }
             _ => {}

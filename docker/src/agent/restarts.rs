@@ -1,16 +1,17 @@
-//! Restarts containers whose mount has died. They would otherwise stay "Up" and get ENOTCONN forever.
+//! Restarts containers whose mount has died. They would otherwise stay "Up" and get ENOTCONN forever. The same goes for
+//! one that has a bare mount point.
 //!
 //! A container whose mount was fenced is stopped instead: its successor runs elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use bollard::Docker;
 use futures::future::join_all;
-use tokio::task::JoinHandle;
 
-use super::retry::Restart;
+use super::retry::{Run, Verdict, Verdicts};
 use crate::control::{self, Container, Request, Response};
 use crate::engine::{self, found};
 use crate::host_dir::HostDir;
@@ -18,11 +19,9 @@ use crate::host_dir::HostDir;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// How many rounds follow a mount's death. A container that was starting at that moment is listed only later.
 const ROUNDS: u32 = 5;
-const TASK_LABEL: &str = "com.docker.swarm.task.id";
 
-pub(super) async fn watch(docker: Docker, dir: HostDir) {
+pub(super) async fn watch(docker: Docker, dir: HostDir, verdicts: Arc<Verdicts>) {
     let (mut epoch, mut rounds_left) = (String::new(), 0);
-    let mut retries = BTreeMap::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
         let Ok(response) = control::call(&dir, &Request::default()).await else {
@@ -32,7 +31,7 @@ pub(super) async fn watch(docker: Docker, dir: HostDir) {
             (epoch, rounds_left) = (response.mount_epoch, ROUNDS);
         }
         if rounds_left > 0 {
-            match restart_disconnected(&docker, &dir, &mut retries).await {
+            match restart_disconnected(&docker, &dir, &verdicts).await {
                 Ok(()) => rounds_left -= 1,
                 Err(error) => {
                     tracing::warn!("cannot restart containers with dead mounts: {error:#}")
@@ -42,56 +41,39 @@ pub(super) async fn watch(docker: Docker, dir: HostDir) {
     }
 }
 
-/// `retries` holds the tasks that continue failed restarts, by container.
-async fn restart_disconnected(
-    docker: &Docker,
-    dir: &HostDir,
-    retries: &mut BTreeMap<String, JoinHandle<()>>,
-) -> Result<()> {
-    let mut restarts = BTreeMap::new();
+async fn restart_disconnected(docker: &Docker, dir: &HostDir, verdicts: &Verdicts) -> Result<()> {
+    let mut runs = BTreeMap::new();
     let (mut request, mut tasks) = (Request::default(), BTreeSet::new());
     for container in docker.list_containers(None).await? {
         let volumes = engine::volumes_of(&container);
-        let Some(id) = container.id.filter(|_| !volumes.is_empty()) else {
+        let Some(id) = container.id.clone().filter(|_| !volumes.is_empty()) else {
             continue;
         };
-        if container
-            .labels
-            .is_some_and(|labels| labels.contains_key(TASK_LABEL))
-        {
+        if engine::is_task(&container) {
             tasks.insert(id.clone());
         }
         let details = found(docker.inspect_container(&id, None).await)?;
-        if let Some(state) = details.and_then(|details| details.state)
-            && let Some(pid) = state.pid.and_then(|pid| pid.try_into().ok())
+        if let Some(details) = details
+            && let Some(pid) = details
+                .state
+                .as_ref()
+                .and_then(|it| it.pid?.try_into().ok())
         {
-            let restart = Restart {
-                id: id.clone(),
-                started_at: state.started_at,
-                volumes: volumes.clone(),
-            };
-            restarts.insert(id.clone(), restart);
+            runs.insert(id.clone(), Run::of(&details));
             request.containers.push(Container { id, pid, volumes });
         }
     }
     let response = control::call(dir, &request).await?;
     let remedies = Vec::from_iter(remedies(&response, &tasks));
-    retries.retain(|id, retry| {
-        if remedies.iter().any(|(other, _)| other == id) {
-            retry.abort();
-        }
-        !retry.is_finished()
-    });
-    let results = join_all(remedies.iter().map(|&(id, it)| apply(docker, id, it))).await;
-    for (&(id, remedy), result) in remedies.iter().zip(&results) {
-        if remedy == Remedy::Restart
-            && result.is_err()
-            && let Some(restart) = restarts.remove(id)
-        {
-            let retry = tokio::spawn(restart.retry(docker.clone(), dir.clone()));
-            retries.insert(id.to_owned(), retry);
+    // Saved first, because the start may fail, or the host may lose power after the stop.
+    for &(id, remedy) in &remedies {
+        match (runs.remove(id), remedy) {
+            (Some(run), Remedy::Restart) => verdicts.set(id, run, Verdict::Start),
+            (Some(run), Remedy::KillFenced) => verdicts.set(id, run, Verdict::Superseded),
+            _ => {}
         }
     }
+    let results = join_all(remedies.iter().map(|&(id, it)| apply(docker, id, it))).await;
     results.into_iter().collect()
 }
 

@@ -1,85 +1,320 @@
-//! Starts a container that a failed restart has left stopped. Docker applies no restart policy to it.
+//! Starts the containers that PolyFS has left stopped. Docker applies no restart policy after a failed start.
+//!
+//! These are the containers that the agent restarts, and those with a restart policy whose start failed on a volume. The
+//! engine keeps that error until a start succeeds, so a container that was stopped while it ran does not have it.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bollard::Docker;
+use bollard::models::{
+    ContainerInspectResponse, ContainerSummary, ContainerSummaryStateEnum as State,
+    RestartPolicyNameEnum as Policy,
+};
+use bollard::query_parameters::ListContainersOptions;
+use parking_lot::Mutex;
 use polyfs_supervisor::volumes;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
 
 use crate::control::{self, Request};
-use crate::engine::found;
-use crate::host_dir::HostDir;
+use crate::engine::{self, found};
+use crate::host_dir::{Entry, HostDir};
 
-const INTERVAL: Duration = Duration::from_secs(2);
-/// A start fails while the plugin is restarting or the cluster is unavailable.
-const RETRY_TIME: Duration = Duration::from_secs(30 * 60);
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause doubles after each start that fails although the cluster responds.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Longer than a dead mount keeps an exclusive volume, even after a change of master.
 const SUCCESSOR_TIME: Duration = Duration::from_secs(45);
+/// The engine reports the cause of a failed start only as text. These occur if the plugin refuses or is unreachable, if it
+/// is disabled, and if its mount has ended before the bind.
+const VOLUME_ERRORS: [&str; 6] = [
+    "error while mounting volume",
+    "VolumeDriver.",
+    "no such volume",
+    "volume plugin",
+    "polyfs.sock",
+    "/propagated-mount/",
+];
 
-/// The restart of one container.
-pub(super) struct Restart {
-    pub(super) id: String,
-    /// The start time of the run that it ends.
-    pub(super) started_at: Option<String>,
-    pub(super) volumes: Vec<String>,
+/// A container's last run. A later start, or a change of the restart policy, voids what was decided about it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Run {
+    started_at: Option<String>,
+    has_policy: bool,
 }
 
-enum Attempt {
-    /// The container has been started or removed.
-    Finished,
-    /// One of its exclusive volumes has a writer.
-    Held,
-    Unfinished,
-}
-
-impl Restart {
-    /// Gives up if the container has a successor, from which a later start could take an exclusive volume.
-    pub(super) async fn retry(self, docker: Docker, dir: HostDir) {
-        let (container, deadline) = (&self.id, Instant::now() + RETRY_TIME);
-        let mut held_since = None;
-        while Instant::now() < deadline {
-            tokio::time::sleep(INTERVAL).await;
-            match self.attempt(&docker, &dir).await {
-                Ok(Attempt::Finished) => return,
-                Ok(Attempt::Held) => {
-                    if held_since.get_or_insert_with(Instant::now).elapsed() > SUCCESSOR_TIME {
-                        return tracing::warn!(
-                            container,
-                            "its exclusive volume has another writer; leaving the container stopped"
-                        );
-                    }
-                    continue;
-                }
-                Ok(Attempt::Unfinished) => {}
-                Err(error) => {
-                    tracing::debug!(container, "cannot start the container yet: {error:#}");
-                }
-            }
-            held_since = None;
+impl Run {
+    pub(super) fn of(container: &ContainerInspectResponse) -> Self {
+        let policy = || {
+            container
+                .host_config
+                .as_ref()?
+                .restart_policy
+                .as_ref()?
+                .name
+        };
+        let state = container.state.as_ref();
+        Self {
+            started_at: state.and_then(|state| state.started_at.clone()),
+            has_policy: !matches!(policy(), None | Some(Policy::EMPTY | Policy::NO)),
         }
-        tracing::warn!(
-            container,
-            "the container has not restarted; start it by hand"
-        );
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Verdict {
+    Start,
+    /// It may have a successor, whose volume a later start would take or share.
+    Superseded,
+}
+
+/// The verdicts by container ID, which outlast the agent.
+pub(super) struct Verdicts {
+    dir: HostDir,
+    all: Mutex<BTreeMap<String, (Run, Verdict)>>,
+    /// Whether no earlier agent on this host has kept verdicts.
+    is_new: bool,
+}
+
+impl Verdicts {
+    pub(super) fn load(dir: HostDir) -> Result<Self> {
+        let saved = dir.read(Entry::Restarts)?;
+        let all = serde_json::from_str(saved.as_deref().unwrap_or("{}")).unwrap_or_else(|error| {
+            tracing::warn!(%error, "the list of containers to restart is corrupt; ignoring it");
+            BTreeMap::new()
+        });
+        let all = Mutex::new(all);
+        Ok(Self {
+            dir,
+            all,
+            is_new: saved.is_none(),
+        })
     }
 
-    async fn attempt(&self, docker: &Docker, dir: &HostDir) -> Result<Attempt> {
-        control::call(dir, &Request::default()).await?;
-        let details = found(docker.inspect_container(&self.id, None).await)?;
-        let state = details.and_then(|details| details.state);
-        let Some(state) = state.filter(|state| state.started_at == self.started_at) else {
-            return Ok(Attempt::Finished);
-        };
-        if state.running == Some(true) {
-            return Ok(Attempt::Unfinished);
+    pub(super) fn set(&self, id: &str, run: Run, verdict: Verdict) {
+        self.all.lock().insert(id.into(), (run, verdict));
+        self.save();
+    }
+
+    fn forget(&self, id: &str) {
+        self.all.lock().remove(id);
+        self.save();
+    }
+
+    /// A full disk must not keep containers stopped.
+    fn save(&self) {
+        let text = serde_json::json!(*self.all.lock()).to_string();
+        if let Err(error) = self.dir.write(Entry::Restarts, &text) {
+            tracing::warn!("cannot save the list of containers to restart: {error:#}");
         }
-        for name in &self.volumes {
-            let volume = volumes::find(dir, name).await?;
-            if volume.is_some_and(|volume| volume.writer.is_some()) {
-                return Ok(Attempt::Held);
+    }
+
+    fn must_start(&self, id: &str, container: &ContainerInspectResponse) -> bool {
+        let Some(state) = container
+            .state
+            .as_ref()
+            .filter(|it| it.running != Some(true))
+        else {
+            return false;
+        };
+        let run = Run::of(container);
+        if let Some((_, verdict)) = self.all.lock().get(id).filter(|(known, _)| *known == run) {
+            return *verdict == Verdict::Start;
+        }
+        let is_due = run.has_policy && has_failed_on_volume(container);
+        if is_due {
+            tracing::info!(
+                container = id,
+                error = state.error,
+                "start failed on a volume; retrying"
+            );
+            // The next start may fail for another reason, such as a container that this one depends on.
+            self.set(id, run, Verdict::Start);
+        }
+        is_due
+    }
+}
+
+fn has_failed_on_volume(container: &ContainerInspectResponse) -> bool {
+    let error = container.state.as_ref().and_then(|it| it.error.as_ref());
+    error.is_some_and(|error| VOLUME_ERRORS.iter().any(|it| error.contains(it)))
+}
+
+fn is_candidate(container: &ContainerSummary) -> bool {
+    matches!(container.state, Some(State::CREATED | State::EXITED))
+        && !engine::volumes_of(container).is_empty()
+        && !engine::is_task(container)
+}
+
+#[derive(Clone)]
+pub(super) struct Starter {
+    pub(super) docker: Docker,
+    pub(super) dir: HostDir,
+    pub(super) verdicts: Arc<Verdicts>,
+}
+
+impl Starter {
+    pub(super) async fn watch(self) {
+        while self.verdicts.is_new && self.exempt_earlier_failures().await.is_err() {
+            sleep(SCAN_INTERVAL).await;
+        }
+        let mut tasks = BTreeMap::new();
+        loop {
+            if let Err(error) = self.scan(&mut tasks).await {
+                tracing::debug!("cannot look for stopped containers: {error:#}");
+            }
+            sleep(SCAN_INTERVAL).await;
+        }
+    }
+
+    /// An earlier release did not retry, so the user may have replaced a container that failed under it.
+    async fn exempt_earlier_failures(&self) -> Result<()> {
+        let stopped = self.containers().await?.into_iter().filter(is_candidate);
+        for id in stopped.filter_map(|container| container.id) {
+            let container = found(self.docker.inspect_container(&id, None).await)?;
+            if let Some(container) = container.filter(has_failed_on_volume) {
+                let verdict = (Run::of(&container), Verdict::Superseded);
+                self.verdicts.all.lock().entry(id).or_insert(verdict);
             }
         }
-        found(docker.start_container(&self.id, None).await)?;
-        Ok(Attempt::Finished)
+        self.verdicts.save();
+        Ok(())
+    }
+
+    async fn containers(&self) -> Result<Vec<ContainerSummary>> {
+        let options = ListContainersOptions {
+            all: true,
+            ..ListContainersOptions::default()
+        };
+        Ok(self.docker.list_containers(Some(options)).await?)
+    }
+
+    /// Each container gets a task, because the engine does not respond about one that it is starting.
+    async fn scan(&self, tasks: &mut BTreeMap<String, JoinHandle<()>>) -> Result<()> {
+        let mut removed = self.verdicts.all.lock().clone();
+        let containers = self.containers().await?;
+        tasks.retain(|_, task| !task.is_finished());
+        for container in containers {
+            let volumes = engine::volumes_of(&container);
+            let is_candidate = is_candidate(&container);
+            let id = container.id.unwrap_or_default();
+            removed.remove(&id);
+            if is_candidate && !tasks.contains_key(&id) {
+                tasks.insert(id.clone(), tokio::spawn(self.clone().retry(id, volumes)));
+            }
+        }
+        removed.keys().for_each(|id| self.verdicts.forget(id));
+        Ok(())
+    }
+
+    /// Also ends while the engine, the plugin or the cluster is unavailable. The next scan then begins again.
+    async fn retry(self, id: String, volumes: Vec<String>) {
+        if let Err(error) = self.start(&id, &volumes).await {
+            tracing::debug!(container = id, "cannot start the container yet: {error:#}");
+        }
+    }
+
+    async fn start(&self, id: &str, volumes: &[String]) -> Result<()> {
+        let (mut held_since, mut pause) = (None, PAUSE_MIN);
+        while let Some(run) = self.due_run(id).await? {
+            if self.has_writer(volumes).await? {
+                if held_since.get_or_insert_with(Instant::now).elapsed() > SUCCESSOR_TIME {
+                    self.verdicts.set(id, run, Verdict::Superseded);
+                    tracing::warn!(
+                        container = id,
+                        "its exclusive volume has another writer; leaving the container stopped"
+                    );
+                }
+                sleep(PAUSE_MIN).await;
+                continue;
+            }
+            // The user may have started and stopped it while the cluster was slow to respond.
+            if self.due_run(id).await?.is_none() {
+                break;
+            }
+            let Err(error) = self.docker.start_container(id, None).await else {
+                tracing::info!(container = id, "started the container");
+                break;
+            };
+            if pause == PAUSE_MIN {
+                tracing::warn!(container = id, %error, "cannot start the container; retrying");
+            }
+            sleep(pause).await;
+            (held_since, pause) = (None, PAUSE_MAX.min(pause * 2));
+        }
+        Ok(())
+    }
+
+    /// The container's last run, if it must be started.
+    async fn due_run(&self, id: &str) -> Result<Option<Run>> {
+        control::call(&self.dir, &Request::default()).await?;
+        let container = found(self.docker.inspect_container(id, None).await)?;
+        let container = container.filter(|it| self.verdicts.must_start(id, it));
+        Ok(container.as_ref().map(Run::of))
+    }
+
+    /// Whether one of these volumes is exclusive, and mounted.
+    async fn has_writer(&self, names: &[String]) -> Result<bool> {
+        for name in names {
+            let volume = volumes::find(&self.dir, name).await?;
+            if volume.is_some_and(|volume| volume.writer.is_some()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const NO_CLUSTER: &str = "error while mounting volume '': VolumeDriver.Mount: no response";
+    const NO_PORT: &str = "port is already allocated";
+
+    fn stopped(policy: &str, started_at: &str, error: &str) -> ContainerInspectResponse {
+        let state = json!({"Running": false, "StartedAt": started_at, "Error": error});
+        let config = json!({"RestartPolicy": {"Name": policy}});
+        serde_json::from_value(json!({"State": state, "HostConfig": config})).unwrap()
+    }
+
+    #[test]
+    fn only_a_start_that_failed_on_a_volume_is_retried() {
+        let temporary = tempfile::tempdir().unwrap();
+        let verdicts = Verdicts::load(HostDir::new(temporary.path())).unwrap();
+        for (policy, started_at, error, wanted) in [
+            ("always", "monday", "", false),
+            ("always", "monday", NO_PORT, false),
+            ("no", "monday", NO_CLUSTER, false),
+            ("always", "monday", NO_CLUSTER, true),
+            ("always", "monday", NO_PORT, true),
+            ("no", "monday", NO_CLUSTER, false),
+            ("always", "tuesday", "", false),
+        ] {
+            let found = verdicts.must_start("a", &stopped(policy, started_at, error));
+            assert_eq!(found, wanted, "{policy} {started_at} {error}");
+        }
+    }
+
+    #[test]
+    fn verdicts_outlast_the_agent_until_the_container_runs_again() {
+        let temporary = tempfile::tempdir().unwrap();
+        let load = || Verdicts::load(HostDir::new(temporary.path())).unwrap();
+        let (web, db) = (
+            stopped("no", "monday", ""),
+            stopped("always", "monday", NO_CLUSTER),
+        );
+        load().set("web", Run::of(&web), Verdict::Start);
+        load().set("db", Run::of(&db), Verdict::Superseded);
+        assert!(load().must_start("web", &web) && !load().must_start("db", &db));
+        assert!(!load().must_start("web", &stopped("no", "tuesday", "")));
+        assert!(load().must_start("db", &stopped("always", "tuesday", NO_CLUSTER)));
     }
 }

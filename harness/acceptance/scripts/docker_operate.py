@@ -283,6 +283,8 @@ def recovery(hosts: list[Host]) -> None:
     for host in first, worker:
         host.sh(f"{RUN} -d --name user --stop-signal KILL {SHARED} app sleep 1d")
     first.sh("docker exec user sh -c 'echo kept | dd of=/data/file conv=fsync'")
+    second.sh(f"{RUN} -d --name user --restart always {SHARED} app sleep 1d")
+    second.sync()
 
     lose([second, third], [first, worker])
     recover_two(first, worker)
@@ -297,6 +299,7 @@ def recovery(hosts: list[Host]) -> None:
     join(second, first, "worker")
     output(as_user(second, documented("Adding a host again")))
     await_members([first, second, worker])
+    until("the rejoined host's container has its data", partial(has_data, second))
 
     lose([second, worker], [first])
     assert all(map(is_preview, recover((first, ""))))

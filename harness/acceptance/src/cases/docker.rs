@@ -38,6 +38,20 @@ pub(super) const FAULTS: TestCase = TestCase {
     ..SINGLE
 };
 
+pub(super) const PROPAGATION: TestCase = TestCase {
+    id: "docker-propagation",
+    title: "one engine: a mount that it cannot see is refused and repaired, and stranded files are reported and kept",
+    run: |context| script(context, "docker_restarts.py", "propagation"),
+    ..SINGLE
+};
+
+pub(super) const LATE: TestCase = TestCase {
+    id: "docker-late",
+    title: "one engine: containers return to their volumes after racing enables, a late cluster and a late disk",
+    run: |context| script(context, "docker_restarts.py", "late"),
+    ..FAULTS
+};
+
 pub(super) const DISKS: TestCase = TestCase {
     id: "docker-disks",
     title: "one engine: a running plugin gets a list of disks, volume options place data on them, and one rejoins and then recovers the cluster",
