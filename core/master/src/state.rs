@@ -358,14 +358,7 @@ impl MasterState {
                 }
                 None => Reply::NotFound,
             },
-            Entry::ForgetSession { session } => match self.sessions.get(&session) {
-                Some(known) if known.ended => {
-                    self.sessions.remove(&session);
-                    Reply::Done
-                }
-                Some(_) => Reply::InUse,
-                None => Reply::Done,
-            },
+            Entry::ForgetSession { session } => self.forget_session(session),
             Entry::Set { name, value } => self.set(name, value),
             Entry::Snapshot(entry) => snapshots::apply(self, entry),
             Entry::Token(entry) => tokens::apply(self, entry),
@@ -380,6 +373,14 @@ impl MasterState {
             Entry::Raise { to, known_by } => self.raise(to, &known_by),
             Entry::All { .. } => Reply::NotFound,
         }
+    }
+
+    fn forget_session(&mut self, session: SessionId) -> Reply {
+        if self.sessions.get(&session).is_some_and(|it| !it.ended) {
+            return Reply::InUse;
+        }
+        self.sessions.remove(&session);
+        Reply::Done
     }
 
     /// P3: only a cluster that has never had a second node may dissolve.
@@ -593,6 +594,8 @@ impl MasterState {
         let dead = self.dead.iter().map(|id| Piece::Dead(*id));
         let removed = self.removed.iter().map(|(id, v)| Piece::Removed(*id, *v));
         let events = self.events.iter().map(|(n, v)| Piece::Event(*n, v.clone()));
+        let limits = self.catalog.snapshot_limits.iter();
+        let copies = self.catalog.copies.iter();
         let claims = self.catalog.claims.iter();
         let declarations = self.catalog.declarations.iter();
         header
@@ -632,18 +635,8 @@ impl MasterState {
                     .cloned()
                     .map(Piece::ErasurePolicies),
             )
-            .chain(
-                self.catalog
-                    .snapshot_limits
-                    .iter()
-                    .map(|(id, v)| Piece::SnapshotLimit(*id, *v)),
-            )
-            .chain(
-                self.catalog
-                    .copies
-                    .iter()
-                    .map(|(id, v)| Piece::CopyProgress(*id, v.clone())),
-            )
+            .chain(limits.map(|(id, v)| Piece::SnapshotLimit(*id, *v)))
+            .chain(copies.map(|(id, v)| Piece::CopyProgress(*id, v.clone())))
             .chain(epochs.map(|(id, v)| Piece::WriterEpoch(*id, *v)))
             .chain(backups.map(|(k, v)| Piece::Backup(k.clone(), v.clone())))
             .chain(pools.map(|(id, v)| Piece::Pool(*id, v.clone())))
