@@ -10,6 +10,8 @@ use polyfs_supervisor::volumes::Failure;
 use tokio::time::{sleep, timeout_at};
 
 use super::catalog::Catalog;
+use super::creations::Creations;
+use super::fill_gate::{FillGate, Request};
 use super::{MOUNT_WAIT, containers};
 use crate::exclusive;
 use crate::host_dir::HostDir;
@@ -21,6 +23,7 @@ pub(super) struct Admission {
     pub(super) dir: HostDir,
     pub(super) catalog: Arc<Catalog>,
     pub(super) mounts: Arc<Mounts>,
+    pub(super) fills: Arc<FillGate>,
 }
 
 impl Admission {
@@ -39,8 +42,33 @@ impl Admission {
                 )
             })??;
         }
+        super::options::on_mount(&self.dir, volume, &self.catalog.declared(volume)).await;
         let is_shared = || self.catalog.is_shared(volume);
-        self.mounts.acquire_until(&source, id, end, is_shared).await
+        let path = self
+            .mounts
+            .acquire_until(&source, id, end, is_shared)
+            .await?;
+
+        let request = Request {
+            volume: volume.into(),
+            id: id.into(),
+            options: self.catalog.root_options(volume).await,
+            creations: Creations(containers::directory(&self.dir).ok()),
+            deadline: end,
+        };
+        let admitted = self.fills.on_mount(request, &path).await;
+        if admitted.is_err() {
+            // Docker sends no unmount request after a failure.
+            self.mounts.forget(&source, id);
+        }
+        admitted.map(|()| path)
+    }
+
+    pub(super) async fn release(&self, volume: &str, id: &str) {
+        let source = Source::writable(volume);
+        let has_path = self.mounts.visible_path(&source).is_some();
+        self.fills.on_unmount(volume, id, has_path).await;
+        self.mounts.release(&source, id).await;
     }
 
     /// Retries for as long as the cluster is unavailable.

@@ -17,6 +17,20 @@ pub(super) const EXCLUSIVE: TestCase = TestCase {
     ..FAULTS
 };
 
+pub(super) const FILL: TestCase = TestCase {
+    id: "docker-fill",
+    title: "one engine: containers wait for a volume's first fill, and a failed fill is refused until it is redone",
+    run: |context| script(context, "docker_fill.py", "one-host"),
+    ..SINGLE
+};
+
+pub(super) const FILL_FAULTS: TestCase = TestCase {
+    id: "docker-interrupted-fill",
+    title: "two engines: no container starts on a fill that is running, paused or cut off by a power failure",
+    run: |context| script(context, "docker_fill.py", "two-hosts"),
+    ..FAULTS
+};
+
 pub(super) const FAILOVER: TestCase = TestCase {
     id: "swarm-failover",
     title: "three engines: PostgreSQL on an exclusive volume loses no commit when its host is partitioned, frozen or powered off",
