@@ -18,6 +18,7 @@ use polyfs_processes::metadata::Metadata;
 use polyfs_tooling::docker28;
 use polyfs_tooling::workspace::Workspace;
 
+pub use crate::cases::systemd::run_systemd_hosts;
 use crate::cases::{DEFAULT, DEFERRED, LONG, fixture, format};
 pub use crate::group::{Group, TestResult, run_one, upgrades};
 pub use crate::runner::{Options, WorkerArguments, run_worker};
@@ -84,6 +85,7 @@ pub fn open_fixtures(binary: PathBuf) -> Result<()> {
             &format::RELEASED,
             &fixture::RELEASED_VOLUMES,
             &fixture::RELEASED_BACKUPS,
+            &fixture::RELEASED_POOLS,
         ],
         &options,
     )

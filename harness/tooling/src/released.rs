@@ -11,9 +11,9 @@ use crate::install;
 use crate::workspace::Workspace;
 
 /// The commit of the latest release.
-pub const LATEST: &str = "67875bb";
+pub const LATEST: &str = "2908ce9";
 /// The commits of the other releases, oldest first.
-const EARLIER: &[&str] = &["b6a809c", "893bb70"];
+const EARLIER: &[&str] = &["b6a809c", "893bb70", "67875bb"];
 const BUILD_LIMIT: Duration = Duration::from_secs(60 * 60);
 const VERSION_LIMIT: Duration = Duration::from_secs(60);
 
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn only_the_commit_of_a_release_identifies_it() {
         assert_eq!(release_in("polyfs 0.1.0 (893bb7092b2c)"), Some("893bb70"));
-        assert_eq!(release_in("polyfs 0.2.0 (67875bb9)"), Some(LATEST));
+        assert_eq!(release_in("polyfs 0.3.0 (2908ce90)"), Some(LATEST));
         assert_eq!(release_in("polyfs 0.1.0 (1e6ed893bb70)"), None);
         assert_eq!(release_in("polyfs 0.1.0 (unknown)"), None);
     }
