@@ -6,13 +6,13 @@ use anyhow::{Context as _, Result};
 use polyfs_tooling::released;
 use polyfs_tooling::workspace::Workspace;
 
-use crate::cases::{DEFAULT, DEFERRED, LONG, find, upgrade};
+use crate::cases::{DEFAULT, DEFERRED, LONG, find, systemd, upgrade};
 use crate::runner::{self, Options};
 
 /// The tests of one part.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Group {
-    /// Those that take too long for CI.
+    /// Those that take too long for CI, and have no part of their own.
     Long,
     /// Those that also run with deferred metadata.
     Deferred,
@@ -23,7 +23,10 @@ pub enum Group {
 impl Group {
     pub fn ids(self) -> Vec<&'static str> {
         let tests = match self {
-            Self::Long => LONG.to_vec(),
+            Self::Long => {
+                let all = LONG.iter().copied();
+                all.filter(|test| test.id != systemd::HOSTS.id).collect()
+            }
             Self::Deferred => DEFERRED.to_vec(),
             Self::Docker28 => {
                 let all = DEFAULT.iter().chain(LONG).copied();

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 /// Without `--budget`, no extra time is given beyond this.
-pub(super) const DEFAULT_TOTAL: Duration = Duration::from_secs(11 * 3600);
+pub(super) const DEFAULT_TOTAL: Duration = Duration::from_secs(12 * 3600);
 
 /// The budget of one part. Builds do not count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,6 +17,7 @@ mod soak;
 mod state;
 mod suite;
 mod summary;
+mod systemd_hosts;
 #[cfg(test)]
 mod tests;
 
@@ -42,7 +43,7 @@ pub(crate) struct Arguments {
     /// Keep the run in this file, and never repeat what it records unless asked to [default: nightly.jsonl in the target directory]
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
-    /// Stop after this time, such as 2h50m; the same command continues the run [default: about 11h]
+    /// Stop after this time, such as 2h50m; the same command continues the run [default: about 12h]
     #[arg(long, value_name = "TIME", value_parser = budget::parse_duration)]
     budget: Option<Duration>,
     /// The most time that this command gives to a part, or to each part; repeatable

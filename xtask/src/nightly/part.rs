@@ -8,7 +8,7 @@ use polyfs_processes::metadata::Metadata::{Deferred, Durable};
 
 use super::setup::{Options, Setup};
 use super::suite::{Outcome, Suite};
-use super::{acceptance, exerciser, fault_matrix, ignored_tests, seeds, soak};
+use super::{acceptance, exerciser, fault_matrix, ignored_tests, seeds, soak, systemd_hosts};
 use crate::accept::Group;
 use crate::fuzz::Fuzzer;
 use crate::sim::Floor;
@@ -57,6 +57,8 @@ pub(super) enum Part {
     Accept,
     /// The Docker and Swarm tests on Docker 28, where a power-off discards unsynced writes
     Docker28,
+    /// One hour of reboots, power cuts and operations on three hosts with systemd and Swarm
+    SystemdHosts,
     /// Deferred metadata: 4,000 seeds of core's machines in each fault profile
     DeferredMachines,
     /// Deferred metadata: 500 seeds of clusters
@@ -71,7 +73,7 @@ type Open = for<'a> fn(Setup<'a>) -> Result<Suite<'a>>;
 
 /// How a part runs.
 pub(super) struct Definition {
-    /// Its share of the eleven hours.
+    /// Its share of the twelve hours.
     pub(super) budget: Duration,
     pub(super) open: Open,
 }
@@ -110,6 +112,7 @@ impl Part {
             Self::Upgrade => minutes(15, acceptance::upgrade),
             Self::Accept => minutes(100, |it| acceptance::open(it, Group::Long)),
             Self::Docker28 => minutes(15, |it| acceptance::open(it, Group::Docker28)),
+            Self::SystemdHosts => minutes(60, |it| Ok(systemd_hosts::open(it))),
             Self::DeferredMachines => {
                 minutes(10, |it| seeds::open(it, Floor::Machine, Deferred, 4_000))
             }
