@@ -26,7 +26,8 @@ const IDLE_POLLS: u32 = 60;
 /// A copy without progress for this long belongs to an engine that has died.
 const STALLED_POLLS: u32 = 2400;
 /// The time for the last check, after a request's deadline.
-const CHECK_MARGIN: Duration = Duration::from_secs(25);
+const CHECK_MARGIN: Duration = Duration::from_secs(10);
+const UNAVAILABLE: &str = "the cluster is unavailable; run `polyfs status` for the cause";
 
 /// A mount request that has got its mount.
 pub(super) struct Request {
@@ -53,10 +54,9 @@ impl FillGate {
     /// Waits until the volume at `path` is complete, or this request may fill it.
     pub(super) async fn on_mount(&self, request: Request, path: &Path) -> Result<()> {
         let (path, limit) = (path.to_owned(), request.deadline + CHECK_MARGIN);
-        let entering = unblock(move || anyhow::Ok((request.enter(&path)?, request)));
-        let unavailable = "the cluster is unavailable; run `polyfs status` for the cause";
+        let entering = unblock(move || anyhow::Ok((request.enter_through_outage(&path)?, request)));
         let entered = timeout_at(limit.into(), entering).await.ok();
-        let (Some(root), request) = entered.context(unavailable)??? else {
+        let (Some(root), request) = entered.context(UNAVAILABLE)??? else {
             return Ok(());
         };
 
@@ -93,6 +93,20 @@ impl FillGate {
 }
 
 impl Request {
+    /// The mount's calls time out sooner than the request.
+    fn enter_through_outage(&self, path: &Path) -> Result<Option<Root>> {
+        let errno = |error: &anyhow::Error| error.downcast_ref::<io::Error>()?.raw_os_error();
+        loop {
+            match self.enter(path) {
+                Err(error) if errno(&error) == Some(nix::libc::EIO) => {
+                    ensure!(Instant::now() < self.deadline, UNAVAILABLE);
+                    std::thread::sleep(POLL_INTERVAL);
+                }
+                result => return result,
+            }
+        }
+    }
+
     /// Returns the root, locked and marked, if Docker may copy into it.
     fn enter(&self, path: &Path) -> Result<Option<Root>> {
         let volume = &self.volume;
