@@ -102,8 +102,10 @@ def run(host: SystemdHost) -> None:
     assert host.sh("cat /srv/limited/{last,other} | wc -c") == "6000000"
     passed("the last writes of a service are saved at shutdown")
 
-    host.sh("""{ echo first; systemctl stop polyfs-node; echo second; } |
-        timeout 60 cat >/srv/old-line/lost""")
+    # The writer's close() waits for the cluster, which keeps the mount in use.
+    host.sh("""exec &>/dev/null; cd /srv/old-line; exec 3> >(exec cat >lost)
+        echo first >&3; until [ -s lost ]; do sleep 0.1; done
+        systemctl stop polyfs-node; echo second >&3; sleep 1""")
     host.shut_down()
     host.save_logs(TREE)
     journal = (host.home / "log/journal.log").read_text()
