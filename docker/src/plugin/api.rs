@@ -14,7 +14,6 @@ use serde_json::{Value, json};
 
 use super::admission::Admission;
 use super::catalog::{Catalog, Volume};
-use super::root_options::RootMarks;
 use crate::options::ROOT_KEYS;
 
 /// The arguments of all methods.
@@ -41,15 +40,13 @@ struct Driver {
     admission: Admission,
     catalog: Arc<Catalog>,
     mounts: Arc<Mounts>,
-    marks: Arc<RootMarks>,
 }
 
-pub(super) fn router(admission: Admission, marks: Arc<RootMarks>) -> Router {
+pub(super) fn router(admission: Admission) -> Router {
     Router::new().fallback(handle).with_state(Driver {
         catalog: admission.catalog.clone(),
         mounts: admission.mounts.clone(),
         admission,
-        marks,
     })
 }
 
@@ -82,16 +79,13 @@ impl Driver {
                 let volume = self.catalog.get(&name).await.context("no such volume")?;
                 json!({"Volume": self.describe(&volume)})
             }
-            "/VolumeDriver.Path" => json!({"Mountpoint": self.mounts.path(&source)}),
+            "/VolumeDriver.Path" => json!({"Mountpoint": self.mounts.visible_path(&source)}),
             "/VolumeDriver.Mount" => {
                 let path = self.admission.acquire(&name, &id).await?;
-                let options = self.catalog.root_options(&name).await;
-                self.marks.on_mount(&name, &id, &path, options).await;
                 json!({"Mountpoint": path})
             }
             "/VolumeDriver.Unmount" => {
-                self.marks.on_unmount(&name, &id).await;
-                self.mounts.release(&source, &id).await;
+                self.admission.release(&name, &id).await;
                 json!({})
             }
             "/VolumeDriver.Create" => {
@@ -115,7 +109,7 @@ impl Driver {
     fn describe(&self, volume: &Volume) -> Value {
         json!({
             "Name": volume.name,
-            "Mountpoint": self.mounts.path(&Source::writable(&volume.name)),
+            "Mountpoint": self.mounts.visible_path(&Source::writable(&volume.name)),
             "CreatedAt": volume.created,
             "Status": volume.details,
         })
