@@ -27,9 +27,20 @@ def check_local_disks() -> None:
     assert not found, f"written to a local disk:\n{found}"
 
 
-def problems(hosts: list[SystemdHost], before: Counter[str]) -> Iterator[str]:
+def idle_writers(hosts: list[SystemdHost]) -> set[str]:
+    """Those that sync no record in the next 40 s."""
+    before = acknowledged()
+    for _ in range(8):
+        time.sleep(5)
+        idle = writers(hosts) - set(acknowledged() - before)
+        if not idle:
+            break
+    return idle
+
+
+def problems(hosts: list[SystemdHost]) -> Iterator[str]:
     """What does not run yet. The cheap checks come first."""
-    if idle := writers(hosts) - set(acknowledged() - before):
+    if idle := idle_writers(hosts):
         yield f"these do not write: {sorted(idle)}"
     for host in hosts:
         if not host.agent_is_healthy():
@@ -46,10 +57,8 @@ def await_service(hosts: list[SystemdHost]) -> None:
     """Waits until everything runs at the same time. It starts nothing."""
     deadline, reported = time.monotonic() + LIMIT_SECONDS, None
     while True:
-        before = acknowledged()
-        time.sleep(8)
+        problem = next(problems(hosts), None)
         check_local_disks()
-        problem = next(problems(hosts, before), None)
         if not problem:
             return
         assert time.monotonic() < deadline, f"after {LIMIT_SECONDS} s, {problem}"

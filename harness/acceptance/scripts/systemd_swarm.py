@@ -89,7 +89,8 @@ def isolate(arguments: argparse.Namespace) -> None:
         subprocess.run(["bash", str(fetch), str(TREE)], check=True)
     work = Path(tempfile.mkdtemp(prefix="polyfs-hosts-", dir="/var/tmp"))
     log(f"seed {arguments.seed}, in {work}")
-    command = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
+    command = ["bash", "-o", "pipefail", "-c", '"$@" 2>&1 | tee test.log', "bash"]
+    command += ["unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
     command += [sys.executable, "-B", str(SCRIPT), *sys.argv[1:], "--isolated"]
     command += [
         f"--seed={arguments.seed}",
@@ -102,7 +103,7 @@ def isolate(arguments: argparse.Namespace) -> None:
         for disk in work.glob("host*/disk.img"):
             disk.unlink()
     if done.returncode:
-        sys.exit(f"seed {arguments.seed} failed; the logs are in {work}/host*/log")
+        sys.exit(f"seed {arguments.seed} failed; see test.log and host*/log in {work}")
     shutil.rmtree(work)
     log(f"seed {arguments.seed} passed")
 
