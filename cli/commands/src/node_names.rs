@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::bail;
 use futures::future::join_all;
 use polyfs_access::status::{Known, look};
 use polyfs_args::node_names::{HostAndPort, NodeNames};
@@ -99,7 +98,7 @@ pub(crate) async fn resolve(
             };
             output::print(&format!("{json:#}"))?;
         }
-        bail!(why);
+        return Err(output::usage(why));
     }
     let mut seen = std::collections::BTreeSet::new();
     nodes.retain(|id| seen.insert(*id));

@@ -97,10 +97,10 @@ def check_names() -> None:
         for word in words.split():
             assert run(f"node undrain {word}").stdout.split()[0] == node, word
     assert "n1 has no" in run("node release web").stdout
-    refusal = query("node remove --force db", 1)
+    refusal = query("node remove --force db", 2)
     assert refusal["code"] == "ambiguous_node"
     assert "n2 (db.a.test" in refusal["why"] and "n3 (" in refusal["why"]
-    assert query("node ok-to-stop --wait nowhere", 1)["code"] == "unknown_node"
+    assert query("node ok-to-stop --wait nowhere", 2)["code"] == "unknown_node"
     assert "n2, n3, n1, n4 must not" in run("node ok-to-stop db web,n4 2", 1).stderr
     assert "is running" in run("node mark-dead web", 1).stderr
     until(
