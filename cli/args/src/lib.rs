@@ -178,7 +178,7 @@ pub enum Command {
     /// Find misconfigurations, and show how to fix each.
     ///
     /// Checks the kernel, FUSE, host filesystems, sync latency, reachability, round trips, clock skew, zones, versions,
-    /// plaintext and health. Without a cluster it checks only this machine. Exits with 1 if it finds an error.
+    /// mounts, plaintext and health. Without a cluster it checks only this machine. Exits with 1 if it finds an error.
     Doctor(Doctor),
     /// Check the consistency of all metadata and file data.
     Fsck(CommonOptions),

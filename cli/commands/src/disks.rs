@@ -68,7 +68,7 @@ async fn serve(mut options: NodeOptions, data: &DataOptions) -> Result<()> {
     };
     let mut end = signals::listen()?;
     let runtime = TokioRuntime::new();
-    let assignments = tokio::select! {
+    let (assignments, is_in_doubt) = tokio::select! {
         () = end.wait() => return Ok(()),
         assignments = prepare(&runtime, &mut options, &directories) => assignments?,
     };
@@ -81,7 +81,7 @@ async fn serve(mut options: NodeOptions, data: &DataOptions) -> Result<()> {
         biased;
         () = end.wait() => Ok(()),
         reason = maintenance::until_stopped() => Err(reason),
-        result = supervise(&mut children, options.mount.is_some()) => result,
+        result = supervise(&mut children, options.mount.is_some(), is_in_doubt) => result,
     };
     // The mount may need the other nodes to save its writes.
     for mounts in [true, false] {
@@ -93,12 +93,12 @@ async fn serve(mut options: NodeOptions, data: &DataOptions) -> Result<()> {
     result
 }
 
-/// Checks the directories and ports, and starts the waypoint.
+/// Checks the directories and ports, and starts the waypoint. Also returns whether only unknown disks forbid a bootstrap.
 async fn prepare(
     runtime: &TokioRuntime,
     options: &mut NodeOptions,
     directories: &[PathBuf],
-) -> Result<Vec<Assignment>> {
+) -> Result<(Vec<Assignment>, bool)> {
     let count = assignment::check_ports(options, directories.len())?;
     crate::memory::per_node(count)?;
     let disks = probe::all(directories).await?;
@@ -111,11 +111,12 @@ async fn prepare(
         }
     }
     let has = |content| disks.iter().any(|it| it.content == content);
-    let may_have_cluster = has(Content::Member) || has(Content::Unknown);
+    let may_have_cluster = probe::may_have_cluster(&disks);
     if !may_have_cluster && options.waypoint.is_empty() && options.serve_waypoint.is_none() {
         return Err(usage(JoinError::NoWaypoint.to_string()));
     }
-    if may_have_cluster && !has(Content::Member) && !options.join_only {
+    let is_in_doubt = may_have_cluster && !has(Content::Member) && !options.join_only;
+    if is_in_doubt {
         tracing::warn!(
             "a disk cannot be read and may belong to a cluster, so the others only join an existing one"
         );
@@ -138,7 +139,10 @@ async fn prepare(
         join_only: may_have_cluster,
         mounts: options.mount.is_some() && usize::from(index) == main,
     };
-    Ok((0..count).zip(directories).map(assign).collect())
+    Ok((
+        (0..count).zip(directories).map(assign).collect(),
+        is_in_doubt,
+    ))
 }
 
 struct Child {
@@ -146,10 +150,27 @@ struct Child {
     service: Service,
 }
 
+/// Once all disks are mounted, stops the children and decides again whether they may bootstrap. Returns whether it has.
+async fn reconsider_bootstrap(children: &mut [Child]) -> Result<bool> {
+    let directories = Vec::from_iter(children.iter().map(|it| PathBuf::from(&it.assignment.data)));
+    if probe::is_any_unmounted(&directories).await {
+        return Ok(false);
+    }
+    join_all(children.iter_mut().map(|it| it.service.stop())).await;
+    let join_only = probe::may_have_cluster(&probe::all(&directories).await?);
+    for child in children {
+        child.assignment.join_only = join_only;
+    }
+    Ok(true)
+}
+
 /// Returns only with an error.
-async fn supervise(children: &mut [Child], has_mount: bool) -> Result<()> {
+async fn supervise(children: &mut [Child], has_mount: bool, mut is_in_doubt: bool) -> Result<()> {
     let (mut first_ready, mut announced) = (None::<Instant>, Vec::new());
     loop {
+        if is_in_doubt && first_ready.is_none() {
+            is_in_doubt = !reconsider_bootstrap(children).await?;
+        }
         for Child {
             assignment,
             service,

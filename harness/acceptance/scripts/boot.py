@@ -94,10 +94,11 @@ def disks() -> None:
         cat $random/uuid >boot_id; mount --bind boot_id $random/boot_id""")
     waypoint = "./polyfs waypoint --listen 127.0.0.1 --state pool/var/clusters"
     assert "is not mounted" in attempt(waypoint).stderr
-    sh("mount $PWD/pool/var")
+    late = "until grep -qs 'is not mounted' log; do sleep 1; done; mount $PWD/pool/var"
+    subprocess.Popen(["bash", "-c", late])
     first = Disk(WORK / "first")
     start_node("--data first --data pool/var/data --capacity 1GiB")
-    until("a node starts on a nested subvolume", Path("pool/var/data/identity").exists)
+    until("a node starts on a late subvolume", Path("pool/var/data/identity").exists)
     assert "own boot ID" in sh("cat log") and "container_boot_id" in problems("zones")
     first.fail()
     sh("mkdir m")

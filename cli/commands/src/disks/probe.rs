@@ -55,6 +55,18 @@ pub(super) async fn all(directories: &[PathBuf]) -> anyhow::Result<Vec<Disk>> {
     Ok(disks.into_iter().map(Option::unwrap_or_default).collect())
 }
 
+/// Whether a disk is known not to be mounted. Unlike [`all`], this may run beside the nodes.
+pub(super) async fn is_any_unmounted(directories: &[PathBuf]) -> bool {
+    let is_unmounted = |data: &Path| data_disk::check(data).is_err();
+    let found = join_all(directories.iter().map(|it| on_thread(it, is_unmounted))).await;
+    found.contains(&Some(true))
+}
+
+pub(super) fn may_have_cluster(disks: &[Disk]) -> bool {
+    let mut contents = disks.iter().map(|it| it.content);
+    contents.any(|it| matches!(it, Content::Member | Content::Unknown))
+}
+
 async fn on_thread<T: Send + 'static>(data: &Path, work: fn(&Path) -> T) -> Option<T> {
     let path = data.to_owned();
     let result = tokio::time::timeout(TIMEOUT, polyfs_threads::unblock(move || work(&path))).await;
