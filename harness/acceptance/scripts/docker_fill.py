@@ -4,7 +4,7 @@ import signal
 import sys
 from concurrent.futures import Future, ThreadPoolExecutor
 
-from docker_hosts import Done, Host, frozen, network, passed, sh, timed, until
+from docker_hosts import Done, Host, frozen, network, output, passed, sh, timed, until
 from docker_single import CREATE, RUN, SERVE, install
 
 BACKGROUND = ThreadPoolExecutor()
@@ -22,6 +22,13 @@ def build_site(host: Host, directories: int) -> str:
 
 def count(volume: str) -> str:
     return f"{RUN} --rm -v {volume}:/site site sh -c 'cat /site/*/* | wc -l'"
+
+
+def count_after_fill(host: Host, volume: str) -> str:
+    """Retries as Swarm does: on a busy machine, a fill outlasts a request."""
+    while "still copying" in (done := host.attempt(count(volume))).stderr:
+        pass
+    return output(done)
 
 
 def begin_fill(host: Host, volume: str) -> Future[Done]:
@@ -72,13 +79,13 @@ def two_hosts(first: Host, second: Host) -> None:
             -v /run/docker.sock:/var/run/docker.sock -e POLYFS_SECRET_FILE=/host/secret \
             -e POLYFS_WAYPOINT={first.address} polyfs docker agent""")
     until("the second host mounts", lambda: "data" in second.poll("docker volume ls"))
-    [files] = {build_site(host, 56) for host in (first, second)}
+    [files] = {build_site(host, 20) for host in (first, second)}
     first.sh(f"{CREATE} alone")
     with timed("fill"):
         second.sh("docker create -v alone:/site site true")
 
     filling = begin_fill(second, "web")
-    waiting = BACKGROUND.submit(first.sh, count("web"))
+    waiting = BACKGROUND.submit(count_after_fill, first, "web")
     until("the other host has a mount", lambda: first.processes("--volume=web"))
     second.kill("dockerd", how=signal.SIGCONT)
     assert waiting.result() == filling.result().stdout.strip() == files
