@@ -13,8 +13,8 @@ mod fill;
 mod lifecycle;
 mod log_file;
 pub mod plugin;
-mod stranded;
 pub mod rotation;
+mod stranded;
 mod uninstall;
 mod unshadow;
 

@@ -4,7 +4,6 @@ mod exchange;
 pub(crate) mod maintenance;
 mod options;
 pub(crate) mod recover;
-pub(crate) mod removal;
 mod report;
 mod rotate;
 mod survivors;

@@ -14,7 +14,7 @@ use polyfs_net::runtime::Net as _;
 use polyfs_net::waypoint;
 use polyfs_runtime_tokio::{Credentials, SocketNet};
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::security::{SecurityReport, TlsMode};
+use polyfs_schema::security::{SecurityReport, TlsMode, TokenLine, TokenRequest, TokenResponse};
 use serde::Serialize;
 use serde_json::json;
 
@@ -202,6 +202,13 @@ struct NodeSecurity {
     id: NodeId,
     tls: &'static str,
     fingerprints: Vec<String>,
+}
+
+pub(crate) async fn tokens(access: &ClusterAccess) -> anyhow::Result<Vec<TokenLine>> {
+    match security::request(access, TokenRequest::List).await? {
+        TokenResponse::List(lines) => Ok(lines),
+        _ => bail!("unexpected response from the master"),
+    }
 }
 
 const fn name(mode: TlsMode) -> &'static str {

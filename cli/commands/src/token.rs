@@ -1,6 +1,6 @@
 //! `polyfs token`.
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use polyfs_access::security;
 use polyfs_args::CommonOptions;
 use polyfs_args::security_options::TokenCommand;
@@ -9,10 +9,10 @@ use polyfs_cli_support::format::utc;
 use polyfs_cli_support::output::{self, usage};
 use polyfs_net::runtime::Net as _;
 use polyfs_runtime_tokio::{Credentials, SocketNet};
-use polyfs_schema::security::{NewToken, TlsMode, TokenLine, TokenRequest, TokenResponse};
+use polyfs_schema::security::{NewToken, TlsMode, TokenLine, TokenRequest};
 use serde_json::{Value, json};
 
-use crate::cluster::{self, ClusterAccess};
+use crate::cluster;
 use crate::operator::print;
 use crate::{credentials, secure};
 
@@ -59,13 +59,6 @@ async fn create(volume: &str, read_only: bool, options: &CommonOptions) -> anyho
     Ok(())
 }
 
-pub(crate) async fn fetch(access: &ClusterAccess) -> anyhow::Result<Vec<TokenLine>> {
-    match security::request(access, TokenRequest::List).await? {
-        TokenResponse::List(lines) => Ok(lines),
-        _ => bail!("unexpected response from the master"),
-    }
-}
-
 fn state(line: &TokenLine) -> &'static str {
     if line.revoked {
         "revoking"
@@ -79,7 +72,7 @@ fn state(line: &TokenLine) -> &'static str {
 }
 
 async fn list(options: &CommonOptions) -> anyhow::Result<()> {
-    let mut lines = fetch(&cluster::reach(&options.cluster).await?).await?;
+    let mut lines = secure::tokens(&cluster::reach(&options.cluster).await?).await?;
     lines.retain(|line| !line.revoked || line.mounts > 0);
     let mut table = table(&["id", "volume", "access", "created", "mounts", "state"]);
     let mut rows = Vec::new();
@@ -121,7 +114,7 @@ async fn revoke(id: &str, options: &CommonOptions) -> anyhow::Result<()> {
         ));
     }
     let access = cluster::reach(&options.cluster).await?;
-    let lines = fetch(&access).await?;
+    let lines = secure::tokens(&access).await?;
     let line = lines.iter().find(|line| line.key.to_string() == id);
     let line = line.with_context(|| format!("there is no token {id}; see `polyfs token list`"))?;
     security::revoke(&access, line.key).await?;

@@ -2,6 +2,7 @@
 
 pub(crate) mod creation;
 pub(crate) mod recreated;
+pub(crate) mod services;
 mod status;
 
 use std::collections::BTreeMap;
@@ -318,7 +319,7 @@ async fn execute(
             }
         }
         VolumeCommand::Remove { target, now } => {
-            crate::docker::removal::check(access, &target.name).await?;
+            services::check(access, &target.name).await?;
             volume::remove(access, &target.name, *now).await?
         }
         VolumeCommand::Restore { target, new_name } => {

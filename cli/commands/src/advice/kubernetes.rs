@@ -20,7 +20,9 @@ pub(super) fn fix(remedy: &Remedy, dir: &str, namespace: &str) -> Fix {
     };
     let upgrade = |more: &str| {
         (
-            format!("Give the agents the newest image; they upgrade one node at a time. With Helm, change image.tag instead.{more}"),
+            format!(
+                "Give the agents the newest image; they upgrade one node at a time. With Helm, change image.tag instead.{more}"
+            ),
             format!("{kubectl} set image ds/polyfs-agent agent=IMAGE"),
         )
     };

@@ -20,16 +20,15 @@ use polyfs_schema::escape::escaped;
 use polyfs_schema::host::{
     HostProblem, HostReply, HostReport, HostRequest, Reporter, UnappliedCause, UnappliedOption,
 };
-use polyfs_schema::level::Level;
 use polyfs_schema::volume::{Phase, VolumeError, VolumeInfo};
 use polyfs_supervisor::host_dir::Entry;
 use polyfs_supervisor::local_host::LocalHost;
 use polyfs_supervisor::options::set_command;
 use polyfs_supervisor::volumes::{self, Cause};
 
-use super::removal::{Reports, SWARM_NAME, reports, service_of};
 use crate::cluster::ClusterAccess;
 use crate::hosts::unapplied;
+use crate::volume::services::{Reports, SWARM_NAME, is_supported, reports, service_of};
 use plan::Context;
 use state::VolumeState;
 
@@ -91,10 +90,6 @@ pub(super) async fn run(host: &LocalHost) -> Result<()> {
         }
     }
     published
-}
-
-pub(super) fn is_supported(access: &ClusterAccess) -> bool {
-    access.links().gate().level() >= Some(Level::DECLARED_OPTIONS)
 }
 
 async fn publish(access: &ClusterAccess, reporter: Reporter, report: HostReport) -> Result<()> {

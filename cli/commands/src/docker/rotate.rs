@@ -17,7 +17,7 @@ use polyfs_supervisor::local_host::LocalHost;
 use tokio::time::sleep;
 
 use crate::cluster::ClusterAccess;
-use crate::token;
+use crate::secure;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Mounts and waypoints reread the file every second, and do not report their secrets.
@@ -139,7 +139,7 @@ impl Rotator<'_> {
 
     async fn check_tokens(&self) -> Result<()> {
         let keys = self.credentials()?.cluster_keys();
-        let mut tokens = token::fetch(&self.access).await?;
+        let mut tokens = secure::tokens(&self.access).await?;
         tokens.retain(|it| !it.revoked && it.volume.is_some() && Some(&it.issuer) == keys.get(1));
         ensure!(
             tokens.is_empty(),

@@ -12,26 +12,30 @@ use polyfs_docker::plugin::HOST_DIR;
 use polyfs_schema::host::{
     HostProblem, HostReply, HostReport, HostRequest, Installation, Reporter,
 };
+use polyfs_schema::level::Level;
 use polyfs_schema::volume::VolumeError;
 use polyfs_supervisor::host_disks::HOST_ROOT;
 use polyfs_supervisor::local_host::LocalHost;
 use tokio::time::{sleep, timeout};
 
-use super::options::is_supported;
 use crate::advice::polyfs_command;
 use crate::cluster::ClusterAccess;
 use crate::transfer::failure;
 
 /// The host name in the reports that a swarm's managers share. No host can have it.
-pub(super) const SWARM_NAME: &str = "(swarm)";
+pub(crate) const SWARM_NAME: &str = "(swarm)";
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The managers report a new or removed service within this time.
 const REPORT_DELAY: Duration = Duration::from_secs(5);
 
-pub(super) type Reports = Vec<(Reporter, HostReport)>;
+pub(crate) type Reports = Vec<(Reporter, HostReport)>;
+
+pub(crate) fn is_supported(access: &ClusterAccess) -> bool {
+    access.links().gate().level() >= Some(Level::DECLARED_OPTIONS)
+}
 
 /// Below feature level 10, they name no services.
-pub(super) async fn reports(access: &ClusterAccess) -> Result<Reports, VolumeError> {
+pub(crate) async fn reports(access: &ClusterAccess) -> Result<Reports, VolumeError> {
     access.await_level().await;
     match hosts::request(access, HostRequest::List).await {
         Some(HostReply::Hosts(reports)) => Ok(reports),
@@ -41,7 +45,7 @@ pub(super) async fn reports(access: &ClusterAccess) -> Result<Reports, VolumeErr
 }
 
 /// A service that names the volume.
-pub(super) fn service_of<'a>(reports: &'a Reports, name: &str) -> Option<&'a String> {
+pub(crate) fn service_of<'a>(reports: &'a Reports, name: &str) -> Option<&'a String> {
     let mut notes = reports.iter().flat_map(|(_, report)| &report.problems);
     notes.find_map(|note| match note {
         HostProblem::ServiceVolume { volume, service } if names_volume(volume, name) => {
