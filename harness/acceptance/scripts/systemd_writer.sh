@@ -5,6 +5,7 @@
 name=$1 directory=$2
 
 stop() {
+    trap '' TERM # Swarm and the engine each send one.
     if [ -e /share/closing ]; then
         dd if=/share/payload of="$directory/$file.closed" bs=64k && : >"/share/acks/$file.closed"
     fi
