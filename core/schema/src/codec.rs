@@ -1,6 +1,15 @@
 //! The encoding of all messages and records: bincode 2.0.1, little endian, with variable-length integers.
 //!
 //! Bulk data bypasses it, as the payload of a frame or record. Versions and upgrades are in [`crate::stored`].
+//!
+//! bincode encodes the scalars, but its serde adapter is not used: it inlines integer decoding and a large error type into
+//! every field, in every crate. The adapter here makes a call for each field. Its generic functions are `#[inline(never)]`,
+//! so that a crate reuses the instances in its dependencies at every optimisation level.
+
+mod decoder;
+mod encoder;
+#[cfg(test)]
+mod tests;
 
 use alloc::vec::Vec;
 
@@ -8,6 +17,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
+use self::decoder::Decoder;
+use self::encoder::Encoder;
 use crate::limits::FRAME_HEADER_BYTES_MAX;
 
 /// The reason that bytes cannot be decoded. They come from disks and networks, so invalid ones never cause a panic.
@@ -33,38 +44,46 @@ pub enum DecodeError {
     },
 }
 
-const CONFIG: bincode::config::Configuration<
-    bincode::config::LittleEndian,
-    bincode::config::Varint,
-    bincode::config::Limit<FRAME_HEADER_BYTES_MAX>,
-> = bincode::config::standard().with_limit::<FRAME_HEADER_BYTES_MAX>();
+const CONFIG: bincode::config::Configuration = bincode::config::standard();
 
-/// Encodes a value.
+/// The largest integer that is encoded as a single byte.
+const ONE_BYTE_MAX: u8 = 250;
+
+/// Most values fit without a reallocation.
+const INITIAL_BUFFER_BYTES: usize = 64;
+
+/// Encodes a value. The caller bounds its size, so that [`decode`] accepts it.
 ///
 /// # Panics
-/// If the value is larger than [`FRAME_HEADER_BYTES_MAX`]. This process creates the values, and bounds their size.
+/// If the value's `Serialize` fails, or writes a collection of unknown length.
 #[must_use]
+#[inline(never)]
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    bincode::serde::encode_to_vec(value, CONFIG).expect("values are bounded when they are made")
+    let mut encoder = Encoder(Vec::with_capacity(INITIAL_BUFFER_BYTES));
+    encoder.value(value);
+    encoder.0
 }
 
 /// Decodes a value that fills `bytes` exactly; allocates at most [`FRAME_HEADER_BYTES_MAX`].
 ///
 /// # Errors
 /// When the bytes are not exactly one such value; `what` names it in the message.
+#[inline(never)]
 pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, DecodeError> {
-    let (value, used) =
-        bincode::serde::decode_from_slice(bytes, CONFIG).map_err(|_| DecodeError::Invalid(what))?;
-    if used != bytes.len() {
-        return Err(DecodeError::Trailing(what, bytes.len() - used));
+    let mut decoder = Decoder::new(bytes, FRAME_HEADER_BYTES_MAX);
+    match (decoder.read(), decoder.unread_bytes()) {
+        (Ok(value), 0) => Ok(value),
+        (Ok(_), unread) => Err(DecodeError::Trailing(what, unread)),
+        (Err(_), _) => Err(DecodeError::Invalid(what)),
     }
-    Ok(value)
 }
 
 /// As [`decode`], for the value at the start of `bytes`. Also returns its length.
 #[must_use]
 pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, usize)> {
-    bincode::serde::decode_from_slice(bytes, CONFIG).ok()
+    let mut decoder = Decoder::new(bytes, FRAME_HEADER_BYTES_MAX);
+    let value = decoder.read().ok()?;
+    Some((value, bytes.len() - decoder.unread_bytes()))
 }
 
 /// Encodes a stored value: a version byte, then the value.
@@ -73,9 +92,12 @@ pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, usize)> {
 /// As [`encode`].
 #[must_use]
 pub fn encode_versioned<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
-    let mut bytes = alloc::vec![version];
-    bytes.append(&mut encode(value));
-    bytes
+    with_version(version, encode(value))
+}
+
+/// Copies the body, so that a stored value has no spare capacity.
+fn with_version(version: u8, body: Vec<u8>) -> Vec<u8> {
+    [&[version], body.as_slice()].concat()
 }
 
 /// Decodes a value of exactly the version `known`. Stored types use `Stored::from_stored`, which also upgrades.
@@ -103,55 +125,9 @@ pub fn decode_large<T: DeserializeOwned>(
     what: &'static str,
     bytes: &[u8],
 ) -> Result<T, DecodeError> {
-    match bincode::serde::decode_from_slice(bytes, CONFIG.with_no_limit()) {
-        Ok((value, used)) if used == bytes.len() => Ok(value),
+    let mut decoder = Decoder::new(bytes, usize::MAX);
+    match decoder.read() {
+        Ok(value) if decoder.unread_bytes() == 0 => Ok(value),
         _ => Err(DecodeError::Invalid(what)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::string::String;
-
-    #[test]
-    fn values_round_trip_and_wrong_lengths_are_rejected() {
-        let value = (7_u64, String::from("name"), alloc::vec![1_u32, 2, 3]);
-        let bytes = encode(&value);
-        assert_eq!(
-            decode::<(u64, String, Vec<u32>)>("triple", &bytes),
-            Ok(value)
-        );
-        for end in 0..bytes.len() {
-            assert!(decode::<(u64, String, Vec<u32>)>("triple", &bytes[..end]).is_err());
-        }
-        let mut longer = bytes;
-        longer.push(0);
-        assert_eq!(
-            decode::<(u64, String, Vec<u32>)>("triple", &longer),
-            Err(DecodeError::Trailing("triple", 1))
-        );
-    }
-
-    #[test]
-    fn a_claimed_length_allocates_nothing_beyond_the_limit() {
-        let claim = encode(&(u64::from(u32::MAX)));
-        assert_eq!(
-            decode::<Vec<u8>>("bytes", &claim),
-            Err(DecodeError::Invalid("bytes"))
-        );
-    }
-
-    #[test]
-    fn a_newer_version_is_reported_as_such() {
-        let bytes = encode_versioned(2, &1_u8);
-        assert_eq!(
-            decode_versioned::<u8>("value", 1, &bytes),
-            Err(DecodeError::Newer {
-                what: "value",
-                found: 2,
-                known: 1
-            })
-        );
     }
 }
