@@ -13,16 +13,30 @@ use super::{
 };
 use crate::codec::{self, DecodeError};
 
-/// Declares the types that are still at version 1.
+/// An action for each stored type, such as a check of its bytes.
+pub trait TypeVisitor {
+    /// Visits one type.
+    fn visit_type<T: Stored>(&mut self);
+}
+
+/// Declares the types that are still at version 1. It repeats the default methods, so that this crate compiles the codecs.
 macro_rules! stored {
     ($($type:ty => $name:literal,)*) => {
         $(impl Stored for $type {
             const NAME: &'static str = $name;
+
+            fn decode_newest(body: &[u8]) -> Result<Self, DecodeError> {
+                codec::decode(Self::NAME, body)
+            }
+
+            fn encode_at(&self, _: Level) -> Vec<u8> {
+                codec::encode_versioned(Self::VERSION, self)
+            }
         })*
 
-        #[cfg(test)]
-        pub(super) fn sample_first_versions(sampler: &mut super::tests::sampler::Sampler) {
-            $(super::tests::golden::record::<$type>(sampler);)*
+        /// Visits each type that is at version 1 and is not generic.
+        pub fn visit_first_versions(visitor: &mut impl TypeVisitor) {
+            $(visitor.visit_type::<$type>();)*
         }
     };
 }

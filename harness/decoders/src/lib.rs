@@ -4,6 +4,11 @@
 #![warn(clippy::wildcard_enum_match_arm)]
 
 extern crate alloc;
+#[cfg(test)]
+extern crate std;
+
+#[cfg(test)]
+mod tests;
 
 use alloc::vec::Vec;
 use core::fmt;

@@ -1,6 +1,5 @@
 //! Tests that keep the formats compatible.
 
-pub(super) mod golden;
 mod malformed;
-pub(super) mod sampler;
+mod properties;
 mod upgrades;

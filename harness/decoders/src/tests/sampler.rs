@@ -8,15 +8,14 @@ use std::string::String;
 use std::vec::Vec;
 use std::{format, vec};
 
+use polyfs_schema::codec;
 use serde::de::value::{Error, U32Deserializer};
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Visitor};
 use serde::{Deserializer, Serialize};
 
-use crate::codec;
-
 /// The samples of all types visited so far.
 #[derive(Default)]
-pub(crate) struct Sampler {
+pub(super) struct Sampler {
     /// The field list and bytes of each struct or variant, by name.
     pub(super) samples: BTreeMap<String, String>,
     known_enums: BTreeSet<String>,
@@ -32,7 +31,12 @@ pub(crate) struct Sampler {
 
 /// The name of a type without module paths, except for its module within the schema if `qualified`.
 pub(super) fn name_of<T>(qualified: bool) -> String {
-    let full = core::any::type_name::<T>();
+    shorten(core::any::type_name::<T>(), qualified)
+}
+
+fn shorten(full: &str, qualified: bool) -> String {
+    // The placeholder for openraft's types counts as part of the schema.
+    let full = full.replace("polyfs_decoders::", "polyfs_schema::");
     if full.contains("__DeserializeWith") {
         return "custom".into();
     }
@@ -74,11 +78,16 @@ impl Sampler {
         let is_canonical = self.choices.len() >= self.plan.len();
         self.fields.push(vec![]);
         let value = read(self)?;
+        self.close(name.filter(|_| is_canonical), start, labels);
+        Ok(value)
+    }
+
+    fn close(&mut self, name: Option<String>, start: usize, labels: &[&str]) {
         let mut fields = self.fields.pop().unwrap();
         for (field, label) in fields.iter_mut().zip(labels) {
             *field = format!("{label}: {field}");
         }
-        if let Some(name) = name.filter(|_| is_canonical) {
+        if let Some(name) = name {
             let hex: Vec<_> = self.bytes[start..]
                 .iter()
                 .map(|byte| format!("{byte:02x}"))
@@ -86,7 +95,6 @@ impl Sampler {
             self.samples
                 .insert(name, format!("({}) = {}", fields.join(", "), hex.concat()));
         }
-        Ok(value)
     }
 
     fn field<'de, S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
@@ -187,16 +195,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        if self.known_enums.insert(name_of::<V::Value>(true)) {
-            for other in (1..).take(variants.len() - 1) {
-                self.pending.push([&self.choices[..], &[other]].concat());
-            }
-        }
-        let index = self.plan.get(self.choices.len()).copied().unwrap_or(0);
-        self.choices.push(index);
-        let mut variant = Named::of::<V::Value>(self);
-        variant.name = format!("{}::{}", variant.name, variants[index as usize]);
-        visitor.visit_enum(variant)
+        visitor.visit_enum(Named::of::<V::Value>(self).choose(variants))
     }
 }
 
@@ -247,6 +246,22 @@ impl<'a> Named<'a> {
             start: sampler.bytes.len(),
             sampler,
         }
+    }
+
+    /// Selects the planned variant of this enum. On the first visit, it also plans the others.
+    fn choose(mut self, variants: &[&str]) -> Self {
+        let sampler = &mut *self.sampler;
+        if sampler.known_enums.insert(self.name.clone()) {
+            for other in (1..).take(variants.len() - 1) {
+                sampler
+                    .pending
+                    .push([&sampler.choices[..], &[other]].concat());
+            }
+        }
+        let index = *sampler.plan.get(sampler.choices.len()).unwrap_or(&0);
+        sampler.choices.push(index);
+        self.name = format!("{}::{}", self.name, variants[index as usize]);
+        self
     }
 
     fn read<T>(

@@ -9,9 +9,12 @@ use std::string::String;
 use std::vec::Vec;
 use std::{env, format, fs};
 
+use polyfs_schema::stored::Stored;
+use polyfs_schema::*;
+
 use super::sampler::{Sampler, name_of};
-use crate::stored::Stored;
-use crate::*;
+
+const SCHEMA_DIR: &str = "../../core/schema";
 
 /// Placeholders for openraft's types, whose bytes the node's tests pin.
 struct Raft;
@@ -25,7 +28,7 @@ impl raft::RaftTypes for Raft {
 }
 
 /// Samples a stored type and records its versions.
-pub(crate) fn record<T: Stored>(sampler: &mut Sampler) {
+fn record<T: Stored>(sampler: &mut Sampler) {
     sampler.visit::<T>();
     for version in 1..=T::VERSION {
         let name = format!("version {version} of {}", name_of::<T>(true));
@@ -33,8 +36,14 @@ pub(crate) fn record<T: Stored>(sampler: &mut Sampler) {
     }
 }
 
+impl versions::TypeVisitor for Sampler {
+    fn visit_type<T: Stored>(&mut self) {
+        record::<T>(self);
+    }
+}
+
 fn stored_types(sampler: &mut Sampler) {
-    versions::sample_first_versions(sampler);
+    versions::visit_first_versions(sampler);
     record::<command::LoggedCommand>(sampler);
     record::<command::RegionRecord>(sampler);
     record::<records::Chunk>(sampler);
@@ -69,7 +78,7 @@ fn lines(types: fn(&mut Sampler)) -> BTreeSet<String> {
 }
 
 fn compare(file: &str, actual: &BTreeSet<String>) {
-    let path = Path::new("testdata").join(file);
+    let path = Path::new(SCHEMA_DIR).join("testdata").join(file);
     let golden = fs::read_to_string(&path).unwrap();
     let golden: BTreeSet<String> = golden.lines().map(String::from).collect();
     let lost: Vec<_> = golden.difference(actual).collect();
@@ -105,7 +114,7 @@ fn wire_formats_match_the_golden_bytes() {
 fn every_serialised_type_has_golden_bytes() {
     let sampled = &lines(stored_types) | &lines(wire_types);
     let (mut count, mut missing) = (0, Vec::new());
-    for file in fs::read_dir("src").unwrap() {
+    for file in fs::read_dir(Path::new(SCHEMA_DIR).join("src")).unwrap() {
         let path = file.unwrap().path();
         if path.is_dir() {
             continue;
