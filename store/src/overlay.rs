@@ -2,10 +2,10 @@
 //!
 //! Opening a store and replaying its log both write. Through this view they leave a stopped node's bytes as they are.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 
 use crate::aligned::BLOCK_BYTES;
 use crate::disk::{Dir, Disk, DiskError, OpenMode, Space};
@@ -14,7 +14,7 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 
 /// A directory whose changes stay in memory.
 pub struct OverlayDir<K> {
-    files: Mutex<BTreeMap<String, Arc<Mutex<File<K>>>>>,
+    files: Mutex<SortedMap<String, Arc<Mutex<File<K>>>>>,
 }
 
 /// An open file of an [`OverlayDir`].
@@ -26,7 +26,7 @@ struct File<K> {
     visible: u64,
     len: u64,
     /// Changed blocks, by offset.
-    blocks: BTreeMap<u64, Vec<u8>>,
+    blocks: SortedMap<u64, Vec<u8>>,
 }
 
 fn index(bytes: u64) -> usize {
@@ -39,7 +39,7 @@ impl<K: Disk> OverlayDir<K> {
     /// # Errors
     /// When one cannot be opened.
     pub fn new(base: &impl Dir<Disk = K>) -> Result<Self, DiskError> {
-        let mut files = BTreeMap::new();
+        let mut files = SortedMap::new();
         for name in base.list()? {
             let disk = base.open(
                 &name,
@@ -104,7 +104,7 @@ impl<K: Disk> File<K> {
             base,
             visible: len,
             len,
-            blocks: BTreeMap::new(),
+            blocks: SortedMap::new(),
         }))
     }
 
@@ -181,36 +181,4 @@ impl<K: Disk> Disk for OverlayFile<K> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::memory::{MemoryDir, Rng};
-
-    #[test]
-    fn it_reads_like_a_file_and_leaves_the_base_unchanged() {
-        let mode = OpenMode {
-            create: true,
-            direct: false,
-        };
-        for seed in 0..20 {
-            let (base, mut rng, mut model) =
-                (MemoryDir::new(seed), Rng::new(seed), vec![255; 15_000]);
-            base.open("f", mode).unwrap().write_at(0, &model).unwrap();
-            let file = OverlayDir::new(&base).unwrap().open("f", mode).unwrap();
-            for round in 1..30 {
-                let (at, len) = (rng.below_len(20_000), 1 + rng.below_len(9000));
-                if round % 4 == 0 {
-                    file.set_len(at as u64).unwrap();
-                    model.resize(at, 0);
-                } else {
-                    file.write_at(at as u64, &vec![round; len]).unwrap();
-                    model.resize(model.len().max(at + len), 0);
-                    model[at..at + len].fill(round);
-                }
-                let mut read = vec![77; model.len() - at / 3];
-                file.read_at(at as u64 / 3, &mut read).unwrap();
-                assert!(read == model[at / 3..], "seed {seed}");
-            }
-            assert!(base.image("f") == vec![255; 15_000]);
-        }
-    }
-}
+mod tests;

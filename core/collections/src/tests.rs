@@ -5,10 +5,45 @@ use alloc::format;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
+use polyfs_seeds::check_property;
+use polyfs_seeds::strategies::weighted;
+use proptest::collection::vec;
+use proptest::prelude::{Strategy, any};
 
 use super::*;
+
+#[derive(Clone, Copy, Debug)]
+enum Op {
+    Insert,
+    Entry,
+    Remove,
+    RemoveIf,
+    PopFirst,
+    PopLast,
+    RemoveFirstEntry,
+    Retain,
+    SplitAndAppend,
+    RangeMut,
+    Range,
+}
+
+/// Operations, each with a key and a value. A phase that does not grow the map only removes and reads.
+fn phase(grows: bool) -> impl Strategy<Value = Vec<(Op, u64, u64)>> {
+    let op = weighted(&[
+        (105 * usize::from(grows), Op::Insert),
+        (9 * usize::from(grows), Op::Entry),
+        (19, Op::Remove),
+        (1, Op::RemoveIf),
+        (3, Op::PopFirst),
+        (3, Op::PopLast),
+        (1, Op::RemoveFirstEntry),
+        (1, Op::Retain),
+        (1, Op::SplitAndAppend),
+        (3, Op::RangeMut),
+        (4, Op::Range),
+    ]);
+    vec((op, 0..8192_u64, any::<u64>()), 0..3000)
+}
 
 fn bound(key: u64, kind: u64) -> Bound<u64> {
     [Bound::Included(key), Bound::Excluded(key), Bound::Unbounded]
@@ -33,25 +68,25 @@ fn map_step(
     model: &mut BTreeMap<u64, u64>,
     key: u64,
     value: u64,
-    choice: u64,
+    op: Op,
 ) {
     let range = (bound(key, value), bound(key + 1 + value % 150, value >> 8));
-    match choice {
-        0 => {
+    match op {
+        Op::RemoveIf => {
             let select = |at: &u64, _: &mut u64| value & 1 == 0 || !at.is_multiple_of(3);
             assert!(
                 map.remove_if(range, select)
                     .eq(model.extract_if(range, select))
             );
         }
-        1..20 => assert_eq!(map.remove(&key), model.remove(&key)),
-        20..23 => assert_eq!(map.pop_first(), model.pop_first()),
-        23..26 => assert_eq!(map.pop_last(), model.pop_last()),
-        26 => assert_eq!(
+        Op::Remove => assert_eq!(map.remove(&key), model.remove(&key)),
+        Op::PopFirst => assert_eq!(map.pop_first(), model.pop_first()),
+        Op::PopLast => assert_eq!(map.pop_last(), model.pop_last()),
+        Op::RemoveFirstEntry => assert_eq!(
             map.first_entry().map(OccupiedEntry::remove),
             model.first_entry().map(|it| it.remove())
         ),
-        27 => {
+        Op::Retain => {
             let keep = |at: &u64, it: &mut u64| {
                 *it ^= 1;
                 at.abs_diff(key) > value % 64
@@ -59,7 +94,7 @@ fn map_step(
             map.retain(keep);
             model.retain(keep);
         }
-        28 => {
+        Op::SplitAndAppend => {
             let (mut upper, mut expected) = (map.split_off(&key), model.split_off(&key));
             assert!(upper.iter().eq(&expected) && map.iter().eq(&*model));
             assert_eq!((upper.len(), map.len()), (expected.len(), model.len()));
@@ -69,19 +104,19 @@ fn map_step(
             model.append(&mut expected);
             assert!(upper.is_empty());
         }
-        29..32 => {
+        Op::RangeMut => {
             map.range_mut(range).for_each(|(_, it)| *it ^= value);
             model.range_mut(range).for_each(|(_, it)| *it ^= value);
         }
-        32..36 => assert_eq!(
+        Op::Range => assert_eq!(
             from_both_ends(map.range(range), value),
             from_both_ends(model.range(range), value)
         ),
-        36..45 => assert_eq!(
+        Op::Entry => assert_eq!(
             map.entry(key).and_modify(|it| *it ^= 1).or_insert(value),
             model.entry(key).and_modify(|it| *it ^= 1).or_insert(value)
         ),
-        _ => assert_eq!(map.insert(key, value), model.insert(key, value)),
+        Op::Insert => assert_eq!(map.insert(key, value), model.insert(key, value)),
     }
     assert_eq!(map.len(), model.len());
     assert_eq!(map.get_mut(&key), model.get_mut(&key));
@@ -90,44 +125,33 @@ fn map_step(
 }
 
 #[test]
-fn seeds_of_a_map_match_the_standard_map() {
-    for seed in polyfs_seeds::wanted(0..36) {
-        std::println!("POLYFS_SEED={seed}");
-        let mut rng = SplitMix64::seed_from_u64(seed);
+fn a_map_matches_the_standard_map() {
+    let ascends = weighted(&[(4, false), (1, true)]);
+    let inputs = (2..14_u32, ascends, [true, false, true, false].map(phase));
+    check_property(48, inputs, |(key_bits, ascends, phases)| {
         let (mut map, mut model) = (SortedMap::new(), BTreeMap::new());
-        let keys = 4 << (seed % 12);
-        for step in 0..6000 {
-            // Phases of growth alternate with phases that only remove and read.
-            let choices = if step / 1500 % 2 == 0 { 150 } else { 36 };
-            let key = if seed % 5 == 0 {
-                step
-            } else {
-                rng.next_u64() % keys
-            };
-            map_step(
-                &mut map,
-                &mut model,
-                key,
-                rng.next_u64(),
-                rng.next_u64() % choices,
-            );
-            if step % 250 == 0 {
+        let steps = phases.concat();
+        for (step, &(op, key, value)) in (1..).zip(&steps) {
+            let key = if ascends { step } else { key % (1 << key_bits) };
+            map_step(&mut map, &mut model, key, value, op);
+            if step % 250 == 0 || step == steps.len() as u64 {
                 assert_eq!(format!("{map:?}"), format!("{model:?}"));
                 assert_eq!(
-                    from_both_ends(map.clone().into_iter(), seed),
-                    from_both_ends(model.clone().into_iter(), seed)
+                    from_both_ends(map.clone().into_iter(), value),
+                    from_both_ends(model.clone().into_iter(), value)
                 );
                 assert!(map.keys().eq(model.keys()) && map.values_mut().eq(model.values_mut()));
                 assert_eq!(map, model.clone().into_iter().rev().collect());
             }
         }
-    }
+    });
 }
 
 #[test]
 fn a_map_whose_leaves_grow_stays_sorted() {
-    let mut rng = SplitMix64::seed_from_u64(1);
-    let keys: Vec<u64> = (0..150_000).map(|_| rng.next_u64()).collect();
+    // The keys are distinct and scattered.
+    let key = |at: u64| (2 * at + 1).pow(3).swap_bytes();
+    let keys: Vec<u64> = (0..150_000).map(key).collect();
     let mut set: SortedSet<u64> = keys.iter().copied().collect();
     assert!(
         set.iter()
@@ -153,15 +177,14 @@ fn a_set_reports_what_changed() {
 }
 
 #[test]
-fn seeds_of_a_sort_match_the_standard_stable_sort() {
-    for seed in polyfs_seeds::wanted(0..200) {
-        let mut rng = SplitMix64::seed_from_u64(seed);
-        let mut items: Vec<_> = (0..seed % 200)
-            .map(|at| (rng.next_u64() % 16, at))
-            .collect();
-        let mut expected = items.clone();
-        items.compact_sort_by_key(|it| it.0);
-        expected.sort_by_key(|it| it.0);
-        assert_eq!(items, expected, "POLYFS_SEED={seed}");
-    }
+fn a_sort_matches_the_standard_stable_sort() {
+    check_property(20, vec(0..16_u64, 0..400), |keys| {
+        for len in 0..=keys.len() {
+            let mut items: Vec<(u64, u64)> = keys[..len].iter().copied().zip(0..).collect();
+            let mut expected = items.clone();
+            items.compact_sort_by_key(|it| it.0);
+            expected.sort_by_key(|it| it.0);
+            assert_eq!(items, expected);
+        }
+    });
 }

@@ -8,10 +8,10 @@ use alloc::string::ToString as _;
 use alloc::vec::Vec;
 
 use polyfs_schema::ids::{SessionId, VolumeId};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::planted;
 pub(super) use polyfs_schema::records::Life;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::stored::Stored;
 
 use super::record;
@@ -196,63 +196,4 @@ fn note_over(state: &mut dyn Kv, session: SessionId) -> Result<(), KvError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::mem::MemKv;
-    use std::collections::BTreeSet;
-
-    fn records(state: &MemKv) -> usize {
-        let (from, to) = key::all_of(Kind::Session);
-        state.scan(&from, &to, usize::MAX).expect("memory").len()
-    }
-
-    #[test]
-    fn adjacent_ended_sessions_share_one_record_in_any_order() {
-        for seed in 0..200_u64 {
-            let mut state = MemKv::default();
-            let mut random = (seed + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-            let mut order: Vec<u64> = (1..=40).collect();
-            for at in (1..order.len()).rev() {
-                random ^= random << 13;
-                random ^= random >> 7;
-                random ^= random << 17;
-                order.swap(
-                    at,
-                    usize::try_from(random % (at as u64 + 1)).expect("small"),
-                );
-            }
-            let mut over = BTreeSet::new();
-            for id in 1..=40 {
-                if id % 3 == seed % 3 {
-                    note_seen(&mut state, SessionId(id)).expect("memory");
-                }
-            }
-            for id in order {
-                // Session 17 stays alive.
-                if id != 17 {
-                    end(&mut state, SessionId(id), false).expect("memory");
-                    over.insert(id);
-                }
-                for id in 0..=45 {
-                    let known = is_over(&state, SessionId(id)).expect("memory");
-                    assert_eq!(known, over.contains(&id), "seed {seed}, session {id}");
-                }
-                let alive = alive(&state).expect("memory");
-                assert!(alive.iter().all(|id| !over.contains(&id.0)), "seed {seed}");
-            }
-            // One record on each side of the live session, and its own if it was seen.
-            assert!(records(&state) <= 3, "seed {seed}: {}", records(&state));
-        }
-    }
-
-    #[test]
-    fn the_record_of_a_single_ended_session_is_read_and_merged() {
-        let mut state = MemKv::default();
-        super::super::write(&mut state, &key::session(SessionId(7)), &Life::Over).expect("memory");
-        assert!(is_over(&state, SessionId(7)).expect("memory"));
-        assert!(!is_over(&state, SessionId(6)).expect("memory"));
-        end(&mut state, SessionId(8), false).expect("memory");
-        assert_eq!(records(&state), 1);
-        assert!(is_over(&state, SessionId(7)).expect("memory"));
-    }
-}
+mod tests;

@@ -1,4 +1,4 @@
-//! Selects and runs the seeds of a randomised test.
+//! Selects and runs the seeds of a randomised test: a [`Sweep`] for a simulation, and [`check_property`] for pure code.
 //!
 //! | environment | seeds |
 //! |---|---|
@@ -6,11 +6,16 @@
 //! | `POLYFS_ALL_SEEDS=1`, as in `cargo xtask nightly tests` | all of them |
 //! | `POLYFS_SEED=n`, or `POLYFS_SEEDS=a..b` (b excluded) | the requested ones |
 
+mod property;
+mod skip;
+pub mod strategies;
 mod sweep;
 
 use core::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+pub use self::property::check_property;
+pub use self::skip::skip;
 pub use self::sweep::Sweep;
 
 #[derive(Debug, PartialEq, Eq)]

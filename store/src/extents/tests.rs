@@ -2,9 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use polyfs_seeds::check_property;
+use polyfs_seeds::strategies::weighted;
+use proptest::collection::vec;
+use proptest::prelude::{Strategy, any};
+use proptest::sample::Index;
+
 use super::allocator::{Allocator, Changes, Counts};
 use super::run::BlockRun;
-use crate::memory::Rng;
 
 type Blocks = BTreeSet<(u32, u32)>;
 
@@ -45,10 +50,48 @@ impl Oracle {
     }
 }
 
-fn step(rng: &mut Rng, space: &mut Allocator, oracle: &mut Oracle) {
-    match rng.below(9) {
-        0..3 => {
-            let count = 1 + u32::try_from(rng.below(8)).unwrap();
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Op {
+    /// Allocates a run, and maps it in a batch that commits or aborts.
+    Map {
+        pins: bool,
+        aborts: bool,
+    },
+    /// Allocates a run, and only pins it.
+    Pin,
+    /// Drops the end of a mapped run, or all of it.
+    Truncate,
+    Checkpoint,
+    Enter,
+    Leave,
+    Unpin,
+}
+
+/// An operation, the run, reader or pin that it applies to, and its length.
+type Step = (Op, Index, Index);
+
+fn steps() -> impl Strategy<Value = Vec<Step>> {
+    let map = |pins, aborts| Op::Map { pins, aborts };
+    let op = weighted(&[
+        (16, map(false, false)),
+        (4, map(false, true)),
+        (4, map(true, false)),
+        (1, map(true, true)),
+        (5, Op::Pin),
+        (20, Op::Truncate),
+        (10, Op::Checkpoint),
+        (10, Op::Enter),
+        (10, Op::Leave),
+        (10, Op::Unpin),
+    ]);
+    vec((op, any::<Index>(), any::<Index>()), 0..300)
+}
+
+fn apply((op, target, length): Step, space: &mut Allocator, oracle: &mut Oracle) {
+    let length_below = |bound: u32| u32::try_from(length.index(bound as usize)).unwrap();
+    match op {
+        Op::Map { .. } | Op::Pin => {
+            let count = 1 + length_below(8);
             let Some(run) = space.take(count).or_else(|| space.take_some(count)) else {
                 return;
             };
@@ -58,24 +101,24 @@ fn step(rng: &mut Rng, space: &mut Allocator, oracle: &mut Oracle) {
                 "{run:?} is referred to"
             );
             let mut changes = Changes::default();
-            if rng.below(3) == 0 {
+            if matches!(op, Op::Pin | Op::Map { pins: true, .. }) {
                 space.pin(run);
                 oracle.pins.push(run);
-                if rng.below(2) == 0 {
+                if op == Op::Pin {
                     return;
                 }
             }
             space.map(run);
             changes.mapped.push(run);
-            if rng.below(5) == 0 {
+            if matches!(op, Op::Map { aborts: true, .. }) {
                 return space.abort(changes);
             }
             oracle.maps.push(run);
             space.commit(changes);
         }
-        3 | 4 if !oracle.maps.is_empty() => {
-            let whole = oracle.maps.swap_remove(rng.below_len(oracle.maps.len()));
-            let cut = whole.first + u32::try_from(rng.below(u64::from(whole.count))).unwrap();
+        Op::Truncate if !oracle.maps.is_empty() => {
+            let whole = oracle.maps.swap_remove(target.index(oracle.maps.len()));
+            let cut = whole.first + length_below(whole.count);
             let kept = BlockRun {
                 count: cut - whole.first,
                 ..whole
@@ -93,35 +136,34 @@ fn step(rng: &mut Rng, space: &mut Allocator, oracle: &mut Oracle) {
                 dropped: vec![dropped],
             });
         }
-        5 => {
+        Op::Checkpoint => {
             let epoch = space.freeze();
             oracle.durable = oracle.mapped();
             space.durable_through(epoch);
         }
-        6 => oracle.readers.push((space.enter(), oracle.mapped())),
-        7 if !oracle.readers.is_empty() => {
+        Op::Enter => oracle.readers.push((space.enter(), oracle.mapped())),
+        Op::Leave if !oracle.readers.is_empty() => {
             let reader = oracle
                 .readers
-                .swap_remove(rng.below_len(oracle.readers.len()));
+                .swap_remove(target.index(oracle.readers.len()));
             space.leave(reader.0);
         }
-        8 if !oracle.pins.is_empty() => {
-            let pin = oracle.pins.swap_remove(rng.below_len(oracle.pins.len()));
+        Op::Unpin if !oracle.pins.is_empty() => {
+            let pin = oracle.pins.swap_remove(target.index(oracle.pins.len()));
             space.unpin(pin);
         }
-        _ => {}
+        Op::Truncate | Op::Leave | Op::Unpin => {}
     }
 }
 
 #[test]
 fn referenced_blocks_are_never_allocated_and_no_block_leaks() {
-    for seed in 0..400 {
-        let mut rng = Rng::new(seed);
+    check_property(400, steps(), |steps| {
         let (mut space, mut oracle) = (Allocator::default(), Oracle::default());
         space.grow(0, 40);
         space.grow(1, 20);
-        for _ in 0..150 {
-            step(&mut rng, &mut space, &mut oracle);
+        for step in steps {
+            apply(step, &mut space, &mut oracle);
         }
         for (epoch, _) in std::mem::take(&mut oracle.readers) {
             space.leave(epoch);
@@ -133,42 +175,35 @@ fn referenced_blocks_are_never_allocated_and_no_block_leaks() {
         space.durable_through(epoch);
         let used = oracle.mapped().len() as u64;
         space.check_invariants();
-        assert_eq!(space.counts(), settled(used), "seed {seed}");
-    }
+        assert_eq!(space.counts(), settled(used));
+    });
 }
 
 #[test]
 fn the_free_map_is_rebuilt_at_open() {
-    for seed in 0..100 {
-        let mut rng = Rng::new(seed);
+    check_property(100, steps(), |steps| {
         let (mut space, mut oracle) = (Allocator::default(), Oracle::default());
         space.grow(0, 60);
-        for _ in 0..100 {
-            step(&mut rng, &mut space, &mut oracle);
+        for step in steps {
+            apply(step, &mut space, &mut oracle);
         }
         let mut derived = Allocator::default();
         derived.add_file(0, 60);
-        assert!(
-            oracle.maps.iter().all(|run| derived.try_map(*run)),
-            "seed {seed}"
-        );
+        assert!(oracle.maps.iter().all(|run| derived.try_map(*run)));
         let pins: BTreeMap<u32, BlockRun> =
             oracle.pins.iter().map(|run| (run.first, *run)).collect();
         for pin in pins.values() {
-            assert!(derived.pin_fits(*pin), "seed {seed}");
+            assert!(derived.pin_fits(*pin));
             derived.pin(*pin);
         }
         derived.derive_free();
         let mut used = oracle.mapped();
         used.extend(oracle.pins.iter().flat_map(|run| blocks(*run)));
-        assert_eq!(derived.counts(), settled(used.len() as u64), "seed {seed}");
+        assert_eq!(derived.counts(), settled(used.len() as u64));
         while let Some(run) = derived.take(1) {
-            assert!(
-                blocks(run).all(|block| !used.contains(&block)),
-                "seed {seed}"
-            );
+            assert!(blocks(run).all(|block| !used.contains(&block)));
         }
-    }
+    });
 }
 
 #[test]

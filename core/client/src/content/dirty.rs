@@ -112,41 +112,4 @@ fn part(piece: &Bytes, start: u64, from: u64, to: u64) -> Bytes {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use std::vec;
-
-    #[test]
-    fn pieces_cover_each_other_as_writes_do() {
-        let mut rng = crate::rng::Rng::new(7);
-        for _ in 0..200 {
-            let mut dirty = Dirty::default();
-            let mut model: Vec<Option<u8>> = vec![None; 64];
-            for value in 0..20_u8 {
-                let from = usize::try_from(rng.below(60)).unwrap();
-                let to = from + usize::try_from(rng.below(64 - from as u64)).unwrap();
-                let data = Bytes::from(vec![value; to - from]);
-                let under = rng.below(3) == 0;
-                if under {
-                    dirty.put_under(from as u64, data);
-                } else {
-                    dirty.put(from as u64, data);
-                }
-                for slot in &mut model[from..to] {
-                    if !under || slot.is_none() {
-                        *slot = Some(value);
-                    }
-                }
-            }
-            let mut shown = vec![None; 64];
-            for (start, piece) in dirty.pieces() {
-                for (index, byte) in piece.iter().enumerate() {
-                    shown[usize::try_from(start).unwrap() + index] = Some(*byte);
-                }
-            }
-            assert_eq!(shown, model);
-            assert_eq!(dirty.len(), model.iter().flatten().count());
-            assert_eq!(dirty.covers(0, 64), model.iter().all(Option::is_some));
-        }
-    }
-}
+mod tests;

@@ -11,8 +11,11 @@ use polyfs_schema::place::{Ino, Place, Places};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::shard::{ReleaseCount, ShardError};
 use polyfs_schema::time::Instant;
-use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
+use polyfs_seeds::check_property;
+use polyfs_seeds::strategies::magnitude;
+use proptest::collection::vec;
+use proptest::prelude::any;
+use proptest::sample::{Index, select};
 
 use super::*;
 
@@ -107,9 +110,9 @@ enum Holder {
     Fails(ShardError),
 }
 
-/// Runs a read with responses in random order. Also returns the bytes requested.
+/// Runs a read, in which `order` selects each next response. Also returns the bytes requested.
 fn run(
-    rng: &mut SplitMix64,
+    mut order: Vec<usize>,
     mut read: BlockRead,
     shards: &[Bytes],
     holders: &[Holder],
@@ -131,7 +134,7 @@ fn run(
         if in_flight.is_empty() {
             return (Err(ReadError::Unavailable), requested);
         }
-        let (node, range) = in_flight.swap_remove(rng.next_u32() as usize % in_flight.len());
+        let (node, range) = in_flight.swap_remove(order.pop().unwrap_or(0) % in_flight.len());
         let bytes = shards[usize::from(range.id.index)]
             .slice(range.offset as usize..(range.offset + range.len) as usize);
         match holder(node) {
@@ -150,41 +153,43 @@ fn reads_survive_any_two_faults_and_never_return_wrong_bytes() {
         Holder::Fails(ShardError::Missing),
         Holder::Fails(ShardError::Unavailable),
     ];
-    for seed in polyfs_seeds::wanted(0..600) {
-        let mut rng = SplitMix64::seed_from_u64(seed);
-        let mut below = |bound: u32| rng.next_u32() % bound;
-        let k = [2, 3, 4][below(3) as usize];
-        let (block, layout, shards) = sealed(1 + below(80_000), k);
-        let (offset, scale) = (below(layout.length + 100), below(18));
-        let (len, count) = (below(1 << scale), below(6));
+    let faults = vec((any::<Index>(), select(faults.to_vec())), 0..6);
+    let range = (any::<Index>(), magnitude(17));
+    let inputs = (
+        2..5_u8,
+        1..80_001_u32,
+        range,
+        faults,
+        vec(0..60_usize, 0..24),
+    );
+    check_property(600, inputs, |(k, bytes, (offset, len), faults, order)| {
+        let (block, layout, shards) = sealed(bytes, k);
+        let offset = u32::try_from(offset.index(layout.length as usize + 100)).unwrap();
+        let len = u32::try_from(len).unwrap();
         let mut holders = alloc::vec![Holder::Healthy; shards.len()];
-        for _ in 0..count {
-            holders[below(u32::from(k) + 2) as usize] = faults[below(4) as usize];
+        for (holder, fault) in &faults {
+            *holder.get_mut(&mut holders) = *fault;
         }
         let mut expected = block.to_vec();
         expected.resize((offset + len) as usize, 0);
         let read = BlockRead::new(CHUNK, layout, offset, len).unwrap();
-        let (result, requested) = run(&mut rng, read, &shards, &holders);
+        let (result, requested) = run(order, read, &shards, &holders);
         let having = |select: fn(&&Holder) -> bool| holders.iter().filter(select).count();
         match result {
-            Ok(bytes) => assert!(
-                bytes[..] == expected[offset as usize..],
-                "seed {seed}: wrong bytes"
-            ),
-            Err(ReadError::Lost(_)) => assert!(
-                having(|it| **it == Holder::Fails(ShardError::Missing)) > 2,
-                "seed {seed}"
-            ),
+            Ok(bytes) => assert!(bytes[..] == expected[offset as usize..], "wrong bytes"),
+            Err(ReadError::Lost(_)) => {
+                assert!(having(|it| **it == Holder::Fails(ShardError::Missing)) > 2)
+            }
             Err(error) => assert!(
                 having(|it| **it != Holder::Healthy) > 2,
-                "seed {seed}: {error} with {holders:?}"
+                "{error} with {holders:?}"
             ),
         }
         assert!(
-            count > 0 || requested <= len,
-            "seed {seed}: a healthy read fetched too much"
+            !faults.is_empty() || requested <= len,
+            "a healthy read fetched too much"
         );
-    }
+    });
 }
 
 #[test]
@@ -194,7 +199,7 @@ fn a_corrupt_shard_is_not_decoded() {
     let mut holders = [Holder::Healthy; 6];
     holders[0] = Holder::Fails(ShardError::Missing);
     let read = BlockRead::new(CHUNK, layout.clone(), 0, layout.length).unwrap();
-    let (result, requested) = run(&mut SplitMix64::seed_from_u64(0), read, &shards, &holders);
+    let (result, requested) = run(Vec::new(), read, &shards, &holders);
     assert!(result == Ok(block.clone()), "wrong bytes");
     assert_eq!(requested, 6 * 8192);
     assert!(decode(&layout, &Vec::from_iter(shards.into_iter().map(Some))) == Ok(block));

@@ -5,18 +5,20 @@ use alloc::vec::Vec;
 
 use polyfs_schema::command::{Applied, Descriptor};
 use polyfs_schema::ids::{Epoch, VolumeId};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::KvRead as _;
 use polyfs_schema::place::{Ino, Places, Salt};
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{Answer, MetaReply, Space};
 use polyfs_schema::snapshot::{Era, SnapshotList, VolumeEra};
 use polyfs_schema::time::Timestamp;
-use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
+use polyfs_seeds::check_property;
+use polyfs_seeds::strategies::bytes_of;
+use proptest::collection::vec;
+use proptest::prelude::Strategy;
 
 use super::{SnapshotView, apply_sweep, is_old, preserving};
 use crate::mem::MemKv;
-use crate::{Root, era, found};
+use crate::{Root, bootstrap, era};
 
 const ROOT: Ino = Ino(1);
 
@@ -38,7 +40,7 @@ fn region() -> MemKv {
         volume: VolumeId::DEFAULT,
         time: Timestamp::default(),
     };
-    found(
+    bootstrap(
         &mut state,
         &Descriptor {
             space: Space::Meta,
@@ -82,48 +84,41 @@ fn versions(state: &MemKv) -> usize {
 }
 
 /// Short names of extreme bytes, many of which are prefixes of others.
-fn random_key(random: &mut SplitMix64) -> Vec<u8> {
-    let name: Vec<u8> = (0..random.next_u32() % 4)
-        .map(|_| [0, 1, 255][random.next_u32() as usize % 3])
-        .collect();
-    key::xattr(ROOT, &name)
+fn any_key() -> impl Strategy<Value = Vec<u8>> {
+    bytes_of(&[0, 1, 255], 0..4).prop_map(|name| key::xattr(ROOT, &name))
 }
 
 #[test]
 fn views_equal_copies_through_changes_and_sweeps() {
-    for seed in polyfs_seeds::wanted(0..20) {
-        let mut random = SplitMix64::seed_from_u64(seed);
+    let changes = vec((any_key(), 0..4_u64), 0..40);
+    let scans = vec((any_key(), any_key(), 1..6_usize), 1..8);
+    let eras = vec((changes, vec(0..3_u8, 0..12), scans), 0..60);
+    check_property(24, eras, |eras| {
         let (mut state, mut copies) = (region(), BTreeMap::new());
-        for era in 0..30 {
-            for _ in 0..20 {
-                let value = Some(random.next_u64() % 4).filter(|it| *it > 0);
-                set(&mut state, &random_key(&mut random), value);
+        for (era, (changes, mut fates, scans)) in (0..).zip(eras) {
+            for (key, value) in changes {
+                set(&mut state, &key, Some(value).filter(|it| *it > 0));
             }
             copies.insert(era, state.clone());
             era::raise(&mut state, id(era + 1)).unwrap();
             if era % 3 == 2 {
-                copies.retain(|_, _| random.next_u32() % 3 > 0);
+                copies.retain(|_, _| fates.pop() != Some(0));
                 sweep(&mut state, era, copies.keys().copied());
             }
-            for (era, copy) in &copies {
+            for ((era, copy), scan) in copies.iter().zip(scans.iter().cycle()) {
                 let view = SnapshotView::new(&state, id(*era));
-                let (from, to) = (random_key(&mut random), random_key(&mut random));
-                assert_eq!(view.get(&from), copy.get(&from), "seed {seed}");
-                for ((from, to), limit) in [
-                    ((from, to), 1 + random.next_u32() as usize % 5),
-                    (key::all_of(Kind::Xattr), usize::MAX),
-                ] {
-                    assert_eq!(
-                        view.scan(&from, &to, limit),
-                        copy.scan(&from, &to, limit),
-                        "seed {seed}"
-                    );
+                let (from, to, limit) = scan.clone();
+                assert_eq!(view.get(&from), copy.get(&from));
+                for ((from, to), limit) in
+                    [((from, to), limit), (key::all_of(Kind::Xattr), usize::MAX)]
+                {
+                    assert_eq!(view.scan(&from, &to, limit), copy.scan(&from, &to, limit));
                 }
             }
         }
         sweep(&mut state, 99, []);
-        assert_eq!(versions(&state), 0, "seed {seed}");
-    }
+        assert_eq!(versions(&state), 0);
+    });
 }
 
 #[test]

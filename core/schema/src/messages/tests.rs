@@ -6,13 +6,17 @@ use std::string::{String, ToString};
 use std::vec::Vec;
 use std::{format, vec};
 
+use polyfs_seeds::check_property;
+use polyfs_seeds::strategies::text_of;
+use proptest::collection::vec;
+use proptest::prelude::{BoxedStrategy, Strategy as _, any};
+use proptest::sample::Index;
+
 use super::*;
 use crate::finding::Finding;
 use crate::ids::{ClusterId, GroupId, NodeId, VolumeId};
 use crate::level::Level;
 use crate::place::Ino;
-
-const SEEDS: u64 = 100;
 
 /// What all enums of messages have in common.
 pub(super) trait Message: Debug + Display + PartialEq + Sized {
@@ -22,23 +26,27 @@ pub(super) trait Message: Debug + Display + PartialEq + Sized {
     fn parts(&self) -> (&'static str, &'static str, String);
 }
 
-/// Draws field values from a seed.
+/// The values for the fields of messages. Each list is used in a cycle.
+#[derive(Debug)]
 pub(super) struct Source {
-    state: u64,
-    /// The pieces of which texts are made.
-    pieces: Vec<&'static str>,
+    choices: Vec<usize>,
+    texts: Vec<String>,
 }
 
 impl Source {
-    fn new(seed: u64, pieces: Vec<&'static str>) -> Self {
-        Self {
-            state: seed,
-            pieces,
-        }
+    /// Its texts are made of `pieces`.
+    fn any(pieces: &[&'static str]) -> BoxedStrategy<Self> {
+        let lists = (
+            vec(0..1_usize << 16, 1..400),
+            vec(text_of(pieces, 1..4), 1..30),
+        );
+        lists
+            .prop_map(|(choices, texts)| Self { choices, texts })
+            .boxed()
     }
 
     /// Its texts imitate other messages, in whole and in part.
-    fn hostile(seed: u64) -> Self {
+    fn hostile() -> BoxedStrategy<Self> {
         let texts = golden().map(|line| line[2]);
         let tails = texts
             .clone()
@@ -56,15 +64,24 @@ impl Source {
             "é",
         ];
         let special = special.into_iter().cycle().take(100);
-        Self::new(seed, texts.chain(tails).chain(special).collect())
+        Self::any(&Vec::from_iter(texts.chain(tails).chain(special)))
+    }
+
+    fn fixed() -> Self {
+        Self {
+            choices: vec![1],
+            texts: vec!["text".into()],
+        }
     }
 
     fn below(&mut self, limit: usize) -> usize {
-        self.state = self
-            .state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
-        usize::try_from(self.state >> 33).unwrap() % limit
+        self.choices.rotate_left(1);
+        self.choices[0] % limit
+    }
+
+    fn text(&mut self) -> String {
+        self.texts.rotate_left(1);
+        self.texts[0].clone()
     }
 }
 
@@ -90,10 +107,7 @@ samples! {
     GroupId: |source| Self(u64::sample(source));
     ClusterId: |source| Self([0, 0xabc, u128::MAX][source.below(3)]);
     Name: |source| Self(["db", "n1", "g1", "volume", "token", "is", "was", "a.b-c_d"][source.below(8)].into());
-    String: |source| (0..=source.below(3)).map(|_| {
-        let index = source.below(source.pieces.len());
-        source.pieces[index]
-    }).collect();
+    String: |source| source.text();
 }
 
 impl<T: Sample> Sample for List<T> {
@@ -118,7 +132,7 @@ fn check_golden<T: Message>(name: &str) {
         assert_eq!(message.to_string(), line[line.len() - 1]);
         pinned.insert(template);
     }
-    for message in T::every_variant(&mut Source::hostile(0)) {
+    for message in T::every_variant(&mut Source::fixed()) {
         let is_pinned = pinned.contains(message.parts().0);
         assert!(is_pinned, "add {message:?} to testdata/messages.txt");
     }
@@ -134,47 +148,47 @@ fn every_variant_has_its_released_text_and_code() {
     check_golden::<FindingText>("FindingText");
 }
 
-fn check_round_trip<T: Message>(source: &mut Source, seed: u64) {
+fn check_round_trip<T: Message>(source: &mut Source) {
     for message in T::every_variant(source) {
-        assert_eq!(T::from_text(&message.parts().2), message, "seed {seed}");
+        assert_eq!(T::from_text(&message.parts().2), message);
     }
 }
 
 #[test]
 fn decoding_restores_every_variant_whatever_text_it_contains() {
-    for seed in 0..SEEDS {
-        let source = &mut Source::hostile(seed);
-        check_round_trip::<HealthReason>(source, seed);
-        check_round_trip::<Action>(source, seed);
-        check_round_trip::<Cause>(source, seed);
-        check_round_trip::<RefusalReason>(source, seed);
-        check_round_trip::<SettingHelp>(source, seed);
-        // Findings contain no text of users.
-        check_round_trip::<FindingText>(&mut Source::new(seed, vec!["3.1#7", "a run"]), seed);
-    }
+    check_property(150, Source::hostile(), |mut source| {
+        check_round_trip::<HealthReason>(&mut source);
+        check_round_trip::<Action>(&mut source);
+        check_round_trip::<Cause>(&mut source);
+        check_round_trip::<RefusalReason>(&mut source);
+        check_round_trip::<SettingHelp>(&mut source);
+    });
+    // Findings contain no text of users.
+    check_property(100, Source::any(&["3.1#7", "a run"]), |mut source| {
+        check_round_trip::<FindingText>(&mut source);
+    });
 }
 
 #[test]
 fn a_refusal_is_split_into_its_reasons() {
-    for seed in 0..SEEDS {
-        let source = &mut Source::hostile(seed);
-        let all = RefusalReason::every_variant(source);
-        let reasons = (0..=source.below(4)).map(|_| all[source.below(all.len())].clone());
-        let mut refusal = AdminRefusal(reasons.collect());
+    // The only free text is the address in `LastWaypoint`. The released format is ambiguous if that contains the
+    // separator, or if two of them are adjacent.
+    let source = Source::any(&["w1", ":7790", ", ", "{node}"]);
+    let inputs = (source, vec(any::<Index>(), 1..5), any::<Index>());
+    check_property(300, inputs, |(mut source, picks, position)| {
+        let all = RefusalReason::every_variant(&mut source);
+        let mut reasons = Vec::from_iter(picks.iter().map(|pick| pick.get(&all).clone()));
+        reasons.dedup_by(|a, b| a == b && matches!(a, RefusalReason::LastWaypoint { .. }));
         let unknown = RefusalReason::Other("a new reason; with advice".into());
-        refusal.0.insert(source.below(refusal.0.len()), unknown);
-        assert_eq!(
-            AdminRefusal::decode(&refusal.released_text()),
-            refusal,
-            "seed {seed}"
-        );
-        let text = String::sample(source);
-        assert_eq!(
-            AdminRefusal::decode(&text).released_text(),
-            text,
-            "seed {seed}"
-        );
-    }
+        reasons.insert(position.index(reasons.len() + 1), unknown);
+        let refusal = AdminRefusal(reasons);
+        assert_eq!(AdminRefusal::decode(&refusal.released_text()), refusal);
+    });
+    check_property(100, Source::hostile(), |source| {
+        for text in source.texts {
+            assert_eq!(AdminRefusal::decode(&text).released_text(), text);
+        }
+    });
     let refusal = AdminRefusal::decode("n1 is the only node; --force does it all the same");
     assert_eq!(
         refusal.to_string(),

@@ -3,96 +3,108 @@
 use std::ops::Range;
 
 use polyfs_schema::time::Timestamp;
-use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
+use polyfs_seeds::check_property;
+use polyfs_seeds::strategies::{bytes_of, magnitude};
+use proptest::collection::vec;
+use proptest::prelude::{BoxedStrategy, Just, Strategy, any};
+use proptest::sample::Index;
+use proptest::strategy::Union;
 
 use super::{decode, encode, entry, expand, file, path};
 use crate::recording::Recording;
 use crate::{Device, Entry, EntryPath, Kind, Layout, Metadata, PathError, tar};
 
-const SEEDS: Range<u64> = 0..200;
-
 /// Bytes that are special somewhere in the format.
-fn any_bytes(rng: &mut StdRng, lengths: Range<usize>, extra: u8) -> Vec<u8> {
-    let alphabet = [&b"a.%=253D \n\xff"[..], &[extra]].concat();
-    (0..rng.random_range(lengths))
-        .map(|_| alphabet[rng.random_range(0..alphabet.len())])
-        .collect()
+fn any_bytes(lengths: Range<usize>, extra: u8) -> BoxedStrategy<Vec<u8>> {
+    bytes_of(&[&b"a.%=253D \n\xff"[..], &[extra]].concat(), lengths)
 }
 
-fn any_path(rng: &mut StdRng) -> EntryPath {
-    loop {
-        match EntryPath::parse(&any_bytes(rng, 1..200, b'/')) {
-            Ok(path) if !path.is_root() => return path,
-            _ => {}
+fn any_path() -> impl Strategy<Value = EntryPath> {
+    any_bytes(1..200, b'/').prop_filter_map("a path below the root", |bytes| {
+        EntryPath::parse(&bytes).ok().filter(|it| !it.is_root())
+    })
+}
+
+fn any_id() -> impl Strategy<Value = u32> {
+    magnitude(32).prop_map(|id| u32::try_from(id).unwrap())
+}
+
+fn any_time() -> impl Strategy<Value = Timestamp> {
+    (magnitude(63), any::<bool>(), any_id()).prop_map(|(seconds, is_negative, nanos)| Timestamp {
+        seconds: if is_negative { !seconds } else { seconds }.cast_signed(),
+        nanos: nanos % 1_000_000_000,
+    })
+}
+
+/// Holes and data alternate, and about a third of them are empty.
+fn any_layout() -> impl Strategy<Value = Layout> {
+    vec(0..3000_u64, 1..9).prop_map(|lengths| {
+        let (mut ends, mut end) = (Vec::new(), 0);
+        for length in lengths {
+            end += length.saturating_sub(1000);
+            ends.push(end);
         }
-    }
+        Layout::new(end, ends.chunks_exact(2).map(|pair| pair[0]..pair[1])).unwrap()
+    })
 }
 
-/// Of any magnitude.
-fn any_id(rng: &mut StdRng) -> u32 {
-    rng.random::<u32>() >> rng.random_range(0..32)
+fn any_kind() -> impl Strategy<Value = Kind> {
+    let device = || (any_id(), any_id()).prop_map(|(major, minor)| Device { major, minor });
+    Union::new_weighted(vec![
+        (1, Just(Kind::Directory).boxed()),
+        (1, Just(Kind::Fifo).boxed()),
+        (1, any_bytes(1..200, b'/').prop_map(Kind::Symlink).boxed()),
+        (1, any_path().prop_map(Kind::HardLink).boxed()),
+        (1, device().prop_map(Kind::CharDevice).boxed()),
+        (1, device().prop_map(Kind::BlockDevice).boxed()),
+        (4, any_layout().prop_map(Kind::File).boxed()),
+    ])
 }
 
-fn any_time(rng: &mut StdRng) -> Timestamp {
-    Timestamp {
-        seconds: rng.random::<i64>() >> rng.random_range(0..64),
-        nanos: any_id(rng) % 1_000_000_000,
-    }
+fn any_metadata() -> impl Strategy<Value = Metadata> {
+    let xattrs = vec((any_bytes(1..12, b'%'), any_bytes(0..120, 0)), 0..3);
+    let fields = (
+        0..0o10000_u16,
+        any_id(),
+        any_id(),
+        any_time(),
+        any_time(),
+        xattrs,
+    );
+    fields.prop_map(|(mode, uid, gid, atime, mtime, xattrs)| Metadata {
+        mode,
+        uid,
+        gid,
+        atime,
+        mtime,
+        xattrs: xattrs.into_iter().collect(),
+    })
 }
 
-fn any_layout(rng: &mut StdRng) -> Layout {
-    let (mut ends, mut end) = (Vec::new(), 0);
-    for _ in 0..rng.random_range(1..9) {
-        end += rng.random_range(0..2000_u64) * u64::from(rng.random_bool(0.7));
-        ends.push(end);
-    }
-    Layout::new(end, ends.chunks_exact(2).map(|pair| pair[0]..pair[1])).unwrap()
-}
-
-fn any_entry(rng: &mut StdRng) -> (Entry, Vec<u8>) {
-    let (major, minor) = (any_id(rng), any_id(rng));
-    let kind = match rng.random_range(0..10) {
-        0 => Kind::Symlink(any_bytes(rng, 1..200, b'/')),
-        1 => Kind::HardLink(any_path(rng)),
-        2 => Kind::CharDevice(Device { major, minor }),
-        3 => Kind::BlockDevice(Device { major, minor }),
-        4 => Kind::Directory,
-        5 => Kind::Fifo,
-        _ => Kind::File(any_layout(rng)),
-    };
-    let data = match &kind {
-        Kind::File(layout) => Vec::from_iter((0..layout.data_bytes()).map(|_| rng.random::<u8>())),
-        _ => Vec::new(),
-    };
-    let metadata = Metadata {
-        mode: rng.random_range(0..0o10000),
-        uid: any_id(rng),
-        gid: any_id(rng),
-        atime: any_time(rng),
-        mtime: any_time(rng),
-        xattrs: (0..rng.random_range(0..3))
-            .map(|_| (any_bytes(rng, 1..12, b'%'), any_bytes(rng, 0..120, 0)))
-            .collect(),
-    };
-    let entry = Entry {
-        path: any_path(rng),
-        kind,
-        metadata,
-    };
-    (entry, data)
-}
-
-fn any_recording(seed: u64) -> (StdRng, Recording) {
-    println!("seed {seed}");
-    let mut rng = StdRng::seed_from_u64(seed);
-    let entries = (0..3).map(|_| any_entry(&mut rng)).collect();
-    (rng, Recording(entries))
+fn any_recording() -> BoxedStrategy<Recording> {
+    let pattern = vec(any::<u8>(), 1..300);
+    let fields = (any_path(), any_kind(), any_metadata(), pattern);
+    let entry = fields.prop_map(|(path, kind, metadata, pattern)| {
+        let bytes = match &kind {
+            Kind::File(layout) => usize::try_from(layout.data_bytes()).unwrap(),
+            _ => 0,
+        };
+        let data = Vec::from_iter(pattern.iter().copied().cycle().take(bytes));
+        (
+            Entry {
+                path,
+                kind,
+                metadata,
+            },
+            data,
+        )
+    });
+    vec(entry, 1..6).prop_map(Recording).boxed()
 }
 
 #[test]
 fn any_entries_round_trip() {
-    for (_, recording) in SEEDS.map(any_recording) {
+    check_property(200, any_recording(), |recording| {
         let decoded = decode(&encode(&recording)).unwrap();
         assert_eq!(decoded.0.len(), recording.0.len());
         for (old, new) in recording.0.iter().zip(&decoded.0) {
@@ -103,22 +115,20 @@ fn any_entries_round_trip() {
                 _ => assert_eq!(old, new),
             }
         }
-    }
+    });
 }
 
 #[test]
 fn mutated_archives_are_refused_or_round_trip() {
-    for (mut rng, recording) in SEEDS.map(any_recording) {
+    let byte = Union::new([b'0'..=b'9', 0..=u8::MAX]);
+    let inputs = (any_recording(), vec((any::<Index>(), byte), 1..16));
+    check_property(200, inputs, |(recording, mutations)| {
         let mut archive = encode(&recording);
-        for _ in 0..8 {
-            let at = rng.random_range(0..archive.len());
-            archive[at] = match rng.random() {
-                true => rng.random(),
-                false => rng.random_range(b'0'..=b'9'),
-            };
+        for (at, byte) in mutations {
+            *at.get_mut(&mut archive) = byte;
             tar::exercise_decoders(&archive);
         }
-    }
+    });
 }
 
 fn error_of(archive: &[u8]) -> String {
