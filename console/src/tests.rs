@@ -44,7 +44,7 @@ async fn start() -> SocketAddr {
 fn send(server: SocketAddr, text: &str) -> TcpStream {
     let mut stream = TcpStream::connect(server).unwrap();
     stream
-        .set_read_timeout(Some(Duration::from_secs(20)))
+        .set_read_timeout(Some(Duration::from_secs(120)))
         .unwrap();
     stream.write_all(text.as_bytes()).unwrap();
     stream

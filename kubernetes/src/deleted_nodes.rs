@@ -98,6 +98,15 @@ mod tests {
         );
         replace(&dir.path(Entry::Binary), script.as_bytes(), 0o700).unwrap();
         Settings::default().save(&dir).unwrap();
+        // A child that another test has just forked may still have the script open for writing.
+        let mut probe = std::process::Command::new(dir.path(Entry::Binary));
+        probe.arg("status");
+        while probe
+            .output()
+            .is_err_and(|it| it.kind() == std::io::ErrorKind::ExecutableFileBusy)
+        {
+            std::thread::yield_now();
+        }
         // The cache has the first node, and only the API server the second.
         let second = json!({"metadata": {}, "status": {"addresses": [{"address": "10.0.0.2"}]}});
         server.script(vec![(200, json!({"metadata": {}, "items": [second]})); 2]);

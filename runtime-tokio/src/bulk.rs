@@ -22,6 +22,12 @@ static THREADS: LazyLock<usize> = LazyLock::new(|| {
 /// A transfer holds a reference to its worker, so the reference count is the worker's load.
 static WORKERS: Mutex<Vec<Arc<Handle>>> = Mutex::new(Vec::new());
 
+#[cfg(test)]
+thread_local! {
+    /// The number of transfers that this thread has started.
+    pub(crate) static SPAWNED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 /// Whether moving so many bytes costs several times as much as waking a thread and being woken by it.
 pub(crate) fn is_worthwhile(bytes: usize, is_encrypted: bool) -> bool {
     let least = if is_encrypted { 96 << 10 } else { 384 << 10 };
@@ -39,6 +45,8 @@ pub(crate) struct Transfer<T> {
 pub(crate) fn spawn<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> Transfer<T> {
+    #[cfg(test)]
+    SPAWNED.set(SPAWNED.get() + 1);
     let mut workers = WORKERS.lock();
     if workers.len() < *THREADS && workers.iter().all(|it| Arc::strong_count(it) > 1) {
         workers.extend(start_worker());

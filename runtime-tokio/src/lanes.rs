@@ -121,18 +121,20 @@ mod tests {
         };
         assert!(!lanes.push(Lane::Log, job(1)), "nobody knows the disk yet");
         assert_eq!(order.recv(), Ok(1));
-        for _ in 0..1000 {
-            lanes.log_pace.note(Duration::ZERO);
-        }
+        // Jobs are timed, so one that is preempted looks like a slow disk.
+        let make_quick = || (0..1000).for_each(|_| lanes.log_pace.note(Duration::ZERO));
+        make_quick();
 
         lanes.work_here();
         while !lanes.push(Lane::Log, job(2)) {
             // The thread has said that it is done, and is about to be.
             assert_eq!(order.recv(), Ok(2));
+            make_quick();
         }
         lanes.work_here();
         assert_eq!(order.try_recv(), Ok(2), "done here");
 
+        make_quick();
         assert!(lanes.push(Lane::Log, job(3)));
         assert!(!lanes.push(Lane::Log, job(4)), "behind one that waits");
         lanes.work_here();

@@ -232,8 +232,7 @@ mod tests {
     async fn another_users_listener_is_not_believed_and_keeps_nobody_from_listening() {
         let address = own_address(1);
         let Some(squatter) = squat(address, 1234) else {
-            eprintln!("skipped: only root can be somebody else");
-            return;
+            return polyfs_seeds::skip("it needs root, to act as another user");
         };
         assert!(dial(address).await.is_none());
         assert!(listen(address).await.unwrap().is_none());
@@ -253,18 +252,17 @@ mod tests {
         reason = "a c_char has a sign or not, by machine"
     )]
     async fn a_caller_whose_name_has_no_end_is_taken_like_any() {
-        let address = own_address(2);
+        let (address, dir) = (own_address(2), tempfile::tempdir().unwrap());
         let listener = listen(address).await.unwrap().unwrap();
         // SAFETY: plain system calls on a descriptor and a name of this test's own, which outlive them.
         let caller = unsafe {
             let socket = libc::socket(libc::AF_UNIX, libc::SOCK_STREAM | libc::SOCK_CLOEXEC, 0);
             let mut name: libc::sockaddr_un = std::mem::zeroed();
             name.sun_family = 1;
-            let path = format!("{:x<108}", std::env::temp_dir().join("polyfs-").display());
+            let path = format!("{:x<108}", dir.path().join("x").display());
             for (to, from) in name.sun_path.iter_mut().zip(path.bytes()) {
                 *to = from as libc::c_char;
             }
-            let _ = std::fs::remove_file(&path);
             let length = libc::socklen_t::try_from(size_of::<libc::sockaddr_un>()).unwrap();
             assert_eq!(libc::bind(socket, (&raw const name).cast(), length), 0);
             let mut to: libc::sockaddr_un = std::mem::zeroed();
@@ -275,7 +273,6 @@ mod tests {
             }
             let length = libc::socklen_t::try_from(2 + 1 + target.len()).unwrap();
             assert_eq!(libc::connect(socket, (&raw const to).cast(), length), 0);
-            std::fs::remove_file(&path).unwrap();
             OwnedFd::from_raw_fd(socket)
         };
         listener.accept().await.unwrap();

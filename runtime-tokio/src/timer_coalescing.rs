@@ -33,6 +33,7 @@ mod tests {
 
     #[test]
     fn long_waits_end_together_and_never_early() {
+        begin();
         let now = TokioInstant::now();
         let end = |after: u64| next(now + Duration::from_micros(after), SLOT);
         for after in [40_600, 41_000, 80_000, 99_999] {

@@ -1,15 +1,12 @@
 //! The production runtime keeps every promise of the conformance suites, and a few of its own.
-#![allow(
-    clippy::unwrap_used,
-    clippy::print_stdout,
-    reason = "a test that can't go on has failed, and one that skips says so"
-)]
+#![allow(clippy::unwrap_used, reason = "a test that can't go on has failed")]
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use polyfs_net::runtime::{
     Frame, FrameReceiver, FrameSender, Lane, Listener, Net, NetError, Runtime, Tried,
 };
@@ -18,7 +15,20 @@ use polyfs_runtime_tokio::{
     LockError, SocketNet, TokioDir, TokioRuntime, lock_data_dir, lock_file,
 };
 use polyfs_schema::limits::FRAME_HEADER_BYTES_MAX;
+use polyfs_seeds::skip;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// A new child process briefly holds the descriptors of all tests. A test that relies on closing one takes the read lock.
+static CHILD_PROCESS: RwLock<()> = RwLock::new(());
+
+/// Skips the test for the user `nobody`, whose ID also stands for unknown users and is therefore not trusted.
+fn has_local_sockets() -> bool {
+    let is_nobody = nix::unistd::geteuid().as_raw() == 65_534;
+    if is_nobody {
+        skip("the user nobody cannot use local sockets");
+    }
+    !is_nobody
+}
 
 fn run(test: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_current_thread()
@@ -54,11 +64,16 @@ fn runtime() {
 
 #[test]
 fn net() {
+    let _no_child = CHILD_PROCESS.read();
     run(async { testing::net(&SocketNet, "127.0.0.1").await });
 }
 
 #[test]
 fn processes_of_this_machine_talk_over_a_local_socket() {
+    if !has_local_sockets() {
+        return;
+    }
+    let _no_child = CHILD_PROCESS.read();
     run(async {
         for listens in ["127.0.0.1:0", "0.0.0.0:0"] {
             let mut listener = SocketNet.listen(listens).await.unwrap();
@@ -81,6 +96,9 @@ fn processes_of_this_machine_talk_over_a_local_socket() {
 
 #[test]
 fn a_peer_of_this_machine_that_reads_nothing_is_given_up() {
+    if !has_local_sockets() {
+        return;
+    }
     let paused = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .start_paused(true)
@@ -120,18 +138,15 @@ fn dir() {
 fn dir_in_memory_where_direct_access_may_be_refused() {
     let path = PathBuf::from(format!("/dev/shm/polyfs-test-{}", std::process::id()));
     let Ok(dir) = TokioDir::open(&path) else {
-        return println_skipped();
+        return skip("it needs a writable /dev/shm");
     };
     testing::dir(&dir);
     std::fs::remove_dir_all(path).unwrap();
 }
 
-fn println_skipped() {
-    println!("skipped: this machine has no /dev/shm");
-}
-
 #[test]
 fn a_data_directory_has_one_user() {
+    let _no_child = CHILD_PROCESS.read();
     let scratch = Scratch::new();
     let lock = lock_data_dir(&scratch.0).unwrap();
     assert!(matches!(lock_data_dir(&scratch.0), Err(LockError::InUse(path)) if path == scratch.0));
@@ -148,6 +163,7 @@ fn a_data_directory_has_one_user() {
 
 #[test]
 fn a_file_of_state_has_one_user_also_when_it_is_replaced() {
+    let _no_child = CHILD_PROCESS.read();
     let scratch = Scratch::new();
     let path = scratch.0.join("clusters");
     let lock = lock_file(&path).unwrap();
@@ -163,10 +179,7 @@ fn a_file_of_state_has_one_user_also_when_it_is_replaced() {
 #[test]
 fn a_pipe_in_place_of_the_lock_is_an_error_and_no_wait() {
     let scratch = Scratch::new();
-    let made = std::process::Command::new("mkfifo")
-        .arg(scratch.0.join(".lock"))
-        .status();
-    assert!(made.unwrap().success());
+    nix::unistd::mkfifo(&scratch.0.join(".lock"), nix::sys::stat::Mode::S_IRWXU).unwrap();
     assert!(matches!(
         lock_data_dir(&scratch.0),
         Err(LockError::Failed { .. })
@@ -339,6 +352,7 @@ fn broken_law() {
 #[test]
 fn work_that_panics_ends_the_process() {
     use std::os::unix::process::ExitStatusExt;
+    let _exclusive = CHILD_PROCESS.write();
     let output = std::process::Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "broken_law", "--nocapture"])
         .env("POLYFS_TEST_BREAK_A_LAW", "1")

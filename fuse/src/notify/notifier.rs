@@ -319,7 +319,12 @@ mod tests {
     use super::*;
 
     #[test]
+    #[expect(unsafe_code, reason = "the test probes for a system call")]
     fn an_isolated_thread_holds_only_the_redirected_descriptor() {
+        // SAFETY: without flags, it changes nothing.
+        if unsafe { libc::unshare(0) } != 0 {
+            return polyfs_seeds::skip("it needs unshare(2), which containers often forbid");
+        }
         let files = ["/dev/zero", "/dev/null"].map(|path| File::open(path).unwrap());
         let [device, session] = files.each_ref().map(File::as_raw_fd);
         let targets = move || {

@@ -286,32 +286,19 @@ async fn an_oversized_handshake_is_refused() {
     assert_eq!(receiver.receive().await, Err(too_large.into()));
 }
 
-/// The CPU time of the calling thread, in nanoseconds.
-fn thread_cpu_ns() -> u64 {
-    // The kernel updates the figure when the thread is descheduled.
-    std::thread::yield_now();
-    let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
-    stat.split(' ').next().unwrap().parse().unwrap()
-}
-
 #[tokio::test]
 async fn only_large_frames_leave_the_executors_thread() {
-    const BYTES: usize = 32 << 20;
     let ((mut sender, _open), (_, mut receiver)) =
         connect(&secret(OLD), &secret(OLD)).await.unwrap();
-    let mut cost = async |size| {
-        let (sent, before) = (frame(size), thread_cpu_ns());
-        for _ in 0..BYTES / size {
-            tokio::try_join!(sender.send(vec![sent.clone()]), receiver.receive()).unwrap();
-        }
-        thread_cpu_ns() - before
+    let mut transfers = async |bytes| {
+        crate::bulk::SPAWNED.set(0);
+        tokio::try_join!(sender.send(vec![frame(bytes)]), receiver.receive()).unwrap();
+        crate::bulk::SPAWNED.get()
     };
-    let (small, large) = (cost(64 << 10).await, cost(2 << 20).await);
+    assert_eq!(transfers(64 << 10).await, 0);
+    // One at each end, unless the executor has the only core.
     let has_one_core = std::thread::available_parallelism().unwrap().get() == 1;
-    assert!(
-        large * 3 < small || has_one_core,
-        "{large} ns against {small} ns"
-    );
+    assert_eq!(transfers(2 << 20).await, if has_one_core { 0 } else { 2 });
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::{
     os::unix::fs::{FileExt, MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use rustix::fs::{XattrFlags, setxattr};
@@ -58,6 +58,18 @@ impl Site {
         let mut xattrs = Directory::new(self.top.path()).xattrs(&path(name)).unwrap();
         xattrs.retain(|name, _| !name.starts_with(b"security."));
         (fs::metadata(self.at(name)).unwrap().mode() & 0o7777, xattrs)
+    }
+
+    /// Waits until the filesystem's coarse clock gives a write a later time than all earlier events.
+    fn await_clock_tick(&self) {
+        let (start, probe) = (SystemTime::now(), self.at("clock"));
+        let write_time = || {
+            fs::write(&probe, "x").unwrap();
+            fs::metadata(&probe).unwrap().modified().unwrap()
+        };
+        while write_time() <= start {
+            std::thread::yield_now();
+        }
     }
 
     fn inode(&self, name: &str) -> u64 {
@@ -382,7 +394,7 @@ fn a_backup_without_the_control_directory_reverts_nothing() {
         let read = |name: &str| fs::read_to_string(site.at(&format!("{other}/{name}"))).unwrap();
         // An edit back to an earlier content is no restore.
         for content in ["draft", "second", "draft", "the final"] {
-            std::thread::sleep(Duration::from_millis(10));
+            site.await_clock_tick();
             site.put(&report, content, 0o644);
             assert_eq!(
                 (site.sync().conflicts.len(), read("report")),
@@ -393,7 +405,7 @@ fn a_backup_without_the_control_directory_reverts_nothing() {
         site.sync();
         site.put(&report, "draft", 0o644);
         let file = File::options().write(true).open(site.at(&report)).unwrap();
-        file.set_modified(std::time::SystemTime::now() - Duration::from_secs(60))
+        file.set_modified(SystemTime::now() - Duration::from_secs(60))
             .unwrap();
         fs::remove_file(site.at(&invoice)).unwrap();
         let conflicts = site.sync().conflicts;

@@ -195,6 +195,16 @@ fn serve(server: &Mutex<Server>, mut stream: &TcpStream) -> io::Result<()> {
     }
 }
 
+/// Skips the test without bash, which stands in for ssh.
+fn has_bash() -> bool {
+    let found = std::process::Command::new("bash")
+        .args(["-c", ":"])
+        .status();
+    found
+        .inspect_err(|_| polyfs_seeds::skip("it needs bash"))
+        .is_ok()
+}
+
 fn connect(quirk: Quirk) -> (Arc<Mutex<Server>>, Arc<dyn Remote>) {
     let server = Arc::new(Mutex::new(Server {
         quirk,
@@ -214,6 +224,9 @@ fn connect(quirk: Quirk) -> (Arc<Mutex<Server>>, Arc<dyn Remote>) {
 
 #[test]
 fn a_large_file_reaches_every_server_and_returns() {
+    if !has_bash() {
+        return;
+    }
     let content = b"0123456".repeat(30_000);
     for quirk in [
         Quirk::None,
@@ -258,6 +271,9 @@ fn a_large_file_reaches_every_server_and_returns() {
 
 #[test]
 fn an_incomplete_listing_is_an_error() {
+    if !has_bash() {
+        return;
+    }
     for quirk in [Quirk::FailsInListing, Quirk::CannotExamine] {
         let (server, sftp) = connect(quirk);
         server
@@ -271,6 +287,9 @@ fn an_incomplete_listing_is_an_error() {
 
 #[test]
 fn a_taken_name_survives_a_rename_and_an_unknown_status() {
+    if !has_bash() {
+        return;
+    }
     let (server, sftp) = connect(Quirk::None);
     let (temporary, file) = (path(".polyfs-mirror"), path("f"));
     for (name, mut content) in [
