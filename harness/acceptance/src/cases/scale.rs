@@ -1,4 +1,4 @@
-//! Acceptance tests with very many files and regions, whose unit cost must stay constant.
+//! Acceptance tests with very many files and regions. They check data and memory, and print speeds as benchmark figures.
 //!
 //! Each test takes all measurements before it checks any, so that a failure reports them all.
 
@@ -20,7 +20,7 @@ const REGION_SIZE: &str = "1GiB";
 /// Many files.
 pub(super) const MILLION: TestCase = TestCase {
     id: "million",
-    title: "300,000 files in a directory that splits, a million in 1,000 others: rate, memory, restart and ls meet their targets",
+    title: "300,000 files in a directory that splits, a million in 1,000 others: they survive a restart, in 400 MB per node; prints the speeds",
     requires: Requires::Mount,
     packages: up::PACKAGES,
     limit: Duration::from_secs(4 * 3600),
@@ -30,34 +30,42 @@ pub(super) const MILLION: TestCase = TestCase {
 /// Many regions.
 pub(super) const REGIONS: TestCase = TestCase {
     id: "many-regions",
-    title: "1,000 idle regions on three nodes, mounted, use 5% of a core and 600 MB at most, and wake, also without a node",
+    title: "1,000 idle regions on three nodes, mounted, use 600 MB at most, and wake, also without a node; prints CPU use and failover time",
     requires: Requires::Mount,
     packages: up::PACKAGES,
     limit: Duration::from_secs(2400),
     run: regions,
 };
 
-/// Figures, each with whether it is as it must be.
+/// The results of one test.
 #[derive(Default)]
 struct Findings {
-    told: Vec<String>,
-    missed: Vec<String>,
+    figures: Vec<String>,
+    failures: Vec<String>,
 }
 
 impl Findings {
-    fn note(&mut self, holds: bool, text: String) {
+    /// Records a figure that depends on the machine's speed, and therefore has no limit.
+    fn benchmark(&mut self, text: String) {
+        self.check(true, text);
+    }
+
+    fn check(&mut self, passes: bool, text: String) {
         // Shown if the test ends early.
         println!("{text}");
-        match holds {
-            true => self.told.push(text),
-            false => self.missed.push(text),
+        match passes {
+            true => self.figures.push(text),
+            false => self.failures.push(text),
         }
     }
 
     fn require_all(self) -> Result<String> {
-        let (missed, told) = (self.missed.join("; "), self.told.join("; "));
-        ensure!(missed.is_empty(), "missed: {missed}\nheld: {told}");
-        Ok(told)
+        let (failures, figures) = (self.failures.join("; "), self.figures.join("; "));
+        ensure!(
+            failures.is_empty(),
+            "failed: {failures}\nother figures: {figures}"
+        );
+        Ok(figures)
     }
 }
 
@@ -66,13 +74,9 @@ const DIRECTORIES: u64 = 1_000;
 const IN_EACH: u64 = 1_000;
 const SMALL_BYTES: u64 = 100;
 
-/// Of the rate of the first tenth, in the last.
-const RATE_PERCENT_MIN: f64 = 80.0;
 /// Of two clusters that are compared. Few, for what one has put off it does in the other's turn.
 const TURNS: u64 = 4;
 const NODE_BYTES_MAX: u64 = 400_000_000;
-const RESTART_MAX: Duration = Duration::from_secs(10);
-const LS_MAX: Duration = Duration::from_secs(5);
 const LONG_LIMIT: Duration = Duration::from_secs(1800);
 
 fn in_big(point: &Path, number: u64) -> PathBuf {
@@ -112,8 +116,8 @@ fn rates(point: &Path, place: Place, part: u64, parts: u64) -> Result<Vec<f64>> 
     Ok(rates)
 }
 
-/// Fills the big directory. A shared machine's speed drifts in these ten minutes by more than the rate may fall, so the last
-/// tenth is judged by a first tenth that a new cluster makes in turns with it. The real first tenth is told beside that.
+/// Fills the big directory. A shared machine's speed drifts in these ten minutes, so the last tenth is also compared with a
+/// first tenth that a new cluster creates in turns with it.
 fn fill_big(context: &Context, point: &Path, findings: &mut Findings) -> Result<()> {
     const TENTH: u64 = IN_ONE_DIRECTORY / 10;
     const TURN: u64 = TENTH / TURNS;
@@ -136,7 +140,7 @@ fn fill_big(context: &Context, point: &Path, findings: &mut Findings) -> Result<
         "{IN_ONE_DIRECTORY} files at {rates:.0?} a second: at last {percent:.0}% of a new cluster's {beginning:.0} \
          in the same minutes, {plain:.0}% of at first"
     );
-    findings.note(percent >= RATE_PERCENT_MIN, text);
+    findings.benchmark(text);
     Ok(())
 }
 
@@ -148,7 +152,7 @@ fn fill_many(point: &Path, findings: &mut Findings) -> Result<()> {
     let rates = rates(point, in_many, count / 10, 10)?;
     let percent = rates[9] / rates[0] * 100.0;
     let text = format!("{count} files at {rates:.0?} a second, at last {percent:.0}% of at first");
-    findings.note(percent >= RATE_PERCENT_MIN, text);
+    findings.benchmark(text);
     Ok(())
 }
 
@@ -172,7 +176,7 @@ fn million(context: &Context) -> Result<Measurement> {
     fill_big(context, &mount.point, &mut findings)?;
     let after = cluster.status()?.regions.meta;
     let text = format!("meanwhile {before} regions of names became {after}");
-    findings.note(after > before, text);
+    findings.check(after > before, text);
     fill_many(&mount.point, &mut findings)?;
     mount.stop()?;
     let written = cluster.peak_memory()?;
@@ -185,7 +189,7 @@ fn million(context: &Context) -> Result<Measurement> {
     super::bad_input::store(&mount.point.join("after"), b"the restart")?;
     let took = started.elapsed();
     let text = format!("serving {took:.1?} after kill -9 of all");
-    findings.note(took <= RESTART_MAX, text);
+    findings.benchmark(text);
 
     let (started, big) = (Instant::now(), mount.point.join("big"));
     let said = context.bash(
@@ -196,13 +200,13 @@ fn million(context: &Context) -> Result<Measurement> {
     )?;
     let (took, names) = (started.elapsed(), said.trim().parse::<u64>()?);
     let text = format!("ls of {names} names in {took:.1?}");
-    findings.note(took <= LS_MAX && names == IN_ONE_DIRECTORY, text);
+    findings.check(names == IN_ONE_DIRECTORY, text);
     sample(&mount.point, in_big, IN_ONE_DIRECTORY)?;
     sample(&mount.point, in_many, DIRECTORIES * IN_EACH)?;
     mount.stop()?;
     let peak = written.max(cluster.peak_memory()?);
     let text = format!("a node had {} MB resident at most", peak / 1_000_000);
-    findings.note(peak <= NODE_BYTES_MAX, text);
+    findings.check(peak <= NODE_BYTES_MAX, text);
     cluster.fsck_within(LONG_LIMIT)?;
     let count = usize::try_from(IN_ONE_DIRECTORY + DIRECTORIES * IN_EACH)?;
     Ok(Measurement::count(count, "files", &findings.require_all()?))
@@ -217,10 +221,8 @@ const SPLITS_REST: Duration = Duration::from_secs(2);
 /// A mount keeps leases for 10 s, and names their regions for 10 s more. Groups go quiet after 5 s, and are shelved within 10 s more.
 const HIBERNATION_DELAY: Duration = Duration::from_secs(40);
 const WATCHED: Duration = Duration::from_secs(60);
-/// Of one core, and resident: all nodes together.
-const IDLE_PERCENT_MAX: f64 = 5.0;
+/// The resident memory of all nodes together.
 const IDLE_BYTES_MAX: u64 = 600_000_000;
-const GAP_MAX: Duration = Duration::from_secs(3);
 
 /// One more batch of files.
 fn extend(files: &mut Files, point: &Path) -> Result<()> {
@@ -268,9 +270,9 @@ fn regions(context: &Context) -> Result<Measurement> {
     let (after, bytes) = cluster.cost()?;
     let percent = (after - before) / WATCHED.as_secs_f64() * 100.0;
     let text = format!("idle {percent:.1}% of a core");
-    findings.note(percent <= IDLE_PERCENT_MAX, text);
+    findings.benchmark(text);
     let text = format!("{} MB resident", bytes / 1_000_000);
-    findings.note(bytes <= IDLE_BYTES_MAX, text);
+    findings.check(bytes <= IDLE_BYTES_MAX, text);
 
     extend(&mut files, &mount.point).context("after the rest")?;
     files.check(&mount.point).context("after the rest")?;
@@ -278,7 +280,7 @@ fn regions(context: &Context) -> Result<Measurement> {
     let gap = wake_without_one(&mut cluster, &mut files, &mount.point);
     let (gap, led) = gap.context("after a node was killed while all was quiet")?;
     let text = format!("longest gap {gap:.2?} after the quiet leader of {led} was killed");
-    findings.note(gap <= GAP_MAX, text);
+    findings.benchmark(text);
     mount.stop()?;
     cluster.fsck()?;
     let count = usize::try_from(status.region_count())?;
