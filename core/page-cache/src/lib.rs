@@ -7,6 +7,8 @@
 //! 2. Stale pages are dropped before the size grows over them, and before the write that made them stale returns.
 //! 3. Until then, their write-back omits the stale bytes.
 //! 4. No page is cached when a lease is returned.
+//!
+//! `inode/rules.rs` asserts them, and states their exceptions.
 #![no_std]
 #![warn(missing_docs)]
 

@@ -252,12 +252,15 @@ impl Pages {
             .any(|(_, job)| !job.is_purge && job.threads.is_empty())
     }
 
+    /// The stale bytes in the pages that are being dropped.
+    pub(crate) fn stale(&self) -> impl Iterator<Item = Mask> {
+        let repairs = self.jobs.iter().filter(|(_, job)| !job.is_purge);
+        repairs.flat_map(|(_, job)| job.masks())
+    }
+
     /// The masks for a write-back of these bytes.
     pub(crate) fn masks(&self, bytes: &Range<u64>) -> Vec<Mask> {
-        let running = self.jobs.iter().filter(|(_, job)| !job.is_purge);
-        let all = running
-            .flat_map(|(_, job)| job.masks())
-            .chain(self.copies.iter().cloned());
+        let all = self.stale().chain(self.copies.iter().cloned());
         all.filter(|mask| overlap(&mask.range, bytes)).collect()
     }
 }

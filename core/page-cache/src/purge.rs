@@ -80,6 +80,11 @@ impl Purge {
         self.requests > 0 || self.is_finishing
     }
 
+    /// Whether programs have added pages during so many passes that the purge ends without an empty cache.
+    pub(crate) const fn is_exhausted(&self) -> bool {
+        self.passes >= PASSES_MAX
+    }
+
     pub(crate) const fn request(&mut self) {
         (self.requests, self.passes) = (self.requests + 1, 0);
     }
@@ -124,7 +129,7 @@ impl Purge {
             return Step::Wait;
         }
         // Without a lease, reads can take any time, and no recall waits for the result.
-        let gives_up = !file.is_leased || self.passes >= PASSES_MAX;
+        let gives_up = !file.is_leased || self.is_exhausted();
         let is_dropped = self.passes > 0 && (gives_up || (file.is_empty && !file.is_filling));
         let must_drain = file.is_leased && self.drains > 0 && !self.is_drained;
         if self.passes > 0

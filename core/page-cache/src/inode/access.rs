@@ -1,0 +1,213 @@
+//! Starts and finishes the reads, writes and truncations of a file.
+
+use alloc::vec::Vec;
+
+use super::{Context, Inode, rules};
+use crate::accesses::Entry;
+use crate::mask::Mask;
+use crate::pages::Job;
+use crate::port::{Access, Action, Caller, Outcome, Permit, RequestId};
+use crate::purge::SLOT_TIME;
+use crate::size::Effect;
+use crate::stale::stale_bytes;
+use crate::waiter::{Needs, Then};
+
+impl<T> Inode<T> {
+    pub(super) fn begin(
+        &mut self,
+        cx: &Context<'_, T>,
+        id: RequestId,
+        caller: Caller,
+        access: Access,
+        token: T,
+    ) {
+        if let Access::Fill(range) = &access {
+            self.pages.on_fill_requested(range);
+            self.pages.note_reader(caller.thread);
+        } else if access.is_change() {
+            self.failed_writes.on_change(caller, &access);
+            self.size.confirm_by_change(caller);
+        }
+        let entry = Entry {
+            id,
+            caller,
+            access,
+            arrived: cx.now,
+            size: self.file_size(),
+            repair: None,
+        };
+        self.accesses.enqueue(entry, token);
+    }
+
+    pub(super) fn start_accesses(&mut self, cx: &mut Context<'_, T>) {
+        loop {
+            let (now, is_filling) = (cx.now, self.accesses.is_filling());
+            // Without a lease, another mount may have truncated the file.
+            let size = if self.is_leased() {
+                self.file_size()
+            } else {
+                0
+            };
+            let kernel = self.size.settled();
+            let is_held = |entry: &Entry| match &entry.access {
+                Access::Fill(range) => self.purge.holds(now, range, is_filling),
+                Access::Write {
+                    range,
+                    is_direct: false,
+                    ..
+                } => self.purge.holds(now, &self.pages.tail(range), is_filling),
+                // Their completion would make the kernel ignore the refresh.
+                Access::DirectRead(_) | Access::Write { .. } => {
+                    self.size.is_refreshing() && now < entry.arrived + SLOT_TIME
+                }
+                Access::WriteBack(_) | Access::Allocate { .. } | Access::Truncate(_) => false,
+            };
+            let Some((entry, token)) = self.accesses.next(now, size, kernel, is_held) else {
+                return;
+            };
+            self.start(cx, entry, token);
+        }
+    }
+
+    fn start(&mut self, cx: &mut Context<'_, T>, mut entry: Entry, token: T) {
+        let mut permit = Permit::default();
+        match &entry.access {
+            Access::DirectRead(range)
+                if !cx.config.flushes_before_direct_io
+                    && cx.may_delay_write
+                    && self.may_be_dirty(range) =>
+            {
+                let job = Job {
+                    ranges: self.pages.cached(&self.pages.covering(range)),
+                    drains: true,
+                    ..Job::default()
+                };
+                let needs = Needs {
+                    jobs: Vec::from_iter(self.start_repair(cx, job)),
+                    written: range.clone(),
+                    ..Needs::default()
+                };
+                self.wait(entry.caller, needs, Then::Nothing, token);
+                return self.accesses.start(entry);
+            }
+            Access::Fill(_) | Access::DirectRead(_) => {}
+            Access::WriteBack(range) => {
+                self.has_stores = true;
+                permit.masks = self.pages.masks(range);
+                // The kernel's size may be too large, and a mapping never extends a file.
+                let end = self
+                    .is_leased()
+                    .then(|| Mask::always(self.file_size()..u64::MAX));
+                permit.masks.extend(end);
+                self.check_write_back(range, &permit);
+            }
+            change @ (Access::Write { .. } | Access::Allocate { .. } | Access::Truncate(_)) => {
+                let (size, end) = (self.file_size(), &mut self.outdated_end);
+                let stale = stale_bytes(&mut self.pages, end, size, entry.caller, change);
+                entry.repair = self.repair(cx, change, stale);
+            }
+        }
+        self.accesses.start(entry);
+        cx.out.push(Action::Resume(token, permit));
+    }
+
+    pub(super) fn finish(
+        &mut self,
+        cx: &mut Context<'_, T>,
+        id: RequestId,
+        outcome: Outcome,
+        token: T,
+    ) {
+        let entry = self.accesses.finish(id);
+        let (caller, size) = (entry.caller, self.file_size());
+        let bytes = match outcome {
+            Outcome::Done(bytes) => Some(bytes),
+            Outcome::Failed | Outcome::Opened(_) => None,
+        };
+        let repair = entry.repair;
+        let mut needs = Needs {
+            jobs: Vec::from_iter(repair),
+            ..Needs::default()
+        };
+        if let Access::Write {
+            range,
+            is_append: true,
+            ..
+        } = &entry.access
+        {
+            // The kernel's size lags for as long as its appends land elsewhere.
+            self.is_unannounced |= range.end != size;
+        }
+        let then = match &entry.access {
+            Access::Fill(range) => {
+                // The kernel would zero the bytes beyond its size, or omit them from a write-back.
+                let low = self.size.settled().low;
+                if bytes.is_some_and(|bytes| bytes > 0 && range.start + bytes > low) {
+                    (needs.size, self.outdated_end) = (Some(size), Some(low));
+                }
+                // The kernel ignores a short read that a notification has overtaken, and returns zeros for the rest.
+                needs.lowering = bytes.is_some_and(|bytes| range.start + bytes < range.end)
+                    && self.is_too_large()
+                    && !self.size.is_lowering();
+                self.accesses.start(entry);
+                Then::Fill(id, bytes)
+            }
+            Access::DirectRead(_) => Then::Nothing,
+            Access::WriteBack(_) => {
+                self.purge.on_written_back(cx.now);
+                Then::Nothing
+            }
+            Access::Write {
+                range,
+                is_append,
+                is_direct: false,
+            } => {
+                if bytes.is_none() || (*is_append && range.end != size) {
+                    let stale = alloc::vec![Mask::always(range.clone())];
+                    needs.jobs.extend(self.repair(cx, &entry.access, stale));
+                }
+                let end = bytes.map_or(0, |bytes| range.start + bytes);
+                Then::Apply(Effect::GuardedExtend, end)
+            }
+            Access::Write {
+                range, is_append, ..
+            } => {
+                if bytes.is_none() {
+                    self.accesses.restart_appends();
+                }
+                needs.jobs = self.pages.repairs().collect();
+                // After this, the kernel's rollback differs from a program's.
+                let may_roll_back = bytes.is_none() || self.failed_writes.contains(caller);
+                let is_misplaced = *is_append && range.end < size;
+                let must_raise = (may_roll_back || is_misplaced) && self.size.visible() < size;
+                needs.size = must_raise.then_some(size);
+                if !cx.may_delay_write {
+                    needs = Needs::default();
+                }
+                bytes.map_or(Then::Fail(range.start), |bytes| match is_append {
+                    true => Then::Apply(Effect::Extend, range.start + bytes),
+                    false => Then::Apply(Effect::SharedExtend, range.start + bytes),
+                })
+            }
+            Access::Allocate { range, extends, .. } => {
+                needs.size = self.lagging_behind_reads();
+                let end = bytes.filter(|bytes| *extends && *bytes > 0);
+                end.map_or(Then::Nothing, |bytes| {
+                    Then::Apply(Effect::GuardedExtend, range.start + bytes)
+                })
+            }
+            Access::Truncate(new) => {
+                // The kernel sends no write-back until it has the reply, so an invalidation may not end before.
+                needs.jobs.clear();
+                needs.size = bytes.and(self.lagging_behind_reads());
+                match outcome {
+                    Outcome::Done(_) => Then::Set(Effect::Set, *new),
+                    Outcome::Opened(handle) => Then::Apply(Effect::SetOnOpen(handle), 0),
+                    Outcome::Failed => Then::Nothing,
+                }
+            }
+        };
+        rules::check_write_waits(repair, &needs, then, cx.may_delay_write);
+        self.wait(caller, needs, then, token);
+    }
+}

@@ -1,0 +1,167 @@
+//! Drops pages: the stale ones after a change, and all of them for a purge.
+
+use alloc::vec::Vec;
+
+use super::{Context, Inode};
+use crate::mask::Mask;
+use crate::pages::Job;
+use crate::port::{Access, Action, Content, JobId};
+use crate::purge::{Progress, Step};
+use crate::ranges::{ALL, Ranges, overlap};
+use crate::size::Effect;
+use crate::waiter::Then;
+
+impl<T> Inode<T> {
+    /// Drops the pages if the content has changed elsewhere.
+    pub(super) fn observe(&mut self, cx: &mut Context<'_, T>, content: Content) {
+        self.permissions.get_or_insert(content.permissions);
+        if let Some(before) = self.content {
+            let is_stale = before.generation != content.generation
+                || (before.change != content.change && !content.is_leased);
+            let is_foreign = is_stale || !self.accesses.running().any(Access::is_change);
+            if is_foreign && before.size != content.size {
+                self.is_unannounced = true;
+                self.await_setters(cx);
+                for waiter in self.waiters.iter_mut().filter(|it| it.needs.follows_growth) {
+                    waiter.needs.size = Some(content.size);
+                }
+            }
+            if content.size < before.size {
+                self.accesses.on_shrunk(before.size);
+            }
+            if is_stale {
+                self.drop_all(cx);
+            }
+        }
+        self.content = Some(content);
+    }
+
+    /// A thread that wakes up late from a SETATTR would undo a raise or a refresh.
+    fn await_setters(&mut self, cx: &mut Context<'_, T>) {
+        let job = Job {
+            threads: self.size.setters(),
+            ..Job::default()
+        };
+        if !job.threads.is_empty() {
+            self.pages.start(job, self.file_size(), &mut cx.out);
+        }
+    }
+
+    pub(super) fn drop_all(&mut self, cx: &mut Context<'_, T>) {
+        let job = Job {
+            ranges: self.pages.cached(&ALL),
+            ..Job::default()
+        };
+        self.start_repair(cx, job);
+    }
+
+    pub(super) fn start_repair(&mut self, cx: &mut Context<'_, T>, mut job: Job) -> Option<JobId> {
+        for locked in self.accesses.locked_pages() {
+            job.ranges.remove(locked);
+            job.tail.take_if(|tail| locked.contains(&tail.start));
+        }
+        let size = self.file_size();
+        (!job.ranges.is_empty() || job.tail.is_some() || job.awaits_readers)
+            .then(|| self.pages.start(job, size, &mut cx.out))
+    }
+
+    /// Drops the pages whose `stale` bytes a change has made wrong.
+    pub(super) fn repair(
+        &mut self,
+        cx: &mut Context<'_, T>,
+        access: &Access,
+        stale: Vec<Mask>,
+    ) -> Option<JobId> {
+        let mut job = Job {
+            awaits_readers: self.is_last_page_locked()
+                && stale.iter().any(|it| it.range.end > self.file_size()),
+            ..Job::default()
+        };
+        for mask in &stale {
+            let cached = self.pages.cached(&self.pages.covering(&mask.range));
+            cached.iter().for_each(|it| job.ranges.insert(it.clone()));
+        }
+        match access {
+            _ if job.ranges.is_empty() && !job.awaits_readers => return None,
+            Access::Write {
+                range,
+                is_direct: false,
+                ..
+            } => {
+                let tail = self.pages.tail(range);
+                job.tail = job.ranges.overlaps(&tail).then(|| tail.clone());
+                job.ranges.remove(&tail);
+            }
+            // This spares the following random writes an invalidation each.
+            Access::Write {
+                range,
+                is_append: false,
+                ..
+            } if range.end <= self.file_size() => job.ranges = self.pages.cached(&ALL),
+            _ => {}
+        }
+        job.masks = stale;
+        self.start_repair(cx, job)
+    }
+
+    fn is_last_page_locked(&self) -> bool {
+        let last = self.pages.around(self.file_size());
+        self.accesses.locked_pages().any(|it| overlap(it, &last))
+    }
+
+    pub(super) fn on_repaired(&mut self, job: JobId, is_complete: bool) {
+        self.accesses.on_repaired(job);
+        for waiter in &mut self.waiters {
+            let may_lock_tail = matches!(waiter.then, Then::Apply(Effect::GuardedExtend, _));
+            if is_complete || may_lock_tail {
+                waiter.needs.jobs.retain(|own| *own != job);
+            }
+        }
+    }
+
+    pub(super) fn advance_purge(&mut self, cx: &mut Context<'_, T>) {
+        if !self.purge.is_active() {
+            return;
+        }
+        let mut ranges = self.pages.cached(&ALL);
+        let mut unlocked = Ranges::of(ALL);
+        for locked in self.accesses.locked_pages() {
+            ranges.remove(locked);
+            unlocked.remove(locked);
+        }
+        let progress = Progress {
+            is_leased: self.is_leased(),
+            is_filling: self.accesses.is_filling(),
+            is_writing_back: self.accesses.is_writing_back(&ALL),
+            is_truncating: self.accesses.is_truncating(),
+            may_have_copies: self.may_have_copies(cx),
+            is_empty: ranges.is_empty(),
+        };
+        let step = self.purge.step(cx.now, progress);
+        let generation = self.content.map_or(0, |content| content.generation);
+        let drop = |dropped| Job {
+            ranges: dropped,
+            masks: Mask::after(generation, &ranges),
+            awaits_readers: self.is_last_page_locked(),
+            ..Job::default()
+        };
+        let mut job = match step {
+            Step::Wait => return,
+            Step::Finish(requests) => {
+                let is_empty = progress.is_empty && !progress.is_filling;
+                return cx.out.push(Action::Purged { requests, is_empty });
+            }
+            Step::DropAll => drop(unlocked),
+            Step::DropAdded => drop(ranges.clone()),
+            Step::Drain => Job {
+                threads: self.size.setters(),
+                drains: true,
+                ..Job::default()
+            },
+        };
+        job.is_purge = true;
+        let ranges = job.ranges.clone();
+        let job = self.pages.start(job, self.file_size(), &mut cx.out);
+        self.purge.on_started(cx.now, job, ranges);
+    }
+}

@@ -1,0 +1,158 @@
+//! Holds replies until the kernel is up to date, and records what they do to it.
+
+use polyfs_schema::planted;
+use polyfs_schema::time::Instant;
+
+use super::{Context, Inode};
+use crate::port::{Access, Action, Caller, Permit, Report};
+use crate::size::Effect;
+use crate::waiter::{Needs, Then, Waiter};
+
+/// A busy writer makes the kernel ignore each refresh, so a reply waits for this many at most.
+const REFRESHES_MAX: u8 = 16;
+
+impl<T> Inode<T> {
+    pub(super) fn report(
+        &mut self,
+        cx: &mut Context<'_, T>,
+        caller: Caller,
+        report: Report,
+        token: T,
+    ) {
+        self.size.confirm_by_caller(cx.now, caller);
+        self.failed_writes.on_report(caller, report);
+        let (needs, then) = match report {
+            Report::Set(size) => {
+                // If this reply extended the file, the kernel would zero pages that are read right after it.
+                let needs = Needs {
+                    size: self.lagging(),
+                    // A rollback has a handle, and blocks write-back.
+                    follows_growth: caller.handle.is_none(),
+                    ..Needs::default()
+                };
+                (needs, Then::Set(Effect::Set, size))
+            }
+            Report::Created(size) => {
+                let effect = caller.handle.map_or(Effect::Set, Effect::SetOnOpen);
+                (Needs::default(), Then::Set(effect, size))
+            }
+            Report::Refresh(size) => return self.answer_refresh(cx, caller, size, token),
+            Report::Stat(size) => (self.needs(self.size.visible()), Then::Report(size)),
+            Report::Read(size) | Report::Entry(size) => {
+                if caller.handle.is_some() {
+                    self.pages.note_reader(caller.thread);
+                }
+                let low = self.size.low_for_attributes();
+                (self.needs(low), Then::Report(size))
+            }
+            Report::Opened | Report::Locked => {
+                self.outdated_end.take_if(|_| report == Report::Locked);
+                (self.needs(self.size.settled().low), Then::Nothing)
+            }
+        };
+        self.wait(caller, needs, then, token);
+    }
+
+    /// What brings the kernel up to date, if its size is at least `low`.
+    fn needs(&self, low: u64) -> Needs {
+        let Some(content) = self.content.filter(|_| self.is_open()) else {
+            return Needs::default();
+        };
+        let mut needs = Needs {
+            jobs: self.pages.repairs().collect(),
+            size: Some(content.size).filter(|size| low < *size && !planted!("report_before_raise")),
+            ..Needs::default()
+        };
+        // A notification makes the kernel ignore the waiting reply, with its permissions.
+        let hides_permissions = !needs.are_met() && self.permissions != Some(content.permissions);
+        if self.is_too_large() || self.size.is_refreshing() || hides_permissions {
+            (needs.refreshes, needs.lacks_refresh) = (REFRESHES_MAX, true);
+        }
+        needs
+    }
+
+    pub(super) fn wait(&mut self, caller: Caller, needs: Needs, then: Then, token: T) {
+        self.check_report_waits(&needs, then);
+        self.waiters.push(Waiter {
+            caller,
+            needs,
+            then,
+            token,
+        });
+    }
+
+    pub(super) fn resume_waiters(&mut self, cx: &mut Context<'_, T>) {
+        let mut index = 0;
+        while index < self.waiters.len() {
+            let is_blocked = self.pages.is_dropping_stale() && !self.size.is_raising();
+            let is_empty = self.file_size() == 0;
+            let Waiter { needs, then, .. } = &mut self.waiters[index];
+            let sets = matches!(then, Then::Set(..) | Then::Apply(Effect::SetOnOpen(_), _));
+            // The invalidation that delays the raise may be waiting for these replies.
+            if is_empty
+                || (is_blocked && !needs.follows_growth && (sets || matches!(then, Then::Fill(..))))
+            {
+                self.is_unannounced |= needs.size.take().is_some();
+            }
+            needs.lowering &= !is_blocked;
+            let is_written =
+                needs.written.is_empty() || !self.accesses.is_writing_back(&needs.written);
+            // A late raise would undo a truncation.
+            if needs.are_met() && is_written && !(sets && self.size.is_raising()) {
+                let waiter = self.waiters.remove(index);
+                let permit = self.proceed(cx.now, waiter.caller, waiter.then);
+                self.check_report(waiter.then, &permit);
+                cx.out.push(Action::Resume(waiter.token, permit));
+            } else {
+                index += 1;
+            }
+        }
+    }
+
+    /// Records what a reply does to the kernel.
+    fn proceed(&mut self, now: Instant, caller: Caller, then: Then) -> Permit {
+        let mut permit = Permit::default();
+        let content = self.content.filter(|_| self.is_open());
+        match (then, content) {
+            (Then::Nothing, _) => {}
+            (Then::Report(size) | Then::Set(_, size), None) => self.size.include(size),
+            (Then::Report(size), Some(content)) => {
+                permit.is_outdated = size != content.size;
+                if !permit.is_outdated {
+                    self.size.include(size);
+                    self.permissions = Some(content.permissions);
+                    // Beside a direct writer, every read(2) must announce its thread.
+                    permit.is_cacheable = self.has_size(size)
+                        && (self.pages.is_empty() && caller.handle.is_none()
+                            || !self.handles.values().any(|mode| mode.writes_directly));
+                }
+            }
+            (Then::Set(effect, _), Some(content)) => {
+                self.size.apply(now, caller.thread, effect, content.size);
+                permit.size = Some(content.size);
+            }
+            (Then::Apply(effect, size), _) => {
+                self.failed_writes
+                    .on_succeeded(now, caller, self.size.visible());
+                self.size.apply(now, caller.thread, effect, size);
+                permit.size = effect.sets().then_some(size);
+            }
+            (Then::Fill(id, bytes), _) => {
+                if let (Access::Fill(range), Some(bytes)) = (self.accesses.finish(id).access, bytes)
+                {
+                    if range.start + bytes < range.end {
+                        // `fuse_short_read`
+                        self.size.may_fall_to(range.start + bytes);
+                    }
+                    self.pages.on_filled(caller.thread, range);
+                }
+                self.purge.on_filled(now);
+            }
+            (Then::Fail(offset), _) => {
+                self.failed_writes
+                    .on_failed(now, caller, offset, self.size.visible());
+            }
+        }
+        permit
+    }
+}
