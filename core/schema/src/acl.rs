@@ -10,12 +10,22 @@ use bytes::Bytes;
 use crate::limits::XATTR_VALUE_BYTES_MAX;
 
 const HEADER: [u8; 4] = 2_u32.to_le_bytes();
-const OWNER: u8 = 0x01;
-const USER: u8 = 0x02;
-const OWNING_GROUP: u8 = 0x04;
-const GROUP: u8 = 0x08;
-const MASK: u8 = 0x10;
-const OTHER: u8 = 0x20;
+const ENTRY_BYTES: usize = 8;
+
+/// The tag of the owner's entry.
+pub const OWNER: u16 = 0x01;
+/// The tag of a named user's entry.
+pub const USER: u16 = 0x02;
+/// The tag of the owning group's entry.
+pub const OWNING_GROUP: u16 = 0x04;
+/// The tag of a named group's entry.
+pub const GROUP: u16 = 0x08;
+/// The tag of the entry that limits named users and all groups.
+pub const MASK: u16 = 0x10;
+/// The tag of the entry for all other users.
+pub const OTHER: u16 = 0x20;
+/// The ID in an entry that names no user or group.
+pub const NO_ID: u32 = u32::MAX;
 
 /// One of an inode's two ACLs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,52 +65,117 @@ impl AclKind {
     }
 }
 
-/// A valid ACL. Each entry is a tag (2 bytes), permissions (2) and a user or group ID (4), all little endian.
+/// One entry of an ACL. Entries sort in the order that the kernel requires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Entry {
+    /// The kind of entry, such as [`OWNER`].
+    pub tag: u16,
+    /// The ID of a named user or group.
+    pub id: u32,
+    /// Read (4), write (2) and execute (1).
+    pub permissions: u16,
+}
+
+/// The entries of an ACL that need not be valid.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entries(pub Vec<Entry>);
+
+impl Entries {
+    /// The complete entries in an extended attribute, or none if its version is unknown.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Self {
+        let (entries, _) = bytes.strip_prefix(&HEADER).unwrap_or_default().as_chunks();
+        let decode = |&[t0, t1, p0, p1, id @ ..]: &[u8; ENTRY_BYTES]| Entry {
+            tag: u16::from_le_bytes([t0, t1]),
+            permissions: u16::from_le_bytes([p0, p1]),
+            id: u32::from_le_bytes(id),
+        };
+        Self(entries.iter().map(decode).collect())
+    }
+
+    /// The value of the extended attribute.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = HEADER.to_vec();
+        for entry in &self.0 {
+            bytes.extend_from_slice(&entry.tag.to_le_bytes());
+            bytes.extend_from_slice(&entry.permissions.to_le_bytes());
+            bytes.extend_from_slice(&entry.id.to_le_bytes());
+        }
+        bytes
+    }
+
+    /// The three permission bits of each entry with this tag.
+    pub fn permissions(&self, tag: u16) -> impl Iterator<Item = u16> {
+        let entries = self.0.iter().filter(move |entry| entry.tag == tag);
+        entries.map(|entry| entry.permissions & 7)
+    }
+
+    /// Whether an entry has this tag.
+    #[must_use]
+    pub fn has(&self, tag: u16) -> bool {
+        self.permissions(tag).next().is_some()
+    }
+
+    /// The tags of the entries that the mode shows, with their shifts.
+    fn classes(&self) -> [(u16, u16); 3] {
+        let group = if self.has(MASK) { MASK } else { OWNING_GROUP };
+        [(OWNER, 6), (group, 3), (OTHER, 0)]
+    }
+
+    /// The nine permission bits that the entries imply. A missing entry grants nothing.
+    #[must_use]
+    pub fn mode(&self) -> u16 {
+        let bits = |(tag, shift)| self.permissions(tag).next().unwrap_or(0) << shift;
+        self.classes().into_iter().map(bits).sum()
+    }
+
+    /// Changes the entries as chmod does.
+    pub fn set_mode(&mut self, mode: u16) {
+        for (tag, shift) in self.classes() {
+            for entry in self.0.iter_mut().filter(|entry| entry.tag == tag) {
+                entry.permissions = (mode >> shift) & 7;
+            }
+        }
+    }
+}
+
+/// A valid ACL.
 #[derive(Clone, Debug)]
 #[doc(hidden)]
-pub struct Acl(Vec<[u8; 8]>);
+pub struct Acl(Entries);
 
 impl Acl {
     pub fn parse(bytes: &[u8]) -> Option<Self> {
-        let (entries, rest) = bytes.strip_prefix(&HEADER)?.as_chunks::<8>();
-        let count = |tag| entries.iter().filter(|entry| entry[0] == tag).count();
+        if bytes.len() > XATTR_VALUE_BYTES_MAX {
+            return None;
+        }
+        let entries = Entries::decode(bytes);
+        let count = |tag| entries.permissions(tag).count();
         let named = count(USER) + count(GROUP);
-        let is_valid = rest.is_empty()
-            && bytes.len() <= XATTR_VALUE_BYTES_MAX
-            && entries
-                .iter()
-                .all(|entry| matches!(entry, [_, 0, 0..=7, 0, ..]))
-            && entries.is_sorted_by_key(|entry| entry[0])
+        let is_valid = bytes.len() == HEADER.len() + entries.0.len() * ENTRY_BYTES
+            && entries.0.iter().all(|entry| entry.permissions <= 7)
+            && entries.0.is_sorted_by_key(|entry| entry.tag)
             && [OWNER, OWNING_GROUP, OTHER].map(count) == [1; 3]
             && (named.min(1)..=1).contains(&count(MASK))
-            && entries.len() == 3 + named + count(MASK);
-        is_valid.then(|| Self(entries.to_vec()))
+            && entries.0.len() == 3 + named + count(MASK);
+        is_valid.then_some(Self(entries))
     }
 
     /// Whether it says more than a mode can.
     pub const fn is_extended(&self) -> bool {
-        self.0.len() > 3
-    }
-
-    /// The entries that mirror the mode, with their shifts. The last but one is the mask or, without one, the owning group.
-    const fn classes(&self) -> [(usize, u16); 3] {
-        [(0, 6), (self.0.len() - 2, 3), (self.0.len() - 1, 0)]
+        self.0.0.len() > 3
     }
 
     /// The nine permission bits that it implies.
     pub fn permissions(&self) -> u16 {
-        self.classes()
-            .into_iter()
-            .map(|(at, shift)| u16::from(self.0[at][2]) << shift)
-            .sum()
+        self.0.mode()
     }
 
     /// Its encoding as the access ACL of an inode with this mode.
     pub fn with_mode(mut self, mode: u16) -> Bytes {
-        for (at, shift) in self.classes() {
-            self.0[at][2..4].copy_from_slice(&((mode >> shift) & 7).to_le_bytes());
-        }
-        [&HEADER[..], self.0.as_flattened()].concat().into()
+        self.0.set_mode(mode);
+        self.0.encode().into()
     }
 }
 
@@ -108,9 +183,27 @@ impl Acl {
 mod tests {
     use super::*;
 
-    fn encoded(tags: &[u8]) -> Vec<u8> {
-        let entries = tags.iter().flat_map(|tag| [*tag, 0, 5, 0, 0, 0, 0, 0]);
-        HEADER.into_iter().chain(entries).collect()
+    fn encoded(tags: &[u16]) -> Vec<u8> {
+        let entries = tags.iter().flat_map(|tag| [*tag, 5, 0, 0]);
+        HEADER
+            .into_iter()
+            .chain(entries.flat_map(u16::to_le_bytes))
+            .collect()
+    }
+
+    #[test]
+    fn an_entry_has_the_kernels_layout() {
+        let bytes = [2, 0, 0, 0, 8, 0, 6, 0, 1, 2, 3, 4];
+        let entries = Entries::decode(&bytes);
+        assert_eq!(
+            entries.0,
+            [Entry {
+                tag: GROUP,
+                id: 0x0403_0201,
+                permissions: 6
+            }]
+        );
+        assert_eq!(entries.encode(), bytes);
     }
 
     #[test]
@@ -123,6 +216,7 @@ mod tests {
             &[OWNING_GROUP, OWNER, OTHER],
             &[OWNER, OWNING_GROUP, MASK, MASK, OTHER],
             &[OWNER, OWNING_GROUP, OTHER, 0x40],
+            &[OWNER, OWNING_GROUP, 0x100 | OTHER],
         ] {
             assert!(Acl::parse(&encoded(tags)).is_none(), "{tags:?}");
         }

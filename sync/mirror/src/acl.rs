@@ -1,67 +1,45 @@
-//! POSIX ACLs in the format of Linux's extended attributes (acl(5)).
+//! Adapts a POSIX ACL to a copy with another mode or group, or on a target without ACLs.
+
+use polyfs_schema::acl::{AclKind, Entries, GROUP, MASK, NO_ID, OWNING_GROUP, USER};
 
 /// The extended attribute with an inode's own ACL.
-pub(crate) const ACCESS: &[u8] = b"system.posix_acl_access";
+pub(crate) const ACCESS: &[u8] = AclKind::Access.xattr();
 /// The extended attribute with the ACL that a directory passes to new inodes.
-pub(crate) const DEFAULT: &[u8] = b"system.posix_acl_default";
+pub(crate) const DEFAULT: &[u8] = AclKind::Default.xattr();
 
-const HEADER: [u8; 4] = 2_u32.to_le_bytes();
-const OWNER: u8 = 0x01;
-const USER: u8 = 0x02;
-const OWNING_GROUP: u8 = 0x04;
-const GROUP: u8 = 0x08;
-const MASK: u8 = 0x10;
-const OTHER: u8 = 0x20;
-
-/// Entries of a tag (2 bytes), permissions (2) and an ID (4). A malformed ACL has none, and so grants nothing.
+/// An ACL as a tree reports it. A malformed one has no entries, and so grants nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Acl(Vec<[u8; 8]>);
+pub(crate) struct Acl(Entries);
 
 impl Acl {
     pub(crate) fn parse(bytes: &[u8]) -> Self {
-        let entries = bytes.strip_prefix(&HEADER).unwrap_or_default();
-        Self(entries.as_chunks().0.to_vec())
+        Self(Entries::decode(bytes))
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        [&HEADER[..], self.0.as_flattened()].concat()
+        self.0.encode()
     }
 
     /// Whether it says more than a mode can.
     pub(crate) fn is_extended(&self) -> bool {
-        self.permissions(MASK).next().is_some()
+        self.0.has(MASK)
     }
 
-    fn permissions(&self, tag: u8) -> impl Iterator<Item = u32> {
-        let entries = self.0.iter().filter(move |entry| entry[0] == tag);
-        entries.map(|entry| u32::from(entry[2] & 7))
-    }
-
-    /// The tags of the entries that the mode shows, with their shifts.
-    fn classes(&self) -> [(u8, u32); 3] {
-        let group = if self.is_extended() {
-            MASK
-        } else {
-            OWNING_GROUP
-        };
-        [(OWNER, 6), (group, 3), (OTHER, 0)]
+    fn permissions(&self, tag: u16) -> impl Iterator<Item = u32> {
+        self.0.permissions(tag).map(u32::from)
     }
 
     /// The nine permission bits that it implies.
     pub(crate) fn mode(&self) -> u32 {
-        let bits = |(tag, shift)| self.permissions(tag).next().unwrap_or(0) << shift;
-        self.classes().into_iter().map(bits).sum()
+        self.0.mode().into()
     }
 
     /// The ACL after a chmod. IDs that mean nothing are made uniform, so that equal ACLs have equal bytes.
     pub(crate) fn with_mode(mut self, mode: u32) -> Self {
-        let classes = self.classes();
-        for entry in &mut self.0 {
-            if let Some((_, shift)) = classes.iter().find(|(tag, _)| *tag == entry[0]) {
-                entry[2] = (mode >> shift).to_le_bytes()[0] & 7;
-            }
-            if !matches!(entry[0], USER | GROUP) {
-                entry[4..].fill(0xff);
+        self.0.set_mode((mode & 0o777) as u16);
+        for entry in &mut self.0.0 {
+            if !matches!(entry.tag, USER | GROUP) {
+                entry.id = NO_ID;
             }
         }
         self
@@ -73,8 +51,8 @@ impl Acl {
         let least = self
             .permissions(GROUP)
             .fold(own & mode, |all, one| all & one);
-        for entry in self.0.iter_mut().filter(|it| it[0] == OWNING_GROUP) {
-            entry[2] = least.to_le_bytes()[0];
+        for entry in self.0.0.iter_mut().filter(|it| it.tag == OWNING_GROUP) {
+            entry.permissions = (least & 7) as u16;
         }
         let mode = mode & (0o7770 | (own & (mode >> 3)));
         (self.with_mode(mode), mode)
@@ -93,6 +71,8 @@ impl Acl {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use polyfs_schema::acl::{Entry, OTHER, OWNER};
+
     use super::*;
 
     /// The ACL of a file with `mode`, whose group has `group` and where user 7 has `named`.
@@ -104,8 +84,12 @@ pub(crate) mod tests {
             (MASK, 0),
             (OTHER, 0),
         ];
-        let entries = entries.map(|(tag, permissions)| [tag, 0, permissions, 0, 7, 0, 0, 0]);
-        Acl(entries.to_vec()).with_mode(mode).encode()
+        let entries = entries.map(|(tag, permissions)| Entry {
+            tag,
+            id: 7,
+            permissions: permissions.into(),
+        });
+        Acl(Entries(entries.to_vec())).with_mode(mode).encode()
     }
 
     #[test]

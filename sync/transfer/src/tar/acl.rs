@@ -3,18 +3,9 @@
 use std::io;
 
 use nix::unistd::{Group, User};
+use polyfs_schema::acl::{Entries, Entry, GROUP, MASK, NO_ID, OTHER, OWNER, OWNING_GROUP, USER};
 
 use crate::error::invalid;
-
-const VERSION: [u8; 4] = 2_u32.to_le_bytes();
-const OWNER: u8 = 0x01;
-const USER: u8 = 0x02;
-const OWNING_GROUP: u8 = 0x04;
-const GROUP: u8 = 0x08;
-const MASK: u8 = 0x10;
-const OTHER: u8 = 0x20;
-/// The ID in an entry that names no user or group.
-const NO_ID: u32 = u32::MAX;
 
 /// What a name in an ACL refers to.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,21 +32,26 @@ pub(super) fn from_text(text: &[u8], resolve: Resolver) -> io::Result<Vec<u8>> {
     let mut entries = items
         .filter(|item| !item.is_empty())
         .map(|item| parse_entry(item, resolve))
-        .collect::<io::Result<Vec<_>>>()?;
-    let has = |tags: &[u8]| entries.iter().any(|(tag, ..)| tags.contains(tag));
-    if has(&[USER, GROUP]) && !has(&[MASK]) {
-        let limited = entries.iter().filter(|it| !matches!(it.0, OWNER | OTHER));
-        entries.push((MASK, NO_ID, limited.fold(0, |all, it| all | it.2)));
+        .collect::<io::Result<_>>()
+        .map(Entries)?;
+    if (entries.has(USER) || entries.has(GROUP)) && !entries.has(MASK) {
+        let limited = entries
+            .0
+            .iter()
+            .filter(|it| !matches!(it.tag, OWNER | OTHER));
+        let permissions = limited.fold(0, |all, it| all | it.permissions);
+        entries.0.push(Entry {
+            tag: MASK,
+            id: NO_ID,
+            permissions,
+        });
     }
-    entries.sort_unstable();
-    let encoded = entries.into_iter().flat_map(|(tag, id, permissions)| {
-        [tag, 0, permissions, 0].into_iter().chain(id.to_le_bytes())
-    });
-    Ok(VERSION.into_iter().chain(encoded).collect())
+    entries.0.sort_unstable();
+    Ok(entries.encode())
 }
 
-/// Returns the tag, ID and permissions. Libarchive and star append the ID to an entry with a name.
-fn parse_entry(item: &str, resolve: Resolver) -> io::Result<(u8, u32, u8)> {
+/// Libarchive and star append the ID to an entry with a name.
+fn parse_entry(item: &str, resolve: Resolver) -> io::Result<Entry> {
     let malformed = || invalid(format!("the ACL entry {item:?} is malformed"));
     let fields: Vec<&str> = item.trim_start_matches("default:").split(':').collect();
     let (tag, name, letters) = match fields[..] {
@@ -87,14 +83,20 @@ fn parse_entry(item: &str, resolve: Resolver) -> io::Result<(u8, u32, u8)> {
         '-' => Some(all),
         _ => None,
     });
-    Ok((tag, id, permissions.ok_or_else(malformed)?))
+    Ok(Entry {
+        tag,
+        id,
+        permissions: permissions.ok_or_else(malformed)?,
+    })
 }
 
 /// The text of a valid ACL, with numeric IDs.
 pub(super) fn to_text(encoded: &[u8]) -> String {
-    let entries = encoded.get(VERSION.len()..).unwrap_or_default();
-    let item = |&[tag, _, permissions, _, ref id @ ..]: &[u8; 8]| {
-        let id = u32::from_le_bytes(*id);
+    let item = |Entry {
+                    tag,
+                    id,
+                    permissions,
+                }| {
         let subject = match tag {
             OWNER => "user:".into(),
             USER => format!("user:{id}"),
@@ -107,5 +109,5 @@ pub(super) fn to_text(encoded: &[u8]) -> String {
             .map(|(bit, letter)| if permissions & bit == 0 { '-' } else { letter });
         format!("{subject}:{}", String::from_iter(letters))
     };
-    Vec::from_iter(entries.as_chunks::<8>().0.iter().map(item)).join(",")
+    Vec::from_iter(Entries::decode(encoded).0.into_iter().map(item)).join(",")
 }
