@@ -5,6 +5,7 @@
 #![warn(missing_docs)]
 
 pub mod aligned;
+mod compat;
 pub mod disk;
 pub mod extent_ref;
 pub mod extents;

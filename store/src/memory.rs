@@ -4,22 +4,24 @@
 //! bytes, in any order. Each unsynced directory change is kept or lost. A failed sync decides the fate of its writes,
 //! and later syncs do not repair them. A seed determines every choice.
 
-use std::collections::{BTreeMap, BTreeSet};
+#[doc(hidden)]
+pub mod pages;
+
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use polyfs_collections::{SortedMap, SortedSet};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 
+use self::pages::{Change, Pages};
 use crate::aligned::BLOCK_BYTES;
+pub use crate::compat::Dice;
 use crate::disk::{Dir, Disk, DiskError, OpenMode, Space};
 
 /// A small deterministic random number generator (splitmix64), for reproducible tests.
 #[derive(Clone, Debug)]
 pub struct Rng(SplitMix64);
-
-/// The former name of [`Rng`].
-pub use Rng as Dice;
 
 impl Rng {
     /// The same seed gives the same sequence.
@@ -44,27 +46,23 @@ impl Rng {
     }
 }
 
-#[derive(Clone, Debug)]
-enum Change {
-    Write { offset: usize, bytes: Vec<u8> },
-    Length(usize),
-    Allocate { offset: usize, bytes: usize },
-    Punch { offset: usize, bytes: usize },
-}
-
 #[derive(Debug, Default)]
 struct File {
-    durable: Vec<u8>,
-    current: Vec<u8>,
+    durable: Pages,
+    current: Pages,
     pending: Vec<Change>,
     /// Blocks that `set_len` added or `punch` freed, and that were not allocated or written since. They take no space.
-    holes: BTreeSet<usize>,
+    holes: SortedSet<usize>,
 }
 
 impl File {
+    fn len(&self) -> usize {
+        position(self.current.len())
+    }
+
     /// Its allocated size in bytes.
     fn takes(&self) -> usize {
-        self.current.len() - self.holes.len() * BLOCK_BYTES
+        self.len() - self.holes.len() * BLOCK_BYTES
     }
 
     /// The holes that a write to this range would fill.
@@ -83,10 +81,10 @@ enum NameChange {
 
 #[derive(Debug, Default)]
 struct Machine {
-    files: BTreeMap<u64, File>,
+    files: SortedMap<u64, File>,
     next_file: u64,
-    names: BTreeMap<String, u64>,
-    names_durable: BTreeMap<String, u64>,
+    names: SortedMap<String, u64>,
+    names_durable: SortedMap<String, u64>,
     names_pending: Vec<NameChange>,
     capacity: Option<u64>,
     headroom_bytes: u64,
@@ -94,8 +92,8 @@ struct Machine {
     cut_at: Option<u64>,
     syncs: u64,
     fail_sync_at: Option<(u64, DiskError)>,
-    cached_writes: BTreeMap<u64, u64>,
-    bytes_written: BTreeMap<u64, usize>,
+    cached_writes: SortedMap<u64, u64>,
+    bytes_written: SortedMap<u64, usize>,
     /// The bytes read through direct handles.
     direct_read_bytes: usize,
     is_cache_cold: bool,
@@ -103,7 +101,7 @@ struct Machine {
     cannot_punch: bool,
     seed: u64,
     /// Blocks with read errors, by file and block: the number of reads so far, and the reads that fail.
-    worn: BTreeMap<(u64, usize), (u32, Range<u32>)>,
+    worn: SortedMap<(u64, usize), (u32, Range<u32>)>,
 }
 
 /// A directory of files in memory. Clones share it.
@@ -226,7 +224,7 @@ impl MemoryDir {
                 let mut image = file.durable.clone();
                 settle(&mut image, &file.pending, &mut rng);
                 let mut holes = file.holes.clone();
-                holes.split_off(&(image.len() / BLOCK_BYTES));
+                drop(holes.split_off(&(position(image.len()) / BLOCK_BYTES)));
                 (
                     *number,
                     File {
@@ -271,9 +269,13 @@ impl MemoryDir {
             .files
             .get_mut(&number)
             .expect("a name leads to a file");
-        file.current[offset] ^= bits;
-        if let Some(byte) = file.durable.get_mut(offset) {
-            *byte ^= bits;
+        assert!(offset < file.len(), "the byte exists");
+        let (offset, mut byte) = (offset as u64, [0]);
+        for image in [&mut file.current, &mut file.durable] {
+            if offset < image.len() {
+                image.read(offset, &mut byte);
+                image.write(offset, &[byte[0] ^ bits]);
+            }
         }
     }
 
@@ -304,7 +306,10 @@ impl MemoryDir {
     pub fn image(&self, name: &str) -> Vec<u8> {
         let machine = self.lock();
         let number = machine.names.get(name).expect("the file exists");
-        machine.files[number].current.clone()
+        let file = &machine.files[number];
+        let mut bytes = vec![0; file.len()];
+        file.current.read(0, &mut bytes);
+        bytes
     }
 
     /// Creates or replaces a file, durably.
@@ -312,9 +317,11 @@ impl MemoryDir {
         let mut machine = self.lock();
         let number = machine.next_file;
         machine.next_file += 1;
+        let mut image = Pages::default();
+        image.write(0, &bytes);
         let file = File {
-            durable: bytes.clone(),
-            current: bytes,
+            durable: image.clone(),
+            current: image,
             ..File::default()
         };
         machine.files.insert(number, file);
@@ -350,17 +357,13 @@ impl Machine {
         let cut = self.step()?;
         let used: usize = self.files.values().map(File::takes).sum();
         let file = self.files.get_mut(&number).expect("an open file exists");
-        let len = file.current.len();
+        let (offset, bytes) = change.range();
+        let (offset, end, len) = (position(offset), position(offset + bytes), file.len());
         let (filled, grows) = match &change {
-            Change::Write { offset, bytes } => {
-                let end = offset + bytes.len();
-                (file.holes_in(*offset, end), end.saturating_sub(len))
+            Change::Write(..) | Change::Allocate(..) => {
+                (file.holes_in(offset, end), end.saturating_sub(len))
             }
-            Change::Allocate { offset, bytes } => {
-                let end = offset + bytes;
-                (file.holes_in(*offset, end), end.saturating_sub(len))
-            }
-            Change::Length(_) | Change::Punch { .. } => (Vec::new(), 0),
+            Change::Length(..) | Change::Punch(..) => (Vec::new(), 0),
         };
         let more = grows + filled.len() * BLOCK_BYTES;
         let fits = |capacity| (used + more) as u64 <= capacity;
@@ -370,16 +373,17 @@ impl Machine {
         for block in filled {
             file.holes.remove(&block);
         }
-        if let Change::Length(to) = &change {
-            file.holes.split_off(&(to / BLOCK_BYTES));
+        if let Change::Length(_, to) = change {
+            let to = position(to);
+            drop(file.holes.split_off(&(to / BLOCK_BYTES)));
             file.holes
                 .extend(len.div_ceil(BLOCK_BYTES)..to / BLOCK_BYTES);
         }
-        if let Change::Punch { offset, bytes } = &change {
+        if let Change::Punch(..) = change {
             file.holes
-                .extend(offset.div_ceil(BLOCK_BYTES)..(offset + bytes).min(len) / BLOCK_BYTES);
+                .extend(offset.div_ceil(BLOCK_BYTES)..end.min(len) / BLOCK_BYTES);
         }
-        apply(&mut file.current, &change);
+        change.apply(&mut file.current);
         file.pending.push(change);
         if cut {
             Err(DiskError::PowerLost)
@@ -400,30 +404,7 @@ impl Machine {
     }
 }
 
-fn apply(image: &mut Vec<u8>, change: &Change) {
-    match change {
-        Change::Write { offset, bytes } => {
-            let end = offset + bytes.len();
-            if image.len() < end {
-                image.resize(end, 0);
-            }
-            image[*offset..end].copy_from_slice(bytes);
-        }
-        Change::Length(len) => image.resize(*len, 0),
-        Change::Allocate { offset, bytes } => {
-            let end = offset + bytes;
-            image.resize(end.max(image.len()), 0);
-        }
-        Change::Punch { offset, bytes } => {
-            let end = (offset + bytes).min(image.len());
-            if *offset < end {
-                image[*offset..end].fill(0);
-            }
-        }
-    }
-}
-
-fn apply_name(names: &mut BTreeMap<String, u64>, change: &NameChange) {
+fn apply_name(names: &mut SortedMap<String, u64>, change: &NameChange) {
     match change {
         NameChange::Link(name, file) => {
             names.insert(name.clone(), *file);
@@ -439,7 +420,7 @@ fn apply_name(names: &mut BTreeMap<String, u64>, change: &NameChange) {
 }
 
 /// Decides what unsynced changes leave on the medium: each kept, lost or torn, in any order.
-fn settle(image: &mut Vec<u8>, pending: &[Change], rng: &mut Rng) {
+fn settle(image: &mut Pages, pending: &[Change], rng: &mut Rng) {
     let mut order: Vec<&Change> = pending.iter().collect();
     for last in (1..order.len()).rev() {
         order.swap(last, rng.below_len(last + 1));
@@ -447,16 +428,16 @@ fn settle(image: &mut Vec<u8>, pending: &[Change], rng: &mut Rng) {
     for change in order {
         match (rng.below(4), change) {
             (0, _) => {}
-            (1, Change::Write { offset, bytes }) if !bytes.is_empty() => {
+            (1, Change::Write(offset, bytes)) if !bytes.is_empty() => {
                 tear(image, *offset, bytes, rng);
             }
-            _ => apply(image, change),
+            _ => change.apply(image),
         }
     }
 }
 
 /// Writes random parts of `bytes`.
-fn tear(image: &mut Vec<u8>, offset: usize, bytes: &[u8], rng: &mut Rng) {
+fn tear(image: &mut Pages, offset: u64, bytes: &[u8], rng: &mut Rng) {
     let mut at = 0;
     let mut keep = rng.below(2) == 0;
     while at < bytes.len() {
@@ -467,11 +448,7 @@ fn tear(image: &mut Vec<u8>, offset: usize, bytes: &[u8], rng: &mut Rng) {
         };
         let end = (at + 1 + rng.below_len(longest)).min(bytes.len());
         if keep {
-            let piece = Change::Write {
-                offset: offset + at,
-                bytes: bytes[at..end].to_vec(),
-            };
-            apply(image, &piece);
+            image.write(offset + at as u64, &bytes[at..end]);
         }
         keep = !keep;
         at = end;
@@ -486,7 +463,7 @@ impl Disk for MemoryDisk {
     fn len(&self) -> Result<u64, DiskError> {
         let machine = self.lock();
         machine.alive()?;
-        Ok(machine.files[&self.file].current.len() as u64)
+        Ok(machine.files[&self.file].current.len())
     }
 
     fn is_at_hand(&self, _: u64, _: u64) -> bool {
@@ -510,10 +487,10 @@ impl Disk for MemoryDisk {
             return Err(DiskError::Failed("input/output error".into()));
         }
         let image = &machine.files[&self.file].current;
-        let bytes = image
-            .get(start..start + buffer.len())
-            .ok_or(DiskError::UnexpectedEnd(offset))?;
-        buffer.copy_from_slice(bytes);
+        if start + buffer.len() > position(image.len()) {
+            return Err(DiskError::UnexpectedEnd(offset));
+        }
+        image.read(offset, buffer);
         Ok(())
     }
 
@@ -523,10 +500,7 @@ impl Disk for MemoryDisk {
         if !self.direct {
             *self.lock().cached_writes.entry(self.file).or_default() += 1;
         }
-        let change = Change::Write {
-            offset: position(offset),
-            bytes: bytes.to_vec(),
-        };
+        let change = Change::Write(offset, bytes.to_vec());
         self.lock().change(self.file, change)
     }
 
@@ -549,21 +523,18 @@ impl Disk for MemoryDisk {
             return Err(error);
         }
         for change in &pending {
-            apply(&mut file.durable, change);
+            change.apply(&mut file.durable);
         }
         Ok(())
     }
 
     fn set_len(&self, bytes: u64) -> Result<(), DiskError> {
-        self.lock()
-            .change(self.file, Change::Length(position(bytes)))
+        let change = Change::Length(self.len()?, bytes);
+        self.lock().change(self.file, change)
     }
 
     fn allocate(&self, offset: u64, bytes: u64) -> Result<(), DiskError> {
-        let change = Change::Allocate {
-            offset: position(offset),
-            bytes: position(bytes),
-        };
+        let change = Change::Allocate(offset, bytes);
         self.lock().change(self.file, change)
     }
 
@@ -571,10 +542,7 @@ impl Disk for MemoryDisk {
         if self.lock().cannot_punch {
             return Err(DiskError::Full);
         }
-        let change = Change::Punch {
-            offset: position(offset),
-            bytes: position(bytes),
-        };
+        let change = Change::Punch(offset, bytes);
         self.lock().change(self.file, change)
     }
 }

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 
 use crc_fast::crc32_iscsi;
 use polyfs_store::disk::{DiskError, Space};
+use polyfs_store::memory::pages::{Change, PAGE, Pages};
 
-use super::changes::{Change, NameChange};
 use super::drive::{DiskStats, Fails, Faults};
 use super::moments::Moment;
-use super::pages::{PAGE, Pages};
 use super::torn_part;
 use crate::{chance, context};
 
@@ -23,6 +22,17 @@ pub(super) struct File {
     pub(super) durable: Pages,
     pub(super) changes: Vec<Change>,
     pub(super) handles: usize,
+}
+
+/// A change to the names of a directory.
+#[derive(Clone, Debug)]
+pub(super) enum NameChange {
+    /// A new file got a name.
+    Create(String, FileId),
+    /// A file went from one name to another, replacing what was there.
+    Rename(String, String, FileId),
+    /// A name was taken off a file.
+    Remove(String, FileId),
 }
 
 /// The whole disk of a machine.

@@ -9,12 +9,10 @@
 //! and makes the durable image the view of the next boot. Names behave likewise, and are synced by the directory.
 //! Which failure happens where is drawn from the seed; *that* one happens is asked for through [`Drive`].
 
-mod changes;
 mod dir;
 mod drive;
 mod media;
 mod moments;
-mod pages;
 mod power;
 
 use std::sync::Arc;

@@ -4,9 +4,9 @@
 //! another. What a cut does to unsynced changes is [`super::power`]'s business.
 
 use crc_fast::crc32_iscsi;
+use polyfs_store::memory::pages::Pages;
 
 use super::media::Media;
-use super::pages::Pages;
 use super::power::LossMode;
 
 /// A disk in the middle of a write or a sync.
@@ -51,7 +51,7 @@ impl Image {
         for (name, id) in &self.0.names {
             print.bytes(name.as_bytes());
             let before = base.0.files.get(id).map(|file| &file.durable);
-            self.0.files[id].durable.print(before, &mut print);
+            print.file(&self.0.files[id].durable, before);
         }
         print.0
     }
@@ -70,15 +70,13 @@ impl Fingerprint {
         self.word(bytes.len() as u64);
         self.word(u64::from(crc32_iscsi(bytes)));
     }
-}
 
-impl Pages {
-    fn print(&self, before: Option<&Self>, print: &mut Fingerprint) {
-        print.word(self.len());
-        for (number, page) in self.contents() {
-            print.word(number);
+    fn file(&mut self, file: &Pages, before: Option<&Pages>) {
+        self.word(file.len());
+        for (number, page) in file.contents() {
+            self.word(number);
             if !before.is_some_and(|before| before.shares(number, page)) {
-                print.bytes(page);
+                self.bytes(page);
             }
         }
     }

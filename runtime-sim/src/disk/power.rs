@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use polyfs_store::disk::DiskError;
+use polyfs_store::memory::pages::Change;
 
-use super::changes::{Change, NameChange};
 use super::drive::DiskStats;
-use super::media::{File, FileId, Media, tear};
+use super::media::{File, FileId, Media, NameChange, tear};
 use crate::{chance, context};
 
 #[derive(Clone, Copy)]

@@ -1,19 +1,20 @@
-//! The bytes of one file, sparse: pages that were never written or allocated take no room.
+//! The sparse content of a simulated file, and the changes to it. [`MemoryDir`](super::MemoryDir) and the simulator's
+//! drives both store their files this way, and decide which unsynced changes survive a power cut.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// A page in bytes.
-pub(super) const PAGE: usize = 4096;
+pub const PAGE: usize = 4096;
 const PAGE_U64: u64 = PAGE as u64;
 
-/// A page that has room on the disk; `None` stands for zeros.
+/// An allocated page; `None` stands for zeros.
 type Page = Option<Arc<[u8; PAGE]>>;
 
 /// A file's length and its pages. Clones share pages until they are written.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Pages {
+pub struct Pages {
     len: u64,
     pages: BTreeMap<u64, Page>,
 }
@@ -29,17 +30,19 @@ fn place(value: u64) -> usize {
 }
 
 impl Pages {
-    pub(super) fn len(&self) -> u64 {
+    /// The length in bytes.
+    #[expect(clippy::len_without_is_empty, reason = "it is a file's length")]
+    pub fn len(&self) -> u64 {
         self.len
     }
 
-    /// Pages that have room on the disk.
-    pub(super) fn count(&self) -> u64 {
+    /// The number of allocated pages.
+    pub fn count(&self) -> u64 {
         self.pages.len() as u64
     }
 
-    /// Pages of a range that have no room yet.
-    pub(super) fn missing(&self, offset: u64, bytes: u64) -> u64 {
+    /// The number of pages in a range that are not allocated.
+    pub fn missing(&self, offset: u64, bytes: u64) -> u64 {
         touched(offset, bytes).map_or(0, |range| {
             let wanted = range.end() - range.start() + 1;
             wanted - self.pages.range(range).count() as u64
@@ -47,19 +50,19 @@ impl Pages {
     }
 
     /// The pages that hold bytes other than zero, and their numbers.
-    pub(super) fn contents(&self) -> impl Iterator<Item = (u64, &[u8; PAGE])> {
+    pub fn contents(&self) -> impl Iterator<Item = (u64, &[u8; PAGE])> {
         let pages = self.pages.iter();
         pages.filter_map(|(number, page)| Some((*number, page.as_deref()?)))
     }
 
     /// Whether `page`, of a clone, has been this page all along.
-    pub(super) fn shares(&self, number: u64, page: &[u8; PAGE]) -> bool {
+    pub fn shares(&self, number: u64, page: &[u8; PAGE]) -> bool {
         let own = self.pages.get(&number).and_then(Option::as_deref);
         own.is_some_and(|own| std::ptr::eq(own, page))
     }
 
     /// The numbers of the pages that hold bytes other than zero.
-    pub(super) fn written(&self) -> Vec<u64> {
+    pub fn written(&self) -> Vec<u64> {
         self.contents().map(|(number, _)| number).collect()
     }
 
@@ -80,7 +83,7 @@ impl Pages {
     }
 
     /// Fills the buffer; the caller has checked the length.
-    pub(super) fn read(&self, offset: u64, buffer: &mut [u8]) {
+    pub fn read(&self, offset: u64, buffer: &mut [u8]) {
         Self::walk(offset, buffer.len(), |number, inside, outside| {
             match self.pages.get(&number) {
                 Some(Some(page)) => buffer[outside].copy_from_slice(&page[inside]),
@@ -90,7 +93,7 @@ impl Pages {
     }
 
     /// Writes, extending the file if needed.
-    pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) {
+    pub fn write(&mut self, offset: u64, bytes: &[u8]) {
         Self::walk(offset, bytes.len(), |number, inside, outside| {
             let page = self.pages.entry(number).or_default();
             let bytes = &bytes[outside];
@@ -111,8 +114,8 @@ impl Pages {
         }
     }
 
-    /// Cuts or extends; what is cut off never comes back.
-    pub(super) fn set_len(&mut self, len: u64) {
+    /// Truncates the file, or extends it with zeros.
+    pub fn set_len(&mut self, len: u64) {
         if len < self.len {
             self.pages.split_off(&len.div_ceil(PAGE_U64));
             if let Some(Some(page)) = self.pages.get_mut(&(len / PAGE_U64)) {
@@ -122,8 +125,8 @@ impl Pages {
         self.len = len;
     }
 
-    /// Gives room to a range, extending the file if needed.
-    pub(super) fn allocate(&mut self, offset: u64, bytes: u64) {
+    /// Allocates a range, extending the file if needed.
+    pub fn allocate(&mut self, offset: u64, bytes: u64) {
         for number in touched(offset, bytes).into_iter().flatten() {
             self.pages.entry(number).or_default();
         }
@@ -132,8 +135,8 @@ impl Pages {
         }
     }
 
-    /// Takes a range's room away where it covers whole pages, and zeroes the rest of it.
-    pub(super) fn punch(&mut self, offset: u64, bytes: u64) {
+    /// Frees the whole pages in a range, and zeroes the rest of it.
+    pub fn punch(&mut self, offset: u64, bytes: u64) {
         let end = offset.saturating_add(bytes);
         for number in touched(offset, bytes).into_iter().flatten() {
             let (first, last) = (number * PAGE_U64, (number + 1) * PAGE_U64);
@@ -147,7 +150,7 @@ impl Pages {
     }
 
     /// Takes over from `other` the pages of a range, shared, and the length.
-    pub(super) fn adopt(&mut self, other: &Self, offset: u64, bytes: u64) {
+    pub fn adopt(&mut self, other: &Self, offset: u64, bytes: u64) {
         for number in touched(offset, bytes).into_iter().flatten() {
             match other.pages.get(&number) {
                 Some(page) => self.pages.insert(number, page.clone()),
@@ -158,9 +161,43 @@ impl Pages {
     }
 
     /// Flips one bit of a byte, if the page it is in has been written.
-    pub(super) fn flip(&mut self, offset: u64, bit: u32) {
+    pub fn flip(&mut self, offset: u64, bit: u32) {
         if let Some(Some(page)) = self.pages.get_mut(&(offset / PAGE_U64)) {
             Arc::make_mut(page)[place(offset % PAGE_U64)] ^= 1 << (bit % 8);
+        }
+    }
+}
+
+/// A change to a file's bytes.
+#[derive(Clone, Debug)]
+pub enum Change {
+    /// Bytes written at an offset.
+    Write(u64, Vec<u8>),
+    /// The length before and after.
+    Length(u64, u64),
+    /// An offset and length that are allocated.
+    Allocate(u64, u64),
+    /// An offset and length that become a hole.
+    Punch(u64, u64),
+}
+
+impl Change {
+    /// Applies it to a file.
+    pub fn apply(&self, pages: &mut Pages) {
+        match self {
+            Self::Write(offset, bytes) => pages.write(*offset, bytes),
+            Self::Length(_, to) => pages.set_len(*to),
+            Self::Allocate(offset, bytes) => pages.allocate(*offset, *bytes),
+            Self::Punch(offset, bytes) => pages.punch(*offset, *bytes),
+        }
+    }
+
+    /// The range of bytes it may have changed: offset and length.
+    pub fn range(&self) -> (u64, u64) {
+        match self {
+            Self::Write(offset, bytes) => (*offset, bytes.len() as u64),
+            Self::Length(from, to) => (*from.min(to), from.abs_diff(*to)),
+            Self::Allocate(offset, bytes) | Self::Punch(offset, bytes) => (*offset, *bytes),
         }
     }
 }
