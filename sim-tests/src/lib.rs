@@ -11,6 +11,7 @@
 
 pub mod alarms;
 pub mod cluster;
+mod compat;
 mod file;
 pub mod logging;
 mod marks;
@@ -18,7 +19,4 @@ pub mod sequences;
 mod verdict;
 pub mod workload;
 
-/// The former name of [`cluster::single_node`].
-pub mod world {
-    pub use crate::cluster::single_node::{Run, run};
-}
+pub use crate::compat::world;

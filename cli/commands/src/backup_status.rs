@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use polyfs_access::status::Known;
+use polyfs_access::status::ClusterView;
 use polyfs_access::volume::backups;
 use polyfs_cli_support::format::{table, utc};
 use polyfs_schema::escape::escaped;
@@ -24,11 +24,13 @@ const NAMED_MAX: usize = 10;
 pub(crate) struct Backups(Option<Vec<BackupInfo>>);
 
 impl Backups {
-    pub(crate) async fn fetch(access: &ClusterAccess, known: &Known) -> Self {
+    pub(crate) async fn fetch(access: &ClusterAccess, known: &ClusterView) -> Self {
         Self(match known {
-            Known::Headless(_) => None,
-            Known::Cluster(status) if status.level.current < Level::INTEGRITY => Some(Vec::new()),
-            Known::Cluster(_) => {
+            ClusterView::Headless(_) => None,
+            ClusterView::Cluster(status) if status.level.current < Level::BACKUP_STATUS => {
+                Some(Vec::new())
+            }
+            ClusterView::Cluster(_) => {
                 let listed = tokio::time::timeout(TIMEOUT, backups::list(access)).await;
                 listed.ok().and_then(Result::ok)
             }

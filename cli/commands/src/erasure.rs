@@ -1,7 +1,7 @@
 //! The sealed blocks in `polyfs status`.
 
 use polyfs_access::shard_health;
-use polyfs_access::status::Known;
+use polyfs_access::status::ClusterView;
 use polyfs_cli_support::format::bytes;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
@@ -15,12 +15,12 @@ use crate::cluster::ClusterAccess;
 pub(crate) struct SealedBlocks(Option<ErasureStatus>);
 
 impl SealedBlocks {
-    pub(crate) async fn fetch(access: &ClusterAccess, known: &Known) -> Self {
+    pub(crate) async fn fetch(access: &ClusterAccess, known: &ClusterView) -> Self {
         match known {
-            Known::Cluster(status) if status.level.current >= Level::ERASURE => {
+            ClusterView::Cluster(status) if status.level.current >= Level::ERASURE => {
                 Self(shard_health::status(access).await)
             }
-            Known::Cluster(_) | Known::Headless(_) => Self(None),
+            ClusterView::Cluster(_) | ClusterView::Headless(_) => Self(None),
         }
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::select_ok;
 use polyfs_access::hosts;
-use polyfs_access::status::Known;
+use polyfs_access::status::ClusterView;
 use polyfs_daemon::node::RunningNode;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::admin::{Answer, Request};
@@ -178,7 +178,7 @@ async fn list(
 ) -> Result<Vec<(Reporter, HostReport)>, ()> {
     let reply = match node {
         None => hosts::request(access, HostRequest::List).await,
-        Some(_) if access.links().gate().level() < Some(Level::INTEGRITY) => None,
+        Some(_) if access.links().gate().level() < Some(Level::HOST_REPORTS) => None,
         Some(node) => {
             let call = Call::Master(MasterRequest::Operator(Request::Host(HostRequest::List)));
             match access.call(node, call, Vec::new(), LIST_TIMEOUT).await {
@@ -211,10 +211,10 @@ pub(crate) struct Hosts {
 
 impl Hosts {
     /// Needs no quorum.
-    pub(crate) async fn fetch(access: &ClusterAccess, known: &Known) -> Self {
+    pub(crate) async fn fetch(access: &ClusterAccess, known: &ClusterView) -> Self {
         let mut attempts = vec![list(access, None).boxed()];
         // The search for a master could spend all its time on dead nodes.
-        if let Known::Headless(left) = known {
+        if let ClusterView::Headless(left) = known {
             let others = left.reachable.keys().copied();
             let others = others.filter(|node| Some(*node) != access.local_node());
             attempts.extend(others.map(|node| list(access, Some(node)).boxed()));

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use polyfs_access::metrics::HISTORY_STEPS;
-use polyfs_access::status::Known;
+use polyfs_access::status::ClusterView;
 use polyfs_access::tolerance::Depth;
 use polyfs_access::{mirrors, placement, volume};
 use polyfs_connect::metrics::{clock, request};
@@ -172,7 +172,7 @@ impl Exporter {
                 series::sealed_blocks(out, &blocks.unwrap_or_default());
             }
             let mut space = None;
-            if status.level.current >= Level::OPERATIONS
+            if status.level.current >= Level::USED_SPACE
                 && let Ok(Some(found)) = volume::space::status(access).await
             {
                 series::space(out, space.insert(found));
@@ -188,18 +188,18 @@ impl Exporter {
             {
                 series::mirrors(out, &all);
             }
-            if status.level.current >= Level::INTEGRITY
+            if status.level.current >= Level::BACKUP_STATUS
                 && let Ok(all) = volume::backups::list(access).await
             {
                 series::backups(out, &all);
             }
-            if status.level.current >= Level::OPERATIONS
+            if status.level.current >= Level::POOLS
                 && let Some(placed) = placement::status(access, status.level.current).await
                 && let Ok(all) = volume::policy::list(access).await
             {
                 policies::series(out, &placed, &all);
             }
-            known = Some(Known::Cluster(status));
+            known = Some(ClusterView::Cluster(status));
         };
         let _ = timeout(MASTER_TIMEOUT, requests).await;
         if let Some(known) = known {

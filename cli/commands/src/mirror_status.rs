@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use polyfs_access::mirrors;
-use polyfs_access::status::Known;
+use polyfs_access::status::ClusterView;
 use polyfs_cli_support::format::table;
 use polyfs_cli_support::format::utc;
 use polyfs_master::mirrors::{MirrorInfo, MirrorMode, MirrorReply, MirrorRequest};
@@ -18,11 +18,13 @@ use crate::cluster::ClusterAccess;
 pub(crate) struct Mirrors(Option<Vec<MirrorInfo>>);
 
 impl Mirrors {
-    pub(crate) async fn fetch(access: &ClusterAccess, known: &Known) -> Self {
+    pub(crate) async fn fetch(access: &ClusterAccess, known: &ClusterView) -> Self {
         Self(match known {
-            Known::Headless(_) => None,
-            Known::Cluster(status) if status.level.current < Level::SNAPSHOTS => Some(Vec::new()),
-            Known::Cluster(_) => match mirrors::request(access, MirrorRequest::List).await {
+            ClusterView::Headless(_) => None,
+            ClusterView::Cluster(status) if status.level.current < Level::SNAPSHOTS => {
+                Some(Vec::new())
+            }
+            ClusterView::Cluster(_) => match mirrors::request(access, MirrorRequest::List).await {
                 Some(MirrorReply::Mirrors(all)) => Some(all),
                 _ => None,
             },

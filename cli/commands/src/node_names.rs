@@ -4,10 +4,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use polyfs_access::status::{Known, look};
-use polyfs_args::node_names::{HostAndPort, NodeNames};
-use polyfs_args::{CommonOptions, values};
+use polyfs_access::status::{ClusterView, look};
 use polyfs_cli_support::output;
+use polyfs_command_line::node_names::HostAndPort;
+use polyfs_command_line::{CommonOptions, NodeTarget, values};
 use polyfs_master::status::NodeState;
 use polyfs_schema::escape::escaped;
 use polyfs_schema::ids::NodeId;
@@ -39,27 +39,28 @@ struct Candidate {
 }
 
 /// The node that a command names.
-pub(crate) fn one(names: &NodeNames, options: &CommonOptions) -> anyhow::Result<NodeId> {
-    let nodes = cluster::block_on(resolve(names, options, Scope::Node))?;
+pub(crate) fn one(target: &NodeTarget) -> anyhow::Result<NodeId> {
+    let names = std::slice::from_ref(&target.id);
+    let nodes = cluster::block_on(resolve(names, &target.common, Scope::Node))?;
     Ok(*nodes.first().expect("the argument is required"))
 }
 
 /// The nodes that a command names. A word with the form of an ID is one, whatever the hosts are called.
 pub(crate) async fn resolve(
-    names: &NodeNames,
+    names: &[String],
     options: &CommonOptions,
     scope: Scope,
 ) -> anyhow::Result<Vec<NodeId>> {
-    let all = if names.0.iter().any(|it| values::node(it).is_err()) {
+    let all = if names.iter().any(|it| values::node(it).is_err()) {
         candidates(options).await?
-    } else if names.0.iter().any(|it| it.starts_with(['n', 'N'])) {
+    } else if names.iter().any(|it| it.starts_with(['n', 'N'])) {
         let fetched = timeout(WARNING_TIMEOUT, candidates(options)).await;
         fetched.ok().and_then(Result::ok).unwrap_or_default()
     } else {
         Vec::new()
     };
     let mut nodes = Vec::new();
-    for word in &names.0 {
+    for word in names {
         if let Ok(id) = values::node(word) {
             warn_of_namesakes(&all, word, id);
             nodes.push(id);
@@ -132,7 +133,7 @@ async fn candidates(options: &CommonOptions) -> anyhow::Result<Vec<Candidate>> {
     let known = look(&access).await;
     let hosts = Hosts::fetch(&access, &known).await;
     let nodes: Vec<_> = match &known {
-        Known::Cluster(status) => {
+        ClusterView::Cluster(status) => {
             let is_up = |state| !matches!(state, NodeState::Silent | NodeState::Dead);
             status
                 .nodes
@@ -140,7 +141,7 @@ async fn candidates(options: &CommonOptions) -> anyhow::Result<Vec<Candidate>> {
                 .map(|it| (it.id, &it.address, is_up(it.state)))
                 .collect()
         }
-        Known::Headless(left) => {
+        ClusterView::Headless(left) => {
             let all = left.reachable.iter().chain(&left.unreachable);
             all.map(|(id, address)| (*id, address, left.reachable.contains_key(id)))
                 .collect()

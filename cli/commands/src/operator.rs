@@ -3,18 +3,20 @@
 //! The master decides whether an admin command is allowed. A refusal is printed as an error, with its reason.
 
 use anyhow::{Context as _, bail};
-use polyfs_access::status::{Known, look};
-use polyfs_args::node_names::NodeNames;
-use polyfs_args::{CommonOptions, Drain, Forcible, NodeCommand, SettingsCommand};
+use polyfs_access::status::{ClusterView, look};
 use polyfs_cli_support::format::table;
 use polyfs_cli_support::format::utc;
 use polyfs_cli_support::output::{self, usage};
+use polyfs_command_line::{
+    CommonOptions, Drain, Forcible, NodeCommand, NodeTarget, SettingsCommand,
+};
 use polyfs_master::events::{Event, Topic};
 use polyfs_master::operator::{Answer, Order, Request};
 use polyfs_master::settings::{self, SettingLine};
 use polyfs_schema::escape::escaped;
 use polyfs_schema::level::Level;
 use polyfs_schema::messages::{AdminRefusal, RefusalReason, SettingHelp};
+use polyfs_schema::typed_reasons::CommandOutcome;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -24,10 +26,10 @@ use crate::{cluster, drain, node_names, setting_change, stop_check};
 const OTHER_ANSWER: &str = "unexpected response from the master";
 
 /// An order about a node.
-pub(crate) fn node(command: &NodeCommand, names: &NodeNames) -> anyhow::Result<()> {
+pub(crate) fn node(command: &NodeCommand) -> anyhow::Result<()> {
     match command {
         NodeCommand::Drain(Drain { of, force, wait }) => {
-            let (node, force) = (node_names::one(names, &of.common)?, *force);
+            let (node, force) = (node_names::one(of)?, *force);
             if *wait {
                 let (json, warnings) = submit(&of.common, Order::Drain { node, force })?;
                 if !warnings.is_empty() {
@@ -45,16 +47,18 @@ pub(crate) fn node(command: &NodeCommand, names: &NodeNames) -> anyhow::Result<(
             order(&of.common, Order::Drain { node, force }, &done)
         }
         NodeCommand::Release(options) => {
-            crate::rollback::release(options, node_names::one(names, &options.of.common)?)
+            crate::rollback::release(options, node_names::one(&options.of)?)
         }
         NodeCommand::AcceptLogLoss { data } => crate::rollback::accept_log_loss(data),
+        NodeCommand::OkToStop(options) => cluster::block_on(stop_check::ok_to_stop(options)),
+        NodeCommand::MarkDead(target) => mark_dead(target),
         NodeCommand::Undrain(of) => {
-            let node = node_names::one(names, &of.common)?;
+            let node = node_names::one(of)?;
             let done = format!("{node} accepts replicas again");
             order(&of.common, Order::Undrain { node }, &done)
         }
         NodeCommand::Remove(Forcible { of, force }) => {
-            let (node, force) = (node_names::one(names, &of.common)?, *force);
+            let (node, force) = (node_names::one(of)?, *force);
             if !force
                 && let Some(reason) =
                     cluster::block_on(stop_check::check_removal(&of.common.cluster, node))?
@@ -71,21 +75,20 @@ pub(crate) fn node(command: &NodeCommand, names: &NodeNames) -> anyhow::Result<(
 }
 
 /// `polyfs node mark-dead`.
-pub(crate) fn mark_dead(options: &CommonOptions, names: &NodeNames) -> anyhow::Result<()> {
-    let (node, needed) = (node_names::one(names, options)?, Level::MARK_DEAD);
+fn mark_dead(target: &NodeTarget) -> anyhow::Result<()> {
+    let options = &target.common;
+    let (node, needed) = (node_names::one(target)?, Level::MARK_DEAD);
     let known =
         cluster::block_on(async { Ok(look(&cluster::reach(&options.cluster).await?).await) })?;
     // An earlier master could not decode the order.
     let reason = match known {
-        Known::Cluster(status) if status.level.current >= needed => {
+        ClusterView::Cluster(status) if status.level.current >= needed => {
             let done =
                 format!("{node} is marked dead; its data is rebuilt if other nodes can take it");
             return order(options, Order::MarkDead { node }, &done);
         }
-        Known::Cluster(_) => RefusalReason::Other(format!(
-            "this needs feature level {needed}; upgrade all nodes and mounts first"
-        )),
-        Known::Headless(_) => RefusalReason::StateUnknown,
+        ClusterView::Cluster(_) => RefusalReason::LevelTooLow { needed },
+        ClusterView::Headless(_) => RefusalReason::StateUnknown,
     };
     refuse(options, &reason.into())
 }
@@ -143,9 +146,18 @@ pub(crate) fn events(options: &CommonOptions) -> anyhow::Result<()> {
 }
 
 fn ask(options: &CommonOptions, request: &Request) -> anyhow::Result<Answer> {
+    ask_at_level(options, &|_| request.clone())
+}
+
+/// Sends the request that suits the cluster's feature level.
+fn ask_at_level(
+    options: &CommonOptions,
+    request: &dyn Fn(Option<Level>) -> Request,
+) -> anyhow::Result<Answer> {
     cluster::block_on(async {
         let access = cluster::reach(&options.cluster).await?;
-        let answer = polyfs_access::status::operate(&access, request).await;
+        let request = request(access.links().gate().level());
+        let answer = polyfs_access::status::operate(&access, &request).await;
         answer.context(
             "cannot reach the master; run `polyfs status` for the cause. It is safe to retry this command",
         )
@@ -171,17 +183,16 @@ fn submit(options: &CommonOptions, order: Order) -> anyhow::Result<(Value, Strin
         Order::Drain { force: true, .. } | Order::Remove { force: true, .. }
     );
     let label = if is_forced { "forced" } else { "warning" };
-    match ask(options, &Request::Order(order))? {
-        Answer::Done { losses } => {
-            let warnings: Vec<_> = losses.iter().map(|it| RefusalReason::decode(it)).collect();
+    let request = |level| CommandOutcome::request(order.clone(), level);
+    let answer = ask_at_level(options, &request)?;
+    match CommandOutcome::from_answer(&answer).context(OTHER_ANSWER)? {
+        CommandOutcome::Done(warnings) => {
+            let losses: Vec<_> = warnings.iter().map(RefusalReason::released_text).collect();
             let text = warnings.iter().map(|it| format!("\n{label}: {it}"));
             let json = json!({ "done": true, "losses": losses, "codes": codes(&warnings) });
             Ok((json, text.collect()))
         }
-        Answer::Refused(why) => refuse(options, &AdminRefusal::decode(&why)),
-        _ => {
-            bail!(OTHER_ANSWER)
-        }
+        CommandOutcome::Refused(refusal) => refuse(options, &refusal),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The console's data: the status, with what may fail now, problems and their fixes, and events.
 
-use polyfs_access::status::Known;
+use polyfs_access::status::ClusterView;
 use polyfs_access::tolerance::Depth;
 use polyfs_master::events::Event;
 use polyfs_master::operator::{Answer, Request};
@@ -38,7 +38,7 @@ impl Overview {
     /// Commits one entry in the master group. Without a quorum it takes several seconds.
     pub(crate) async fn refresh(&mut self, access: &ClusterAccess, waypoints: &[String]) -> Value {
         let facts = Facts::gather(access, waypoints, Depth::Normal).await;
-        if matches!(facts.known, Known::Cluster(_))
+        if matches!(facts.known, ClusterView::Cluster(_))
             && let Some(MasterReply::Operator(Answer::Events(events))) = access
                 .ask_master(MasterRequest::Operator(Request::Events))
                 .await
@@ -50,7 +50,7 @@ impl Overview {
 
     pub(crate) fn present(&mut self, facts: &Facts) -> Value {
         let mut status = facts.status.clone();
-        let is_stale = matches!(facts.known, Known::Headless(_));
+        let is_stale = matches!(facts.known, ClusterView::Headless(_));
         if is_stale {
             for node in &mut status.nodes {
                 if let Some(earlier) = self.nodes.iter().find(|it| it.id == node.id) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use polyfs_access::placement;
-use polyfs_access::status::Known;
+use polyfs_access::status::ClusterView;
 use polyfs_master::volume::DEFAULT_NAME;
 use polyfs_schema::ids::{NodeId, VolumeId};
 use polyfs_schema::level::Level;
@@ -121,17 +121,19 @@ impl PlacementRow {
 pub(crate) struct Placement(Option<PlacementStatus>);
 
 impl Placement {
-    pub(crate) async fn fetch(access: &ClusterAccess, known: &Known) -> Self {
+    pub(crate) async fn fetch(access: &ClusterAccess, known: &ClusterView) -> Self {
         match known {
-            Known::Cluster(status) => Self(placement::status(access, status.level.current).await),
-            Known::Headless(_) => Self(None),
+            ClusterView::Cluster(status) => {
+                Self(placement::status(access, status.level.current).await)
+            }
+            ClusterView::Headless(_) => Self(None),
         }
     }
 
     /// The row of one volume, if it has a pool.
     pub(crate) async fn fetch_row(access: &ClusterAccess, id: VolumeId) -> Option<PlacementRow> {
         id.pool()?;
-        Self(placement::status(access, Level::OPERATIONS).await).row(id)
+        Self(placement::status(access, Level::POOLS).await).row(id)
     }
 
     pub(crate) fn has_tags(&self) -> bool {

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use polyfs_access::status::{Known, look};
-use polyfs_args::Forcible;
+use polyfs_access::status::{ClusterView, look_with_reasons};
 use polyfs_cli_support::output;
+use polyfs_command_line::Forcible;
 use polyfs_daemon::offline;
-use polyfs_master::status::may_hold_last_replica;
+use polyfs_master::status::may_be_last_holder;
 use polyfs_runtime_tokio::lock_data_dir;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::messages::HealthReason;
@@ -20,13 +20,14 @@ pub(crate) fn release(Forcible { of, force }: &Forcible, node: NodeId) -> anyhow
     let count = cluster::block_on(async {
         let access = cluster::reach(&of.common.cluster).await?;
         let is_electing = |it: &HealthReason| matches!(it, HealthReason::ElectionsPending { .. });
-        match look(&access).await {
-            Known::Cluster(status) if status.nodes.iter().all(|line| line.id != node) => {
+        let (view, reasons) = look_with_reasons(&access).await;
+        match view {
+            ClusterView::Cluster(status) if status.nodes.iter().all(|line| line.id != node) => {
                 bail!("there is no node {node}; `polyfs status` lists the nodes")
             }
-            Known::Cluster(status)
-                if !may_hold_last_replica(&status, node)
-                    && !status.reasons().iter().any(is_electing) => {}
+            ClusterView::Cluster(status)
+                if !may_be_last_holder(&status, &reasons, node)
+                    && !reasons.iter().any(is_electing) => {}
             _ => ensure!(
                 *force,
                 "some regions are unavailable, so a set-aside replica may be their last; see `polyfs status`, or add --force"

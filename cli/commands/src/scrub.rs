@@ -9,10 +9,10 @@ use std::process::ExitCode;
 use anyhow::bail;
 use indicatif::{HumanBytes, ProgressBar};
 use polyfs_access::scrub::{self, Comparison, Divergence, Scrubs};
-use polyfs_access::status::{self, Known};
+use polyfs_access::status::{self, ClusterView};
 use polyfs_access::volume::erasure;
-use polyfs_args::CommonOptions;
 use polyfs_cli_support::{output, progress};
+use polyfs_command_line::CommonOptions;
 use polyfs_connect::checks;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::level::Level;
@@ -29,7 +29,7 @@ pub(crate) fn run(options: &CommonOptions) -> anyhow::Result<ExitCode> {
     let mut shards = ShardFindings::default();
     let scrubs = cluster::block_on(async {
         let access = cluster::reach(&options.cluster).await?;
-        let Known::Cluster(cluster) = status::look(&access).await else {
+        let ClusterView::Cluster(cluster) = status::look(&access).await else {
             bail!("cannot reach the master to list the nodes; see polyfs status");
         };
         let sealed = erasure::status(&access).await?;
@@ -51,7 +51,7 @@ pub(crate) fn run(options: &CommonOptions) -> anyhow::Result<ExitCode> {
         if sealed.is_some() {
             shards.collect(&access).await;
         }
-        if sealed.is_some() && cluster.level.current >= Level::INTEGRITY {
+        if sealed.is_some() && cluster.level.current >= Level::SHARD_DAMAGE {
             let finished = scrubs.iter().filter(|(_, status)| status.is_some());
             let finished = Vec::from_iter(finished.map(|(node, _)| *node));
             shards.count(&access, &finished).await;

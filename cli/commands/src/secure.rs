@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use polyfs_access::security;
-use polyfs_access::status::{Known, look};
-use polyfs_args::security_options::Secure;
+use polyfs_access::status::{ClusterView, look};
 use polyfs_cli_support::output::usage;
+use polyfs_command_line::security_options::Secure;
 use polyfs_master::status::NodeState;
 use polyfs_net::runtime::Net as _;
 use polyfs_net::waypoint;
@@ -84,16 +84,16 @@ pub(crate) struct Survey {
 
 impl Survey {
     /// Asks the nodes that are known to be up.
-    pub(crate) async fn of(access: &ClusterAccess, known: &Known) -> Self {
+    pub(crate) async fn of(access: &ClusterAccess, known: &ClusterView) -> Self {
         let nodes = match known {
-            Known::Cluster(status) => {
+            ClusterView::Cluster(status) => {
                 let up = status
                     .nodes
                     .iter()
                     .filter(|node| !matches!(node.state, NodeState::Silent | NodeState::Dead));
                 up.map(|node| node.id).collect()
             }
-            Known::Headless(left) => left.reachable.keys().copied().collect(),
+            ClusterView::Headless(left) => left.reachable.keys().copied().collect(),
         };
         Self::ask(access, nodes, STATUS_TIMEOUT).await
     }
@@ -232,7 +232,7 @@ pub(crate) fn run(options: &Secure) -> anyhow::Result<()> {
 
 async fn secure(options: &Secure) -> anyhow::Result<()> {
     let access = cluster::reach(&options.common.cluster).await?;
-    let Known::Cluster(status) = look(&access).await else {
+    let ClusterView::Cluster(status) = look(&access).await else {
         bail!("cannot reach the master; run `polyfs status` for the cause. Nothing was changed");
     };
     let nodes: Vec<NodeId> = status.nodes.iter().map(|node| node.id).collect();

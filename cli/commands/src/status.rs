@@ -7,11 +7,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use comfy_table::{Cell, CellAlignment};
-use polyfs_access::status::{Headless, Known, look};
+use polyfs_access::status::{ClusterView, Headless, look_with_reasons};
 use polyfs_access::tolerance::Depth;
-use polyfs_args::{CommonOptions, Status};
 use polyfs_cli_support::format::{bytes, table};
 use polyfs_cli_support::output;
+use polyfs_command_line::{CommonOptions, Status};
 use polyfs_master::controller::health::Verdict;
 use polyfs_master::status::{
     ClusterStatus, LevelStatus, MoveLine, NodeLine, NodeState, RegionCounts,
@@ -97,27 +97,28 @@ fn once(options: &CommonOptions) -> anyhow::Result<ExitCode> {
     };
     output::print(&text)?;
     Ok(match &observed.known {
-        Known::Cluster(status) if status.health != Verdict::Unavailable => ExitCode::SUCCESS,
-        Known::Cluster(_) | Known::Headless(_) => ExitCode::FAILURE,
+        ClusterView::Cluster(status) if status.health != Verdict::Unavailable => ExitCode::SUCCESS,
+        ClusterView::Cluster(_) | ClusterView::Headless(_) => ExitCode::FAILURE,
     })
 }
 
 /// The volumes are left out if they would delay the status, as they do just after a failover.
 pub(crate) async fn look_with_volumes(
     access: &cluster::ClusterAccess,
-) -> (Known, Option<volume::Listing>) {
-    let known = look(access).await;
-    if matches!(known, Known::Headless(_)) {
-        return (known, None);
+) -> (ClusterView, Vec<HealthReason>, Option<volume::Listing>) {
+    let (known, reasons) = look_with_reasons(access).await;
+    if matches!(known, ClusterView::Headless(_)) {
+        return (known, reasons, None);
     }
     let timeout = access.links().deadline(polyfs_schema::limits::CLIENT_RETRY);
     let listed = tokio::time::timeout(timeout, volume::Listing::fetch(access)).await;
-    (known, listed.ok().and_then(Result::ok))
+    (known, reasons, listed.ok().and_then(Result::ok))
 }
 
 /// Everything that was fetched for one status.
 pub(crate) struct Observation {
-    pub(crate) known: Known,
+    pub(crate) known: ClusterView,
+    pub(crate) reasons: Vec<HealthReason>,
     pub(crate) tolerance: Tolerance,
     pub(crate) volumes: Option<volume::Listing>,
     pub(crate) security: Survey,
@@ -129,8 +130,9 @@ pub(crate) struct Observation {
 }
 
 impl Observation {
-    pub(crate) fn new(known: Known, hosts: Hosts) -> Self {
+    pub(crate) fn new(known: ClusterView, hosts: Hosts) -> Self {
         Self {
+            reasons: known.reasons(),
             known,
             tolerance: Tolerance::default(),
             volumes: None,
@@ -152,11 +154,11 @@ impl Observation {
             nobody_at: addresses,
             unled: Default::default(),
         };
-        Self::new(Known::Headless(left), hosts)
+        Self::new(ClusterView::Headless(left), hosts)
     }
 
     async fn fetch(access: &cluster::ClusterAccess, waypoints: &[String]) -> Self {
-        let (known, volumes) = look_with_volumes(access).await;
+        let (known, reasons, volumes) = look_with_volumes(access).await;
         let hosts = Hosts::fetch(access, &known).await;
         let (assessment, security) = tokio::join!(
             tolerance::assess(access, (&known, &hosts), waypoints, Depth::Quick),
@@ -171,14 +173,15 @@ impl Observation {
             backups: Backups::fetch(access, &known).await,
             placement: Placement::fetch(access, &known).await,
             known,
+            reasons,
             volumes,
         }
     }
 
     pub(crate) fn report(&self) -> StatusReport {
         let (cluster, why, regions, status) = match &self.known {
-            Known::Cluster(it) => (it.cluster_id, it.why.clone(), it.regions, Some(it)),
-            Known::Headless(left) => {
+            ClusterView::Cluster(it) => (it.cluster_id, it.why.clone(), it.regions, Some(it)),
+            ClusterView::Headless(left) => {
                 let regions = RegionCounts {
                     unavailable: left.unled.len(),
                     ..RegionCounts::default()
@@ -186,7 +189,7 @@ impl Observation {
                 (left.cluster, left.why(), regions, None)
             }
         };
-        let reasons = self.known.reasons();
+        let reasons = &self.reasons;
         let (security, hosts) = (self.security.warnings(), self.hosts.warnings());
         let security = security.iter().map(|it| (it.to_string(), it.code()));
         let hosts = hosts.iter().map(|it| (it.to_string(), it.code()));
@@ -247,8 +250,8 @@ impl Observation {
 
     fn node_rows(&self) -> Vec<NodeRow> {
         let mut rows = match &self.known {
-            Known::Cluster(status) => status.nodes.iter().map(NodeRow::new).collect(),
-            Known::Headless(left) => NodeRow::without_master(left),
+            ClusterView::Cluster(status) => status.nodes.iter().map(NodeRow::new).collect(),
+            ClusterView::Headless(left) => NodeRow::without_master(left),
         };
         for row in &mut rows {
             row.host = row.id.and_then(|id| self.hosts.name(id)).map(Into::into);
@@ -263,7 +266,7 @@ impl Observation {
         let listing = self.volumes.as_ref();
         let volumes = listing.map_or_else(Vec::new, volume::Listing::rows);
         [
-            nodes_text(&self.known, &self.hosts, &self.placement),
+            nodes_text(&self.known, &self.reasons, &self.hosts, &self.placement),
             tolerance_text(&self.tolerance),
             listing.map_or_else(String::new, volume::status_text),
             self.recreated()
@@ -299,10 +302,15 @@ fn not_found_json(error: &FindError, advisor: &Advisor) -> Value {
     json!(report)
 }
 
-fn nodes_text(known: &Known, hosts: &Hosts, placement: &Placement) -> String {
+fn nodes_text(
+    known: &ClusterView,
+    why: &[HealthReason],
+    hosts: &Hosts,
+    placement: &Placement,
+) -> String {
     match known {
-        Known::Cluster(status) => cluster_text(status, hosts, placement),
-        Known::Headless(left) => {
+        ClusterView::Cluster(status) => cluster_text(status, why, hosts, placement),
+        ClusterView::Headless(left) => {
             let mut table = table(&["node", "state", "address", "host"]);
             for (node, state, address) in members(left) {
                 let state = match state {
@@ -313,7 +321,7 @@ fn nodes_text(known: &Known, hosts: &Hosts, placement: &Placement) -> String {
                 let node = node.map_or("?".to_owned(), |node| node.to_string());
                 table.add_row([node.as_str(), state, address, &escaped(host).to_string()]);
             }
-            let mut why = reasons(&left.reasons(), hosts);
+            let mut why = reasons(why, hosts);
             if !left.reachable.is_empty() {
                 why += "  without a quorum, `polyfs mount --stale` reads what the running nodes have\n";
             }
@@ -330,7 +338,12 @@ fn tolerance_text(tolerance: &Tolerance) -> String {
     text
 }
 
-fn cluster_text(status: &ClusterStatus, hosts: &Hosts, placement: &Placement) -> String {
+fn cluster_text(
+    status: &ClusterStatus,
+    why: &[HealthReason],
+    hosts: &Hosts,
+    placement: &Placement,
+) -> String {
     let mut headers = vec![
         "node", "state", "address", "host", "zone", "version", "used", "capacity", "replicas",
         "leaders",
@@ -366,7 +379,7 @@ fn cluster_text(status: &ClusterStatus, hosts: &Hosts, placement: &Placement) ->
         "cluster {}: {}\n{}\n{table}\n\nmaster group: {}\nfeature level: {}\nregions: {} metadata, {} data; {} groups under-replicated, {} unavailable{}{}",
         status.cluster_id,
         health_name(status.health),
-        reasons(&status.reasons(), hosts),
+        reasons(why, hosts),
         members.join(", "),
         level_text(&status.level),
         regions.meta,
@@ -518,7 +531,7 @@ mod tests {
         assert_eq!(json["why"], json!([error.to_string()]));
         assert_eq!(json["hints"], json!([null]));
 
-        let known = Known::Headless(Headless {
+        let known = ClusterView::Headless(Headless {
             cluster: ClusterId(7),
             reachable: [(NodeId(1), "a:1".to_owned())].into(),
             unreachable: [(NodeId(2), "b:1".to_owned())].into(),
@@ -541,7 +554,7 @@ mod tests {
             nobody_at: vec!["c:1".to_owned()],
             unled: [GroupId(0), GroupId(3)].into(),
         };
-        let observed = Observation::new(Known::Headless(left), Hosts::default());
+        let observed = Observation::new(ClusterView::Headless(left), Hosts::default());
         let json = json!(observed.report());
         assert_eq!(json["health"], "unavailable");
         let codes = [

@@ -5,7 +5,7 @@ use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
 use futures::future::join_all;
-use polyfs_access::status::Known;
+use polyfs_access::status::ClusterView;
 use polyfs_access::tolerance::{self, Assessment, Depth};
 use polyfs_master::tolerance::{FailureDomain, Tolerance};
 use polyfs_net::waypoint::probe;
@@ -26,7 +26,7 @@ const VOLUMES_NAMED_MAX: usize = 8;
 /// Assesses the nodes and these waypoints.
 pub(crate) async fn assess(
     access: &ClusterAccess,
-    (known, hosts): (&Known, &Hosts),
+    (known, hosts): (&ClusterView, &Hosts),
     waypoints: &[String],
     depth: Depth,
 ) -> Assessment {

@@ -16,8 +16,8 @@ use polyfs_runtime_tokio::{Headroom, Lock, TokioDir, TokioRuntime, database_dir,
 use polyfs_schema::ids::{ClusterId, NodeId, StoreId};
 use polyfs_schema::level::Level;
 use polyfs_server::bootstrap::{self, Bootstrap};
-use polyfs_server::join::{Broken, Joined, join};
 pub use polyfs_server::join::{JoinConfig, JoinError};
+use polyfs_server::join::{Joined, StopSignal, join};
 use polyfs_server::node::Node;
 use polyfs_store::disk::Dir as _;
 
@@ -268,7 +268,7 @@ impl OpenedNode for Opened {
 
 struct Running {
     node: Node<TokioRuntime>,
-    broken: Broken,
+    broken: StopSignal,
     _lock: Lock,
 }
 

@@ -37,13 +37,13 @@ mod transfers;
 mod uplinks;
 mod volume_health;
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_collections::{CompactSort as _, SortedMap};
+use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 pub use polyfs_schema::heartbeat::{
     Directive, LeaderReport, MemberReport, NodeReport, ReplicaReport, ReplicaTerms, SpaceShortage,
     Weight,
@@ -68,6 +68,8 @@ use super::state::MasterState;
 pub use polyfs_schema::handshake::MountInfo;
 pub use polyfs_schema::heartbeat::CATCH_UP_ENTRIES;
 
+pub use crate::compat::LOOK_EVERY;
+
 /// A node with a heartbeat this recent is alive: it may get replicas and votes.
 pub const ALIVE_WITHIN: Duration = Duration::from_secs(5);
 /// The time between two passes. Each pass repeats the outputs that have had no effect yet.
@@ -81,9 +83,6 @@ const MANY_GROUPS: usize = 1000;
 pub const LOST_AFTER: Duration = Duration::from_secs(30);
 /// The most groups, nodes or mounts that one message lists.
 const NAMED_MAX: usize = 8;
-
-/// The former name of [`PASS_INTERVAL`].
-pub use self::PASS_INTERVAL as LOOK_EVERY;
 
 /// An input of the controller.
 #[derive(Clone, Debug)]
@@ -127,14 +126,14 @@ pub struct Controller {
     /// The nodes without a heartbeat so far, and when this master first knew of them.
     unreported: SortedMap<NodeId, Instant>,
     vitals: BTreeMap<NodeId, Vitals>,
-    boot_ids: BTreeMap<NodeId, u128>,
+    boot_ids: SortedMap<NodeId, u128>,
     locality: locality::Locality,
     /// The regions of pools that have sealed blocks, in order.
     sealed: Vec<GroupId>,
     lag: lag::Lag,
     stalls: stalls::Stalls,
     /// The groups that each node led in its last heartbeat.
-    claims: BTreeSet<(GroupId, NodeId)>,
+    claims: SortedSet<(GroupId, NodeId)>,
     /// The highest term in which each group has reported a leader.
     terms: SortedMap<GroupId, u64>,
     /// From each node's last heartbeat.
@@ -165,9 +164,9 @@ pub struct Controller {
     /// The setting, as of the last pass.
     dead_after: Duration,
     /// The nodes that are marked dead or removed, as of the last pass.
-    dead_or_removed: BTreeSet<NodeId>,
+    dead_or_removed: SortedSet<NodeId>,
     /// The unreachable nodes whose address a newer, live node has, with that node. As of the last pass.
-    replaced: BTreeMap<NodeId, NodeId>,
+    replaced: SortedMap<NodeId, NodeId>,
     outputs: VecDeque<Output>,
 }
 
@@ -202,13 +201,13 @@ impl Controller {
             heartbeats: SortedMap::new(),
             unreported: SortedMap::new(),
             vitals: BTreeMap::new(),
-            boot_ids: BTreeMap::new(),
+            boot_ids: SortedMap::new(),
             locality: locality::Locality::NONE,
             sealed: Vec::new(),
             lag: lag::Lag::NONE,
             stalls: stalls::Stalls::NONE,
-            replaced: BTreeMap::new(),
-            claims: BTreeSet::new(),
+            replaced: SortedMap::new(),
+            claims: SortedSet::new(),
             terms: SortedMap::new(),
             replica_terms: SortedMap::new(),
             transfers: transfers::TransferAttempts::NONE,
@@ -226,7 +225,7 @@ impl Controller {
             leaderless: SortedMap::new(),
             overdue: leaders::OverduePeriod::NONE,
             dead_after: DEAD_AFTER,
-            dead_or_removed: BTreeSet::new(),
+            dead_or_removed: SortedSet::new(),
             faults: SortedMap::new(),
             outputs: VecDeque::new(),
         }
@@ -446,8 +445,8 @@ impl Controller {
     }
 
     /// A wiped host rejoins as a new node at its old address. A node that has restarted may just have moved there.
-    fn find_replaced(&self, now: Instant, state: &MasterState) -> BTreeMap<NodeId, NodeId> {
-        let (mut newer, mut replaced) = (BTreeMap::new(), BTreeMap::new());
+    fn find_replaced(&self, now: Instant, state: &MasterState) -> SortedMap<NodeId, NodeId> {
+        let (mut newer, mut replaced) = (SortedMap::new(), SortedMap::new());
         for (id, node) in state.nodes.iter().rev() {
             if self.liveness(now, *id) == Liveness::Alive {
                 newer.insert(&node.address, (*id, node.boot));

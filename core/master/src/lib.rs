@@ -12,6 +12,7 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+mod compat;
 pub mod controller;
 pub mod events;
 mod goals;

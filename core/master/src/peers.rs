@@ -7,6 +7,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use polyfs_collections::{CompactCollect as _, CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::heartbeat::NodeReport;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::level::Level;
@@ -23,9 +24,9 @@ const WHOLE_MAP_NODES_MAX: usize = 12;
 pub struct PeerIndex {
     /// The map version that is indexed.
     version: u64,
-    groups: BTreeMap<NodeId, Vec<GroupId>>,
+    groups: SortedMap<NodeId, Vec<GroupId>>,
     /// Each address, and the map version at which this index first saw it.
-    addresses: BTreeMap<NodeId, (String, u64)>,
+    addresses: SortedMap<NodeId, (String, u64)>,
     /// The nodes, sorted by that version.
     changes: Vec<(u64, NodeId)>,
 }
@@ -87,7 +88,7 @@ impl PeerIndex {
             .iter()
             .map(|(node, (_, at))| (*at, *node))
             .collect();
-        self.changes.sort_unstable();
+        self.changes.compact_sort();
     }
 }
 
@@ -122,7 +123,7 @@ pub fn reported_groups(report: &NodeReport) -> BTreeSet<GroupId> {
         .iter()
         .map(|it| it.group)
         .chain([GroupId::MASTER])
-        .collect()
+        .compact_collect()
 }
 
 /// The replicas of `groups`, and the addresses of their nodes and of `nodes`.
@@ -139,10 +140,10 @@ fn select(
                 .iter()
                 .map(move |(replica, it)| ((*id, *replica), it.node))
         })
-        .collect();
-    let nodes: BTreeSet<NodeId> = nodes.chain(replicas.values().copied()).collect();
+        .compact_collect();
+    let nodes: SortedSet<NodeId> = nodes.chain(replicas.values().copied()).collect();
     let address = |node: NodeId| Some((node, state.nodes.get(&node)?.address.clone()));
-    let addresses = nodes.into_iter().filter_map(address).collect();
+    let addresses = nodes.into_iter().filter_map(address).compact_collect();
     Peers {
         addresses,
         replicas,
@@ -154,7 +155,7 @@ mod tests {
     use super::*;
     use crate::entry::Entry;
     use crate::join::Rng;
-    use crate::state::Founder;
+    use crate::state::BootstrapNode;
     use polyfs_schema::ids::{BootNumber, ClusterId, StoreId};
     use polyfs_schema::place::Ino;
     use std::format;
@@ -171,7 +172,7 @@ mod tests {
     }
 
     fn cluster(nodes: u64) -> MasterState {
-        let founder = Founder {
+        let founder = BootstrapNode {
             store: StoreId(1),
             boot: BootNumber(1),
             process: 0,

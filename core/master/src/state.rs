@@ -21,6 +21,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::ids::{
     BootNumber, ClusterId, Epoch, GroupId, NodeId, ReplicaId, SessionId, StoreId, VolumeId,
 };
@@ -44,6 +45,7 @@ use super::entry::{Entry, Reply, Role};
 use super::events::{self, Event, Topic};
 use super::mirrors::{self, MirrorTable};
 use super::settings::Settings;
+pub use crate::compat::{BIRTHS_MAX, Founder};
 use crate::snapshot::SnapshotCatalog;
 use crate::volume::Catalog;
 
@@ -113,11 +115,6 @@ pub struct BootstrapNode {
     /// Its capacity in bytes.
     pub capacity: u64,
 }
-
-/// The former name of [`BootstrapNode`].
-pub use self::BootstrapNode as Founder;
-/// The former name of [`SPLIT_CHILDREN_MAX`].
-pub use self::SPLIT_CHILDREN_MAX as BIRTHS_MAX;
 
 impl MasterState {
     /// The state at bootstrap. Node 1 holds the only replica of the master group and of the initial regions, which divide the
@@ -195,7 +192,7 @@ impl MasterState {
             absences: BTreeMap::new(),
             removed: BTreeMap::new(),
             events: BTreeMap::new(),
-            hosts: BTreeMap::new(),
+            hosts: SortedMap::new(),
             tags: BTreeMap::new(),
             applying_at: None,
         }
@@ -717,7 +714,7 @@ impl MasterState {
         for group in self.groups.values() {
             let mut nodes: Vec<NodeId> = group.replicas.values().map(|r| r.node).collect();
             let count = nodes.len();
-            nodes.sort();
+            nodes.compact_sort();
             nodes.dedup();
             assert!(
                 count == nodes.len(),

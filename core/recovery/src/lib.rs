@@ -11,6 +11,7 @@ extern crate alloc;
 extern crate std;
 
 mod clones;
+mod compat;
 mod master;
 mod plan;
 mod pools;
@@ -45,9 +46,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use siphasher::sip::SipHasher13;
 
+pub use self::compat::{plan, plan_with_shards, propose};
 pub use self::plan::{
-    GroupPlan, Loss, LostGroup, Plan, PlanError, Proposal, Seat, plan, plan_with_shards, propose,
-    propose_spilling,
+    GroupPlan, Loss, LostGroup, Plan, PlanError, Proposal, Seat, propose_spilling,
 };
 pub use self::report::{ReadAt, ReportError, read_report, write_report};
 pub use self::survivors::{ByteSink, Survivors};

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use polyfs_master::entry::Entry;
 use polyfs_master::events::Topic;
-use polyfs_master::state::{Founder, MasterState, Node, Session};
+use polyfs_master::state::{BootstrapNode, MasterState, Node, Session};
 use polyfs_region::offline;
 use polyfs_schema::codec;
 use polyfs_schema::ids::{ClusterId, VolumeId};
@@ -19,7 +19,7 @@ use super::{Inventory, PlanError, digest};
 
 /// The state to start from when no replica of the master group survived.
 pub(super) fn blank(survivor: &Inventory, root: Ino) -> MasterState {
-    let founder = Founder {
+    let founder = BootstrapNode {
         store: survivor.store,
         boot: survivor.boot,
         process: 0,

@@ -9,6 +9,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use polyfs_collections::{CompactCollect as _, CompactSort as _, SortedMap, SortedSet};
 use polyfs_master::entry::Role;
 use polyfs_master::state::{Group, MasterState, Replica};
 use polyfs_region::offline::{
@@ -28,7 +29,7 @@ use super::clones::Pins;
 use super::snapshots::Eras;
 use super::survivors::{Survivor, Survivors};
 use super::tiling::{is_unsplit_pool, tiles_with_pools};
-use super::{HeldShards, Inventory, ReplicaSummary, digest, master, pools, successor, volumes};
+use super::{Inventory, ReplicaSummary, digest, master, pools, successor, volumes};
 
 /// A rebuilt group skips this many terms, so it outranks old members that went on electing.
 const TERM_GAP: u64 = 1 << 16;
@@ -108,45 +109,10 @@ struct Candidate<'a> {
     extract: &'a dyn KvRead,
 }
 
-/// Plans the recovery, whatever the order of the inventories. `root` is the root of the first volume.
+/// Plans the recovery, whatever the order of the survivors. `root` is the root of the first volume. `resealed` needs the
+/// content of shards, so it is known only if one machine has all survivors.
 ///
-/// # Errors
-/// As [`PlanError`].
-pub fn plan(inventories: &[Inventory], root: Ino) -> Result<(Plan, Loss), PlanError> {
-    plan_with_shards(inventories, &HeldShards::new(), root)
-}
-
-/// As [`plan()`], with the shards that the survivors really hold, which a stale layout may not name.
-///
-/// # Errors
-/// As [`PlanError`].
-pub fn plan_with_shards(
-    inventories: &[Inventory],
-    shards: &HeldShards,
-    root: Ino,
-) -> Result<(Plan, Loss), PlanError> {
-    propose(inventories, shards, None, root).map(|it| (it.plan, it.loss))
-}
-
-/// As [`plan_with_shards`]. `resealed` needs the content of shards, so it is known only if one machine has all survivors.
-///
-/// # Errors
-/// As [`PlanError`].
-pub fn propose(
-    inventories: &[Inventory],
-    shards: &HeldShards,
-    resealed: Option<&ResealedLayouts>,
-    root: Ino,
-) -> Result<Proposal, PlanError> {
-    propose_spilling(
-        &mut Survivors::of(inventories, shards)?,
-        resealed,
-        root,
-        &|_| (),
-    )
-}
-
-/// As [`propose`]. Memory holds only the plan and the losses. `progress` gets the number of records read since its last call.
+/// Memory holds only the plan and the losses. `progress` gets the number of records read since its last call.
 ///
 /// # Errors
 /// As [`PlanError`].
@@ -165,7 +131,7 @@ pub fn propose_spilling(
     }
     let mut masters = all.clone();
     masters.retain(|it| it.summary.region.is_none());
-    masters.sort_by_key(|it| Reverse((it.summary.last, it.summary.defect.is_none())));
+    masters.compact_sort_by_key(|it| Reverse((it.summary.last, it.summary.defect.is_none())));
     let old = masters
         .first()
         .and_then(|it| MasterState::from_pieces(it.on.master.clone()));
@@ -180,7 +146,7 @@ pub fn propose_spilling(
         home: survivors[0].node,
         is_mixed: survivors.iter().any(|it| it.cluster != old.header.cluster),
         rebuilt: Vec::new(),
-        positions: BTreeMap::new(),
+        positions: SortedMap::new(),
         lost: Vec::new(),
     };
     planner.rebuild(GroupId::MASTER, None, &masters);
@@ -222,7 +188,7 @@ pub fn propose_spilling(
     Ok(Proposal {
         plan: Plan {
             cluster: state.header.cluster,
-            stores: survivors.iter().map(|it| it.store).collect(),
+            stores: survivors.iter().map(|it| it.store).compact_collect(),
             kept,
             rebuilt: planner.rebuilt,
             master: state.pieces().collect(),
@@ -308,7 +274,7 @@ impl<'a> Regions<'a> {
 
     /// What is known about the age of each data region that has a replica but no quorum.
     fn data_survivors(&self, lost: &[LostGroup]) -> Result<BTreeMap<Place, DataSurvivor>, KvError> {
-        let mut nodes = BTreeMap::<NodeId, DataSurvivor>::new();
+        let mut nodes = SortedMap::<NodeId, DataSurvivor>::new();
         for chosen in &self.chosen {
             let mut freshest = None;
             for source in &chosen.sources {
@@ -319,7 +285,7 @@ impl<'a> Regions<'a> {
                 node.node_time = node.node_time.max(time);
             }
         }
-        let lost: BTreeSet<_> = lost.iter().map(|it| it.group).collect();
+        let lost: SortedSet<_> = lost.iter().map(|it| it.group).collect();
         let mut survivors = BTreeMap::new();
         for chosen in &self.chosen {
             if let Some(source) = chosen.sources.first()
@@ -400,7 +366,7 @@ fn fenced_nodes(
     state: &MasterState,
 ) -> BTreeMap<NodeId, String> {
     let addresses = survivors.iter().flat_map(|it| it.addresses.clone());
-    let mut nodes: BTreeMap<_, _> = addresses.collect();
+    let mut nodes: BTreeMap<_, _> = addresses.compact_collect();
     nodes.extend(old.addresses().map(|(id, address)| (id, address.into())));
     nodes.retain(|id, _| !state.nodes.contains_key(id) && !old.removed.contains_key(id));
     nodes
@@ -415,7 +381,7 @@ struct Planner<'a> {
     is_mixed: bool,
     rebuilt: Vec<GroupPlan>,
     /// Indexes into `rebuilt`.
-    positions: BTreeMap<GroupId, usize>,
+    positions: SortedMap<GroupId, usize>,
     lost: Vec<LostGroup>,
 }
 
@@ -510,7 +476,10 @@ impl Planner<'_> {
         let record = Group {
             region: region.map(|it| (it.space, it.places)),
             epoch: region.map_or(Epoch(1), |it| it.epoch),
-            replicas: roles.chain([(voter, Role::Voter)]).map(placed).collect(),
+            replicas: roles
+                .chain([(voter, Role::Voter)])
+                .map(placed)
+                .compact_collect(),
             version: self.state.header.map_version,
             split: Vec::new(),
         };

@@ -28,6 +28,7 @@ mod bootstrap;
 mod changed_pages;
 mod clock;
 mod clone;
+mod compat;
 mod content;
 mod data;
 mod data_result;
@@ -80,8 +81,6 @@ pub use polyfs_change_feed as change_feed;
 pub use polyfs_schema::{command, key, kv, large_map};
 pub use polyfs_spill as spill;
 
-/// The former name of [`bootstrap()`].
-pub use self::bootstrap::bootstrap as found;
 pub use apply::{apply, apply_at};
 pub use authorize::restrict_assertion;
 pub use bootstrap::{Root, bootstrap};
@@ -90,10 +89,10 @@ pub use lock::delegated_to;
 use record::write;
 pub use record::{descriptor, level, raise_level};
 pub use session::is_over;
-/// The former name of [`split_points`].
-pub use split_points as cuts;
 pub use usage::inode_usage;
 pub use volume_boundary::volume_of;
+
+pub use crate::compat::{cuts, found};
 
 /// The version of the records that tests encode by hand.
 #[cfg(test)]

@@ -7,9 +7,9 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use polyfs_schema::key;
 use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
 use polyfs_schema::limits::{CHUNK_BYTES, PAGE_BYTES};
+use polyfs_schema::records::key;
 use polyfs_schema::request::ChunkName;
 
 use super::old_pages::{OldChunk, PageMask};
@@ -77,12 +77,6 @@ impl MemKv {
                 .extract_if(.., |old, _| places.contains(old.chunk.place()))
                 .collect(),
         }
-    }
-
-    /// The former name of [`Self::split_off`].
-    #[must_use]
-    pub fn give_birth(&mut self, child: &ChildRegion) -> Self {
-        self.split_off(child)
     }
 
     /// The chunks that have bytes here.

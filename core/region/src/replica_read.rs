@@ -110,7 +110,7 @@ fn read_if_allowed(
 mod tests {
     use super::*;
     use crate::mem::MemKv;
-    use crate::{data, found};
+    use crate::{bootstrap, data};
     use polyfs_schema::command::Descriptor;
     use polyfs_schema::ids::{Epoch, Fence, GroupId, Renewal, SessionId, VolumeId};
     use polyfs_schema::place::{Ino, Places};
@@ -151,7 +151,7 @@ mod tests {
             places: Places::ALL,
             epoch: AT.epoch,
         };
-        found(&mut state, &descriptor, None).unwrap();
+        bootstrap(&mut state, &descriptor, None).unwrap();
         let write = DataOp::Write {
             chunk: CHUNK,
             fence: Fence(1),

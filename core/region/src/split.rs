@@ -7,15 +7,16 @@
 use alloc::vec::Vec;
 
 use polyfs_schema::command::{Descriptor, RegionRecord};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
 use polyfs_schema::place::{Bucket, Place, Places};
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 pub use polyfs_schema::split::{Birth, Seat, Split};
 use polyfs_schema::stored::Stored;
 
 use super::record;
 use super::{dir_lease, entry, intent};
+pub use crate::compat::Newborn;
 
 /// A new region that a split creates.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,9 +28,6 @@ pub struct ChildRegion {
     /// Its records that belong to no place.
     pub records: Vec<Pair>,
 }
-
-/// The former name of [`ChildRegion`].
-pub use ChildRegion as Newborn;
 
 /// The result of an applied split.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,12 +8,11 @@ use polyfs_collections::SortedMap;
 use polyfs_schema::place::{Bucket, Place};
 use polyfs_schema::request::Space;
 
+pub use crate::compat::Shares;
+
 /// The bytes or requests of each place.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PlaceLoads(SortedMap<Place, u64>);
-
-/// The former name of [`PlaceLoads`].
-pub use PlaceLoads as Shares;
 
 impl PlaceLoads {
     /// Adds to a place's load.

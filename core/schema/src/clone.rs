@@ -235,7 +235,7 @@ pub struct CloneRecord {
     pub origin: VolumeEra,
     /// For a restore: the first volume that had the name.
     pub restores: Option<VolumeId>,
-    /// Its tree is complete and sealed.
+    /// Its tree is complete and closed to imports.
     pub is_copied: bool,
 }
 
@@ -283,7 +283,7 @@ pub struct CopyProgress {
 pub enum CloneEntry {
     /// Adds a volume that cannot be mounted yet, and pins every snapshot that it may borrow from.
     Create(NewClone),
-    /// The tree is complete and sealed. If the snapshots that it borrows from are known, the others are unpinned.
+    /// The tree is complete and closed to imports. If the snapshots that it borrows from are known, the others are unpinned.
     Copied(VolumeId, Option<BTreeSet<VolumeEra>>),
     /// Gives a volume's name, options and tokens to its restored copy.
     Replace {

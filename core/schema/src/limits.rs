@@ -6,6 +6,8 @@
 
 use core::time::Duration;
 
+pub use crate::compat::{FOUNDING_ROUNDS, GREETING_BYTES_MAX, GREETINGS_MAX};
+
 /// The interval between a Raft leader's heartbeats.
 pub const RAFT_HEARTBEAT: Duration = Duration::from_millis(200);
 /// The shortest election timeout. A follower picks a random one between this and [`RAFT_ELECTION_MAX`].
@@ -236,12 +238,3 @@ pub const PREFETCH_ENTRIES_MAX: u32 = 256;
 
 /// An uplink of at least this many bytes per second (128 Mbit/s) is fast.
 pub const FAST_RATE: u64 = 16_000_000;
-
-/// The former name of [`BOOTSTRAP_ROUNDS`].
-pub use BOOTSTRAP_ROUNDS as FOUNDING_ROUNDS;
-
-/// The former name of [`HANDSHAKE_BYTES_MAX`].
-pub use HANDSHAKE_BYTES_MAX as GREETING_BYTES_MAX;
-
-/// The former name of [`HANDSHAKES_MAX`].
-pub use HANDSHAKES_MAX as GREETINGS_MAX;

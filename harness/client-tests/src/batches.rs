@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_client::port::Input;
-use polyfs_region::audit::Census;
+use polyfs_region::audit::Auditor;
 use polyfs_region::{self as region, garbage};
 use polyfs_schema::attr::{Attr, FileKind, SetAttr, SetTime};
 use polyfs_schema::command::{Applied, CommandBody};
@@ -303,7 +303,7 @@ fn the_size_is_committed_only_after_the_reserved_chunk_is_written() {
         [_, CommandBody::Data(_)]
     ));
     assert!(
-        Census::at_rest(&[&cluster.region(META).state])
+        Auditor::at_rest(&[&cluster.region(META).state])
             .unwrap()
             .claims(&reserved(ino))
     );
@@ -331,7 +331,7 @@ fn an_unclaimed_reservation_becomes_garbage() {
     cluster.pass(LINGER);
     cluster.pass(LINGER);
     assert_eq!(stored(cluster, fenced).size, CHUNKED as u64);
-    let census = Census::at_rest(&[&cluster.region(META).state]).unwrap();
+    let census = Auditor::at_rest(&[&cluster.region(META).state]).unwrap();
     assert!(census.written().map(|chunk| chunk.version).eq([2]));
 
     let cluster = &mut setup();

@@ -112,7 +112,7 @@ fn clone(cluster: &mut Cluster, from: VolumeEra, to: VolumeId, seed: u64) -> Vec
     }
     sweep(
         cluster,
-        Sweep::seal(ImportSeal {
+        Sweep::close_imports(ImportSeal {
             last: to,
             ..ImportSeal::default()
         }),
@@ -562,7 +562,7 @@ fn a_late_import_brings_no_file_back() {
     cluster.call(calls::unlink(CLONE.root(), "f")).unwrap();
     sweep(
         cluster,
-        Sweep::seal(ImportSeal {
+        Sweep::close_imports(ImportSeal {
             last: VolumeId(3),
             open: [CLONE].into(),
         }),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use polyfs_region::cuts::Shares;
+use polyfs_region::split_points::PlaceLoads;
 use polyfs_schema::attr::{Attr, FileKind, SetAttr};
 use polyfs_schema::command::CommandBody;
 use polyfs_schema::level::Level;
@@ -33,7 +33,7 @@ fn a_nested_mkdir_is_one_entry_and_its_region_stays_splittable() {
     let mut cluster = Cluster::at(Level::BATCHES);
     let top = mkdir(&mut cluster, ROOT, "top").ino;
     assert!(has_reserved(&cluster), "the top level is scattered");
-    let (mut shares, mut salts) = (Shares::default(), BTreeSet::new());
+    let (mut shares, mut salts) = (PlaceLoads::default(), BTreeSet::new());
     for number in 0..64 {
         cluster.trace.entries.clear();
         let made = mkdir(&mut cluster, top, &format!("d{number}"));

@@ -12,13 +12,20 @@ use polyfs_model::script::Script;
 use polyfs_net::frame;
 use polyfs_net::replica::{Membership, Vote, log_id};
 use polyfs_net::wire::{
-    AppendHead, Dialler, Ends, EntryHead, Hello, Message, SnapshotPiece, WIRE_VERSION,
+    AppendHead, Dialler, Ends, EntryHead, Hello, Message, Reply, SnapshotPiece, WIRE_VERSION,
 };
 use polyfs_raft::types::GroupCommand;
+use polyfs_schema::admin::{Order, Request as AdminRequest};
 use polyfs_schema::codec;
-use polyfs_schema::ids::{ClusterId, GroupId, ReplicaId};
+use polyfs_schema::heartbeat::{Heartbeat, NodeReport, SpaceShortage};
+use polyfs_schema::heartbeat_extras::HeartbeatExtras;
+use polyfs_schema::ids::{ClusterId, GroupId, NodeId, ReplicaId};
 use polyfs_schema::level::{Level, Levels};
-use polyfs_store::memory::Dice;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::messages::{HealthReason, List, RefusalReason};
+use polyfs_schema::status::Vitals;
+use polyfs_schema::typed_reasons::{CommandOutcome, TypedStatus};
+use polyfs_store::memory::Rng;
 
 /// The number of calls in one seed input.
 const CALLS: usize = 48;
@@ -42,6 +49,7 @@ fn main() -> std::io::Result<()> {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../sync/backup/testdata");
         write("backup", name, &std::fs::read(folder.join(name))?)?;
     }
+    write_messages()?;
     write_values()?;
     write_frames()?;
     write_log()?;
@@ -64,13 +72,53 @@ fn write(target: &str, name: &str, input: &[u8]) -> std::io::Result<()> {
     std::fs::write(file(target, name)?, input)
 }
 
+/// The messages that contain encoded values, which random samples do not reach.
+fn write_messages() -> std::io::Result<()> {
+    let (id, node, replicas) = (1, NodeId(2), Vec::new());
+    let heartbeat = Heartbeat {
+        report: NodeReport { node, replicas },
+        vitals: Vitals::default(),
+        knows: 3,
+    };
+    let mut extras = HeartbeatExtras::default();
+    extras.terms = Some([(ReplicaId(4), 5)].into());
+    extras.slow_uplink = Some(1 << 20);
+    extras.shortage = Some(SpaceShortage {
+        blocked: [ReplicaId(4)].into(),
+        limit_bytes: 1 << 30,
+    });
+    let body = extras.into_call(heartbeat, Level::HEARTBEAT_EXTENSIONS);
+    write(
+        "messages",
+        "heartbeat",
+        &codec::encode(&Message::Call { id, body }),
+    )?;
+
+    let write_reply = |name, reply| {
+        let body = Reply::Master(reply);
+        write(
+            "messages",
+            name,
+            &codec::encode(&Message::Reply { id, body }),
+        )
+    };
+    let refusal = CommandOutcome::Refused(RefusalReason::NodeRunning { node }.into());
+    let answer = refusal.to_answer(&AdminRequest::TypedOrder(Order::MarkDead { node }));
+    write_reply("refusal", MasterReply::Operator(answer))?;
+
+    let empty = codec::decode("status", &[0; 15]).expect("each field of a status can be zero");
+    let nodes = List::abridged(vec![node, NodeId(3)], 1);
+    let status = TypedStatus::new(empty, vec![HealthReason::OftenAway { nodes }]);
+    write_reply("status", status.into_reply(&MasterRequest::TypedStatus))
+}
+
 /// One of each variant, as the encoder writes it.
 fn write_values() -> std::io::Result<()> {
     for decoder in values::decoders() {
-        let mut dice = Dice::new(7);
-        let mut samples = samples::of_each_variant(&mut dice, decoder);
+        let mut rng = Rng::new(7);
+        let mut samples = samples::of_each_variant(&mut rng, decoder);
         if samples.is_empty() {
-            samples = samples::of(&mut dice, decoder);
+            samples = samples::of(&mut rng, decoder);
             samples.truncate(1);
         }
         for (number, sample) in samples.iter().enumerate() {
@@ -150,15 +198,15 @@ fn write_log() -> std::io::Result<()> {
     Ok(())
 }
 
-fn calls(dice: &mut Dice, shape: u8, calls: usize) -> Vec<u8> {
-    let bytes = (0..calls * Script::CALL_BYTES).map(|_| dice.roll().to_le_bytes()[0]);
+fn calls(rng: &mut Rng, shape: u8, calls: usize) -> Vec<u8> {
+    let bytes = (0..calls * Script::CALL_BYTES).map(|_| rng.roll().to_le_bytes()[0]);
     std::iter::once(shape).chain(bytes).collect()
 }
 
 fn write_region() -> std::io::Result<()> {
-    let mut dice = Dice::new(7);
+    let mut rng = Rng::new(7);
     for shape in 0..16 {
-        let input = calls(&mut dice, shape, CALLS);
+        let input = calls(&mut rng, shape, CALLS);
         write("region", &format!("shape-{shape:02}"), &input)?;
     }
     Ok(())
@@ -166,9 +214,9 @@ fn write_region() -> std::io::Result<()> {
 
 /// A region's state after some calls, as records for the audit and as snapshot pieces.
 fn write_state() -> std::io::Result<()> {
-    let mut dice = Dice::new(7);
+    let mut rng = Rng::new(7);
     for shape in 0..4 {
-        let world = play(&calls(&mut dice, shape, CALLS));
+        let world = play(&calls(&mut rng, shape, CALLS));
         for (group, replicas) in world.states() {
             let mut records = Vec::new();
             let mut pairs = Vec::new();
@@ -191,10 +239,10 @@ fn write_state() -> std::io::Result<()> {
 
 /// The requests that mounts sent during those calls.
 fn write_requests() -> std::io::Result<()> {
-    let mut dice = Dice::new(7);
+    let mut rng = Rng::new(7);
     // One region of each kind; see `play`.
     for shape in [0, 2, 4, 6] {
-        let world = play(&calls(&mut dice, shape, CALLS));
+        let world = play(&calls(&mut rng, shape, CALLS));
         let mut input = Vec::new();
         for (request, payload) in world.asked() {
             let header = codec::encode(request);

@@ -2,13 +2,13 @@
 //!
 //! Each record of an input has a one-byte key length, a two-byte value length, the key and the value.
 
-use polyfs_region::audit::Census;
+use polyfs_region::audit::Auditor;
 
 /// The most chunks to examine; a chunk map may name very many.
 const CHUNKS: usize = 64;
 
 pub(crate) fn run(mut input: &[u8]) {
-    let mut census = Census::default();
+    let mut census = Auditor::default();
     while let Some(([key, low, high], rest)) = input.split_first_chunk::<3>() {
         let (key, behind) = rest.split_at(usize::from(*key).min(rest.len()));
         let value = usize::from(u16::from_le_bytes([*low, *high]));
@@ -16,7 +16,7 @@ pub(crate) fn run(mut input: &[u8]) {
         census.take(key, value);
         input = behind;
     }
-    for finding in census.judge() {
+    for finding in census.check() {
         assert!(!finding.to_string().is_empty(), "a finding is said");
     }
     for chunk in census.written().take(CHUNKS) {

@@ -5,7 +5,7 @@ use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 
 use polyfs_fuzz::{TARGETS, Target, samples, values};
-use polyfs_store::memory::Dice;
+use polyfs_store::memory::Rng;
 
 /// The number of corrupted values of each type.
 const DAMAGED: usize = 10_000;
@@ -59,7 +59,7 @@ macro_rules! replays {
     };
 }
 
-replays! { briefcase backup tar kubernetes cache messages mirror values frames log records snapshot config requests region }
+replays! { briefcase backup tar trace kubernetes cache messages mirror values frames log records snapshot config requests region }
 
 /// The corpus would be of little use if the decoders rejected all of it.
 #[test]
@@ -86,8 +86,8 @@ fn every_decoder_accepts_an_input_of_the_corpus() {
 fn every_decoder_survives_truncated_and_mutated_input() {
     for decoder in values::decoders() {
         let name = decoder.name;
-        let mut dice = Dice::new(7);
-        let samples = samples::of(&mut dice, decoder);
+        let mut rng = Rng::new(7);
+        let samples = samples::of(&mut rng, decoder);
         for sample in &samples {
             assert!(values::is_taken(decoder, sample), "{name}: {sample:?}");
             for end in 0..sample.len() {
@@ -98,7 +98,7 @@ fn every_decoder_survives_truncated_and_mutated_input() {
         let mut refused = 0;
         for round in 0..DAMAGED {
             let mut bytes = samples[round % samples.len()].clone();
-            samples::damage(&mut dice, &mut bytes);
+            samples::damage(&mut rng, &mut bytes);
             refused += usize::from(!values::is_taken(decoder, &bytes));
         }
         assert!(refused > 0, "{name}: damage is noticed now and then");

@@ -4,6 +4,7 @@
 #![warn(missing_docs)]
 
 mod access;
+mod compat;
 pub mod diagnosis;
 pub mod feed;
 pub mod fsck;

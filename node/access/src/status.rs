@@ -13,8 +13,10 @@ use polyfs_schema::ids::{ClusterId, GroupId, NodeId};
 use polyfs_schema::limits::REQUEST_DEADLINE;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::messages::{HealthReason, List};
+use polyfs_schema::typed_reasons::TypedStatus;
 
 use crate::Access;
+pub use crate::compat::Known;
 
 /// How long to wait for the election of a master.
 const ELECTION_WAIT: Duration = Duration::from_secs(4);
@@ -52,7 +54,7 @@ pub struct Headless {
 }
 
 impl ClusterView {
-    /// The reasons for the cluster's health.
+    /// The reasons for the cluster's health, decoded from their texts. Prefer [`look_with_reasons`].
     #[must_use]
     pub fn reasons(&self) -> Vec<HealthReason> {
         match self {
@@ -112,6 +114,11 @@ pub async fn operate<R: Runtime>(access: &Access<R>, request: &Request) -> Optio
 
 /// Requests the cluster's status.
 pub async fn look<R: Runtime>(access: &Access<R>) -> ClusterView {
+    look_with_reasons(access).await.0
+}
+
+/// Requests the cluster's status, and the reasons for its health.
+pub async fn look_with_reasons<R: Runtime>(access: &Access<R>) -> (ClusterView, Vec<HealthReason>) {
     let now = || access.runtime().now().mono;
     let mut give_up = now() + access.links().deadline(ELECTION_WAIT);
     // When a master first responded, and its latest report.
@@ -120,23 +127,22 @@ pub async fn look<R: Runtime>(access: &Access<R>) -> ClusterView {
         let within = give_up
             .since(now())
             .max(access.links().deadline(REQUEST_DEADLINE));
-        let Some(MasterReply::Status(status)) = access
-            .ask_master_within(MasterRequest::Status, within)
-            .await
-        else {
+        let request = TypedStatus::request(access.links().gate().level());
+        let reply = access.ask_master_within(request, within).await;
+        let Some(report) = reply.and_then(TypedStatus::from_reply) else {
             continue;
         };
         let since = latest.as_ref().map_or_else(now, |(since, _)| *since);
         let settled = now() >= since + HEARTBEAT_WAIT;
-        if settled || status.health != Verdict::Unavailable {
-            return ClusterView::Cluster(status);
+        if settled || report.status.health != Verdict::Unavailable {
+            return (ClusterView::Cluster(report.status), report.reasons);
         }
         give_up = give_up.max(since + 2 * HEARTBEAT_WAIT);
-        latest = Some((since, status));
+        latest = Some((since, report));
         access.runtime().sleep(PAUSE).await;
     }
-    if let Some((_, status)) = latest {
-        return ClusterView::Cluster(status);
+    if let Some((_, report)) = latest {
+        return (ClusterView::Cluster(report.status), report.reasons);
     }
     let mut headless = Headless {
         cluster: access.cluster(),
@@ -154,8 +160,6 @@ pub async fn look<R: Runtime>(access: &Access<R>) -> ClusterView {
             None => drop(headless.unreachable.insert(node, address)),
         }
     }
-    ClusterView::Headless(headless)
+    let reasons = headless.reasons();
+    (ClusterView::Headless(headless), reasons)
 }
-
-/// The former name of [`ClusterView`].
-pub use self::ClusterView as Known;

@@ -4,6 +4,7 @@
 #![warn(missing_docs)]
 
 mod commits;
+mod compat;
 pub mod conn;
 pub mod find;
 pub mod frame;

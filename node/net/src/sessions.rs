@@ -11,6 +11,7 @@ use polyfs_schema::ids::{NodeId, SessionId};
 use polyfs_schema::level::Level;
 use polyfs_schema::planted;
 
+pub use crate::compat::Way;
 use crate::conn::{Conn, Peer};
 use crate::wire::Message;
 
@@ -56,7 +57,7 @@ impl Sessions {
     /// Notifies a mount that this node, `from`, has begun or ceased to lead one of its regions.
     pub fn announce_leader_change(&self, session: SessionId, from: NodeId) {
         let is_supported = match self.0.lock().get(&session) {
-            Some(Route::Conn(conn)) => conn.peer_knows(Level::INTEGRITY),
+            Some(Route::Conn(conn)) => conn.peer_knows(Level::IDLE_MOUNTS),
             Some(Route::Local(_)) => true,
             None => false,
         };
@@ -103,6 +104,3 @@ impl Sessions {
         }
     }
 }
-
-/// The former name of [`Route`].
-pub use self::Route as Way;

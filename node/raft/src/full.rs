@@ -8,11 +8,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use polyfs_collections::SortedMap;
+use polyfs_collections::{CompactCollect as _, SortedMap};
 use polyfs_schema::erasure::ErasureOp;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::request::{DataOp, RequestBody};
 use polyfs_schema::time::Instant;
+
+pub use crate::compat::is_taken;
 
 /// A node that has not repeated its report for this long has space again, or is down.
 const FULL_FOR: Duration = Duration::from_secs(2);
@@ -31,7 +33,7 @@ impl FullNodes {
     pub fn all(&self, now: Instant) -> BTreeSet<NodeId> {
         let mut full = self.0.lock();
         full.retain(|_, said| now.since(*said) < FULL_FOR);
-        full.keys().copied().collect()
+        full.keys().copied().compact_collect()
     }
 }
 
@@ -63,6 +65,3 @@ pub fn is_accepted(body: &RequestBody) -> bool {
         },
     }
 }
-
-/// The former name of [`is_accepted`].
-pub use self::is_accepted as is_taken;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 use polyfs_net::notify::Notify;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::time::Instant;
@@ -14,6 +15,8 @@ use polyfs_store::disk::DiskError;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::LogError;
 use thiserror::Error;
+
+pub use crate::compat::NodeEnd;
 
 /// Why a node stops by itself. It serves nothing more, and its process must exit.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -75,8 +78,8 @@ struct Repair {
 
 #[derive(Default)]
 struct State {
-    repairs: BTreeMap<(GroupId, Vec<u8>), Repair>,
-    damage: BTreeMap<(GroupId, Option<ReplicaId>), String>,
+    repairs: SortedMap<(GroupId, Vec<u8>), Repair>,
+    damage: SortedMap<(GroupId, Option<ReplicaId>), String>,
     /// Damage that was found while reading a snapshot. No client needs those bytes from this replica.
     snapshot_damage: BTreeMap<GroupId, String>,
     diverged: BTreeMap<(GroupId, Option<ReplicaId>), String>,
@@ -314,6 +317,3 @@ impl Health {
         }
     }
 }
-
-/// The former name of [`NodeFailure`].
-pub use self::NodeFailure as NodeEnd;

@@ -10,7 +10,7 @@ use polyfs_schema::stored::Stored;
 use polyfs_store::disk::{Dir, DiskError};
 use thiserror::Error;
 
-use crate::sealed_file;
+use crate::checksummed_file;
 
 /// Written before any other file of a data directory.
 pub(crate) const FILE: &str = "identity";
@@ -110,7 +110,7 @@ pub fn is_disowned(dir: &impl Dir) -> Result<bool, DiskError> {
 
 /// Records that `successor` has replaced this store's cluster, so that it does not start again.
 pub fn fence(dir: &impl Dir, successor: ClusterId) -> Result<(), DiskError> {
-    sealed_file::write(dir, FENCED, successor.to_string().as_bytes())
+    checksummed_file::write(dir, FENCED, successor.to_string().as_bytes())
 }
 
 /// Lets a store start again after it took part in a recovery.
@@ -119,12 +119,12 @@ pub fn reinstate(dir: &impl Dir) -> Result<(), DiskError> {
     marks.retain(|name| name.starts_with(DISOWNED) || name == FENCED);
     marks
         .iter()
-        .try_for_each(|name| sealed_file::remove(dir, name))
+        .try_for_each(|name| checksummed_file::remove(dir, name))
 }
 
 /// Reads the identity without changing it; `None` if there is no file.
 pub fn read(dir: &impl Dir) -> Result<Option<StoreIdentity>, IdentityError> {
-    let Some(bytes) = sealed_file::read(dir, FILE)? else {
+    let Some(bytes) = checksummed_file::read(dir, FILE)? else {
         return Ok(None);
     };
     Ok(Some(Stored::from_stored(&bytes?)?))
@@ -135,7 +135,7 @@ pub fn read(dir: &impl Dir) -> Result<Option<StoreIdentity>, IdentityError> {
 /// # Errors
 /// When the disk fails. The old identity then remains.
 pub fn write(dir: &impl Dir, identity: &StoreIdentity) -> Result<(), IdentityError> {
-    sealed_file::write(dir, FILE, &identity.to_stored())?;
+    checksummed_file::write(dir, FILE, &identity.to_stored())?;
     Ok(())
 }
 
@@ -144,7 +144,7 @@ pub fn write(dir: &impl Dir, identity: &StoreIdentity) -> Result<(), IdentityErr
 /// # Errors
 /// When the disk fails.
 pub fn disown(dir: &impl Dir) -> Result<(), DiskError> {
-    sealed_file::write(dir, DISOWNED, b"")
+    checksummed_file::write(dir, DISOWNED, b"")
 }
 
 #[cfg(test)]

@@ -15,6 +15,8 @@ mod ballot;
 mod batch_timers;
 mod campaign_delay;
 mod catch_up;
+pub mod checksummed_file;
+mod compat;
 pub mod config;
 mod confirmations;
 pub mod consensus;
@@ -49,7 +51,6 @@ mod region_size;
 pub mod repair;
 pub mod replica;
 pub mod retired;
-pub mod sealed_file;
 pub mod snapshot;
 pub mod staging;
 pub mod state;
@@ -62,9 +63,4 @@ pub mod zone;
 
 pub use polyfs_net::replica::{history, holding};
 
-/// The former name of [`quiescence`].
-pub use quiescence as quiet;
-/// The former name of [`rate_limit`].
-pub use rate_limit as pace;
-/// The former name of [`vote_observer`].
-pub use vote_observer as witness;
+pub use crate::compat::{pace, quiet, sealed_file, witness};

@@ -30,19 +30,14 @@ use super::consensus::Raft;
 use super::replica::Replica;
 use super::types::{LogId, TypeConfig, plain_id};
 use super::wakeups::{WakeReason, Wakeups};
+pub use crate::compat::{Lull, Pulse};
 
 /// A coalesced heartbeat: the last entry of each quiescent group that the sender leads.
 pub type CoalescedHeartbeat = BTreeMap<GroupId, LogId>;
 
-/// The former name of [`CoalescedHeartbeat`].
-pub use CoalescedHeartbeat as Pulse;
-
 /// The quiescent replicas of a node. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct QuiescentGroups(Arc<Mutex<Quiescence<LogId>>>, Arc<Wakeups>);
-
-/// The former name of [`QuiescentGroups`].
-pub use QuiescentGroups as Lull;
 
 impl QuiescentGroups {
     /// Whether enough replicas are awake for their timers to matter.
@@ -241,7 +236,7 @@ impl<R: Runtime> Replica<R> {
         {
             return;
         }
-        tracing::debug!(group = %self.group(), "suspending a replica to shed load");
+        polyfs_log::debug!(group = %self.group(), "suspending a replica to shed load");
         if !status.is_leader {
             self.stop_timers(|_| {});
             return self.lose_leader(RAFT_ELECTION_MIN);
@@ -305,7 +300,7 @@ impl<R: Runtime> Replica<R> {
         let Some(replicated) = self.fully_replicated(&node_of) else {
             return;
         };
-        tracing::debug!(name: LogEvent::GroupQuiesced.name(), group = %self.group(), "group is quiescent");
+        polyfs_log::debug!(name: LogEvent::GroupQuiesced.name(), group = %self.group(), "group is quiescent");
         self.stop_timers(|node| {
             node.lead(self.group(), replicated.last, &replicated.followers);
             node.leave_behind(self.group(), &replicated.absent);

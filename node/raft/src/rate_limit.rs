@@ -9,15 +9,14 @@ use parking_lot::Mutex;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::time::Instant;
 
+pub use crate::compat::Pace;
+
 /// A waiting sender notices a new rate within this time.
 const RECHECK: Duration = Duration::from_secs(1);
 
 /// A node's rate limiter. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct RateLimiter(Arc<Mutex<Schedule>>);
-
-/// The former name of [`RateLimiter`].
-pub use RateLimiter as Pace;
 
 #[derive(Debug, Default)]
 struct Schedule {

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use polyfs_net::runtime::{Lane, Runtime};
-use polyfs_region::cuts::Shares;
 use polyfs_region::sealed;
 use polyfs_region::space::SpaceCounter;
-use polyfs_schema::key;
+use polyfs_region::split_points::PlaceLoads;
 use polyfs_schema::limits::PAGE_BYTES;
 use polyfs_schema::old_pages::PageMask;
+use polyfs_schema::records::key;
 use polyfs_schema::time::Instant;
 use polyfs_schema::volume::space::RegionSpace;
 use polyfs_store::disk::Dir;
@@ -101,7 +101,7 @@ impl<R: Runtime> GroupState<R> {
     }
 
     /// Measures the bytes of each place. `None` if a read fails, or the state is replaced meanwhile.
-    pub async fn weigh(&self) -> Option<Shares> {
+    pub async fn weigh(&self) -> Option<PlaceLoads> {
         // The view is taken last: an entry that it lacks must cause another measurement.
         self.scale.changed.store(0, Ordering::Relaxed);
         let (group, holding, region) = (self.group, self.holding(), self.descriptor());
@@ -145,8 +145,8 @@ fn walk<D: Dir>(
     view: &StateView<D>,
     holding: Holding,
     counter: &mut SpaceCounter,
-) -> Result<(Shares, u32), StoreError> {
-    let (mut shares, mut records) = (Shares::default(), 0_u32);
+) -> Result<(PlaceLoads, u32), StoreError> {
+    let (mut shares, mut records) = (PlaceLoads::default(), 0_u32);
     let mut add = |key: &[u8], bytes: usize| {
         records = records.saturating_add(1);
         if let Some(place) = key::place_of(key) {

@@ -50,6 +50,7 @@ use super::rate_limit::RateLimiter;
 use super::state::{GroupState, Machine, ReplicaRecord, SharedState};
 use super::types::{LogId, TypeConfig};
 use super::vote_observer::{Granted, VoteObserver};
+pub use crate::compat::Ground;
 
 /// The sending end of a stream of appends.
 pub type AppendSender<R> = mpsc::UnboundedSender<Append<R>>;
@@ -75,9 +76,6 @@ pub struct ReplicaContext<R: Runtime> {
     /// A time by which the previous process had exited.
     pub started: Instant,
 }
-
-/// The former name of [`ReplicaContext`].
-pub use ReplicaContext as Ground;
 
 impl<R: Runtime> Clone for ReplicaContext<R> {
     fn clone(&self) -> Self {

@@ -10,7 +10,7 @@ use polyfs_schema::stored::Stored;
 use polyfs_store::disk::{Dir, DiskError};
 use thiserror::Error;
 
-use crate::sealed_file;
+use crate::checksummed_file;
 
 const RETIRED: &str = "retired";
 const SUSPECT: &str = "suspect";
@@ -85,7 +85,7 @@ pub(crate) fn read_suspects(dir: &impl Dir) -> Result<(Marked, Option<String>), 
 }
 
 fn read(dir: &impl Dir, mark: Mark) -> Result<Marked, MarkError> {
-    let Some(bytes) = sealed_file::read(dir, mark.file())? else {
+    let Some(bytes) = checksummed_file::read(dir, mark.file())? else {
         return Ok(Marked::new());
     };
     Ok(Stored::from_stored(&bytes?)?)
@@ -97,7 +97,7 @@ fn read(dir: &impl Dir, mark: Mark) -> Result<Marked, MarkError> {
 /// When the disk fails.
 pub fn write(dir: &impl Dir, mark: Mark, marked: &Marked) -> Result<(), DiskError> {
     let bytes = marked.to_stored();
-    sealed_file::write(dir, mark.file(), &bytes)
+    checksummed_file::write(dir, mark.file(), &bytes)
 }
 
 /// Why the store is poisoned, if it is. A damaged POISON file counts, since a failing disk wrote it.
@@ -112,7 +112,7 @@ fn poison(dir: &impl Dir) -> Result<Option<String>, DiskError> {
     {
         return Ok(None);
     }
-    let why = sealed_file::read(dir, POISON)?.and_then(Result::ok);
+    let why = checksummed_file::read(dir, POISON)?.and_then(Result::ok);
     let why = why.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     Ok(Some(why.unwrap_or_else(|| "a sync failed".into())))
 }
@@ -122,7 +122,7 @@ fn poison(dir: &impl Dir) -> Result<Option<String>, DiskError> {
 /// # Errors
 /// When the disk fails.
 pub fn write_poison(dir: &impl Dir, why: &str) -> Result<(), DiskError> {
-    sealed_file::write(dir, POISON, why.as_bytes())
+    checksummed_file::write(dir, POISON, why.as_bytes())
 }
 
 /// Removes the POISON file after everything was verified.
@@ -130,8 +130,8 @@ pub fn write_poison(dir: &impl Dir, why: &str) -> Result<(), DiskError> {
 /// # Errors
 /// When the disk fails.
 pub fn clear_poison(dir: &impl Dir) -> Result<(), DiskError> {
-    sealed_file::remove(dir, &format!("{POISON}.new"))?;
-    sealed_file::remove(dir, POISON)
+    checksummed_file::remove(dir, &format!("{POISON}.new"))?;
+    checksummed_file::remove(dir, POISON)
 }
 
 /// Whether an earlier start truncated a torn log tail, and ended before its replicas had recovered the entries that
@@ -148,7 +148,7 @@ pub(crate) fn is_torn(dir: &impl Dir) -> Result<bool, DiskError> {
 /// # Errors
 /// When the disk fails.
 pub(crate) fn write_torn(dir: &impl Dir) -> Result<(), DiskError> {
-    sealed_file::write(dir, TORN, b"the log's torn tail was truncated")
+    checksummed_file::write(dir, TORN, b"the log's torn tail was truncated")
 }
 
 /// Removes the mark of a torn tail.
@@ -156,5 +156,5 @@ pub(crate) fn write_torn(dir: &impl Dir) -> Result<(), DiskError> {
 /// # Errors
 /// When the disk fails.
 pub fn clear_torn(dir: &impl Dir) -> Result<(), DiskError> {
-    sealed_file::remove(dir, TORN)
+    checksummed_file::remove(dir, TORN)
 }

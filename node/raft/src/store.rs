@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use polyfs_collections::CompactCollect as _;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_schema::ids::{GroupId, Lineage, StoreId};
 use polyfs_schema::level::Levels;
@@ -23,12 +24,13 @@ use polyfs_store::wal::{
 };
 use thiserror::Error;
 
+use crate::checksummed_file::with_reserve;
+pub use crate::compat::Room;
 use crate::identity::{self, IdentityError, StoreIdentity};
 use crate::layout::LOG_SEGMENTS;
 pub use crate::layout::{DiskSpace, SHARD_LINEAGE};
 use crate::memory::MemoryBudget;
 use crate::retired::{self, MarkError, Marked};
-use crate::sealed_file::with_reserve;
 use crate::state::ReplicaRecord;
 
 /// The file name of the state database.
@@ -279,7 +281,7 @@ impl<R: Runtime> Store<R> {
             return Err(StoreOpenError::Missing { file: LOG_FILE });
         }
         let what = |lineage| (lineage, "a page map in state.redb".to_owned());
-        found.lineages = opened.damaged.into_iter().map(what).collect();
+        found.lineages = opened.damaged.into_iter().map(what).compact_collect();
         prepare_state(&*dir, &opened.db, &mut found)?;
         found.lost_tail =
             member && has_lost_tail(&*dir, &opened.db, &recovery.report, accept_loss)?;
@@ -414,7 +416,10 @@ fn is_torn(dir: &impl Dir, report: &Recovered, found: &mut Found) -> Result<bool
         return Err(StoreOpenError::LogBroken(*sequence));
     };
     let what = format!("its records in the log (log-*), batch {sequence}");
-    found.logs = groups.iter().map(|group| (*group, what.clone())).collect();
+    found.logs = groups
+        .iter()
+        .map(|group| (*group, what.clone()))
+        .compact_collect();
     // The tail may be torn as well.
     Ok(true)
 }
@@ -456,6 +461,3 @@ fn verify_database<D: Dir>(dir: &D, cache_bytes: usize) -> Result<BlockSums, Sto
     }
     Ok(check_database(dir, cache_bytes)?)
 }
-
-/// The former name of [`DiskSpace`].
-pub use self::DiskSpace as Room;

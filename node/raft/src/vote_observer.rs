@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use polyfs_schema::ids::{GroupId, ReplicaId};
 
 use super::types::Vote;
+pub use crate::compat::Witness;
 
 /// A vote that was granted to another replica, just before the response is sent.
 #[derive(Clone, Debug)]
@@ -30,9 +31,6 @@ type Observe = Box<dyn Fn(&Granted) + Send + Sync>;
 /// An optional observer of votes. Clones share it.
 #[derive(Clone, Default)]
 pub struct VoteObserver(Arc<Inner>);
-
-/// The former name of [`VoteObserver`].
-pub use VoteObserver as Witness;
 
 #[derive(Default)]
 struct Inner {

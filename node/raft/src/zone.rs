@@ -7,7 +7,7 @@ use polyfs_net::runtime::Runtime;
 use polyfs_store::disk::{Dir, DiskError};
 use thiserror::Error;
 
-use crate::sealed_file::{self, with_reserve};
+use crate::checksummed_file::{self, with_reserve};
 use crate::store::Store;
 
 const FILE: &str = "zone";
@@ -32,13 +32,13 @@ pub fn remember<R: Runtime>(store: &Store<R>, given: Option<&str>) -> Result<Str
 }
 
 fn update(dir: &impl Dir, given: Option<&str>) -> Result<String, ZoneError> {
-    let record = sealed_file::read(dir, FILE)?.unwrap_or(Ok(Vec::new()));
+    let record = checksummed_file::read(dir, FILE)?.unwrap_or(Ok(Vec::new()));
     let saved = record.ok().and_then(|bytes| String::from_utf8(bytes).ok());
     let Some(given) = given else {
         return saved.ok_or(ZoneError::Damaged);
     };
     if saved.as_deref() != Some(given) {
-        sealed_file::write(dir, FILE, given.as_bytes())?;
+        checksummed_file::write(dir, FILE, given.as_bytes())?;
     }
     Ok(given.to_owned())
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use polyfs_master::state::{Founder, MasterState};
+use polyfs_master::state::{BootstrapNode, MasterState};
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::machines;
 use polyfs_region::{self as region, Root};
@@ -14,6 +14,7 @@ use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
 use polyfs_schema::kv::{Kv, KvError};
 use polyfs_schema::place::{Ino, Salt};
 
+pub use crate::compat::{Founding, found, found_once};
 use crate::node::{Node, NodeError};
 
 /// The parameters of a bootstrap.
@@ -63,7 +64,7 @@ pub async fn bootstrap<R: Runtime>(node: &Node<R>, config: &Bootstrap) -> Result
     let me = node.identity();
     assert_eq!(me.node, NodeId(1), "the first node has ID 1");
     let runtime = node.runtime();
-    let founder = Founder {
+    let founder = BootstrapNode {
         store: me.store,
         boot: me.boot,
         process: config.process,
@@ -93,7 +94,7 @@ pub async fn bootstrap<R: Runtime>(node: &Node<R>, config: &Bootstrap) -> Result
             epoch: group.epoch,
         };
         create_group(node, &state, *id, |kv| {
-            region::found(kv, &descriptor, Some(&root))
+            region::bootstrap(kv, &descriptor, Some(&root))
         })
         .await?;
     }
@@ -126,12 +127,3 @@ async fn create_group<R: Runtime>(
     }
     Ok(())
 }
-
-/// The former name of [`Bootstrap`].
-pub use self::Bootstrap as Founding;
-
-/// The former name of [`bootstrap()`].
-pub use self::bootstrap as found;
-
-/// The former name of [`bootstrap_once`].
-pub use self::bootstrap_once as found_once;

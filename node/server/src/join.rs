@@ -7,7 +7,6 @@
 //!  store ─▶ join() ─▶ Joined ─▶ Node::start_on ─▶ bootstrap_once ─▶ Joined::stay(node)
 //! ```
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,14 +14,15 @@ use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
 use openraft_rt::{AsyncRuntime, Select2};
 use polyfs_access::Access;
+use polyfs_collections::SortedSet;
 use polyfs_master::join::{Config, Input, Join, JoinAnswer, Output, Record, Waiting};
 use polyfs_net::find::{FindError, Finder};
 use polyfs_net::handshake::warn_if_denied;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_net::waypoint::{AskError, Client};
+use polyfs_raft::checksummed_file;
 use polyfs_raft::identity::{self, IdentityError, StoreIdentity};
-use polyfs_raft::sealed_file;
 use polyfs_raft::store::Store;
 use polyfs_schema::codec::DecodeError;
 use polyfs_schema::ids::{ClusterId, GroupId, NodeId};
@@ -33,6 +33,7 @@ use polyfs_schema::waypoint::Claim;
 use polyfs_store::disk::{Dir, DiskError};
 use thiserror::Error;
 
+pub use crate::compat::Broken;
 use crate::groups::leader_report;
 use crate::membership::MembershipCheck;
 use crate::node::Node;
@@ -326,7 +327,7 @@ impl<R: Runtime> Driver<R> {
 
     /// Registers periodically, and handles the responses.
     async fn stay(mut self, node: Node<R>, peers: Vec<String>) {
-        let mut said = BTreeSet::new();
+        let mut said = SortedSet::new();
         introduce(&node, peers);
         let (runtime, inbox, watched) = (self.runtime.clone(), self.inbox.clone(), node.clone());
         node.parts.context.spawn(async move {
@@ -431,7 +432,7 @@ async fn join_at<R: Runtime>(
 }
 
 fn read(dir: &impl Dir) -> Result<Option<Claim>, JoinError> {
-    let Some(bytes) = sealed_file::read(dir, BOOTSTRAP_FILE)? else {
+    let Some(bytes) = checksummed_file::read(dir, BOOTSTRAP_FILE)? else {
         return Ok(None);
     };
     let claim = Stored::from_stored(&bytes?)?;
@@ -439,15 +440,13 @@ fn read(dir: &impl Dir) -> Result<Option<Claim>, JoinError> {
 }
 
 fn write(dir: &impl Dir, claim: &Claim) -> Result<(), DiskError> {
-    sealed_file::write(dir, BOOTSTRAP_FILE, &claim.to_stored())
+    checksummed_file::write(dir, BOOTSTRAP_FILE, &claim.to_stored())
 }
 
 fn remove(dir: &impl Dir) -> Result<(), JoinError> {
-    Ok(sealed_file::remove(dir, BOOTSTRAP_FILE)?)
+    Ok(checksummed_file::remove(dir, BOOTSTRAP_FILE)?)
 }
 
-/// The former name of [`StopSignal`].
-pub use self::StopSignal as Broken;
 #[cfg(test)]
 mod tests {
     use polyfs_schema::ids::ClusterId;

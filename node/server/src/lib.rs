@@ -4,6 +4,7 @@
 mod admission;
 pub mod bootstrap;
 mod compare;
+mod compat;
 mod context;
 mod diagnosis;
 mod erasure;

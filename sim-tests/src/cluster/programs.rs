@@ -2,7 +2,6 @@
 //!
 //! Owns the order of each program's life. Deliberately knows nothing of faults.
 
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -13,6 +12,7 @@ use openraft_rt::watch::WatchReceiver as _;
 use polyfs_access::Access;
 use polyfs_access::fsck;
 use polyfs_client::ClientConfig;
+use polyfs_collections::SortedMap;
 use polyfs_driver::{self as client, ClientHandle};
 use polyfs_master::controller::Directive;
 use polyfs_master::operator;
@@ -30,7 +30,7 @@ use polyfs_schema::place::{Ino, Place};
 use polyfs_schema::request::Space;
 use polyfs_schema::time::Instant;
 use polyfs_server::bootstrap::{self, Bootstrap};
-use polyfs_server::join::{Broken, JoinConfig, join};
+use polyfs_server::join::{JoinConfig, StopSignal, join};
 use polyfs_server::node::Node;
 use polyfs_server::waypoint;
 use polyfs_store::disk::Dir as _;
@@ -181,7 +181,7 @@ pub(super) async fn copy(runtime: SimRuntime, plan: Arc<Plan>, name: String, of:
 }
 
 /// Why a node must not go on, when it comes to that.
-async fn end_of(node: &Node<SimRuntime>, mut broken: Broken) -> String {
+async fn end_of(node: &Node<SimRuntime>, mut broken: StopSignal) -> String {
     let over = async { node.health().over().await.to_string() };
     let broken = async { broken.wait().await.to_string() };
     let why = futures::future::select(Box::pin(over), Box::pin(broken));
@@ -194,7 +194,7 @@ async fn come_up<T>(
     plan: &Plan,
     (number, address): (usize, String),
     watched: impl FnOnce(&Node<SimRuntime>, Instant) -> T,
-) -> Result<(Node<SimRuntime>, Broken, T), AnyError> {
+) -> Result<(Node<SimRuntime>, StopSignal, T), AnyError> {
     let listener = runtime.net().listen("0.0.0.0:7000").await?;
     let started = runtime.now().mono;
     let mut store = Store::open(runtime, Arc::new(runtime.dir()), config(plan)).await?;
@@ -244,7 +244,7 @@ fn mark_torn(shared: &Shared, plan: &Plan) {
 
 /// Notes what the master says, when it is here, who leads, and which replicas are replaced.
 async fn watch(node: Node<SimRuntime>, shared: Shared, look: Box<dyn Fn() + Send>) {
-    let (mut held, mut step) = (BTreeMap::new(), 0);
+    let (mut held, mut step) = (SortedMap::new(), 0);
     loop {
         look();
         let groups = node.groups();

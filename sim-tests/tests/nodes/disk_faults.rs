@@ -10,7 +10,7 @@ use bytes::Bytes;
 use openraft_rt::watch::WatchReceiver;
 use polyfs_net::runtime::Runtime as _;
 use polyfs_net::wire::Reply;
-use polyfs_raft::health::NodeEnd;
+use polyfs_raft::health::NodeFailure;
 use polyfs_raft::identity;
 use polyfs_raft::machines;
 use polyfs_raft::state::Machine;
@@ -20,7 +20,7 @@ use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::ids::{ClusterId, GroupId, NodeId, ReplicaId};
 use polyfs_schema::request::{Answer, ContentOp, MetaOp, Refusal, RequestBody, Space};
 use polyfs_server::node::{Node, NodeError, ReplicaStatus};
-use polyfs_store::memory::{Dice, MemoryDir};
+use polyfs_store::memory::{MemoryDir, Rng};
 use polyfs_store::wal::LogConfig;
 
 use crate::nodes::support::cluster::{Cluster, leave_free, name, store_config};
@@ -136,7 +136,7 @@ fn a_single_node_reports_bit_rot_or_serves_correct_data() {
             .filter(|name| name != "ballast")
             .map(|name| (name.clone(), dir.image(&name)))
             .collect();
-        let mut dice = Dice::new(3);
+        let mut rng = Rng::new(3);
         let mut told: BTreeMap<String, u32> = BTreeMap::new();
         for (name, image) in &images {
             // Only non-zero bytes are known to be in use.
@@ -146,8 +146,8 @@ fn a_single_node_reports_bit_rot_or_serves_correct_data() {
                 for (name, image) in &images {
                     rotten.put_image(name, image.clone());
                 }
-                let at = full[dice.below_len(full.len())];
-                rotten.flip(name, at, 1 << dice.below(8));
+                let at = full[rng.below_len(full.len())];
+                rotten.flip(name, at, 1 << rng.below(8));
                 let outcome = match open(&rotten).await {
                     Ok(node) => {
                         let checked = check(&node).await;
@@ -354,7 +354,7 @@ fn a_failed_sync_poisons_a_single_node_and_the_next_start_verifies() {
         }
         let end = time::timeout(Duration::from_secs(5), node.health().over()).await;
         assert!(
-            matches!(end, Ok(NodeEnd::Poisoned(_))),
+            matches!(end, Ok(NodeFailure::Poisoned(_))),
             "seed {seed}: {end:?}"
         );
         let marked = polyfs_store::disk::Dir::list(&dir).expect("it lists");

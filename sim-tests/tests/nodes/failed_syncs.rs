@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyfs_master::controller::Directive;
 use polyfs_master::controller::health::Verdict;
-use polyfs_raft::health::NodeEnd;
+use polyfs_raft::health::NodeFailure;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_store::disk::Dir;
 
@@ -23,7 +23,7 @@ async fn poison(cluster: &mut Cluster, victim: u64) {
     }
     let over = cluster.nodes[&victim].health().over();
     let end = time::timeout(Duration::from_secs(5), over).await;
-    assert!(matches!(end, Ok(NodeEnd::Poisoned(_))), "{end:?}");
+    assert!(matches!(end, Ok(NodeFailure::Poisoned(_))), "{end:?}");
     cluster.kill(victim).await;
     assert!(has(cluster, victim, "POISON"));
 }

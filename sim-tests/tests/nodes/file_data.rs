@@ -10,7 +10,7 @@ use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{
     AllocateMode, Call, CallContext, CopySource, Handle, OpenFlags, Outcome, Reply,
 };
-use polyfs_store::memory::Dice;
+use polyfs_store::memory::Rng;
 
 use crate::nodes::support::cluster::{Cluster, leave_free};
 use crate::nodes::support::mount::Mount;
@@ -22,7 +22,7 @@ const MIB: usize = 1 << 20;
 type File = (Ino, Handle);
 
 fn noise(len: usize) -> Vec<u8> {
-    let mut rng = Dice::new(1);
+    let mut rng = Rng::new(1);
     let block: Vec<u8> = (0..1021).flat_map(|_| rng.roll().to_le_bytes()).collect();
     block.repeat(len.div_ceil(block.len()))[..len].to_vec()
 }

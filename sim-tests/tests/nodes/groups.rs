@@ -19,20 +19,20 @@ use polyfs_schema::request::{
     Answer, ChunkName, DataOp, DataQuery, DataReply, MetaOp, MetaQuery, MetaReply, Refusal,
     RequestBody, Space,
 };
-use polyfs_store::memory::Dice;
+use polyfs_store::memory::Rng;
 
 use crate::nodes::support::cluster::{Cluster, leave_free, name};
 use crate::nodes::support::masterless::*;
 use crate::nodes::support::{each, once, sample, time};
 
-fn payload(dice: &mut Dice) -> Bytes {
-    let bytes = match dice.below(4) {
+fn payload(rng: &mut Rng) -> Bytes {
+    let bytes = match rng.below(4) {
         0 => 0,
-        1 => dice.below_len(5000),
+        1 => rng.below_len(5000),
         2 => 64 << 10,
-        _ => (64 << 10) + dice.below_len(200_000),
+        _ => (64 << 10) + rng.below_len(200_000),
     };
-    let fill = u8::try_from(dice.below(256)).expect("below 256");
+    let fill = u8::try_from(rng.below(256)).expect("below 256");
     vec![fill; bytes].into()
 }
 
@@ -54,9 +54,9 @@ fn three_replicas_elect_write_and_read() {
 fn large_payloads_arrive_everywhere() {
     once(async || {
         let cluster = Cluster::masterless(2).await;
-        let mut dice = Dice::new(2);
+        let mut rng = Rng::new(2);
         for key in 0..20 {
-            cluster.put(key, 1, payload(&mut dice)).await;
+            cluster.put(key, 1, payload(&mut rng)).await;
         }
         cluster.put(99, 1, vec![7; 1 << 20].into()).await;
         cluster.converge().await;
@@ -67,18 +67,18 @@ fn large_payloads_arrive_everywhere() {
 fn a_replica_that_lost_power_comes_back_from_its_store() {
     each(sample(10..16, 1), async |seed| {
         let mut cluster = Cluster::masterless(seed).await;
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let mut model = BTreeMap::new();
         for round in 0..4 {
             for _ in 0..20 {
-                let (key, value) = (dice.below(30), dice.below(u64::MAX));
-                cluster.put(key, value, payload(&mut dice)).await;
+                let (key, value) = (rng.below(30), rng.below(u64::MAX));
+                cluster.put(key, value, payload(&mut rng)).await;
                 model.insert(key, value);
             }
-            let victim = 1 + dice.below(NODES);
+            let victim = 1 + rng.below(NODES);
             cluster.kill(victim).await;
-            for _ in 0..dice.below(20) {
-                let (key, value) = (dice.below(30), round);
+            for _ in 0..rng.below(20) {
+                let (key, value) = (rng.below(30), round);
                 cluster.put(key, value, Bytes::new()).await;
                 model.insert(key, value);
             }
@@ -99,13 +99,13 @@ fn a_replica_that_lost_power_comes_back_from_its_store() {
 fn broken_connections_heal() {
     once(async || {
         let cluster = Cluster::masterless(3).await;
-        let mut dice = Dice::new(3);
+        let mut rng = Rng::new(3);
         for key in 0..40 {
-            let (a, b) = (1 + dice.below(NODES), 1 + dice.below(NODES));
+            let (a, b) = (1 + rng.below(NODES), 1 + rng.below(NODES));
             if a != b {
-                cluster.fabric.cut(&name(a), &name(b), dice.below(2) == 0);
+                cluster.fabric.cut(&name(a), &name(b), rng.below(2) == 0);
             }
-            cluster.put(key, key, payload(&mut dice)).await;
+            cluster.put(key, key, payload(&mut rng)).await;
             cluster.fabric.heal(&name(a), &name(b));
         }
         cluster.converge().await;
@@ -234,11 +234,11 @@ async fn purge(cluster: &Cluster) {
 fn a_replica_that_missed_purged_entries_gets_a_snapshot() {
     each(sample(20..24, 1), async |seed| {
         let mut cluster = Cluster::masterless(seed).await;
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         for key in 0..40 {
-            cluster.put(key, key, payload(&mut dice)).await;
+            cluster.put(key, key, payload(&mut rng)).await;
         }
-        let victim = 1 + dice.below(NODES);
+        let victim = 1 + rng.below(NODES);
         let lineage = |cluster: &Cluster| {
             cluster.nodes[&victim]
                 .replica(GROUP)
@@ -250,13 +250,13 @@ fn a_replica_that_missed_purged_entries_gets_a_snapshot() {
         let before = lineage(&cluster);
         cluster.kill(victim).await;
         for key in 20..60 {
-            cluster.put(key, key + seed, payload(&mut dice)).await;
+            cluster.put(key, key + seed, payload(&mut rng)).await;
         }
         purge(&cluster).await;
         cluster.start(victim).await;
-        for _ in 0..dice.below(5) {
-            time::sleep(Duration::from_millis(dice.below(400))).await;
-            let other = 1 + dice.below(NODES);
+        for _ in 0..rng.below(5) {
+            time::sleep(Duration::from_millis(rng.below(400))).await;
+            let other = 1 + rng.below(NODES);
             if other != victim {
                 cluster.fabric.cut(&name(victim), &name(other), false);
             }
@@ -280,7 +280,7 @@ fn regions_keep_names_and_data_across_power_cuts() {
         let Answer::Meta(Ok(MetaReply::Made { attr, .. })) = made else {
             panic!("seed {seed}: {made:?}");
         };
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let mut written = Vec::new();
         for number in 0..12 {
             let chunk = ChunkName {
@@ -288,7 +288,7 @@ fn regions_keep_names_and_data_across_power_cuts() {
                 version: 1,
                 number,
             };
-            let bytes = 1 + payload(&mut dice).len();
+            let bytes = 1 + payload(&mut rng).len();
             let content = Bytes::from(vec![u8::try_from(number + 1).expect("small"); bytes]);
             let write = DataOp::Write {
                 chunk,
@@ -300,7 +300,7 @@ fn regions_keep_names_and_data_across_power_cuts() {
             assert_eq!(done, Answer::Data(Ok(DataReply::Done)), "seed {seed}");
             written.push((chunk, content));
             if number % 4 == 3 {
-                let victim = 1 + dice.below(NODES);
+                let victim = 1 + rng.below(NODES);
                 cluster.kill(victim).await;
                 cluster.start(victim).await;
             }

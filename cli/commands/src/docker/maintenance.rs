@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use futures::future::{join_all, select_ok};
-use polyfs_access::status::{Known, look};
+use polyfs_access::status::{ClusterView, look};
 use polyfs_cli_support::output;
 use polyfs_connect::cluster::{ClusterAddress, reach};
 use polyfs_master::controller::health::Verdict;
@@ -228,8 +228,8 @@ pub(super) async fn available_status(host: &LocalHost) -> anyhow::Result<Option<
                 nodes: Vec::new(),
             };
             match look(&reach(address).await.map_err(drop)?).await {
-                Known::Cluster(status) if status.health != Verdict::Unavailable => Ok(status),
-                Known::Cluster(_) | Known::Headless(_) => Err(()),
+                ClusterView::Cluster(status) if status.health != Verdict::Unavailable => Ok(status),
+                ClusterView::Cluster(_) | ClusterView::Headless(_) => Err(()),
             }
         })
     });

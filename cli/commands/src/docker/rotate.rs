@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use polyfs_access::security;
-use polyfs_access::status::{Known, look};
-use polyfs_args::docker_options::RotateSecret;
+use polyfs_access::status::{ClusterView, look};
 use polyfs_cli_support::output;
+use polyfs_command_line::docker_options::RotateSecret;
 use polyfs_docker::rotation::{Rotation, Step};
 use polyfs_master::status::NodeState;
 use polyfs_net::runtime::Net as _;
@@ -117,7 +117,7 @@ impl Rotator<'_> {
         if self.has_begun {
             sleep(REREAD_TIME).await;
         }
-        let Known::Cluster(status) = look(&self.access).await else {
+        let ClusterView::Cluster(status) = look(&self.access).await else {
             bail!("cannot reach the master; run `polyfs status` for the cause");
         };
         let nodes = status.nodes.iter();

@@ -1,12 +1,13 @@
 //! Everything that the checks of a cluster read. Gathering it works without a quorum, and with nodes of any release.
 
 use polyfs_access::diagnosis::Response;
-use polyfs_access::status::Known;
+use polyfs_access::status::ClusterView;
 use polyfs_access::tolerance::Depth;
 use polyfs_master::status::NodeState;
 use polyfs_master::tolerance::Tolerance;
 use polyfs_schema::diagnosis::Diagnosis;
 use polyfs_schema::ids::NodeId;
+use polyfs_schema::messages::HealthReason;
 
 use super::network::Links;
 use crate::backup_status::Backups;
@@ -21,7 +22,8 @@ use crate::status::{self, Observation};
 use crate::tolerance;
 
 pub(crate) struct Facts {
-    pub(crate) known: Known,
+    pub(crate) known: ClusterView,
+    pub(super) reasons: Vec<HealthReason>,
     pub(crate) status: StatusReport,
     pub(super) security_warnings: Vec<SecurityWarning>,
     pub(crate) hosts: Hosts,
@@ -40,7 +42,7 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn all(known: &Known) -> Vec<Self> {
+    pub(super) fn all(known: &ClusterView) -> Vec<Self> {
         let node = |id, address: &str, zone: &str, is_up| Self {
             id,
             address: address.into(),
@@ -49,13 +51,13 @@ impl Node {
             response: None,
         };
         match known {
-            Known::Cluster(status) => {
+            ClusterView::Cluster(status) => {
                 let is_up = |state| !matches!(state, NodeState::Silent | NodeState::Dead);
                 let all = status.nodes.iter();
                 all.map(|it| node(it.id, &it.address, &it.zone, is_up(it.state)))
                     .collect()
             }
-            Known::Headless(left) => {
+            ClusterView::Headless(left) => {
                 let all = left.reachable.iter().chain(&left.unreachable);
                 all.map(|(id, at)| node(*id, at, "", left.reachable.contains_key(id)))
                     .collect()
@@ -75,7 +77,7 @@ impl Node {
 
 impl Facts {
     pub(crate) async fn gather(access: &ClusterAccess, waypoints: &[String], depth: Depth) -> Self {
-        let (known, volumes) = status::look_with_volumes(access).await;
+        let (known, reasons, volumes) = status::look_with_volumes(access).await;
         let mut nodes = Node::all(&known);
         let (security, blocks, mirrors, hosts, backups, placement) = tokio::join!(
             Survey::of(access, &known),
@@ -91,6 +93,7 @@ impl Facts {
         }
         let observed = Observation {
             known,
+            reasons,
             tolerance: assessment.tolerance,
             volumes,
             security,
@@ -103,6 +106,7 @@ impl Facts {
         Self {
             status: observed.report(),
             known: observed.known,
+            reasons: observed.reasons,
             security_warnings: observed.security.warnings(),
             hosts: observed.hosts,
             nodes,

@@ -1,6 +1,6 @@
 //! Gives each problem that `polyfs status` reports its fix.
 
-use polyfs_access::status::Known;
+use polyfs_access::status::ClusterView;
 use polyfs_master::status::NodeState;
 use polyfs_schema::messages::HealthReason;
 use polyfs_schema::status::Verdict;
@@ -18,13 +18,13 @@ const QUOTA_WARNING_PERCENT: u128 = 90;
 
 pub(crate) fn headline(facts: &Facts) -> &'static str {
     match (&facts.known, facts.status.health) {
-        (Known::Headless(_), _) => {
+        (ClusterView::Headless(_), _) => {
             "The cluster has no quorum. It resumes by itself when enough nodes are back."
         }
         (_, Verdict::Ok) => "All data is available and fully replicated.",
-        (known, Verdict::Degraded)
-            if known
-                .reasons()
+        (_, Verdict::Degraded)
+            if facts
+                .reasons
                 .iter()
                 .any(|it| matches!(it, HealthReason::SoleReplicaUnavailable { .. })) =>
         {
@@ -39,7 +39,7 @@ pub(crate) fn headline(facts: &Facts) -> &'static str {
 }
 
 pub(crate) fn check(facts: &Facts) -> Vec<Finding> {
-    let reasons = facts.known.reasons();
+    let reasons = &facts.reasons;
     let mut found: Vec<_> = reasons
         .iter()
         .filter_map(|it| diagnose(facts, it))
@@ -199,7 +199,7 @@ fn unreachable(facts: &Facts, node: &Node) -> Finding {
         format!("polyfs node remove {id}"),
     );
     let mut more = String::new();
-    if let Known::Cluster(status) = &facts.known {
+    if let ClusterView::Cluster(status) = &facts.known {
         if node.is_up {
             return Problem::NodeNotDialable.error(format!("{text} from this machine, but the master had a recent heartbeat"), (
                 "Unless it has just stopped, correct its advertised address or open its port in the firewall. Test with:",

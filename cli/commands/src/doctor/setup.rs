@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use polyfs_access::status::Known;
+use polyfs_access::status::ClusterView;
 use polyfs_master::status::ClusterStatus;
 use polyfs_schema::host::Installation;
 use polyfs_schema::ids::NodeId;
@@ -23,11 +23,11 @@ const SKEW_MAX_SECONDS: f64 = 1.0;
 pub(crate) fn check(facts: &Facts) -> Vec<Finding> {
     let mut found = disks_and_clocks(facts);
     match &facts.known {
-        Known::Cluster(status) => {
+        ClusterView::Cluster(status) => {
             zones(facts, &mut found);
             versions(facts, status, &mut found);
         }
-        Known::Headless(_) => {
+        ClusterView::Headless(_) => {
             found.extend([Check::Zones, Check::Versions].map(|it| it.skipped("needs the master")))
         }
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use polyfs_access::diagnosis::Response;
-use polyfs_access::status::{Headless, Known};
+use polyfs_access::status::{ClusterView, Headless};
 use polyfs_master::tolerance::{RunningNode, Tolerance};
 use polyfs_schema::diagnosis::{Diagnosis, Quorum};
 use polyfs_schema::host::{HostProblem, Reporter};
@@ -36,7 +36,7 @@ fn tolerance(nodes: &[Node], groups: &[&[u64]]) -> Tolerance {
     Tolerance::new(running.collect(), quorums.collect(), false)
 }
 
-fn facts(known: Known, groups: &[&[u64]]) -> Facts {
+fn facts(known: ClusterView, groups: &[&[u64]]) -> Facts {
     let mut nodes = Node::all(&known);
     for node in nodes.iter_mut().filter(|it| it.is_up) {
         node.response = Some(Response {
@@ -49,6 +49,7 @@ fn facts(known: Known, groups: &[&[u64]]) -> Facts {
     Facts {
         status: observed.report(),
         known: observed.known,
+        reasons: observed.reasons,
         security_warnings: Vec::new(),
         hosts: Hosts::default(),
         nodes,
@@ -91,14 +92,15 @@ fn cluster(hosts: &str, zones: &str, groups: &[&[u64]]) -> Facts {
             held_back_by: Vec::new(),
         },
     };
-    facts(Known::Cluster(status), groups)
+    facts(ClusterView::Cluster(status), groups)
 }
 
 fn set_reasons(facts: &mut Facts, texts: &[&str]) {
-    let Known::Cluster(status) = &mut facts.known else {
+    let ClusterView::Cluster(status) = &mut facts.known else {
         panic!("the cluster has a master");
     };
     status.why = texts.iter().map(ToString::to_string).collect();
+    facts.reasons = status.reasons();
 }
 
 fn problems(facts: &Facts) -> String {
@@ -176,7 +178,7 @@ fn the_overview_keeps_zones_and_leads_with_a_restart_without_a_quorum() {
         nobody_at: Vec::new(),
         unled: Default::default(),
     };
-    let json = overview.present(&facts(Known::Headless(left), &[]));
+    let json = overview.present(&facts(ClusterView::Headless(left), &[]));
     assert_eq!(json["nodes"][1]["zone"], "y");
     assert_eq!(json["nodes"][1]["state"], "silent");
     assert_eq!(
@@ -263,7 +265,7 @@ fn a_swarm_gets_its_own_commands_and_the_names_of_its_dead_hosts() {
         nobody_at: Vec::new(),
         unled: Default::default(),
     };
-    let mut facts = facts(Known::Headless(left), &[]);
+    let mut facts = facts(ClusterView::Headless(left), &[]);
     let nodes = [(1, "one"), (2, "two"), (3, "three")];
     let mut reports =
         Vec::from(nodes.map(|(id, name)| (Reporter::Node(NodeId(id)), swarm_host(name))));

@@ -1,13 +1,14 @@
 //! The ledger's verdicts on handmade reports.
 
 use alloc::format;
-use alloc::string::ToString as _;
+use alloc::string::{String, ToString as _};
 use polyfs_schema::ids::{BootNumber, ClusterId, StoreId, VolumeId};
+use polyfs_schema::messages::AdminRefusal;
 use polyfs_schema::place::Ino;
 use polyfs_schema::shard_health::Holder;
 
 use super::*;
-use crate::state::Founder;
+use crate::state::BootstrapNode;
 
 const LAST: NodeId = NodeId(6);
 
@@ -20,7 +21,7 @@ struct Master {
 
 impl Master {
     fn new(nodes: u64) -> Self {
-        let founder = Founder {
+        let founder = BootstrapNode {
             store: StoreId(1),
             boot: BootNumber(1),
             process: 1,
@@ -94,22 +95,24 @@ impl Master {
     }
 
     fn verdict(&self) -> Option<Verdict> {
-        let problems = self.ledger.problems(self.now, &self.state, &self.holders);
+        let problems = self
+            .ledger
+            .health_reasons(self.now, &self.state, &self.holders);
         problems.iter().map(|it| it.0).max()
     }
 
     fn removal(&self) -> String {
-        self.ledger
-            .lost_by_removal(self.now, &self.state, &self.holders, LAST)
-            .join("; ")
+        let risks = self
+            .ledger
+            .removal_risks(self.now, &self.state, &self.holders, LAST);
+        AdminRefusal(risks).released_text()
     }
 
     fn reasons(&self) -> Vec<HealthReason> {
-        let problems = self.ledger.problems(self.now, &self.state, &self.holders);
-        problems
-            .iter()
-            .map(|it| HealthReason::decode(&it.1))
-            .collect()
+        let problems = self
+            .ledger
+            .health_reasons(self.now, &self.state, &self.holders);
+        problems.into_iter().map(|it| it.1).collect()
     }
 
     fn codes(&self) -> Vec<&'static str> {
@@ -146,7 +149,7 @@ fn health_follows_the_reachable_holders() {
     assert!(
         master
             .ledger
-            .drain_warning(&master.state, &master.holders, LAST)
+            .drain_risk(&master.state, &master.holders, LAST)
             .is_some()
     );
     master.kill(6);

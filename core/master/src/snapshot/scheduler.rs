@@ -81,17 +81,8 @@ pub struct Scheduler {
 
 impl Scheduler {
     /// The snapshots to take. Each is returned until [`Self::finished`]. `date` is the wall-clock time for their names.
-    pub fn due(
-        &mut self,
-        now: Now,
-        date: &str,
-        volumes: &Catalog,
-        snapshots: &SnapshotCatalog,
-    ) -> Vec<NewSnapshot> {
-        self.due_with_suffix(now, date, volumes, snapshots, &String::new)
-    }
-
-    /// [`Self::due`] with a number from `random` at the end of each name, so that its path in `.snapshots` cannot be guessed.
+    ///
+    /// Each name ends in a number from `random`, so that its path in `.snapshots` cannot be guessed.
     pub fn due_with_random_names(
         &mut self,
         now: Now,
@@ -104,7 +95,7 @@ impl Scheduler {
         self.due_with_suffix(now, date, volumes, snapshots, &suffix)
     }
 
-    fn due_with_suffix(
+    pub(crate) fn due_with_suffix(
         &mut self,
         now: Now,
         date: &str,

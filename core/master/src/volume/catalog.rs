@@ -10,6 +10,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::{CompactCollect as _, SortedMap};
 use polyfs_schema::clone::{CloneRecord, CopyProgress, ImportSeal};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::level::Level;
@@ -63,20 +64,20 @@ pub(crate) struct Outcome {
 /// All volumes that have not been purged completely.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Catalog {
-    records: BTreeMap<VolumeId, VolumeRecord>,
+    records: SortedMap<VolumeId, VolumeRecord>,
     /// Only those that differ from the default.
-    settings: BTreeMap<VolumeId, VolumeSettings>,
+    settings: SortedMap<VolumeId, VolumeSettings>,
     clones: BTreeMap<VolumeId, CloneRecord>,
     /// The progress of unfinished clones.
-    pub(crate) copies: BTreeMap<VolumeId, CopyProgress>,
+    pub(crate) copies: SortedMap<VolumeId, CopyProgress>,
     schedules: BTreeMap<VolumeId, Schedule>,
     erasure: Option<BTreeMap<VolumeId, Duration>>,
     /// An epoch outlasts the setting, so that a fenced mount stays fenced.
-    writer_epochs: BTreeMap<VolumeId, WriterEpoch>,
-    pub(crate) claims: BTreeMap<VolumeId, Claim>,
-    pub(crate) declarations: BTreeMap<VolumeId, Declaration>,
+    writer_epochs: SortedMap<VolumeId, WriterEpoch>,
+    pub(crate) claims: SortedMap<VolumeId, Claim>,
+    pub(crate) declarations: SortedMap<VolumeId, Declaration>,
     pub(crate) backups: BackupTable,
-    pub(crate) snapshot_limits: BTreeMap<VolumeId, SnapshotLimit>,
+    pub(crate) snapshot_limits: SortedMap<VolumeId, SnapshotLimit>,
     pub(crate) pools: BTreeMap<VolumeId, PoolRecord>,
 }
 
@@ -84,16 +85,16 @@ impl Default for Catalog {
     fn default() -> Self {
         Self {
             records: [(VolumeId::DEFAULT, VolumeRecord::plain(DEFAULT_NAME.into()))].into(),
-            settings: BTreeMap::new(),
+            settings: SortedMap::new(),
             clones: BTreeMap::new(),
-            copies: BTreeMap::new(),
+            copies: SortedMap::new(),
             schedules: BTreeMap::new(),
             erasure: None,
-            writer_epochs: BTreeMap::new(),
-            claims: BTreeMap::new(),
-            declarations: BTreeMap::new(),
+            writer_epochs: SortedMap::new(),
+            claims: SortedMap::new(),
+            declarations: SortedMap::new(),
             backups: BackupTable::default(),
-            snapshot_limits: BTreeMap::new(),
+            snapshot_limits: SortedMap::new(),
             pools: BTreeMap::new(),
         }
     }
@@ -188,12 +189,12 @@ impl Catalog {
         })
     }
 
-    /// The seal for all other volumes. `last` is the highest ID issued.
+    /// The record that closes all other volumes to imports. `last` is the highest ID issued.
     #[must_use]
-    pub fn import_seal(&self, last: VolumeId) -> ImportSeal {
+    pub fn closed_imports(&self, last: VolumeId) -> ImportSeal {
         ImportSeal {
             last,
-            open: self.copying().map(|(id, _)| id).collect(),
+            open: self.copying().map(|(id, _)| id).compact_collect(),
         }
     }
 
@@ -255,7 +256,7 @@ impl Catalog {
         };
     }
 
-    pub(crate) const fn writer_epochs(&self) -> &BTreeMap<VolumeId, WriterEpoch> {
+    pub(crate) const fn writer_epochs(&self) -> &SortedMap<VolumeId, WriterEpoch> {
         &self.writer_epochs
     }
 
@@ -285,7 +286,7 @@ impl Catalog {
     /// Gives `default` the settings of a new volume, in a cluster that bootstraps at this level.
     pub fn bootstrap(&mut self, level: Level) {
         let settings =
-            VolumeSettings::default().with(Setting::SnapshotDir, level >= Level::OPERATIONS);
+            VolumeSettings::default().with(Setting::SnapshotDir, level >= Level::SNAPSHOT_DIR);
         self.configure(VolumeId::DEFAULT, settings);
     }
 

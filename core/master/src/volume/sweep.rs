@@ -42,8 +42,8 @@ impl Sweep {
 
     /// Makes all regions refuse further imports. It precedes a clone's first mount, or its purge.
     #[must_use]
-    pub fn seal(seal: polyfs_schema::clone::ImportSeal) -> Self {
-        Self::new(Places::ALL, [VolumeAction::Seal(seal)].into())
+    pub fn close_imports(closed: polyfs_schema::clone::ImportSeal) -> Self {
+        Self::new(Places::ALL, [VolumeAction::Seal(closed)].into())
     }
 
     const fn new(places: Places, passes: VecDeque<VolumeAction>) -> Self {

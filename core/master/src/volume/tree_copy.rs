@@ -103,7 +103,7 @@ pub struct CopyRequest {
     pub body: RequestBody,
 }
 
-/// See the module. Once it is done, [`Sweep::seal`](super::Sweep::seal) must run before the clone is mounted.
+/// See the module. Once it is done, [`Sweep::close_imports`](super::Sweep::close_imports) must run before the clone is mounted.
 #[derive(Clone, Debug)]
 pub struct TreeCopy {
     snapshot: VolumeEra,

@@ -14,16 +14,16 @@ use alloc::format;
 use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 
-use polyfs_collections::{CompactSort as _, SortedMap};
+use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::clone::{Base, Origin};
 #[cfg(test)]
 use polyfs_schema::codec;
 pub use polyfs_schema::finding::Finding;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::place::Ino;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{CONTENT_RESERVED, ChunkName, Run};
 use polyfs_schema::stored::Stored;
 use polyfs_schema::txn::Step;
@@ -32,14 +32,14 @@ use super::entry::{Entry, Fragment};
 use super::inode::Inode;
 use super::intent::Intent;
 use super::{garbage, runs};
+pub use crate::compat::key_kinds::{KEYS_ONLY, KINDS};
 pub use beyond_eof::beyond_ends;
 pub use spilled::{Batch, SpilledAudit};
 
-/// The former name of [`Auditor`].
-pub use Auditor as Census;
+pub use crate::compat::Census;
 
 /// The kinds of records that an [`Auditor`] needs.
-pub const KINDS: &[Kind] = &[
+pub const AUDITED_KINDS: &[Kind] = &[
     Kind::Inode,
     Kind::Entry,
     Kind::Fragment,
@@ -54,8 +54,8 @@ pub const KINDS: &[Kind] = &[
     Kind::Intent,
     Kind::Txn,
 ];
-/// The kinds among [`KINDS`] whose values it ignores.
-pub const KEYS_ONLY: &[Kind] = &[
+/// The kinds among [`AUDITED_KINDS`] whose values it ignores.
+pub const KEY_ONLY_KINDS: &[Kind] = &[
     Kind::Xattr,
     Kind::Inline,
     Kind::Locks,
@@ -89,12 +89,12 @@ pub struct Auditor {
     subdirs: SortedMap<Ino, u32>,
     entries: SortedMap<Ino, u64>,
     counted: SortedMap<Ino, u64>,
-    orphans: BTreeSet<Ino>,
+    orphans: SortedSet<Ino>,
     runs: SortedMap<Ino, Vec<Run>>,
     /// By file and first chunk.
     bases: SortedMap<(Ino, u64), Base>,
     garbage: SortedMap<Ino, Vec<Run>>,
-    kept: SortedMap<Ino, BTreeSet<&'static str>>,
+    kept: SortedMap<Ino, SortedSet<&'static str>>,
     /// Inodes in an unfinished transaction. Findings about them may be spurious.
     moving: BTreeSet<Ino>,
     unfinished: Vec<Vec<u8>>,
@@ -132,7 +132,7 @@ fn fragments(state: &dyn KvRead, all: &Auditor) -> Result<Vec<String>, KvError> 
         inode.is_some_and(|inode| inode.kind == FileKind::Directory && inode.nlink > 0)
             && places.overlap(dir.bucket().places()).is_some()
     };
-    let dirs: BTreeSet<&Ino> = all.inodes.keys().chain(here.counted.keys()).collect();
+    let dirs: SortedSet<&Ino> = all.inodes.keys().chain(here.counted.keys()).collect();
     let wrong = dirs.into_iter().filter_map(|dir| {
         let entries = lives(dir).then(|| here.entries.get(dir).copied().unwrap_or(0));
         let counted = here.counted.get(dir).copied();
@@ -151,7 +151,7 @@ impl Auditor {
     pub fn at_rest(regions: &[&dyn KvRead]) -> Result<Self, KvError> {
         let mut auditor = Self::default();
         for state in regions {
-            for kind in KINDS {
+            for kind in AUDITED_KINDS {
                 let (from, to) = key::all_of(*kind);
                 for (key, value) in state.scan(&from, &to, usize::MAX)? {
                     auditor.take(&key, &value);
@@ -185,7 +185,7 @@ impl Auditor {
     }
 
     fn count(&mut self, key: &[u8], value: &[u8]) -> Result<(), KvError> {
-        let Some(kind) = KINDS
+        let Some(kind) = AUDITED_KINDS
             .iter()
             .find(|kind| key.first() == Some(&(**kind as u8)))
         else {
@@ -270,6 +270,13 @@ impl Auditor {
             | Kind::OldChunk
             | Kind::Block
             | Kind::SealCounters
+            | Kind::TailClears
+            | Kind::OpenTail
+            | Kind::LostRanges
+            | Kind::LastTailClear
+            | Kind::TailEnd
+            | Kind::NoInline
+            | Kind::HeldRanges
             | Kind::Tombstone => {}
         }
         Ok(())
@@ -333,12 +340,6 @@ impl Auditor {
         findings
     }
 
-    /// The former name of [`Self::check`].
-    #[must_use]
-    pub fn judge(&self) -> Vec<Finding> {
-        self.check()
-    }
-
     fn check_names(&self, findings: &mut Vec<Finding>) {
         for (child, dirs) in &self.named {
             // Nothing is known about an inode that is not considered.
@@ -371,7 +372,7 @@ impl Auditor {
             let is_named = dir.kind == FileKind::Directory && dir.nlink > 0;
             (is_named && dir.parent != ino).then_some(dir.parent)
         };
-        let mut walked = BTreeSet::new();
+        let mut walked = SortedSet::new();
         for first in self.inodes.keys() {
             let (mut at, mut path) = (*first, Vec::new());
             while let Some(above) = parent(at).filter(|_| walked.insert(at)) {
@@ -539,7 +540,7 @@ impl Auditor {
 fn cycle_in(mut path: Vec<Ino>, end: Ino) -> Option<Finding> {
     let begin = path.iter().position(|dir| *dir == end)?;
     let mut dirs = path.split_off(begin);
-    dirs.sort_unstable();
+    dirs.compact_sort();
     Some(Finding::Cycle { dirs })
 }
 

@@ -1,6 +1,6 @@
-//! Applies the steps that build a clone's tree, until the clone is sealed.
+//! Applies the steps that build a clone's tree, until the clone is closed to imports.
 //!
-//! A step may arrive late, also from a former master. Without the seal it could bring back a file that a mount has deleted.
+//! A step may arrive late, also from a former master. If it were accepted, it could bring back a file that a mount has deleted.
 
 use alloc::vec::Vec;
 
@@ -9,11 +9,11 @@ use polyfs_schema::attr::FileKind;
 use polyfs_schema::clone::{EntryImage, Import, ImportSeal, InodeImage, Layout, NewDirectory};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX};
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::MetaReply;
 use polyfs_schema::volume::{BORROWED_CHANGE, chunk_version};
 
@@ -26,13 +26,13 @@ const FIRST_CHANGE: u64 = 2;
 
 type Imported = Result<Result<MetaReply, FsError>, KvError>;
 
-fn stored_seal(state: &dyn KvRead) -> Result<ImportSeal, KvError> {
+fn closed_imports(state: &dyn KvRead) -> Result<ImportSeal, KvError> {
     Ok(record::read(state, "import seal", &key::import_seal())?.unwrap_or_default())
 }
 
-/// Seals more volumes. A delayed seal reopens none.
-pub(crate) fn seal(state: &mut dyn Kv, new: &ImportSeal) -> Result<(), KvError> {
-    let old = stored_seal(state)?;
+/// Closes more volumes to imports. A delayed request reopens none.
+pub(crate) fn close(state: &mut dyn Kv, new: &ImportSeal) -> Result<(), KvError> {
+    let old = closed_imports(state)?;
     let open = old
         .open
         .union(&new.open)
@@ -45,14 +45,14 @@ pub(crate) fn seal(state: &mut dyn Kv, new: &ImportSeal) -> Result<(), KvError> 
     record::write(state, &key::import_seal(), &merged)
 }
 
-/// Applies one step. It fails with EROFS once the volume is sealed.
+/// Applies one step. It fails with EROFS once the volume is closed to imports.
 pub(crate) fn apply(
     state: &mut dyn Kv,
     places: Places,
     volume: VolumeId,
     import: &Import,
 ) -> Imported {
-    if !stored_seal(state)?.admits(volume) && !planted!("import_after_seal") {
+    if !closed_imports(state)?.admits(volume) && !planted!("import_after_close") {
         return Ok(Err(FsError::ReadOnly));
     }
     match import {

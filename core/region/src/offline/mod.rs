@@ -23,9 +23,9 @@ use alloc::vec::Vec;
 
 use polyfs_schema::attr::{Attr, Name};
 use polyfs_schema::ids::SessionId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
 use polyfs_schema::place::{Cookie, Ino, Places};
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{ChunkName, Run};
 use polyfs_schema::stored::Stored;
 use polyfs_schema::time::Timestamp;
@@ -36,9 +36,7 @@ pub use self::missed_clears::TailClears;
 pub use self::missed_writes::DataSurvivor;
 pub use self::patch::{Edits, Extract, Patch};
 pub use self::paths::{PathIndex, Paths};
-pub use self::repair::{
-    Draft, RepairContext, Repairs, Warnings, repair, repair_labelled, repair_spilling, repair_with,
-};
+pub use self::repair::{Draft, RepairContext, Repairs, Warnings, repair_spilling};
 pub use self::resealed::{ResealedLayouts, is_resealed_shard, resealed_layout};
 pub use self::scan::Scan;
 pub use self::shard_list::ShardList;
@@ -46,6 +44,7 @@ pub use self::shards::SurvivingShards;
 pub use super::clone::bases::origin;
 pub use super::open_tail::{end as tail_end, get as open_tail};
 use super::{data, entry, inode, intent, record, runs, session, txn, xattr};
+pub use crate::compat::{repair, repair_labelled, repair_with};
 
 /// Records read at a time.
 const PAGE: usize = 256;

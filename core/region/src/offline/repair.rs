@@ -6,17 +6,17 @@
 //! The repairs are changes in the newest era of each volume, so no snapshot sees them, and no deletion takes its data.
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::{String, ToString as _};
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use polyfs_schema::command::Descriptor;
 use polyfs_schema::ids::{Fence, VolumeId};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv as _, KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::master_state::Volume;
 use polyfs_schema::place::{Ino, Place, Places, Salt};
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{ChunkName, Run, Space};
 use polyfs_schema::snapshot::{RegionEra, VolumeEra};
 use polyfs_schema::time::Timestamp;
@@ -168,49 +168,8 @@ pub(super) fn is_dropped(data: &mut [Draft<'_>], volume: VolumeId) -> bool {
         .is_some_and(|pool| at(data, Place(pool.start)).is_err())
 }
 
-/// Repairs all regions of a cluster: metadata regions first, each space in order. `seed` salts new directories.
-///
-/// # Errors
-/// When a record cannot be decoded.
-pub fn repair(drafts: &mut [Draft<'_>], volumes: &[Volume], seed: u64) -> Result<Repairs, KvError> {
-    let labelled = volumes.iter().map(|it| (it.id.to_string(), it.clone()));
-    repair_labelled(
-        drafts,
-        &labelled.collect::<Vec<_>>(),
-        &BTreeSet::new(),
-        seed,
-    )
-}
-
-/// As [`repair`], with each volume's label for the reported paths, and the sealed chunks that have too few shards.
-///
-/// # Errors
-/// If the state cannot be accessed or is corrupt.
-pub fn repair_labelled(
-    drafts: &mut [Draft<'_>],
-    volumes: &[(String, Volume)],
-    lost_blocks: &BTreeSet<ChunkName>,
-    seed: u64,
-) -> Result<Repairs, KvError> {
-    let mut context = RepairContext::new(Level::FIRST);
-    context.lost_blocks.clone_from(lost_blocks);
-    Ok(repair_with(drafts, volumes, &context, seed)?.0)
-}
-
-/// As [`repair_labelled`]. It also returns the warnings.
-///
-/// # Errors
-/// If the state cannot be accessed or is corrupt.
-pub fn repair_with(
-    drafts: &mut [Draft<'_>],
-    volumes: &[(String, Volume)],
-    context: &RepairContext,
-    seed: u64,
-) -> Result<(Repairs, Warnings), KvError> {
-    repair_spilling(drafts, volumes, context, seed, &Scratch::in_memory())
-}
-
-/// As [`repair_with`]. Memory holds only the edits and the reported paths.
+/// Repairs all regions of a cluster: metadata regions first, each space in order. Each volume has a label for the reported
+/// paths, and `seed` salts new directories. Memory holds only the edits and the reported paths.
 ///
 /// # Errors
 /// If the state or a temporary file cannot be accessed, or the state is corrupt.
@@ -316,7 +275,7 @@ fn recover_tails(meta: &mut [Draft<'_>], data: &mut [Draft<'_>]) -> Result<(), K
 fn free_unreferenced_chunks(meta: &mut [Draft<'_>], data: &[Draft<'_>]) -> Result<u64, KvError> {
     let mut freed = 0;
     for Draft { region, state } in data {
-        let mut scan = Scan::new(Kind::Chunk, region.places);
+        let mut scan = Scan::of(Kind::Chunk, region.places);
         while let Some((key, value)) = scan.next(state)? {
             let chunk = chunk_in(&key)?;
             let home = &mut at(meta, chunk.ino.place())?.state;
@@ -340,7 +299,7 @@ fn retire_chunk_names(meta: &mut [Draft<'_>], data: &[Draft<'_>]) -> Result<(), 
     let mut fence = Fence(0);
     for Draft { region, state } in data {
         for kind in [Kind::Chunk, Kind::Tombstone, Kind::OldChunk, Kind::Block] {
-            let mut scan = Scan::new(kind, region.places);
+            let mut scan = Scan::of(kind, region.places);
             while let Some((key, value)) = scan.next(state)? {
                 let chunk = chunk_in(&key)?;
                 // No file has issued the name of a placeholder, nor the fence that guards it.

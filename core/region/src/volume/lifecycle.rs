@@ -7,9 +7,9 @@ use bytes::Bytes;
 use polyfs_schema::attr::{FileKind, MODE_ALL, NewInode};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::place::{Cookie, Ino, Places};
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{Answer, MetaReply};
 use polyfs_schema::volume::{RootSpec, VolumeAction};
 
@@ -35,8 +35,8 @@ pub(crate) fn apply(
             Ok(MetaReply::Done)
         }
         VolumeAction::Import(volume, step) => import::apply(state, cx.places, *volume, step)?,
-        VolumeAction::Seal(seal) => {
-            import::seal(state, seal)?;
+        VolumeAction::Seal(closed) => {
+            import::close(state, closed)?;
             Ok(MetaReply::Done)
         }
         VolumeAction::Drain => is_drained(state, cx.places)?

@@ -12,11 +12,11 @@ use polyfs_region::query::DataFound;
 use polyfs_region::{self as region, Root, era, old_pages, replica_read, split};
 use polyfs_schema::command::{Applied, Command, CommandBody, Descriptor};
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, VolumeId};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::KvRead as _;
 use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{RegionLine, ReplicaPlace};
 use polyfs_schema::place::{Bucket, Ino, Place, Places};
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{
     Answer, Aside, DataOp, DataQuery, Header, Refusal, Renewed, Request, RequestBody, Space,
 };
@@ -178,7 +178,7 @@ impl Cluster {
         assert!(region.leader.is_outlived(&region.state).unwrap());
         for child in pieces.born {
             let source = &mut self.region(parent).state;
-            let (group, state) = (child.birth.group, source.give_birth(&child));
+            let (group, state) = (child.birth.group, source.split_off(&child));
             // Checked at once, because the next request would bring the era too.
             assert_eq!(era::of(&state, VOLUME), era::of(source, VOLUME));
             self.regions

@@ -1,12 +1,12 @@
 //! Checks the records that regions store for snapshots.
 
-use polyfs_region::audit::{self, Census};
+use polyfs_region::audit::{self, Auditor};
 use polyfs_region::mem::MemKv;
 use polyfs_region::old::{self, SnapshotView};
 use polyfs_region::{descriptor, old_pages, volume_of};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv as _, KvError, KvRead};
 use polyfs_schema::place::Ino;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::Space;
 use polyfs_schema::snapshot::VolumeEra;
 
@@ -24,7 +24,7 @@ pub(super) fn audit(snapshots: &[VolumeEra], regions: &[MemKv]) -> Result<Vec<St
         }
         let meta: Vec<_> = meta.iter().map(|it| it as &dyn KvRead).collect();
         findings.extend(audit::meta(&meta)?.iter().map(|it| format!("{id:?}: {it}")));
-        for chunk in Census::at_rest(&meta)?.written() {
+        for chunk in Auditor::at_rest(&meta)?.written() {
             match data
                 .iter()
                 .find(|(places, _)| places.contains(chunk.place()))

@@ -3,13 +3,12 @@
 //! It tracks terms, leaders, committed entries and each replica's applied position. A proposal commits if its term is
 //! still the newest when it arrives. A deposed leader does not know of that until it is notified.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_region::leader::Leader;
 use polyfs_region::leader::port::Token;
 use polyfs_region::mem::MemKv;
-use polyfs_region::split::{self, Newborn};
+use polyfs_region::split::{self, ChildRegion};
 use polyfs_schema::command::{Applied, Command, Descriptor};
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use polyfs_schema::split::Split;
@@ -44,7 +43,7 @@ enum Entry {
 pub(super) struct Cut {
     pub(super) split: Split,
     /// The child regions, each with the state of its replica on that node; empty if the split was refused.
-    pub(super) born: Vec<(Newborn, MemKv)>,
+    pub(super) born: Vec<(ChildRegion, MemKv)>,
     /// Whether this replica is the first to apply it.
     pub(super) is_first: bool,
 }
@@ -80,7 +79,7 @@ pub(super) struct Group {
     pub(super) cuts: Vec<Cut>,
     pub(super) reader: Reader,
     /// The replicas that exist. A child's appear as each node applies the split.
-    pub(super) replicas: BTreeMap<NodeId, Replica>,
+    pub(super) replicas: SortedMap<NodeId, Replica>,
 }
 
 /// The result of applying one entry, for the leader that proposed it.
@@ -116,13 +115,13 @@ impl Replica {
         }
     }
 
-    fn split(&mut self, split: &Split) -> Vec<(Newborn, MemKv)> {
+    fn split(&mut self, split: &Split) -> Vec<(ChildRegion, MemKv)> {
         let before = self.epoch();
         let pieces = split::apply(&mut self.state, split).expect("memory does not fail");
         let born = pieces.into_iter().flat_map(|pieces| pieces.born);
         let born: Vec<_> = born
             .map(|newborn| {
-                let state = self.state.give_birth(&newborn);
+                let state = self.state.split_off(&newborn);
                 (newborn, state)
             })
             .collect();
@@ -159,7 +158,7 @@ impl Group {
             log: Vec::new(),
             cuts: Vec::new(),
             reader: Reader::default(),
-            replicas: BTreeMap::new(),
+            replicas: SortedMap::new(),
         };
         for (node, state) in nodes {
             group.add(id, node, state);

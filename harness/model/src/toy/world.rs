@@ -3,11 +3,11 @@
 //! Its loop takes the next event, passes it to a state machine, and executes the outputs. Each state machine's driver
 //! has its own file.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_region::mem::MemKv;
 use polyfs_schema::command::Descriptor;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, VolumeId};
@@ -97,16 +97,16 @@ pub struct World {
     /// In a scripted world: the mounts' requests to regions.
     pub(super) asked: Vec<(Request, Bytes)>,
     pub(super) schedule: Schedule,
-    pub(super) groups: BTreeMap<GroupId, Group>,
+    pub(super) groups: SortedMap<GroupId, Group>,
     /// The master's map.
     pub(super) lines: Vec<RegionLine>,
     pub(super) splits: Splits,
-    pub(super) askers: BTreeMap<(GroupId, NodeId), Askers>,
+    pub(super) askers: SortedMap<(GroupId, NodeId), Askers>,
     pub(super) router: Router,
     pub(super) watcher: Option<Box<super::watcher::Watcher>>,
     pub(super) snapshots: Option<Box<super::snapshots::Snapshots>>,
     pub(super) master: Master,
-    pub(super) clients: BTreeMap<ClientId, Mount>,
+    pub(super) clients: SortedMap<ClientId, Mount>,
     pub(super) history: History,
     /// The duration and history event of the slowest call.
     pub(super) slowest: (Duration, usize),
@@ -118,12 +118,12 @@ pub struct World {
     pub(super) account: Account,
     pub(super) calls_left: u32,
     /// The partitioned nodes.
-    pub(super) cut_off: BTreeSet<NodeId>,
-    pub(super) down: BTreeSet<NodeId>,
+    pub(super) cut_off: SortedSet<NodeId>,
+    pub(super) down: SortedSet<NodeId>,
     pub(super) faults_left: bool,
     /// The paused mounts, and when each resumes.
-    pub(super) paused: BTreeMap<ClientId, u64>,
-    pub(super) dead: BTreeSet<ClientId>,
+    pub(super) paused: SortedMap<ClientId, u64>,
+    pub(super) dead: SortedSet<ClientId>,
     deaths_left: u32,
     /// The next mount that completes an fsync crashes.
     pub(super) dies_synced: bool,
@@ -173,7 +173,7 @@ impl World {
         let random = ChaCha8Rng::seed_from_u64(seed);
         let root = Ino::new(Place::new(polyfs_schema::place::Bucket(1), 0), 1);
         let nodes: Vec<NodeId> = (1..=config.nodes).map(NodeId).collect();
-        let (mut groups, mut lines) = (BTreeMap::new(), Vec::new());
+        let (mut groups, mut lines) = (SortedMap::new(), Vec::new());
         for space in [Space::Meta, Space::Data] {
             for part in 0..config.regions {
                 let group = GroupId(lines.len() as u64 + 1);
@@ -207,12 +207,12 @@ impl World {
             groups,
             lines,
             splits: Splits::new(root, ROOT_SALT),
-            askers: BTreeMap::new(),
+            askers: SortedMap::new(),
             router: Router::default(),
             watcher: None,
             snapshots: None,
             master: Master::new(root),
-            clients: BTreeMap::new(),
+            clients: SortedMap::new(),
             history: History::default(),
             slowest: (Duration::ZERO, 0),
             stalls: super::stalls::Stalls::default(),
@@ -220,11 +220,11 @@ impl World {
             marks: Marks::of(super::MARKS),
             course,
             account: Account::default(),
-            cut_off: BTreeSet::new(),
-            down: BTreeSet::new(),
+            cut_off: SortedSet::new(),
+            down: SortedSet::new(),
             faults_left: true,
-            paused: BTreeMap::new(),
-            dead: BTreeSet::new(),
+            paused: SortedMap::new(),
+            dead: SortedSet::new(),
             deaths_left: DEATHS,
             dies_synced: false,
             uses_extensions: false,
@@ -783,7 +783,7 @@ fn found(space: Space, places: Places, root: Ino) -> MemKv {
         volume: VolumeId(1),
         time: Timestamp::default(),
     };
-    polyfs_region::found(&mut state, &descriptor, Some(&root)).expect("memory does not fail");
+    polyfs_region::bootstrap(&mut state, &descriptor, Some(&root)).expect("memory does not fail");
     let level = polyfs_schema::level::Levels::BUILD.newest;
     polyfs_region::raise_level(&mut state, level).expect("memory does not fail");
     state

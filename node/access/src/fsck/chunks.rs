@@ -1,10 +1,10 @@
 //! The lists of chunks that an audit has to probe, in temporary files.
 
-use polyfs_region::audit::Census;
+use polyfs_region::audit::Auditor;
 use polyfs_region::spill::{Pairs, Scratch, SpillMap};
 use polyfs_schema::codec;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, Pair};
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::volume::Origin;
 
@@ -35,7 +35,7 @@ impl Written {
         }
     }
 
-    pub(super) fn add_all(&mut self, census: &Census) -> Result<(), KvError> {
+    pub(super) fn add_all(&mut self, census: &Auditor) -> Result<(), KvError> {
         for chunk in census.written() {
             self.chunks.insert(&key::chunk(Kind::Chunk, &chunk), &[])?;
             self.count += 1;
@@ -70,7 +70,7 @@ impl Borrowed {
 
     pub(super) fn add(
         &mut self,
-        census: &Census,
+        census: &Auditor,
         chunk: ChunkName,
         origin: Origin,
     ) -> Result<(), KvError> {
@@ -81,7 +81,7 @@ impl Borrowed {
 
     pub(super) fn add_all(
         &mut self,
-        census: &Census,
+        census: &Auditor,
         is_wanted: &dyn Fn(&ChunkName) -> bool,
     ) -> Result<(), KvError> {
         for (chunk, origin) in census.borrowed() {

@@ -22,19 +22,19 @@ mod volumes;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{CompactCollect as _, CompactSort as _, SortedMap};
 use polyfs_net::runtime::Runtime;
-use polyfs_region::audit::{Census, Finding, SpilledAudit};
+use polyfs_region::audit::{Auditor, Finding, SpilledAudit};
 use polyfs_region::lost;
 use polyfs_region::offline::{PathIndex, Paths};
 pub use polyfs_region::spill::Scratch;
 use polyfs_region::spill::SpillMap;
 use polyfs_schema::attr::FileKind;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::KvError;
 use polyfs_schema::master_rpc::RegionLine;
 use polyfs_schema::place::{Ino, Place};
 use polyfs_schema::records::Entry;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{ChunkName, ChunkState, Space};
 use polyfs_schema::stored::Stored as _;
 use thiserror::Error;
@@ -133,7 +133,7 @@ pub async fn run<R: Runtime>(
     access: Access<R>,
     on_progress: &(dyn Fn(Progress) + Sync),
 ) -> Result<Report, FsckError> {
-    let mut auditor = Auditor::new(access, Scratch::in_memory(), on_progress, false).await?;
+    let mut auditor = ClusterAuditor::new(access, Scratch::in_memory(), on_progress, false).await?;
     auditor.run().await.map_err(AuditError::in_memory)
 }
 
@@ -179,7 +179,7 @@ pub async fn run_spilling<R: Runtime>(
     scratch: Scratch,
     on_progress: &(dyn Fn(Progress) + Sync),
 ) -> Result<(Report, Coverage), AuditError> {
-    let mut auditor = Auditor::new(access, scratch, on_progress, true).await?;
+    let mut auditor = ClusterAuditor::new(access, scratch, on_progress, true).await?;
     let report = auditor.run().await?;
     let coverage = auditor.coverage(&report).await?;
     Ok((report, coverage))
@@ -218,7 +218,7 @@ struct Survey {
     borrowed: Borrowed,
 }
 
-struct Auditor<'a, R: Runtime> {
+struct ClusterAuditor<'a, R: Runtime> {
     scratch: Scratch,
     reader: Reader<R>,
     on_progress: &'a (dyn Fn(Progress) + Sync),
@@ -226,7 +226,7 @@ struct Auditor<'a, R: Runtime> {
     unchecked: BTreeSet<Ino>,
 }
 
-impl<'a, R: Runtime> Auditor<'a, R> {
+impl<'a, R: Runtime> ClusterAuditor<'a, R> {
     async fn new(
         access: Access<R>,
         scratch: Scratch,
@@ -262,7 +262,11 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         );
         let (mut paths, mut inodes) = (Paths::new(vec![root]), self.unchecked.clone());
         inodes.extend(depends_on(&skipped, root, FileKind::Directory).then_some(root));
-        let subjects: BTreeSet<Ino> = report.findings.iter().flat_map(Finding::subjects).collect();
+        let subjects: BTreeSet<Ino> = report
+            .findings
+            .iter()
+            .flat_map(Finding::subjects)
+            .compact_collect();
         if !(subjects.is_empty() && skipped.is_empty()) {
             self.tell("looking up paths", 0, None);
             for (root, label) in self.reader.volumes().await?.roots() {
@@ -373,7 +377,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
             .regions()
             .saturating_sub(self.reader.skipped().len()) as u64;
         report.findings.retain(|found| self.is_certain(found));
-        report.findings.sort();
+        report.findings.compact_sort();
         report.findings.dedup();
         Ok(report)
     }
@@ -381,7 +385,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
     /// The findings of a census, apart from those in volumes that are being purged.
     async fn without_purging(
         &self,
-        census: &Census,
+        census: &Auditor,
         mut findings: Vec<Finding>,
     ) -> Result<Vec<Finding>, AuditError> {
         if !findings.is_empty() {
@@ -443,7 +447,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
             }
             self.tell("rechecking findings", 0, Some(pending.len()));
             self.reader.pause(PAUSE).await;
-            let subjects = pending.keys().flat_map(Finding::subjects).collect();
+            let subjects = pending.keys().flat_map(Finding::subjects).compact_collect();
             let (found, unsettled) = self.read_again(subjects).await?;
             let is_settled = |found: &Finding| {
                 let mut subjects = found.subjects().into_iter();
@@ -472,7 +476,7 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         &mut self,
         subjects: BTreeSet<Ino>,
     ) -> Result<(Vec<Finding>, BTreeSet<Ino>), AuditError> {
-        let mut census = Census::of(subjects.clone());
+        let mut census = Auditor::of(subjects.clone());
         let mut before = SortedMap::new();
         for subject in &subjects {
             let records = self.reader.records_of(*subject).await?;
@@ -502,8 +506,8 @@ impl<'a, R: Runtime> Auditor<'a, R> {
         ))
     }
 
-    async fn map_of(&mut self, ino: Ino) -> Result<Census, AuditError> {
-        let mut census = Census::of(BTreeSet::from([ino]));
+    async fn map_of(&mut self, ino: Ino) -> Result<Auditor, AuditError> {
+        let mut census = Auditor::of(BTreeSet::from([ino]));
         for (key, value) in self.reader.records_of(ino).await? {
             census.take(&key, &value);
         }

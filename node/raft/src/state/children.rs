@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use polyfs_collections::SortedMap;
 use polyfs_net::notify::Notify;
 use polyfs_net::runtime::Runtime;
-use polyfs_region::split::Newborn;
+use polyfs_region::split;
 use polyfs_schema::ids::{GroupId, Lineage, ReplicaId};
 use polyfs_schema::planted;
 use polyfs_schema::pool::FirstRegion;
@@ -89,7 +89,7 @@ pub(super) fn fits(split: &Split, membership: &Membership) -> bool {
 
 /// A child region, and the members of its parent at the split.
 pub(super) struct ChildRegion {
-    pub(super) newborn: Newborn,
+    pub(super) newborn: split::ChildRegion,
     pub(super) members: Membership,
 }
 

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use polyfs_region::cuts::Shares;
+use polyfs_region::split_points::PlaceLoads;
 use polyfs_schema::place::Place;
 use polyfs_schema::request::{DataOp, MetaQuery, RequestBody};
 use polyfs_schema::time::Instant;
@@ -50,8 +50,8 @@ impl Load {
     }
 
     /// The distribution of recent requests.
-    pub(crate) fn shares(&self) -> Shares {
-        let mut shares = Shares::default();
+    pub(crate) fn shares(&self) -> PlaceLoads {
+        let mut shares = PlaceLoads::default();
         for place in &self.sample {
             shares.add(*place, 1);
         }

@@ -1,4 +1,4 @@
-//! The master's task for an unfinished clone: it copies the tree, seals it and records that.
+//! The master's task for an unfinished clone: it copies the tree, closes it to imports and records that.
 
 use std::time::Duration;
 
@@ -62,9 +62,9 @@ pub(super) async fn run<R: Runtime>(
         }
     }
     let state = master.state()?;
-    let mut seal = state.catalog.import_seal(state.header.last_volume);
-    seal.open.remove(&id);
-    let mut sweep = Sweep::seal(seal);
+    let mut closed = state.catalog.closed_imports(state.header.last_volume);
+    closed.open.remove(&id);
+    let mut sweep = Sweep::close_imports(closed);
     while let Some(op) = sweep.operation() {
         is_wanted(master, id)?;
         match master.router.volume_op(op).await {
@@ -83,7 +83,9 @@ fn progress_entry<R: Runtime>(
     id: VolumeId,
     copy: &TreeCopy,
 ) -> Option<Entry> {
-    let state = master.state().filter(|it| it.level >= Level::OPERATIONS)?;
+    let state = master
+        .state()
+        .filter(|it| it.level >= Level::RESUMABLE_CLONES)?;
     let progress = copy.progress()?;
     let is_new = state.catalog.copy_progress(id) != Some(&progress);
     is_new.then_some(Entry::Clone(CloneEntry::Progress(id, progress)))

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use polyfs_collections::CompactCollect as _;
 use polyfs_master::entry::{Entry, Reply};
 use polyfs_master::state::{MasterState, retention};
 use polyfs_master::volume::{Expiry, Sweep, listing};
@@ -176,7 +177,7 @@ async fn execute<R: Runtime>(
         VolumeRequest::Policies => {
             let state = master.state()?;
             let all = state.catalog.policies().map(|(id, it)| (id, it.clone()));
-            Some(VolumeReply::Policies(all.collect()))
+            Some(VolumeReply::Policies(all.compact_collect()))
         }
         VolumeRequest::Pools => Some(VolumeReply::Pools(master.state()?.pool_list())),
         VolumeRequest::Writers => with_view(master, |view, state, _| view.writers(state)),
@@ -210,20 +211,20 @@ fn settings(state: &MasterState, session: Option<SessionId>) -> VolumeReply {
         None => state.catalog.iter().map(|(id, _)| id).collect(),
     };
     let all = ids.into_iter().map(|id| (id, state.catalog.settings(id)));
-    VolumeReply::Settings(all.collect())
+    VolumeReply::Settings(all.compact_collect())
 }
 
 fn schedules(state: &MasterState) -> VolumeReply {
     let listed = listing::matching(&state.catalog, None).into_iter();
     let all = listed.filter_map(|(id, _)| Some((id, state.catalog.schedules().get(&id)?.clone())));
-    VolumeReply::Schedules(all.collect())
+    VolumeReply::Schedules(all.compact_collect())
 }
 
 fn retained(state: &MasterState) -> VolumeReply {
     let ids = state.catalog.iter().map(|(id, _)| id);
     VolumeReply::Retained(
         ids.filter(|id| retention::is_retained(state, *id))
-            .collect(),
+            .compact_collect(),
     )
 }
 
@@ -363,17 +364,17 @@ async fn maintain_once<R: Runtime>(
     if due.is_empty() {
         return None;
     }
-    let is_unsealed = |id: &VolumeId| {
+    let accepts_imports = |id: &VolumeId| {
         state
             .catalog
             .clones()
             .get(id)
             .is_some_and(|it| !it.is_copied)
     };
-    if purge.is_none() && due.iter().any(is_unsealed) {
+    if purge.is_none() && due.iter().any(accepts_imports) {
         run(
             master,
-            &mut Sweep::seal(state.catalog.import_seal(state.header.last_volume)),
+            &mut Sweep::close_imports(state.catalog.closed_imports(state.header.last_volume)),
         )
         .await?;
     }

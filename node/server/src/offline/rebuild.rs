@@ -17,17 +17,16 @@ use polyfs_raft::kv::BatchKv;
 use polyfs_raft::log::encode_id;
 use polyfs_raft::state::{replay, unused_lineage};
 use polyfs_raft::store::StoreConfig;
-use polyfs_raft::{machines, sealed_file};
+use polyfs_raft::{checksummed_file, machines};
 use polyfs_recovery::{
-    self as recovery, GroupPlan, HeldShards, Inventory, Loss, Plan, PlanError, Proposal,
-    ResealedLayouts, Survivors,
+    self as recovery, GroupPlan, Plan, PlanError, Proposal, ResealedLayouts, Survivors,
 };
 use polyfs_schema::ids::{GroupId, Lineage, NodeId};
-use polyfs_schema::key::Kind;
 use polyfs_schema::kv::{Kv as _, KvError, KvRead as _};
 use polyfs_schema::level::Level;
 use polyfs_schema::node::Peers;
 use polyfs_schema::node::VoteRecord;
+use polyfs_schema::records::key::Kind;
 use polyfs_schema::stored::Stored;
 use polyfs_store::disk::{Dir, Disk, DiskError, OpenMode};
 use polyfs_store::state::{Reserve, StateDb};
@@ -37,41 +36,11 @@ use super::OfflineError;
 use super::image::{Image, last_applied, records, set_aside};
 use super::shards::visit_shards;
 use crate::bootstrap;
+pub use crate::compat::{apply, plan, plan_with_shards, propose};
 use crate::peers::PEERS;
 
 /// The node record that holds the cluster ID of the last plan whose step 2 is durable.
 const RECOVERED: &str = "recovered";
-
-/// Plans a recovery.
-///
-/// # Errors
-/// As [`PlanError`].
-pub fn plan(survivors: &[Inventory]) -> Result<(Plan, Loss), PlanError> {
-    recovery::plan(survivors, bootstrap::ROOT)
-}
-
-/// As [`plan`], with the [shards](super::held_shards) of each survivor.
-///
-/// # Errors
-/// As [`PlanError`].
-pub fn plan_with_shards(
-    survivors: &[Inventory],
-    shards: &HeldShards,
-) -> Result<(Plan, Loss), PlanError> {
-    recovery::plan_with_shards(survivors, shards, bootstrap::ROOT)
-}
-
-/// As [`plan_with_shards`], with the [layouts of resealed blocks](super::resealed_layouts) if all survivors are on this machine.
-///
-/// # Errors
-/// As [`PlanError`].
-pub fn propose(
-    survivors: &[Inventory],
-    shards: &HeldShards,
-    resealed: Option<&ResealedLayouts>,
-) -> Result<Proposal, PlanError> {
-    recovery::propose(survivors, shards, resealed, bootstrap::ROOT)
-}
 
 /// Adds a node's inventory and shards to `survivors`. `progress` receives the replicas done and their total.
 ///
@@ -97,7 +66,8 @@ pub fn add_survivor<K: Disk>(
     Ok(survivors.add(inventory)?)
 }
 
-/// As [`propose`], in bounded memory. `progress` receives the number of records read since its last call.
+/// Plans a recovery in bounded memory, with the [layouts of resealed blocks](super::resealed_layouts) if all survivors are
+/// on this machine. `progress` receives the number of records read since its last call.
 ///
 /// # Errors
 /// As [`PlanError`].
@@ -130,9 +100,9 @@ fn stored_plan(dir: &impl Dir) -> Result<Option<Plan>, OfflineError> {
         Err(DiskError::NotFound(_)) => return Ok(None),
         opened => opened?,
     };
-    // A plan may exceed the limit of `sealed_file::read`, and has a checksum of its own.
+    // A plan may exceed the limit of `checksummed_file::read`, and has a checksum of its own.
     let len = usize::try_from(file.len()?).unwrap_or(0);
-    let mut bytes = vec![0; len.saturating_sub(sealed_file::SUM_BYTES)];
+    let mut bytes = vec![0; len.saturating_sub(checksummed_file::SUM_BYTES)];
     file.read_at(0, &mut bytes)?;
     Ok(Some(recovery::from_file("recovery plan", &bytes)?))
 }
@@ -158,21 +128,10 @@ pub fn interrupted<D: Dir>(dirs: &[Arc<D>]) -> Result<Option<Plan>, OfflineError
 }
 
 /// Applies a plan to those of its data directories that are on this machine, or resumes that.
+/// `progress` receives the steps done and their total.
 ///
 /// # Errors
 /// When a disk fails; the call can be repeated.
-pub fn apply<D: Dir>(
-    dirs: &[Arc<D>],
-    plan: &Plan,
-    config: &StoreConfig,
-) -> Result<(), OfflineError> {
-    apply_with_progress(dirs, plan, config, &|_, _| ())
-}
-
-/// As [`apply`]; `progress` receives the steps done and their total.
-///
-/// # Errors
-/// As [`apply`].
 pub fn apply_with_progress<D: Dir>(
     dirs: &[Arc<D>],
     plan: &Plan,
@@ -186,8 +145,8 @@ pub fn apply_with_progress<D: Dir>(
             return Err(OfflineError::NoStore("it is not part of this recovery"));
         }
         let reserve = Reserve::open(Arc::clone(dir), config.state.reserve)?;
-        sealed_file::with_reserve(&reserve, || {
-            sealed_file::write(&**dir, RECOVERY_PLAN, &bytes)
+        checksummed_file::with_reserve(&reserve, || {
+            checksummed_file::write(&**dir, RECOVERY_PLAN, &bytes)
         })?;
     }
     for (index, dir) in (0..).zip(dirs) {
@@ -196,7 +155,7 @@ pub fn apply_with_progress<D: Dir>(
             rebuild(dir, plan, config, &step)?;
         }
         identity::reinstate(&**dir)?;
-        sealed_file::remove(&**dir, RECOVERY_PLAN)?;
+        checksummed_file::remove(&**dir, RECOVERY_PLAN)?;
         step(STEPS);
     }
     Ok(())
@@ -220,7 +179,7 @@ fn rebuild<D: Dir>(
     polyfs_raft::staging::finish_merges(db, &[].into())?;
     step(1);
     let save = |identity: StoreIdentity| {
-        sealed_file::with_reserve(db.reserve(), || identity::write(&**dir, &identity))
+        checksummed_file::with_reserve(db.reserve(), || identity::write(&**dir, &identity))
     };
     if db.view()?.get_node(RECOVERED)? != Some(plan.cluster.to_stored()) {
         rebuild_state(db, &log, plan, node)?;

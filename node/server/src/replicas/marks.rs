@@ -6,12 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use polyfs_collections::CompactCollect as _;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_raft::replica::Replica;
 use polyfs_raft::retired::{Mark, Marked};
 use polyfs_raft::store::Found;
-use polyfs_raft::{retired, sealed_file};
+use polyfs_raft::{checksummed_file, retired};
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::planted;
 
@@ -98,7 +99,7 @@ impl<R: Runtime> ReplicaMarks<R> {
             let mark = node.retired.lock().clone();
             let reserve = node.context.state().reserve();
             let write = || retired::write(&*node.context.dir(), Mark::Retired, &mark);
-            sealed_file::with_reserve(reserve, write)
+            checksummed_file::with_reserve(reserve, write)
         });
         Ok(written.await?)
     }
@@ -122,7 +123,7 @@ impl<R: Runtime> ReplicaMarks<R> {
             let records = self.context.state().records()?;
             let held = records.into_iter();
             held.map(|(group, record)| (group, record.replica))
-                .collect()
+                .compact_collect()
         };
         let suspect = {
             let mut suspect = self.suspect.lock();
@@ -178,7 +179,7 @@ impl<R: Runtime> ReplicaMarks<R> {
         let written = self.context.runtime().blocking(Lane::Checkpoint, move || {
             let reserve = node.context.state().reserve();
             let write = || retired::write(&*node.context.dir(), Mark::Suspect, &suspect);
-            sealed_file::with_reserve(reserve, write)
+            checksummed_file::with_reserve(reserve, write)
         });
         Ok(written.await?)
     }

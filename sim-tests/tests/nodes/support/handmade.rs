@@ -9,7 +9,7 @@ use polyfs_access::Access;
 use polyfs_client::ClientConfig;
 use polyfs_driver::{self as client, ClientHandle};
 use polyfs_master::entry::{Entry, Reply as Applied, Role};
-use polyfs_master::state::{Founder, MasterState};
+use polyfs_master::state::{BootstrapNode, MasterState};
 use polyfs_net::find::Finder;
 use polyfs_raft::machines;
 use polyfs_region::{self as region, Root};
@@ -31,7 +31,7 @@ use super::time;
 fn state(cluster: &Cluster) -> MasterState {
     let identity = |node: u64| cluster.nodes[&node].identity();
     let first = identity(1);
-    let founder = Founder {
+    let founder = BootstrapNode {
         store: first.store,
         boot: first.boot,
         process: 1,
@@ -100,7 +100,7 @@ pub(crate) async fn bootstrap_cluster(cluster: &Cluster) {
                         places,
                         epoch,
                     };
-                    region::found(kv, &descriptor, Some(&root))
+                    region::bootstrap(kv, &descriptor, Some(&root))
                 }
             });
             made.await.expect("a replica is made");

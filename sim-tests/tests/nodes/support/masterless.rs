@@ -13,13 +13,13 @@ use polyfs_raft::machines;
 use polyfs_raft::state::Machine;
 use polyfs_raft::types::{GroupApplied, GroupCommand};
 use polyfs_region::leader::port::{Asker, Input, Output, Token};
-use polyfs_region::{Root, found};
+use polyfs_region::{Root, bootstrap};
 use polyfs_schema::command::{Applied, Command, CommandBody, Descriptor};
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, VolumeId};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::node::Peers;
 use polyfs_schema::place::{Bucket, Ino, Place, Places, Salt};
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{
     Answer, Aside, ChunkName, Header, Leadership, MetaOp, MetaReply, Refusal, Renewed, Request,
     RequestBody, SlotUse, Space,
@@ -302,7 +302,7 @@ impl Cluster {
                     volume: VolumeId(1),
                     time: Timestamp::default(),
                 };
-                found(state, &descriptor, (space == Space::Meta).then_some(&root))
+                bootstrap(state, &descriptor, (space == Space::Meta).then_some(&root))
             });
             made.await.expect("a replica is made");
         }

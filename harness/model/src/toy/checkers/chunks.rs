@@ -1,8 +1,7 @@
 //! No live chunk is reclaimed and every other one is; nothing lies beyond a file's end that could come back (P9).
 
-use std::collections::BTreeSet;
-
-use polyfs_region::audit::{self, Census, Finding};
+use polyfs_collections::SortedSet;
+use polyfs_region::audit::{self, Auditor, Finding};
 use polyfs_region::garbage;
 use polyfs_region::mem::MemKv;
 use polyfs_schema::kv::KvError;
@@ -13,8 +12,8 @@ use super::World;
 pub(super) fn check(world: &World) -> Result<Vec<String>, KvError> {
     let meta = world.states_of(Space::Meta);
     let mut found = audit::beyond_ends(&meta, &world.states_of(Space::Data))?;
-    let census = Census::at_rest(&meta)?;
-    let stored: BTreeSet<_> = world
+    let census = Auditor::at_rest(&meta)?;
+    let stored: SortedSet<_> = world
         .regions(Space::Data)
         .flat_map(MemKv::chunk_names)
         .collect();

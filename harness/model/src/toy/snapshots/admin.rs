@@ -221,11 +221,11 @@ async fn copy(driver: &Driver<'_>, mut copy: TreeCopy, clone: VolumeId) {
         }
         copy.on_reply(id, response);
     }
-    let mut seal = master(driver, |state| {
-        state.catalog.import_seal(state.header.last_volume)
+    let mut closed = master(driver, |state| {
+        state.catalog.closed_imports(state.header.last_volume)
     });
-    seal.open.remove(&clone);
-    run(driver, Sweep::seal(seal)).await;
+    closed.open.remove(&clone);
+    run(driver, Sweep::close_imports(closed)).await;
     add(
         driver,
         Entry::Clone(CloneEntry::Copied(clone, copy.into_borrowed())),

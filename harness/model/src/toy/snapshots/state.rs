@@ -1,13 +1,14 @@
 //! What a toy cluster needs for snapshots: the real master's state, and inboxes for the workload's mounts and requests.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_client::port::{CallId, Input, Output};
+use polyfs_collections::SortedMap;
 use polyfs_master::entry::Entry;
 use polyfs_master::operator;
-use polyfs_master::state::{Founder, MasterState};
+use polyfs_master::state::{BootstrapNode, MasterState};
 use polyfs_region::leader::{Leader, port};
 use polyfs_schema::ids::{BootNumber, ClusterId, GroupId, NodeId, Renewal, SessionId, StoreId};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
@@ -45,7 +46,7 @@ pub(in crate::toy) enum SnapshotEvent {
 #[derive(Default)]
 pub(super) struct Guest {
     pub(super) root: Option<Ino>,
-    pub(super) outcomes: BTreeMap<CallId, Outcome>,
+    pub(super) outcomes: SortedMap<CallId, Outcome>,
 }
 
 pub(in crate::toy) struct Snapshots {
@@ -53,8 +54,8 @@ pub(in crate::toy) struct Snapshots {
     pub(super) master: MasterState,
     pub(super) closed: BTreeSet<SessionId>,
     pub(super) acks: Vec<(SessionId, EraNotice, bool)>,
-    pub(super) guests: BTreeMap<ClientId, Guest>,
-    pub(super) answers: BTreeMap<u64, Answer>,
+    pub(super) guests: SortedMap<ClientId, Guest>,
+    pub(super) answers: SortedMap<u64, Answer>,
     /// The workload may be able to continue.
     pub(super) has_news: bool,
     last_id: u64,
@@ -63,13 +64,13 @@ pub(in crate::toy) struct Snapshots {
 /// The requests in the cluster's own session. Leaders also send them in worlds without snapshots.
 #[derive(Default)]
 pub(in crate::toy) struct ClusterRequests {
-    source_reads: BTreeMap<u64, From>,
+    source_reads: SortedMap<u64, From>,
     last_id: u64,
 }
 
 impl Snapshots {
     pub(super) fn new(root: Ino) -> Self {
-        let founder = Founder {
+        let founder = BootstrapNode {
             store: StoreId::default(),
             boot: BootNumber::default(),
             process: 0,
@@ -81,8 +82,8 @@ impl Snapshots {
             master: MasterState::found(ClusterId(1), founder, root),
             closed: BTreeSet::new(),
             acks: Vec::new(),
-            guests: BTreeMap::new(),
-            answers: BTreeMap::new(),
+            guests: SortedMap::new(),
+            answers: SortedMap::new(),
             has_news: false,
             last_id: 0,
         }
