@@ -11,6 +11,7 @@ use polyfs_schema::vfs::CallContext;
 use polyfs_schema::volume::VolumeSettings;
 
 use super::deadlines::Deadlines;
+use super::diagnosis::Causes;
 use super::era::MountEra;
 use super::ids::RequestId;
 use super::links::LinkEstimates;
@@ -49,6 +50,7 @@ pub(super) struct Env {
     pub(super) rng: Rng,
     pub(super) out: VecDeque<Output>,
     pub(super) notices: VecDeque<Notice>,
+    pub(super) causes: Causes,
     pub(super) links: LinkEstimates,
     pub(super) timers: Timers,
     pub(super) deadlines: Deadlines,
@@ -72,6 +74,7 @@ impl Env {
             rng: Rng::new(seed),
             out: VecDeque::new(),
             notices: VecDeque::new(),
+            causes: Causes::default(),
             links: LinkEstimates::default(),
             timers: Timers::default(),
             deadlines: Deadlines::default(),
@@ -82,7 +85,7 @@ impl Env {
 
     /// Whether the driver and all nodes support map changes and dormant mounts.
     pub(super) fn may_idle(&self) -> bool {
-        self.minimises_idle_traffic && self.level >= Level::INTEGRITY
+        self.minimises_idle_traffic && self.level >= Level::IDLE_MOUNTS
     }
 
     pub(super) fn context(&self, id: CallId) -> CallContext {

@@ -26,6 +26,7 @@ mod calls;
 mod content;
 mod deadlines;
 mod deferred;
+pub mod diagnosis;
 mod env;
 mod era;
 mod era_notices;
@@ -74,6 +75,7 @@ use self::calls::signals;
 pub use self::content::cache::DEFERRED_QUEUE;
 use self::content::{disk_results, leaders, pages};
 pub use self::deferred::state::DeferredStats;
+use self::diagnosis::{IoCause, Wait};
 pub use self::env::ClientConfig;
 use self::env::Env;
 use self::handover::Handover;
@@ -398,6 +400,17 @@ impl Client {
         self.parts.metadata.hints.paths.of(ino)
     }
 
+    /// What a running call on the inode `ino` waits for. It scans the open requests, and changes nothing.
+    pub fn wait_of(&mut self, id: CallId, ino: Option<Ino>) -> Option<Wait> {
+        calls::waits::find(&mut self.parts, id, ino)
+    }
+
+    /// Why a call on the inode `ino` has just failed with EIO.
+    #[must_use]
+    pub fn io_cause(&self, id: CallId, ino: Option<Ino>) -> IoCause {
+        self.parts.env.causes.of(id, ino)
+    }
+
     /// The locks that this mount's programs hold.
     pub fn held_locks(&self) -> impl Iterator<Item = (Ino, LockOwner, LockRange)> {
         self.parts.locks.held()
@@ -450,6 +463,9 @@ impl Client {
     ) -> Result<(Self, Ino), ImportError> {
         let mut parts = Parts::new(Env::new(config, seed, now));
         let (handover, root) = Handover::import(&mut parts, record)?;
+        for ino in parts.files.failed_files() {
+            parts.env.causes.set_for_file(ino, IoCause::PreviousWorker);
+        }
         Ok((Self { parts, handover }, root))
     }
 
@@ -466,6 +482,12 @@ impl Client {
 
     /// Records that a crashed predecessor lost writes to a file. Its next fsync fails.
     pub fn mark_lost(&mut self, ino: Ino) {
+        self.mark_lost_to(ino, IoCause::PreviousWorker);
+    }
+
+    /// As [`Self::mark_lost`], for another cause.
+    pub fn mark_lost_to(&mut self, ino: Ino, cause: IoCause) {
+        self.parts.env.causes.set_for_file(ino, cause);
         self.parts.files.mark_lost(ino);
     }
 

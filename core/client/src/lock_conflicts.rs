@@ -4,9 +4,9 @@
 //! was the last one. A lock can therefore look held just after its file was closed. If that may be the case, the conflict is
 //! tested again for a short time. A conflict with a local process that has closed nothing is reported at once.
 
-use alloc::collections::BTreeMap;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::Handle;
@@ -29,7 +29,7 @@ enum Closing {
 
 /// The open files of a mount that may own locks and may be closing.
 #[derive(Debug, Default)]
-pub struct ClosingFiles(BTreeMap<(Ino, Handle), Closing>);
+pub struct ClosingFiles(SortedMap<(Ino, Handle), Closing>);
 
 impl ClosingFiles {
     /// A descriptor of the file was closed.

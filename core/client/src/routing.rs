@@ -5,7 +5,7 @@
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use polyfs_collections::SortedMap;
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::attr::{Attr, FileKind};
 use polyfs_schema::ids::{Epoch, GroupId, NodeId};
 use polyfs_schema::limits::{CLOCK_DRIFT_PPM, LEASE_TERM};
@@ -112,7 +112,7 @@ impl RegionMap {
 
     fn reindex(&mut self) {
         let mut lines: Vec<&RegionLine> = self.lines.values().collect();
-        lines.sort_by_key(|line| line.epoch);
+        lines.compact_sort_by_key(|line| line.epoch);
         self.index = lines
             .into_iter()
             .map(|line| ((line.space, line.places.start), line.group))

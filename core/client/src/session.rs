@@ -125,7 +125,7 @@ impl Session {
 
     /// Whether this mount is the unfenced writer of an exclusive volume (P16); `None` until a renewal shows it.
     pub(super) fn is_sole_writer(&self, env: &Env) -> Option<bool> {
-        if env.config.read_only || env.level < Level::INTEGRITY || self.is_denied() {
+        if env.config.read_only || env.level < Level::EXCLUSIVE_VOLUMES || self.is_denied() {
             return Some(false);
         }
         self.is_exclusive
@@ -384,6 +384,7 @@ impl Session {
             }
             // A mount never sends these requests.
             MasterReply::Status(_)
+            | MasterReply::TypedStatus(..)
             | MasterReply::Joined(_)
             | MasterReply::ComeBackEmpty
             | MasterReply::Removed

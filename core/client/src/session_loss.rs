@@ -13,6 +13,8 @@ use super::deferred::driver;
 use super::locks::reclaim::Reclaim;
 use super::ops::machine::OpEvent;
 use super::parts::Parts;
+use super::requests::waits;
+use crate::diagnosis::IoCause;
 use crate::port::Output;
 
 /// Other mounts may hold the selected files' locks now. Every handle of a locked file is revoked, whichever owner held the lock.
@@ -32,6 +34,7 @@ fn lose_locks(parts: &mut Parts, selects: &dyn Fn(Ino) -> bool) {
         parts.files.revoke_handles(ino);
         completion::give_up_job(parts, ino);
         outage::after_lock_loss(&mut parts.content_context(), ino);
+        parts.env.causes.set_for_file(ino, IoCause::LocksLost);
     }
     if !lost.is_empty() {
         outage::withhold_acknowledgements(&mut parts.content_context());
@@ -63,6 +66,7 @@ pub(super) fn recover(parts: &mut Parts) {
     }
     let deferred = parts.requests.of_deferral();
     for id in parts.requests.end_session().into_iter().chain(deferred) {
+        waits::record_failure(&mut parts.request_context(), id, IoCause::SessionExpired);
         completion::finish(parts, id, Answer::Meta(Err(FsError::Io)), None);
     }
     lose_locks(parts, &|_| !reclaims);

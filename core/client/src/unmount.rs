@@ -11,6 +11,7 @@ use polyfs_schema::time::Instant;
 use super::calls::locking;
 use super::content::{handles, lease, outage, timeouts, view_leases};
 use super::deferred::driver;
+use super::diagnosis::IoCause;
 use super::notices::LossCause;
 use super::parts::{Parts, Unmount};
 use super::timers::Wake;
@@ -27,6 +28,9 @@ pub(super) fn start(parts: &mut Parts) {
         };
         parts.deferral.set_draining(true);
         handles::sync_everything(&mut parts.content_context());
+        for id in parts.locks.lock_calls(|_| true) {
+            parts.env.causes.set(id, IoCause::Unmounting);
+        }
         locking::fail_lock_waits(parts, FsError::Io);
     }
 }

@@ -1,11 +1,12 @@
 //! The interface through which a mount calls its client.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use polyfs_client::SuspendError;
+use polyfs_client::diagnosis::{IoCause, Wait};
 use polyfs_client::kernel_cache::{AttrReply, AttrRequest, FileVersion};
 use polyfs_client::port::{CallId, Input, Signal};
 use polyfs_schema::attr::Attr;
@@ -13,7 +14,7 @@ use polyfs_schema::level::Level;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::place::Ino;
 use polyfs_schema::snapshot::SnapshotName;
-use polyfs_schema::time::{Instant, Now};
+use polyfs_schema::time::{Instant, Now, Timestamp};
 use polyfs_schema::vfs::{Call, CallContext, Handle, Outcome};
 use polyfs_schema::volume::VolumeStats;
 
@@ -37,7 +38,7 @@ pub struct ClientHandle(pub(crate) Arc<dyn Calls>);
 
 /// The driver, without its runtime's type.
 pub(crate) trait Calls: Send + Sync {
-    fn call(&self, context: CallContext, call: Call, done: Done) -> CallId;
+    fn call(&self, context: CallContext, call: Call, id: &OnceLock<CallId>, done: Done) -> CallId;
     fn feed(&self, input: Input);
     /// Changes the client under its lock, then carries out its output.
     fn update(&self, change: &mut dyn FnMut(&mut Inner, Now));
@@ -46,7 +47,7 @@ pub(crate) trait Calls: Send + Sync {
     fn statfs(&self) -> &Statfs;
     fn interrupt(&self, call: CallId, signal: Signal);
     fn level(&self) -> Level;
-    fn now(&self) -> Instant;
+    fn now(&self) -> Now;
     fn keeps_pages(&self, handle: Handle) -> bool;
     fn attr_reply(&self, request: AttrRequest, attr: &Attr) -> AttrReply;
     fn holds_mtime(&self, ino: Ino) -> bool;
@@ -74,7 +75,30 @@ impl ClientHandle {
 
     /// [`Self::call`] for a process with this umask and privilege.
     pub fn call_with(&self, context: CallContext, call: Call, done: Done) -> CallId {
-        self.0.call(context, call, done)
+        self.call_tracked(context, call, &OnceLock::new(), done)
+    }
+
+    /// As [`Self::call_with`], and stores the call's ID in the empty `id` before `done` can run.
+    pub fn call_tracked(
+        &self,
+        context: CallContext,
+        call: Call,
+        id: &OnceLock<CallId>,
+        done: Done,
+    ) -> CallId {
+        self.0.call(context, call, id, done)
+    }
+
+    /// See [`polyfs_client::Client::wait_of`].
+    #[must_use]
+    pub fn wait_of(&self, call: CallId, ino: Option<Ino>) -> Option<Wait> {
+        self.0.inner().lock().client.wait_of(call, ino)
+    }
+
+    /// See [`polyfs_client::Client::io_cause`].
+    #[must_use]
+    pub fn io_cause(&self, call: CallId, ino: Option<Ino>) -> IoCause {
+        self.0.inner().lock().client.io_cause(call, ino)
     }
 
     /// An inode's attributes as this mount last received them, if it still has them. They may be outdated.
@@ -118,7 +142,13 @@ impl ClientHandle {
     /// The runtime's monotonic clock.
     #[must_use]
     pub fn now(&self) -> Instant {
-        self.0.now()
+        self.0.now().mono
+    }
+
+    /// The runtime's wall clock.
+    #[must_use]
+    pub fn wall_time(&self) -> Timestamp {
+        self.0.now().wall
     }
 
     /// The feature level that the cluster is known to have reached.
@@ -325,6 +355,12 @@ impl ClientHandle {
                 inner.client.mark_lost(*ino);
             }
         });
+    }
+
+    /// As [`Self::mark_lost`], for one file and another cause.
+    pub fn mark_lost_to(&self, ino: Ino, cause: IoCause) {
+        self.0
+            .update(&mut |inner, _| inner.client.mark_lost_to(ino, cause));
     }
 
     /// Numbers new handles above `floor`.

@@ -23,7 +23,7 @@ mod statfs;
 mod writer;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -311,7 +311,6 @@ impl<R: Runtime> Driver<R> {
     }
 
     fn perform_output(self: &Arc<Self>, output: Output) {
-        tracing::trace!(?output, "client");
         match output {
             Output::Send {
                 message,
@@ -529,7 +528,6 @@ fn sends_first(effects: &mut [Effect]) {
 impl Inner {
     /// Gives the client an input, and collects its effects. Wakes the timer task if a timer has moved closer.
     fn step(&mut self, now: Now, input: Input, losses: &Losses, wakeup: &Notify) -> Vec<Effect> {
-        tracing::trace!(?input, "client");
         self.client.handle_input(now, input);
         let mut effects = self.drain();
         // Notices go first: the process may exit as soon as it learns that the unmount is over.
@@ -612,11 +610,12 @@ impl Inner {
 }
 
 impl<R: Runtime> Calls for Arc<Driver<R>> {
-    fn call(&self, context: CallContext, call: Call, done: Done) -> CallId {
+    fn call(&self, context: CallContext, call: Call, id: &OnceLock<CallId>, done: Done) -> CallId {
         let mut name = CallId(0);
         self.drive(|inner| {
             inner.next_call += 1;
             name = CallId(inner.next_call);
+            id.get_or_init(|| name);
             inner.waiting.insert(name, (done, inner.meter.begin(&call)));
             inner.client.set_context(name, context);
             Input::Call { id: name, call }
@@ -656,8 +655,8 @@ impl<R: Runtime> Calls for Arc<Driver<R>> {
         });
     }
 
-    fn now(&self) -> Instant {
-        self.access.runtime().now().mono
+    fn now(&self) -> Now {
+        self.access.runtime().now()
     }
 
     fn level(&self) -> Level {

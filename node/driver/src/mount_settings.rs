@@ -9,7 +9,7 @@ use polyfs_schema::volume::{VolumeReply, VolumeRequest, VolumeSettings};
 /// Makes a renewal return the settings too, if the master supports that.
 pub(crate) fn outgoing(request: MasterRequest, level: Level) -> MasterRequest {
     match request {
-        MasterRequest::Renew { session, .. } if level >= Level::INTEGRITY => {
+        MasterRequest::Renew { session, .. } if level >= Level::RENEWAL_SETTINGS => {
             MasterRequest::RenewWithSettings { session }
         }
         request => request,

@@ -147,7 +147,7 @@ impl<R: Runtime> SealedReads<R> {
             tracing::warn!(ino = ?chunk.ino, offset_mib = chunk.number, ?holders, needed = sealed.layout.data_shards, %error, "cannot read a sealed block; returning EIO. Run `polyfs status` and `polyfs fsck`");
             return (Reply::Answer(Answer::Data(Err(FsError::Io))), Bytes::new());
         }
-        tracing::debug!(?chunk, %error, "cannot read a sealed block; requesting its layout again");
+        polyfs_log::debug!(?chunk, %error, "cannot read a sealed block; requesting its layout again");
         runtime.sleep(outage.min(RETRY_PAUSE_MAX)).await;
         // The client treats this as a failed delivery: it finds the leader and repeats the read there.
         (Reply::Refused(Refused::Overloaded), Bytes::new())

@@ -9,10 +9,11 @@ use polyfs_schema::request::{self, Answer, DataReply, MetaOp, MetaQuery, MetaRep
 use super::{batched, gather, locking, runner};
 use crate::content::{commit, grant, prefetch, queue, view_leases};
 use crate::deferred::driver;
+use crate::diagnosis::IoCause;
 use crate::ids::RequestId;
 use crate::parts::Parts;
 use crate::requests::pending::Owner;
-use crate::requests::{admission, batching, receive, send};
+use crate::requests::{admission, batching, receive, send, waits};
 use crate::routing::Route;
 
 /// Sends every request that is ready.
@@ -40,6 +41,9 @@ pub(crate) fn send_ready(parts: &mut Parts) {
 
 /// Fails a request that has no response. If a call shares it with a write-back, only the call fails.
 pub(crate) fn give_up(parts: &mut Parts, id: RequestId) {
+    if let Some(wait) = waits::of_request(&parts.request_context(), id) {
+        waits::record_failure(&mut parts.request_context(), id, IoCause::TimedOut(wait));
+    }
     if let Some(answer) = parts.requests.failure(id) {
         match batching::detach(&mut parts.request_context(), id) {
             Some(follower) => batched::fail(parts, &follower, &answer),
@@ -48,9 +52,10 @@ pub(crate) fn give_up(parts: &mut Parts, id: RequestId) {
     }
 }
 
-/// Ends a file's job by failing its open requests.
+/// Ends a file's job after a session loss, by failing its open requests.
 pub(crate) fn give_up_job(parts: &mut Parts, ino: Ino) {
     for id in parts.requests.of_job(ino) {
+        waits::record_failure(&mut parts.request_context(), id, IoCause::SessionExpired);
         if let Some(answer) = parts.requests.failure(id) {
             finish(parts, id, answer, None);
         }
@@ -65,6 +70,15 @@ pub(crate) fn finish(
     received: Option<(Route, Option<request::Views>)>,
 ) {
     let (route, views) = received.unzip();
+    if let (Answer::Meta(Err(FsError::Io)) | Answer::Data(Err(FsError::Io)), Some(route)) =
+        (&answer, &route)
+    {
+        let cause = match matches!(answer, Answer::Data(_)) {
+            true => IoCause::Unreadable(route.group, route.node),
+            false => IoCause::Rejected(route.group, route.node),
+        };
+        waits::record_failure(&mut parts.request_context(), id, cause);
+    }
     let Some(retired) = receive::retire(&mut parts.request_context(), id, &answer, route.as_ref())
     else {
         return;

@@ -8,6 +8,7 @@ use polyfs_schema::vfs::{Call, LockOwner, Outcome};
 
 use super::runner;
 use crate::content::replies;
+use crate::diagnosis::IoCause;
 use crate::ops::locks::LockCall;
 use crate::ops::machine::OpEvent;
 use crate::ops::single::Single;
@@ -68,6 +69,7 @@ pub(super) fn on_returned(parts: &mut Parts, ino: Ino, grant: u64, op: MetaOp, o
         return;
     }
     for task in parts.locks.delegations.take_waiting(ino) {
+        runner::record_cause(parts, task, IoCause::UnlockFailed);
         runner::step_waiting(parts, task, OpEvent::Meta(Err(FsError::Io)));
     }
     if parts.unmount == Unmount::No && !parts.session.is_denied() {
@@ -129,6 +131,7 @@ pub(super) fn start(parts: &mut Parts, id: CallId, call: Call) {
             count_lock_call(parts, ino);
             runner::start_call(parts, id, LockCall::set(ino, owner, lock, wait));
             if parts.unmount != Unmount::No {
+                parts.env.causes.set(id, IoCause::Unmounting);
                 runner::stop_lock_wait(parts, id, FsError::Io);
             }
         }
@@ -174,6 +177,7 @@ pub(super) fn on_released(parts: &mut Parts, ino: Ino, owner: LockOwner, failed:
     }
     for (id, call) in waiting {
         if failed {
+            parts.env.causes.set(id, IoCause::UnlockFailed);
             replies::send(&mut parts.content_context(), id, Err(FsError::Io));
         } else {
             start(parts, id, call);

@@ -7,3 +7,4 @@ mod gather;
 pub(super) mod locking;
 pub(super) mod runner;
 pub(super) mod signals;
+pub(super) mod waits;

@@ -16,6 +16,7 @@ use super::{gather, locking};
 use crate::content::cache::Barrier;
 use crate::content::{barrier, grant, handles, leaders, prefetch, replies};
 use crate::deferred::gate;
+use crate::diagnosis::IoCause;
 use crate::ids::TaskId;
 use crate::ops::machine::{Next, Op, OpContext, OpEvent, event_of};
 use crate::ops::single::Single;
@@ -198,6 +199,10 @@ fn perform(parts: &mut Parts, id: TaskId, next: Next, route: Option<Route>) {
             gather::start(parts, id, attr)
         }
         Next::Done(outcome) => finish(parts, id, outcome),
+        Next::GiveUp(cause) => {
+            record_cause(parts, id, cause);
+            finish(parts, id, Err(FsError::Io));
+        }
         Next::Opened {
             attr,
             grant,
@@ -219,6 +224,13 @@ fn perform(parts: &mut Parts, id: TaskId, next: Next, route: Option<Route>) {
             }
             report_orphans(parts);
         }
+    }
+}
+
+/// Records why a task's call is about to fail with EIO.
+pub(super) fn record_cause(parts: &mut Parts, id: TaskId, cause: IoCause) {
+    if let Some(call) = parts.tasks.call(id) {
+        parts.env.causes.set(call, cause);
     }
 }
 
@@ -427,7 +439,7 @@ pub(crate) fn on_orphan_query(parts: &mut Parts, inos: Vec<Ino>) {
 pub(crate) fn report_volume(parts: &mut Parts) {
     if let Some(volume) = parts.env.volume
         && parts.session.is_sole_writer(&parts.env) == Some(true)
-        && parts.env.level >= Level::OPERATIONS
+        && parts.env.level >= Level::WRITER_VOLUME_REPORTS
         && parts.unmount == Unmount::No
         && !planted!("retained_writer_keeps_all_orphans")
     {
@@ -455,7 +467,7 @@ fn report_orphans(parts: &mut Parts) {
         handles::forget_orphans(&mut parts.content_context(), &inos);
         let told = Continuation::OrphansReported(inos.clone());
         let report = match parts.env.volume {
-            Some(volume) if parts.env.level >= Level::INTEGRITY => {
+            Some(volume) if parts.env.level >= Level::VOLUME_ORPHANS => {
                 MetaOp::NotOpenIn { inos, volume }
             }
             _ => MetaOp::NotOpen { inos },
@@ -467,6 +479,7 @@ fn report_orphans(parts: &mut Parts) {
 /// Locks were lost. A rename that they guarded must not go ahead later and replace the next holder's file.
 pub(crate) fn fail_barriers(parts: &mut Parts) {
     for task in parts.files.take_barriers().into_keys() {
+        record_cause(parts, task, IoCause::LocksLost);
         step(parts, task, OpEvent::Meta(Err(FsError::Io)), None);
     }
 }

@@ -8,6 +8,7 @@ use polyfs_schema::vfs::Reply;
 
 use super::{completion, dispatch, locking, runner};
 use crate::content::{handles, replies, withdraw};
+use crate::diagnosis::IoCause;
 use crate::interrupts::{Abandoned, Deferred, Kind, Pending, Subject};
 use crate::parts::Parts;
 use crate::port::{CallId, Output, Signal};
@@ -117,6 +118,7 @@ fn abandon_mutation(parts: &mut Parts, id: CallId, call: &Pending) {
 
 fn abandon(parts: &mut Parts, id: CallId, abandoned: Abandoned, error: FsError) {
     parts.interrupts.abandon(id, abandoned);
+    parts.env.causes.set(id, IoCause::Interrupted);
     parts.env.out.push_back(Output::Reply {
         id,
         outcome: Err(error),

@@ -11,7 +11,8 @@ use polyfs_schema::request::MetaReply;
 
 use super::cache::Barrier;
 use super::context::ContentContext;
-use super::{pages, queue, timeouts};
+use super::{pages, queue, timeouts, waits};
+use crate::diagnosis::IoCause;
 use crate::ids::TaskId;
 use crate::timers::Wake;
 
@@ -91,7 +92,11 @@ pub(crate) fn poll(
     let failed = if barrier.mapped.is_empty() && barrier.targets.is_empty() {
         cx.env.deadlines.extend(cx.files.saved, call);
         let mut files = barrier.must_be_complete.into_iter();
-        files.any(|ino| cx.files.barriers.take_loss(ino))
+        let lost = files.find(|ino| cx.files.barriers.take_loss(*ino));
+        if let Some(ino) = lost {
+            cx.env.causes.inherit(call, ino);
+        }
+        lost.is_some()
     } else if let Some(deadline) = deadline.filter(|deadline| now < *deadline) {
         if barrier.wake <= now {
             barrier.wake = deadline;
@@ -100,6 +105,8 @@ pub(crate) fn poll(
         cx.files.barriers.waiting.insert(task, barrier);
         return None;
     } else {
+        let wait = waits::of_barrier(cx, &barrier);
+        cx.env.causes.set(call, IoCause::TimedOut(wait));
         true
     };
     let result = if failed {

@@ -204,6 +204,15 @@ impl ContentCache {
         }
     }
 
+    /// The files with an error that a later call will report, possibly repeated.
+    pub(crate) fn failed_files(&self) -> impl Iterator<Item = Ino> {
+        let has_failed = |it: &&OpenHandle| it.revoked || it.error.or(it.error_at_close).is_some();
+        let open = self.handles.values().filter(has_failed).map(|it| &it.ino);
+        open.chain(self.unreported.keys())
+            .chain(self.barriers.incomplete.iter())
+            .copied()
+    }
+
     pub(crate) fn next_close(&mut self) -> Option<Close> {
         self.closes.pop_front()
     }

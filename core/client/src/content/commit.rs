@@ -30,6 +30,7 @@ use super::prefetch_state::Head;
 use super::queued::ContentCall;
 use super::scatter::write_op;
 use super::{borrowed, copy, follow_up, lease, pages, queue, replies, tail};
+use crate::diagnosis::IoCause;
 use crate::notices::LossCause;
 use crate::ops::single::Single;
 use crate::port::CallId;
@@ -107,9 +108,9 @@ fn data_op(
 
 /// Starts a job. The file must have none.
 pub(super) fn start_job(cx: &mut ContentContext<'_>, ino: Ino, mut plan: Plan, finish: Finish) {
-    if cx.env.level < Level::INTEGRITY {
+    if cx.env.level < Level::TAIL_CLEARS {
         drop_serials(&mut plan);
-    } else if cx.env.level >= Level::OPERATIONS {
+    } else if cx.env.level >= Level::SCATTERED_WRITES {
         merge_allocations(&mut plan);
     }
     let file = cx.files.file(ino);
@@ -145,7 +146,7 @@ pub(super) fn start_job(cx: &mut ContentContext<'_>, ino: Ino, mut plan: Plan, f
         Finish::WriteBack(writes) => Pipeline::from_tail(&mut plan, writes),
         Finish::Call(_) => Pipeline::default(),
     };
-    let combines = cx.env.level >= Level::OPERATIONS
+    let combines = cx.env.level >= Level::SCATTERED_WRITES
         && matches!(finish, Finish::WriteBack(_))
         && !core::mem::take(&mut file.back.separates_chunks);
     file.job = Some(Job {
@@ -480,6 +481,7 @@ pub(super) fn fail_partial_call(cx: &mut ContentContext<'_>, ino: Ino) {
     };
     if let Some(call) = file.queue.pop_front_if(|call| call.id() == id) {
         replies::report_loss(cx.metadata, cx.env, ino, LossCause::IncompleteCall);
+        cx.env.causes.set(id, IoCause::LeaseLost);
         replies::fail_waiting(cx, &call, FsError::Io);
     }
 }

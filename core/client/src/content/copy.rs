@@ -58,6 +58,9 @@ pub(super) fn enqueue(
         len: len.min(BYTES_MAX),
         is_hole: false,
     };
+    if cx.files.is_revoked(Some(source.handle)) {
+        cx.env.causes.inherit(id, source.ino);
+    }
     match checked {
         Err(error) => replies::send(cx, id, Err(error)),
         Ok(()) if source.ino == target => queue::enqueue(cx, target, ContentCall::CopyTo(copy)),

@@ -32,7 +32,7 @@ pub(crate) fn on_result(cx: &mut ContentContext<'_>, id: LookupId, data: Option<
 
 pub(crate) fn on_timeout(cx: &mut ContentContext<'_>, id: LookupId) {
     if let Some(lookup) = cx.files.disk.time_out(id) {
-        tracing::debug!(?id, "disk cache lookup timed out");
+        polyfs_log::debug!(?id, "disk cache lookup timed out");
         on_miss(cx, lookup);
     }
 }

@@ -52,5 +52,6 @@ mod tail;
 pub(super) mod timeouts;
 mod unsaved;
 pub(super) mod view_leases;
+pub(super) mod waits;
 pub(super) mod withdraw;
 mod write;

@@ -11,6 +11,7 @@ use super::cache::ContentCache;
 use super::context::ContentContext;
 use super::file::write_back_due;
 use super::{pages, queue, replies};
+use crate::diagnosis::IoCause;
 use crate::notices::LossCause;
 use crate::timers::Wake;
 
@@ -60,10 +61,12 @@ pub(crate) fn withhold_acknowledgements(cx: &mut ContentContext<'_>) {
             .is_some_and(|file| file.has_bytes())
         {
             opened.error.get_or_insert(FsError::Io);
+            cx.env.causes.set_for_file(opened.ino, IoCause::LocksLost);
         }
     }
     for ino in cx.files.used_files() {
         for waiter in core::mem::take(&mut cx.files.file(ino).back.syncs) {
+            cx.env.causes.set(waiter.id, IoCause::LocksLost);
             replies::fail_sync(cx, ino, &waiter, FsError::Io);
         }
     }

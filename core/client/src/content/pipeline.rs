@@ -142,7 +142,7 @@ impl Pipeline {
                 batch.is_planned = true;
             }
             plan::allocate(content, &chunks, &mut self.allocations);
-            if level >= Level::OPERATIONS {
+            if level >= Level::SCATTERED_WRITES {
                 plan::merge_allocations(&mut self.allocations);
             }
         }

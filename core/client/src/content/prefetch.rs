@@ -54,7 +54,7 @@ pub(crate) fn on_open(cx: &mut ContentContext<'_>, ino: Ino) {
 /// A lookup of a file needed a query, and no open is expected to follow.
 pub(crate) fn on_stat_miss(cx: &mut ContentContext<'_>, dir: Ino) {
     let now = cx.env.now.mono;
-    if cx.env.level < Level::INTEGRITY
+    if cx.env.level < Level::PAGED_PREFETCH
         || cx.regions.spans_regions(dir)
         || cx.files.prefetch.free_bytes() < LISTING_BYTES
         || !cx.session.is_valid(now)
@@ -166,7 +166,7 @@ fn request_predicted(cx: &mut ContentContext<'_>) {
             .cached_response(cx.regions, cx.session, cx.env, &list)
             .is_none()
         {
-            let query = match cx.env.level >= Level::INTEGRITY {
+            let query = match cx.env.level >= Level::PAGED_PREFETCH {
                 true => MetaQuery::PrefetchEntries {
                     dir,
                     after: Cookie::DOT_DOT,

@@ -22,7 +22,8 @@ pub(super) fn holds_up(cx: &mut ContentContext<'_>, ino: Ino, call: &ContentCall
         call,
         ContentCall::Write { .. } | ContentCall::Allocate { .. } | ContentCall::CopyTo(_)
     );
-    if !sets_mtime || cx.env.level < Level::OPERATIONS || planted!("write_keeps_future_time") {
+    if !sets_mtime || cx.env.level < Level::CLOCK_CORRECTION || planted!("write_keeps_future_time")
+    {
         return false;
     }
     let now = cx.env.now;

@@ -12,6 +12,7 @@ use super::cache::{Close, ContentCache};
 use super::context::ContentContext;
 use super::file::SyncWaiter;
 use super::queued::ContentCall;
+use crate::diagnosis::IoCause;
 use crate::env::Env;
 use crate::metadata::cache::MetadataCache;
 use crate::notices::{LossCause, Notice};
@@ -107,6 +108,9 @@ pub(super) fn end_wait(
 }
 
 pub(super) fn report_loss(metadata: &MetadataCache, env: &mut Env, ino: Ino, cause: LossCause) {
+    if cause != LossCause::IncompleteCall {
+        env.causes.set_for_file(ino, IoCause::WritesLost(cause));
+    }
     env.out.push_back(Output::Lost { ino });
     notify(metadata, env, ino, Some(cause));
 }

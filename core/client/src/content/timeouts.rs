@@ -13,7 +13,8 @@ use polyfs_schema::time::Instant;
 use super::cache::ContentCache;
 use super::context::ContentContext;
 use super::queued::ContentCall;
-use super::{pages, queue, replies};
+use super::{pages, queue, replies, waits};
+use crate::diagnosis::IoCause;
 use crate::env::Env;
 use crate::notices::LossCause;
 use crate::port::CallId;
@@ -70,6 +71,9 @@ fn first_deadline(files: &ContentCache, env: &Env, ino: Ino) -> Option<(Instant,
 }
 
 fn time_out(cx: &mut ContentContext<'_>, ino: Ino, id: CallId) {
+    if let Some(wait) = waits::of_call(cx, ino, id) {
+        cx.env.causes.set(id, IoCause::TimedOut(wait));
+    }
     let file = cx.files.file(ino);
     if let Some(index) = file.back.syncs.iter().position(|sync| sync.id == id) {
         let waiter = file.back.syncs.remove(index);

@@ -272,7 +272,7 @@ pub(super) fn start_write_back(cx: &mut ContentContext<'_>, ino: Ino) -> bool {
 /// How the next write-back may use the file's tail (P17).
 fn tail_use(file: &FileState, env: &Env, has_space: bool) -> TailUse {
     let back = &file.back;
-    if env.level < Level::INTEGRITY || file.lease.failed {
+    if env.level < Level::OPEN_TAILS || file.lease.failed {
         TailUse::Avoid
     } else if back.exact > back.committed
         || file.lease.recall.is_some()

@@ -22,7 +22,7 @@ pub(super) fn request(layer: &mut Deferral, cx: &mut ContentContext<'_>) {
     let is_pending = |dir| leases.covers(dir) || leases.acquiring.contains_key(&dir);
     let count = layer.credits.available(now, is_pending);
     if count == 0
-        || cx.env.level < Level::INTEGRITY
+        || cx.env.level < Level::LEASES_AHEAD
         || !layer.is_enabled(cx)
         || leases.is_abandoning()
     {

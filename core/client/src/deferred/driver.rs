@@ -18,12 +18,14 @@ use super::ownership::BACKOFF;
 use super::queue::{Entry, inodes_of};
 use super::state::{Deferral, Miss};
 use super::{ahead, gate, ownership};
+use crate::content::cache::DEFERRED_QUEUE;
 use crate::content::context::ContentContext;
 use crate::content::deferred_files;
+use crate::diagnosis::IoCause;
 use crate::metadata::views::Views;
 use crate::notices::LossCause;
 use crate::requests::pending::Owner;
-use crate::requests::send;
+use crate::requests::{send, waits};
 use crate::timers::Wake;
 
 /// How often idle leases, old buffers and overdue calls are looked for.
@@ -127,6 +129,8 @@ fn sweep(layer: &mut Deferral, cx: &mut ContentContext<'_>) {
             .of(held.id)
             .is_some_and(|deadline| deadline <= now)
         {
+            let wait = waits::behind_deferral(&cx.request_context());
+            cx.env.causes.set(held.id, IoCause::TimedOut(wait));
             gate::fail(layer, cx, held, FsError::Io);
         } else {
             layer.calls.held.push(held);
@@ -400,6 +404,9 @@ pub(crate) fn discard(layer: &mut Deferral, cx: &mut ContentContext<'_>, cause: 
     }
     if !inos.is_empty() {
         layer.losses += 1;
+        cx.env
+            .causes
+            .set_for_file(DEFERRED_QUEUE, IoCause::WritesLost(cause));
         deferred_files::set_queue_error(cx.files, error);
         for returning in layer.leases.returning.values_mut() {
             returning.lease.unused = None;
@@ -411,7 +418,7 @@ pub(crate) fn discard(layer: &mut Deferral, cx: &mut ContentContext<'_>, cause: 
         }
         deferred_files::report_loss(cx, ino, error, cause);
     }
-    gate::fail_all(layer, cx, error);
+    gate::fail_all(layer, cx, error, IoCause::WritesLost(cause));
 }
 
 /// The leases have ended with the session. The caller must give up this layer's requests.

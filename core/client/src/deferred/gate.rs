@@ -12,8 +12,10 @@ use super::calls::{Held, Mutation, Query};
 use super::names::Path;
 use super::state::{Deferral, Miss, is_configured};
 use super::{files, names, ownership};
+use crate::content::cache::DEFERRED_QUEUE;
 use crate::content::context::ContentContext;
 use crate::content::{deferred_files, replies};
+use crate::diagnosis::IoCause;
 use crate::interrupts::Abandoned;
 use crate::port::{CallId, Output, WRITE_BACK, syncs_mount};
 
@@ -44,6 +46,7 @@ pub(crate) fn admit(
     }
     layer.calls.forget_finished(&cx.env.deadlines);
     let answer = if let Some(error) = take_loss(layer, cx, &call) {
+        cx.env.causes.inherit(id, DEFERRED_QUEUE);
         Err(Miss::Error(error))
     } else if layer.leases.is_abandoning() && !matches!(call, Call::ReleaseDir { .. }) {
         Err(Miss::Retry)
@@ -422,7 +425,12 @@ pub(super) fn fail(layer: &mut Deferral, cx: &mut ContentContext<'_>, held: Held
 }
 
 /// After a loss, queries and internal syncs start over. Other held calls fail, since they may rely on lost changes or locks.
-pub(super) fn fail_all(layer: &mut Deferral, cx: &mut ContentContext<'_>, error: FsError) {
+pub(super) fn fail_all(
+    layer: &mut Deferral,
+    cx: &mut ContentContext<'_>,
+    error: FsError,
+    cause: IoCause,
+) {
     for held in core::mem::take(&mut layer.calls.held) {
         if matches!(
             held.call,
@@ -434,6 +442,7 @@ pub(super) fn fail_all(layer: &mut Deferral, cx: &mut ContentContext<'_>, error:
                 ..held
             });
         } else {
+            cx.env.causes.set(held.id, cause);
             take_loss(layer, cx, &held.call);
             fail(layer, cx, held, error);
         }

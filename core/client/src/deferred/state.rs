@@ -150,6 +150,10 @@ impl Deferral {
         self.calls.ready.pop_front()
     }
 
+    pub(crate) fn is_holding(&self, id: CallId) -> bool {
+        self.calls.held.iter().any(|held| held.id == id)
+    }
+
     /// Removes a call that has not started. Returns whether it was held here.
     pub(crate) fn withdraw(&mut self, id: CallId) -> bool {
         self.calls.withdraw(id)

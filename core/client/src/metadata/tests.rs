@@ -368,6 +368,7 @@ impl Mount {
                         | MasterRequest::CloseSession { .. }
                         | MasterRequest::Stats
                         | MasterRequest::Status
+                        | MasterRequest::TypedStatus
                         | MasterRequest::Join(_)
                         | MasterRequest::OpenWriter(_)
                         | MasterRequest::RenewWithSettings { .. }

@@ -11,6 +11,7 @@ use polyfs_schema::request::{LeaseKind, MetaOp, MetaQuery, MetaReply, RequestBod
 use polyfs_schema::vfs::{DirEntry, Reply};
 
 use super::machine::{Next, Op, OpContext, OpEvent};
+use crate::diagnosis::IoCause;
 
 /// Numbers reserved at once.
 const RESERVE_COUNT: usize = 4;
@@ -126,7 +127,7 @@ impl Make {
     fn reserve(&mut self, cx: &mut OpContext<'_>) -> Next {
         self.draws += 1;
         if self.draws > DRAWS_MAX {
-            return Next::fail(FsError::Io);
+            return Next::GiveUp(IoCause::Contention);
         }
         let buckets = cx.regions.draw_buckets(cx.rng, RESERVE_COUNT);
         if buckets.is_empty() {
@@ -143,7 +144,7 @@ impl Op for Make {
             OpEvent::Changed => {
                 self.draws += 1;
                 if self.draws > DRAWS_MAX {
-                    return Next::fail(FsError::Io);
+                    return Next::GiveUp(IoCause::Contention);
                 }
                 self.request(cx)
             }

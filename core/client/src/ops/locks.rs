@@ -11,6 +11,7 @@ use polyfs_schema::request::{MetaOp, MetaQuery, MetaReply, RequestBody};
 use polyfs_schema::vfs::{LockKind, LockOwner, LockRange, Reply};
 
 use super::machine::{Next, Op, OpContext, OpEvent};
+use crate::diagnosis::Resource;
 use crate::locks::delegations::{GrantStatus, LockRoute};
 
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -180,6 +181,10 @@ impl Op for LockCall {
             OpEvent::Meta(reply) => self.answered(cx, reply),
             OpEvent::Stats(_) => Next::fail(FsError::Io),
         }
+    }
+
+    fn sleeps_for(&self) -> Resource {
+        Resource::Lock
     }
 
     fn on_lock_freed(&mut self) -> bool {

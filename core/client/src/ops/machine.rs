@@ -10,6 +10,7 @@ use polyfs_schema::request::{Answer, Grant, MetaReply, Refusal, RequestBody};
 use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::{FsStats, Outcome};
 
+use crate::diagnosis::{IoCause, Resource};
 use crate::locks::delegations::Delegations;
 use crate::metadata::hints::Hints;
 use crate::rng::Rng;
@@ -53,6 +54,8 @@ pub(crate) enum Next {
     Stats,
     /// Finish with this outcome.
     Done(Outcome),
+    /// The call fails with EIO.
+    GiveUp(IoCause),
     /// Finish by opening a file.
     Opened {
         attr: Attr,
@@ -97,6 +100,11 @@ pub(crate) trait Op: core::fmt::Debug + Send {
     fn on_lock_freed(&mut self) -> bool {
         false
     }
+    /// What it waits for while it has neither a request nor a barrier.
+    fn sleeps_for(&self) -> Resource {
+        Resource::Backoff
+    }
+
     /// A lock call fails with this error instead of waiting for the lock's holder. `Some` if it is doing so now.
     fn stop_lock_wait(&mut self, _error: FsError) -> Option<Next> {
         None

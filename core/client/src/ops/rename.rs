@@ -13,6 +13,7 @@ use polyfs_schema::request::{MetaOp, MetaQuery, MetaReply, RequestBody, Seen};
 use polyfs_schema::vfs::{RenameMode, Reply};
 
 use super::machine::{Next, Op, OpContext, OpEvent};
+use crate::diagnosis::IoCause;
 
 /// Retries after concurrent changes to either name.
 const LOOKS_MAX: u32 = 64;
@@ -179,7 +180,7 @@ impl Rename {
         self.forget(cx);
         self.looks += 1;
         if self.looks > LOOKS_MAX {
-            return Next::fail(FsError::Io);
+            return Next::GiveUp(IoCause::Contention);
         }
         if self.looks > 2 {
             return Next::Sleep(Duration::from_millis(1 + cx.rng.below(20)));

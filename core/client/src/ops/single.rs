@@ -12,6 +12,7 @@ use polyfs_schema::time::Instant;
 use polyfs_schema::vfs::Reply;
 
 use super::machine::{Next, Op, OpContext, OpEvent};
+use crate::diagnosis::{IoCause, Resource};
 
 /// Builds the request from the directory's salt.
 type Build = Box<dyn Fn(Salt) -> RequestBody + Send>;
@@ -267,6 +268,10 @@ pub(crate) struct Stats {
 }
 
 impl Op for Stats {
+    fn sleeps_for(&self) -> Resource {
+        Resource::Master
+    }
+
     fn cancel(&mut self, _waiting: bool) -> Option<Next> {
         Some(Next::fail(FsError::Interrupted))
     }
@@ -277,7 +282,7 @@ impl Op for Stats {
                 if cx.now < self.until {
                     Next::Stats
                 } else {
-                    Next::fail(FsError::Io)
+                    Next::GiveUp(IoCause::TimedOut(Resource::Master.into()))
                 }
             }
             OpEvent::Stats(stats) => Next::Done(Ok(Reply::Stats(stats))),

@@ -15,4 +15,5 @@ mod slots;
 pub(super) mod table;
 mod target;
 pub(super) mod transfers;
+pub(super) mod waits;
 mod window;

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use polyfs_collections::CompactSort as _;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, VolumeId};
 use polyfs_schema::place::{Place, Places};
 use polyfs_schema::planted;
@@ -44,7 +45,7 @@ impl Sources {
     #[must_use]
     pub fn new(mut replicas: Vec<(NodeId, SurveyedReplica)>) -> Self {
         // Both halves of a split have a higher epoch than their parent had.
-        replicas.sort_by_key(|(_, it)| Reverse((it.region.epoch, it.applied, it.group)));
+        replicas.compact_sort_by_key(|(_, it)| Reverse((it.region.epoch, it.applied, it.group)));
         if planted!("stale_reads_oldest_replica") {
             replicas.reverse();
         }

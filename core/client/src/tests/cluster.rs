@@ -219,6 +219,7 @@ impl Cluster {
             },
             MasterRequest::Stats
             | MasterRequest::Status
+            | MasterRequest::TypedStatus
             | MasterRequest::Join(_)
             | MasterRequest::OpenWriter(_)
             | MasterRequest::RenewWithSettings { .. }

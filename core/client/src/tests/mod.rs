@@ -11,6 +11,7 @@ mod cluster;
 mod content;
 mod deadlines;
 mod denied;
+mod diagnosis;
 mod exclusive;
 mod handles;
 mod handover;

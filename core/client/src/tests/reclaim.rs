@@ -31,7 +31,7 @@ fn locked_file(seed: u64) -> (Net, (Ino, Handle)) {
     let file = create(&mut net, 0);
     write(&mut net, 0, file, 0, b"saved");
     sync(&mut net, 0, file.0);
-    net.clients[0].set_level(Level::INTEGRITY);
+    net.clients[0].set_level(Level(8));
     set_exclusive(&mut net, true);
     net.pass(SESSION_RENEWAL * 2);
     net.call(0, set(file.0, A, 0)).unwrap();

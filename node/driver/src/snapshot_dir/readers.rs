@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 use parking_lot::Mutex;
+use polyfs_client::diagnosis::{IoCause, Resource};
 use polyfs_schema::admin::{Answer, Request};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::SessionId;
@@ -26,8 +27,18 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) async fn call(client: &ClientHandle, call: Call) -> Outcome {
     let (sender, outcome) = oneshot::channel();
-    client.call(call, Box::new(move |it| drop(sender.send(it))));
-    outcome.await.unwrap_or(Err(FsError::Io))
+    let id = client.call(call, Box::new(move |it| drop(sender.send(it))));
+    match outcome.await {
+        Ok(Err(FsError::Io)) => Err(io_error(client.io_cause(id, None))),
+        Ok(outcome) => outcome,
+        Err(oneshot::Canceled) => Err(io_error(IoCause::Unmounting)),
+    }
+}
+
+/// Logs the cause of an EIO, and returns that error.
+pub(super) fn io_error(cause: IoCause) -> FsError {
+    tracing::warn!(cause = cause.code(), "cannot read .snapshots: {cause}");
+    FsError::Io
 }
 
 /// The client of one snapshot. Dropping it closes its session.
@@ -69,7 +80,7 @@ impl Readers {
         };
         match self.ask_master(request).await? {
             Answer::Snapshot(SnapshotReply::Names(names)) => names.ok_or(FsError::NotFound),
-            _ => Err(FsError::Io),
+            _ => Err(io_error(IoCause::UnexpectedResponse)),
         }
     }
 
@@ -86,7 +97,7 @@ impl Readers {
                 let current = all.into_values().next();
                 Ok(current.is_none_or(|it| it.has(Setting::RootSnapshotDir)))
             }
-            _ => Err(FsError::Io),
+            _ => Err(io_error(IoCause::UnexpectedResponse)),
         }
     }
 
@@ -94,7 +105,7 @@ impl Readers {
     async fn ask_master(&self, request: impl Fn(SessionId) -> Request) -> Result<Answer, FsError> {
         let (mount, started) = (&self.mount, self.mount.now());
         let is_snapshot = mount.0.inner().lock().client.snapshot().is_some();
-        if is_snapshot || mount.level() < Level::OPERATIONS {
+        if is_snapshot || mount.level() < Level::SNAPSHOT_DIR {
             return Err(FsError::NotFound);
         }
         loop {
@@ -115,7 +126,7 @@ impl Readers {
                 .timeout()
                 .is_some_and(|limit| mount.now().since(started) >= limit)
             {
-                return Err(FsError::Io);
+                return Err(io_error(IoCause::TimedOut(Resource::Master.into())));
             }
             mount.0.sleep(RETRY_PAUSE).await;
         }

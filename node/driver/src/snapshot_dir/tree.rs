@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use polyfs_client::diagnosis::IoCause;
 use polyfs_client::snapshot_numbers::{DIRECTORY, is_virtual, translate};
 use polyfs_collections::SortedMap;
 use polyfs_schema::attr::{Attr, FileKind};
@@ -13,7 +14,7 @@ use polyfs_schema::snapshot::{Era, SnapshotName};
 use polyfs_schema::vfs::{Call, DirEntry, Handle, OpenFlags, Outcome, Reply};
 use polyfs_schema::volume::check_name;
 
-use super::readers::{self, Reader, Readers};
+use super::readers::{self, Reader, Readers, io_error};
 use crate::handle::ClientHandle;
 
 const DIRECTORY_MODE: u16 = 0o555;
@@ -81,7 +82,7 @@ impl Tree {
     async fn root_attr(&self) -> Result<Attr, FsError> {
         match readers::call(&self.mount, Call::GetAttr { ino: self.root }).await? {
             Reply::Attr(attr) => Ok(attr),
-            _ => Err(FsError::Io),
+            _ => Err(io_error(IoCause::UnexpectedResponse)),
         }
     }
 
@@ -207,7 +208,7 @@ async fn open(client: &ClientHandle, ino: Ino) -> Result<Handle, FsError> {
     };
     match readers::call(client, Call::Open { ino, flags }).await? {
         Reply::Opened(handle) => Ok(handle),
-        _ => Err(FsError::Io),
+        _ => Err(io_error(IoCause::UnexpectedResponse)),
     }
 }
 

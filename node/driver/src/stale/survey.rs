@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use polyfs_access::Access;
 use polyfs_client::stale::Sources;
+use polyfs_collections::CompactSort as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::ids::{NodeId, VolumeId};
@@ -57,7 +58,7 @@ impl Survey {
         }
         responses.extend(join_all(requests).await.into_iter().flatten());
         let local = access.links().local_nodes();
-        responses.sort_by_key(|(node, _): &(NodeId, NodeSurvey)| !local.contains(node));
+        responses.compact_sort_by_key(|(node, _): &(NodeId, NodeSurvey)| !local.contains(node));
         match responses.is_empty() {
             true => Err(StaleError::NoNode),
             false => Ok(Self(responses)),
@@ -99,7 +100,7 @@ async fn ask<R: Runtime>(
     let conn = access
         .in_time(links.deadline(CONNECT_DEADLINE), links.reach(node))
         .await??;
-    if !conn.peer_knows(Level::OPERATIONS) {
+    if !conn.peer_knows(Level::STALE_READS) {
         return None;
     }
     let call = Call::Stale(Box::new(StaleRequest::Survey(volume.into())));

@@ -1,0 +1,98 @@
+//! What calls wait for, and the causes of EIO.
+
+use core::time::Duration;
+
+use polyfs_schema::attr::FileKind;
+use polyfs_schema::error::FsError;
+use polyfs_schema::limits::CALL_DEADLINE;
+use polyfs_schema::vfs::{Call, LockKind, LockRange};
+
+use super::cluster::ROOT;
+use super::content::{create, end, start_sync, write};
+use super::harness::Net;
+use super::locks::{A, B};
+use super::lost_locks::{end_session, uses};
+use super::names::make;
+use crate::diagnosis::{IoCause, Resource};
+
+#[test]
+fn a_timeout_names_what_the_call_waited_for() {
+    let mut net = Net::new(1, 1);
+    let file = create(&mut net, 0);
+    write(&mut net, 0, file, 0, &[7; 9000]);
+    (net.partitioned, net.master_unreachable) = (true, true);
+    let mkdir = make(ROOT, b"d", FileKind::Directory);
+    let calls = [
+        (
+            start_sync(&mut net, file.0),
+            Some(file.0),
+            Resource::WriteBack,
+        ),
+        (net.start(0, mkdir), Some(ROOT), Resource::Metadata),
+        (net.start(0, Call::StatFs), None, Resource::Master),
+    ];
+
+    net.pass(Duration::from_secs(1));
+    for (id, ino, resource) in calls {
+        let wait = net.clients[0].wait_of(id, ino).unwrap();
+        assert_eq!(wait.resource, resource);
+        assert_eq!(wait.region.is_some(), resource != Resource::Master);
+    }
+
+    net.pass(CALL_DEADLINE * 2);
+    for (id, ino, resource) in calls {
+        assert_eq!(net.outcomes[&(0, id)], Err(FsError::Io));
+        assert_eq!(net.clients[0].wait_of(id, ino), None);
+        let cause = net.clients[0].io_cause(id, ino);
+        assert!(
+            matches!(cause, IoCause::TimedOut(wait) if wait.resource == resource),
+            "{cause}"
+        );
+    }
+}
+
+#[test]
+fn locks_explain_a_wait_and_the_errors_after_their_loss() {
+    let mut net = Net::new(1, 1);
+    let file = create(&mut net, 0);
+    let (ino, kind) = (file.0, LockKind::Exclusive);
+    let lock = LockRange {
+        start: 0,
+        end: 9,
+        kind,
+        pid: 1,
+    };
+    let take = |owner| Call::SetLock {
+        ino,
+        owner,
+        lock,
+        wait: true,
+    };
+    net.call(0, take(A)).unwrap();
+    let blocked = net.start(0, take(B));
+    // The waiter alternates between requests and pauses.
+    assert!((0..100).any(|_| {
+        net.pass(Duration::from_millis(1));
+        net.clients[0].wait_of(blocked, Some(ino)) == Some(Resource::Lock.into())
+    }));
+
+    end_session(&mut net);
+    for call in uses(file) {
+        let id = net.start(0, call);
+        assert_eq!(end(&mut net, id), Err(FsError::Io));
+        assert_eq!(net.clients[0].io_cause(id, Some(ino)), IoCause::LocksLost);
+    }
+}
+
+#[test]
+fn fsync_names_the_crash_that_lost_its_writes() {
+    let mut net = Net::new(1, 1);
+    let (ino, _) = create(&mut net, 0);
+    net.clients[0].mark_lost(ino);
+    let id = start_sync(&mut net, ino);
+    assert_eq!(end(&mut net, id), Err(FsError::Io));
+    assert_eq!(
+        net.clients[0].io_cause(id, Some(ino)),
+        IoCause::PreviousWorker
+    );
+}
