@@ -11,6 +11,7 @@ use std::sync::Mutex;
 
 use anyhow::Context as _;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 use rate_limit::LogRateLimiter;
 
@@ -18,11 +19,6 @@ use rate_limit::LogRateLimiter;
 /// next leader has to finish, a stopped replica that no longer applies entries, and a call that reaches a replica as it
 /// stops. openraft's core also logs why a running replica stops.
 const DEFAULT: &str = "warn,polyfs_csi=info,polyfs_docker=info,polyfs_kubernetes=info,polyfs_supervisor=info,openraft=error,openraft::raft::api::management=off,openraft::core::sm::worker=off,openraft::raft::raft_inner=off";
-
-/// `filter` without fuser's warnings about unsupported requests, which contain file names.
-pub(crate) fn without_fuse_requests(filter: Option<&str>) -> String {
-    format!("fuser=error,{}", or_default(filter))
-}
 
 fn or_default(filter: Option<&str>) -> &str {
     filter
@@ -32,7 +28,7 @@ fn or_default(filter: Option<&str>) -> &str {
 
 /// Starts logging. An empty filter, as from an empty environment variable, selects the default.
 pub(crate) fn start(filter: Option<&str>, file: Option<&Path>) -> anyhow::Result<()> {
-    let filter = EnvFilter::try_new(targets::translate(or_default(filter)))?;
+    let filter = parse(&targets::translate(or_default(filter)))?;
     // Ignore write errors: stderr may be a closed terminal or a file on a full disk, and reporting the error there would
     // panic.
     let lines = tracing_subscriber::fmt()
@@ -41,20 +37,24 @@ pub(crate) fn start(filter: Option<&str>, file: Option<&Path>) -> anyhow::Result
         .with_env_filter(filter)
         .log_internal_errors(false);
     let format = LogRateLimiter::new(tracing_subscriber::fmt::format());
-    match file {
-        None => lines
-            .event_format(format)
-            .with_writer(|| syslog::StderrAndSyslog)
-            .init(),
+    let writer = match file {
+        None => BoxMakeWriter::new(|| syslog::StderrAndSyslog),
         Some(path) => {
             let opened = File::options().create(true).append(true).open(path);
             let opened =
                 opened.with_context(|| format!("cannot open the log file {}", path.display()))?;
-            lines
-                .event_format(format)
-                .with_writer(Mutex::new(opened))
-                .init();
+            BoxMakeWriter::new(Mutex::new(opened))
         }
-    }
-    Ok(())
+    };
+    // In some builds `init` would also forward the `log` crate's records, in which libraries print names and passwords.
+    let subscriber = lines.event_format(format).with_writer(writer).finish();
+    Ok(tracing::subscriber::set_global_default(subscriber)?)
+}
+
+/// `EnvFilter::try_new` would print a warning about the levels above tracing's static limit, which `polyfs_log` ignores.
+fn parse(filter: &str) -> anyhow::Result<EnvFilter> {
+    let mut directives = filter.split(',').filter(|it| !it.is_empty());
+    directives.try_fold(EnvFilter::default(), |all, it| {
+        Ok(all.add_directive(it.parse()?))
+    })
 }

@@ -211,7 +211,7 @@ impl<R: Runtime> ShardClient<R> {
         layout: &Layout,
     ) -> bool {
         let links = self.access.links();
-        if links.gate().level() < Some(Level::INTEGRITY) {
+        if links.gate().level() < Some(Level::SHARD_DAMAGE) {
             return false;
         }
         let request = ShardRequest::IsLost {
@@ -327,7 +327,10 @@ impl<R: Runtime> ShardClient<R> {
                 match (&response, sent.remove(&node)) {
                     (Ok(_), Some(at)) => self.health.lock().responded(node, now.since(at)),
                     (Err(ShardError::Unavailable), _) => self.health.lock().mark_slow(now, node),
-                    _ => tracing::debug!(%node, ?id, ?response, "cannot read a shard"),
+                    (Err(error), _) => {
+                        polyfs_log::debug!(%node, ?id, ?error, "cannot read a shard")
+                    }
+                    (Ok(_), None) => {}
                 }
                 read.receive(id.index, response.map(|(_, bytes)| bytes));
             }

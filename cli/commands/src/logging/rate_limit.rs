@@ -17,8 +17,6 @@ use tracing_subscriber::registry::LookupSpan;
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The number of kinds that are tracked. When it is exceeded, the table is cleared.
 const KINDS_MAX: usize = 1024;
-/// fuser's error for a request that the kernel has dropped, as it does at an unmount. libfuse ignores that too.
-const DROPPED_REQUEST: &str = "Failed to send FUSE reply: No such file or directory";
 
 /// Wraps an event format, and suppresses repetitions.
 pub(super) struct LogRateLimiter<F> {
@@ -56,9 +54,6 @@ where
             message: String::new(),
         };
         event.record(&mut kind);
-        if kind.message.starts_with(DROPPED_REQUEST) {
-            return Ok(());
-        }
         let suppressed = {
             let mut history = self.history.lock().expect("nothing panics under this lock");
             history.admit(kind, Instant::now())
@@ -176,15 +171,6 @@ mod tests {
             .finish();
         tracing::subscriber::with_default(subscriber, events);
         String::from_utf8(lines.0.lock().expect("a test").clone()).expect("text")
-    }
-
-    #[test]
-    fn a_reply_to_a_dropped_request_is_no_error() {
-        for (errno, is_logged) in [(2, false), (22, true)] {
-            let error = io::Error::from_raw_os_error(errno);
-            let text = logged(|| tracing::error!("Failed to send FUSE reply: {error}"));
-            assert_eq!(text.contains("ERROR"), is_logged, "{error}");
-        }
     }
 
     #[test]
