@@ -11,6 +11,7 @@
 //! | `caches` | what the kernel may cache; drives the state machines of `core` |
 //! | `notify` | notifications to the kernel |
 //! | `calls` | running calls, with signals and the crash rule |
+//! | `trace` | reporting calls to `polyfs trace` and the log |
 //! | `saved`, `process`, `mount`, `protocol` | a worker's saved state; callers; mount points; the kernel's types |
 
 mod adapter;
@@ -27,6 +28,7 @@ mod protocol;
 mod readers;
 mod saved;
 mod session;
+pub mod trace;
 pub mod worker;
 
 pub use briefcase::BriefcaseMount;

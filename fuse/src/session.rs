@@ -20,6 +20,7 @@ use crate::notify::notifier::Notifier;
 use crate::notify::refresh::OwnMount;
 use crate::protocol::capabilities::READER_THREADS;
 use crate::readers::Readers;
+use crate::trace::TraceServer;
 
 /// The kernel reads this far ahead of a sequential reader; more than its own offer of 128 KiB.
 const READ_AHEAD_KIB: u32 = 4096;
@@ -113,6 +114,12 @@ impl Mounted {
     #[must_use]
     pub fn client(&self) -> &ClientHandle {
         &self.client
+    }
+
+    /// Serves `polyfs trace` on the connections that the caller accepts.
+    #[must_use]
+    pub fn trace_server(&self) -> TraceServer {
+        TraceServer(Arc::<Requests>::clone(&self.requests))
     }
 
     /// Its device (`major:minor`), if the mount table had it.

@@ -16,6 +16,7 @@ use polyfs_threads::unblock;
 
 use crate::config::ClientSettings;
 use crate::shutdown::ShutdownSocket;
+use crate::trace_socket;
 use crate::{reporter, unmount};
 
 /// The volume that is created when a cluster bootstraps.
@@ -146,6 +147,7 @@ async fn serve(
 ) -> anyhow::Result<Ended> {
     // `polyfs umount` waits until this is dropped.
     let mut shutdown = mounted.device().and_then(ShutdownSocket::open);
+    let mut traces = trace_socket::serve(&mounted);
     signals::announce("mounted", &mounted.path().display().to_string())?;
     let end = loop {
         let awaited = shutdown.as_mut().is_some_and(ShutdownSocket::has_waiters);
@@ -160,6 +162,7 @@ async fn serve(
             () = signals.wait() => break Ok(Ended::Signalled),
             exit = &mut node_ended => break Err(exit),
             () = accept => {}
+            never = &mut traces => match never {},
             () = tokio::time::sleep(if awaited { POLL_INTERVAL_AWAITED } else { POLL_INTERVAL }) => {
                 if mounted.is_gone() {
                     break Ok(Ended::Unmounted);
@@ -168,6 +171,7 @@ async fn serve(
             }
         }
     };
+    drop(traces);
     if end.as_ref().is_err_and(|exit| !exit.is_planned) {
         mounted.stay_attached();
         tracing::warn!(

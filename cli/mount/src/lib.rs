@@ -19,6 +19,7 @@ mod session;
 pub mod shutdown;
 mod stale;
 mod token;
+mod trace_socket;
 mod unmount;
 mod upgrade;
 pub mod worker;

@@ -24,6 +24,7 @@ use crate::channel::{Attached, Channel, Command, Failure, Inheritance, Report};
 use crate::config::MountConfig;
 use crate::process::WORKER_NAME;
 use crate::reporter;
+use crate::trace_socket;
 use crate::{background, unmount};
 use crate::{disk_cache, session, stale};
 
@@ -278,6 +279,7 @@ async fn serve(mounted: Mounted, handover: Arc<Handover>, keeper: &Keeper) -> an
     mounted
         .client()
         .on_fenced(Box::new(move || on_fenced.send(()).unwrap_or(())));
+    let mut traces = trace_socket::serve(&mounted);
     let unmounted = loop {
         tokio::select! {
             biased;
@@ -288,8 +290,10 @@ async fn serve(mounted: Mounted, handover: Arc<Handover>, keeper: &Keeper) -> an
             },
             () = handover.unmounted() => break true,
             Some(()) = fenced.recv() => keeper.report(&Report::Fenced),
+            never = &mut traces => match never {},
         }
     };
+    drop(traces);
     keeper.report(&Report::Saving { unmounted });
     unmount::unmount_with(
         mounted,

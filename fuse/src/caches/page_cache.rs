@@ -345,7 +345,7 @@ impl PageCache {
             size
         };
         let size = kernel.call_mount(REFRESH_LIMIT, refresh);
-        size.inspect_err(|error| tracing::debug!(?ino, %error, "cannot refresh a file's size"))
+        size.inspect_err(|error| polyfs_log::debug!(?ino, %error, "cannot refresh a file's size"))
             .ok()
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use fuser::RequestId;
 use parking_lot::Mutex;
+use polyfs_client::diagnosis::IoCause;
 use polyfs_client::port::{CallId, Signal};
 use polyfs_collections::SortedMap;
 use polyfs_driver::{ClientHandle, Done, SnapshotDir};
@@ -24,6 +25,10 @@ use crate::process::caller::Caller;
 use crate::process::{privileges, signals};
 use crate::saved::journal;
 use crate::saved::open_files::{OpenFiles, Verdict};
+use crate::trace::CallSource;
+use crate::trace::call::{Operation, TracedCall};
+use crate::trace::cause::Cause;
+use crate::trace::tracer::Tracer;
 
 /// The snapshots' sessions are left to expire if closing them takes longer.
 const CLOSE_LIMIT: Duration = Duration::from_secs(2);
@@ -38,8 +43,9 @@ enum Kind {
     Other,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Waiting {
+    traced: Arc<TracedCall>,
     tid: u32,
     kind: Kind,
     /// `None` until the client has accepted the call.
@@ -96,12 +102,14 @@ pub(crate) struct Requests {
     /// Lock waits that are held do not count.
     pub(crate) activity: Activity,
     pub(crate) fill: FillMonitor,
+    pub(crate) tracer: Tracer,
 }
 
 impl Requests {
     pub(crate) fn new(client: ClientHandle, root: Ino) -> std::io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             snapshots: SnapshotDir::new(&client, root),
+            tracer: Tracer::new(client.clone(), root),
             client,
             unkept_files: OpenFiles::load(&journal::create()?, 0)?,
             waiting: Mutex::default(),
@@ -178,7 +186,7 @@ impl Requests {
 
     fn admit(self: &Arc<Self>, caller: Caller, mut call: Call, done: Done) {
         if self.fill.fences(&call, || Continuity::of(&self.client)) {
-            return done(Err(FsError::Io));
+            return done(self.refuse(caller, &call, Cause::FillInterrupted));
         }
         let (Some(files), None) = (self.files.get(), SnapshotDir::subject(&call)) else {
             return self.submit(caller, call, done);
@@ -191,6 +199,7 @@ impl Requests {
         {
             return done(Err(FsError::Unsupported));
         }
+        let crash = Cause::from(IoCause::PreviousWorker);
         match files.admit(&mut call) {
             Verdict::Pass => {
                 let (files, opening) = (Arc::clone(files), OpenFiles::opening(&call));
@@ -200,17 +209,22 @@ impl Requests {
                 };
                 self.submit(caller, call, Box::new(record));
             }
-            Verdict::Fail => done(Err(FsError::Io)),
+            Verdict::Fail => done(self.refuse(caller, &call, crash)),
             Verdict::Lose(ino) => {
                 files.set_unsaved(ino, true);
                 self.client.mark_lost(&[ino]);
-                done(Err(FsError::Io));
+                done(self.refuse(caller, &call, crash));
             }
             Verdict::PassAndFail => {
-                self.submit(caller, call, Box::new(move |_| done(Err(FsError::Io))))
+                let failure = self.refuse(caller, &call, crash);
+                self.submit(caller, call, Box::new(move |_| done(failure)));
             }
             Verdict::Reopen(ino, old) => self.reopen((ino, old), caller, call, done),
         }
+    }
+
+    fn refuse(&self, caller: Caller, call: &Call, cause: Cause) -> Outcome {
+        Err(self.tracer.refuse(caller.tid, Operation::of(call), cause))
     }
 
     /// Replaces a crashed worker's handle, then makes the call.
@@ -218,7 +232,7 @@ impl Requests {
         let this = Arc::clone(self);
         let opened = move |outcome: Outcome| {
             let Ok(Reply::Opened(handle)) = outcome else {
-                return done(Err(FsError::Io));
+                return done(this.refuse(caller, &call, IoCause::PreviousWorker.into()));
             };
             if this
                 .files
@@ -292,7 +306,9 @@ impl Requests {
             Call::Sync { .. } => Kind::Sync,
             _ => Kind::Other,
         };
+        let traced = self.tracer.begin(caller.tid, Operation::of(&call));
         let waiting = Waiting {
+            traced: Arc::clone(&traced),
             tid: caller.tid,
             kind,
             call: None,
@@ -301,15 +317,17 @@ impl Requests {
             withdrawn: false,
         };
         self.waiting.lock().insert(caller.request, waiting);
-        if waiting.kind != Kind::Other {
+        if kind != Kind::Other {
             self.schedule_check();
         }
-        let requests = Arc::clone(self);
+        let (requests, finished) = (Arc::clone(self), Arc::clone(&traced));
         let done = move |outcome: Outcome| {
             let _step = step;
             let waiting = requests.waiting.lock().remove(&caller.request);
             if let (Some(call), Err(FsError::Interrupted)) = (repeat, &outcome)
-                && waiting.is_some_and(|waiting| waiting.withdrawn && !waiting.interrupted)
+                && waiting
+                    .as_ref()
+                    .is_some_and(|waiting| waiting.withdrawn && !waiting.interrupted)
             {
                 return requests.submit(caller, *call, done);
             }
@@ -320,9 +338,12 @@ impl Requests {
                 Err(FsError::Interrupted)
                     if !waiting.as_ref().is_some_and(Waiting::accepts_eintr) =>
                 {
-                    Err(FsError::Io)
+                    Err(requests.tracer.fail(&finished, IoCause::Interrupted.into()))
                 }
-                outcome => outcome,
+                outcome => {
+                    requests.tracer.end(&finished, &outcome);
+                    outcome
+                }
             });
         };
         let id = match SnapshotDir::subject(&call) {
@@ -330,7 +351,9 @@ impl Requests {
                 let era = self.open_files().snapshot_of(ino);
                 self.snapshots.call(era, call, Box::new(done))
             }
-            None => self.client.call_with(caller.context, call, Box::new(done)),
+            None => self
+                .client
+                .call_tracked(caller.context, call, &traced.id, Box::new(done)),
         };
         if let Some(waiting) = self.waiting.lock().get_mut(&caller.request) {
             // The entry may already belong to the request's next call, whose ID is higher.
@@ -350,7 +373,7 @@ impl Requests {
         }
         let waiting = self.waiting.lock().get_mut(&request).map(|waiting| {
             waiting.interrupted = true;
-            *waiting
+            waiting.clone()
         });
         if let Some(waiting) = waiting {
             self.report(&waiting);
@@ -373,7 +396,7 @@ impl Requests {
 
     /// The callers that the kernel may not interrupt.
     fn watched_callers(&self) -> Vec<Waiting> {
-        let mut all: Vec<Waiting> = self.waiting.lock().values().copied().collect();
+        let mut all: Vec<Waiting> = self.waiting.lock().values().cloned().collect();
         all.retain(|waiting| waiting.kind != Kind::Other && !waiting.interrupted);
         all
     }
@@ -392,5 +415,16 @@ impl Requests {
             self.is_check_scheduled.store(false, Ordering::SeqCst);
             self.schedule_check();
         }));
+    }
+}
+
+impl CallSource for Requests {
+    fn tracer(&self) -> &Tracer {
+        &self.tracer
+    }
+
+    fn running(&self) -> Vec<Arc<TracedCall>> {
+        let waiting = self.waiting.lock();
+        waiting.values().map(|it| Arc::clone(&it.traced)).collect()
     }
 }

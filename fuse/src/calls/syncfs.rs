@@ -22,6 +22,8 @@ use thiserror::Error;
 use crate::calls::requests::Requests;
 use crate::mount::table::polyfs_around;
 use crate::protocol::errno::errno;
+use crate::trace::call::Operation;
+use crate::trace::cause::Cause;
 
 /// `_IO(0xD7, 1)`. Returns 0, or 1 if writes were lost.
 pub(crate) const IOCTL_SYNC: u16 = 0xD701;
@@ -183,7 +185,10 @@ impl MountSync {
         self.requests
             .call(caller, Call::SYNC_MOUNT, move |outcome| {
                 let error = match outcome {
-                    Ok(_) if client.write_losses() > before => FsError::Io,
+                    Ok(_) if client.write_losses() > before => {
+                        let sync = Operation::of(&Call::SYNC_MOUNT);
+                        requests.tracer.refuse(tid, sync, Cause::LostDuringSync)
+                    }
                     Ok(_) => return requests.call(caller, call, done),
                     Err(error) => error,
                 };

@@ -15,6 +15,8 @@ use crate::context::Context;
 use crate::process::caller::Caller;
 use crate::process::signals;
 use crate::protocol::errno::errno;
+use crate::trace::call::Operation;
+use crate::trace::cause::Cause;
 
 const CAP_SYS_ADMIN: u64 = 1 << 21;
 
@@ -69,7 +71,11 @@ fn commit(cx: &Arc<Context>, caller: Caller, handle: Handle, reply: ReplyIoctl) 
         if outcome.is_ok() && requests.fill.is_intact(handle, Continuity::of(&client)) {
             reply.ioctl(0, &[]);
         } else {
-            reply.error(Errno::EIO);
+            let ioctl = Operation::new("ioctl", None);
+            let error = requests
+                .tracer
+                .refuse(caller.tid, ioctl, Cause::FillInterrupted);
+            reply.error(errno(error));
         }
     });
 }

@@ -4,7 +4,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fuser::{Errno, ReplyWrite, WriteFlags};
+use fuser::{ReplyWrite, WriteFlags};
+use polyfs_client::LossCause;
+use polyfs_client::diagnosis::IoCause;
 use polyfs_page_cache::{self as cache, Access};
 use polyfs_schema::place::Ino;
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Outcome, Reply};
@@ -13,6 +15,7 @@ use crate::caches::page_cache::Running;
 use crate::context::Context;
 use crate::process::caller::Caller;
 use crate::protocol::errno::failure;
+use crate::trace::call::Operation;
 
 /// One WRITE request.
 pub(crate) struct Write {
@@ -86,11 +89,14 @@ impl Write {
             } else if version.is_some_and(|version| version.generation == generation) {
                 self.apply(running, parts);
             } else {
-                self.cx.client.mark_lost(&[self.ino]);
+                let cause = IoCause::WritesLost(LossCause::Conflict);
+                self.cx.client.mark_lost_to(self.ino, cause);
                 let path = self.cx.client.last_path(self.ino);
                 let path = String::from_utf8_lossy(&path);
                 tracing::warn!(?path, "discarded stores to a mapping: another mount changed the file before the kernel sent them");
-                running.finish(cache::Outcome::Failed, |_| self.reply.error(Errno::EIO));
+                let write = Operation::new("write", Some(self.ino));
+                let error = self.cx.requests.tracer.refuse(self.caller.tid, write, cause.into());
+                self.finish(running, Err(error));
             }
         });
     }

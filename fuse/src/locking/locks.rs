@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use fuser::{Errno, FileHandle, INodeNo, LockOwner, ReplyEmpty, ReplyLock};
 use parking_lot::Mutex;
+use polyfs_client::diagnosis::IoCause;
 use polyfs_client::lock_layout::{LAST_BYTE, LockLayout};
 use polyfs_client::snapshot_numbers::is_virtual;
 use polyfs_collections::SortedMap;
@@ -20,6 +21,7 @@ use crate::process::caller::Caller;
 use crate::protocol::convert::{self, Numbers, handle, owner};
 use crate::protocol::errno::failure;
 use crate::saved::record::{FlockState, LockState, LockWait};
+use crate::trace::call::Operation;
 
 /// An inode and one of its open file descriptions.
 pub(crate) type OpenFile = (INodeNo, FileHandle);
@@ -115,7 +117,7 @@ impl Locks {
         reply: ReplyEmpty,
     ) {
         let waiting = wait.then(|| lock_wait(caller, file, by, (start, end, typ, pid), false));
-        let Some(done) = self.admit(file, waiting, reply) else {
+        let Some(done) = self.admit(caller, file, waiting, reply) else {
             return;
         };
         self.lockers.locks(file, by);
@@ -148,10 +150,14 @@ impl Locks {
                 return done(outcome);
             }
             let origin = caller.through(Some(handle));
+            let calls = Arc::clone(&requests);
             let report = move |revalidated: Outcome| match revalidated {
                 Ok(_) => pages.report(ino, origin, Report::Locked, |_| done(outcome)),
                 // The lock may have been lost meanwhile. EINTR would promise that it was not taken.
-                Err(FsError::Interrupted) => done(Err(FsError::Io)),
+                Err(FsError::Interrupted) => {
+                    let (lock, cause) = (Operation::new("lock", Some(ino)), IoCause::Interrupted);
+                    done(Err(calls.tracer.refuse(caller.tid, lock, cause.into())));
+                }
                 Err(_) => done(revalidated),
             };
             if client.file_version(ino).is_some_and(|it| it.is_leased) {
@@ -173,7 +179,7 @@ impl Locks {
         reply: ReplyEmpty,
     ) {
         let waiting = wait.then(|| lock_wait(caller, file, by, (0, LAST_BYTE, typ, pid), true));
-        let Some(finish) = self.admit(file, waiting, reply) else {
+        let Some(finish) = self.admit(caller, file, waiting, reply) else {
             return;
         };
         let before = self.note_flock(file, false);
@@ -206,6 +212,7 @@ impl Locks {
     /// Fails a request through a crashed worker's handle. Otherwise returns the function that replies, and remembers a wait until then.
     fn admit(
         &self,
+        caller: Caller,
         file: OpenFile,
         wait: Option<LockWait>,
         reply: ReplyEmpty,
@@ -216,7 +223,10 @@ impl Locks {
             return None;
         }
         if !self.requests.admit_lock(handle(file.1)) {
-            respond(Err(FsError::Io), reply);
+            let lock = Operation::new("lock", Some(self.numbers.ino(file.0)));
+            let cause = IoCause::PreviousWorker.into();
+            let error = self.requests.tracer.refuse(caller.tid, lock, cause);
+            respond(Err(error), reply);
             return None;
         }
         let entry = wait.map(|wait| {

@@ -77,7 +77,7 @@ pub fn polyfs_around(path: &Path) -> Option<PathBuf> {
 }
 
 /// The deepest mount above `path`; of several at one place the last.
-fn around(mounts: Vec<Mount>, path: &Path) -> Option<Mount> {
+pub(crate) fn around(mounts: Vec<Mount>, path: &Path) -> Option<Mount> {
     let above = mounts
         .into_iter()
         .filter(|mount| path.starts_with(&mount.point));

@@ -33,6 +33,16 @@ pub(crate) fn state(tid: u32) -> Option<char> {
     read::<Status>(tid, "status")?.state.chars().next()
 }
 
+/// A thread's process and name. It runs for each traced call, so it parses only those two lines.
+pub(crate) fn pid_and_name(tid: u32) -> Option<(u32, String)> {
+    let status = text(tid, "status")?;
+    let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name));
+    Some((
+        field("Tgid:\t")?.parse().ok()?,
+        field("Name:\t")?.to_owned(),
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -49,6 +59,7 @@ mod tests {
                     .state
                     .starts_with('R')
             );
+            assert_eq!(pid_and_name(tid).unwrap().0, std::process::id());
             // It is in read(2) while it reads its own `syscall` file.
             assert!(crate::process::signals::is_reading(tid));
         });

@@ -4,7 +4,7 @@ use fuser::Errno;
 use polyfs_schema::error::FsError;
 use polyfs_schema::vfs::Outcome;
 
-/// The number the kernel wants for an error. EIO tells a program nothing, so the log says more.
+/// The number the kernel wants for an error.
 pub(crate) fn errno(error: FsError) -> Errno {
     match error {
         FsError::NotFound => Errno::ENOENT,
@@ -34,13 +34,13 @@ pub(crate) fn errno(error: FsError) -> Errno {
         FsError::Loop => Errno::ELOOP,
         FsError::Unsupported => Errno::EOPNOTSUPP,
         FsError::Busy => Errno::EBUSY,
-        FsError::Io => {
-            tracing::warn!(
-                "call failed with EIO: the request timed out, or data is damaged or lost; see polyfs status"
-            );
-            Errno::EIO
-        }
+        FsError::Io => Errno::EIO,
     }
+}
+
+/// The symbolic name of an error's number, such as `ENOENT`.
+pub(crate) fn name(error: FsError) -> String {
+    format!("{:?}", nix::errno::Errno::from_raw(errno(error).code()))
 }
 
 /// The number for a call that failed, or for an outcome that does not belong to it.
@@ -48,7 +48,12 @@ pub(crate) fn failure(outcome: Outcome) -> Errno {
     match outcome {
         Err(error) => errno(error),
         Ok(reply) => {
-            tracing::error!(?reply, "reply type does not match the call");
+            // The reply itself may hold file contents.
+            let kind = std::mem::discriminant(&reply);
+            tracing::error!(
+                ?kind,
+                "call failed with EIO: the reply's type does not match the call"
+            );
             Errno::EIO
         }
     }

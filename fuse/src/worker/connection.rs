@@ -93,6 +93,10 @@ impl Connection {
                 break;
             };
             if let Some(reply) = wire::failure(&buffer[..len]) {
+                tracing::warn!(
+                    cause = "no-worker",
+                    "call failed with EIO: the mount's worker crashed, and no other has started yet"
+                );
                 // If this fails, closing the queue ends the request.
                 let _ = queue.write_all(&reply);
             }

@@ -47,11 +47,24 @@ def has_data(host: Host, container: str = "first") -> bool:
     return host.poll(f"docker exec {container} cat /data/file") == "kept"
 
 
+def trace(host: Host) -> None:
+    calls = host.sh("""out=$(mktemp) pid=$(docker inspect -f '{{.State.Pid}}' first)
+        on_host sh -c 'echo $$ >/run/trace.pid; exec "$@"' sh \\
+            /var/lib/polyfs-docker/polyfs trace /proc/$pid/root/data >$out 2>&1 &
+        while kill -0 $! && ! grep -q tracing $out; do sleep 0.2; done
+        docker exec first mkdir /data/traced
+        on_host sh -c 'kill $(cat /run/trace.pid)' && wait $! || { cat $out; exit 1; }
+        cat $out; rm $out""")
+    assert 'mkdir "traced" ok' in calls and " mkdir[" in calls and "0 dropped" in calls, calls
+    passed("the host traces a container's volume")
+
+
 def basics(host: Host) -> None:
     assert host.sh(f"{RUN} --rm -v data:/data app cat /data/file") == "kept"
     assert host.sh("docker exec first stat -c %u:%g:%a /data") == "7:8:750"
     assert "65536" in host.sh("docker exec first df -k /data").split()
     passed("two containers share a volume, which has its options")
+    trace(host)
 
     seeded = "--mount source=seeded,target=/seed,volume-driver=polyfs"
     assert host.sh(f"{RUN} --rm -u 999 {seeded} app cat /seed/file") == "seeded"

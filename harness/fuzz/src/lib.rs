@@ -45,6 +45,10 @@ pub const TARGETS: &[Target] = &[
         run: polyfs_transfer::tar::exercise_decoders,
     },
     Target {
+        name: "trace",
+        run: polyfs_fuse::trace::exercise_decoders,
+    },
+    Target {
         name: "kubernetes",
         run: polyfs_kubernetes::exercise_decoders,
     },

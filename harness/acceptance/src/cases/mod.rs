@@ -60,6 +60,7 @@ mod space;
 mod stale;
 pub(crate) mod suites;
 pub(crate) mod systemd;
+mod trace;
 mod transfer;
 mod tree;
 mod up;
@@ -122,6 +123,7 @@ pub(crate) const DEFAULT: &[&TestCase] = &[
     &deferred::MODES,
     &copy::COPY,
     &watch::WATCH,
+    &trace::TRACE,
     &shares::SMB,
     &shares::NFS,
     &helm::VALUES,
