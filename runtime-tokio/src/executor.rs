@@ -5,6 +5,7 @@
 
 use std::future::Future;
 use std::io;
+use std::pin::Pin;
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant as _, OptionalSend};
@@ -70,6 +71,8 @@ impl AsyncRuntime for Executor {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
+        // Tokio's task code is compiled for each type of future.
+        let future: Pin<Box<dyn Future<Output = T::Output> + Send>> = Box::pin(future);
         Tokio::spawn(future)
     }
 

@@ -1,6 +1,8 @@
 //! The parts put together: [`TokioRuntime`].
 
+use std::any::Any;
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -60,6 +62,33 @@ impl TokioRuntime {
         self.lanes.reserve()
     }
 
+    /// Not generic, so that tokio's task code is compiled once.
+    #[inline(never)]
+    fn spawn_boxed(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        drop(self.executor.spawn(task));
+    }
+
+    /// Not generic, so that the channel's code is compiled once.
+    #[inline(never)]
+    fn queue(
+        &self,
+        lane: Lane,
+        work: Box<dyn FnOnce() -> AnyOutput + Send>,
+    ) -> oneshot::Receiver<AnyOutput> {
+        let (done, result) = oneshot::channel();
+        let job = Box::new(move || {
+            // If the work panics, unwinding must not wake the waiter before the lane aborts the process.
+            let done = std::mem::ManuallyDrop::new(done);
+            let output = work();
+            // Nobody may be waiting any more; the work counts all the same.
+            let _ = std::mem::ManuallyDrop::into_inner(done).send(output);
+        });
+        if self.lanes.push(lane, job) {
+            self.work_here_soon();
+        }
+        result
+    }
+
     fn work_here_soon(&self) {
         let lanes = Arc::clone(&self.lanes);
         self.executor.spawn(async move {
@@ -67,6 +96,16 @@ impl TokioRuntime {
             lanes.work_here();
         });
     }
+}
+
+/// The result of blocking work.
+type AnyOutput = Box<dyn Any + Send>;
+
+async fn output_of<T: 'static>(result: oneshot::Receiver<AnyOutput>) -> T {
+    let output = result
+        .await
+        .expect("a lane runs every job, or the process ends");
+    *output.downcast().expect("the work returns this type")
 }
 
 impl Default for TokioRuntime {
@@ -97,22 +136,7 @@ impl Runtime for TokioRuntime {
         T: Send + 'static,
         F: FnOnce() -> T + Send + 'static,
     {
-        let (done, result) = oneshot::channel();
-        let job = Box::new(move || {
-            // If the work panics, unwinding must not wake the waiter before the lane aborts the process.
-            let done = std::mem::ManuallyDrop::new(done);
-            let output = work();
-            // Nobody may be waiting any more; the work counts all the same.
-            let _ = std::mem::ManuallyDrop::into_inner(done).send(output);
-        });
-        if self.lanes.push(lane, job) {
-            self.work_here_soon();
-        }
-        async {
-            result
-                .await
-                .expect("a lane runs every job, or the process ends")
-        }
+        output_of(self.queue(lane, Box::new(move || Box::new(work()))))
     }
 
     fn look_up(&self, work: Box<dyn FnOnce() + Send>) {
@@ -122,7 +146,7 @@ impl Runtime for TokioRuntime {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        drop(self.executor.spawn(task));
+        self.spawn_boxed(Box::pin(task));
     }
 
     fn sleep(&self, span: Duration) -> impl Future<Output = ()> + Send {

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
 use parking_lot::Mutex;
@@ -186,6 +187,11 @@ impl Machine {
     where
         F: Future<Output = ()> + 'static,
     {
+        self.run_boxed(Box::new(|| Box::pin(program()))).await;
+    }
+
+    /// Not generic, so that the executor's task code is compiled once.
+    async fn run_boxed(&self, program: Box<dyn FnOnce() -> LocalBoxFuture<'static, ()> + Send>) {
         let (running, ended) = oneshot::channel::<()>();
         drop(self.attach());
         self.launch(Box::pin(async move {
