@@ -3,7 +3,8 @@
 //! The compiler copies the standard B-tree for every pair of key and value type, and the standard sort for every
 //! closure. The state machines have hundreds of both, and these copies would be more than half of their code.
 //!
-//! Use [`SortedMap`] and [`SortedSet`] for private state. Stored types and released signatures keep `BTreeMap`.
+//! Use [`SortedMap`] and [`SortedSet`] for private state. Stored types and released signatures keep `BTreeMap`, and
+//! are built with [`CompactCollect`].
 #![no_std]
 #![warn(missing_docs)]
 
@@ -11,6 +12,7 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+mod collect;
 mod entry;
 pub mod iter;
 mod leaves;
@@ -20,6 +22,7 @@ mod sort;
 #[cfg(test)]
 mod tests;
 
+pub use collect::CompactCollect;
 pub use entry::{Entry, OccupiedEntry, VacantEntry};
 pub use map::SortedMap;
 pub use set::SortedSet;

@@ -1,10 +1,10 @@
 //! Derives what each group should look like from the settings and the policies of volumes.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::planted;
 use polyfs_schema::pool::Replicas;
@@ -34,13 +34,13 @@ pub(crate) struct Goals {
     master: Goal,
     metadata: Goal,
     shared: Goal,
-    pools: BTreeMap<VolumeId, Goal>,
+    pools: SortedMap<VolumeId, Goal>,
 }
 
 impl Goals {
     /// `master_voters` is the master group's size unless a volume demands more.
     pub(crate) fn new(state: &MasterState, master_voters: usize) -> Self {
-        let (mut tags, mut pools) = (vec![None], BTreeMap::new());
+        let (mut tags, mut pools) = (vec![None], SortedMap::new());
         let (mut demand, mut is_everywhere) = (0, false);
         for (id, policy) in state.pool_policies() {
             if let Some(Replicas::Count(count)) = state.catalog.policy(id).map(|it| it.replicas) {

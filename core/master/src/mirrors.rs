@@ -6,6 +6,7 @@
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 pub use polyfs_schema::mirror::{
     LockAction, MirrorEntry, MirrorInfo, MirrorKey, MirrorMode, MirrorRecord, MirrorReply,
     MirrorReport, MirrorRequest, MirrorUpdate, RunnerId,
@@ -132,7 +133,7 @@ pub enum Decision {
 #[derive(Debug)]
 pub struct MirrorLocks {
     since: Instant,
-    renewals: BTreeMap<MirrorKey, (Instant, MirrorRecord)>,
+    renewals: SortedMap<MirrorKey, (Instant, MirrorRecord)>,
 }
 
 impl MirrorLocks {
@@ -141,7 +142,7 @@ impl MirrorLocks {
     pub const fn new(now: Now) -> Self {
         Self {
             since: now.mono,
-            renewals: BTreeMap::new(),
+            renewals: SortedMap::new(),
         }
     }
 

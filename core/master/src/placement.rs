@@ -11,9 +11,10 @@ mod balance;
 mod sampling;
 mod tiers;
 
-use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
+
+use polyfs_collections::SortedSet;
 
 /// The most partners of a node for each other replica of a region, unless a repair finds no other node.
 const PARTNERS_PER_REPLICA: usize = 32;
@@ -104,8 +105,8 @@ impl Tier {
                 .map(|node| &all[*node])
                 .filter(|it| it.is_open || it.is_awaited)
         };
-        let zones = BTreeSet::from_iter(live().map(|it| it.zone)).len();
-        let machines = BTreeSet::from_iter(live().map(|it| it.machine)).len();
+        let zones = SortedSet::from_iter(live().map(|it| it.zone)).len();
+        let machines = SortedSet::from_iter(live().map(|it| it.machine)).len();
         let ssds = live().filter(|it| it.is_ssd).count();
         Self {
             nodes,
@@ -396,7 +397,7 @@ impl Layout {
         // If all domains had this many, there would be more replicas.
         let is_uneven = |others: usize, domains: usize| others * domains >= known.holders.len();
         let now = crowding(from);
-        let zones = BTreeSet::from_iter(
+        let zones = SortedSet::from_iter(
             self.others(group, None)
                 .filter(|_| now.zone > 0)
                 .map(|it| self.nodes[it].zone),

@@ -5,7 +5,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_collections::{SortedMap, SortedSet};
+use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::ids::{BootNumber, Epoch, GroupId, NodeId, SessionId, VolumeId};
 use polyfs_schema::planted;
 use polyfs_schema::request::Space;
@@ -55,7 +55,7 @@ fn data_users(state: &MasterState) -> SortedMap<Option<VolumeId>, Vec<SessionId>
             pools.extend(state.data_sources(session.volume).into_iter().map(pool_of));
         }
         pools.retain(|it| it.is_none() || !planted!("session_end_skips_its_pool"));
-        pools.sort_unstable();
+        pools.compact_sort();
         pools.dedup();
         for pool in pools {
             users.entry(pool).or_default().push(*id);
@@ -234,7 +234,7 @@ impl EndTracker {
             true => URGENT_WAKE_UPS,
             false => RELAXED_WAKE_UPS,
         };
-        targets.sort_unstable_by_key(|it| {
+        targets.compact_sort_by_key(|it| {
             let is_meta = matches!(state.groups[&it.group].region, Some((Space::Meta, _)));
             // The lead is bounded, or frequent ends would starve the data regions.
             let behind = self.pending.get(&it.group).map_or(0, Vec::len);

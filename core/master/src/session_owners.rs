@@ -5,6 +5,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::security::{PublicKey, Rights};
 
@@ -36,14 +37,14 @@ struct Waiting<T> {
 /// The cache. `T` is the driver's representation of a call.
 #[derive(Debug)]
 pub struct SessionOwners<T> {
-    confirmed: BTreeMap<(SessionId, PublicKey), Rights>,
+    confirmed: SortedMap<(SessionId, PublicKey), Rights>,
     waiting: BTreeMap<PublicKey, Vec<Waiting<T>>>,
 }
 
 impl<T> Default for SessionOwners<T> {
     fn default() -> Self {
         Self {
-            confirmed: BTreeMap::new(),
+            confirmed: SortedMap::new(),
             waiting: BTreeMap::new(),
         }
     }

@@ -8,11 +8,10 @@ mod plan;
 mod tests;
 
 use alloc::collections::BTreeSet;
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
+use polyfs_collections::{CompactCollect as _, CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::diagnosis::Quorum;
 use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
 use polyfs_schema::messages::{HealthReason, Name, RefusalReason};
@@ -206,7 +205,7 @@ impl ShardLedger {
             unreported_regions: self.unreported(now, state) as u64,
             drained: draining
                 .filter(|it| self.is_drained(*it, state, holders))
-                .collect(),
+                .compact_collect(),
             block_tolerance: self.quorums(now, state, holders).first().map(spare),
             group_tolerance: groups.iter().map(spare).min().unwrap_or(0),
             ..ErasureStatus::default()
@@ -232,7 +231,7 @@ impl ShardLedger {
         let mut all: BTreeSet<_> = self
             .stripes(state)
             .map(|(it, _)| quorum(it, holders))
-            .collect();
+            .compact_collect();
         if self.is_health_unknown(now, state) {
             all.insert(Quorum {
                 voters: BTreeSet::new(),
@@ -247,12 +246,12 @@ impl ShardLedger {
 
     /// What the blocks add to the cluster's health.
     #[must_use]
-    pub fn problems(
+    pub fn health_reasons(
         &self,
         now: Instant,
         state: &MasterState,
         holders: &Holders,
-    ) -> Vec<(Verdict, String)> {
+    ) -> Vec<(Verdict, HealthReason)> {
         let status = self.status(now, state, holders, &BTreeSet::new());
         let mut problems = Vec::new();
         if let count @ 1.. = status.lost_blocks {
@@ -295,19 +294,18 @@ impl ShardLedger {
             let needed = NODES_MIN;
             problems.push((Verdict::Ok, HealthReason::SealingPaused { needed, usable }));
         }
-        let released = |(verdict, reason): (_, HealthReason)| (verdict, reason.released_text());
-        problems.into_iter().map(released).collect()
+        problems
     }
 
     /// What removing a member would put at risk. Only `--force` accepts any of it.
     #[must_use]
-    pub fn lost_by_removal(
+    pub fn removal_risks(
         &self,
         now: Instant,
         state: &MasterState,
         holders: &Holders,
         node: NodeId,
-    ) -> Vec<String> {
+    ) -> Vec<RefusalReason> {
         if !state.nodes.contains_key(&node) || self.is_drained(node, state, holders) {
             return Vec::new();
         }
@@ -330,26 +328,23 @@ impl ShardLedger {
         if let count @ 1.. = dependent.map(|(_, blocks)| blocks).sum::<u64>() {
             losses.push(RefusalReason::LosesBlocks { node, count });
         }
-        losses.iter().map(RefusalReason::released_text).collect()
+        losses
     }
 
     /// A warning if a node holds shards of blocks that are wider than the remaining nodes.
     #[must_use]
-    pub fn drain_warning(
+    pub fn drain_risk(
         &self,
         state: &MasterState,
         holders: &Holders,
         node: NodeId,
-    ) -> Option<String> {
+    ) -> Option<RefusalReason> {
         let (count, others) = self.too_wide_without(state, holders, node)?;
-        Some(
-            RefusalReason::DrainRewritesBlocks {
-                count,
-                node,
-                others,
-            }
-            .released_text(),
-        )
+        Some(RefusalReason::DrainRewritesBlocks {
+            count,
+            node,
+            others,
+        })
     }
 
     /// The number of blocks on `node` with more shards than there are other nodes, if any, and the number of those nodes.
@@ -404,7 +399,9 @@ fn is_reachable(holders: &Holders, node: NodeId) -> bool {
 fn quorum(stripe: &Stripe, holders: &Holders) -> Quorum {
     let nodes = stripe.holders.iter().copied();
     Quorum {
-        voters: nodes.filter(|it| is_reachable(holders, *it)).collect(),
+        voters: nodes
+            .filter(|it| is_reachable(holders, *it))
+            .compact_collect(),
         needed: stripe.needed.into(),
     }
 }

@@ -2,10 +2,11 @@
 //!
 //! Everything that must stay available is a [`Quorum`]: each Raft group, each stripe of sealed blocks, and the waypoints.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString as _};
 use alloc::vec::Vec;
 
+use polyfs_collections::{CompactCollect as _, CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::diagnosis::{Diagnosis, Quorum};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::messages::{Name, RefusalReason};
@@ -70,7 +71,7 @@ impl Tolerance {
     /// `quorums` are empty if the cluster is unavailable. They are an estimate if they may include lagging voters.
     #[must_use]
     pub fn new(running: Vec<RunningNode>, mut quorums: Vec<Quorum>, is_estimate: bool) -> Self {
-        let ids = BTreeSet::from_iter(running.iter().map(|it| it.id));
+        let ids = SortedSet::from_iter(running.iter().map(|it| it.id));
         for quorum in &mut quorums {
             quorum.voters.retain(|it| ids.contains(it));
         }
@@ -135,7 +136,11 @@ impl Tolerance {
     /// Records the waypoints that respond, each with the nodes on its host. It is assumed to stop with the last of them.
     pub fn set_waypoints(&mut self, waypoints: &[(String, Vec<NodeId>)]) {
         let are_beside_nodes = waypoints.iter().all(|(_, nodes)| !nodes.is_empty());
-        let voters = waypoints.iter().flat_map(|it| &it.1).copied().collect();
+        let voters = waypoints
+            .iter()
+            .flat_map(|it| &it.1)
+            .copied()
+            .compact_collect();
         let last = waypoints.last().filter(|_| are_beside_nodes);
         self.waypoints = last.map(|it| (it.0.clone(), Quorum { voters, needed: 1 }));
     }
@@ -201,7 +206,7 @@ impl Tolerance {
         let machines = self.machines();
         let spare = |quorum: &Quorum| {
             let mut shares = Vec::from_iter(machines.iter().map(|it| votes(quorum, &it.nodes)));
-            shares.sort_unstable();
+            shares.compact_sort();
             let worst_loss = |count| shares.iter().rev().take(count).sum();
             (1..=shares.len())
                 .take_while(|count| survives(quorum, worst_loss(*count)))
@@ -249,7 +254,7 @@ impl Tolerance {
         &self,
         key_and_name: &dyn Fn(&RunningNode) -> (String, String),
     ) -> Vec<FailureDomain> {
-        let (mut indexes, mut all) = (BTreeMap::new(), Vec::new());
+        let (mut indexes, mut all) = (SortedMap::new(), Vec::new());
         for node in &self.running {
             let (key, name) = key_and_name(node);
             let index = *indexes.entry(key).or_insert(all.len());

@@ -11,10 +11,10 @@
 
 mod registry;
 
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{SortedMap, SortedSet};
 #[cfg(test)]
 use polyfs_schema::ids::{BootNumber, NodeId};
 use polyfs_schema::ids::{ClusterId, StoreId};
@@ -92,7 +92,7 @@ pub struct Waypoint {
     config: Config,
     warm_until: Instant,
     members: Registry,
-    lost: BTreeSet<ClusterId>,
+    lost: SortedSet<ClusterId>,
     claim: Option<(Claim, Instant)>,
     candidates: SortedMap<StoreId, Instant>,
     withdrawn: VecDeque<u128>,
@@ -436,7 +436,7 @@ impl Waypoint {
         self.outputs.push_back(Output::Remember(wanted));
     }
 
-    fn clusters(&self) -> BTreeSet<ClusterId> {
+    fn clusters(&self) -> SortedSet<ClusterId> {
         self.members.clusters().collect()
     }
 
@@ -450,7 +450,7 @@ impl Waypoint {
             "the table of lost clusters is bounded"
         );
         assert!(
-            self.clusters().intersection(&self.lost).next().is_none(),
+            self.clusters().is_disjoint(&self.lost),
             "a cluster with a living member is not lost"
         );
     }

@@ -1,10 +1,10 @@
 //! The inventories of a recovery, with their extracts and shards in temporary files.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::hash::Hasher as _;
 
 use bytes::Bytes;
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_region::offline::ShardList;
 use polyfs_region::spill::{Scratch, SpillMap};
 use polyfs_schema::codec::encode;
@@ -27,7 +27,7 @@ pub struct Survivors {
     inventories: Vec<Inventory>,
     records: SpillMap,
     /// The number of records, by survivor and replica.
-    counts: BTreeMap<(usize, usize), u64>,
+    counts: SortedMap<(usize, usize), u64>,
     /// The shards that they hold.
     pub shards: ShardList,
 }
@@ -40,7 +40,7 @@ impl Survivors {
             scratch: scratch.clone(),
             inventories: Vec::new(),
             records: SpillMap::new(scratch),
-            counts: BTreeMap::new(),
+            counts: SortedMap::new(),
             shards: ShardList::new(scratch),
         }
     }
@@ -149,7 +149,7 @@ impl Survivors {
                 extracts: (0..inventory.replicas.len()).map(extract).collect(),
             });
         }
-        all.sort_by_key(|it| it.inventory.node);
+        all.compact_sort_by_key(|it| it.inventory.node);
         Ok(all)
     }
 }

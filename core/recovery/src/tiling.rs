@@ -4,6 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use polyfs_collections::{CompactCollect as _, CompactSort as _, SortedSet};
 use polyfs_schema::command::Descriptor;
 use polyfs_schema::ids::{Epoch, VolumeId};
 use polyfs_schema::place::Places;
@@ -58,7 +59,7 @@ pub(super) fn is_unsplit_pool(replica: &ReplicaSummary) -> bool {
 #[must_use]
 pub fn tiles(space: Space, replicas: &[&ReplicaSummary]) -> Vec<Tile> {
     let pools = replicas.iter().filter_map(|it| pool_of(it));
-    tiles_with_pools(space, replicas, &pools.collect())
+    tiles_with_pools(space, replicas, &pools.compact_collect())
 }
 
 /// [`tiles`] with exactly these pools.
@@ -73,7 +74,7 @@ pub(super) fn tiles_with_pools(
     let ranges = [Places::ALL].into_iter().chain(pools);
     let unsplit = abandoned_splits(space, replicas);
     let mut ranked = Vec::new();
-    let mut edges = BTreeSet::new();
+    let mut edges = SortedSet::new();
     for (index, replica) in replicas.iter().enumerate() {
         if let Some(region) = replica.region.as_ref().filter(|it| it.space == space) {
             let is_part_of = |whole: &&Descriptor| {
@@ -91,7 +92,7 @@ pub(super) fn tiles_with_pools(
         }
     }
     if !planted!("recovery_takes_any_replica") {
-        ranked.sort_unstable();
+        ranked.compact_sort();
     }
     let mut tiles = Vec::new();
     for Places { mut start, end } in ranges {

@@ -10,14 +10,15 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use bytes::Bytes;
+use polyfs_collections::CompactSort as _;
 use polyfs_schema::error::FsError;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
 use polyfs_schema::limits::PAGE_BYTES;
 use polyfs_schema::old_pages::OldChunkRecord as Record;
 pub use polyfs_schema::old_pages::{OldChunk, PageMask};
 use polyfs_schema::place::Places;
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{ChunkName, ChunkRead, ChunkState, DataReply, Refusal};
 use polyfs_schema::snapshot::Era;
 use polyfs_schema::stored::Stored;
@@ -232,7 +233,7 @@ pub fn locate(
         rest = rest.without(record.covered());
     }
     found.extend(rest.ranges().map(|pages| (pages, None)));
-    found.sort_unstable_by_key(|(pages, _)| pages.start);
+    found.compact_sort_by_key(|(pages, _)| pages.start);
     Ok(existed.then_some(found))
 }
 

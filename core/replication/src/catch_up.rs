@@ -1,8 +1,8 @@
 //! The rules of catch-up by difference: which keys and pages a leader must send (P5).
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::catch_up::{Fingerprint, KeyListing};
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::old_pages::PageMask;
@@ -34,7 +34,7 @@ pub struct Difference<'a> {
 /// Compares the leader's listing with the follower's listing of that range, as far as the latter reaches.
 #[must_use]
 pub fn difference<'a>(leader: &'a KeyListing, follower: &'a KeyListing) -> Difference<'a> {
-    let mut held = BTreeMap::new();
+    let mut held = SortedMap::new();
     for (key, fingerprint) in &follower.items {
         held.insert(&key[..], fingerprint);
     }

@@ -3,8 +3,9 @@
 //! Refusal is symmetric, so neither side can depose or overwrite the other. A replica is set aside only when the leader that
 //! it refuses has a quorum without it.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::ReplicaId;
 
 use crate::history::{Announcement, Conflict, History, Local, Role, TermStart, are_incompatible};
@@ -65,10 +66,10 @@ pub enum Admission {
 pub struct ForkGuard {
     history: History,
     /// The connection and role of the last announcement to each peer.
-    announced: BTreeMap<ReplicaId, (u64, Role)>,
-    conflicts: BTreeMap<ReplicaId, Conflict>,
+    announced: SortedMap<ReplicaId, (u64, Role)>,
+    conflicts: SortedMap<ReplicaId, Conflict>,
     /// Leaders that are being asked to confirm their quorum.
-    confirming: BTreeSet<ReplicaId>,
+    confirming: SortedSet<ReplicaId>,
     is_verified: bool,
 }
 

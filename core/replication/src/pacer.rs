@@ -3,10 +3,10 @@
 //! A node's death, return or start concerns thousands of quiescent replicas at once. They wait here, and one wakes when an
 //! earlier one has finished, so the pace follows the speed of the nodes and their links. Requests bypass the pacer.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::time::Instant;
 
@@ -63,7 +63,7 @@ struct Woken {
 /// One queue of replicas that wait to be woken.
 #[derive(Debug)]
 pub struct Pacer {
-    waiting: BTreeMap<GroupId, Waiting>,
+    waiting: SortedMap<GroupId, Waiting>,
     woken: Vec<Woken>,
     /// Twice the number of replicas that may work.
     window: usize,
@@ -72,7 +72,7 @@ pub struct Pacer {
 impl Default for Pacer {
     fn default() -> Self {
         Self {
-            waiting: BTreeMap::new(),
+            waiting: SortedMap::new(),
             woken: Vec::new(),
             window: 2 * WORKING_AT_FIRST,
         }

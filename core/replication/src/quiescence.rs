@@ -16,6 +16,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::limits::{
     RAFT_ELECTION_MAX, RAFT_ELECTION_MIN, RAFT_HEARTBEAT, UNPACED_REPLICAS_MAX,
@@ -194,7 +195,7 @@ pub struct Quiescence<L> {
     /// The groups that this node follows, by the nodes of their leaders.
     followed: BTreeMap<NodeId, Followed<L>>,
     /// The groups that this node leads, by the nodes that were unreachable when they became quiescent.
-    absent: BTreeMap<NodeId, BTreeSet<GroupId>>,
+    absent: SortedMap<NodeId, BTreeSet<GroupId>>,
 }
 
 impl<L> Default for Quiescence<L> {
@@ -206,7 +207,7 @@ impl<L> Default for Quiescence<L> {
             awake: BTreeSet::new(),
             led: BTreeMap::new(),
             followed: BTreeMap::new(),
-            absent: BTreeMap::new(),
+            absent: SortedMap::new(),
         }
     }
 }

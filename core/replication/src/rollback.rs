@@ -6,9 +6,10 @@
 //!
 //! `sequence` always means the last batch of this node's log that is synced and holds an entry or a vote.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::rollback::{Alerts, Ledger, LogPosition, PositionReport};
 use polyfs_schema::time::Instant;
@@ -49,8 +50,8 @@ enum PollState {
 pub struct RollbackMonitor {
     ledger: Ledger,
     is_run_durable: bool,
-    polls: BTreeMap<NodeId, PollState>,
-    alerts: BTreeMap<NodeId, (Instant, Alerts)>,
+    polls: SortedMap<NodeId, PollState>,
+    alerts: SortedMap<NodeId, (Instant, Alerts)>,
     last_broadcast: Alerts,
     set_aside: usize,
     saw_rollback: bool,

@@ -3,11 +3,11 @@
 //! A queue on one connection may be at the receiver. Only queues towards several nodes at once show that the sender's own link
 //! is the limit.
 
-use alloc::collections::BTreeSet;
 use core::time::Duration;
 
 pub use polyfs_schema::limits::FAST_RATE;
 
+use polyfs_collections::SortedSet;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
@@ -28,7 +28,7 @@ struct Sample {
     elapsed: Duration,
     bytes: u64,
     congested_bytes: u64,
-    congested_nodes: BTreeSet<NodeId>,
+    congested_nodes: SortedSet<NodeId>,
 }
 
 /// The estimator for all network connections of one process.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use polyfs_collections::CompactCollect as _;
 
 use polyfs_schema::diagnosis::Diagnosis;
 use polyfs_schema::ids::NodeId;
@@ -56,7 +57,11 @@ pub(crate) async fn survey_within<R: Runtime>(
             ))
         });
     }
-    join_all(requests).await.into_iter().flatten().collect()
+    join_all(requests)
+        .await
+        .into_iter()
+        .flatten()
+        .compact_collect()
 }
 
 async fn ask<R: Runtime>(access: &Access<R>, node: NodeId, probe: Vec<NodeId>) -> Option<Response> {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use polyfs_collections::CompactCollect as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::ids::NodeId;
@@ -33,7 +34,12 @@ pub async fn run<R: Runtime>(
     nodes: &[NodeId],
     on_progress: &(dyn Fn(&Scrubs) + Sync),
 ) -> Scrubs {
-    let all = parking_lot::Mutex::new(nodes.iter().map(|node| (*node, None)).collect::<Scrubs>());
+    let all = parking_lot::Mutex::new(
+        nodes
+            .iter()
+            .map(|node| (*node, None))
+            .compact_collect::<Scrubs>(),
+    );
     let note = |node, status| {
         let mut all = all.lock();
         all.insert(node, status);

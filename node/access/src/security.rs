@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use polyfs_collections::CompactCollect as _;
 use polyfs_master::operator::{Answer, Request};
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
@@ -121,5 +122,5 @@ pub async fn survey<R: Runtime>(
         .into_iter()
         .flatten()
         .flatten()
-        .collect()
+        .compact_collect()
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use polyfs_collections::CompactCollect as _;
 use polyfs_master::tolerance::{RunningNode, Tolerance};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::diagnosis::Quorum;
@@ -174,7 +175,7 @@ async fn estimate<R: Runtime>(access: &Access<R>, status: &ClusterStatus) -> BTr
     };
     let mut quorums = BTreeSet::from([majority(status.mrg.members.iter().copied().collect())]);
     for line in lines {
-        let mut voters: BTreeSet<_> = line.replicas.iter().map(|it| it.node).collect();
+        let mut voters: BTreeSet<_> = line.replicas.iter().map(|it| it.node).compact_collect();
         for moving in status.moves.iter().filter(|it| it.group == line.group) {
             voters.remove(&moving.to);
         }

@@ -2,11 +2,11 @@
 //!
 //! Queries the waypoints or the given nodes in rounds, and explains a failure to the operator.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all, select_ok};
 use openraft_rt::AsyncRuntime;
+use polyfs_collections::SortedSet;
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::level::{Levels, UnknownLevel};
 use polyfs_schema::waypoint::{Answer, Request};
@@ -156,7 +156,7 @@ fn combine(outcomes: Vec<Outcome>) -> Result<Found, FindError> {
         }
     }
     if let Some(mut found) = members {
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         found
             .addresses
             .retain(|address| seen.insert(address.clone()));

@@ -14,6 +14,7 @@ use std::time::Duration;
 use futures::future::{AbortHandle, abortable};
 use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
+use polyfs_collections::{CompactCollect as _, SortedMap};
 use polyfs_schema::codec;
 use polyfs_schema::handshake::MountInfo;
 use polyfs_schema::ids::{ClusterId, GroupId, NodeId, ReplicaId};
@@ -63,8 +64,8 @@ struct Inner<R: Runtime> {
     gate: Gate,
     plaintext: PlaintextPeers,
     uplink: Arc<Uplink>,
-    peers: Mutex<BTreeMap<NodeId, PeerLink>>,
-    replicas: Mutex<BTreeMap<(GroupId, ReplicaId), NodeId>>,
+    peers: Mutex<SortedMap<NodeId, PeerLink>>,
+    replicas: Mutex<SortedMap<(GroupId, ReplicaId), NodeId>>,
     incoming: Mutex<Option<Arc<dyn Incoming>>>,
     /// The connections of processes that are not nodes.
     mounts: Mutex<Vec<Weak<Conn>>>,
@@ -254,7 +255,7 @@ impl<R: Runtime> Links<R> {
     pub fn addresses(&self) -> BTreeMap<NodeId, String> {
         let peers = self.inner.peers.lock();
         let known = |(node, peer): (&NodeId, &PeerLink)| Some((*node, peer.address.clone()?));
-        peers.iter().filter_map(known).collect()
+        peers.iter().filter_map(known).compact_collect()
     }
 
     /// The addresses of connected nodes.
@@ -262,7 +263,9 @@ impl<R: Runtime> Links<R> {
     pub fn reached(&self) -> BTreeSet<String> {
         let peers = self.inner.peers.lock();
         let reached = peers.values().filter(|peer| peer.live().is_some());
-        reached.filter_map(|peer| peer.address.clone()).collect()
+        reached
+            .filter_map(|peer| peer.address.clone())
+            .compact_collect()
     }
 
     /// Whether a node is connected.

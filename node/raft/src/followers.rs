@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use polyfs_collections::CompactSort as _;
 use polyfs_schema::ids::ReplicaId;
 use polyfs_schema::time::Instant;
 
@@ -75,7 +76,7 @@ impl Followers {
             answered: None,
             took: Duration::ZERO,
         });
-        self.order.sort_by_key(|follower| follower.distance);
+        self.order.compact_sort_by_key(|follower| follower.distance);
         stream
     }
 

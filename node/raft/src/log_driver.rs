@@ -28,6 +28,7 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use openraft_rt::{AsyncRuntime, Select2};
 use parking_lot::{Mutex, MutexGuard};
+use polyfs_collections::SortedMap;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::notify::Notify;
 use polyfs_net::runtime::{Lane, Runtime};
@@ -96,20 +97,20 @@ struct Bulk {
 /// The log's mutable state, under one lock.
 pub(super) struct LogState<R: Runtime> {
     pub(super) index: LogIndex,
-    waiting: BTreeMap<Ticket, Vec<Waiter<R>>>,
+    waiting: SortedMap<Ticket, Vec<Waiter<R>>>,
     staged: VecDeque<Staged<R>>,
     /// Appends whose payloads are synced, and that wait for space in the log.
     ready: VecDeque<Stored<R>>,
-    pub(super) staged_entries: BTreeMap<GroupId, BTreeMap<u64, StagedEntry>>,
+    pub(super) staged_entries: SortedMap<GroupId, SortedMap<u64, StagedEntry>>,
     next_stage: u64,
     lone: LonePayloads,
-    bulk: BTreeMap<(GroupId, u64), Bulk>,
+    bulk: SortedMap<(GroupId, u64), Bulk>,
     bulk_order: VecDeque<(GroupId, u64)>,
     bulk_bytes: usize,
     memory: MemoryBudget,
-    pins: BTreeMap<ExtentRef, Pin>,
+    pins: SortedMap<ExtentRef, Pin>,
     /// Commit indexes and log IDs that wait for the next batch, or for their entries.
-    committed: BTreeMap<GroupId, (u64, Bytes)>,
+    committed: SortedMap<GroupId, (u64, Bytes)>,
     last_ticket: Ticket,
     writing_since: Option<Instant>,
     /// The recent average time to write a batch.
@@ -120,7 +121,7 @@ pub(super) struct LogState<R: Runtime> {
     /// The log is full, and staged entries wait until it is not.
     is_out_of_space: bool,
     /// The groups that wait for free disk space, and since when.
-    disk_waits: BTreeMap<(GroupId, SpaceFor), Instant>,
+    disk_waits: SortedMap<(GroupId, SpaceFor), Instant>,
     failure: Option<LogError>,
     /// The writers have stopped. Waiters are dropped, since no write would complete them.
     is_stopped: bool,
@@ -155,7 +156,7 @@ impl<R: Runtime> LogState<R> {
     /// Drops staged entries from an index on.
     pub(super) fn unstage(&mut self, group: GroupId, from_index: u64) {
         if let Some(entries) = self.staged_entries.get_mut(&group) {
-            entries.split_off(&from_index);
+            drop(entries.split_off(&from_index));
             if entries.is_empty() {
                 self.staged_entries.remove(&group);
             }
@@ -204,25 +205,25 @@ impl<R: Runtime> SharedLog<R> {
     ) -> Self {
         let log_state = LogState {
             index: log.index,
-            waiting: BTreeMap::new(),
+            waiting: SortedMap::new(),
             staged: VecDeque::new(),
             ready: VecDeque::new(),
-            staged_entries: BTreeMap::new(),
+            staged_entries: SortedMap::new(),
             next_stage: 0,
             lone: LonePayloads::default(),
-            bulk: BTreeMap::new(),
+            bulk: SortedMap::new(),
             bulk_order: VecDeque::new(),
             bulk_bytes: 0,
             memory: MemoryBudget::default(),
             pins: pins.into_iter().map(|pin| (pin.extent(), pin)).collect(),
-            committed: BTreeMap::new(),
+            committed: SortedMap::new(),
             last_ticket: Ticket(0),
             writing_since: None,
             write_time: Duration::ZERO,
             sync_times: Default::default(),
             carry_from: Instant::default(),
             is_out_of_space: false,
-            disk_waits: BTreeMap::new(),
+            disk_waits: SortedMap::new(),
             failure: None,
             is_stopped: false,
         };

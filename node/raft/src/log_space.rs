@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use polyfs_collections::{CompactCollect as _, CompactSort as _};
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::planted;
@@ -54,13 +55,13 @@ pub fn pinning_data<R: Runtime>(log: &SharedLog<R>, allowance: u64) -> BTreeSet<
 
 /// All groups but the lightest ones that together weigh at most `allowance`.
 fn heaviest(mut weights: Vec<(u64, GroupId)>, allowance: u64) -> BTreeSet<GroupId> {
-    weights.sort_unstable();
+    weights.compact_sort();
     let mut spared = 0;
     let heavy = weights.into_iter().skip_while(|(bytes, _)| {
         spared += bytes;
         spared <= allowance
     });
-    heavy.map(|(_, group)| group).collect()
+    heavy.map(|(_, group)| group).compact_collect()
 }
 
 #[cfg(test)]

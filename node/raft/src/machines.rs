@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use polyfs_collections::CompactCollect as _;
 use polyfs_master::entry::{Entry, Reply};
 use polyfs_master::state::{MasterState, Piece};
 use polyfs_region::leader::port::{Input, Output, Token};
@@ -214,7 +215,10 @@ fn without_large_tables<T>(state: &mut MasterState, work: impl FnOnce(&mut Maste
 }
 
 fn keyed_pieces(state: &MasterState) -> BTreeMap<Vec<u8>, Piece> {
-    state.pieces().map(|piece| (key(&piece), piece)).collect()
+    state
+        .pieces()
+        .map(|piece| (key(&piece), piece))
+        .compact_collect()
 }
 
 /// Stores the difference between two versions of a table, in one pass over both.

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use polyfs_collections::CompactSort as _;
 use polyfs_schema::ids::{GroupId, ReplicaId};
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
@@ -74,7 +75,7 @@ impl Timeline {
     fn summarise(&mut self) {
         let TimelineRecord { files, bursts, .. } = &mut self.record;
         let mut times: Vec<_> = files.values().map(|it| it.0).collect();
-        times.sort_unstable();
+        times.compact_sort();
         let until = times[times.len() - FILES_MAX / 2];
         let ctimes = files.values().filter(|it| it.0 <= until).map(|it| it.1);
         bursts.extend(ctimes.min().map(|ctime| (until, ctime)));

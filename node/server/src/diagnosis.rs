@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use openraft_rt::AsyncRuntime as _;
 use polyfs_access::diagnosis::TIMEOUT;
+use polyfs_collections::CompactCollect as _;
 use polyfs_net::runtime::{Net as _, Runtime};
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::diagnosis::{Diagnosis, Quorum};
@@ -30,7 +31,7 @@ pub(crate) async fn respond<R: Runtime>(
             pings.push(ping(&context, peer));
         }
     }
-    let round_trips = join_all(pings).await.into_iter().collect();
+    let round_trips = join_all(pings).await.into_iter().compact_collect();
     // Callers take the quorums from a call without probes, and they cost a survey of all regions.
     let quorums = probe.is_empty().then(|| quorums(&master)).flatten();
     Reply::Diagnosis(Box::new(Diagnosis {

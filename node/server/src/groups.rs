@@ -9,7 +9,7 @@ use futures::future::join_all;
 use openraft::ServerState;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::{Mutex, MutexGuard};
-use polyfs_collections::SortedMap;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_master::controller::{LeaderReport, MemberReport};
 use polyfs_master::entry::Role;
 use polyfs_net::conn::Answerer;
@@ -84,7 +84,7 @@ pub(crate) struct Groups<R: Runtime> {
     context: Arc<Context<R>>,
     table: Mutex<SortedMap<GroupId, Group<R>>>,
     /// The groups for which a directive, a split or a deletion is running.
-    busy: Mutex<BTreeSet<GroupId>>,
+    busy: Mutex<SortedSet<GroupId>>,
     fence: Arc<SessionFence>,
 }
 

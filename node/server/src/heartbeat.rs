@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use openraft_rt::{AsyncRuntime as _, Select2};
-use polyfs_master::controller::{
-    LeaderReport, NodeReport, ReplicaReport, ReplicaTerms, SpaceShortage, Weight,
-};
+use polyfs_collections::CompactCollect as _;
+use polyfs_master::controller::{LeaderReport, NodeReport, ReplicaReport, SpaceShortage, Weight};
 use polyfs_master::peers;
 use polyfs_master::status::Vitals;
 use polyfs_net::runtime::Runtime;
-use polyfs_net::wire::{Call, Reply};
+use polyfs_net::wire::Reply;
 pub use polyfs_schema::heartbeat::{Heard, Heartbeat};
+use polyfs_schema::heartbeat_extras::HeartbeatExtras;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{FAST_RATE, PAGE_BYTES, RAFT_HEARTBEAT};
@@ -25,7 +25,7 @@ use crate::context::Context;
 use crate::group::Group;
 use crate::groups::{Groups, leader_report};
 use crate::level;
-use crate::master_client::{HeartbeatExtras, MasterClient, REDIRECTS_MAX};
+use crate::master_client::{MasterClient, REDIRECTS_MAX};
 use crate::peers::PeerStore;
 use crate::replicas::marks::ReplicaMarks;
 
@@ -36,18 +36,6 @@ pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(500);
 const QUIET_HEARTBEAT_EVERY: Duration = Duration::from_millis(1250);
 /// The interval while the master of a new cluster waits for the effects of a directive.
 const FORMING_HEARTBEAT_EVERY: Duration = Duration::from_millis(40);
-
-/// The oldest call that can carry these parts.
-fn call_for(heartbeat: Heartbeat, extras: HeartbeatExtras) -> Call {
-    match (extras.terms, extras.slow_uplink, extras.shortage) {
-        (None, ..) => Call::Heartbeat(heartbeat),
-        (Some(terms), None, None) => Call::HeartbeatWithTerms(heartbeat, terms),
-        (Some(terms), Some(rate), None) => Call::HeartbeatWithUplink(heartbeat, terms, rate),
-        (Some(terms), rate, Some(shortage)) => {
-            Call::HeartbeatWithShortage(heartbeat, terms, rate, shortage)
-        }
-    }
-}
 
 /// Sends a node's heartbeats, and handles those that it receives.
 pub(crate) struct Heartbeats<R: Runtime> {
@@ -91,7 +79,7 @@ impl<R: Runtime> Heartbeats<R> {
         Heartbeat {
             report: NodeReport {
                 node: self.context.identity().node,
-                replicas: replicas.collect(),
+                replicas: replicas.compact_collect(),
             },
             vitals: Vitals {
                 version: env!("CARGO_PKG_VERSION").into(),
@@ -108,27 +96,18 @@ impl<R: Runtime> Heartbeats<R> {
         }
     }
 
-    /// The terms by which the master recognizes deposed leaders; `None` while a master may be too old to decode them.
-    fn replica_terms(&self) -> Option<ReplicaTerms> {
+    fn extras(&self) -> HeartbeatExtras {
         let term = |group: &Group<R>| (group.replica().id(), group.replica().term());
-        let is_understood = self.context.links().gate().level() >= Some(Level::RESILIENCE);
-        is_understood.then(|| self.groups.all().iter().map(term).collect())
+        let uplink = self.context.links().uplink_rate();
+        let mut extras = HeartbeatExtras::default();
+        extras.terms = Some(self.groups.all().iter().map(term).collect());
+        extras.slow_uplink = uplink.filter(|rate| *rate < FAST_RATE);
+        extras.shortage = self.shortage();
+        extras
     }
 
-    /// The uplink's bytes per second, if it is slow and every master can decode the report.
-    fn slow_uplink(&self) -> Option<u64> {
-        let is_understood = self.context.links().gate().level() >= Some(Level::ERASURE);
-        self.context
-            .links()
-            .uplink_rate()
-            .filter(|rate| is_understood && *rate < FAST_RATE)
-    }
-
-    /// The replicas that wait for disk space, if there are any and every master can decode the report.
+    /// The replicas that wait for disk space, if there are any.
     fn shortage(&self) -> Option<SpaceShortage> {
-        if self.context.links().gate().level() < Some(Level::INTEGRITY) {
-            return None;
-        }
         let waiting = self.context.log().groups_waiting_for_space();
         let groups = match self.context.is_full() {
             true => self.groups.all(),
@@ -138,7 +117,7 @@ impl<R: Runtime> Heartbeats<R> {
         let blocked: BTreeSet<_> = replicas
             .filter(|replica| waiting.contains(&replica.group()) || replica.snapshot_lacks_space())
             .map(polyfs_raft::replica::Replica::id)
-            .collect();
+            .compact_collect();
         (!blocked.is_empty()).then(|| SpaceShortage {
             blocked,
             limit_bytes: self.context.state().data_limit_bytes(),
@@ -265,15 +244,11 @@ impl<R: Runtime> Heartbeats<R> {
                 return;
             };
             let (heartbeat, told) = (self.heartbeat(), self.context.runtime().now().mono);
-            let extras = HeartbeatExtras {
-                terms: self.replica_terms(),
-                slow_uplink: self.slow_uplink(),
-                shortage: self.shortage(),
-            };
+            let level = self.context.links().gate().level().unwrap_or(Level::FIRST);
             let heard = if node == me {
-                Some(self.receive(heartbeat, extras))
+                Some(self.receive(heartbeat, self.extras().limited_to(level)))
             } else {
-                let call = call_for(heartbeat, extras);
+                let call = self.extras().into_call(heartbeat, level);
                 let replaced = self.successor_of(self.master_client.master_node());
                 match R::Async::select2(self.master_client.ask_node(node, call), replaced).await {
                     Select2::First(Some(Reply::Heard(heard))) => Some(heard),
@@ -316,7 +291,7 @@ impl<R: Runtime> Heartbeats<R> {
         }
         let Some(peers) = &heard.peers else { return };
         // Only the master sends a level, and only from this level on are groups dropped.
-        if heard.level >= Some(Level::OPERATIONS)
+        if heard.level >= Some(Level::POOLS)
             && heard.version > self.master_client.contact().version()
         {
             self.peers.retain_listed(peers);

@@ -2,11 +2,11 @@
 //!
 //! It checks both ends of every Raft message against the connection's peer and the local replica (P1).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use polyfs_collections::{Entry, SortedMap};
 use polyfs_net::conn::{Conn, Incoming, Peer};
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::replica::LogId;
@@ -19,6 +19,7 @@ use polyfs_raft::network::fetch::{Fetcher, Payloads, read_payloads};
 use polyfs_raft::replica::{AppendSender, Replica};
 use polyfs_replication::forwarding::PAYLOAD_BYTES_MIN;
 use polyfs_replication::history::CommittedHistory;
+use polyfs_schema::heartbeat_extras::HeartbeatExtras;
 use polyfs_schema::master_rpc::{Joiner, MasterRequest};
 use polyfs_schema::planted;
 use polyfs_schema::request::Request;
@@ -29,9 +30,7 @@ use polyfs_schema::stored::Stored as _;
 use crate::admission::Admission;
 use crate::compare;
 use crate::gateway::{Gateway, TokenCall};
-use crate::heartbeat::Heartbeat;
 use crate::master::ended_sessions;
-use crate::master_client::HeartbeatExtras;
 use crate::node::Node;
 use crate::rollback::quarantine;
 
@@ -45,7 +44,7 @@ pub struct Server<R: Runtime> {
     /// Boxed, so that the server is `Unpin` with any runtime.
     admission: Box<Admission<R>>,
     /// Open append streams, by connection and stream.
-    streams: Mutex<BTreeMap<(u64, u64), AppendStream<R>>>,
+    streams: Mutex<SortedMap<(u64, u64), AppendStream<R>>>,
 }
 
 impl<R: Runtime> Server<R> {
@@ -74,7 +73,7 @@ impl<R: Runtime> Server<R> {
         let is_meant =
             |replica: &Replica<R>| replica.id() == ends.to || planted!("any_replica_answers");
         replica.filter(is_meant).ok_or_else(|| {
-            tracing::debug!(name: LogEvent::UnknownReplica.name(), ?ends, "refused a message for an unknown replica");
+            polyfs_log::debug!(name: LogEvent::UnknownReplica.name(), ?ends, "refused a message for an unknown replica");
             Refused::NoReplica
         })
     }
@@ -105,8 +104,8 @@ impl<R: Runtime> Server<R> {
     ) -> Result<(), Refused> {
         let mut streams = self.streams.lock();
         let (sender, replica, fetcher) = match streams.entry((from.number(), stream)) {
-            std::collections::btree_map::Entry::Occupied(open) => open.into_mut(),
-            std::collections::btree_map::Entry::Vacant(free) => {
+            Entry::Occupied(open) => open.into_mut(),
+            Entry::Vacant(free) => {
                 let replica = self.replica(from, &ends)?;
                 free.insert((replica.open_stream(Arc::clone(from), stream), replica, None))
             }
@@ -290,7 +289,6 @@ impl<R: Runtime> Server<R> {
             }
             Call::Stale(request) => self.read_stale(from, id, *request),
             Call::Shard(it) => self.node.parts.shards.serve_peer(from, id, it, payload),
-            Call::CheckPosition(_) => self.cluster_call(from, id, body, &payload),
             Call::Members => {
                 let level = self.node.links().gate().announcement(from);
                 from.reply(id, Reply::Members(self.node.members()), level);
@@ -299,6 +297,8 @@ impl<R: Runtime> Server<R> {
             | Call::HeartbeatWithTerms(..)
             | Call::HeartbeatWithUplink(..)
             | Call::HeartbeatWithShortage(..)
+            | Call::ExtendedHeartbeat(..)
+            | Call::CheckPosition(_)
             | Call::Direct(_)
             | Call::SealPlan(_)
             | Call::FenceSessions { .. }
@@ -347,26 +347,7 @@ impl<R: Runtime> Server<R> {
         let Peer::Node(peer) = from.peer() else {
             return from.reply(id, Reply::Refused(Refused::NotYours), Bytes::new());
         };
-        let heard = |heartbeat: Heartbeat, terms, slow_uplink, shortage| {
-            if heartbeat.report.node != peer.node {
-                return Reply::Refused(Refused::NotYours);
-            }
-            let extras = HeartbeatExtras {
-                terms,
-                slow_uplink,
-                shortage,
-            };
-            Reply::Heard(self.node.parts.heartbeats.receive(heartbeat, extras))
-        };
         let reply = match body {
-            Call::Heartbeat(heartbeat) => heard(heartbeat, None, None, None),
-            Call::HeartbeatWithTerms(heartbeat, terms) => heard(heartbeat, Some(terms), None, None),
-            Call::HeartbeatWithUplink(heartbeat, terms, rate) => {
-                heard(heartbeat, Some(terms), Some(rate), None)
-            }
-            Call::HeartbeatWithShortage(heartbeat, terms, rate, shortage) => {
-                heard(heartbeat, Some(terms), rate, Some(shortage))
-            }
             Call::CheckPosition(seen) => {
                 Reply::Position(self.node.parts.rollback.check(peer.node, seen))
             }
@@ -396,7 +377,12 @@ impl<R: Runtime> Server<R> {
                 epoch,
                 sessions,
             } => Reply::SessionsOver(self.node.end_sessions(group, epoch, &sessions)),
-            _ => Reply::Refused(Refused::NotYours),
+            call => match HeartbeatExtras::from_call(call) {
+                Some((heartbeat, extras)) if heartbeat.report.node == peer.node => {
+                    Reply::Heard(self.node.parts.heartbeats.receive(heartbeat, extras))
+                }
+                _ => Reply::Refused(Refused::NotYours),
+            },
         };
         from.reply(id, reply, Bytes::new());
     }

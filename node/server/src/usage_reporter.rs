@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use openraft_rt::{AsyncRuntime as _, Select2};
 use polyfs_access::volume::{IDLE_REPORT_INTERVAL, REPORT_INTERVAL};
+use polyfs_collections::CompactCollect as _;
 use polyfs_master::operator::{Answer, Request};
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::replica::Replica;
@@ -76,7 +77,7 @@ impl<R: Runtime> UsageReporter<R> {
                 .all_except(&data_regions)
                 .iter()
                 .filter_map(|group| measure(group.replica(), &mut data_regions))
-                .collect();
+                .compact_collect();
             let report = report(&led, &delivered);
             if report.changed.is_empty() && now < due && matches!(woken, Select2::Second(())) {
                 continue;
@@ -121,7 +122,7 @@ fn measure<R: Runtime>(
     let counter = replica
         .is_leader()
         .then(|| Arc::clone(state.inode_counter()))?;
-    let volumes = counter.read(|tally| tally.volumes().collect())?;
+    let volumes = counter.read(|tally| tally.volumes().compact_collect())?;
     let reported = RegionUsage {
         epoch: region.epoch,
         index,

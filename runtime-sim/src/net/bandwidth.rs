@@ -1,15 +1,15 @@
 //! The queues in front of links with a limited bandwidth. Times are true nanoseconds.
 
-use std::collections::BTreeMap;
+use polyfs_collections::SortedMap;
 
 use super::topology::MachineId;
 
 /// A frame passes its machine's uplink, and then the link to its destination.
 #[derive(Default)]
 pub(super) struct Bandwidth {
-    uplinks: BTreeMap<MachineId, Uplink>,
+    uplinks: SortedMap<MachineId, Uplink>,
     /// Until when each link is busy.
-    links: BTreeMap<(MachineId, MachineId), u64>,
+    links: SortedMap<(MachineId, MachineId), u64>,
 }
 
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! The state of the whole network, and everything that happens to it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
+use polyfs_collections::SortedMap;
 use polyfs_net::runtime::NetError;
 use polyfs_schema::security::Principal;
 
@@ -30,8 +31,8 @@ pub(crate) struct Fabric(Arc<Mutex<State>>);
 pub(super) struct State {
     pub(super) topology: Topology,
     bandwidth: Bandwidth,
-    connections: BTreeMap<ConnectionId, [End; 2]>,
-    listeners: BTreeMap<(MachineId, u16), Queue>,
+    connections: SortedMap<ConnectionId, [End; 2]>,
+    listeners: SortedMap<(MachineId, u16), Queue>,
     next_connection: u64,
 }
 

@@ -1,8 +1,8 @@
 //! Which machines there are, which of them are up, and between which the way is cut.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_net::runtime::NetError;
 use polyfs_schema::security::Principal;
 
@@ -39,12 +39,12 @@ pub(super) struct Host {
 /// Machines and the ways between them.
 #[derive(Debug, Default)]
 pub(super) struct Topology {
-    hosts: BTreeMap<MachineId, Host>,
-    cuts: BTreeSet<(MachineId, MachineId)>,
+    hosts: SortedMap<MachineId, Host>,
+    cuts: SortedSet<(MachineId, MachineId)>,
     /// The directions in which a dial fails at once.
-    rejects: BTreeSet<(MachineId, MachineId)>,
+    rejects: SortedSet<(MachineId, MachineId)>,
     everywhere: LinkSettings,
-    links: BTreeMap<(MachineId, MachineId), LinkSettings>,
+    links: SortedMap<(MachineId, MachineId), LinkSettings>,
 }
 
 impl Topology {

@@ -2,9 +2,10 @@
 //!
 //! Owns the arithmetic of majorities. Deliberately draws nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use openraft_rt::watch::WatchReceiver as _;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::GroupId;
 
 use super::Shared;
@@ -98,10 +99,10 @@ pub(super) fn has_only_vote(node: usize, shared: &Shared) -> bool {
 
 /// The nodes that vote in each group, as its newest leader has it; none for one that is not up, or that leaves the votes to
 /// others for a while (P10). Until a change of members is committed the voters of before count too: the others may not have it.
-fn voters(shared: &Shared) -> BTreeMap<GroupId, Vec<Vec<Option<usize>>>> {
+fn voters(shared: &Shared) -> SortedMap<GroupId, Vec<Vec<Option<usize>>>> {
     let nodes = shared.nodes.lock();
-    let mut newest = BTreeMap::new();
-    let mut homes = BTreeMap::new();
+    let mut newest = SortedMap::new();
+    let mut homes = SortedMap::new();
     for (number, node) in nodes.iter() {
         for group in node.groups() {
             let replica = group.replica();
@@ -117,7 +118,7 @@ fn voters(shared: &Shared) -> BTreeMap<GroupId, Vec<Vec<Option<usize>>>> {
                 &metrics.membership_config,
             ];
             let configs = both.map(|stored| stored.membership().get_joint_config().clone());
-            let configs: BTreeSet<_> = configs.into_iter().flatten().collect();
+            let configs: SortedSet<_> = configs.into_iter().flatten().collect();
             let kept = newest
                 .entry(replica.group())
                 .or_insert_with(|| (known, configs.clone()));

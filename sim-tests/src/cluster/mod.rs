@@ -38,6 +38,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join, select};
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 use polyfs_master::controller::health::Verdict as Health;
 use polyfs_master::status::ClusterStatus;
 use polyfs_model::history::History;
@@ -152,9 +153,9 @@ struct Shared {
     /// A fault waits for a split.
     splits_wanted: Arc<Mutex<bool>>,
     /// The `--tag` of the nodes that have one.
-    tags: Arc<Mutex<BTreeMap<usize, String>>>,
+    tags: Arc<Mutex<SortedMap<usize, String>>>,
     /// Each node's pending commands.
-    orders: Arc<Mutex<BTreeMap<usize, Vec<programs::Order>>>>,
+    orders: Arc<Mutex<SortedMap<usize, Vec<programs::Order>>>>,
     clusters: Arc<Mutex<BTreeSet<ClusterId>>>,
     promises: Promises,
     story: Story,

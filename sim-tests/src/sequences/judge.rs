@@ -3,8 +3,7 @@
 //! Owns the trees that are right at a moment: all that was promised is in them, and of the rest each change wholly, not at
 //! all, or (of a file's content) as far as it lies within the file's size. What a tree shows is the reference's business.
 
-use std::collections::BTreeSet;
-
+use polyfs_collections::SortedSet;
 use polyfs_model::history::{Event, Kind};
 use polyfs_model::reference::Tree;
 
@@ -37,11 +36,11 @@ pub(super) fn judge(
     ))
 }
 
-fn possible(start: &Tree, changes: &[Change], moment: usize) -> BTreeSet<Tree> {
-    let mut trees = BTreeSet::from([start.clone()]);
+fn possible(start: &Tree, changes: &[Change], moment: usize) -> SortedSet<Tree> {
+    let mut trees = SortedSet::from([start.clone()]);
     for change in changes.iter().filter(|change| change.begun <= moment) {
         let is_promised = change.durable.is_some_and(|since| since <= moment);
-        let mut after = BTreeSet::new();
+        let mut after = SortedSet::new();
         for tree in trees {
             after.extend(whole(&tree, change));
             if !is_promised {

@@ -15,7 +15,6 @@ mod judge;
 mod lives;
 mod operation;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -24,6 +23,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 use polyfs_runtime_sim::{Drive, Image, SimRuntime, Survivors, World};
 
 use self::enumeration::Sequence;
@@ -52,7 +52,7 @@ pub struct Sequences {
     base: Image,
     all: Vec<Sequence>,
     /// What is found on a disk, by its fingerprint: of the sequences that are longer by one operation than this one.
-    found: BTreeMap<u64, Result<Found, Wrong>>,
+    found: SortedMap<u64, Result<Found, Wrong>>,
     prefix: u64,
 }
 
@@ -86,7 +86,7 @@ impl Sequences {
             stage,
             base,
             all,
-            found: BTreeMap::new(),
+            found: SortedMap::new(),
             prefix: 0,
         }
     }

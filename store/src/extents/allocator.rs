@@ -9,8 +9,9 @@
 //! epoch, and a block dropped in an epoch waits for all readers of that epoch or an earlier one. This module does no
 //! I/O.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::planted;
 
 use super::fresh::FreshBlocks;
@@ -71,7 +72,7 @@ impl Bits {
 /// The state of every block of all data files.
 #[derive(Debug, Default)]
 pub(crate) struct Allocator {
-    mapped: BTreeMap<u32, Bits>,
+    mapped: SortedMap<u32, Bits>,
     /// The blocks of all files.
     blocks: u64,
     mapped_blocks: u64,
@@ -86,12 +87,12 @@ pub(crate) struct Allocator {
     /// Bytes that are not on the disk yet.
     pub(super) fresh: FreshBlocks,
     /// Pinned extents, by file and first block.
-    pins: BTreeMap<(u32, u32), Pinned>,
+    pins: SortedMap<(u32, u32), Pinned>,
     retired: VecDeque<Retired>,
     retired_blocks: u64,
     epoch: u64,
     durable_epoch: u64,
-    readers: BTreeMap<u64, u32>,
+    readers: SortedMap<u64, u32>,
     withhold: bool,
     pub(crate) unsaved: Unsaved,
     /// The file and block that follow the last small allocation.
@@ -158,7 +159,7 @@ impl Allocator {
         if self.withhold || self.unsaved.has_leak {
             return None;
         }
-        let mut retired: BTreeMap<u64, Vec<BlockRun>> = BTreeMap::new();
+        let mut retired: SortedMap<u64, Vec<BlockRun>> = SortedMap::new();
         for Retired { run, .. } in &self.retired {
             for segment in segments::of(*run).filter(|it| self.unsaved.frozen.contains(it)) {
                 retired.entry(segment).or_default().push(*run);

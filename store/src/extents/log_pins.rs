@@ -2,7 +2,7 @@
 //!
 //! Holds one pin for each. An extent belongs to one record, so its reference is the key.
 
-use std::collections::BTreeMap;
+use polyfs_collections::SortedMap;
 
 use super::files::Pin;
 use crate::extent_ref::ExtentRef;
@@ -10,7 +10,7 @@ use crate::extent_ref::ExtentRef;
 /// The pins of all log records.
 #[derive(Debug, Default)]
 pub struct LogPins {
-    pins: BTreeMap<ExtentRef, Pin>,
+    pins: SortedMap<ExtentRef, Pin>,
 }
 
 impl LogPins {

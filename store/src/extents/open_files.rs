@@ -2,9 +2,10 @@
 //!
 //! A file with unsynced writes is never closed, because a later descriptor might not report their failure.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+use polyfs_collections::SortedMap;
 
 use super::data_file::DataFile;
 
@@ -14,14 +15,14 @@ pub(super) const OPEN_FILES_MAX: usize = if cfg!(test) { 4 } else { 128 };
 #[derive(Debug)]
 pub(super) struct OpenFiles<F> {
     /// Each with the value of `uses` at its last use.
-    files: BTreeMap<u32, (Arc<DataFile<F>>, u64)>,
+    files: SortedMap<u32, (Arc<DataFile<F>>, u64)>,
     uses: u64,
 }
 
 impl<F> OpenFiles<F> {
     pub(super) const fn new() -> Self {
         Self {
-            files: BTreeMap::new(),
+            files: SortedMap::new(),
             uses: 0,
         }
     }

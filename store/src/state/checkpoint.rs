@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use polyfs_collections::CompactCollect as _;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::planted;
 use redb::{Durability, ReadableTable, WriteTransaction};
@@ -79,7 +80,7 @@ impl<D: Dir> CheckpointPlan<D> {
             own: None,
             layer_set: &layer_set,
         };
-        plan.groups = layers.groups()?.into_iter().collect();
+        plan.groups = layers.groups()?.into_iter().compact_collect();
         Ok(plan)
     }
 
@@ -120,7 +121,7 @@ impl<D: Dir> CheckpointPlan<D> {
         Ok(Checkpoint {
             applied: groups
                 .map(|(group, record)| (group, record.applied))
-                .collect(),
+                .compact_collect(),
         })
     }
 }

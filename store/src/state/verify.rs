@@ -9,6 +9,7 @@ use std::io;
 use std::ops::{Bound, Range};
 use std::sync::Mutex;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::Lineage;
 use polyfs_schema::planted;
 use redb::StorageBackend;
@@ -43,7 +44,7 @@ struct Overlay<K: Disk> {
 
 struct Changed {
     len: u64,
-    blocks: BTreeMap<u64, Vec<u8>>,
+    blocks: SortedMap<u64, Vec<u8>>,
 }
 
 impl<K: Disk> fmt::Debug for Overlay<K> {
@@ -207,7 +208,7 @@ pub fn check_database<D: Dir>(dir: &D, cache_bytes: usize) -> Result<BlockSums, 
     }
     let changed = Mutex::new(Changed {
         len,
-        blocks: BTreeMap::new(),
+        blocks: SortedMap::new(),
     });
     let corrupt = |what: String| StoreError::CorruptDatabase(format!("{FILE}: {what}"));
     // The file gets its name only once it holds its tables. redb would treat an empty file as a new database.

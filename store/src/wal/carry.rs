@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use polyfs_collections::{CompactCollect as _, CompactSort as _};
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::planted;
 
@@ -85,12 +86,14 @@ impl LogIndex {
             return BTreeMap::new();
         }
         let (mut holders, mut carried) = (self.holders(), 0);
-        holders.sort_by_key(|(_, bytes, _)| *bytes);
+        holders.compact_sort_by_key(|(_, bytes, _)| *bytes);
         let heavy = holders.into_iter().skip_while(|(_, bytes, _)| {
             carried += bytes;
             carried <= self.segment_bytes / IDLE_PART
         });
-        heavy.map(|(group, _, upto)| (group, upto)).collect()
+        heavy
+            .map(|(group, _, upto)| (group, upto))
+            .compact_collect()
     }
 
     /// The bytes of each group's entries, and how many bytes the log can always carry forward.

@@ -4,10 +4,11 @@
 //! [`LogIndex::take_batch`] and [`LogIndex::written`]. An entry is readable as soon as it is queued, before it is
 //! durable.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::GroupId;
 
 use super::batch::BATCH_HEADER_BYTES;
@@ -161,7 +162,7 @@ struct CacheKey {
 pub struct LogIndex {
     pub(crate) config: LogConfig,
     pub(crate) segment_bytes: u64,
-    pub(crate) groups: BTreeMap<GroupId, GroupLog>,
+    pub(crate) groups: SortedMap<GroupId, GroupLog>,
     queue: VecDeque<Queued>,
     queue_bytes: usize,
     pub(crate) last_ticket: Ticket,
@@ -196,7 +197,7 @@ impl LogIndex {
         Self {
             config,
             segment_bytes,
-            groups: BTreeMap::new(),
+            groups: SortedMap::new(),
             queue: VecDeque::new(),
             queue_bytes: 0,
             last_ticket: Ticket(0),

@@ -3,13 +3,13 @@
 //! A record is *live* from the moment it is durable until the record that replaces or removes it is durable. A segment
 //! without live records is free.
 
-use std::collections::BTreeMap;
+use polyfs_collections::SortedMap;
 
 use super::segment::{Position, SegmentId};
 
 /// Records and bytes that are needed, by segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Live(BTreeMap<SegmentId, Amount>);
+pub(crate) struct Live(SortedMap<SegmentId, Amount>);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Amount {

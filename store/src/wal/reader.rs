@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use polyfs_collections::CompactSort as _;
+
 use super::error::{LogError, Poison};
 use super::index::{Found, Located};
 use super::record::{self, LogEntry, Record};
@@ -41,7 +43,7 @@ impl<D: Dir> LogReader<D> {
         let mut entries = Vec::with_capacity(found.len());
         // In file order: the entries of many groups are interleaved, and each would cost a read while the log waits.
         let mut found = Vec::from_iter(found.into_iter().enumerate());
-        found.sort_unstable_by_key(|(_, one)| match one {
+        found.compact_sort_by_key(|(_, one)| match one {
             Found::Cached(_) => None,
             Found::Stored(located) => Some((located.at.segment.0, located.at.offset)),
         });
@@ -56,7 +58,7 @@ impl<D: Dir> LogReader<D> {
             };
             entries.push((position, entry));
         }
-        entries.sort_unstable_by_key(|(position, _)| *position);
+        entries.compact_sort_by_key(|(position, _)| *position);
         Ok(entries.into_iter().map(|(_, entry)| entry).collect())
     }
 }

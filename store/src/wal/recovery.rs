@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use polyfs_collections::{CompactCollect as _, SortedMap, SortedSet};
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::planted;
 
@@ -77,7 +78,7 @@ pub struct Recovery<D: Dir> {
     tail: Tail,
     in_use: VecDeque<SegmentUse>,
     /// The sequence of each boot's first remaining batch.
-    first_batches: BTreeMap<u64, u64>,
+    first_batches: SortedMap<u64, u64>,
 }
 
 /// Makes a new, empty log of `life` (random, never 0, never used before on this store) in `dir`. When it returns,
@@ -151,7 +152,7 @@ fn replay<D: Dir>(
     let verdict = replay.verdict(scan);
     let tail = replay.tail(scan);
     let in_use = replay.in_use();
-    let mut first_batches = BTreeMap::new();
+    let mut first_batches = SortedMap::new();
     for Place { header, .. } in &replay.chain {
         first_batches.entry(header.boot).or_insert(header.sequence);
     }
@@ -159,7 +160,7 @@ fn replay<D: Dir>(
     let groups = index
         .group_ids()
         .filter_map(|id| index.group(id).map(|state| (id, state)))
-        .collect();
+        .compact_collect();
     let report = Recovered {
         groups,
         verdict,
@@ -298,7 +299,7 @@ impl Replay {
         let later =
             |place: &Place| last.is_none_or(|last| place.header.sequence > last.header.sequence);
         let behind_last = last.map(|last| (last.header.segment, last.header.end()));
-        let used: BTreeSet<SegmentId> = self
+        let used: SortedSet<SegmentId> = self
             .chain
             .iter()
             .map(|place| place.header.segment)

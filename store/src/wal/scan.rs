@@ -3,9 +3,8 @@
 //! This is the first half of recovery. Every segment is read to its end. If a block does not begin a valid batch, the
 //! search continues at the next block, so that no valid batch after damage is missed.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use crc_fast::crc32_iscsi;
+use polyfs_collections::{SortedMap, SortedSet};
 
 use super::batch::{BATCH_HEADER_BYTES, BatchHeader, FORMAT_VERSION, HeaderFault};
 use super::error::LogError;
@@ -28,11 +27,11 @@ pub(crate) struct Place {
 #[derive(Debug, Default)]
 pub(crate) struct Scan {
     /// Sound batches, by sequence.
-    pub(crate) batches: BTreeMap<u64, Place>,
+    pub(crate) batches: SortedMap<u64, Place>,
     /// Batches with a valid header and an invalid body.
     pub(crate) broken: Vec<Place>,
     /// Blocks that look like a header of ours but are not sound.
-    pub(crate) suspects: BTreeSet<(SegmentId, u64)>,
+    pub(crate) suspects: SortedSet<(SegmentId, u64)>,
     /// The highest mark, even if the body behind it is broken.
     pub(crate) mark: u64,
     /// The highest boot number.

@@ -3,11 +3,11 @@
 //! A segment is filled with zeros and synced under a temporary name, then renamed. A file with a segment's name is
 //! therefore always complete.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, RwLock};
 
 use crc_fast::crc32_iscsi;
+use polyfs_collections::SortedMap;
 use polyfs_schema::planted;
 
 use super::batch::{self, FORMAT_VERSION};
@@ -109,11 +109,11 @@ impl Shape {
 /// The open segments of a log, shared by its writer and its readers.
 pub(crate) struct Files<K: Disk> {
     pub(crate) shape: Shape,
-    disks: RwLock<BTreeMap<SegmentId, Arc<K>>>,
+    disks: RwLock<SortedMap<SegmentId, Arc<K>>>,
 }
 
 impl<K: Disk> Files<K> {
-    pub(crate) fn new(shape: Shape, disks: BTreeMap<SegmentId, Arc<K>>) -> Self {
+    pub(crate) fn new(shape: Shape, disks: SortedMap<SegmentId, Arc<K>>) -> Self {
         Self {
             shape,
             disks: RwLock::new(disks),
@@ -199,8 +199,8 @@ pub(crate) fn open_all<D: Dir>(dir: &D) -> Result<Option<Found<D::Disk>>, LogErr
     if ids.is_empty() {
         return Ok(None);
     }
-    let mut disks = BTreeMap::new();
-    let mut shapes = BTreeMap::new();
+    let mut disks = SortedMap::new();
+    let mut shapes = SortedMap::new();
     let mut damaged = Vec::new();
     let mut block = AlignedBuffer::new(BLOCK_BYTES);
     block.resize(BLOCK_BYTES);

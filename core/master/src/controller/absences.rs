@@ -2,11 +2,10 @@
 //!
 //! An absence is recorded when the node returns. Silence counts only from this master's election, so a failover is not one.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::planted;
@@ -47,7 +46,7 @@ impl PendingAbsences {
                 && state.nodes.get(node).is_some_and(|it| !it.draining)
                 && !stored(node).contains(end)
         });
-        let nodes: BTreeSet<NodeId> = self
+        let nodes: SortedSet<NodeId> = self
             .0
             .keys()
             .chain(state.absences.keys())

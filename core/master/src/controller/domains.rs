@@ -3,9 +3,9 @@
 //! Nodes share a machine if they advertise the same host and report no different host names, or if they have the same boot
 //! ID. With fewer than three machines, no placement survives the loss of each, and every node counts as a machine.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::host::Reporter;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::planted;
@@ -23,12 +23,12 @@ pub(crate) struct Domain {
 }
 
 /// The failure domains of all members.
-pub(crate) struct Domains(BTreeMap<NodeId, Domain>);
+pub(crate) struct Domains(SortedMap<NodeId, Domain>);
 
-type Machines = BTreeMap<NodeId, NodeId>;
+type Machines = SortedMap<NodeId, NodeId>;
 
 impl Domains {
-    pub(super) fn new(state: &MasterState, boot_ids: &BTreeMap<NodeId, u128>) -> Self {
+    pub(super) fn new(state: &MasterState, boot_ids: &SortedMap<NodeId, u128>) -> Self {
         let by_host = machines_by_host(state);
         let are_enough = |machines: &Machines| {
             let firsts = machines.iter().filter(|(node, first)| node == first);
@@ -39,13 +39,13 @@ impl Domains {
             .or_else(|| Some(by_host.clone()).filter(are_enough));
         let machine = |node: &NodeId| machines.as_ref().map_or(*node, |it| it[node]);
         // A machine is in the first zone that one of its nodes names.
-        let (mut by_name, mut zones) = (BTreeMap::new(), BTreeMap::new());
+        let (mut by_name, mut zones) = (SortedMap::new(), SortedMap::new());
         for (id, node) in state.nodes.iter().filter(|(_, it)| !it.zone.is_empty()) {
             let first = || *by_name.entry(&node.zone).or_insert(*id);
             zones.entry(machine(id)).or_insert_with(first);
         }
         // Two hosts act as two zones, so that the loss of either leaves a replica to recover from.
-        let has_two_hosts = BTreeSet::from_iter(by_host.values()).len() == 2;
+        let has_two_hosts = SortedSet::from_iter(by_host.values()).len() == 2;
         let domain = |id: &NodeId| {
             let machine = machine(id);
             let unnamed = if has_two_hosts { by_host[id] } else { machine };
@@ -74,7 +74,8 @@ pub(crate) fn host_of(address: &str) -> &str {
 }
 
 fn machines_by_host(state: &MasterState) -> Machines {
-    let (mut hosts, mut named, mut machines) = (BTreeMap::new(), BTreeMap::new(), Machines::new());
+    let (mut hosts, mut named, mut machines) =
+        (SortedMap::new(), SortedMap::new(), Machines::new());
     for (id, node) in &state.nodes {
         let host = host_of(&node.address);
         let name = state
@@ -93,11 +94,11 @@ fn machines_by_host(state: &MasterState) -> Machines {
 }
 
 /// `None` until every host's boot ID is known, since a partial result would change with each heartbeat.
-fn merge_by_boot_id(by_host: &Machines, boot_ids: &BTreeMap<NodeId, u128>) -> Option<Machines> {
+fn merge_by_boot_id(by_host: &Machines, boot_ids: &SortedMap<NodeId, u128>) -> Option<Machines> {
     let known = boot_ids
         .iter()
         .filter_map(|(node, id)| Some((*by_host.get(node)?, *id)));
-    let (known, mut firsts) = (BTreeMap::from_iter(known), BTreeMap::new());
+    let (known, mut firsts) = (SortedMap::from_iter(known), SortedMap::new());
     let merge = |(node, host): (&NodeId, &NodeId)| {
         Some((*node, *firsts.entry(known.get(host)?).or_insert(*node)))
     };
@@ -106,7 +107,7 @@ fn merge_by_boot_id(by_host: &Machines, boot_ids: &BTreeMap<NodeId, u128>) -> Op
 
 /// The most voters, up to `goal`, such that no machine has two and no zone has a quorum. `goal` if three cannot be placed so.
 pub(super) fn separable_voters(goal: usize, nodes: impl Iterator<Item = Domain>) -> usize {
-    let machines = Vec::from_iter(BTreeSet::from_iter(nodes));
+    let machines = Vec::from_iter(SortedSet::from_iter(nodes));
     let zones = || machines.chunk_by(|a, b| a.zone == b.zone);
     let fits = |voters: &usize| {
         let has_zones = zones().count() >= DOMAINS_MIN && !planted!("zone_holds_master_quorum");

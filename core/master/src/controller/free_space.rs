@@ -1,8 +1,8 @@
 //! Computes how much new data fits on unequal disks.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::planted;
 
@@ -11,7 +11,7 @@ use super::domains::{Domain, Domains};
 /// The bytes that can be written with `copies` replicas, given each node's free bytes.
 pub(super) fn writable_bytes(nodes: &[(NodeId, u64)], domains: &Domains, copies: usize) -> u64 {
     let group = |key: fn(NodeId, Domain) -> NodeId| {
-        let mut groups = BTreeMap::<_, Vec<u64>>::new();
+        let mut groups = SortedMap::<_, Vec<u64>>::new();
         for (node, free) in nodes {
             groups
                 .entry(key(*node, domains.of(*node)))
@@ -27,7 +27,7 @@ pub(super) fn writable_bytes(nodes: &[(NodeId, u64)], domains: &Domains, copies:
 }
 
 fn descending(mut values: Vec<u64>) -> Vec<u64> {
-    values.sort_unstable_by(|a, b| b.cmp(a));
+    values.compact_sort_by(|a, b| b.cmp(a));
     values
 }
 

@@ -7,10 +7,9 @@
 //! region that only waits for a paced election is available, but counts as under-replicated: no leader vouches for its voters.
 //! The loss of a volume that has chosen one replica only degrades the cluster.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::limits::UNPACED_REPLICAS_MAX;
 use polyfs_schema::messages::{HealthReason, List};
@@ -28,6 +27,7 @@ use crate::entry::Role;
 /// The parts of the status that come from one survey.
 pub(crate) struct Overview {
     pub(crate) health: Health,
+    pub(crate) reasons: Vec<HealthReason>,
     /// Replicas placed on each node, and regions led by it.
     pub(crate) counts: SortedMap<NodeId, (usize, usize)>,
     pub(crate) moves: Vec<MoveLine>,
@@ -52,8 +52,10 @@ impl Controller {
     pub(crate) fn overview(&self, now: Instant, state: &MasterState) -> Overview {
         let survey = Survey::new(self, now, state, None);
         let nodes = survey.nodes.iter();
+        let (health, reasons) = survey.health();
         Overview {
-            health: survey.health(),
+            health,
+            reasons,
             counts: nodes
                 .map(|node| (node.id, (node.placed, node.leads)))
                 .collect(),
@@ -70,7 +72,7 @@ impl Controller {
     /// The cluster's health. A new master knows little until the nodes have sent heartbeats.
     #[must_use]
     pub fn health(&self, now: Instant, state: &MasterState) -> Health {
-        Survey::new(self, now, state, None).health()
+        Survey::new(self, now, state, None).health().0
     }
 }
 
@@ -121,7 +123,7 @@ impl Survey<'_> {
 
     /// The groups whose next replica cannot be placed, or cannot catch up, for lack of space.
     fn awaited_space(&self) -> Option<HealthReason> {
-        let (mut groups, mut sites, mut layout) = (Vec::new(), BTreeSet::new(), None);
+        let (mut groups, mut sites, mut layout) = (Vec::new(), SortedSet::new(), None);
         for (index, info) in self.groups.iter().enumerate() {
             let is_lacking = info.staying() < info.target_replicas;
             let learner = info.replicas.iter().find(|held| held.is_catching_up());
@@ -241,7 +243,7 @@ impl Survey<'_> {
         tally
     }
 
-    pub(super) fn health(&self) -> Health {
+    pub(super) fn health(&self) -> (Health, Vec<HealthReason>) {
         let (state, volumes) = (self.state, VolumeHealth::new(self));
         let Tally {
             mut under_replicated,
@@ -311,11 +313,12 @@ impl Survey<'_> {
         } else {
             Verdict::Ok
         };
-        Health {
+        let health = Health {
             verdict,
             why: reasons.iter().map(HealthReason::released_text).collect(),
             under_replicated,
             unavailable: unavailable + stalled + isolated,
-        }
+        };
+        (health, reasons)
     }
 }

@@ -3,10 +3,10 @@
 //! Lag is a time, because a count of entries says nothing about their size or the link. Each voter that is behind gets a
 //! target: the leader's last index at that moment. It lags from missing one target until it reaches another in time.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::{NodeId, ReplicaId};
 use polyfs_schema::messages::HealthReason;
 use polyfs_schema::planted;
@@ -35,14 +35,14 @@ impl Target {
 }
 
 /// The targets of the voters that are behind.
-pub(super) struct Lag(BTreeMap<ReplicaId, Target>);
+pub(super) struct Lag(SortedMap<ReplicaId, Target>);
 
 impl Lag {
-    pub(super) const NONE: Self = Self(BTreeMap::new());
+    pub(super) const NONE: Self = Self(SortedMap::new());
 
     /// The targets for the next pass.
     pub(super) fn next(&self, survey: &Survey<'_>) -> Self {
-        let mut targets = BTreeMap::new();
+        let mut targets = SortedMap::new();
         for info in &survey.groups {
             for held in &info.replicas {
                 let old = self.0.get(&held.replica).copied();
@@ -112,7 +112,7 @@ fn has_unknown_lag(survey: &Survey<'_>, held: &ReplicaSurvey<'_>) -> bool {
 
 /// Names the nodes with lagging voters. The size of a log's backlog is not reported, so whole regions are counted.
 pub(super) fn reasons(survey: &Survey<'_>) -> Vec<HealthReason> {
-    let mut nodes: BTreeMap<NodeId, (usize, u64, u64)> = BTreeMap::new();
+    let mut nodes: SortedMap<NodeId, (usize, u64, u64)> = SortedMap::new();
     for info in &survey.groups {
         for held in info
             .replicas

@@ -4,7 +4,7 @@
 
 use alloc::string::ToString as _;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{CompactCollect as _, SortedMap};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::messages::HealthReason;
@@ -40,7 +40,7 @@ impl Controller {
             .ceiling(state)
             .map_or(to, |ceiling| ceiling.min(to));
         let starts = reports.iter().map(|(node, vitals)| (*node, vitals.boot));
-        let known_by = starts.collect();
+        let known_by = starts.compact_collect();
         (to > state.level).then_some(Output::Propose(Entry::Raise { to, known_by }))
     }
 

@@ -2,10 +2,9 @@
 //!
 //! Nothing here is replicated. Until a new master has seen a writer, it keeps the leaders of local pools where they are.
 
-use alloc::collections::BTreeSet;
 use core::time::Duration;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
@@ -90,7 +89,7 @@ impl Locality {
             .sessions
             .values()
             .filter(|it| !it.ended && !it.read_only);
-        let mounted = BTreeSet::from_iter(writable.map(|it| it.volume));
+        let mounted = SortedSet::from_iter(writable.map(|it| it.volume));
         let local = state
             .pool_policies()
             .into_iter()

@@ -6,7 +6,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use polyfs_collections::CompactSort as _;
+use polyfs_collections::{CompactCollect as _, CompactSort as _};
 use polyfs_schema::ids::{Epoch, ReplicaId};
 use polyfs_schema::planted;
 
@@ -72,7 +72,7 @@ impl Plan<'_, '_> {
             .replicas
             .iter()
             .filter(|held| self.is_lost(info, held))
-            .collect();
+            .compact_collect();
         if let Some(stray) = lost.iter().find(|held| held.member.is_none()) {
             if !leader.report.joint {
                 self.unplace(info, stray.replica);
@@ -170,7 +170,7 @@ impl Plan<'_, '_> {
             chosen.push(fit.swap_remove(best));
         }
         match chosen.iter().filter(|held| is_healthy(held)).count() > target_voters / 2 {
-            true => chosen.iter().map(|held| held.replica).collect(),
+            true => chosen.iter().map(|held| held.replica).compact_collect(),
             false => current,
         }
     }

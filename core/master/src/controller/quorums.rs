@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeSet;
 
+use polyfs_collections::CompactCollect as _;
 use polyfs_schema::diagnosis::Quorum;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::time::Instant;
@@ -42,7 +43,7 @@ impl Controller {
                 info.id != GroupId::MASTER && voters.clone().filter(has_space).count() >= needed;
             let voters = voters.filter(|held| !is_writable || has_space(held));
             Quorum {
-                voters: voters.map(|held| held.node).collect(),
+                voters: voters.map(|held| held.node).compact_collect(),
                 needed,
             }
         };
@@ -55,7 +56,7 @@ impl Controller {
                 voters: staying()
                     .filter(|held| !held.votes() || is_healthy(info, held))
                     .map(|held| held.node)
-                    .collect(),
+                    .compact_collect(),
                 needed: info.target_voters / 2 + 1,
             })
         };
@@ -67,6 +68,6 @@ impl Controller {
             .clone()
             .map(quorum)
             .chain(groups.filter_map(after_promotion))
-            .collect()
+            .compact_collect()
     }
 }

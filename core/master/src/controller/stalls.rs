@@ -2,10 +2,10 @@
 //!
 //! That happens while the quorum needs a voter that is far behind, or whose disk is full or stalled.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
@@ -17,10 +17,10 @@ use crate::entry::Role;
 const STALL_MAX: Duration = Duration::from_secs(20);
 
 /// For each group with uncommitted entries, the index of one, and since when it waits.
-pub(super) struct Stalls(BTreeMap<GroupId, (u64, Instant)>);
+pub(super) struct Stalls(SortedMap<GroupId, (u64, Instant)>);
 
 impl Stalls {
-    pub(super) const NONE: Self = Self(BTreeMap::new());
+    pub(super) const NONE: Self = Self(SortedMap::new());
 
     /// The state for the next pass. An election does not end a stall.
     pub(super) fn next(&self, survey: &Survey<'_>) -> Self {
@@ -53,7 +53,7 @@ fn progress(info: &GroupSurvey<'_>) -> Option<(u64, u64)> {
     let report = info.leader?.report;
     let voters = report.members.iter().filter(|it| it.role == Role::Voter);
     let mut matched = Vec::from_iter(voters.map(|it| it.matched));
-    matched.sort_unstable();
+    matched.compact_sort();
     let committed = matched.iter().rev().nth(matched.len() / 2)?;
     Some((*committed, report.last_log))
 }

@@ -3,6 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use polyfs_collections::{CompactCollect as _, SortedMap, SortedSet};
 use polyfs_schema::ids::{NodeId, VolumeId};
 use polyfs_schema::messages::{HealthReason, List, Name};
 use polyfs_schema::placement::{ALL_NODES_MAX, PlacementStatus, VolumePlacement};
@@ -29,7 +30,7 @@ enum Problem {
 /// The volumes and nodes that have each problem.
 pub(super) struct VolumeHealth<'s, 'a> {
     survey: &'s Survey<'a>,
-    problems: BTreeMap<Problem, (BTreeSet<VolumeId>, BTreeSet<NodeId>)>,
+    problems: SortedMap<Problem, (SortedSet<VolumeId>, SortedSet<NodeId>)>,
     /// The volumes that read from a pool.
     volumes: BTreeMap<VolumeId, VolumePlacement>,
 }
@@ -42,7 +43,7 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
             problems,
             volumes,
         };
-        let (mut pools, mut metadata_behind) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
+        let (mut pools, mut metadata_behind) = (SortedMap::<_, Vec<_>>::new(), SortedSet::new());
         for info in &survey.groups {
             match info.goal.pool {
                 Some(pool) => pools.entry(pool).or_default().push(info),
@@ -59,11 +60,11 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
         &mut self,
         pool: VolumeId,
         regions: &[&GroupSurvey<'_>],
-        metadata_behind: &BTreeSet<usize>,
+        metadata_behind: &SortedSet<usize>,
     ) {
         let (survey, goal) = (self.survey, regions[0].goal);
-        let mut problems = BTreeMap::<Problem, BTreeSet<NodeId>>::new();
-        let mut behind = BTreeSet::from_iter(
+        let mut problems = SortedMap::<Problem, SortedSet<NodeId>>::new();
+        let mut behind = SortedSet::from_iter(
             survey
                 .copy_sites(goal)
                 .filter(|it| metadata_behind.contains(it)),
@@ -83,7 +84,7 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
             depends_on.extend(serving.map(|held| held.node));
             all.extend(nodes);
         }
-        let behind = BTreeSet::from_iter(behind.iter().map(|site| survey.nodes[*site].id));
+        let behind = SortedSet::from_iter(behind.iter().map(|site| survey.nodes[*site].id));
         if problems.contains_key(&Problem::Unavailable) {
             // Removed volumes are named too, because purging them restores health.
             let affected = self.problems.entry(Problem::Unavailable).or_default();
@@ -99,7 +100,7 @@ impl<'s, 'a> VolumeHealth<'s, 'a> {
                 volume.leaders = regions
                     .iter()
                     .filter_map(|it| Some(it.leader?.node))
-                    .collect();
+                    .compact_collect();
             }
             volume.depends_on.extend(&depends_on);
             let copies = (!behind.is_empty() && wants_all(survey.state, id))
@@ -262,8 +263,9 @@ pub(super) fn volume_names(
     state: &MasterState,
     goals: impl Iterator<Item = Goal>,
 ) -> Option<List<Name>> {
-    let pools = BTreeSet::from_iter(goals.filter_map(|it| it.pool));
-    let readers = BTreeMap::from_iter(pools.into_iter().flat_map(|pool| live_readers(state, pool)));
+    let pools = SortedSet::from_iter(goals.filter_map(|it| it.pool));
+    let readers =
+        SortedMap::from_iter(pools.into_iter().flat_map(|pool| live_readers(state, pool)));
     let names = Vec::from_iter(readers.into_values().map(|name| Name(name.into())));
     (!names.is_empty()).then(|| abridged(names))
 }

@@ -17,12 +17,12 @@ mod sim_tests;
 #[cfg(test)]
 mod tests;
 
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_collections::{CompactSort as _, SortedMap};
+use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 #[cfg(test)]
 use polyfs_schema::ids::{BootNumber, StoreId};
 use polyfs_schema::ids::{ClusterId, NodeId};
@@ -51,13 +51,13 @@ enum Phase {
     /// Syncing a record, which determines the next phase.
     Persisting { op: u64 },
     /// Before P3 (2): collecting every waypoint's ID, which determines the order of claims.
-    Learning { left: BTreeSet<usize> },
+    Learning { left: SortedSet<usize> },
     /// P3 (2): claiming each waypoint in order.
     Claiming { order: Vec<usize>, next: usize },
     /// P3 (3): converting each claim into a registration.
     Confirming { order: Vec<usize>, next: usize },
     /// After a refusal: withdrawing the claim from the remaining waypoints.
-    Withdrawing { left: BTreeSet<usize> },
+    Withdrawing { left: SortedSet<usize> },
     /// The driver prepares the groups.
     Preparing,
     /// Waiting for a member's response to the join request.
@@ -81,7 +81,7 @@ pub struct Join {
     round: SortedMap<usize, Answer>,
     reached: SortedMap<usize, WaypointId>,
     /// The waypoints at which this node's claim may have become a registration.
-    confirmed: BTreeSet<usize>,
+    confirmed: SortedSet<usize>,
     last_claims: Instant,
     in_flight: SortedMap<u64, Pending>,
     last_id: u64,
@@ -116,7 +116,7 @@ impl Join {
             candidates: 0,
             round: SortedMap::new(),
             reached: SortedMap::new(),
-            confirmed: BTreeSet::new(),
+            confirmed: SortedSet::new(),
             last_claims: now.mono,
             in_flight: SortedMap::new(),
             last_id: 0,

@@ -5,6 +5,7 @@
 //! the faults end, all nodes serve the same cluster.
 
 use core::ops::Range;
+use std::collections::BTreeSet;
 use std::format;
 use std::vec;
 

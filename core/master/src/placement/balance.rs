@@ -8,6 +8,7 @@ use alloc::collections::BinaryHeap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
+use polyfs_collections::CompactSort as _;
 use polyfs_schema::planted;
 
 use super::{Layout, PlannedMove, sampling};
@@ -61,7 +62,7 @@ impl Layout {
     /// Plans as many balancing moves as the throttle allows.
     pub(crate) fn balance(&mut self) -> Vec<PlannedMove> {
         let mut order: Vec<usize> = self.open().collect();
-        order.sort_by_key(|node| self.fill(*node).to_bits());
+        order.compact_sort_by_key(|node| self.fill(*node).to_bits());
         let (Some(emptiest), Some(fullest)) = (order.first(), order.last()) else {
             return Vec::new();
         };

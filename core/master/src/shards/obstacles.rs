@@ -1,8 +1,9 @@
 //! Explains why sealed blocks are not repaired, drained or spread over zones. The leaders of their regions do that work.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::messages::HealthReason;
 use polyfs_schema::shard_health::{HolderState, Stripe};
@@ -83,12 +84,12 @@ fn zone<'a>(node: &NodeId, holders: &'a Holders) -> Option<&'a str> {
 }
 
 fn zone_count<'a>(nodes: impl Iterator<Item = &'a NodeId>, holders: &Holders) -> usize {
-    BTreeSet::from_iter(nodes.map(|it| zone(it, holders).ok_or(*it))).len()
+    SortedSet::from_iter(nodes.map(|it| zone(it, holders).ok_or(*it))).len()
 }
 
 /// The most shards of a block on these nodes that survives the loss of any zone. `None` if there are too few zones.
 fn zone_safe_width(nodes: &[NodeId], holders: &Holders) -> Option<usize> {
-    let mut sizes = BTreeMap::new();
+    let mut sizes = SortedMap::new();
     for node in nodes {
         *sizes.entry(zone(node, holders).ok_or(*node)).or_insert(0) += 1;
     }

@@ -6,7 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{CompactCollect as _, CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::ids::{NodeId, VolumeId};
 use polyfs_schema::planted;
 use polyfs_schema::pool::Policy;
@@ -31,7 +31,7 @@ pub fn holders(now: Instant, state: &MasterState, controller: &Controller) -> Ho
         .nodes
         .keys()
         .filter(|id| domains.of(**id).machine != **id);
-    let shared = BTreeSet::from_iter(others.map(|id| domains.of(*id).machine));
+    let shared = SortedSet::from_iter(others.map(|id| domains.of(*id).machine));
     // Regions know only zones, so a machine with several nodes and no zone becomes one.
     let zone_name = |first: NodeId| match &state.nodes[&first].zone {
         name if name.is_empty() && shared.contains(&first) => format!("machine of {first}"),
@@ -108,7 +108,7 @@ pub(super) fn for_each(
     };
     // Every nth node in the order of zones: disjoint sets, each with its share of every zone.
     let mut by_zone: Vec<_> = holders.iter().map(|(id, it)| (&it.0.zone, *id)).collect();
-    by_zone.sort_unstable();
+    by_zone.compact_sort();
     let stride = by_zone.len().div_ceil(CANDIDATES_MAX);
     let mut plans = Vec::new();
     for (index, (_, receiver)) in by_zone.iter().enumerate() {
@@ -121,7 +121,7 @@ pub(super) fn for_each(
         let plan = SealPlan {
             version,
             policies: policies.clone(),
-            nodes: nodes.collect(),
+            nodes: nodes.compact_collect(),
         };
         plans.push((*receiver, plan));
     }

@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::planted;
 use polyfs_schema::snapshot::{
@@ -24,7 +25,7 @@ static EMPTY: SnapshotTable = SnapshotTable {
 
 /// The tables of all volumes that have begun a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SnapshotCatalog(BTreeMap<VolumeId, SnapshotTable>);
+pub struct SnapshotCatalog(SortedMap<VolumeId, SnapshotTable>);
 
 impl SnapshotCatalog {
     /// A volume's table, which may be empty.

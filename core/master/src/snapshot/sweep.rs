@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::place::{Place, Places};
 use polyfs_schema::planted;
@@ -185,7 +185,7 @@ impl Cleanup {
         if !waiting.iter().any(is_due) {
             return None;
         }
-        waiting.sort_unstable();
+        waiting.compact_sort();
         waiting.truncate(VOLUMES_PER_SWEEP);
         for (_, volume) in &waiting {
             self.unswept_since.remove(volume);

@@ -3,6 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec;
 
+use polyfs_collections::CompactCollect as _;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::snapshot::Era;
 use polyfs_schema::time::Timestamp;
@@ -101,5 +102,5 @@ pub fn snapshot_space(
             }
         }
     }
-    named.0.into_iter().zip(spaces).collect()
+    named.0.into_iter().zip(spaces).compact_collect()
 }

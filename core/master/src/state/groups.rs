@@ -5,6 +5,7 @@
 
 use alloc::vec::Vec;
 
+use polyfs_collections::CompactCollect as _;
 use polyfs_schema::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use polyfs_schema::messages::{Action, Cause};
 use polyfs_schema::planted;
@@ -220,7 +221,7 @@ impl MasterState {
             let child = Group {
                 region: Some((space, *places)),
                 epoch: split.next_epoch(),
-                replicas: birth.seats.iter().map(seated).collect(),
+                replicas: birth.seats.iter().map(seated).compact_collect(),
                 version: self.header.map_version,
                 split: Vec::new(),
             };

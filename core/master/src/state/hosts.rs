@@ -4,6 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::codec;
 use polyfs_schema::host::{HostRecord, HostReport, Reporter};
 use polyfs_schema::ids::NodeId;
@@ -20,7 +21,7 @@ const REPORT_BYTES_MAX: usize = 64 << 10;
 /// The list of all reports must fit into the header of one frame.
 const TABLE_BYTES_MAX: usize = 1 << 20;
 
-pub(super) type HostTable = BTreeMap<Reporter, HostRecord>;
+pub(super) type HostTable = SortedMap<Reporter, HostRecord>;
 
 /// The master's next step for a report.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +39,7 @@ pub enum Decision {
 #[must_use]
 pub fn list(state: &MasterState, now: Timestamp) -> Vec<(Reporter, HostReport)> {
     let mut all: Vec<_> = current(state, now).collect();
-    all.sort_by_key(|(_, record)| record.stored);
+    all.compact_sort_by_key(|(_, record)| record.stored);
     all.into_iter()
         .map(|(reporter, record)| (reporter.clone(), record.report.clone()))
         .collect()
@@ -171,7 +172,7 @@ mod tests {
             HostProblem::StaleSecret,
             HostProblem::StrandedFiles("/d".into()),
         ];
-        for (level, count) in [(Level::OPERATIONS, 1), (Level::AGENT_PROBLEMS, 2)] {
+        for (level, count) in [(Level(9), 1), (Level::AGENT_PROBLEMS, 2)] {
             state.level = level;
             let report = HostReport {
                 problems: all.to_vec(),

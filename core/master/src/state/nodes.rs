@@ -5,6 +5,7 @@
 
 use alloc::vec::Vec;
 
+use polyfs_collections::CompactCollect as _;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::messages::{Action, Cause, Name};
 use polyfs_schema::placement::{
@@ -58,7 +59,7 @@ impl MasterState {
         match policy.disks.clone() {
             Some(tag) if found < needed => {
                 let tags = enrolled.filter_map(|(id, _)| self.tags.get(id)).flatten();
-                let known = Vec::from_iter(tags.cloned().collect::<Tags>());
+                let known = Vec::from_iter(tags.cloned().compact_collect::<Tags>());
                 Err(PolicyError::TooFewTagged {
                     tag,
                     needed,

@@ -11,6 +11,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use polyfs_collections::{CompactCollect as _, CompactSort as _};
 use polyfs_schema::ids::{Epoch, GroupId, VolumeId};
 use polyfs_schema::place::Places;
 use polyfs_schema::planted;
@@ -75,7 +76,10 @@ impl MasterState {
     #[must_use]
     pub fn data_sources(&self, volume: VolumeId) -> BTreeSet<VolumeId> {
         let pins = self.snapshots.pinned_by(Holder::Volume(volume));
-        pins.iter().map(|it| it.volume).chain([volume]).collect()
+        pins.iter()
+            .map(|it| it.volume)
+            .chain([volume])
+            .compact_collect()
     }
 
     /// The volumes that may read the chunks of `owner`, including itself. Removed volumes count until their purge begins.
@@ -93,7 +97,7 @@ impl MasterState {
                 .get(*id)
                 .is_some_and(|it| it.phase != Phase::Purging)
         };
-        clones.chain([owner]).filter(is_kept).collect()
+        clones.chain([owner]).filter(is_kept).compact_collect()
     }
 
     /// The effective policy of a volume's pool, if it has one.
@@ -110,7 +114,7 @@ impl MasterState {
         let default = self.chosen().replicas;
         let all = self.catalog.pools.keys();
         all.map(|id| (*id, effective_policy(self, *id, default)))
-            .collect()
+            .compact_collect()
     }
 }
 
@@ -288,7 +292,7 @@ pub(super) fn check_tiling(state: &MasterState) {
     for (space, pools) in [(Space::Meta, Vec::new()), (Space::Data, pools)] {
         let regions = state.groups.values().filter_map(|group| group.region);
         let mut parts = Vec::from_iter(regions.filter(|it| it.0 == space).map(|it| it.1));
-        parts.sort();
+        parts.compact_sort();
         let mut parts = parts.into_iter();
         for mut rest in [Places::ALL].into_iter().chain(pools) {
             while rest.start < rest.end {

@@ -5,7 +5,7 @@ use alloc::string::ToString as _;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_collections::CompactSort as _;
+use polyfs_collections::{CompactCollect as _, CompactSort as _};
 use polyfs_schema::ids::SessionId;
 use polyfs_schema::level::Level;
 use polyfs_schema::messages::{Action, Name};
@@ -50,7 +50,7 @@ fn create(state: &mut MasterState, new: &NewToken, at: Timestamp) -> Reply {
     if state.tokens.contains_key(&new.key) {
         return Reply::Done;
     }
-    if state.level >= Level::OPERATIONS {
+    if state.level >= Level::CLOCK_CORRECTION {
         for token in state.tokens.values_mut() {
             token.revoked = token.revoked.map(|it| it.capped_at(at));
         }
@@ -101,7 +101,7 @@ pub(super) fn open_session(
     let Some(rights) = rights(state, key, None).filter(|rights| Some(rights.volume) == id) else {
         return Reply::NotFound;
     };
-    let mut owned: BTreeSet<SessionId> = sessions(state, key).collect();
+    let mut owned: BTreeSet<SessionId> = sessions(state, key).compact_collect();
     if owned.len() >= SESSIONS_PER_TOKEN_MAX {
         return Reply::TooLarge;
     }
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn a_revocation_by_a_wrong_clock_counts_from_the_next_creation() {
         let (state, now) = (&mut bootstrapped(), Timestamp::default());
-        state.level = Level::OPERATIONS;
+        state.level = Level::CLOCK_CORRECTION;
         issue(state, KEY);
         revoke(state, KEY, now + REVOKED_RETENTION * 9000);
         issue(state, OTHER);

@@ -1,8 +1,8 @@
 //! The master's table of the last backup of each volume on each target.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::snapshot::Era;
 use polyfs_schema::time::Timestamp;
@@ -18,7 +18,7 @@ const SERIES_MAX: usize = 1024;
 
 /// The replicated records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct BackupTable(BTreeMap<BackupKey, BackupRecord>);
+pub(crate) struct BackupTable(SortedMap<BackupKey, BackupRecord>);
 
 impl BackupTable {
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&BackupKey, &BackupRecord)> {
@@ -74,7 +74,7 @@ impl BackupTable {
     /// The series of the volumes that are not removed.
     pub(crate) fn list(
         &self,
-        volumes: &BTreeMap<VolumeId, VolumeRecord>,
+        volumes: &SortedMap<VolumeId, VolumeRecord>,
         now: Timestamp,
     ) -> Vec<BackupInfo> {
         // A backup from the future must not look fresh until then.

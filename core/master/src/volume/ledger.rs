@@ -3,6 +3,7 @@
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 
+use polyfs_collections::{CompactCollect as _, SortedMap};
 use polyfs_schema::ids::{Epoch, GroupId, VolumeId};
 use polyfs_schema::planted;
 use polyfs_schema::time::Instant;
@@ -18,7 +19,7 @@ const REPORT_WAIT: Duration = Duration::from_secs(4);
 pub struct UsageLedger {
     /// The metadata regions in the master's map.
     epochs: BTreeMap<GroupId, Epoch>,
-    reports: BTreeMap<GroupId, RegionUsage>,
+    reports: SortedMap<GroupId, RegionUsage>,
     incomplete_since: Option<Instant>,
 }
 
@@ -64,14 +65,14 @@ impl UsageLedger {
             let limited = limited.map(|(id, record)| (id, (record.quota, self.sum(id, &led))));
             QuotaTable {
                 last_volume,
-                limited: limited.collect(),
+                limited: limited.compact_collect(),
             }
         });
         let missing = led
             .iter()
             .filter(|(group, index)| self.is_behind(**group, **index));
         QuotaUpdate {
-            missing: missing.map(|(group, _)| *group).collect(),
+            missing: missing.map(|(group, _)| *group).compact_collect(),
             table,
         }
     }

@@ -3,6 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use polyfs_collections::{CompactCollect as _, SortedMap};
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::volume::VolumeRecord;
 use polyfs_schema::volume::claim::Claim;
@@ -49,8 +50,8 @@ pub fn declarations(catalog: &Catalog, after: VolumeId) -> BTreeMap<VolumeId, De
     page_of(&catalog.declarations, after)
 }
 
-fn page_of<T: Clone>(table: &BTreeMap<VolumeId, T>, after: VolumeId) -> BTreeMap<VolumeId, T> {
+fn page_of<T: Clone>(table: &SortedMap<VolumeId, T>, after: VolumeId) -> BTreeMap<VolumeId, T> {
     let later = table.iter().filter(|(id, _)| **id > after);
     let page = later.take(PAGE_ROWS);
-    page.map(|(id, row)| (*id, row.clone())).collect()
+    page.map(|(id, row)| (*id, row.clone())).compact_collect()
 }

@@ -1,10 +1,9 @@
 //! A waypoint's table of registered nodes, indexed so that no registration or lookup scans it.
 
-use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::{ClusterId, StoreId};
 use polyfs_schema::time::Instant;
 use polyfs_schema::waypoint::Member;
@@ -23,7 +22,7 @@ pub(super) struct Registration {
 struct Cluster {
     members: SortedMap<StoreId, Registration>,
     /// The members that claim to be master, by term.
-    masters: BTreeSet<(u64, StoreId)>,
+    masters: SortedSet<(u64, StoreId)>,
 }
 
 /// The registrations of all clusters; one for each store.
@@ -32,7 +31,7 @@ pub(super) struct Registry {
     /// Only those with members.
     clusters: SortedMap<ClusterId, Cluster>,
     cluster_of: SortedMap<StoreId, ClusterId>,
-    by_age: BTreeSet<(Instant, StoreId)>,
+    by_age: SortedSet<(Instant, StoreId)>,
 }
 
 impl Registry {

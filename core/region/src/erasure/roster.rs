@@ -1,11 +1,11 @@
 //! The nodes that can hold shards: chooses the width of new blocks, and the holders of new shards.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use polyfs_collections::CompactSort as _;
+use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
 use polyfs_schema::planted;
 use polyfs_schema::shard_health::{Holder, HolderState, SealPlan};
@@ -42,9 +42,9 @@ pub struct Placement {
 #[derive(Clone, Debug, Default)]
 pub struct Roster {
     plan: Arc<SealPlan>,
-    since: BTreeMap<NodeId, Instant>,
+    since: SortedMap<NodeId, Instant>,
     /// The nodes whose grace period is over.
-    overdue: BTreeSet<NodeId>,
+    overdue: SortedSet<NodeId>,
     /// When the members or their zones last changed.
     members_since: Instant,
     /// Whether that was at least [`GONE_GRACE`] ago.
@@ -57,7 +57,7 @@ pub struct Roster {
 impl Roster {
     /// Takes the current plan.
     pub fn update(&mut self, now: Instant, plan: Arc<SealPlan>) {
-        let (mut since, mut overdue) = (BTreeMap::new(), BTreeSet::new());
+        let (mut since, mut overdue) = (SortedMap::new(), SortedSet::new());
         for (&node, holder) in &plan.nodes {
             let unchanged = self
                 .since

@@ -3,6 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use polyfs_collections::{CompactCollect as _, CompactSort as _, SortedMap};
 use polyfs_schema::erasure::{AttemptId, Block, ErasureOp, Layout, Replacement, ShardId};
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::kv::{KvError, KvRead};
@@ -72,9 +73,9 @@ pub struct Surveyor {
 /// The work on existing blocks that a scan has found so far.
 #[derive(Default)]
 struct Repairs {
-    abandoned: BTreeMap<AttemptId, Vec<ChunkName>>,
-    replacements: BTreeMap<(Urgency, ChunkName), (Replacement, Layout)>,
-    rewrites: BTreeMap<(Urgency, ChunkName), (ChunkName, Layout)>,
+    abandoned: SortedMap<AttemptId, Vec<ChunkName>>,
+    replacements: SortedMap<(Urgency, ChunkName), (Replacement, Layout)>,
+    rewrites: SortedMap<(Urgency, ChunkName), (ChunkName, Layout)>,
     is_urgent: bool,
 }
 
@@ -148,7 +149,7 @@ impl Surveyor {
                 holders.push(node);
             }
         }
-        holders.sort_unstable();
+        holders.compact_sort();
         let stripe = Stripe {
             needed: layout.data_shards,
             total: u8::try_from(layout.shards.len()).unwrap_or(u8::MAX),
@@ -259,7 +260,7 @@ pub fn shards_on(
     state: &dyn KvRead,
     nodes: &[NodeId],
 ) -> Result<BTreeMap<NodeId, Vec<ShardId>>, KvError> {
-    let mut found: BTreeMap<_, _> = nodes.iter().map(|it| (*it, Vec::new())).collect();
+    let mut found: BTreeMap<_, _> = nodes.iter().map(|it| (*it, Vec::new())).compact_collect();
     for_each_block(state, |chunk, block| {
         for (id, node) in block.layout.iter().flat_map(|it| it.holders(chunk)) {
             if let Some(ids) = found.get_mut(&node) {

@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use bytes::Bytes;
-use polyfs_collections::SortedMap;
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::command::{Applied, CommandBody, TxnFailure};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Renewal, SessionId};
@@ -451,7 +451,7 @@ impl Coordinator {
             return;
         };
         let mut places: Vec<Places> = running.remote.iter().map(Step::places).collect();
-        places.sort_unstable();
+        places.compact_sort();
         places.dedup();
         running.pending = places.len();
         running.is_unacknowledged = false;

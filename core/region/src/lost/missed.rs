@@ -6,6 +6,7 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use polyfs_collections::CompactSort as _;
 use polyfs_schema::codec;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::request::ChunkName;
@@ -67,7 +68,7 @@ impl MissedRanges {
             }
         }
         self.0.retain(|it| it.0 < it.1);
-        self.0.sort_by_key(|it| it.0);
+        self.0.compact_sort_by_key(|it| it.0);
         self.0.dedup_by(|next, previous| {
             let continues = (previous.1, previous.2, previous.3) == (next.0, next.2, next.3);
             if continues {
@@ -103,7 +104,7 @@ impl MissedRanges {
             for new in super::gaps(known.iter(), range.clone()) {
                 record.0.push((new.start, new.end, since, None));
             }
-            record.0.sort_by_key(|it| it.0);
+            record.0.compact_sort_by_key(|it| it.0);
         }
         record.store(state, chunk)
     }

@@ -5,9 +5,10 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use polyfs_schema::key::{self, Kind};
+use polyfs_collections::CompactSort as _;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::snapshot::Era;
 
@@ -62,7 +63,7 @@ impl TailClears {
         }
         let (applied, mut missed) = (tail_clears::last_applied(data, chunk)?, self.0.clone());
         missed.retain(|(_, serial, _)| Some(*serial) > applied);
-        missed.sort_by_key(|(_, _, era)| *era);
+        missed.compact_sort_by_key(|(_, _, era)| *era);
         Ok(missed)
     }
 }
@@ -70,7 +71,7 @@ impl TailClears {
 /// Marks the outdated tails of all chunks as lost.
 pub(super) fn mark(meta: &mut [Draft<'_>], data: &mut [Draft<'_>]) -> Result<(), KvError> {
     for Draft { region, state } in data {
-        let mut scan = Scan::new(Kind::Chunk, region.places);
+        let mut scan = Scan::of(Kind::Chunk, region.places);
         while let Some((key, _)) = scan.next(state)? {
             let chunk = chunk_in(&key)?;
             let home = &at(meta, chunk.ino.place())?.state;

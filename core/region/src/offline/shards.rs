@@ -5,12 +5,12 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::erasure::{Block, ContentHash, Layout, SealCounters, Shard, ShardId};
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead as _};
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::recovery::HeldShards;
 use polyfs_schema::request::ChunkName;
 
@@ -25,7 +25,7 @@ pub struct SurvivingShards {
     /// The listed shard with the highest attempt.
     newest: Option<Shard>,
     /// Survivors without a list are taken to hold what the layouts say.
-    unlisted: BTreeSet<NodeId>,
+    unlisted: SortedSet<NodeId>,
     /// `None` unless the content of all survivors' shards was examined.
     resealed: Option<ResealedLayouts>,
     /// The lost blocks of which a later encoding may survive.
@@ -125,7 +125,7 @@ impl SurvivingShards {
         {
             retire_attempts(draft, &[newest])?;
         }
-        let mut scan = Scan::new(Kind::Block, draft.region.places);
+        let mut scan = Scan::of(Kind::Block, draft.region.places);
         while let Some((key, value)) = scan.next(&draft.state)? {
             self.has_blocks = true;
             let mut block: Block = decode(&value)?;

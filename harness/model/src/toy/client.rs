@@ -2,13 +2,13 @@
 //!
 //! Each thread of a mount makes generated calls one after another, and records them in the history.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_client::kernel_cache::names::Thread;
 use polyfs_client::port::{CallId, Input, MessageId, Output};
 use polyfs_client::{Client, ClientConfig};
+use polyfs_collections::SortedMap;
 use polyfs_schema::attr::Attr;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::lease::LeaseFrame;
@@ -53,13 +53,13 @@ pub(super) struct Mount {
     /// Present once the mount is up.
     workload: Option<Workload>,
     next_call: u64,
-    calls: BTreeMap<CallId, UnderWay>,
+    calls: SortedMap<CallId, UnderWay>,
     /// The lease frames in flight: the node, the number of groups yet to respond, and the renewals so far.
-    frames: BTreeMap<MessageId, (NodeId, usize, Vec<Renewed>)>,
+    frames: SortedMap<MessageId, (NodeId, usize, Vec<Renewed>)>,
     /// It has lost uncommitted changes, so some of its calls may return EIO at once.
     pub(super) lost: bool,
     /// The attributes that its kernel caches, and their expiry.
-    kept: BTreeMap<Ino, (Attr, u64)>,
+    kept: SortedMap<Ino, (Attr, u64)>,
     dentries: Dentries,
 }
 
@@ -174,10 +174,10 @@ impl World {
             config,
             workload: None,
             next_call: 0,
-            calls: BTreeMap::new(),
-            frames: BTreeMap::new(),
+            calls: SortedMap::new(),
+            frames: SortedMap::new(),
             lost: false,
-            kept: BTreeMap::new(),
+            kept: SortedMap::new(),
             dentries: Dentries::new(),
         };
         self.clients.insert(id, mount);

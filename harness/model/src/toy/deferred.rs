@@ -1,10 +1,10 @@
 //! Worlds whose volume defers metadata: their programs, their mount faults, and the final read of the whole tree.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
 use polyfs_client::DeferredStats;
+use polyfs_collections::SortedMap;
 use polyfs_schema::deferred::{DeferredOp, DeferredReply, Stop};
 use polyfs_schema::error::FsError;
 use polyfs_schema::request::{Answer, MetaOp, MetaReply, RequestBody};
@@ -51,9 +51,9 @@ pub enum Programs {
 pub(super) struct Deferral {
     programs: Programs,
     is_on: bool,
-    bursts: BTreeMap<(ClientId, u32), Burst>,
-    sweeps: BTreeMap<(ClientId, u32), Sweep>,
-    stats: BTreeMap<ClientId, DeferredStats>,
+    bursts: SortedMap<(ClientId, u32), Burst>,
+    sweeps: SortedMap<(ClientId, u32), Sweep>,
+    stats: SortedMap<ClientId, DeferredStats>,
     /// The one mount that was paused until its session expired.
     expired: Option<ClientId>,
     reader: Option<ClientId>,
@@ -122,9 +122,9 @@ impl World {
         self.deferral = Some(Deferral {
             programs,
             is_on: true,
-            bursts: BTreeMap::new(),
-            sweeps: BTreeMap::new(),
-            stats: BTreeMap::new(),
+            bursts: SortedMap::new(),
+            sweeps: SortedMap::new(),
+            stats: SortedMap::new(),
             expired: None,
             reader: None,
             marks: Marks::of(DEFERRED_MARKS),

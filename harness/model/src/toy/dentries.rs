@@ -1,11 +1,10 @@
 //! The names in a toy kernel's cache, and the adapter's checks of them.
 
-use std::collections::BTreeMap;
-
 use polyfs_client::Client;
 use polyfs_client::kernel_cache::DirVersion;
 use polyfs_client::kernel_cache::names::{Check, Entry, KernelNames, TIMEOUT, Thread};
 use polyfs_client::port::CallId;
+use polyfs_collections::SortedMap;
 use polyfs_schema::attr::{Attr, FileKind, Name};
 use polyfs_schema::place::Ino;
 use polyfs_schema::time::Instant;
@@ -16,11 +15,11 @@ type Dentry = (Ino, Instant);
 
 pub(super) struct Dentries {
     names: KernelNames,
-    cached: BTreeMap<Entry, Dentry>,
+    cached: SortedMap<Entry, Dentry>,
     /// What each running rmdir or rename does to the cache if it succeeds.
-    changes: BTreeMap<Thread, Vec<(Entry, Option<Dentry>)>>,
+    changes: SortedMap<Thread, Vec<(Entry, Option<Dentry>)>>,
     /// Withheld attributes, by the lookup that verifies their next name.
-    withheld: BTreeMap<CallId, (Attr, Check, Name)>,
+    withheld: SortedMap<CallId, (Attr, Check, Name)>,
     /// Counts down, to stay clear of the programs' calls.
     next_call: u64,
     pub(super) lookups: Vec<(CallId, Call)>,
@@ -30,9 +29,9 @@ impl Dentries {
     pub(super) const fn new() -> Self {
         Self {
             names: KernelNames::caching_from(1),
-            cached: BTreeMap::new(),
-            changes: BTreeMap::new(),
-            withheld: BTreeMap::new(),
+            cached: SortedMap::new(),
+            changes: SortedMap::new(),
+            withheld: SortedMap::new(),
             next_call: u64::MAX,
             lookups: Vec::new(),
         }

@@ -2,8 +2,7 @@
 //!
 //! They are derived from simulation events alone, so that core needs no instrumentation.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_region::leader::port::Input;
 use polyfs_schema::command::{Applied, Command, CommandBody};
 use polyfs_schema::feed::FeedOp;
@@ -334,10 +333,10 @@ pub(super) struct Reader {
     /// The marks that have not been collected yet.
     pub(super) found: Vec<&'static str>,
     /// The sequence number of each slot's last response.
-    answered: BTreeMap<(SessionId, u8), u64>,
-    undecided: BTreeSet<TxnId>,
+    answered: SortedMap<(SessionId, u8), u64>,
+    undecided: SortedSet<TxnId>,
     /// The transactions that were undecided when their coordinator's node crashed.
-    bereft: BTreeSet<TxnId>,
+    bereft: SortedSet<TxnId>,
 }
 
 impl Reader {

@@ -2,8 +2,7 @@
 //!
 //! The real master's state machines have their own tests.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::{Renewal, SessionId};
 use polyfs_schema::limits::SESSION_TERM;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
@@ -24,10 +23,10 @@ pub(super) struct Master {
     next: u64,
     /// The version of the map.
     pub(super) map: u64,
-    sessions: BTreeMap<SessionId, Session>,
-    by_nonce: BTreeMap<u64, SessionId>,
+    sessions: SortedMap<SessionId, Session>,
+    by_nonce: SortedMap<u64, SessionId>,
     /// The ended sessions, until every metadata region has logged their end.
-    pub(super) ending: BTreeSet<SessionId>,
+    pub(super) ending: SortedSet<SessionId>,
 }
 
 impl Master {
@@ -36,9 +35,9 @@ impl Master {
             root,
             next: 0,
             map: 1,
-            sessions: BTreeMap::new(),
-            by_nonce: BTreeMap::new(),
-            ending: BTreeSet::new(),
+            sessions: SortedMap::new(),
+            by_nonce: SortedMap::new(),
+            ending: SortedSet::new(),
         }
     }
 
@@ -92,6 +91,7 @@ impl Master {
             },
             MasterRequest::Stats
             | MasterRequest::Status
+            | MasterRequest::TypedStatus
             | MasterRequest::Join(_)
             | MasterRequest::OpenWriter(_)
             | MasterRequest::RenewWithSettings { .. }

@@ -2,9 +2,9 @@
 //!
 //! It stands in for a node's internal router.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_region::leader::port::Token;
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::place::Places;
@@ -59,9 +59,9 @@ pub(super) struct Question {
 #[derive(Default, Debug)]
 pub(super) struct Router {
     next: u64,
-    pub(super) questions: BTreeMap<u64, Question>,
+    pub(super) questions: SortedMap<u64, Question>,
     /// For each fan-out: the number of outstanding requests, and the responses so far; `None` after one has failed.
-    fans: BTreeMap<u64, (usize, Option<Vec<Answer>>)>,
+    fans: SortedMap<u64, (usize, Option<Vec<Answer>>)>,
 }
 
 impl Router {

@@ -3,15 +3,15 @@
 //! This module chooses the boundaries, creates the child replicas on each node, and delays the master's knowledge.
 //! Boundaries are placed near existing keys, because uniformly random ones would rarely separate related records.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_region::mem::MemKv;
 use polyfs_schema::command::{CommandBody, Descriptor};
 use polyfs_schema::ids::{GroupId, NodeId};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::master_rpc::{RegionLine, ReplicaPlace};
 use polyfs_schema::place::{Ino, Place, Places, Salt};
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{MetaOp, Space};
 use polyfs_schema::split::{Birth, Seat, Split};
 use rand::RngExt as _;
@@ -38,7 +38,7 @@ pub(super) struct Splits {
     lines: Vec<Vec<RegionLine>>,
     heard: usize,
     /// The salts of all directories that any call has tried to create.
-    salts: BTreeMap<Ino, Salt>,
+    salts: SortedMap<Ino, Salt>,
     /// The boundaries inside a bucket, each with its step in the history.
     cuts: Vec<(u64, Place)>,
 }
@@ -50,7 +50,7 @@ impl Splits {
             lines: Vec::new(),
             heard: 0,
             cuts: Vec::new(),
-            salts: BTreeMap::from([(root, salt)]),
+            salts: SortedMap::from([(root, salt)]),
         }
     }
 
@@ -129,8 +129,8 @@ impl World {
     }
 
     /// Chooses boundaries just before a key, just after it, at the start of its bucket, or anywhere in that bucket.
-    fn draw_cuts(&mut self, places: Places, keys: &[Place]) -> BTreeSet<Place> {
-        let mut cuts = BTreeSet::new();
+    fn draw_cuts(&mut self, places: Places, keys: &[Place]) -> SortedSet<Place> {
+        let mut cuts = SortedSet::new();
         for _ in 0..[1, 1, 2, 3][self.random.random_range(0..4)] {
             let key = keys[self.random.random_range(0..keys.len())];
             cuts.insert(match self.random.random_range(0..4) {

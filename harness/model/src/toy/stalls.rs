@@ -1,10 +1,10 @@
 //! Measures how long calls wait without progress. A mount's timeout restarts whenever data of the call's file is saved.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
 use polyfs_client::port::MessageId;
+use polyfs_collections::SortedMap;
 use polyfs_schema::place::Ino;
 use polyfs_schema::request::{Answer, DataOp, RequestBody};
 use polyfs_schema::vfs::Call;
@@ -15,9 +15,9 @@ use crate::history::ClientId;
 #[derive(Debug, Default)]
 pub(super) struct Stalls {
     /// The chunk writes that have no answer yet.
-    writes: BTreeMap<(ClientId, MessageId), Ino>,
+    writes: SortedMap<(ClientId, MessageId), Ino>,
     /// When a mount learned that such a write had succeeded.
-    saved: BTreeMap<(ClientId, Ino), Vec<u64>>,
+    saved: SortedMap<(ClientId, Ino), Vec<u64>>,
     longest: (Duration, usize),
 }
 

@@ -3,9 +3,9 @@
 //! It is derived from the world's events and state, and only on request. Tracing does not affect or check the run, and
 //! drawing is done elsewhere.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::{GroupId, NodeId};
 
 use super::events::{Event, Origin};
@@ -118,13 +118,13 @@ pub struct Account {
     /// The commits of groups, and the write losses of mounts.
     pub moments: Vec<Moment>,
     /// The indexes of the states that have not ended.
-    open: BTreeMap<(Party, State), usize>,
+    open: SortedMap<(Party, State), usize>,
     /// The number of history events already traced.
     seen: usize,
 }
 
 impl Account {
-    fn note_states(&mut self, now: u64, states: &BTreeSet<(Party, State)>) {
+    fn note_states(&mut self, now: u64, states: &SortedSet<(Party, State)>) {
         self.open.retain(|at, number| {
             let lasts = states.contains(at);
             if !lasts {
@@ -239,8 +239,8 @@ impl World {
         self.account.seen = events.len();
     }
 
-    fn states_of_parties(&self, now: u64) -> BTreeSet<(Party, State)> {
-        let mut states = BTreeSet::new();
+    fn states_of_parties(&self, now: u64) -> SortedSet<(Party, State)> {
+        let mut states = SortedSet::new();
         states.extend(
             self.down
                 .iter()

@@ -3,21 +3,21 @@
 //! It keeps a copy of the tree by rereading only the reported paths. It reads region state directly, so that no recall or
 //! fence of its own hides a missing record.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use polyfs_change_feed::{Batch, Consumer, Cursor, EventKind, Rescan};
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_region::mem::MemKv;
 use polyfs_region::offline;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::command::CommandBody;
 use polyfs_schema::feed::{FeedOp, FeedQuery, FeedReply, LoggedChange};
 use polyfs_schema::ids::{ClusterId, Fence, Renewal, SessionId, VolumeId};
-use polyfs_schema::key;
 use polyfs_schema::kv::{KvError, KvRead as _};
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::{Cookie, Ino, Place};
+use polyfs_schema::records::key;
 use polyfs_schema::request::{
     Answer, Aside, ChunkName, DataOp, Header, MetaOp, MetaQuery, MetaReply, Request, RequestBody,
     Space,
@@ -52,14 +52,14 @@ type Version = (String, Vec<(u64, Option<Bytes>)>);
 pub(super) struct Watcher {
     consumer: Consumer,
     saved: Option<Cursor>,
-    sent: BTreeMap<u64, FeedQuery>,
+    sent: SortedMap<u64, FeedQuery>,
     next_id: u64,
     /// By path; each component is followed by a slash.
-    copy: BTreeMap<Vec<u8>, Version>,
+    copy: SortedMap<Vec<u8>, Version>,
     /// The paths whose read would still be waiting for a live mount's write-back.
-    waiting: BTreeSet<Vec<u8>>,
-    unsaved: BTreeSet<(Ino, ClientId)>,
-    records: BTreeMap<(Timestamp, Place), LoggedChange>,
+    waiting: SortedSet<Vec<u8>>,
+    unsaved: SortedSet<(Ino, ClientId)>,
+    records: SortedMap<(Timestamp, Place), LoggedChange>,
     findings: Vec<String>,
     marks: Marks,
 }
@@ -232,7 +232,7 @@ impl Watcher {
 
     /// The records of each name must add and remove it in turn, across splits.
     fn misordered(&self) -> Vec<String> {
-        let (mut children, mut findings) = (BTreeMap::new(), Vec::new());
+        let (mut children, mut findings) = (SortedMap::new(), Vec::new());
         for change in self.records.values() {
             let (link, before, after) = match change {
                 LoggedChange::Linked(link) => (link, None, Some(link.child)),
@@ -270,12 +270,12 @@ fn state_at(world: &World, space: Space, place: Place) -> &MemKv {
         .state
 }
 
-fn tree(world: &World) -> BTreeMap<Vec<u8>, Ino> {
+fn tree(world: &World) -> SortedMap<Vec<u8>, Ino> {
     let regions: Vec<_> = replicas(world, Space::Meta)
         .map(|it| (&it.state, it.descriptor().places))
         .collect();
     let (mut tree, mut pending) = (
-        BTreeMap::new(),
+        SortedMap::new(),
         vec![(Vec::new(), world.root(), Vec::new())],
     );
     while let Some((path, ino, mut ancestors)) = pending.pop() {
@@ -390,12 +390,12 @@ pub fn start_watcher(world: &mut World, delay: Duration) {
     world.watcher = Some(Box::new(Watcher {
         consumer: consumer(None),
         saved: None,
-        sent: BTreeMap::new(),
+        sent: SortedMap::new(),
         next_id: 0,
-        copy: BTreeMap::new(),
-        waiting: BTreeSet::new(),
-        unsaved: BTreeSet::new(),
-        records: BTreeMap::new(),
+        copy: SortedMap::new(),
+        waiting: SortedSet::new(),
+        unsaved: SortedSet::new(),
+        records: SortedMap::new(),
         findings: Vec::new(),
         marks: Marks::of(FEED_MARKS),
     }));
@@ -413,7 +413,7 @@ pub fn audit_feed(world: &World, marks: &mut Marks) -> Vec<String> {
     for path in tree
         .keys()
         .chain(watcher.copy.keys())
-        .collect::<BTreeSet<_>>()
+        .collect::<SortedSet<_>>()
     {
         let actual = tree
             .get(path)

@@ -3,22 +3,22 @@
 //! It iterates over places and not regions, so a concurrent split skips nothing. A pool may be dropped meanwhile, and
 //! then reads as empty.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use polyfs_collections::SortedSet;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Reply;
 use polyfs_region::{audit, lost};
 use polyfs_schema::erasure::{ErasureQuery, ErasureReply, Layout};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Fence, Renewal, SessionId, VolumeId};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::KvError;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::CALL_DEADLINE;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest, RegionLine};
 use polyfs_schema::place::{Ino, PLACES, Place, Places};
 use polyfs_schema::pool::PoolList;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{
     Answer, Aside, ChunkName, ChunkState, DataQuery, DataReply, Header, MetaQuery, MetaReply,
     Refusal, Request, RequestBody, Space,
@@ -61,7 +61,7 @@ pub(super) struct Reader<R: Runtime> {
     /// The regions that did not respond; `None` if that is an error.
     skipped: Option<Vec<RegionLine>>,
     /// The pools that have been in any map.
-    pools: BTreeSet<VolumeId>,
+    pools: SortedSet<VolumeId>,
     /// The master's last statement of which pools are dropped. A gap in a map does not show that.
     pool_list: PoolList,
 }
@@ -75,7 +75,7 @@ impl<R: Runtime> Reader<R> {
             lines,
             snapshot: None,
             skipped: skips.then(Vec::new),
-            pools: BTreeSet::new(),
+            pools: SortedSet::new(),
             pool_list: PoolList::default(),
         };
         reader.fetch_map().await?;
@@ -280,7 +280,7 @@ impl<R: Runtime> Reader<R> {
         progress: &(dyn Fn(usize) + Sync),
     ) -> Result<usize, AuditError> {
         let (mut records, mut inodes) = (0_usize, 0);
-        for kind in audit::KINDS {
+        for kind in audit::AUDITED_KINDS {
             let mut take = |record: &Record| {
                 if records.is_multiple_of(PAGE as usize) {
                     progress(records);
@@ -312,7 +312,7 @@ impl<R: Runtime> Reader<R> {
         to: Vec<u8>,
         take: &mut Take<'_, Record>,
     ) -> Result<(), AuditError> {
-        let keys_only = audit::KEYS_ONLY.contains(&kind);
+        let keys_only = audit::KEY_ONLY_KINDS.contains(&kind);
         while from < to {
             let Some(place) = place_of(&from) else {
                 return Ok(());

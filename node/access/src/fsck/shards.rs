@@ -3,11 +3,10 @@
 //! A shard counts as missing only if its block has the same layout before and after the probe. A member that does not
 //! respond is one finding, however many shards it holds.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use polyfs_collections::SortedMap;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_net::runtime::Runtime;
 use polyfs_region::audit::Finding;
 use polyfs_schema::erasure::{Layout, ShardId};
@@ -43,7 +42,7 @@ pub(super) async fn check<R: Runtime>(
         access: reader.access.clone(),
         client: ShardClient::new(reader.access.clone()),
         verify,
-        unreachable: BTreeSet::new(),
+        unreachable: SortedSet::new(),
         skipped: SortedMap::new(),
     };
     let mut unchecked = SortedMap::new();
@@ -100,7 +99,7 @@ struct Prober<R: Runtime> {
     client: ShardClient<R>,
     verify: bool,
     /// These nodes are not asked again, since each attempt may wait for a timeout.
-    unreachable: BTreeSet<NodeId>,
+    unreachable: SortedSet<NodeId>,
     /// The number of shards on each of them in the current round.
     skipped: SortedMap<NodeId, u64>,
 }

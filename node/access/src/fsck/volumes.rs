@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use polyfs_collections::CompactCollect as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::VolumeId;
 use polyfs_schema::place::Ino;
@@ -27,7 +28,7 @@ impl Volumes {
             .iter()
             .filter(|it| matches!(it.record.phase, Phase::Purging | Phase::Creating))
             .map(|it| it.id)
-            .collect()
+            .compact_collect()
     }
 
     /// Whether a volume's purge has begun. Its pool may then be dropped before its inodes are deleted.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::join_all;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_master::status::ClusterStatus;
 use polyfs_net::replica::Membership;
 use polyfs_net::replica::ReplicaRecord;
@@ -90,7 +91,7 @@ pub async fn compare_with_progress<R: Runtime>(
         }
         return result;
     }
-    let (mut failed, mut attempts) = (BTreeMap::new(), BTreeMap::<GroupId, usize>::new());
+    let (mut failed, mut attempts) = (SortedMap::new(), SortedMap::<GroupId, usize>::new());
     let mut nodes: Vec<NodeId> = status.nodes.iter().map(|node| node.id).collect();
     loop {
         // Listed again each round: a split moves data to a new group.
@@ -158,14 +159,14 @@ async fn ask<R: Runtime>(
 async fn holders<R: Runtime>(
     access: &Access<R>,
     nodes: &mut Vec<NodeId>,
-) -> BTreeMap<GroupId, Vec<NodeId>> {
+) -> SortedMap<GroupId, Vec<NodeId>> {
     let lists = join_all(
         nodes
             .iter()
             .map(|node| ask(access, *node, CompareRequest::Groups)),
     )
     .await;
-    let mut holders = BTreeMap::<_, Vec<_>>::new();
+    let mut holders = SortedMap::<_, Vec<_>>::new();
     for (node, list) in std::mem::take(nodes).into_iter().zip(lists) {
         if let Some(CompareResponse::Groups(groups)) = list {
             nodes.push(node);
@@ -213,7 +214,7 @@ impl<R: Runtime> Attempt<'_, R> {
 
     async fn compare(
         &self,
-        mut replicas: BTreeMap<NodeId, ReplicaRecord>,
+        mut replicas: SortedMap<NodeId, ReplicaRecord>,
     ) -> Result<Option<Divergence>, String> {
         let newest = replicas.values().max_by_key(|record| record.applied);
         let newest = newest.ok_or("no replica is reachable")?;
@@ -225,7 +226,7 @@ impl<R: Runtime> Attempt<'_, R> {
         if found > 1 {
             let index = self.common_index(&replicas).await?;
             let digests = join_all(replicas.keys().map(|node| self.digest(*node, index))).await;
-            let mut sides = BTreeMap::<Digest, Side>::new();
+            let mut sides = SortedMap::<Digest, Side>::new();
             for ((node, record), digest) in replicas.iter().zip(digests) {
                 match digest {
                     Ok(digest) => sides
@@ -246,9 +247,9 @@ impl<R: Runtime> Attempt<'_, R> {
     /// An index that all replicas pin. An idle group needs no barrier, and so no leader.
     async fn common_index(
         &self,
-        replicas: &BTreeMap<NodeId, ReplicaRecord>,
+        replicas: &SortedMap<NodeId, ReplicaRecord>,
     ) -> Result<u64, String> {
-        let applied: BTreeSet<_> = replicas.values().map(|record| record.applied).collect();
+        let applied: SortedSet<_> = replicas.values().map(|record| record.applied).collect();
         if let (1, Some(Some(only))) = (applied.len(), applied.first()) {
             return Ok(only.index());
         }

@@ -1,9 +1,9 @@
 //! The plaintext connections of a node during a migration to TLS.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use polyfs_collections::SortedSet;
 
 use crate::conn::{Conn, Peer};
 
@@ -30,7 +30,7 @@ impl PlaintextPeers {
         let open = peers
             .iter()
             .filter(|(conn, _)| conn.upgrade().is_some_and(|conn| conn.is_open()));
-        let distinct: BTreeSet<_> = open.map(|(_, description)| description).collect();
+        let distinct: SortedSet<_> = open.map(|(_, description)| description).collect();
         distinct.into_iter().take(REPORTED_MAX).cloned().collect()
     }
 

@@ -33,7 +33,7 @@ impl<R: Runtime> SharedLog<R> {
 
     /// Enables the forms of records that the cluster's feature level allows.
     pub fn set_level(&self, level: Level) {
-        if level >= Level::OPERATIONS || planted!("lone_payloads_at_any_level") {
+        if level >= Level::LARGE_INLINE_PAYLOADS || planted!("lone_payloads_at_any_level") {
             let mut log_state = self.log_state();
             let bytes_max = log_state.index.inline_bytes_max();
             log_state.lone.allow(bytes_max);
@@ -219,7 +219,7 @@ impl<R: Runtime> LogState<R> {
     /// Evicts a group's cached payloads up to an index.
     pub(super) fn evict_bulk(&mut self, group: GroupId, upto_index: u64) {
         let keys = (group, 0)..=(group, upto_index);
-        let evicted = self.bulk.extract_if(keys.clone(), |_, _| true);
+        let evicted = self.bulk.remove_if(keys.clone(), |_, _| true);
         let bytes: usize = evicted.map(|(_, bulk)| bulk.payload.len()).sum();
         self.bulk_bytes -= bytes;
         self.bulk_order.retain(|key| !keys.contains(key));

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use polyfs_collections::CompactCollect as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::planted;
@@ -115,6 +116,6 @@ impl<R: Runtime> LogState<R> {
             .disk_waits
             .iter()
             .filter(|(_, since)| now.since(**since) >= STALLED_DISK);
-        too_long.map(|((group, _), _)| *group).collect()
+        too_long.map(|((group, _), _)| *group).compact_collect()
     }
 }

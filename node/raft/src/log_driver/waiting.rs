@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use futures::channel::oneshot;
+use polyfs_collections::CompactCollect as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::GroupId;
 use polyfs_schema::planted;
@@ -186,7 +187,7 @@ impl<R: Runtime> LogState<R> {
             let purged = state.purged.map(|(index, _)| index);
             Some((group, staged.or(entries).or(purged)?))
         };
-        self.index.group_ids().filter_map(last).collect()
+        self.index.group_ids().filter_map(last).compact_collect()
     }
 
     /// Fails the waiting barriers with `Full`, because one may belong to the checkpoint that frees space.

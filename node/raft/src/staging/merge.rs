@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use polyfs_collections::CompactSort as _;
 use polyfs_net::replica::ReplicaRecord;
 use polyfs_schema::catch_up::{StagedDifference, Table};
 use polyfs_schema::codec::DecodeError;
@@ -87,7 +88,7 @@ fn next_keys<D: Dir>(
 ) -> Result<Vec<Vec<u8>>, StoreError> {
     let mut next = keys(view, whole(staged.changes), table, (from, None), limit)?;
     next.extend(masked_keys(view, staged.masks, table, from, limit)?);
-    next.sort_unstable();
+    next.compact_sort();
     next.dedup();
     Ok(next)
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use polyfs_collections::CompactSort as _;
 use polyfs_schema::catch_up::{Fingerprint, KeyListing, PageHashes, StagedDifference, Table};
 use polyfs_schema::ids::Lineage;
 use polyfs_schema::limits::PAGE_BYTES;
@@ -85,7 +86,7 @@ impl<'v, D: Dir> Overlay<'v, D> {
         for holding in self.base.into_iter().chain(changes) {
             all.extend(keys(self.view, holding, table, range, limit + 1)?);
         }
-        all.sort_unstable();
+        all.compact_sort();
         all.dedup();
         let mut listing = KeyListing {
             items: Vec::new(),
@@ -125,7 +126,7 @@ impl<'v, D: Dir> Overlay<'v, D> {
                 Err(error) => return Err(error),
             }
         }
-        all.sort_unstable_by_key(|(page, _)| *page);
+        all.compact_sort_by_key(|(page, _)| *page);
         Ok(all)
     }
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use polyfs_collections::CompactCollect as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::Lineage;
 use polyfs_schema::planted;
@@ -56,7 +57,7 @@ impl<R: Runtime> SharedState<R> {
             .holdings()?
             .into_iter()
             .filter(|one| one.share.is_some());
-        Ok(shared.map(|one| one.lineage).collect())
+        Ok(shared.map(|one| one.lineage).compact_collect())
     }
 
     fn holdings(&self) -> Result<Vec<Holding>, StoreError> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{CompactCollect as _, SortedMap, SortedSet};
 use polyfs_master::snapshot::{Cut, CutAction};
 use polyfs_master::state::MasterState;
 use polyfs_schema::ids::{SessionId, VolumeId};
@@ -93,7 +93,7 @@ impl Cuts {
         );
         if let Some(CutAction::Done(result)) = actions.last_mut() {
             if let Err(SnapshotError::Unresponsive(late)) = result {
-                late.extend(BTreeSet::from_iter(
+                late.extend(SortedSet::from_iter(
                     cut.awaited().map(|it| hosts.host(it).to_owned()),
                 ));
             }
@@ -130,5 +130,5 @@ fn writers(
     writable
         .map(|(id, _)| *id)
         .filter(|id| !closed.contains(id))
-        .collect()
+        .compact_collect()
 }

@@ -1,12 +1,12 @@
 //! Reads and proposals on behalf of the leader of group 0, and the volatile state of its term.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
+use polyfs_collections::{CompactCollect as _, SortedSet};
 use polyfs_master::controller::{Directive, Input as ControllerInput};
 use polyfs_master::entry::{Entry, Reply as Applied};
 use polyfs_master::sessions::{Input, Output, Sessions};
@@ -60,9 +60,9 @@ pub(crate) struct MasterLeader<R: Runtime> {
     pub(super) router: Router<R>,
     pub(super) mounts: Arc<polyfs_net::sessions::Sessions>,
     /// The clones that have a copier here. This is outside the term's state, because a copier may end without a quorum.
-    pub(super) copiers: Mutex<BTreeSet<VolumeId>>,
+    pub(super) copiers: Mutex<SortedSet<VolumeId>>,
     /// The same for the pools whose first region is being created.
-    pub(super) pool_starters: Mutex<BTreeSet<VolumeId>>,
+    pub(super) pool_starters: Mutex<SortedSet<VolumeId>>,
     directives: Arc<Directives<R>>,
     rollback: Arc<Monitor<R>>,
     term: Mutex<Option<Term>>,
@@ -217,7 +217,7 @@ impl<R: Runtime> MasterLeader<R> {
             let contended = Vec::from_iter(term_state.cuts.running.keys().copied().chain(wanted));
             sessions.review(&writers::retainable(&*self.state()?, &contended));
             sessions.handle_input(now, Input::Tick);
-            term_state.volumes.retained = sessions.retained(now.mono).collect();
+            term_state.volumes.retained = sessions.retained(now.mono).compact_collect();
             let outputs = std::iter::from_fn(|| sessions.poll_output());
             let ends = outputs.filter_map(|output| match output {
                 Output::ProposeEnd(session) => Some(session),

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use polyfs_collections::CompactSort as _;
 use polyfs_master::entry::{Entry, Reply};
 use polyfs_master::snapshot::CutAction;
 use polyfs_master::state::MasterState;
@@ -117,7 +118,7 @@ pub(super) async fn respond<R: Runtime>(
                 .filter(|it| !it.is_temporary)
                 .cloned()
                 .collect();
-            all.sort_by_key(|it| it.created);
+            all.compact_sort_by_key(|it| it.created);
             SnapshotReply::List(all.split_off(all.len().saturating_sub(count.into())))
         }
         SnapshotRequest::Browse { session, name } => {

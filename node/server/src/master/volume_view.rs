@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use polyfs_collections::SortedMap;
+use polyfs_collections::{CompactCollect as _, SortedMap, SortedSet};
 use polyfs_master::space::SpaceLedger;
 use polyfs_master::state::{MasterState, writers};
 use polyfs_master::volume::UsageLedger;
@@ -31,7 +31,7 @@ impl VolumeView {
             let groups = state.groups.iter();
             let meta = groups.filter(|(_, group)| matches!(group.region, Some((Space::Meta, _))));
             self.ledger
-                .set_regions(meta.map(|(id, group)| (*id, group.epoch)).collect());
+                .set_regions(meta.map(|(id, group)| (*id, group.epoch)).compact_collect());
         }
     }
 
@@ -50,7 +50,7 @@ impl VolumeView {
             .iter()
             .filter(|(id, it)| it.volume == volume && !it.ended && !self.retained.contains(id));
         let hosts = live.map(|(id, _)| self.host(*id));
-        BTreeSet::from_iter(hosts)
+        SortedSet::from_iter(hosts)
             .into_iter()
             .map(String::from)
             .collect()
@@ -80,7 +80,7 @@ impl VolumeView {
         });
         let live = live.filter(|(id, _)| !self.retained.contains(id));
         let hosts = live.map(|(id, it)| (it.volume, self.host(*id).to_owned()));
-        VolumeReply::Writers(hosts.collect())
+        VolumeReply::Writers(hosts.compact_collect())
     }
 
     pub(super) fn changed(&self, state: &MasterState, mut result: Changed) -> VolumeReply {

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use polyfs_collections::CompactCollect as _;
 use polyfs_net::replica::ReplicaRecord;
 use polyfs_raft::identity::{self, IdentityError, StoreIdentity};
 use polyfs_raft::kv::ViewKv;
@@ -16,10 +17,10 @@ use polyfs_recovery::{Inventory, ReplicaSummary};
 use polyfs_region as region;
 use polyfs_region::offline::Extract;
 use polyfs_schema::ids::{GroupId, ReplicaId};
-use polyfs_schema::key;
 use polyfs_schema::kv::{KvError, KvRead as _};
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::node::Peers;
+use polyfs_schema::records::key;
 use polyfs_schema::recovery::RecordSink;
 use polyfs_schema::rollback::Ledger;
 use polyfs_schema::stored::Stored;
@@ -70,7 +71,7 @@ pub(super) fn set_aside<D: Dir>(
     view: &StateView<D>,
 ) -> Result<Vec<(GroupId, ReplicaRecord)>, StoreError> {
     let all = SetAside::list(view)?.into_iter();
-    Ok(all.map(|it| (it.group, it.record)).collect())
+    Ok(all.map(|it| (it.group, it.record)).compact_collect())
 }
 
 impl<K: Disk> Image<K> {
@@ -188,7 +189,7 @@ impl<K: Disk> Image<K> {
             region: region.ok()?,
             last: last_applied(record),
             voters: voters
-                .map(|ids| ids.iter().copied().map(ReplicaId).collect())
+                .map(|ids| ids.iter().copied().map(ReplicaId).compact_collect())
                 .collect(),
             split_pending: false,
             defect: None,
@@ -219,7 +220,7 @@ impl<K: Disk> Image<K> {
         let state = self.state(record);
         Extract::visit(&state, sink)?;
         // Only level 8 can mark a part of a chunk as lost.
-        match self.level >= Level::INTEGRITY {
+        match self.level >= Level::LOST_RANGES {
             true => region::offline::visit_held_ranges(&state, sink),
             false => Ok(()),
         }

@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_recovery::{self as recovery, ReplicaSummary, Tile};
 use polyfs_region::erasure;
 use polyfs_region::offline::{self, Patch};
 use polyfs_region::{lost, old_pages, sealed};
 use polyfs_schema::erasure::{ContentHash, Layout};
 use polyfs_schema::ids::Lineage;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::limits::PAGE_BYTES;
 use polyfs_schema::place::{Ino, Place, Places};
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{ChunkName, Space};
 use polyfs_schema::snapshot::Era;
 use polyfs_schema::time::Timestamp;
@@ -76,7 +77,7 @@ pub(super) struct Regions<'a, K: Disk> {
     /// Also those without a replica, which may hold shards.
     images: &'a [Image<K>],
     sources: Vec<Source<'a, K>>,
-    tiles: BTreeMap<Space, Vec<Tile>>,
+    tiles: SortedMap<Space, Vec<Tile>>,
     /// Damage that may affect any path.
     pub(super) problems: Vec<String>,
 }
@@ -85,15 +86,15 @@ impl<'a, K: Disk> Regions<'a, K> {
     /// Ranks the replicas, and finishes the transactions that were in progress.
     pub(super) fn new(images: &'a [Image<K>], mut sources: Vec<Source<'a, K>>) -> Self {
         // Among equally fresh replicas the first wins.
-        sources.sort_by_key(|it| !it.image.damage.is_empty());
+        sources.compact_sort_by_key(|it| !it.image.damage.is_empty());
         let summaries: Vec<_> = sources.iter().map(|it| it.summary).collect();
-        let mut tiles = BTreeMap::from(
+        let mut tiles = SortedMap::from(
             [Space::Meta, Space::Data].map(|space| (space, recovery::tiles(space, &summaries))),
         );
         let (mut problems, mut decided) = (Vec::new(), BTreeMap::new());
         for tile in tiles.values_mut().flatten() {
             tile.sources
-                .sort_by_key(|index| !sources[*index].is_set_aside);
+                .compact_sort_by_key(|index| !sources[*index].is_set_aside);
             let Some(best) = tile.sources.first().map(|index| &sources[*index]) else {
                 continue;
             };

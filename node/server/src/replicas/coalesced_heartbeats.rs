@@ -2,10 +2,10 @@
 //!
 //! Sends them, and wakes groups when they are missing. [`polyfs_raft`] decides which groups are quiescent.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use polyfs_collections::SortedSet;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Message;
@@ -34,7 +34,7 @@ impl<R: Runtime> CoalescedHeartbeats<R> {
 
     /// Runs until the node stops, and never waits for the disk.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut disconnected = BTreeSet::new();
+        let mut disconnected = SortedSet::new();
         while !self.context.is_stopped() {
             let before = self.context.runtime().now().mono;
             self.context.runtime().rest(RAFT_HEARTBEAT).await;
@@ -59,7 +59,7 @@ impl<R: Runtime> CoalescedHeartbeats<R> {
     }
 
     /// `disconnected` has the peers whose loss has been handled.
-    fn send(&self, disconnected: &mut BTreeSet<NodeId>) {
+    fn send(&self, disconnected: &mut SortedSet<NodeId>) {
         let (replicas, now) = (
             self.context.replica_context(),
             self.context.runtime().now().mono,
@@ -73,7 +73,7 @@ impl<R: Runtime> CoalescedHeartbeats<R> {
                     // A follower that misses this one receives the next, or wakes.
                     let _ = conn.send(&Message::Pulse(pulse), vec![]);
                     if conn.stats().is_responsive() {
-                        self.catch_up(replicas.lull.returned(node));
+                        self.catch_up(replicas.lull.returned(node).into_iter().collect());
                     }
                     continue;
                 }
@@ -90,7 +90,7 @@ impl<R: Runtime> CoalescedHeartbeats<R> {
         }
         let expired = replicas.lull.expired(now - self.grace());
         if !expired.is_empty() && !planted!("quiet_group_never_wakes") {
-            tracing::debug!(name: LogEvent::QuiescentGroupsWoken.name(), "waking quiescent groups: their leader's node is unreachable");
+            polyfs_log::debug!(name: LogEvent::QuiescentGroupsWoken.name(), "waking quiescent groups: their leader's node is unreachable");
             self.lose_leaders(expired, Duration::ZERO);
         }
     }
@@ -113,7 +113,7 @@ impl<R: Runtime> CoalescedHeartbeats<R> {
         }
     }
 
-    fn catch_up(&self, groups: BTreeSet<GroupId>) {
+    fn catch_up(&self, groups: SortedSet<GroupId>) {
         for group in groups.into_iter().filter_map(|id| self.groups.group(id)) {
             group.replica().wake_paced(WakeReason::CatchUp);
         }

@@ -1,8 +1,8 @@
 //! Detects a stalled or full disk, and makes the groups and the peers respond to it.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use polyfs_collections::SortedSet;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Message;
@@ -40,7 +40,7 @@ impl<R: Runtime> DiskMonitor<R> {
 
     /// P2: openraft's heartbeats need no disk, so a stalled disk must be detected here.
     pub(crate) async fn watch_stalls(self: Arc<Self>) {
-        let mut silent = BTreeSet::new();
+        let mut silent = SortedSet::new();
         while !self.context.is_stopped() {
             self.pause().await;
             if let Err(error) = self.context.state().look_at_space().await {
@@ -64,7 +64,7 @@ impl<R: Runtime> DiskMonitor<R> {
     }
 
     /// Suspends the heartbeats of groups that the disk has stalled, and resumes them afterwards.
-    fn update_heartbeats(&self, silent: &mut BTreeSet<(GroupId, ReplicaId)>) {
+    fn update_heartbeats(&self, silent: &mut SortedSet<(GroupId, ReplicaId)>) {
         let failed = self.context.failure().is_some();
         if silent.is_empty() && !failed && !self.context.log().anything_stands_still() {
             return;

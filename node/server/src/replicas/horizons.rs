@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use polyfs_collections::CompactCollect as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::replica::Replica;
 use polyfs_schema::ids::GroupId;
@@ -111,7 +112,7 @@ impl<R: Runtime> HorizonTracker<R> {
     /// Call it before each periodic checkpoint, which makes the record durable together with the state that it describes.
     pub(crate) async fn update(&self) {
         if self.sample()
-            && self.context.links().gate().level() >= Some(Level::OPERATIONS)
+            && self.context.links().gate().level() >= Some(Level::STALE_READS)
             && !self.context.state().reserve_only()
         {
             self.context.state().timeline().request_save();
@@ -150,7 +151,7 @@ impl<R: Runtime> HorizonTracker<R> {
             let replica = group.replica();
             Some(((replica.group(), replica.id()), self.of(replica)?))
         });
-        let horizons = Horizons(horizons.collect());
+        let horizons = Horizons(horizons.compact_collect());
         *self.known.lock() = horizons;
         let open = regions
             .iter()

@@ -9,6 +9,7 @@ use std::time::Duration;
 use openraft::metrics::RaftMetrics;
 use openraft_rt::Instant as _;
 use openraft_rt::watch::WatchReceiver as _;
+use polyfs_collections::SortedMap;
 use polyfs_net::replica::LogId;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::full::FullNodes;
@@ -101,7 +102,7 @@ impl Span {
 /// The groups' applied indexes at recent checkpoints. A follower does not know what the other members lack, but may
 /// become the leader. A lagging member then needs its recent entries, or a snapshot before anything can commit.
 #[derive(Default)]
-struct AppliedHistory(VecDeque<(Instant, BTreeMap<GroupId, u64>)>);
+struct AppliedHistory(VecDeque<(Instant, SortedMap<GroupId, u64>)>);
 
 impl AppliedHistory {
     /// How far a group had applied `keep` ago, or before; 0 when that is not known.
@@ -111,7 +112,7 @@ impl AppliedHistory {
             .unwrap_or(0)
     }
 
-    fn note(&mut self, now: Instant, keep: Duration, applied: BTreeMap<GroupId, u64>) {
+    fn note(&mut self, now: Instant, keep: Duration, applied: SortedMap<GroupId, u64>) {
         while self.0.get(1).is_some_and(|(at, _)| now.since(*at) >= keep) {
             self.0.pop_front();
         }
@@ -156,7 +157,7 @@ impl<R: Runtime> LogCompactor<R> {
             }
         }
         let is_wasteful = slowest < upto
-            && links.gate().level() >= Some(Level::OPERATIONS)
+            && links.gate().level() >= Some(Level::CATCH_UP)
             && log_space::is_mostly_overwritten(self.context.log(), group, slowest + 1);
         (is_wasteful && !planted!("overwritten_data_replayed")).then_some(upto)
     }
@@ -177,7 +178,7 @@ impl<R: Runtime> LogCompactor<R> {
             .then(|| log_space::pinning_data(log, allowance));
         let pinning_segments =
             (pressure > Pressure::None).then(|| log_space::pinning_segments(log));
-        let (now, mut reached) = (self.context.runtime().now().mono, BTreeMap::new());
+        let (now, mut reached) = (self.context.runtime().now().mono, SortedMap::new());
         // On a fast link, the overwrites of the whole retention would reach the hard limit.
         let is_forwarding = self.context.links().uplink().is_forwarding(now);
         let keep = match is_forwarding && kept < KEPT_BYTES_HARD_MAX / 8 {

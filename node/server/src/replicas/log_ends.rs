@@ -2,11 +2,11 @@
 //!
 //! That proves the replicas' horizons for stale mounts. It wakes no group, and an idle node sends nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_raft::replica::Replica;
@@ -47,9 +47,9 @@ pub(crate) struct LogEndPoller<R: Runtime> {
     context: Arc<Context<R>>,
     groups: Arc<Groups<R>>,
     /// The reports for the replicas whose horizons precede a change.
-    reports: Mutex<BTreeMap<GroupId, LogEnds>>,
+    reports: Mutex<SortedMap<GroupId, LogEnds>>,
     /// The nodes that have yet to respond.
-    awaited: Mutex<BTreeSet<NodeId>>,
+    awaited: Mutex<SortedSet<NodeId>>,
 }
 
 impl<R: Runtime> LogEndPoller<R> {
@@ -82,8 +82,9 @@ impl<R: Runtime> LogEndPoller<R> {
     }
 
     /// Returns the groups to ask each node about.
-    fn begin_round(&self, now: Duration, changed: Duration) -> BTreeMap<NodeId, Vec<GroupId>> {
-        let (mut requests, mut behind) = (BTreeMap::<NodeId, Vec<GroupId>>::new(), BTreeSet::new());
+    fn begin_round(&self, now: Duration, changed: Duration) -> SortedMap<NodeId, Vec<GroupId>> {
+        let (mut requests, mut behind) =
+            (SortedMap::<NodeId, Vec<GroupId>>::new(), SortedSet::new());
         for group in self.groups.all() {
             let replica = group.replica();
             let (id, own) = (replica.group(), replica.id());
@@ -117,7 +118,7 @@ impl<R: Runtime> LogEndPoller<R> {
     async fn ask(self: Arc<Self>, node: NodeId, groups: Vec<GroupId>, asked: Duration) {
         let call = Call::Stale(Box::new(StaleRequest::LogEnds(groups)));
         if let Some(conn) = self.context.links().to(node)
-            && conn.peer_knows(Level::OPERATIONS)
+            && conn.peer_knows(Level::STALE_READS)
             && let Ok((Reply::Stale(reply), _)) = conn.call(call, vec![]).await
             && let StaleReply::LogEnds(ends) = *reply
         {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use polyfs_collections::CompactCollect as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::state::first_voter;
@@ -63,8 +64,11 @@ impl<R: Runtime> PoolRegions<R> {
         let Some((&id, _)) = own.filter(|_| is_current) else {
             return Ok(None);
         };
-        let replicas =
-            BTreeMap::from_iter(region.voters.iter().map(|(id, node)| ((group, *id), *node)));
+        let replicas = region
+            .voters
+            .iter()
+            .map(|(id, node)| ((group, *id), *node))
+            .compact_collect::<BTreeMap<_, _>>();
         let addresses = BTreeMap::new();
         self.peers
             .learn(&Peers {

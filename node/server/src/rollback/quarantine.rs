@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use polyfs_collections::CompactCollect as _;
 use polyfs_net::runtime::Runtime;
 use polyfs_raft::replica::Replica;
 use polyfs_raft::retired::Marked;
@@ -19,7 +20,7 @@ pub(crate) fn load<R: Runtime>(monitor: &Monitor<R>) -> Result<Marked, NodeError
     let all = monitor.context.set_aside()?;
     monitor.count_set_aside(all.len());
     let mark = |it: SetAside| ((it.group, it.record.replica), it.reason);
-    Ok(all.into_iter().map(mark).collect())
+    Ok(all.into_iter().map(mark).compact_collect())
 }
 
 /// Sets a running replica aside.

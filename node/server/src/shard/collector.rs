@@ -3,12 +3,11 @@
 //! Only a linearizable read that began after a shard was stored can delete it, or the drop of its pool. Between such reads,
 //! the collector polls the regions' release counters, which wakes no Raft group.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use polyfs_collections::SortedMap;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_net::runtime::Runtime;
 use polyfs_region::erasure::CheckedRegions;
 use polyfs_schema::erasure::{Ownership, ShardId};
@@ -56,7 +55,7 @@ async fn run_round<R: Runtime>(
     round: usize,
 ) -> Result<(), StoreError> {
     let stored = service.store.begin_round().await;
-    for place in BTreeSet::from_iter(stored.iter().map(|id| id.chunk.place())) {
+    for place in SortedSet::from_iter(stored.iter().map(|id| id.chunk.place())) {
         checked.stored(place);
     }
     let regions = owning_regions(service).await?;
@@ -147,7 +146,7 @@ async fn check<R: Runtime>(service: &ShardService<R>, places: Places) -> Result<
             })
             .map(|(id, _)| *id)
             .collect();
-        tracing::debug!(
+        polyfs_log::debug!(
             ?places,
             checked = ids.len(),
             released = released.len(),

@@ -1,12 +1,12 @@
 //! The shards on a running node. They share the data files and checkpoints with the replicas, and bypass the log.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use polyfs_collections::SortedSet;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_raft::log_driver::SharedLog;
 use polyfs_raft::state::SharedState;
@@ -58,7 +58,7 @@ pub struct ShardStore<R: Runtime> {
     /// How many of those a checkpoint covers.
     durable: futures::lock::Mutex<u64>,
     /// The shards stored since the collector's round began.
-    recent: Mutex<BTreeSet<ShardId>>,
+    recent: Mutex<SortedSet<ShardId>>,
     /// The damaged shards that the latest scrub has read.
     scrub_damage: AtomicU64,
 }
@@ -211,7 +211,7 @@ impl<R: Runtime> ShardStore<R> {
     }
 
     /// Begins a round of collection, and returns the shards stored since the last one began.
-    pub(super) async fn begin_round(&self) -> BTreeSet<ShardId> {
+    pub(super) async fn begin_round(&self) -> SortedSet<ShardId> {
         let _turn = self.state.turn().await;
         std::mem::take(&mut *self.recent.lock())
     }

@@ -3,12 +3,13 @@
 //!
 //! Owns what was promised, beside the simulation, and what was broken.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_net::Runtime as _;
 use polyfs_net::replica::Vote;
 use polyfs_raft::replica::Replica;
@@ -40,16 +41,16 @@ struct Life {
 struct Known {
     lives: u64,
     /// Who leads or led a term.
-    leaders: BTreeMap<(GroupId, u64), Life>,
+    leaders: SortedMap<(GroupId, u64), Life>,
     /// The highest vote that a replica granted.
-    votes: BTreeMap<(GroupId, ReplicaId), Promised>,
+    votes: SortedMap<(GroupId, ReplicaId), Promised>,
     /// How many grants each life of a node has told of.
-    told: BTreeMap<u64, u64>,
+    told: SortedMap<u64, u64>,
     /// The node on which a vote was granted last.
     voter: Option<usize>,
     terms: Terms,
     /// The term of entries that some replica has applied, by index.
-    applied: BTreeMap<(GroupId, u64), u64>,
+    applied: SortedMap<(GroupId, u64), u64>,
     /// What was broken, and when first.
     broken: BTreeMap<String, Duration>,
 }
@@ -121,7 +122,7 @@ impl Laws {
         drop(known);
         // Those that were made by this very process, and those that are alone, may vote at once.
         let guarded = replicas.iter().filter(|replica| !replica.was_alone());
-        let guarded: BTreeSet<_> = guarded.map(Replica::id).collect();
+        let guarded: SortedSet<_> = guarded.map(Replica::id).collect();
         let (laws, runtime) = (self.clone(), node.runtime().clone());
         node.witness().watch(move |granted| {
             let early = runtime.now().mono < started + RAFT_ELECTION_MAX;

@@ -3,13 +3,13 @@
 //! Owns these writes and what was promised of them. They go to extents, cross chunks, and fill logs and snapshots. Every
 //! page says which file, place and write it is of; it must be wholly of the last write that was synced, or of the one after.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::channel::oneshot;
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 use polyfs_driver::ClientHandle;
 use polyfs_net::Runtime as _;
 use polyfs_runtime_sim::SimRuntime;
@@ -37,9 +37,9 @@ pub(in crate::cluster) struct Promises(Arc<Mutex<Known>>);
 #[derive(Default)]
 struct Known {
     /// By name.
-    files: BTreeMap<u64, Promise>,
+    files: SortedMap<u64, Promise>,
     /// The acknowledged length of the copy of each of these files.
-    copies: BTreeMap<u64, usize>,
+    copies: SortedMap<u64, usize>,
     broken: Vec<String>,
     errors: Vec<(Seat, FsError)>,
     /// A fault waits for an unsynced file.

@@ -1,16 +1,16 @@
 //! Whether all replicas of a group hold the same, byte by byte: their records, and the content of their chunks.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_region::old_pages::OldChunk;
 use polyfs_runtime_sim::{SimRuntime, World};
 use polyfs_schema::ids::GroupId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::Ino;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::snapshot::Era;
 use polyfs_server::node::Node;
@@ -43,7 +43,7 @@ fn compare(shared: &Shared, group: GroupId) -> Option<String> {
     let nodes = shared.nodes.lock();
     let replicas = |node: &Node<SimRuntime>| node.replica(group);
     let replicas: Vec<_> = nodes.values().filter_map(replicas).collect();
-    let applied: BTreeSet<_> = replicas
+    let applied: SortedSet<_> = replicas
         .iter()
         .map(|replica| replica.metrics().borrow_watched().last_applied)
         .collect();
@@ -51,7 +51,7 @@ fn compare(shared: &Shared, group: GroupId) -> Option<String> {
         return Some(format!("{group}: replicas have applied {applied:?}"));
     }
     let first = replicas.first()?;
-    let (from, to) = key::prefix(&[key::TAIL_END_KIND]);
+    let (from, to) = key::all_of(Kind::TailEnd);
     let ends = first.state().read(|state| state.scan(&from, &to, 1));
     if group != GroupId::MASTER && ends.is_ok_and(|it| !it.is_empty()) {
         shared.seen.mark("size carried by a data entry");
@@ -76,7 +76,7 @@ fn compare(shared: &Shared, group: GroupId) -> Option<String> {
 /// Panics if replicas store different pages under the same record of an old version. They need not be at rest.
 pub(in crate::cluster) fn compare_old_pages(shared: &Shared) {
     let whole = u32::try_from(CHUNK_BYTES).expect("a chunk is small");
-    let ((from, to), mut seen) = (key::all_of(Kind::OldChunk), BTreeMap::new());
+    let ((from, to), mut seen) = (key::all_of(Kind::OldChunk), SortedMap::new());
     let groups: Vec<_> = shared
         .nodes
         .lock()

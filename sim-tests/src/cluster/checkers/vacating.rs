@@ -3,8 +3,7 @@
 //! P2 lets a voter stay only if no node is free to replace it, and no admin command allows fewer voters. The status must then
 //! say so.
 
-use std::collections::BTreeSet;
-
+use polyfs_collections::SortedSet;
 use polyfs_master::entry::Role;
 use polyfs_master::state::{Group, MasterState};
 use polyfs_master::status::ClusterStatus;
@@ -51,7 +50,7 @@ pub(in crate::cluster) fn awaits_replacement(
 
 fn must_keep(state: &MasterState, id: GroupId, group: &Group, node: NodeId) -> bool {
     let voters = group.replicas.values().filter(|it| it.role == Role::Voter);
-    let voters: BTreeSet<NodeId> = voters.map(|it| it.node).collect();
+    let voters: SortedSet<NodeId> = voters.map(|it| it.node).collect();
     let enrolled = || {
         state
             .nodes

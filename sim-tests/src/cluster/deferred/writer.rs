@@ -1,6 +1,5 @@
 //! The programs on the volume for bursts, and their history.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::channel::mpsc::UnboundedSender;
@@ -9,6 +8,7 @@ use parking_lot::Mutex;
 use polyfs_access::Access;
 use polyfs_access::volume;
 use polyfs_client::{ClientConfig, DeferredStats};
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_driver::{self as client, ClientHandle};
 use polyfs_model::burst::Burst;
 use polyfs_model::history::{ClientId, History};
@@ -56,10 +56,10 @@ pub(super) struct State {
     /// EIO on mounts that were never partitioned.
     pub(super) errors: Vec<String>,
     calls_left: usize,
-    stats: BTreeMap<ClientId, DeferredStats>,
+    stats: SortedMap<ClientId, DeferredStats>,
     /// The current mount of each writer.
-    mounts: BTreeMap<usize, ClientId>,
-    partitioned: BTreeSet<ClientId>,
+    mounts: SortedMap<usize, ClientId>,
+    partitioned: SortedSet<ClientId>,
     /// The master's term when a writer last crashed.
     crash_term: Option<u64>,
 }
@@ -89,9 +89,9 @@ impl Board {
             marks: Marks::of(super::MARKS),
             errors: Vec::new(),
             calls_left: 0,
-            stats: BTreeMap::new(),
-            mounts: BTreeMap::new(),
-            partitioned: BTreeSet::new(),
+            stats: SortedMap::new(),
+            mounts: SortedMap::new(),
+            partitioned: SortedSet::new(),
             crash_term: None,
         });
         Self {

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_region::sealed;
 use polyfs_schema::erasure::{Block, Layout};
 use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{ChunkName, Space};
 
 use crate::cluster::Shared;
@@ -17,15 +18,15 @@ const RECORDS_MAX: usize = 10_000;
 /// What the leaders of the data regions store at one instant.
 #[derive(Default)]
 pub(super) struct Census {
-    pub(super) blocks: BTreeMap<ChunkName, (GroupId, Block)>,
+    pub(super) blocks: SortedMap<ChunkName, (GroupId, Block)>,
     /// All live chunks, sealed or not.
-    pub(super) chunks: BTreeSet<ChunkName>,
+    pub(super) chunks: SortedSet<ChunkName>,
     /// The running nodes with a replica of each data region.
     pub(super) replicas: BTreeMap<GroupId, BTreeSet<NodeId>>,
     pub(super) running: BTreeSet<NodeId>,
     /// Chunks that are yet to be sealed.
     candidates: Vec<ChunkName>,
-    counted: BTreeSet<GroupId>,
+    counted: SortedSet<GroupId>,
 }
 
 impl Census {
@@ -94,7 +95,7 @@ impl Census {
     /// Fails unless the running nodes store exactly the shards that the layouts name.
     pub(super) fn check_at_rest(&self, shared: &Shared) -> Result<(), String> {
         self.check_sealed()?;
-        let mut stored = BTreeSet::new();
+        let mut stored = SortedSet::new();
         for node in shared.nodes.lock().values() {
             let shards = node.shards().list().map_err(|error| error.to_string())?;
             stored.extend(shards.into_iter().map(|id| (id, node.identity().node)));

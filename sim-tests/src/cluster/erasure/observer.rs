@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_model::marks::{Marks, Table};
 use polyfs_schema::erasure::Block;
 use polyfs_schema::ids::{GroupId, NodeId};
@@ -36,7 +37,7 @@ pub(super) struct Observer<'a> {
     cluster: &'a Cluster,
     marks: RefCell<Marks>,
     /// Each block as it was last seen.
-    blocks: RefCell<BTreeMap<ChunkName, (GroupId, Block)>>,
+    blocks: RefCell<SortedMap<ChunkName, (GroupId, Block)>>,
     /// All nodes that ever had a replica of each region.
     replicas: RefCell<BTreeMap<GroupId, BTreeSet<NodeId>>>,
 }

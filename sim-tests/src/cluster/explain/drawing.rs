@@ -1,8 +1,8 @@
 //! A failed run as a timeline: all faults and terms, and the calls and frames that came just before what is wrong.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use polyfs_collections::SortedMap;
 use polyfs_model::words::Names;
 use polyfs_schema::place::Ino;
 use polyfs_timeline::{Arrow, Kind, LaneId, Point, Scale, Span, Timeline};
@@ -27,7 +27,7 @@ pub(super) fn timeline(failed: &Failed) -> Timeline {
     };
     let (waypoints, nodes) = (lanes("waypoint", plan.waypoints), lanes("node", plan.nodes));
     let mounts = lanes("mount", plan.mounts_outside);
-    let mut seats: BTreeMap<_, _> = (0..).map(Seat).zip(mounts.iter().copied()).collect();
+    let mut seats: SortedMap<_, _> = (0..).map(Seat).zip(mounts.iter().copied()).collect();
     seats.extend(plan.mount_inside.map(|node| {
         (
             INSIDE,
@@ -71,7 +71,7 @@ pub(super) fn timeline(failed: &Failed) -> Timeline {
 fn calls(
     timeline: &mut Timeline,
     failed: &Failed,
-    seats: &BTreeMap<Seat, LaneId>,
+    seats: &SortedMap<Seat, LaneId>,
     broken: Option<Duration>,
 ) -> Duration {
     let notes = &failed.recorders.notes;
@@ -115,7 +115,7 @@ fn calls(
 
 /// What a trace says has arrived by then. It numbers machines from 1, in the order of their making.
 fn frames(trace: &[String], machines: &[LaneId], until: Duration) -> Vec<Arrow> {
-    let mut ends = BTreeMap::new();
+    let mut ends = SortedMap::new();
     let lane = |machine: &str| machines.get(machine.parse::<usize>().ok()? - 1).copied();
     let arrows =
         trace.iter().filter_map(

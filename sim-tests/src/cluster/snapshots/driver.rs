@@ -1,7 +1,6 @@
 //! A simulated cluster as the workload's [`SnapshotTarget`].
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::channel::oneshot;
@@ -9,6 +8,7 @@ use futures::future::LocalBoxFuture;
 use polyfs_access::security;
 use polyfs_change_feed::Event;
 use polyfs_client::ClientConfig;
+use polyfs_collections::SortedMap;
 use polyfs_driver::{self as client, ClientHandle};
 use polyfs_model::snapshots::{Cluster as SnapshotTarget, Command, Mount};
 use polyfs_net::Runtime as _;
@@ -34,10 +34,10 @@ pub(in crate::cluster) struct Driver<'a> {
     nemesis: &'a Nemesis<'a>,
     is_deferred: bool,
     uses_tokens: bool,
-    watchers: Option<RefCell<BTreeMap<String, Watcher>>>,
+    watchers: Option<RefCell<SortedMap<String, Watcher>>>,
     console: Process,
     free: RefCell<Vec<&'a Machine>>,
-    mounts: RefCell<BTreeMap<u32, (&'a Machine, Process, ClientHandle)>>,
+    mounts: RefCell<SortedMap<u32, (&'a Machine, Process, ClientHandle)>>,
     last_id: Cell<u32>,
 }
 

@@ -1,6 +1,5 @@
 //! The tenants' workload, with its checks of isolation, accounting and quotas.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -9,6 +8,7 @@ use futures::future::join;
 use polyfs_access::Access;
 use polyfs_access::volume;
 use polyfs_client::ClientConfig;
+use polyfs_collections::SortedMap;
 use polyfs_driver::{self as client, ClientHandle};
 use polyfs_net::Runtime as _;
 use polyfs_net::find::Finder;
@@ -142,7 +142,7 @@ struct Tenant {
     client: ClientHandle,
     dirs: Vec<Ino>,
     /// By directory and name. All tenants use the same names.
-    files: BTreeMap<(Ino, String), Vec<u8>>,
+    files: SortedMap<(Ino, String), Vec<u8>>,
     next_name: usize,
 }
 
@@ -166,7 +166,7 @@ impl Tenant {
             volume,
             client,
             dirs,
-            files: BTreeMap::new(),
+            files: SortedMap::new(),
             next_name: 0,
         }
     }

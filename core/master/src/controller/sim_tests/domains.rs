@@ -1,5 +1,7 @@
 //! Machines with several nodes, unequal zones, and what the status claims about them.
 
+use std::collections::BTreeSet;
+
 use polyfs_schema::ids::{BootNumber, StoreId};
 
 use super::super::health::Verdict;

@@ -5,6 +5,7 @@
 //! replicas, and a new replica gets its own zone if there are enough. In the end the master knows every region, none is too
 //! large, and bytes and leaders are balanced.
 
+use std::collections::BTreeSet;
 use std::format;
 use std::string::{String, ToString};
 use std::time::Duration;

@@ -8,6 +8,7 @@
 mod costs;
 mod scale;
 
+use std::collections::BTreeSet;
 use std::string::ToString;
 use std::{format, println, vec};
 

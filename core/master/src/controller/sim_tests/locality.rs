@@ -1,5 +1,7 @@
 //! Local volumes follow their steady writer, within the limits of zones and space, and then stay.
 
+use std::collections::BTreeSet;
+
 use polyfs_schema::pool::Replicas;
 use polyfs_schema::volume::{Setting, VolumeChange, VolumeSettings};
 

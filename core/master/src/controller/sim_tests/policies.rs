@@ -3,6 +3,8 @@
 //! No replica is placed on a node without the required tag. In the end each group has the voters, copies and disks that its
 //! volumes ask for, and stays as it is.
 
+use std::collections::BTreeSet;
+
 use polyfs_schema::ids::BootNumber;
 use polyfs_schema::placement::{TagReport, VolumePlacement};
 use polyfs_schema::pool::{PoolEntry, Replicas};

@@ -1,5 +1,6 @@
 //! A model cluster for the controller: groups with simplified consensus, and nodes that send heartbeats and follow directives.
 
+use std::collections::BTreeSet;
 use std::format;
 use std::string::{String, ToString};
 

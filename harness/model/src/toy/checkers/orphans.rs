@@ -1,7 +1,6 @@
 //! An unlinked inode is kept only while a live mount has it open (P9).
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_region::orphan;
 use polyfs_schema::kv::KvError;
 use polyfs_schema::place::Ino;
@@ -25,8 +24,8 @@ pub(super) fn check(world: &World) -> Result<Vec<String>, KvError> {
 }
 
 /// The open inodes according to the replies that callers got, rather than the mounts' own state.
-fn open(world: &World) -> BTreeSet<Ino> {
-    let mut open = BTreeMap::new();
+fn open(world: &World) -> SortedSet<Ino> {
+    let mut open = SortedMap::new();
     let events = world.history.events().iter();
     for event in events.filter(|event| !world.dead.contains(&event.client)) {
         let reply = event
