@@ -4,6 +4,7 @@
 //! `spawn_blocking` panic; here, work is delayed or fails with an error.
 #![warn(missing_docs)]
 
+pub mod parallel;
 mod pool;
 
 use std::net::{SocketAddr, ToSocketAddrs as _};

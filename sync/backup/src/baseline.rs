@@ -1,15 +1,15 @@
 //! What a repository already holds of a volume: its newest backup, and the work of unfinished ones.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::snapshot::VolumeEra;
+use polyfs_threads::parallel;
 
 use crate::error::{Error, Result};
 use crate::format::{Blob, ChunkRecord, Journal, Manifest, Pack, PackId, Record, SnapshotId};
 use crate::packs::PackReader;
-use crate::parallel;
 use crate::repository::{ManifestName, Repository, dir};
 use crate::store::THREADS;
 use crate::table::{Table, key_of};
@@ -27,14 +27,14 @@ pub struct Baseline {
     /// That of the newest manifest.
     pub(crate) sequence: u64,
     /// The packs that the new backup may refer to.
-    pub(crate) packs: BTreeMap<PackId, Pack>,
+    pub(crate) packs: SortedMap<PackId, Pack>,
     /// Each stored blob, by its digest.
     pub(crate) blobs: Table,
     pub(crate) chunks: KnownChunks,
     /// The paths of the journals, which the new backup supersedes.
     pub(crate) journals: Vec<String>,
     /// The snapshots that `chunks` refers to, each with the number of its journals.
-    snapshots: BTreeMap<VolumeEra, usize>,
+    snapshots: SortedMap<VolumeEra, usize>,
 }
 
 /// The stored content of chunks, each at a snapshot that still exists.
@@ -75,11 +75,11 @@ impl Baseline {
         let mut baseline = Self {
             sequence: names.first().map_or(0, |it| it.sequence.0),
             series,
-            packs: BTreeMap::new(),
+            packs: SortedMap::new(),
             blobs: Table::new(),
             chunks: KnownChunks(Table::new()),
             journals: journals.filter(|it| it.starts_with(&prefix)).collect(),
-            snapshots: BTreeMap::new(),
+            snapshots: SortedMap::new(),
         };
         let comparable = |id: SnapshotId| snapshots.contains(&id).then_some(id.era);
         if let Some(manifest) = newest_intact(repository, &names)? {
@@ -88,7 +88,7 @@ impl Baseline {
         }
         let paths = baseline.journals.clone();
         let read = |path: String| repository.read::<Journal>(&path);
-        parallel::map(THREADS, &mut paths.into_iter(), &read, |journals| {
+        parallel::map_stream(THREADS, &mut paths.into_iter(), &read, |journals| {
             for journal in journals {
                 if let Some(journal) = unless_damaged(journal)?.flatten() {
                     baseline.add_journal(&journal, comparable(journal.snapshot))?;
@@ -115,7 +115,7 @@ impl Baseline {
     #[must_use]
     pub fn useful_snapshots(&self) -> Vec<VolumeEra> {
         let mut all = Vec::from_iter(&self.snapshots);
-        all.sort_by_key(|(_, journals)| Reverse(**journals));
+        all.compact_sort_by_key(|(_, journals)| Reverse(**journals));
         all.truncate(1 + UNFINISHED_SNAPSHOTS_MAX);
         all.into_iter().map(|(id, _)| *id).collect()
     }

@@ -1,14 +1,13 @@
 //! Lists the names in a backup.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use polyfs_collections::{CompactSort as _, SortedMap};
+use polyfs_threads::parallel::Stream;
 use polyfs_transfer::{Entry, EntryPath, Kind};
 
 use crate::error::{Error, Result};
 use crate::format::{Record, Summary};
 use crate::packs::PackReader;
-use crate::parallel::Stream;
 use crate::repository::Repository;
 use crate::restore::to_entry;
 use crate::selection::is_within;
@@ -42,7 +41,7 @@ pub fn browse(
     packs.with_records(&manifest.segments, |it| {
         contents.collect(it, path, is_recursive)
     })?;
-    let mut links: BTreeMap<Bytes, Vec<usize>> = BTreeMap::new();
+    let mut links: SortedMap<Bytes, Vec<usize>> = SortedMap::new();
     for (index, entry) in contents.entries.iter().enumerate() {
         if let Kind::HardLink(target) = &entry.kind {
             let target = Bytes::copy_from_slice(target.as_bytes());
@@ -52,9 +51,7 @@ pub fn browse(
     if !links.is_empty() {
         packs.with_records(&manifest.segments, |it| contents.resolve(it, links))?;
     }
-    contents
-        .entries
-        .sort_unstable_by(|a, b| a.path.cmp(&b.path));
+    contents.entries.compact_sort_by(|a, b| a.path.cmp(&b.path));
     Ok(contents)
 }
 
@@ -106,7 +103,7 @@ impl Contents {
     fn resolve(
         &mut self,
         records: Stream<'_, Result<Record>>,
-        mut links: BTreeMap<Bytes, Vec<usize>>,
+        mut links: SortedMap<Bytes, Vec<usize>>,
     ) -> Result<()> {
         while !links.is_empty()
             && let Some(record) = self.read(records)?

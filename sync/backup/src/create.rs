@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use polyfs_schema::planted;
+use polyfs_threads::parallel;
 
 use crate::baseline::Baseline;
 use crate::delta::{self, Planner, Step};
@@ -10,7 +11,6 @@ use crate::error::{Error, Result};
 use crate::exclude::Exclude;
 use crate::format::{Extras, Journal, Manifest, Pack, SnapshotId, Summary};
 use crate::packer::{Buffers, FilledPack, Packer};
-use crate::parallel;
 use crate::repository::{ManifestName, Repository, cipher_failure, dir};
 use crate::source::SnapshotReader;
 
@@ -84,10 +84,10 @@ pub fn create_with(
     let load = |job: Result<Vec<Step>>| delta::load(reader, job?);
     let buffers = Buffers::default();
     let upload = |pack: Result<FilledPack>| upload(repository, &series, snapshot, pack?, &buffers);
-    let (packed, uploaded) = parallel::map(READ_THREADS, &mut planner, &load, |jobs| {
+    let (packed, uploaded) = parallel::map_stream(READ_THREADS, &mut planner, &load, |jobs| {
         let mut packer = Packer::new(jobs, blobs, &packs, &report, &buffers);
         let uploaded: Result<Vec<_>> =
-            parallel::map(UPLOAD_THREADS, &mut packer, &upload, |all| all.collect());
+            parallel::map_stream(UPLOAD_THREADS, &mut packer, &upload, |all| all.collect());
         uploaded.map(|it| (packer.into_packed(), it))
     })?;
     drop(planner);

@@ -3,10 +3,11 @@
 //! Attributes play no part. A chunk is reused only as far as its data region reports it unchanged since a snapshot at which
 //! the repository holds it. A database changes a few pages in most of its chunks, so the changes are stored as patches.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 
 use bytes::Bytes;
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_schema::clone::Origin;
 use polyfs_schema::ids::Fence;
 use polyfs_schema::old_pages::PageMask;
@@ -93,7 +94,7 @@ pub(crate) struct Planner<'a> {
     snapshot: VolumeEra,
     walker: Walker<'a>,
     known: &'a KnownChunks,
-    packs: &'a BTreeMap<PackId, Pack>,
+    packs: &'a SortedMap<PackId, Pack>,
     planned: VecDeque<Step>,
     has_failed: bool,
 }
@@ -106,7 +107,7 @@ impl<'a> Planner<'a> {
         reader: &'a dyn SnapshotReader,
         snapshot: VolumeEra,
         known: &'a KnownChunks,
-        packs: &'a BTreeMap<PackId, Pack>,
+        packs: &'a SortedMap<PackId, Pack>,
         exclude: &'a [Exclude],
     ) -> Self {
         Self {
@@ -161,7 +162,7 @@ impl<'a> Planner<'a> {
                 _ => {}
             }
         }
-        queries.sort_by_key(|it| it.0.place());
+        queries.compact_sort_by_key(|it| it.0.place());
         let mut rest = &queries[..];
         while let Some((.., first)) = rest.first() {
             let chunks = rest.iter().take(QUERY_CHUNKS).map(|it| (it.0, it.1));

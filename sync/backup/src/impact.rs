@@ -1,9 +1,8 @@
 //! Finds the files of a backup that bad packs cost.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use polyfs_briefcase::Cipher;
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_transfer::EntryPath;
 
 use crate::error::{Error, Result};
@@ -27,20 +26,20 @@ pub struct Impact {
 
 pub(crate) struct Assessor<'a> {
     reader: PackReader<'a>,
-    bad_packs: &'a BTreeMap<PackId, Pack>,
+    bad_packs: &'a SortedMap<PackId, Pack>,
     /// Whether each range of a bad pack's file is lost. Small blobs share a range.
-    ranges: BTreeMap<(PackId, u64, u64), bool>,
+    ranges: SortedMap<(PackId, u64, u64), bool>,
     /// The places of the segments of backups without a loss.
-    intact_segments: BTreeSet<(PackId, u32)>,
+    intact_segments: SortedSet<(PackId, u32)>,
 }
 
 impl<'a> Assessor<'a> {
-    pub(crate) fn new(repository: &'a Repository, bad_packs: &'a BTreeMap<PackId, Pack>) -> Self {
+    pub(crate) fn new(repository: &'a Repository, bad_packs: &'a SortedMap<PackId, Pack>) -> Self {
         Self {
             reader: PackReader::new(repository),
             bad_packs,
-            ranges: BTreeMap::new(),
-            intact_segments: BTreeSet::new(),
+            ranges: SortedMap::new(),
+            intact_segments: SortedSet::new(),
         }
     }
 
@@ -69,7 +68,7 @@ impl<'a> Assessor<'a> {
             self.ranges.insert(key, is_lost);
             Ok(is_lost)
         };
-        let (mut lost, mut lacks_names) = (BTreeSet::<Bytes>::new(), false);
+        let (mut lost, mut lacks_names) = (SortedSet::<Bytes>::new(), false);
         self.reader.with_records(&segments, |records| {
             let mut file = None;
             for record in records {

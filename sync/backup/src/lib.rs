@@ -16,7 +16,6 @@ mod impact;
 mod keys;
 mod packer;
 mod packs;
-mod parallel;
 mod pins;
 mod prune;
 mod repair;

@@ -1,16 +1,15 @@
 //! Fills packs with the new blobs of a backup. The segments that hold its records have packs of their own, which are stored
 //! twice.
 
-use std::collections::BTreeMap;
-
 use parking_lot::Mutex;
+use polyfs_collections::SortedMap;
 use polyfs_schema::planted;
+use polyfs_threads::parallel::Stream;
 
 use crate::create::Progress;
 use crate::delta::Loaded;
 use crate::error::Result;
 use crate::format::{self, Blob, ChunkRecord, Compressed, Pack, PackId, Record};
-use crate::parallel::Stream;
 use crate::table::Table;
 
 /// With its last chunk and segment, a pack stays within the 8 MiB that S3 targets store in one request.
@@ -87,7 +86,7 @@ impl OpenPack {
 #[derive(Default)]
 pub(crate) struct Packed {
     pub(crate) segments: Vec<Blob>,
-    pub(crate) used_bytes: BTreeMap<PackId, u64>,
+    pub(crate) used_bytes: SortedMap<PackId, u64>,
     pub(crate) progress: Progress,
 }
 
@@ -104,7 +103,7 @@ pub(crate) struct Packer<'a> {
     jobs: Stream<'a, Result<Vec<Loaded>>>,
     job: std::vec::IntoIter<Loaded>,
     blobs: Table,
-    old_packs: &'a BTreeMap<PackId, Pack>,
+    old_packs: &'a SortedMap<PackId, Pack>,
     report: &'a (dyn Fn(Progress) + Sync),
     buffers: &'a Buffers,
     data: OpenPack,
@@ -120,7 +119,7 @@ impl<'a> Packer<'a> {
     pub(crate) fn new(
         jobs: Stream<'a, Result<Vec<Loaded>>>,
         blobs: Table,
-        old_packs: &'a BTreeMap<PackId, Pack>,
+        old_packs: &'a SortedMap<PackId, Pack>,
         report: &'a (dyn Fn(Progress) + Sync),
         buffers: &'a Buffers,
     ) -> Self {

@@ -1,16 +1,16 @@
 //! Reads blobs and records from packs, transferring only the parts of each file that hold them.
 
-use std::collections::BTreeMap;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 
 use parking_lot::Mutex;
 use polyfs_briefcase::Cipher;
+use polyfs_collections::{CompactSort as _, SortedMap};
 use polyfs_mirror::Entry;
+use polyfs_threads::parallel::{self, Stream};
 
 use crate::error::{Error, Result};
 use crate::format::{self, Blob, PackId, Record};
-use crate::parallel::{self, Stream};
 use crate::repository::Repository;
 
 /// Reading through a gap of this size is cheaper than another request.
@@ -81,7 +81,7 @@ pub(crate) type Fetched = std::result::Result<Vec<u8>, Fault>;
 
 /// Which segments of a tree were lost at their first read. It makes all passes see the same records.
 #[derive(Default)]
-pub(crate) struct Gaps(Mutex<BTreeMap<usize, Option<Fault>>>);
+pub(crate) struct Gaps(Mutex<SortedMap<usize, Option<Fault>>>);
 
 // Each update is one insertion, so a panic leaves the map consistent. `Restore` was released with this trait.
 impl std::panic::RefUnwindSafe for Gaps {}
@@ -99,9 +99,9 @@ impl Gaps {
 pub(crate) struct PackReader<'a> {
     repository: &'a Repository,
     /// The first bytes of recently read packs.
-    headers: Mutex<BTreeMap<PackId, (Entry, Vec<u8>)>>,
+    headers: Mutex<SortedMap<PackId, (Entry, Vec<u8>)>>,
     /// The packs in which a read has failed, with the fault if it is in the header, which every blob needs.
-    bad: Mutex<BTreeMap<PackId, Option<Fault>>>,
+    bad: Mutex<SortedMap<PackId, Option<Fault>>>,
 }
 
 impl<'a> PackReader<'a> {
@@ -121,7 +121,7 @@ impl<'a> PackReader<'a> {
     /// Reads each blob. Fails only if the whole target does.
     pub(crate) fn read_each(&self, blobs: &[Blob]) -> Result<Vec<Fetched>> {
         let mut order = Vec::from_iter(0..blobs.len());
-        order.sort_by_key(|index| (blobs[*index].pack, blobs[*index].offset));
+        order.compact_sort_by_key(|index| (blobs[*index].pack, blobs[*index].offset));
         let mut all = vec![Ok(Vec::new()); blobs.len()];
         for indexes in order.chunk_by(|a, b| blobs[*a].pack == blobs[*b].pack) {
             let sorted = Vec::from_iter(indexes.iter().map(|it| blobs[*it]));
@@ -260,7 +260,7 @@ impl<'a> PackReader<'a> {
             };
             records.into_iter().map(Ok).chain(error)
         };
-        parallel::map(
+        parallel::map_stream(
             SEGMENT_THREADS,
             &mut (0..segments.len()),
             &decode,

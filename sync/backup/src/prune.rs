@@ -4,19 +4,20 @@
 //! an expired backup can finish. A backup that is being made is protected by its journals, and in the end by the protocol
 //! in `create::commit`, which depends on no clock.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_mirror::Entry;
 use polyfs_schema::planted;
 use polyfs_schema::time::Timestamp;
+use polyfs_threads::parallel;
 
 use crate::error::{Error, Result, unless_damaged};
 use crate::format::{Pack, PackId, PackList, Summary};
+use crate::pins;
 use crate::repository::{ManifestName, Repository, dir};
 use crate::retention::{Retention, Sieve};
 use crate::store::{STAGING_DIR, THREADS};
-use crate::{parallel, pins};
 
 /// A shorter grace period does not apply to the files of a backup that may still be running.
 const ABANDONED_AFTER_MIN: Duration = Duration::from_secs(3600);
@@ -59,15 +60,15 @@ struct Pruner<'a> {
     options: &'a PruneOptions,
     now: Timestamp,
     /// The packs that are in use.
-    live: BTreeSet<PackId>,
+    live: SortedSet<PackId>,
     /// The packs of the files in `obsolete` and `expired`.
-    released: BTreeSet<PackId>,
+    released: SortedSet<PackId>,
     /// The files to remove once their packs are retired.
     obsolete: Vec<String>,
     /// The same for manifests.
     expired: Vec<ManifestName>,
     /// The manifests that have been read.
-    seen: BTreeSet<ManifestName>,
+    seen: SortedSet<ManifestName>,
     result: Pruned,
 }
 
@@ -77,11 +78,11 @@ pub fn prune(repository: &Repository, options: &PruneOptions, now: Timestamp) ->
         repository,
         options,
         now,
-        live: BTreeSet::new(),
-        released: BTreeSet::new(),
+        live: SortedSet::new(),
+        released: SortedSet::new(),
         obsolete: Vec::new(),
         expired: Vec::new(),
-        seen: BTreeSet::new(),
+        seen: SortedSet::new(),
         result: Pruned::default(),
     };
     pruner.run()
@@ -98,7 +99,7 @@ impl Pruner<'_> {
         self.survey_pins()?;
         self.survey_manifests(&sizes)?;
         let retired = self.lists(dir::RETIRED)?;
-        let (mut waiting, mut due, mut spent) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        let (mut waiting, mut due, mut spent) = (SortedSet::new(), SortedSet::new(), Vec::new());
         for (path, _, list) in retired {
             match list {
                 // A wrong clock dated it. Its packs are retired again, from now.
@@ -139,7 +140,7 @@ impl Pruner<'_> {
             );
         }
         let needed =
-            BTreeSet::from_iter(self.seen.iter().map(|it| Repository::extras_path(&it.id)));
+            SortedSet::from_iter(self.seen.iter().map(|it| Repository::extras_path(&it.id)));
         for (path, entry) in [repository.files(STAGING_DIR)?, extras].concat() {
             if self.is_abandoned(&entry) && !needed.contains(&path) {
                 spent.push(path);
@@ -178,7 +179,7 @@ impl Pruner<'_> {
 
     /// A volume's unfinished backups stay while any of them makes progress.
     fn survey_journals(&mut self) -> Result<()> {
-        let mut series: BTreeMap<String, (bool, Vec<String>)> = BTreeMap::new();
+        let mut series: SortedMap<String, (bool, Vec<String>)> = SortedMap::new();
         for (path, entry) in self.repository.files(dir::JOURNALS)? {
             let (name, _) = path.split_once('-').unwrap_or_default();
             let (is_active, paths) = series.entry(name.into()).or_default();
@@ -210,7 +211,7 @@ impl Pruner<'_> {
         Ok(())
     }
 
-    fn survey_manifests(&mut self, sizes: &BTreeMap<PackId, u64>) -> Result<()> {
+    fn survey_manifests(&mut self, sizes: &SortedMap<PackId, u64>) -> Result<()> {
         let (repository, options) = (self.repository, self.options);
         let names = repository.manifest_names()?;
         let is_unknown = |id: &&String| names.iter().all(|it| it.id != **id);
@@ -224,8 +225,8 @@ impl Pruner<'_> {
         let chosen = Vec::from_iter(options.volumes.iter().map(|it| repository.series(it)));
         let is_stored = |it: &Pack| sizes.get(&it.id) == Some(&it.file_bytes);
         let with_extras =
-            BTreeSet::from_iter(repository.files(dir::EXTRAS)?.into_iter().map(|it| it.0));
-        let mut sieves = BTreeMap::new();
+            SortedSet::from_iter(repository.files(dir::EXTRAS)?.into_iter().map(|it| it.0));
+        let mut sieves = SortedMap::new();
         repository.with_manifests(&names, |manifests| {
             for (name, manifest) in manifests {
                 self.seen.insert(name.clone());
@@ -279,7 +280,7 @@ impl Pruner<'_> {
         let (repository, expired) = (self.repository, std::mem::take(&mut self.expired));
         let expire =
             |name: ManifestName| pins::expire(repository, &name).map(|is_gone| (name.id, is_gone));
-        parallel::map(THREADS / 2, &mut expired.into_iter(), &expire, |results| {
+        parallel::map_stream(THREADS / 2, &mut expired.into_iter(), &expire, |results| {
             for result in results {
                 match result? {
                     (id, true) => {

@@ -1,7 +1,8 @@
 //! Repairs what a verification found, so that the next backup is whole. No pack or manifest is ever removed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::planted;
 use polyfs_schema::time::Timestamp;
 
@@ -14,7 +15,7 @@ use crate::store::KEY_FILES;
 pub(crate) fn repair(
     repository: &Repository,
     names: &[ManifestName],
-    bad_packs: &BTreeMap<PackId, Pack>,
+    bad_packs: &SortedMap<PackId, Pack>,
     bad_paths: &BTreeSet<String>,
     now: Timestamp,
 ) -> Result<BTreeSet<String>> {
@@ -23,7 +24,7 @@ pub(crate) fn repair(
         let is_inside = |path: &&String| path.split('/').next() == Some(dir);
         Vec::from_iter(bad_paths.iter().filter(is_inside).cloned())
     };
-    let (mut repaired, mut unusable) = (BTreeSet::new(), BTreeSet::new());
+    let (mut repaired, mut unusable) = (BTreeSet::new(), SortedSet::new());
     for pack in bad_packs.values() {
         match bad_paths.contains(&pack.id.path()) && copy_twin(repository, pack)? {
             true => repaired.insert(pack.id.path()),
@@ -47,7 +48,7 @@ pub(crate) fn repair(
     });
     repository.store.remove(&expendable)?;
     repaired.extend(expendable);
-    let copies = BTreeSet::from_iter(repository.files(dir::COPIES)?.into_iter().map(|it| it.0));
+    let copies = SortedSet::from_iter(repository.files(dir::COPIES)?.into_iter().map(|it| it.0));
     for name in names {
         let is_absent = |path: &String| *path == name.copy_path() && !copies.contains(path);
         for path in [name.path(), name.copy_path()] {

@@ -1,7 +1,7 @@
 //! A repository's keys, owner and authenticated files (docs/reference/format.md).
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -9,16 +9,17 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use polyfs_briefcase::{Cipher, MacKey, Passphrase};
+use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_mirror::{CONTROL_DIR, Entry, Remote};
 use polyfs_schema::ids::ClusterId;
 use polyfs_schema::recovery::supersedes;
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::volume::claim::is_claim_name;
+use polyfs_threads::parallel::{self, Stream};
 
 use crate::error::{Error, Result, unless_damaged};
 use crate::format::{Document, Extras, Manifest, PackId, PackList, Summary};
 use crate::keys::{self, KeyFiles};
-use crate::parallel::{self, Stream};
 use crate::store::{KEY_FILES, Store, THREADS};
 use crate::throttle::Throttle;
 
@@ -119,7 +120,7 @@ fn read_keys(store: &Store) -> Result<KeyFiles> {
 fn manifest_names(store: &Store) -> Result<Vec<ManifestName>> {
     let files = [store.list(dir::MANIFESTS)?, store.list(dir::COPIES)?].concat();
     let mut names = Vec::from_iter(files.iter().filter_map(|it| ManifestName::parse(&it.0)));
-    names.sort();
+    names.compact_sort();
     names.dedup();
     Ok(names)
 }
@@ -346,8 +347,8 @@ impl Repository {
     }
 
     /// The packs that no new backup may use.
-    pub(crate) fn excluded_packs(&self) -> Result<BTreeSet<PackId>> {
-        let mut packs = BTreeSet::new();
+    pub(crate) fn excluded_packs(&self) -> Result<SortedSet<PackId>> {
+        let mut packs = SortedSet::new();
         for (path, _) in self.files(dir::EXCLUDED)? {
             let list: Option<PackList> = self.read(&path)?;
             packs.extend(list.into_iter().flat_map(|it| it.packs));
@@ -356,8 +357,8 @@ impl Repository {
     }
 
     /// The packs in the intact lists of a directory.
-    pub(crate) fn listed_packs(&self, dir: &str) -> Result<BTreeSet<PackId>> {
-        let mut packs = BTreeSet::new();
+    pub(crate) fn listed_packs(&self, dir: &str) -> Result<SortedSet<PackId>> {
+        let mut packs = SortedSet::new();
         for (path, _) in self.files(dir)? {
             let list = unless_damaged(self.read::<PackList>(&path))?.flatten();
             packs.extend(list.into_iter().flat_map(|it| it.packs));
@@ -366,7 +367,7 @@ impl Repository {
     }
 
     /// The size of each pack file.
-    pub(crate) fn pack_sizes(&self) -> Result<BTreeMap<PackId, u64>> {
+    pub(crate) fn pack_sizes(&self) -> Result<SortedMap<PackId, u64>> {
         let list = |(shard, _): (String, Entry)| -> Result<Vec<(PackId, u64)>> {
             let parse = |(name, entry): (String, Entry)| {
                 let id =
@@ -376,8 +377,8 @@ impl Repository {
             let files = self.store.list(&shard)?;
             Ok(files.into_iter().filter_map(parse).collect())
         };
-        let (mut shards, mut sizes) = (self.files(dir::PACKS)?.into_iter(), BTreeMap::new());
-        parallel::map(THREADS / 2, &mut shards, &list, |listings| {
+        let (mut shards, mut sizes) = (self.files(dir::PACKS)?.into_iter(), SortedMap::new());
+        parallel::map_stream(THREADS / 2, &mut shards, &list, |listings| {
             for listing in listings {
                 sizes.extend(listing?);
             }
@@ -422,7 +423,7 @@ impl Repository {
         consume: impl FnOnce(Stream<'_, (&'n ManifestName, Result<Option<Manifest>>)>) -> R,
     ) -> R {
         let read = |name: &'n ManifestName| (name, self.manifest(name));
-        parallel::map(THREADS / 2, &mut names.iter(), &read, consume)
+        parallel::map_stream(THREADS / 2, &mut names.iter(), &read, consume)
     }
 
     /// Those of one volume, of all, or of the volumes whose newest backup has the claim `NAMESPACE/CLAIM`.
@@ -464,7 +465,7 @@ impl Repository {
                 .and_then(|it| it.claim)
                 .map(|claim| (key, claim.name)))
         };
-        parallel::map(THREADS / 2, &mut ids.into_iter(), &read, |claims| {
+        parallel::map_stream(THREADS / 2, &mut ids.into_iter(), &read, |claims| {
             claims.filter_map(|it| it.transpose()).collect()
         })
     }
@@ -481,7 +482,9 @@ impl Repository {
                     manifest => listing.backups.extend(manifest?.map(|it| it.summary)),
                 }
             }
-            listing.backups.sort_by(|a, b| a.volume.cmp(&b.volume));
+            listing
+                .backups
+                .compact_sort_by(|a, b| a.volume.cmp(&b.volume));
             Ok(listing)
         })
     }
@@ -530,7 +533,7 @@ impl Repository {
                 let intact = manifests.filter_map(|(_, it)| it.ok().flatten());
                 intact.map(|it| it.summary.volume).collect()
             });
-            volumes.sort();
+            volumes.compact_sort();
             return Err(Error::SeveralVolumes(volumes));
         }
         let manifest = names.first().map_or(Ok(None), |it| self.manifest(it))?;

@@ -8,7 +8,9 @@ use std::iter::Peekable;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use polyfs_collections::CompactSort as _;
 use polyfs_schema::planted;
+use polyfs_threads::parallel::{self, Stream};
 use polyfs_transfer::{
     Device, Entry, EntryPath, Kind, Layout, Loss, Metadata, Problems, Resumable, Sink as _,
     Tolerant, Totals,
@@ -17,7 +19,6 @@ use polyfs_transfer::{
 use crate::error::{Error, Result, unless_damaged};
 use crate::format::{CHUNK_BYTES, ChunkRecord, EntryKind, EntryRecord, Manifest, Record, Summary};
 use crate::packs::{Fault, Gaps, PackReader};
-use crate::parallel::{self, Stream};
 use crate::repository::Repository;
 use crate::selection::Selection;
 
@@ -77,7 +78,7 @@ impl Restore {
             Ok::<_, Error>(())
         })?;
         let mut paths = Vec::from_iter(paths.iter().map(EntryPath::as_bytes));
-        paths.sort_unstable();
+        paths.compact_sort();
         let mut identity = blake3::Hasher::new();
         identity.update(manifest.summary.id.as_bytes());
         identity.update(&paths.join(&0_u8));
@@ -158,7 +159,7 @@ impl Restore {
         packs.with_same_records(segments, &self.gaps, |ahead| {
             let mut ahead = self.selection.filter(ahead, stored);
             let mut batches = std::iter::from_fn(|| next_batch(&mut ahead).transpose());
-            parallel::map(FETCH_THREADS, &mut batches, &fetch, |batches| {
+            parallel::map_stream(FETCH_THREADS, &mut batches, &fetch, |batches| {
                 let mut data = FileData {
                     batches,
                     batch: Vec::new().into_iter(),

@@ -1,7 +1,6 @@
 //! Decides which backups of a volume are kept.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::ids::{ClusterId, VolumeId};
 use polyfs_schema::schedule::{Interval, Schedule};
 use polyfs_schema::time::Timestamp;
@@ -22,7 +21,7 @@ pub struct Retention {
 }
 
 /// For each period, the exclusion patterns of each backup that is kept for it.
-type Periods = BTreeMap<i64, Vec<Vec<String>>>;
+type Periods = SortedMap<i64, Vec<Vec<String>>>;
 
 /// Applies a [`Retention`] to the backups of one volume name, newest first.
 pub(crate) struct Sieve {
@@ -30,7 +29,7 @@ pub(crate) struct Sieve {
     /// With how many periods it keeps, and those that it has kept. A wrong clock can make a period recur.
     rules: Vec<(Interval, u16, Periods)>,
     /// The volumes whose last backup has been kept. A volume ID is unique only within its cluster.
-    volumes: BTreeSet<(ClusterId, VolumeId)>,
+    volumes: SortedSet<(ClusterId, VolumeId)>,
 }
 
 impl Sieve {
@@ -41,7 +40,7 @@ impl Sieve {
             rules: rules
                 .map(|(every, keep)| (*every, *keep, Periods::new()))
                 .collect(),
-            volumes: BTreeSet::new(),
+            volumes: SortedSet::new(),
         }
     }
 

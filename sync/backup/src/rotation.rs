@@ -35,7 +35,7 @@ pub fn verify_next(
     now: Timestamp,
 ) -> Result<Share> {
     let positions = Vec::from_iter(repository.files(dir::VERIFIED)?.into_iter().map(|it| it.0));
-    let mut last = repository.listed_packs(dir::VERIFIED)?.pop_last();
+    let mut last = repository.listed_packs(dir::VERIFIED)?.last().copied();
     let (marked, sizes) = (
         repository.listed_packs(dir::EXCLUDED)?,
         repository.pack_sizes()?,

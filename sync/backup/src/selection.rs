@@ -1,13 +1,12 @@
 //! Chooses the records that a restore sends: some subtrees, without what an earlier attempt has stored.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
+use polyfs_collections::{SortedMap, SortedSet};
+use polyfs_threads::parallel::Stream;
 use polyfs_transfer::EntryPath;
 
 use crate::error::{Error, Result};
 use crate::format::Record;
-use crate::parallel::Stream;
 
 /// Whether `path` is `dir` or lies below it.
 pub(crate) fn is_within(path: &[u8], dir: &[u8]) -> bool {
@@ -18,7 +17,7 @@ pub(crate) fn is_within(path: &[u8], dir: &[u8]) -> bool {
 pub(crate) struct Selection {
     tops: Vec<EntryPath>,
     /// For each file whose first name lies outside: the first of its names inside.
-    moved: BTreeMap<Bytes, Bytes>,
+    moved: SortedMap<Bytes, Bytes>,
     /// Whether any of `tops` is a directory.
     pub(crate) has_directory: bool,
     /// Whether a lost segment may have held a selected name.
@@ -29,7 +28,7 @@ impl Selection {
     pub(crate) fn all() -> Self {
         Self {
             tops: vec![EntryPath::default()],
-            moved: BTreeMap::new(),
+            moved: SortedMap::new(),
             has_directory: true,
             may_lack_names: true,
         }
@@ -37,7 +36,7 @@ impl Selection {
 
     /// Fails if the tree certainly lacks one of the paths.
     pub(crate) fn new(tops: &[EntryPath], records: Stream<'_, Result<Record>>) -> Result<Self> {
-        let (mut moved, mut absent) = (BTreeMap::new(), BTreeSet::from_iter(tops));
+        let (mut moved, mut absent) = (SortedMap::new(), SortedSet::from_iter(tops));
         let is_inside = |path: &[u8]| tops.iter().any(|it| is_within(path, it.as_bytes()));
         let (mut has_directory, mut has_gap, mut may_lack_names) = (false, false, false);
         // The records of a subtree are adjacent, so only a gap beside one of them can have held others.

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use polyfs_mirror::{Attributes, Entry, Remote, Rename, TreePath, Upload, Writes};
+use polyfs_threads::parallel;
 
 use crate::error::{Error, Result};
-use crate::parallel;
 use crate::throttle::{Paced, Throttle};
 
 /// Only from inside the control directory does every target rename without replacing.

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::time::Timestamp;
+use polyfs_threads::parallel;
 
 use crate::error::{Error, Result, unless_damaged};
 use crate::format::{Journal, Manifest, Pack, PackId};
 use crate::impact::{Assessor, Impact};
 use crate::keys::KeyFiles;
-use crate::parallel;
 use crate::repository::{ManifestName, Repository, dir};
 use crate::store::THREADS;
 
@@ -119,7 +120,7 @@ struct Verifier<'a> {
     repository: &'a Repository,
     found: Verification,
     /// What is wrong with each bad pack.
-    faults: BTreeMap<PackId, Error>,
+    faults: SortedMap<PackId, Error>,
 }
 
 impl<'a> Verifier<'a> {
@@ -127,7 +128,7 @@ impl<'a> Verifier<'a> {
         Self {
             repository,
             found: Verification::default(),
-            faults: BTreeMap::new(),
+            faults: SortedMap::new(),
         }
     }
 
@@ -141,7 +142,7 @@ impl<'a> Verifier<'a> {
         let repository = self.repository;
         // The next backup would take up the packs of unfinished ones too.
         let unfinished = self.check_small_files(names)?;
-        let mut packs = BTreeMap::from_iter(unfinished.iter().map(|it| (it.id, *it)));
+        let mut packs = SortedMap::from_iter(unfinished.iter().map(|it| (it.id, *it)));
         repository.with_manifests(names, |manifests| {
             for (_, manifest) in manifests {
                 let needed = unless_damaged(manifest)?.flatten().map(|it| it.packs);
@@ -194,13 +195,13 @@ impl<'a> Verifier<'a> {
         for dir in dir::EXPENDABLE {
             paths.extend(repository.files(dir)?.into_iter().map(|it| it.0));
         }
-        let extras = BTreeSet::from_iter(names.iter().map(|it| Repository::extras_path(&it.id)));
+        let extras = SortedSet::from_iter(names.iter().map(|it| Repository::extras_path(&it.id)));
         paths.retain(|it| !it.starts_with(dir::EXTRAS) || extras.contains(it));
         let read = |path: String| match path.starts_with(dir::JOURNALS) {
             true => repository.read::<Journal>(&path).map(|it| Some(it?.pack)),
             false => repository.unseal(&path).map(|_| None),
         };
-        parallel::map(THREADS, &mut paths.into_iter(), &read, |results| {
+        parallel::map_stream(THREADS, &mut paths.into_iter(), &read, |results| {
             let mut packs = Vec::new();
             for result in results {
                 packs.extend(found.check(result)?.flatten());
@@ -211,7 +212,7 @@ impl<'a> Verifier<'a> {
 
     fn check_packs(
         &mut self,
-        packs: &BTreeMap<PackId, Pack>,
+        packs: &SortedMap<PackId, Pack>,
         mut share: Option<Choice<'_>>,
         report: &dyn Fn(u64, u64),
     ) -> Result<()> {
@@ -228,7 +229,7 @@ impl<'a> Verifier<'a> {
         };
         let is_due = |pack: &Pack| share.as_mut().is_none_or(|is_due| is_due(pack));
         let mut due = packs.values().copied().filter(is_due);
-        parallel::map(PACK_THREADS, &mut due, &check, |results| {
+        parallel::map_stream(PACK_THREADS, &mut due, &check, |results| {
             for (pack, checked) in results {
                 match checked {
                     Err(error) if error.is_damage() => drop(self.faults.insert(pack.id, error)),

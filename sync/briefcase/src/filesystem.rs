@@ -1,9 +1,8 @@
 //! File operations on a briefcase, by inode number. Plaintext exists only in memory.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::io::{self, ErrorKind};
 
+use polyfs_collections::{Entry, SortedMap};
 use polyfs_mirror::{TreePath, planted};
 
 use crate::content;
@@ -53,9 +52,9 @@ pub struct Filesystem {
     store: Briefcase,
     inodes: Inodes,
     /// Files that are being changed, and unlinked inodes that the kernel still knows.
-    drafts: BTreeMap<Ino, Draft>,
+    drafts: SortedMap<Ino, Draft>,
     /// The number of handles that can write, by inode.
-    writers: BTreeMap<Ino, usize>,
+    writers: SortedMap<Ino, usize>,
     idle_ticks: u32,
     /// Commits and forgotten inodes since space was last reclaimed.
     unreclaimed: u32,
@@ -70,8 +69,8 @@ impl Filesystem {
         Self {
             store,
             inodes,
-            drafts: BTreeMap::new(),
-            writers: BTreeMap::new(),
+            drafts: SortedMap::new(),
+            writers: SortedMap::new(),
             idle_ticks: 0,
             unreclaimed: 0,
         }

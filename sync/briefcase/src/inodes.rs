@@ -1,8 +1,8 @@
 //! A mount's inode numbers. They are not stored, and never reused.
 
-use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 
+use polyfs_collections::SortedMap;
 use polyfs_mirror::TreePath;
 
 use crate::tree::rebase;
@@ -13,8 +13,8 @@ pub struct Ino(pub u64);
 
 #[derive(Default)]
 pub(crate) struct Inodes {
-    numbers: BTreeMap<TreePath, Ino>,
-    paths: BTreeMap<Ino, TreePath>,
+    numbers: SortedMap<TreePath, Ino>,
+    paths: SortedMap<Ino, TreePath>,
     last: u64,
 }
 

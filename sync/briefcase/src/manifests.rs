@@ -3,10 +3,10 @@
 //! A manifest counts once its empty marker file exists. That distinguishes a torn write from damage without a rename,
 //! which FAT does not make atomic.
 
-use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
+use polyfs_collections::SortedSet;
 use polyfs_mirror::planted;
 
 use crate::keys::Keys;
@@ -74,7 +74,7 @@ pub(crate) struct Manifests {
     medium: Arc<dyn Medium>,
     keys: Arc<Keys>,
     /// The numbers that have a file or marker.
-    present: BTreeSet<u64>,
+    present: SortedSet<u64>,
     /// Those of interrupted or failed writes. They go before the next write, so that they can never count.
     abandoned: Vec<u64>,
     /// The newest checkpoint.
@@ -90,7 +90,7 @@ impl Manifests {
         Self {
             medium,
             keys,
-            present: BTreeSet::new(),
+            present: SortedSet::new(),
             abandoned: Vec::new(),
             checkpoint: 0,
             head: Digest::default(),
@@ -100,7 +100,7 @@ impl Manifests {
 
     /// Returns the records of the newest intact checkpoint and of each delta that continues it, and the damaged files.
     pub(crate) fn load(&mut self) -> io::Result<(Vec<Vec<Record>>, Vec<String>)> {
-        let names = BTreeSet::from_iter(self.medium.list(AREA)?);
+        let names = SortedSet::from_iter(self.medium.list(AREA)?);
         let number = |name: &String| {
             name.trim_end_matches(MARKER)
                 .parse::<u32>()

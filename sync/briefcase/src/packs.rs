@@ -1,9 +1,10 @@
 //! Content-addressed chunks, stored once each in immutable, encrypted packs.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
 use std::sync::Arc;
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_mirror::planted;
 
 use crate::keys::{Keys, Plaintext};
@@ -40,10 +41,10 @@ pub(crate) struct Usage {
 pub(crate) struct Packs {
     medium: Arc<dyn Medium>,
     keys: Arc<Keys>,
-    table: BTreeMap<u32, Pack>,
-    index: BTreeMap<Digest, Location>,
+    table: SortedMap<u32, Pack>,
+    index: SortedMap<Digest, Location>,
     /// The next pack. It keeps the order of arrival, so files are read sequentially.
-    staged: BTreeMap<Digest, Chunk>,
+    staged: SortedMap<Digest, Chunk>,
     staged_order: Vec<(Digest, u32)>,
     staged_bytes: u64,
     /// Changes to the table that no manifest has yet.
@@ -59,9 +60,9 @@ impl Packs {
         Self {
             medium,
             keys,
-            table: BTreeMap::new(),
-            index: BTreeMap::new(),
-            staged: BTreeMap::new(),
+            table: SortedMap::new(),
+            index: SortedMap::new(),
+            staged: SortedMap::new(),
             staged_order: Vec::new(),
             staged_bytes: 0,
             changes: Vec::new(),
@@ -228,7 +229,7 @@ impl Packs {
         }
     }
 
-    pub(crate) fn usage(&self, live: &BTreeSet<Digest>) -> Vec<Usage> {
+    pub(crate) fn usage(&self, live: &SortedSet<Digest>) -> Vec<Usage> {
         let length = |chunk: &(Digest, u32)| u64::from(chunk.1);
         let usage = self.table.iter().map(|(&number, pack)| Usage {
             pack: number,
@@ -247,7 +248,7 @@ impl Packs {
     pub(crate) fn dissolve(
         &mut self,
         number: u32,
-        live: &BTreeSet<Digest>,
+        live: &SortedSet<Digest>,
         salvage: bool,
     ) -> io::Result<()> {
         let mut kept = Vec::new();
@@ -267,7 +268,7 @@ impl Packs {
 
     /// Removes the pack files that neither the last nor the previous state needs.
     pub(crate) fn sweep(&self) -> io::Result<()> {
-        let needed: BTreeSet<String> = self
+        let needed: SortedSet<String> = self
             .table
             .values()
             .map(name)

@@ -1,10 +1,10 @@
 //! An unlocked briefcase: atomic commits of tree, bases and packs, and the management of its space.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
 
+use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_mirror::{TreePath, planted};
 
 use crate::Passphrase;
@@ -27,7 +27,7 @@ pub struct Briefcase {
     pub(crate) packs: Packs,
     manifests: Manifests,
     /// The mirror engine's encoded base for each peer.
-    bases: BTreeMap<String, Vec<u8>>,
+    bases: SortedMap<String, Vec<u8>>,
     base_changes: Vec<Record>,
     medium: Arc<dyn Medium>,
     /// As of the last write.
@@ -100,7 +100,7 @@ impl Briefcase {
             tree: Tree::default(),
             packs: Packs::new(Arc::clone(&medium), Arc::clone(&keys)),
             manifests: Manifests::new(Arc::clone(&medium), keys),
-            bases: BTreeMap::new(),
+            bases: SortedMap::new(),
             base_changes: Vec::new(),
             space: medium.space()?,
             medium,
@@ -141,7 +141,7 @@ impl Briefcase {
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {
         self.packs
-            .usage(&BTreeSet::new())
+            .usage(&SortedSet::new())
             .iter()
             .map(|usage| usage.total_bytes)
             .sum()
@@ -149,7 +149,7 @@ impl Briefcase {
 
     /// Verifies packs, from a varying start, until about `limit_bytes` are read. `progress` gets each pack's size.
     pub fn verify(&self, limit_bytes: u64, progress: &dyn Fn(u64)) -> io::Result<()> {
-        let mut packs = self.packs.usage(&BTreeSet::new());
+        let mut packs = self.packs.usage(&SortedSet::new());
         let start = usize::try_from(now_ns() / 1000).unwrap_or(0) % packs.len().max(1);
         packs.rotate_left(start);
         let mut read_bytes = 0;
@@ -343,7 +343,7 @@ impl Briefcase {
         Ok(())
     }
 
-    fn live_chunks(&self) -> BTreeSet<Digest> {
+    fn live_chunks(&self) -> SortedSet<Digest> {
         self.tree
             .iter()
             .flat_map(|(_, node)| node.chunks.values().copied())
@@ -367,7 +367,7 @@ impl Briefcase {
                 || (thorough && garbage > 0)
                 || (merge && is_small(usage))
         });
-        packs.sort_by_key(|usage| usage.live_bytes);
+        packs.compact_sort_by_key(|usage| usage.live_bytes);
         for usage in packs {
             let fits = |this: &Self, limit: u64| {
                 let free_bytes = this

@@ -1,8 +1,8 @@
 //! The directory tree in memory, and which of its entries are uncommitted.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 
+use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_mirror::TreePath;
 
 use crate::record::{Kind, Node, Record};
@@ -10,8 +10,8 @@ use crate::record::{Kind, Node, Record};
 #[derive(Default)]
 pub(crate) struct Tree {
     /// Sorted by depth first, so that the entries of a directory are adjacent.
-    nodes: BTreeMap<(usize, TreePath), Node>,
-    changed: BTreeSet<TreePath>,
+    nodes: SortedMap<(usize, TreePath), Node>,
+    changed: SortedSet<TreePath>,
     encoded_bytes: u64,
 }
 

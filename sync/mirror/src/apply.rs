@@ -1,12 +1,13 @@
 //! Carrying out a plan in batches that share their syncs: stage, sync, journal intents, install, sync, record.
 
 use std::{
-    collections::BTreeSet,
     io,
     time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
+use polyfs_collections::{CompactSort as _, SortedSet};
+use polyfs_threads::parallel;
 
 use crate::{
     Error, Event, Operation, Side, TreePath,
@@ -18,7 +19,6 @@ use crate::{
     journal::State,
     links,
     moves::{self, Origins},
-    parallel,
     pass::Pass,
     plan::{Action, Item},
     planted,
@@ -100,9 +100,9 @@ struct Applier<'a> {
     watched: &'a WatchList,
     phase: Phase,
     /// Directories that could not be created. Their names may belong to links or to other spellings.
-    missing_dirs: Mutex<BTreeSet<TreePath>>,
+    missing_dirs: Mutex<SortedSet<TreePath>>,
     /// The paths that failed for lack of space.
-    cramped: Mutex<BTreeSet<TreePath>>,
+    cramped: Mutex<SortedSet<TreePath>>,
 }
 
 /// Applies the actions, or only reports them in a dry run.
@@ -243,7 +243,7 @@ impl<'a> Applier<'a> {
         if waiting.is_empty() {
             return Ok(());
         }
-        waiting.sort_by_key(|(bytes, _)| *bytes);
+        waiting.compact_sort_by_key(|(bytes, _)| *bytes);
         let mut trash = self.evictable(side)?;
         // Some quotas do not show as free space, so each failure doubles what is evicted.
         let mut least = 0;
@@ -284,7 +284,7 @@ impl<'a> Applier<'a> {
             self.phase = if is_last { Phase::Last } else { Phase::Retry };
             let tried =
                 Vec::from_iter(waiting.drain(..if is_last { waiting.len() } else { count }));
-            let paths = BTreeSet::from_iter(tried.iter().map(|(_, step)| &step.item.path));
+            let paths = SortedSet::from_iter(tried.iter().map(|(_, step)| &step.item.path));
             pass.outcome()
                 .report
                 .failed
@@ -292,7 +292,7 @@ impl<'a> Applier<'a> {
             self.cramped.lock().retain(|it| !paths.contains(it));
             self.missing_dirs.lock().retain(|it| !paths.contains(it));
             let mut batch = Vec::from_iter(tried.iter().map(|(_, step)| *step));
-            batch.sort_by_key(Step::rank);
+            batch.compact_sort_by_key(Step::rank);
             // Removals go first here, since they may free what the others need.
             let (others, removals) =
                 batch.split_at(batch.partition_point(|it| !matches!(it.action, Action::Remove(_))));

@@ -2,7 +2,9 @@
 
 pub(crate) mod format;
 
-use std::{collections::BTreeMap, io, ops::Bound};
+use std::{io, ops::Bound};
+
+use polyfs_collections::SortedMap;
 
 use crate::{
     Attributes, Entry, Hash, Identity, Kind, Side, Stability, TreePath, Version, history::History,
@@ -116,13 +118,13 @@ pub(crate) enum Change {
 pub struct Base {
     identities: [Option<Identity>; 2],
     /// Boxed, because sorted insertion leaves the nodes of a B-tree half empty.
-    records: BTreeMap<TreePath, Box<Record>>,
-    intents: BTreeMap<TreePath, Intent>,
+    records: SortedMap<TreePath, Box<Record>>,
+    intents: SortedMap<TreePath, Intent>,
     files: usize,
     withheld_peak: Option<u32>,
     root: Option<Record>,
     generations: [Option<Generation>; 2],
-    checked_dirs: [BTreeMap<TreePath, Version>; 2],
+    checked_dirs: [SortedMap<TreePath, Version>; 2],
 }
 
 impl Base {
@@ -252,7 +254,7 @@ impl Base {
     }
 
     /// The version of each directory with twins when these were last distrusted.
-    pub(crate) fn checked_dirs(&self, side: Side) -> &BTreeMap<TreePath, Version> {
+    pub(crate) fn checked_dirs(&self, side: Side) -> &SortedMap<TreePath, Version> {
         &self.checked_dirs[side]
     }
 
@@ -291,7 +293,7 @@ impl Base {
 
 /// The children of `dir` with a key at or below them, at one lookup each.
 pub(crate) fn children<V>(
-    map: &BTreeMap<TreePath, V>,
+    map: &SortedMap<TreePath, V>,
     dir: &TreePath,
 ) -> impl Iterator<Item = TreePath> {
     let after = move |bound: &TreePath| {

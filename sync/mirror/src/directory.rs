@@ -6,7 +6,6 @@ mod mounts;
 mod xattrs;
 
 use std::{
-    collections::BTreeSet,
     fs::{self, File, Permissions},
     io::{self, ErrorKind, Read, Seek, SeekFrom},
     os::unix::{
@@ -30,10 +29,12 @@ use nix::{
     unistd::{self, UnlinkatFlags},
 };
 use parking_lot::Mutex;
+use polyfs_collections::SortedSet;
+use polyfs_threads::parallel;
 
 use crate::{
     Attributes, Capabilities, Entry, Inode, Kind, Remote, Rename, Space, Stability, TreePath,
-    Upload, Version, Xattrs, parallel,
+    Upload, Version, Xattrs,
     pass::{changed, covered, is_fatal, unix_time},
     sparse,
 };
@@ -403,7 +404,7 @@ impl Remote for Directory {
     fn list(&self, path: &TreePath) -> io::Result<Vec<(Vec<u8>, Entry)>> {
         let root = self.root()?;
         let (dir, names) = root.names(path)?;
-        let (mut entries, mut vanished) = (Vec::new(), BTreeSet::new());
+        let (mut entries, mut vanished) = (Vec::new(), SortedSet::new());
         let unknown = Entry::new(Kind::Special, 0, Version::default());
         for name in names {
             match if_exists(root.entry(&dir, &name)) {
@@ -611,7 +612,7 @@ impl Remote for Directory {
         if root.has_syncfs && paths.len() >= SYNCFS_PATHS {
             return Ok(unistd::syncfs(&root.dir)?);
         }
-        let all: BTreeSet<_> = paths
+        let all: SortedSet<_> = paths
             .iter()
             .cloned()
             .chain(paths.iter().filter_map(TreePath::parent))

@@ -1,7 +1,6 @@
 //! Rounds of synchronisation, and the state that lasts between them.
 
 use std::{
-    collections::BTreeSet,
     io::{self, ErrorKind},
     mem,
     sync::Arc,
@@ -9,6 +8,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use polyfs_collections::{CompactSort as _, SortedSet};
 
 use crate::{
     Base, Error, Journal, Observer, Options, Poll, Problem, Remote, Report, Scope, Side, TreePath,
@@ -426,11 +426,11 @@ impl Engine {
             reason: "it keeps changing".to_owned(),
         }));
         for problems in [&mut report.failed, &mut report.skipped] {
-            problems.sort_by(|a, b| a.path.cmp(&b.path));
+            problems.compact_sort_by(|a, b| a.path.cmp(&b.path));
         }
         report.failed.dedup_by(|a, b| a.path == b.path);
         // Invalid names are all reported under their directory.
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         report
             .skipped
             .retain(|it| seen.insert((it.path.clone(), it.reason.clone())));

@@ -7,6 +7,8 @@ use std::{
     time::Duration,
 };
 
+use polyfs_collections::CompactSort as _;
+
 use crate::{
     Space, TreePath,
     pass::is_fatal,
@@ -76,7 +78,7 @@ impl<'a> Evictable<'a> {
                 }
             }
         }
-        files.sort();
+        files.compact_sort();
         let files = files
             .into_iter()
             .map(|(_, _, path, size)| (path, size.max(BLOCK_BYTES)));

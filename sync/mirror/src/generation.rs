@@ -4,6 +4,8 @@
 
 use std::io::{self, ErrorKind};
 
+use polyfs_collections::CompactSort as _;
+
 use crate::{
     Base, Error, Remote, Rename, Side, TreePath, Upload,
     base::{Change, Generation, Record},
@@ -25,7 +27,7 @@ fn list(remote: &dyn Remote, generation: Generation) -> io::Result<Vec<u64>> {
     };
     let parse = |(name, _): &(Vec<u8>, _)| str::from_utf8(name).ok()?.parse().ok();
     let mut numbers: Vec<u64> = names.iter().filter_map(parse).collect();
-    numbers.sort_unstable();
+    numbers.compact_sort();
     Ok(numbers)
 }
 

@@ -1,9 +1,11 @@
 //! The mass-delete guard.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::VecDeque,
     time::{Duration, Instant},
 };
+
+use polyfs_collections::SortedMap;
 
 use crate::{
     Base, Side,
@@ -96,7 +98,7 @@ fn is_mass_delete(
             .map(|(item, _)| item)
     };
     let doomed = planned(Action::Remove(side)).filter(|item| !item.is_dir(side));
-    let doomed: BTreeMap<_, _> = doomed
+    let doomed: SortedMap<_, _> = doomed
         .filter_map(|item| Some((&item.path, item.base()?.content)))
         .collect();
     if is_mass(0) {
@@ -118,13 +120,13 @@ fn is_mass_delete(
     is_mass(lost.count())
 }
 
-fn count<K: Ord>(keys: impl Iterator<Item = K>) -> BTreeMap<K, usize> {
-    let mut counts = BTreeMap::new();
+fn count<K: Ord>(keys: impl Iterator<Item = K>) -> SortedMap<K, usize> {
+    let mut counts = SortedMap::new();
     keys.for_each(|key| *counts.entry(key).or_default() += 1);
     counts
 }
 
-fn take<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) -> bool {
+fn take<K: Ord>(counts: &mut SortedMap<K, usize>, key: &K) -> bool {
     let Some(count @ 1..) = counts.get_mut(key) else {
         return false;
     };

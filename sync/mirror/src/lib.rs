@@ -26,7 +26,6 @@ mod listing;
 pub mod memory;
 mod moves;
 mod options;
-mod parallel;
 mod pass;
 mod path;
 mod pending;

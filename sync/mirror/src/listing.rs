@@ -1,21 +1,20 @@
 //! Corrects the listings of servers that omit names or show them differently, as Samba shows `aux.c` as `AHY9U3~9.C`.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io,
-};
+use std::io;
+
+use polyfs_collections::{SortedMap, SortedSet};
+use polyfs_threads::parallel;
 
 use crate::{
     Base, Entry, Kind, Side, TreePath,
     case::fold,
-    parallel,
     plan::Item,
     planted,
     tree::{Spelling, Tree},
 };
 
 /// A directory's entries by name.
-pub(crate) type Listing = BTreeMap<Vec<u8>, Entry>;
+pub(crate) type Listing = SortedMap<Vec<u8>, Entry>;
 
 /// What became of a name that a listing lacks.
 enum Unlisted {
@@ -38,7 +37,7 @@ pub(crate) fn correct(
     if !tree.is_foreign_filesystem() || planted!("mirror_trusts_listed_names") {
         return Ok(None);
     }
-    let tracked: BTreeSet<_> = base.children(dir).map(|it| it.name().to_vec()).collect();
+    let tracked: SortedSet<_> = base.children(dir).map(|it| it.name().to_vec()).collect();
     let is_new = |name: &Vec<u8>| !tracked.contains(name) && !other.contains_key(name);
     let path = |name: &Vec<u8>| dir.join(name).ok().filter(|path| !path.is_control());
     let has_new = listing
@@ -48,7 +47,7 @@ pub(crate) fn correct(
     let suspected = aliases
         .iter()
         .filter(|(_, alias)| listing.contains_key(alias));
-    let missing: BTreeSet<_> = (tracked.iter().chain(other.keys().filter(|_| has_new)))
+    let missing: SortedSet<_> = (tracked.iter().chain(other.keys().filter(|_| has_new)))
         .chain(suspected.map(|(name, _)| name))
         .filter(|name| !listing.contains_key(*name))
         .filter_map(path)
@@ -57,7 +56,7 @@ pub(crate) fn correct(
     if missing.is_empty() {
         return Ok(None);
     }
-    let folded: BTreeSet<_> = listing
+    let folded: SortedSet<_> = listing
         .keys()
         .filter(|_| tree.folds_case())
         .map(|it| fold(it))
@@ -131,8 +130,8 @@ pub(crate) fn learn_from_moves(
     if new.is_empty() || !tree.is_foreign_filesystem() {
         return Ok(Vec::new());
     }
-    let names = BTreeSet::from_iter(new.iter().map(|(path, _)| path.name()));
-    let mut dirs_by_size = BTreeMap::<_, BTreeSet<_>>::new();
+    let names = SortedSet::from_iter(new.iter().map(|(path, _)| path.name()));
+    let mut dirs_by_size = SortedMap::<_, SortedSet<_>>::new();
     for (path, entry) in &new {
         let size = if entry.is_dir() { 0 } else { entry.size };
         dirs_by_size.entry(size).or_default().insert(path.parent());
@@ -150,7 +149,7 @@ pub(crate) fn learn_from_moves(
             tree.spelling(item.path.name())?;
         }
     }
-    let aliases = BTreeSet::from_iter(tree.aliases().into_iter().map(|(_, alias)| alias));
+    let aliases = SortedSet::from_iter(tree.aliases().into_iter().map(|(_, alias)| alias));
     let disguised = new.iter().filter(|(path, _)| aliases.contains(path.name()));
     Ok(disguised.filter_map(|(path, _)| path.parent()).collect())
 }

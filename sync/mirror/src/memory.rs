@@ -9,6 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use polyfs_collections::CompactCollect as _;
 
 use self::disk::Disk;
 use crate::{Attributes, Capabilities, Entry, Kind, Remote, Rename, TreePath, Upload, Writes};
@@ -94,7 +95,7 @@ impl Memory {
             .lock()
             .files()
             .filter(|(path, _)| !path.is_control())
-            .collect()
+            .compact_collect()
     }
 
     /// The files and links in the trash.
@@ -111,7 +112,7 @@ impl Memory {
             .lock()
             .files()
             .filter(|(path, _)| in_trash(path))
-            .collect()
+            .compact_collect()
     }
 
     /// Advances a coarse clock.

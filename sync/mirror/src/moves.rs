@@ -1,9 +1,10 @@
 //! Recognises renames, so that the other side renames too and keeps what only it knows: owners, ACLs and hard links.
 
-use std::collections::{BTreeMap, BTreeSet};
+use polyfs_collections::{SortedMap, SortedSet};
+use polyfs_threads::parallel;
 
 use crate::{
-    Hash, Kind, Side, TreePath, parallel,
+    Hash, Kind, Side, TreePath,
     pass::Pass,
     plan::{Action, Item},
     similar, transfer,
@@ -18,9 +19,9 @@ pub(crate) struct Origin<'a> {
 }
 
 /// The origins of new paths.
-pub(crate) type Origins<'a> = BTreeMap<TreePath, Origin<'a>>;
+pub(crate) type Origins<'a> = SortedMap<TreePath, Origin<'a>>;
 
-type Items<'a> = BTreeMap<&'a TreePath, (&'a Item, Action)>;
+type Items<'a> = SortedMap<&'a TreePath, (&'a Item, Action)>;
 
 /// The paths that one side is about to get, and those that it has and the other side has lost.
 struct Matcher<'a> {
@@ -92,8 +93,8 @@ impl<'a> Matcher<'a> {
                     && size > pass.options.segment_bytes / 256
                     && !pass.trees[from].capabilities.slow_reads)
         };
-        let mut groups = BTreeMap::<(u8, Hash), [Vec<&Item>; 2]>::new();
-        let mut sizes = BTreeSet::new();
+        let mut groups = SortedMap::<(u8, Hash), [Vec<&Item>; 2]>::new();
+        let mut sizes = SortedSet::new();
         for &(item, action) in self.old.values() {
             if let Some(content) = item.content(to).filter(|it| it.kind != Kind::Directory)
                 && action == Action::Remove(to)
@@ -111,7 +112,7 @@ impl<'a> Matcher<'a> {
         let rotated = replaced
             .values()
             .filter_map(|&(item, _)| Some((item.content(to).filter(|it| it.size > 0)?, item)));
-        let rotated = BTreeMap::from_iter(rotated.map(|(content, item)| {
+        let rotated = SortedMap::from_iter(rotated.map(|(content, item)| {
             sizes.insert(content.size);
             (content.hash, item)
         }));
@@ -143,7 +144,7 @@ impl<'a> Matcher<'a> {
         let depth = new.iter().map(|it| it.path.components().count()).max();
         for length in (0..=depth.unwrap_or(0)).rev() {
             let suffix = |item: &'a Item| Vec::from_iter(item.path.components().rev().take(length));
-            let mut by_suffix = BTreeMap::<_, Vec<_>>::new();
+            let mut by_suffix = SortedMap::<_, Vec<_>>::new();
             old.iter()
                 .rev()
                 .for_each(|&item| by_suffix.entry(suffix(item)).or_default().push(item));
@@ -193,7 +194,7 @@ impl<'a> Matcher<'a> {
             }
         }
         self.match_children();
-        let mut groups = BTreeMap::<Vec<Vec<u8>>, [Vec<&Item>; 2]>::new();
+        let mut groups = SortedMap::<Vec<Vec<u8>>, [Vec<&Item>; 2]>::new();
         for (index, items, side) in [(0, &self.old, self.to), (1, &self.new, self.to.other())] {
             for &(dir, _) in items.values().filter(|(item, _)| item.is_dir(side)) {
                 let has_moved =

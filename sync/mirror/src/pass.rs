@@ -1,12 +1,12 @@
 //! The context of one scan, plan and apply, shared by its threads.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     io::{self, ErrorKind},
     time::{Duration, SystemTime},
 };
 
 use parking_lot::{Mutex, MutexGuard};
+use polyfs_collections::{SortedMap, SortedSet};
 
 use crate::{
     Base, Error, Event, Observer, Operation, Options, Problem, Report, Side, TreePath,
@@ -63,7 +63,7 @@ pub(crate) struct Unlinked {
 pub(crate) struct Outcome {
     pub report: Report,
     /// Subtrees for the next pass.
-    pub again: BTreeSet<TreePath>,
+    pub again: SortedSet<TreePath>,
     /// Subtrees for the next pass if this one frees a name.
     pub after_removals: Vec<TreePath>,
     /// Files to hash again once their versions have settled.
@@ -72,7 +72,7 @@ pub(crate) struct Outcome {
     /// Mount points and special files that the scan has met.
     pub covered: Vec<(Side, TreePath)>,
     /// Paths whose errors looked like an outage, with the reasons. The rest of the round leaves them out.
-    pub quarantined: BTreeMap<TreePath, String>,
+    pub quarantined: SortedMap<TreePath, String>,
     /// Files that were replaced while they had other names.
     pub unlinked: Vec<Unlinked>,
     /// Whether a one-way mirror has recorded a change that its target's counter does not cover yet.

@@ -1,15 +1,14 @@
 //! Which paths a round examines, and which it leaves for later rounds.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
+
+use polyfs_collections::SortedMap;
 
 use crate::{Side, TreePath};
 
 /// Paths to examine, each alone or with its descendants.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Selection(BTreeMap<TreePath, bool>);
+pub(crate) struct Selection(SortedMap<TreePath, bool>);
 
 impl Selection {
     pub(crate) fn add(&mut self, path: &TreePath, recursive: bool) {
@@ -59,9 +58,9 @@ pub(crate) enum Reason {
 /// Subtrees that later rounds examine without a hint.
 #[derive(Default)]
 pub(crate) struct Pending {
-    paths: BTreeMap<TreePath, (Reason, Instant)>,
+    paths: SortedMap<TreePath, (Reason, Instant)>,
     /// Consecutive failures, by path.
-    failures: BTreeMap<TreePath, u32>,
+    failures: SortedMap<TreePath, u32>,
 }
 
 impl Pending {

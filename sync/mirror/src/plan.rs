@@ -1,6 +1,6 @@
 //! The planner: a pure function from the base and both sides to actions.
 
-use std::collections::BTreeSet;
+use polyfs_collections::SortedSet;
 
 use crate::{
     Entry, Hash, Side, Stability, TreePath,
@@ -147,7 +147,7 @@ pub(crate) fn record(
 
 /// Decides an action for each item. `items` is sorted, and has all descendants of a directory that only one side has.
 pub(crate) fn plan(items: &[Item], two_way: bool) -> Vec<Action> {
-    let mut occupied = BTreeSet::new();
+    let mut occupied = SortedSet::new();
     let mut actions = Vec::with_capacity(items.len());
     for item in items.iter().rev() {
         let action = decide(item, occupied.remove(&item.path), two_way);

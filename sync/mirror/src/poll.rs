@@ -1,16 +1,18 @@
 //! Finding changes on a side without a change feed, by comparing its listings with the base.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     io,
     time::{Duration, Instant},
 };
+
+use polyfs_collections::SortedSet;
+use polyfs_threads::parallel;
 
 use crate::{
     Base, Entry, Hint, Kind, Side, TreeListing, TreePath,
     access::Access,
     listing::{self, Listing},
-    parallel,
     pass::is_fatal,
     root,
     tree::Tree,
@@ -103,11 +105,11 @@ fn compare(
     base: &Base,
     dir: &TreePath,
     prefetched: Option<&Vec<(Vec<u8>, Entry)>>,
-) -> io::Result<(BTreeSet<TreePath>, Vec<TreePath>)> {
+) -> io::Result<(SortedSet<TreePath>, Vec<TreePath>)> {
     let listed = prefetched
         .cloned()
         .map_or_else(|| tree.remote.list(dir), Ok)?;
-    let (mut changed, mut subdirs): (BTreeSet<_>, _) = (base.children(dir).collect(), Vec::new());
+    let (mut changed, mut subdirs): (SortedSet<_>, _) = (base.children(dir).collect(), Vec::new());
     let mut entries = Listing::from_iter(listed);
     listing::correct(tree, base, dir, &mut entries, &Listing::new())?;
     if let Some(record) = base

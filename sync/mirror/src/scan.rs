@@ -1,9 +1,9 @@
 //! Finding the paths that differ from the base, and hashing what the planner must compare.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io,
-};
+use std::io;
+
+use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
+use polyfs_threads::parallel;
 
 use crate::{
     Base, Entry, Error, Event, Kind, Side, TreePath,
@@ -11,7 +11,6 @@ use crate::{
     case::fold,
     history,
     listing::{self, Listing},
-    parallel,
     pass::Pass,
     pending::Selection,
     plan::{self, Item},
@@ -64,7 +63,7 @@ impl Scanner<'_> {
             dir: root,
             present,
         }];
-        let (mut items, mut unlistable) = (Vec::new(), BTreeSet::new());
+        let (mut items, mut unlistable) = (Vec::new(), SortedSet::new());
         while !queue.is_empty() {
             let visits = queue.split_off(queue.len().saturating_sub(DIRS_PER_STEP));
             let listings = parallel::map(pass.threads(), &visits, |visit| {
@@ -105,7 +104,7 @@ impl Scanner<'_> {
         items
             .iter_mut()
             .for_each(|item| item.blocked |= unlistable.contains(&item.path));
-        items.sort_unstable_by(|a, b| a.path.cmp(&b.path));
+        items.compact_sort_by(|a, b| a.path.cmp(&b.path));
         Ok(items)
     }
 
@@ -157,7 +156,7 @@ impl Scanner<'_> {
 
     fn children<'v>(&self, visit: &'v Visit) -> io::Result<Vec<Candidate<'v>>> {
         let unseen = |path| (path, [None; 2]);
-        let mut children: BTreeMap<_, _> = if visit.recursive {
+        let mut children: SortedMap<_, _> = if visit.recursive {
             self.base.children(&visit.dir).map(unseen).collect()
         } else {
             self.selection.children(&visit.dir).map(unseen).collect()
@@ -165,7 +164,7 @@ impl Scanner<'_> {
         let listings = self.listings(visit)?;
         let folds = Side::BOTH.map(|side| self.pass.trees[side].folds_case());
         let taken = Side::BOTH.map(|side| {
-            BTreeSet::from_iter(
+            SortedSet::from_iter(
                 listings[side]
                     .keys()
                     .filter(|_| folds[side])
@@ -173,7 +172,7 @@ impl Scanner<'_> {
             )
         });
         // Removing one spelling frees the name for another.
-        let selected = BTreeSet::from_iter(
+        let selected = SortedSet::from_iter(
             children
                 .keys()
                 .filter(|_| folds.contains(&true))

@@ -1,10 +1,12 @@
 //! Displaced files: where they go, how late writes to them are rescued, and when they expire.
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::VecDeque,
     io::{self, ErrorKind},
     time::{Duration, Instant},
 };
+
+use polyfs_collections::SortedSet;
 
 use crate::{
     Attributes, Entry, Kind, Operation, Rename, Side, Stability, TreePath,
@@ -193,7 +195,7 @@ impl WatchList {
 
     /// For each path, the first version that was displaced so recently that a save may still be under way.
     pub(crate) fn recent(&self) -> Vec<TreePath> {
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         let files = self.0.iter();
         files
             .filter(|(file, checks, _)| *checks < 2 && seen.insert((file.side, file.path.clone())))
@@ -208,7 +210,7 @@ impl WatchList {
     /// Checks the files that are due, for a bounded time so that a slow link does not delay the round.
     pub(crate) fn check(&mut self, pass: &Pass<'_>) {
         let now = Instant::now();
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         self.0.retain_mut(|(file, checks, due)| {
             let is_repeated = !seen.insert((file.side, file.path.clone()));
             if *due > now || now.elapsed() > Duration::from_millis(500) {

@@ -1,12 +1,12 @@
 //! One side of a mirror as the engine sees it: a remote, its properties and its control directory.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     io::{self, ErrorKind},
     sync::Arc,
 };
 
 use parking_lot::Mutex;
+use polyfs_collections::{SortedMap, SortedSet};
 
 use crate::{
     Attributes, CONTROL_DIR, Capabilities, Entry, Hash, Kind, Remote, TreePath, Upload, Writes,
@@ -63,13 +63,13 @@ pub(crate) struct Tree {
     /// Whether the mirror may change it.
     pub is_written: bool,
     /// The length and hash of the start of each file that has grown while it was read.
-    pub growing: Mutex<BTreeMap<TreePath, (u64, Hash)>>,
+    pub growing: Mutex<SortedMap<TreePath, (u64, Hash)>>,
     /// Files that could not be renamed, so that the next attempt copies instead.
-    pub immovable: Mutex<BTreeSet<TreePath>>,
+    pub immovable: Mutex<SortedSet<TreePath>>,
     /// The version of each file that did not fit although all space was tried.
-    pub too_large: Mutex<BTreeMap<TreePath, crate::Version>>,
+    pub too_large: Mutex<SortedMap<TreePath, crate::Version>>,
     /// The names that were not listed verbatim when tried in `probe_dir`.
-    spellings: Mutex<BTreeMap<Vec<u8>, Spelling>>,
+    spellings: Mutex<SortedMap<Vec<u8>, Spelling>>,
     probe_dir: TreePath,
     pub remote: Arc<dyn Remote>,
     pub capabilities: Capabilities,
@@ -78,7 +78,7 @@ pub(crate) struct Tree {
     pub temporary_dir: TreePath,
     pub trash_dir: TreePath,
     /// Control directories known to exist in this round.
-    prepared: Mutex<BTreeSet<TreePath>>,
+    prepared: Mutex<SortedSet<TreePath>>,
     /// Why the last of those could not be created, if for lack of space. A volume takes seconds to refuse each one.
     refusal: Mutex<Option<ErrorKind>>,
     /// Paths that the next commit relies on.

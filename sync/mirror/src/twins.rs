@@ -3,15 +3,14 @@
 //! Renaming one over another changes no version. So twins lose their recorded versions, and are hashed again, when
 //! one of them or their directory changes.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io,
-};
+use std::io;
+
+use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
+use polyfs_threads::parallel;
 
 use crate::{
     Base, Side, Stability, TreePath, Version,
     base::{Change, Record},
-    parallel,
     plan::Item,
     planted,
     tree::Tree,
@@ -24,7 +23,7 @@ fn find(base: &Base, side: Side, wanted: impl Fn(Version) -> bool) -> Vec<(&Tree
         base.records()
             .filter(|(_, it)| version(it).is_some_and(&wanted)),
     );
-    records.sort_by_key(|(_, record)| version(record).map(|it| it.0));
+    records.compact_sort_by_key(|(_, record)| version(record).map(|it| it.0));
     records
         .chunk_by(|a, b| version(a.1) == version(b.1))
         .filter(|group| group.iter().any(|it| it.1.content != group[0].1.content))
@@ -42,7 +41,7 @@ fn distrust(side: Side, (path, record): (&TreePath, &Record)) -> Change {
 
 /// Distrusts the twins of the items that a user has changed, moved or deleted on `side`.
 pub(crate) fn of_changed(base: &Base, side: Side, items: &[Item]) -> Vec<Change> {
-    let changed: BTreeSet<_> = items
+    let changed: SortedSet<_> = items
         .iter()
         .filter(|item| !item.blocked && !item.is_unchanged(side))
         .filter_map(|item| Some(base.version(side, &item.path)?.0))
@@ -62,7 +61,7 @@ pub(crate) fn in_changed_dirs(
     base: &Base,
     waits: bool,
 ) -> io::Result<Vec<Change>> {
-    let mut by_dir = BTreeMap::<_, Vec<_>>::new();
+    let mut by_dir = SortedMap::<_, Vec<_>>::new();
     for twin in find(base, side, |_| true) {
         by_dir
             .entry(twin.0.parent().unwrap_or_default())

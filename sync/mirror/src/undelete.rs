@@ -1,11 +1,12 @@
 //! A read-only view of a target in which the deleted files from its trash are back in their places.
 
 use std::{
-    collections::BTreeMap,
     io::{self, ErrorKind, Read},
     sync::Arc,
     time::Duration,
 };
+
+use polyfs_collections::{CompactSort as _, SortedMap};
 
 use crate::{
     Attributes, Capabilities, Entry, Inode, Kind, Remote, Rename, TreePath, Upload, Version,
@@ -35,7 +36,7 @@ fn groups(target: &dyn Remote, wanted: &str) -> io::Result<Vec<(Duration, TreePa
             }
         }
     }
-    found.sort_by(|a, b| (a.0, &b.1).cmp(&(b.0, &a.1)));
+    found.compact_sort_by(|a, b| (a.0, &b.1).cmp(&(b.0, &a.1)));
     Ok(found)
 }
 
@@ -43,9 +44,9 @@ fn groups(target: &dyn Remote, wanted: &str) -> io::Result<Vec<(Duration, TreePa
 pub struct Undeleted {
     target: Arc<dyn Remote>,
     /// Each added path's place in the trash, and its entry.
-    added: BTreeMap<TreePath, (TreePath, Entry)>,
+    added: SortedMap<TreePath, (TreePath, Entry)>,
     /// The extended attributes of added directories.
-    xattrs: BTreeMap<TreePath, Xattrs>,
+    xattrs: SortedMap<TreePath, Xattrs>,
 }
 
 impl Undeleted {
@@ -53,8 +54,8 @@ impl Undeleted {
     pub fn open(target: Arc<dyn Remote>, within: Duration) -> io::Result<Self> {
         let mut view = Self {
             target,
-            added: BTreeMap::new(),
-            xattrs: BTreeMap::new(),
+            added: SortedMap::new(),
+            xattrs: SortedMap::new(),
         };
         let limit = within.saturating_add(Duration::from_secs(trash::GROUP_SECONDS));
         view.begin()?;
@@ -70,7 +71,7 @@ impl Undeleted {
 
     /// Gives each added directory the metadata that it had when it was last removed.
     fn apply_notes(&mut self) -> io::Result<()> {
-        let mut notes = BTreeMap::new();
+        let mut notes = SortedMap::new();
         for (_, group) in groups(&*self.target, removed_dirs::LABEL)? {
             for (name, _) in self.target.list(&group)? {
                 let note = group.join(&name)?;

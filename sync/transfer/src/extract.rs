@@ -3,10 +3,10 @@
 //! Paths are resolved one name at a time, and never through a symbolic link. An existing file is unlinked, never
 //! opened. Directories get their metadata last, innermost first, so their times stay and nothing inherits their ACLs.
 
-use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read};
 use std::sync::Arc;
 
+use polyfs_collections::SortedMap;
 use polyfs_schema::limits::SYMLINK_BYTES_MAX;
 
 use crate::error::invalid;
@@ -62,7 +62,7 @@ pub(crate) struct Extractor<F: Filesystem> {
     pool: Pool,
     /// The directories of the last path, outermost first. No directory is ever removed, so they stay valid.
     open: Vec<(Vec<u8>, F::Dir)>,
-    directories: BTreeMap<EntryPath, Metadata>,
+    directories: SortedMap<EntryPath, Metadata>,
     marker: Option<Marker>,
 }
 
@@ -72,7 +72,7 @@ impl<F: Filesystem> Extractor<F> {
             filesystem: Arc::new(filesystem),
             pool: Pool::new(F::THREADS)?,
             open: Vec::new(),
-            directories: BTreeMap::new(),
+            directories: SortedMap::new(),
             marker: None,
         })
     }

@@ -1,12 +1,12 @@
 //! Threads that store entries in parallel, so that their round trips overlap.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
+use polyfs_collections::SortedSet;
 
 use crate::{EntryPath, Error, Problems};
 
@@ -17,7 +17,7 @@ pub(crate) struct Pool {
     /// `None` only while the pool is dropped.
     jobs: Option<Sender<(EntryPath, Job)>>,
     results: Receiver<(EntryPath, io::Result<()>)>,
-    running: BTreeSet<Vec<u8>>,
+    running: SortedSet<Vec<u8>>,
     threads: Vec<JoinHandle<()>>,
     /// Receives the errors that concern one entry.
     pub(crate) problems: Option<Problems>,
@@ -41,7 +41,7 @@ impl Pool {
             threads: (0..threads).map(spawn).collect::<io::Result<_>>()?,
             jobs: Some(jobs),
             results,
-            running: BTreeSet::new(),
+            running: SortedSet::new(),
             problems: None,
         })
     }

@@ -1,11 +1,11 @@
 //! What a copy could not carry over, when it continues after failures that concern one entry.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use polyfs_collections::SortedSet;
 use polyfs_schema::error::FsError;
 use polyfs_schema::escape::escaped;
 use rustix::io::Errno;
@@ -100,7 +100,7 @@ struct State {
     warnings: u64,
     has_damage: bool,
     /// The paths to which no hard link can be made.
-    absent: BTreeSet<EntryPath>,
+    absent: SortedSet<EntryPath>,
 }
 
 /// Collects the problems of one copy. Clones share them.

@@ -1,7 +1,8 @@
 //! Turns a filesystem's tree into a stream: depth first, sorted by name, with each directory before its content.
 
-use std::collections::BTreeMap;
 use std::io::{self, Read};
+
+use polyfs_collections::{CompactSort as _, SortedMap};
 
 use crate::{Entry, EntryPath, Error, Kind, Loss, Metadata, Sink, Source};
 
@@ -26,7 +27,7 @@ impl<T: Tree> Source for Walker<T> {
     fn send_to(&mut self, sink: &mut dyn Sink) -> Result<(), Error> {
         let (tree, root) = (&self.0, EntryPath::default());
         let mut pending = vec![(tree.root().map_err(Error::reading(&root))?, root)];
-        let mut first_names = BTreeMap::new();
+        let mut first_names = SortedMap::new();
         while let Some((node, path)) = pending.pop() {
             let failed = Error::reading(&path);
             let first_name = tree
@@ -55,7 +56,7 @@ impl<T: Tree> Source for Walker<T> {
             if entry.kind == Kind::Directory {
                 let skip = |cause| sink.skip(&path, Loss::Names, cause).map(|()| Vec::new());
                 let mut children = tree.list(&node).or_else(skip)?;
-                children.sort_unstable_by(|a, b| b.0.cmp(&a.0));
+                children.compact_sort_by(|a, b| b.0.cmp(&a.0));
                 for (name, child) in children {
                     let joined = path.clone().join(&name).map_err(io::Error::other);
                     pending.push((child, joined.map_err(&failed)?));

@@ -1,9 +1,8 @@
 //! The model behind the in-memory remote: names become durable in order, and content only when it is synced.
 
-use std::{
-    collections::BTreeMap,
-    io::{self, ErrorKind},
-};
+use std::io::{self, ErrorKind};
+
+use polyfs_collections::SortedMap;
 
 use super::Traits;
 use crate::{
@@ -24,7 +23,7 @@ type Bindings = Vec<(TreePath, Option<usize>)>;
 #[derive(Default)]
 pub(super) struct Disk {
     traits: Traits,
-    names: BTreeMap<TreePath, usize>,
+    names: SortedMap<TreePath, usize>,
     inodes: Vec<Inode>,
     /// How to undo each unsynced step.
     undo: Vec<Bindings>,
@@ -275,7 +274,7 @@ impl Disk {
         self.undo.clear();
         let path = self.resolve(path);
         self.names
-            .extract_if(path.clone()..path.subtree_end(), |_, _| true)
+            .remove_if(path.clone()..path.subtree_end(), |_, _| true)
             .collect()
     }
 

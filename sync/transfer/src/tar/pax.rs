@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
+use polyfs_collections::SortedMap;
 use polyfs_schema::acl::AclKind;
 use polyfs_schema::time::Timestamp;
 
@@ -27,7 +28,7 @@ pub(super) const fn acl_keyword(kind: AclKind) -> &'static str {
 /// The records that apply to an entry.
 #[derive(Clone, Default)]
 pub(super) struct Records {
-    values: BTreeMap<Vec<u8>, Vec<u8>>,
+    values: SortedMap<Vec<u8>, Vec<u8>>,
     /// Offsets and lengths in turn, from the repeated keywords of sparse format 0.0.
     sparse_numbers: Vec<u64>,
 }

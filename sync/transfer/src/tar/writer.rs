@@ -1,9 +1,9 @@
 //! Encodes entries as a pax archive, with GNU's sparse format 1.0. Names begin with `./`, and owners are numeric.
 
-use std::collections::BTreeSet;
 use std::io::{self, BufWriter, Read, Write};
 use std::ops::Range;
 
+use polyfs_collections::SortedSet;
 use polyfs_schema::acl::{Acl, AclKind};
 
 use super::acl;
@@ -19,7 +19,7 @@ pub(super) struct TarWriter<W: Write> {
     output: BufWriter<W>,
     on_skip: fn(&EntryPath),
     /// The paths that were left out. So are hard links to them.
-    skipped: BTreeSet<EntryPath>,
+    skipped: SortedSet<EntryPath>,
     problems: Option<Problems>,
     files: u64,
 }
@@ -29,7 +29,7 @@ impl<W: Write> TarWriter<W> {
         Self {
             output: BufWriter::with_capacity(BUFFER_BYTES, output),
             on_skip,
-            skipped: BTreeSet::new(),
+            skipped: SortedSet::new(),
             problems: None,
             files: 0,
         }
