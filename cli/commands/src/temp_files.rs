@@ -71,8 +71,8 @@ mod tests {
     use polyfs_region::audit::SpilledAudit;
     use polyfs_schema::attr::{FileKind, NewInode};
     use polyfs_schema::ids::VolumeId;
-    use polyfs_schema::key::{self, Kind};
     use polyfs_schema::place::{Bucket, Cookie, Ino, Place, Places, Salt};
+    use polyfs_schema::records::key::{self, Kind};
     use polyfs_schema::records::{Entry, Fragment, Inode};
     use polyfs_schema::stored::Stored as _;
     use polyfs_schema::time::Timestamp;

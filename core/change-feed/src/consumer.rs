@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 use polyfs_collections::{CompactSort as _, SortedMap, SortedSet};
 use polyfs_schema::feed::{FeedQuery, FeedQueryKind, FeedReply, LoggedChange};
 use polyfs_schema::ids::{ClusterId, VolumeId};
-use polyfs_schema::key;
 use polyfs_schema::place::Place;
+use polyfs_schema::records::key;
 use polyfs_schema::time::Timestamp;
 
 use super::cursor::Cursor;

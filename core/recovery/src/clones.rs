@@ -3,13 +3,12 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use polyfs_master::snapshot::SnapshotCatalog;
-use polyfs_region::old::is_old_of;
 use polyfs_region::volume_of;
 use polyfs_schema::clone::Base;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::place::Ino;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::snapshot::OldRecord;
 use polyfs_schema::snapshot::{Holder, VolumeEra};
 use polyfs_schema::stored::Stored as _;
@@ -23,7 +22,7 @@ impl Pins {
         let mut from = key::all_of(Kind::Base).0;
         while let Some((key, value)) = region.scan(&from, &[u8::MAX], 1)?.pop() {
             from = [&key[..], &[0]].concat();
-            let (volume, base) = if is_old_of(&key, Kind::Base) {
+            let (volume, base) = if key::is_old_of(&key, Kind::Base) {
                 let old = OldRecord::from_stored(&value)?;
                 (Some(old.volume), old.value)
             } else if let Some(ino) = key::number(&key, 0).filter(|_| key[0] == Kind::Base as u8) {

@@ -226,8 +226,8 @@ fn streamed_reports_and_fingerprints_equal_those_of_whole_inventories() {
 fn survivor_with_clone() -> (Inventory, ChunkName) {
     use polyfs_region::mem::MemKv;
     use polyfs_schema::clone::{Base, Origin};
-    use polyfs_schema::key::{self, Kind};
     use polyfs_schema::kv::{Kv as _, KvRead as _};
+    use polyfs_schema::records::key::{self, Kind};
     use polyfs_schema::records::{Inode, RunRecord};
     use polyfs_schema::stored::Stored as _;
     use polyfs_schema::volume::chunk_version;
@@ -286,8 +286,8 @@ const ORIGIN: VolumeEra = VolumeEra {
 
 #[test]
 fn a_snapshot_that_only_a_clone_knows_is_restored_pinned_and_spared_by_deletions() {
-    use polyfs_schema::key::{self, Kind};
     use polyfs_schema::records::Chunk;
+    use polyfs_schema::records::key::{self, Kind};
     use polyfs_schema::snapshot::{Holder, RegionEra};
     use polyfs_schema::stored::Stored as _;
 
@@ -337,7 +337,7 @@ fn a_data_region_with_a_quorum_is_rebuilt_only_if_a_repair_changes_it() {
     (master.0.group, master.0.region) = (GroupId::MASTER, None);
     node.replicas.extend([data, master]);
     // The borrowed chunk is missing. Below level 8, its placeholder needs a guard in the data region.
-    for (level, is_kept) in [(Level::INTEGRITY, true), (Level::ERASURE, false)] {
+    for (level, is_kept) in [(Level(8), true), (Level::ERASURE, false)] {
         node.level = level;
         let (plan, loss) = plan(core::slice::from_ref(&node), ROOT).unwrap();
         assert_eq!((loss.repairs.incomplete.len(), loss.groups.len()), (1, 1));
@@ -352,7 +352,7 @@ fn a_data_region_with_a_quorum_is_rebuilt_only_if_a_repair_changes_it() {
 #[test]
 fn a_resealed_block_that_no_live_file_reads_is_still_to_be_examined() {
     use polyfs_schema::erasure::{AttemptId, Block, ContentHash, Layout, Shard, ShardId};
-    use polyfs_schema::key::{self, Kind};
+    use polyfs_schema::records::key::{self, Kind};
     use polyfs_schema::stored::Stored as _;
 
     let chunk = ChunkName {
@@ -456,7 +456,7 @@ fn a_volume_that_may_be_in_use_loses_its_staged_name() {
         for applied in 1..=3 {
             let (first, _) = plan(&[survivor(1, 1, PLACES, (1, 1))], ROOT).unwrap();
             let mut state = MasterState::from_pieces(first.master).unwrap();
-            state.level = Level::OPERATIONS;
+            state.level = Level(9);
             let VolumeRecord {
                 name, quota, root, ..
             } = VolumeRecord::plain(STAGED.into());

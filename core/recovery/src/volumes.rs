@@ -10,17 +10,17 @@ use polyfs_master::volume::staged::staged_for;
 use polyfs_region::inode_usage;
 use polyfs_region::offline::Scan;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::volume::{Phase, VolumeRecord};
 
 /// The volumes of the inodes and chunks in a region.
 pub(super) fn held_by(state: &dyn KvRead) -> Result<BTreeSet<VolumeId>, KvError> {
     let mut volumes = BTreeSet::new();
-    let [mut inodes, mut chunks] = [Kind::Inode, Kind::Chunk].map(|it| Scan::new(it, Places::DATA));
+    let [mut inodes, mut chunks] = [Kind::Inode, Kind::Chunk].map(|it| Scan::of(it, Places::DATA));
     while let Some((_, record)) = inodes.next(state)? {
         volumes.insert(inode_usage(&record).0);
     }

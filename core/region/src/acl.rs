@@ -10,11 +10,11 @@ use polyfs_schema::acl::{Acl, AclKind};
 use polyfs_schema::attr::{FileKind, NewInode, SetAttr};
 use polyfs_schema::command::Applied;
 use polyfs_schema::error::FsError;
-use polyfs_schema::key;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::planted;
+use polyfs_schema::records::key;
 use polyfs_schema::request::{Answer, MetaReply};
 use polyfs_schema::txn::Step;
 

@@ -3,9 +3,9 @@
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::command::{Descriptor, RegionRecord};
 use polyfs_schema::ids::{Fence, VolumeId};
-use polyfs_schema::key;
 use polyfs_schema::kv::{Kv, KvError};
 use polyfs_schema::place::{Ino, Salt};
+use polyfs_schema::records::key;
 use polyfs_schema::time::Timestamp;
 
 use super::entry;

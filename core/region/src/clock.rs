@@ -5,12 +5,12 @@
 
 use polyfs_schema::command::{Command, CommandBody};
 use polyfs_schema::ids::SessionId;
-use polyfs_schema::key;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::place::Places;
 use polyfs_schema::planted;
 use polyfs_schema::records::Inode;
+use polyfs_schema::records::key;
 pub(crate) use polyfs_schema::stamp::{generation_of, in_generation, time_of};
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::txn::Decision;
@@ -27,7 +27,7 @@ pub(crate) fn is_misdated(
     time: Timestamp,
     now: Timestamp,
 ) -> Result<bool, KvError> {
-    Ok(time.is_far_after(now) && record::level(state)? >= Level::OPERATIONS)
+    Ok(time.is_far_after(now) && record::level(state)? >= Level::CLOCK_CORRECTION)
 }
 
 /// The time of a new volume's root. No mount has set the clock back yet, and a root follows no earlier change.
@@ -146,7 +146,7 @@ mod tests {
             epoch: Epoch(1),
         };
         crate::bootstrap(&mut state, &descriptor, None).unwrap();
-        crate::raise_level(&mut state, Level::OPERATIONS).unwrap();
+        crate::raise_level(&mut state, Level::CLOCK_CORRECTION).unwrap();
         stamp(&mut state, at(1000)).unwrap();
         for (decided, now, applied) in [(9000, 1001, 1001), (1030, 1001, 1030), (1001, 5, 1001)] {
             let found = localise(&state, Decision::Commit(at(decided)), at(now));

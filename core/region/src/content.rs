@@ -9,7 +9,6 @@ use bytes::Bytes;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::Fence;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{CHUNK_BYTES, FILE_BYTES_MAX, INLINE_BYTES_MAX};
@@ -17,6 +16,7 @@ use polyfs_schema::open_tail::{TailEnd, TailId};
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 use polyfs_schema::records::Blocks;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{Answer, ContentEffects, ContentOp, MetaReply, Refusal, Run};
 use polyfs_schema::time::Timestamp;
 
@@ -399,7 +399,7 @@ fn discard_beyond_end(state: &mut dyn Kv, ino: Ino, inode: &mut Inode) -> Result
     let inside = !inode.size.is_multiple_of(CHUNK_BYTES);
     let last = runs::list(state, ino, at, at + 1, 1)?;
     // It may hold what an earlier crashed writer left, and others have read since.
-    let keeps_unwritten = record::level(state)? >= Level::OPERATIONS
+    let keeps_unwritten = record::level(state)? >= Level::UNWRITTEN_TAILS
         && !has_inline(state, ino)?
         && !planted!("takeover_frees_unwritten_tail");
     let has_content = |run: &Run| match run.is_borrowed() {

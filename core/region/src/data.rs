@@ -10,13 +10,13 @@ use bytes::Bytes;
 use polyfs_schema::erasure::Stage;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::Fence;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::limits::{EXTENT_PAYLOAD_BYTES_MIN, SESSION_RENEWAL, SESSION_TERM};
 use polyfs_schema::open_tail::{TailEnd, TailId};
 use polyfs_schema::place::Places;
 use polyfs_schema::planted;
 pub(super) use polyfs_schema::records::Chunk;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{Answer, ChunkName, DataOp, DataReply, Refusal};
 use polyfs_schema::stored::Stored;
 use polyfs_schema::time::Timestamp;
@@ -550,7 +550,7 @@ mod tests {
             epoch: polyfs_schema::ids::Epoch(1),
         };
         crate::bootstrap(&mut state, &descriptor, None).unwrap();
-        crate::raise_level(&mut state, polyfs_schema::level::Level::OPERATIONS).unwrap();
+        crate::raise_level(&mut state, polyfs_schema::level::Level::CLOCK_CORRECTION).unwrap();
         let at = |lives| Timestamp::default() + tombstone_life() * lives;
         let name = ChunkName {
             ino: Ino(7),

@@ -10,12 +10,12 @@ use polyfs_schema::deferred::{
 };
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Fence, SessionId};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::locks::Delegation;
 use polyfs_schema::place::{Bucket, Cookie, Ino, Place, Places};
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{Answer, ContentEffects, ContentOp, MetaReply, Refusal, Seen};
 use polyfs_schema::txn::Step;
 

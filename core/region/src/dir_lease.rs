@@ -8,11 +8,11 @@ pub(super) use polyfs_schema::deferred::DirLeaseRecord as Record;
 use polyfs_schema::deferred::{DirLease, NUMBERS_PER_LEASE};
 use polyfs_schema::footprint::Access;
 use polyfs_schema::ids::{SessionId, VolumeId};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::locks::Delegation;
 use polyfs_schema::place::{Bucket, Ino, Place};
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::MetaOp;
 use polyfs_schema::stored::Stored as _;
 

@@ -5,10 +5,10 @@
 use alloc::vec::Vec;
 
 use polyfs_collections::SortedMap;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::place::{Cookie, Ino, NameHash, Place, Places, Salt};
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 pub(super) use polyfs_schema::records::{Entry, Fragment};
 use polyfs_schema::stored::Stored;
 

@@ -3,10 +3,10 @@
 use alloc::vec::Vec;
 
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::planted;
 use polyfs_schema::records::Intent;
+use polyfs_schema::records::key::{self, Kind};
 pub use polyfs_schema::snapshot::RegionEra;
 use polyfs_schema::snapshot::{Era, SnapshotList, VolumeEra};
 use polyfs_schema::stored::Stored as _;

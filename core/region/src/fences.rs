@@ -6,9 +6,9 @@
 //! log entry per inode, once, and no per-inode record.
 
 use polyfs_schema::ids::Fence;
-use polyfs_schema::key;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 pub(super) use polyfs_schema::records::FenceRecord as Record;
+use polyfs_schema::records::key;
 
 use super::record;
 

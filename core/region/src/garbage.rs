@@ -5,11 +5,11 @@
 use alloc::vec::Vec;
 
 use polyfs_collections::SortedSet;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
 pub(super) use polyfs_schema::records::GarbageRecord as Record;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{ChunkName, Run};
 use polyfs_schema::snapshot::{Era, VolumeEra};
 use polyfs_schema::stored::Stored;

@@ -6,11 +6,11 @@ use alloc::string::ToString as _;
 
 use polyfs_schema::attr::{Attr, FileKind, NewInode};
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::place::{Bucket, Ino, Place, Places, Salt};
 use polyfs_schema::planted;
 pub(super) use polyfs_schema::records::Inode;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::time::Timestamp;
 
 use super::entry::{self};

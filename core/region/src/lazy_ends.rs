@@ -3,9 +3,9 @@
 use alloc::vec::Vec;
 
 use polyfs_schema::ids::SessionId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::Space;
 use polyfs_schema::session_ends::SessionSet;
 use polyfs_schema::stored::Stored;

@@ -14,12 +14,12 @@ use alloc::vec::Vec;
 
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::SessionId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::LOCKS_CONTENDED;
 use polyfs_schema::locks::{Delegation, HeldLock};
 use polyfs_schema::place::Ino;
+use polyfs_schema::records::key::{self, Kind};
 pub(crate) use polyfs_schema::records::{LockRecord as Record, Owner};
 use polyfs_schema::request::Answer;
 use polyfs_schema::stored::Stored;
@@ -111,7 +111,7 @@ pub(super) fn set(
     if inode::get(state, ino)?.is_none() {
         return Ok(Outcome::Replied(Err(FsError::NotFound)));
     }
-    let corrects_times = record::level(state)? >= Level::OPERATIONS;
+    let corrects_times = record::level(state)? >= Level::CLOCK_CORRECTION;
     change(state, ino, |record| {
         record
             .contended

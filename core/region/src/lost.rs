@@ -13,11 +13,11 @@ use core::ops::Range;
 
 use polyfs_schema::codec;
 use polyfs_schema::ids::Fence;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{ChunkName, DataOp};
 use polyfs_schema::snapshot::Era;
 use polyfs_schema::volume::change_number;
@@ -30,8 +30,6 @@ pub(crate) const CHANGE_NUMBERS: Range<u64> = 0xff_0000_0000..0xff_0100_0000;
 /// The fence of a placeholder that was made below level 8. Releases that know no placeholders then refuse to write it.
 pub(crate) const GUARD_FENCE: Fence = Fence(1 << 62);
 
-/// The key kind of the record of rewritten ranges. [`Kind`] is exhaustive in released interfaces, so it cannot have it.
-const KIND: u8 = 0x34;
 const RECORD_NAME: &str = "rewritten ranges";
 const RECORD_VERSION: u8 = 1;
 /// A write that would leave more ranges fails. Whole pages never need more than 256.
@@ -49,9 +47,7 @@ pub fn is_placeholder(chunk: &ChunkName) -> bool {
 }
 
 fn key_of(chunk: &ChunkName) -> Vec<u8> {
-    let mut key = key::chunk(Kind::Chunk, chunk);
-    key[0] = KIND;
-    key
+    key::chunk(Kind::LostRanges, chunk)
 }
 
 fn rewritten(state: &dyn KvRead, chunk: &ChunkName) -> Result<Vec<Rewritten>, KvError> {
@@ -133,7 +129,7 @@ pub(crate) fn is_written_by(op: &DataOp) -> bool {
 
 /// Whether apply keeps the rewritten ranges of this chunk.
 pub(crate) fn is_tracked(state: &dyn KvRead, chunk: &ChunkName) -> Result<bool, KvError> {
-    Ok(is_placeholder(chunk) && record::level(state)? >= Level::INTEGRITY)
+    Ok(is_placeholder(chunk) && record::level(state)? >= Level::LOST_RANGES)
 }
 
 /// Records a write of these ranges (offset, length) to a tracked chunk. Returns false, and changes nothing, if the record

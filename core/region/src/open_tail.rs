@@ -6,12 +6,12 @@ use alloc::vec::Vec;
 
 use polyfs_schema::attr::Attr;
 use polyfs_schema::ids::SessionId;
-use polyfs_schema::key;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::open_tail::{TailEnd, TailId};
 use polyfs_schema::place::Ino;
 use polyfs_schema::records::OpenTail;
+use polyfs_schema::records::key;
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::stored::Stored as _;
 
@@ -27,7 +27,7 @@ pub fn get(state: &dyn KvRead, ino: Ino) -> Result<Option<OpenTail>, KvError> {
 
 /// All open tails of a metadata region. There is at most one for each file that is being appended to.
 pub(crate) fn list(state: &dyn KvRead) -> Result<Vec<OpenTail>, KvError> {
-    let (from, to) = key::prefix(&[key::OPEN_TAIL_KIND]);
+    let (from, to) = key::all_of(key::Kind::OpenTail);
     let records = state.scan(&from, &to, usize::MAX)?;
     let decoded = records.iter().map(|(_, it)| OpenTail::from_stored(it));
     Ok(decoded.collect::<Result<_, _>>()?)

@@ -6,10 +6,10 @@ use alloc::vec::Vec;
 
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::ids::SessionId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::stored::Stored;
 use polyfs_schema::txn::Step;
 

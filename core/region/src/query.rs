@@ -9,12 +9,12 @@ use polyfs_schema::attr::{Attr, DirPart, FileKind};
 use polyfs_schema::erasure::Stage;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Fence, SessionId};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::limits::{FRAME_HEADER_BYTES_MAX, NAME_BYTES_MAX};
 use polyfs_schema::locks::Delegation;
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{
     ChunkName, ChunkRead, ChunkState, DataQuery, DataReply, Grant, LeaseKind, LeaseSerial,
     MetaQuery, MetaReply, Refusal, Seen,

@@ -3,10 +3,10 @@
 use alloc::format;
 
 use polyfs_schema::command::{Descriptor, RegionRecord};
-use polyfs_schema::key;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::planted;
+use polyfs_schema::records::key;
 use polyfs_schema::stored::Stored;
 
 /// The region's key space, range and epoch, as of the last applied entry.

@@ -5,10 +5,10 @@
 
 use alloc::vec::Vec;
 
-use polyfs_schema::key;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::place::Ino;
 pub(super) use polyfs_schema::records::RunRecord;
+use polyfs_schema::records::key;
 use polyfs_schema::request::Run;
 use polyfs_schema::stored::Stored;
 

@@ -2,10 +2,10 @@
 //! region executed as a participant (P7).
 
 use polyfs_schema::ids::SessionId;
-use polyfs_schema::key;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::planted;
 pub(super) use polyfs_schema::records::SlotRecord as Record;
+use polyfs_schema::records::key;
 use polyfs_schema::request::{Answer, Refusal, SlotUse};
 use polyfs_schema::txn::TxnId;
 

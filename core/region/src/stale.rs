@@ -6,11 +6,11 @@ use core::time::Duration;
 use bytes::Bytes;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Fence, SessionId};
-use polyfs_schema::key;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::old_pages::PageMask;
 use polyfs_schema::place::Ino;
 use polyfs_schema::records::Blocks;
+use polyfs_schema::records::key;
 use polyfs_schema::request::{
     ChunkName, ChunkRead, DataQuery, DataReply, LeaseKind, LeaseSerial, MetaQuery, MetaReply,
 };

@@ -4,11 +4,11 @@
 
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::error::FsError;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::limits::LINKS_MAX;
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::txn::Step;
 
 use super::acl;

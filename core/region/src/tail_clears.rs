@@ -9,10 +9,10 @@ use core::ops::Range;
 
 use polyfs_schema::codec;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::key;
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::Ino;
+use polyfs_schema::records::key;
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::snapshot::Era;
 

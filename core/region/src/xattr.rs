@@ -5,10 +5,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use polyfs_schema::attr::Name;
 use polyfs_schema::error::FsError;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::limits::{XATTR_INODE_BYTES_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use polyfs_schema::place::Ino;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{Answer, MetaReply};
 use polyfs_schema::vfs::XattrMode;
 

@@ -1,6 +1,6 @@
 //! The storage interface of a region replica: ordered keys and values, and chunk data.
 //!
-//! The store implements these traits over redb and extents, the model over maps. Keys are built in [`super::key`], and
+//! The store implements these traits over redb and extents, the model over maps. Keys are built in `records::key`, and
 //! values by the modules that own each record.
 
 use alloc::string::String;

@@ -1,6 +1,7 @@
-//! The stored records of a region. Their keys are defined in [`crate::key`].
+//! The stored records of a region. Their keys are defined in [`key`].
 
 mod inode;
+pub mod key;
 mod locks;
 mod open_tail;
 

@@ -3,10 +3,10 @@
 use polyfs_schema::attr::{Attr, FileKind, MODE_SGID, SetAttr, SetTime};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{GroupId, SessionId};
-use polyfs_schema::key;
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::{ATTR_KEPT, LEASE_RENEWAL};
 use polyfs_schema::place::{Cookie, NameHash, Place};
+use polyfs_schema::records::key;
 use polyfs_schema::request::{MetaOp, MetaQuery, RequestBody, Space};
 use polyfs_schema::time::Timestamp;
 use polyfs_schema::vfs::{Call, Handle, OpenFlags, Reply};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use polyfs_net::runtime::{Lane, Runtime};
 use polyfs_region::inode_usage;
-use polyfs_schema::key::{self, Kind};
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::volume::Tally;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{StateView, StoreError};

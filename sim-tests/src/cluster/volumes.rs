@@ -11,8 +11,8 @@ use std::sync::atomic::Ordering;
 use polyfs_region::inode_usage;
 use polyfs_runtime_sim::World;
 use polyfs_schema::ids::{GroupId, VolumeId};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::place::Ino;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
 
 use self::tenant::Board;

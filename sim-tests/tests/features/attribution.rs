@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use polyfs_region::{old_pages, sealed, volume_of};
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead, Pair};
 use polyfs_schema::place::Ino;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::snapshot::Era;
 use polyfs_schema::volume::space::SpaceStatus;

@@ -14,9 +14,9 @@ use polyfs_region::{orphan, sealed};
 use polyfs_runtime_sim::{Machine, World};
 use polyfs_schema::erasure::Block;
 use polyfs_schema::ids::{GroupId, NodeId, VolumeId};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::place::Ino;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
 use polyfs_sim_tests::cluster::testbed::Testbed;
 use rand::{Rng as _, SeedableRng as _};
@@ -207,7 +207,7 @@ impl Cluster {
     }
 
     pub(super) fn open_tails(&self) -> usize {
-        let (from, to) = key::prefix(&[key::OPEN_TAIL_KIND]);
+        let (from, to) = key::all_of(Kind::OpenTail);
         self.collect(|state| state.scan(&from, &to, usize::MAX))
             .len()
     }

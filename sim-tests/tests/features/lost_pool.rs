@@ -4,8 +4,8 @@ use std::rc::Rc;
 
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::pool::{Policy, Replicas};
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::security::Principal;
 use polyfs_schema::status::Verdict;
 

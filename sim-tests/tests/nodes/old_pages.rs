@@ -13,7 +13,7 @@ use polyfs_region::query::DataFound;
 use polyfs_runtime_sim::SimRuntime;
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Fence, VolumeId};
-use polyfs_schema::key::{self, Kind};
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkRead;
 use polyfs_schema::snapshot::VolumeEra;
 use polyfs_schema::vfs::Call;

@@ -8,10 +8,10 @@ use alloc::vec::Vec;
 use polyfs_schema::attr::FileKind;
 use polyfs_schema::codec;
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::KvError;
 use polyfs_schema::place::{Ino, Places};
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::stored::Stored as _;
 

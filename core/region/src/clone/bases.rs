@@ -4,9 +4,9 @@ use alloc::vec::Vec;
 
 use polyfs_schema::clone::{Base, Origin};
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::place::Ino;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::Run;
 use polyfs_schema::stored::Stored as _;
 

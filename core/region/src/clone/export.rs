@@ -8,10 +8,10 @@ use polyfs_schema::attr::FileKind;
 use polyfs_schema::clone::{
     Base, CloneQuery, CloneReply, EntryImage, InodeImage, Layout, Listing, Origin,
 };
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::{Cookie, Ino, Places};
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::records::{BlockRun, Blocks};
 use polyfs_schema::request::{MetaReply, Run};
 use polyfs_schema::snapshot::VolumeEra;

@@ -7,10 +7,10 @@ use polyfs_collections::SortedSet;
 use polyfs_schema::command::{Applied, Command, CommandBody};
 use polyfs_schema::feed::{Link, LoggedChange, Writer};
 use polyfs_schema::ids::{SessionId, VolumeId};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{ChunkName, MetaOp};
 use polyfs_schema::stored::Stored as _;
 

@@ -6,9 +6,9 @@ use alloc::vec::Vec;
 
 use polyfs_collections::SortedSet;
 use polyfs_schema::feed::{FeedQuery, FeedReply, Link, PAGE_BYTES, PAGE_RECORDS};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::place::{Bucket, Ino, PLACES, Places};
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::stored::Stored as _;
 
 use crate::entry::{Entry, Fragment};

@@ -7,9 +7,9 @@ use polyfs_schema::feed::{
     FeedReply, LOG_BYTES_MAX, LoggedChange, PAGE_BYTES, PAGE_RECORDS, RETENTION,
 };
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::split::Split;
 use polyfs_schema::stored::Stored as _;
 use polyfs_schema::time::Timestamp;

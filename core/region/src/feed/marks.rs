@@ -5,9 +5,9 @@ use alloc::vec::Vec;
 use polyfs_schema::feed::WritingMark;
 use polyfs_schema::feed::{LoggedChange, Writer};
 use polyfs_schema::ids::SessionId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead, Pair};
 use polyfs_schema::place::Ino;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::stored::Stored as _;
 use polyfs_schema::time::Timestamp;
 

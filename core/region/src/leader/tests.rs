@@ -19,8 +19,8 @@ use polyfs_schema::attr::{FileKind, NewInode};
 use polyfs_schema::command::{Applied, Command, CommandBody, Descriptor};
 use polyfs_schema::error::FsError;
 use polyfs_schema::ids::{Epoch, Fence, GroupId, Renewal, SessionId, VolumeId};
-use polyfs_schema::key;
 use polyfs_schema::place::{Bucket, Ino, Place, Places, Salt};
+use polyfs_schema::records::key;
 use polyfs_schema::request::{
     Answer, Aside, ChunkName, ContentOp, DataOp, DataQuery, DataReply, Header, Leadership,
     LeaseDone, LeaseKind, LeaseSerial, MetaOp, MetaQuery, MetaReply, Refusal, Request, RequestBody,

@@ -6,12 +6,12 @@ use core::ops::Range;
 
 use polyfs_schema::erasure::{Block, Stage};
 use polyfs_schema::ids::Fence;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv as _, KvError, KvRead};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::INLINE_BYTES_MAX;
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{ChunkName, Run};
 use polyfs_schema::snapshot::Era;
 use polyfs_schema::volume::{change_number, chunk_version};
@@ -47,7 +47,7 @@ pub(super) fn adopt_newer_chunks(
 ) -> Result<(), KvError> {
     for Draft { region, state } in data {
         for kind in [Kind::Chunk, Kind::Tombstone, Kind::Block] {
-            let mut scan = Scan::new(kind, region.places);
+            let mut scan = Scan::of(kind, region.places);
             while let Some((key, _)) = scan.next(state)? {
                 let chunk = chunk_in(&key)?;
                 let home = &mut at(meta, chunk.ino.place())?.state;
@@ -114,7 +114,7 @@ pub(super) fn replace_missing_chunks(
 ) -> Result<DamagedFiles, KvError> {
     let (change, mut files) = (unused_change_number(meta, data)?, DamagedFiles::default());
     for Draft { region, state } in meta {
-        let mut scan = Scan::new(Kind::Run, region.places);
+        let mut scan = Scan::of(Kind::Run, region.places);
         while let Some((key, value)) = scan.next(state)? {
             let (ino, run) = (ino_in(&key)?, runs::decode(&key, &value)?);
             if !run.written && !run.is_borrowed() && planted!("recovery_trusts_unwritten_runs") {
@@ -162,18 +162,18 @@ fn unused_change_number(meta: &[Draft<'_>], data: &[Draft<'_>]) -> Result<u64, K
         }
     };
     for Draft { region, state } in meta {
-        let mut scan = Scan::new(Kind::Run, region.places);
+        let mut scan = Scan::of(Kind::Run, region.places);
         while let Some((key, value)) = scan.next(state)? {
             note(runs::decode(&key, &value)?.version);
         }
-        let mut scan = Scan::new(Kind::Garbage, region.places);
+        let mut scan = Scan::of(Kind::Garbage, region.places);
         while let Some((key, _)) = scan.next(state)? {
             note(number_in(&key, 1)?);
         }
     }
     for Draft { region, state } in data {
         for kind in [Kind::Chunk, Kind::Tombstone, Kind::OldChunk] {
-            let mut scan = Scan::new(kind, region.places);
+            let mut scan = Scan::of(kind, region.places);
             while let Some((key, _)) = scan.next(state)? {
                 note(chunk_in(&key)?.version);
             }
@@ -251,7 +251,7 @@ fn rename(
     let former = runs::rewrite(home, ino, numbers.start, numbers.end, |_| placeholder)?;
     // A read may have left a fence under the old name.
     garbage::add(home, ino, &former)?;
-    if level >= Level::INTEGRITY {
+    if level >= Level::LOST_RANGES {
         return Ok(());
     }
     for number in numbers {

@@ -4,10 +4,10 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use polyfs_schema::codec;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::old_pages::PageMask;
 use polyfs_schema::place::{Ino, Places};
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::recovery::RecordSink;
 use polyfs_schema::request::ChunkName;
 
@@ -17,17 +17,11 @@ use crate::{content, runs, sealed};
 pub(super) const PAGE: u32 = 4096;
 const _: () = assert!(PAGE as usize == polyfs_schema::limits::PAGE_BYTES);
 
-/// The key kind of these records. They exist only in extracts.
-const KIND: u8 = 0xfe;
-/// The key kind of the empty records for [`lacks_inline`].
-const NO_INLINE_KIND: u8 = 0xfd;
 const RECORD_NAME: &str = "held ranges";
 const RECORD_VERSION: u8 = 1;
 
 fn key_of(chunk: &ChunkName) -> Vec<u8> {
-    let mut key = key::chunk(Kind::Chunk, chunk);
-    key[0] = KIND;
-    key
+    key::chunk(Kind::HeldRanges, chunk)
 }
 
 /// How many bytes of some stored pages were certainly written. The zeros at the end of the last may be padding.
@@ -57,7 +51,7 @@ pub fn extract(state: &dyn KvRead) -> Result<Extract, KvError> {
 /// If the state cannot be accessed or is corrupt, or `sink` fails.
 pub fn visit_held_ranges(state: &dyn KvRead, sink: &mut RecordSink<'_>) -> Result<(), KvError> {
     visit_files_without_inline(state, sink)?;
-    let mut scan = Scan::new(Kind::Chunk, Places::DATA);
+    let mut scan = Scan::of(Kind::Chunk, Places::DATA);
     let mut read = || scan.next(state)?.map(|(key, _)| chunk_in(&key)).transpose();
     let mut following = read()?;
     while let Some(current) = following {
@@ -89,16 +83,14 @@ pub fn visit_held_ranges(state: &dyn KvRead, sink: &mut RecordSink<'_>) -> Resul
 }
 
 fn no_inline_key(ino: Ino) -> Vec<u8> {
-    let mut key = key::of_inode(Kind::Inline, ino);
-    key[0] = NO_INLINE_KIND;
-    key
+    key::of_inode(Kind::NoInline, ino)
 }
 
 fn visit_files_without_inline(
     state: &dyn KvRead,
     sink: &mut RecordSink<'_>,
 ) -> Result<(), KvError> {
-    let mut scan = Scan::new(Kind::Run, Places::ALL);
+    let mut scan = Scan::of(Kind::Run, Places::ALL);
     while let Some((key, value)) = scan.next(state)? {
         let (ino, run) = (ino_in(&key)?, runs::decode(&key, &value)?);
         if run.first == 0 && !run.written && !run.is_borrowed() && !content::has_inline(state, ino)?

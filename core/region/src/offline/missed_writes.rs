@@ -9,12 +9,12 @@ use core::ops::Range;
 use core::time::Duration;
 
 use polyfs_schema::erasure::Stage;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead as _};
 use polyfs_schema::level::Level;
 use polyfs_schema::limits::CHUNK_BYTES;
 use polyfs_schema::place::{Ino, Place};
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::snapshot::Era;
 use polyfs_schema::time::Timestamp;
@@ -120,7 +120,7 @@ pub(super) fn mark(
             if file.inode.nlink > 0 && (is_open || file.may_be_newer_than(horizon)) {
                 outdated.insert(chunk.ino);
             }
-            if context.level >= Level::INTEGRITY && horizon.is_exact {
+            if context.level >= Level::LOST_RANGES && horizon.is_exact {
                 mark_chunk(home, data, file, chunk, file.evidence(horizon, newest))?;
             }
         }
@@ -136,7 +136,7 @@ fn for_each_file(
     for Draft { region, state } in meta {
         let clock = last_entry_time(state)?;
         let was_set_back = clock::last_stamp(state)?.is_some_and(|it| clock::generation_of(it) > 0);
-        let mut scan = Scan::new(Kind::Inode, region.places);
+        let mut scan = Scan::of(Kind::Inode, region.places);
         while let Some((key, value)) = scan.next(state)? {
             let (ino, inode) = (ino_in(&key)?, decode::<Inode>(&value)?);
             if inode.mapped == 0 {

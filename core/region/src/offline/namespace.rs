@@ -11,10 +11,10 @@ use bytes::Bytes;
 use polyfs_collections::SortedMap;
 use polyfs_schema::attr::{FileKind, NewInode};
 use polyfs_schema::ids::VolumeId;
-use polyfs_schema::key::Kind;
 use polyfs_schema::kv::{Kv as _, KvError, Pair};
 use polyfs_schema::master_state::Volume;
 use polyfs_schema::place::{Ino, NameHash, Place, Places, Salt};
+use polyfs_schema::records::key::Kind;
 
 use super::repair::{Draft, Repairs, at};
 use super::{PathIndex, Paths, Scan, decode, ino_in};
@@ -56,7 +56,7 @@ impl Records {
         while let Some(Draft { region, state }) = meta.get(self.region) {
             let scan = self
                 .scan
-                .get_or_insert_with(|| Scan::new(self.kind, region.places));
+                .get_or_insert_with(|| Scan::of(self.kind, region.places));
             if let Some(pair) = scan.next(state)? {
                 return Ok(Some(pair));
             }
@@ -142,7 +142,7 @@ impl Tree<'_, '_> {
     }
 
     fn delete(&mut self, key: &[u8]) -> Result<(), KvError> {
-        let place = polyfs_schema::key::place_of(key).expect("an entry has a place");
+        let place = polyfs_schema::records::key::place_of(key).expect("an entry has a place");
         at(self.meta, place)?.state.delete(key)
     }
 
@@ -325,7 +325,7 @@ impl Tree<'_, '_> {
         let (mut links, mut parents) = (SpillMap::new(self.scratch), SpillMap::new(self.scratch));
         for index in 0..self.meta.len() {
             let (draft, mut counts) = (&self.meta[index], SpillMap::new(self.scratch));
-            let mut scan = Scan::new(Kind::Entry, draft.region.places);
+            let mut scan = Scan::of(Kind::Entry, draft.region.places);
             while let Some((key, value)) = scan.next(&draft.state)? {
                 let (dir, entry) = (ino_in(&key)?, decode::<Entry>(&value)?);
                 let under = |ino: Ino| [&id(ino)[..], &key[..]].concat();
@@ -368,7 +368,7 @@ impl Tree<'_, '_> {
     ) -> Result<(), KvError> {
         let places = self.meta[index].region.places;
         let state = &mut self.meta[index].state;
-        let mut scan = Scan::new(Kind::Fragment, places);
+        let mut scan = Scan::of(Kind::Fragment, places);
         while let Some((key, _)) = scan.next(state)? {
             if !directories.contains(&id(ino_in(&key)?))? {
                 state.delete(&key)?;

@@ -2,9 +2,9 @@
 
 use alloc::vec::{IntoIter, Vec};
 
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead, Pair};
 use polyfs_schema::place::Places;
+use polyfs_schema::records::key::{self, Kind};
 
 use crate::old;
 
@@ -21,7 +21,7 @@ pub struct Scan {
 impl Scan {
     /// Starts at the first record.
     #[must_use]
-    pub fn new(kind: Kind, places: Places) -> Self {
+    pub fn of(kind: Kind, places: Places) -> Self {
         Self::between(key::kind_in(kind, places))
     }
 

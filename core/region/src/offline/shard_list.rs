@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 use polyfs_schema::codec;
 use polyfs_schema::erasure::{ContentHash, Shard, ShardId};
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::KvError;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
 
 use crate::spill::{Scratch, SpillMap};

@@ -7,12 +7,12 @@
 use core::ops::Range;
 
 use polyfs_schema::clone::Base;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::KvError;
 use polyfs_schema::level::Level;
 use polyfs_schema::old_pages::{OldChunk, OldChunkRecord};
 use polyfs_schema::place::Ino;
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::snapshot::VolumeEra;
 
@@ -27,7 +27,7 @@ pub(super) fn mark(
     data: &mut [Draft<'_>],
     context: &RepairContext,
 ) -> Result<(), KvError> {
-    if context.level < Level::INTEGRITY
+    if context.level < Level::LOST_RANGES
         || data.iter().all(|it| matches!(it.is_lost(), Ok(false)))
         || planted!("snapshots_trust_unwritten_runs")
     {
@@ -58,7 +58,7 @@ pub(super) fn mark(
 type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), KvError> + 'a;
 
 fn for_each_version(draft: &Draft<'_>, kind: Kind, visit: &mut Visitor<'_>) -> Result<(), KvError> {
-    let mut scan = Scan::new(kind, draft.region.places);
+    let mut scan = Scan::of(kind, draft.region.places);
     while let Some((key, value)) = scan.next(&draft.state)? {
         visit(&key, &value)?;
     }

@@ -2,11 +2,11 @@
 
 use polyfs_collections::Entry;
 use polyfs_collections::SortedMap;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError};
 use polyfs_schema::place::{Ino, Place, Places};
 use polyfs_schema::planted;
 use polyfs_schema::records::Fragment;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::snapshot::{OldRecord, VolumeEra};
 use polyfs_schema::stored::Stored as _;
 

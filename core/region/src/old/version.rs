@@ -2,9 +2,9 @@
 
 use alloc::vec::Vec;
 
-use polyfs_schema::key::OLD_KIND_OFFSET;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead, Pair};
+use polyfs_schema::records::key::OLD_KIND_OFFSET;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::snapshot::{Era, OldRecord};
 use polyfs_schema::stored::Stored as _;
 
@@ -55,8 +55,8 @@ pub fn is_old(key: &[u8]) -> bool {
 
 pub(super) fn is_versioned(live: &[u8]) -> bool {
     // No snapshot shows tail clears, but a recovery needs them for the chunks that only snapshots read.
-    let mut kinds = (KINDS.iter().map(|kind| *kind as u8)).chain([key::TAIL_CLEARS_KIND]);
-    kinds.any(|kind| live.first() == Some(&kind))
+    let mut kinds = KINDS.iter().chain(&[Kind::TailClears]);
+    kinds.any(|kind| live.first() == Some(&(*kind as u8)))
 }
 
 /// The values that a record has in snapshots, oldest first.

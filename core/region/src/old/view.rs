@@ -4,8 +4,8 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use polyfs_collections::SortedMap;
-use polyfs_schema::key;
 use polyfs_schema::kv::{KvError, KvRead, Pair};
+use polyfs_schema::records::key;
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::snapshot::VolumeEra;
 

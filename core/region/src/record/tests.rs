@@ -7,10 +7,10 @@ use bytes::Bytes;
 
 use polyfs_schema::command::{LoggedCommand, RegionRecord};
 use polyfs_schema::ids::{Epoch, GroupId};
-use polyfs_schema::key;
 use polyfs_schema::kv::KvRead as _;
 use polyfs_schema::level::{Level, Levels};
 use polyfs_schema::place::Place;
+use polyfs_schema::records::key;
 use polyfs_schema::split::{Birth, Split};
 use polyfs_schema::stored::Stored;
 

@@ -3,8 +3,8 @@
 use alloc::vec::Vec;
 
 use polyfs_schema::erasure::Stage;
-use polyfs_schema::key::Kind;
 use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::records::key::Kind;
 use polyfs_schema::request::ChunkName;
 
 use super::{changes, records};

@@ -4,9 +4,9 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use polyfs_schema::erasure::{Layout, Stage};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{ChunkName, DataOp};
 use polyfs_schema::snapshot::Era;
 

@@ -4,9 +4,9 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use polyfs_schema::erasure::{AttemptId, Block, Layout, SealCounters};
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{Kv, KvError, KvRead};
 use polyfs_schema::planted;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::stored::Stored;
 use polyfs_schema::time::Timestamp;

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::Extract;
 use crate::data::ChunkName;
-use crate::key::{self, Kind, is_old_of};
 use crate::kv::{KvError, KvRead, Pair};
+use crate::records::key::{self, Kind, is_old_of};
 
 /// Records per scan.
 const PAGE: usize = 256;

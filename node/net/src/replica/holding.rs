@@ -5,9 +5,9 @@
 //! place. The replica sees the same keys either way.
 
 use polyfs_schema::ids::Lineage;
-use polyfs_schema::key::{self, Kind};
 pub use polyfs_schema::node::Share;
 use polyfs_schema::place::Places;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{Rows, StateView, StoreError};
 

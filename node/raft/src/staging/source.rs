@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use polyfs_replication::catch_up::{difference, equal_pages};
 use polyfs_schema::catch_up::{ChunkPatch, Fingerprint, KeyListing, StatePatch, Table};
-use polyfs_schema::key::Kind;
 use polyfs_schema::limits::{FRAME_HEADER_BYTES_MAX, PAGE_BYTES};
 use polyfs_schema::old_pages::PageMask;
 use polyfs_schema::planted;
+use polyfs_schema::records::key::Kind;
 use polyfs_store::disk::Dir;
 use polyfs_store::state::{StateView, StoreError};
 

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use polyfs_region::offline::{self, ResealedLayouts, Scan};
 use polyfs_schema::erasure::{AttemptId, Block, ContentHash, Layout, ShardId};
 use polyfs_schema::ids::NodeId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::KvError;
 use polyfs_schema::place::Places;
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::ChunkName;
 use polyfs_schema::stored::Stored as _;
 use polyfs_store::disk::Disk;
@@ -63,7 +63,7 @@ pub fn resealed_layouts<K: Disk>(images: &[Image<K>]) -> Result<ResealedLayouts,
     for image in images {
         let regions = image.replicas.iter().filter(|(it, _)| it.region.is_some());
         for (_, record) in regions {
-            let (state, mut blocks) = (image.state(record), Scan::new(Kind::Block, Places::DATA));
+            let (state, mut blocks) = (image.state(record), Scan::of(Kind::Block, Places::DATA));
             while let Some((key, value)) = blocks.next(&state)? {
                 if let Some(old) = Block::from_stored(&value)?.layout
                     && let Some(chunk) = key::chunk_name(&key)

@@ -9,8 +9,8 @@ use polyfs_collections::Entry;
 use polyfs_collections::{SortedMap, SortedSet};
 use polyfs_schema::command::{Applied, CommandBody};
 use polyfs_schema::ids::SessionId;
-use polyfs_schema::key::{self, Kind};
 use polyfs_schema::kv::{KvError, KvRead};
+use polyfs_schema::records::key::{self, Kind};
 use polyfs_schema::request::{Answer, MetaOp, Refusal};
 
 use crate::leader::env::Env;

@@ -6,9 +6,9 @@ use core::time::Duration;
 use polyfs_collections::SortedMap;
 use polyfs_schema::command::CommandBody;
 use polyfs_schema::feed::{FeedOp, Writer};
-use polyfs_schema::key;
 use polyfs_schema::kv::{KvError, KvRead};
 use polyfs_schema::planted;
+use polyfs_schema::records::key;
 use polyfs_schema::request::{LeaseKind, LeaseSerial, MetaOp};
 use polyfs_schema::time::{Instant, Timestamp};
 

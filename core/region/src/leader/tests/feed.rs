@@ -4,8 +4,8 @@ use polyfs_schema::feed::{
     FeedOp, FeedQuery, FeedQueryKind, FeedReply, LOG_BYTES_MAX, Link, LoggedChange, RETENTION,
 };
 use polyfs_schema::footprint::Access;
-use polyfs_schema::key::Kind;
 use polyfs_schema::level::Level;
+use polyfs_schema::records::key::Kind;
 
 use super::*;
 use crate::entry::{self, Entry, Fragment};
@@ -339,7 +339,7 @@ fn pages_list_each_entry_of_the_volume_once() {
 #[test]
 fn a_log_outlasts_a_wrong_clock_and_then_expires_in_time() {
     let mut region = Watched::started();
-    crate::raise_level(&mut region.state, Level::OPERATIONS).unwrap();
+    crate::raise_level(&mut region.state, Level::CLOCK_CORRECTION).unwrap();
     let chmod = |region: &mut Watched, mode| {
         let set = polyfs_schema::attr::SetAttr {
             mode: Some(mode),
