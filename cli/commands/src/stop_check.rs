@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use polyfs_access::status::look;
+use polyfs_access::status::look_with_reasons;
 use polyfs_access::tolerance::Depth;
-use polyfs_args::node_names::NodeNames;
-use polyfs_args::{Cluster, OkToStop};
 use polyfs_cli_support::output;
+use polyfs_command_line::{Cluster, OkToStop};
 use polyfs_master::tolerance::Tolerance;
 use polyfs_schema::escape::escaped;
 use polyfs_schema::ids::NodeId;
@@ -22,10 +21,10 @@ use crate::{operator, tolerance};
 const POLL: Duration = Duration::from_secs(1);
 
 /// Fails unless all data stays available without these nodes.
-pub(crate) async fn ok_to_stop(options: &OkToStop, names: &NodeNames) -> anyhow::Result<()> {
+pub(crate) async fn ok_to_stop(options: &OkToStop) -> anyhow::Result<()> {
     let flags = &options.common.cluster;
     let access = cluster::reach(flags).await?;
-    let ids = node_names::resolve(names, &options.common, Scope::Machine).await?;
+    let ids = node_names::resolve(&options.nodes, &options.common, Scope::Machine).await?;
     let nodes = List::abridged(ids.clone(), usize::MAX);
     let mut announced = None;
     loop {
@@ -102,10 +101,10 @@ pub(crate) async fn check_drained(
 
 /// What may stop, and the reasons for the cluster's health.
 async fn assess(access: &ClusterAccess, flags: &Cluster) -> (Tolerance, Vec<HealthReason>) {
-    let known = look(access).await;
+    let (known, reasons) = look_with_reasons(access).await;
     let hosts = Hosts::fetch(access, &known).await;
     let assessment = tolerance::assess(access, (&known, &hosts), &flags.waypoint, Depth::Normal);
-    (assessment.await.tolerance, known.reasons())
+    (assessment.await.tolerance, reasons)
 }
 
 #[cfg(test)]

@@ -13,9 +13,11 @@ pub use polyfs_schema::status::{
 };
 use polyfs_schema::status::{StatusSource, Verdict};
 use polyfs_schema::time::Instant;
+use polyfs_schema::typed_reasons::TypedStatus;
 
 use super::controller::{Controller, Liveness};
 use super::state::MasterState;
+pub use crate::compat::reason_texts::may_hold_last_replica;
 
 /// The most moves that a status lists.
 pub const MOVES_SHOWN_MAX: usize = 4096;
@@ -42,13 +44,13 @@ fn disk_faults(node: NodeId, address: &str, vitals: &Vitals) -> Vec<HealthReason
 /// Whether a replica that `node` has retired or set aside may be the last of its group. A lost volume with one replica
 /// counts only on the nodes that it was placed on.
 #[must_use]
-pub fn may_hold_last_replica(status: &ClusterStatus, node: NodeId) -> bool {
+pub fn may_be_last_holder(status: &ClusterStatus, reasons: &[HealthReason], node: NodeId) -> bool {
     let is_elsewhere = |reason: &HealthReason| {
         matches!(reason, HealthReason::SoleReplicaUnavailable { nodes, .. }
             if nodes.more == 0 && !nodes.named.contains(&node))
     };
     status.regions.unavailable > 0
-        && (status.health == Verdict::Unavailable || !status.reasons().iter().any(is_elsewhere))
+        && (status.health == Verdict::Unavailable || !reasons.iter().any(is_elsewhere))
 }
 
 impl StatusSource for Controller {
@@ -61,6 +63,20 @@ impl StatusSource for Controller {
         commits: bool,
         now: Instant,
     ) -> ClusterStatus {
+        self.typed_status(me, state, commits, now).status
+    }
+}
+
+impl Controller {
+    /// The status as the master `me` sees it. `commits` is whether group 0 has just committed an entry.
+    #[must_use]
+    pub fn typed_status(
+        &self,
+        me: NodeId,
+        state: &MasterState,
+        commits: bool,
+        now: Instant,
+    ) -> TypedStatus {
         let controller = self;
         let (vitals, overview) = (controller.vitals(), controller.overview(now, state));
         let (mut health, mut reasons) = (overview.health, Vec::new());
@@ -82,9 +98,6 @@ impl StatusSource for Controller {
         let level = controller.level_status(now, state);
         reasons.extend(controller.old_mounts(state, &level));
         reasons.extend(controller.avoided_nodes(state));
-        health
-            .why
-            .extend(reasons.iter().map(HealthReason::released_text));
         let mut regions = RegionCounts {
             under_replicated: health.under_replicated,
             unavailable: health.unavailable,
@@ -122,10 +135,10 @@ impl StatusSource for Controller {
                 leaders,
             }
         };
-        ClusterStatus {
+        let status = ClusterStatus {
             cluster_id: state.header.cluster,
             health: health.verdict,
-            why: health.why,
+            why: Vec::new(),
             master: me,
             mrg: MrgStatus {
                 members: mrg_members(state, controller, now),
@@ -135,7 +148,8 @@ impl StatusSource for Controller {
             regions,
             moves: overview.moves,
             level,
-        }
+        };
+        TypedStatus::new(status, [overview.reasons, reasons].concat())
     }
 }
 

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::ids::NodeId;
-use super::messages::{Action, Cause};
+use super::messages::{Action, Cause, CodedReason};
 use super::time::Timestamp;
 
 /// An admin query or command.
@@ -32,6 +32,8 @@ pub enum Request {
     SetTags(super::placement::TagReport),
     /// Lists the tags of nodes and the placement of volumes. Level 9.
     Placement,
+    /// [`Self::Order`], whose response is [`Answer::TypedOutcome`]. Level 10.
+    TypedOrder(Order),
 }
 
 /// An idempotent admin command.
@@ -96,6 +98,8 @@ pub enum Answer {
     Host(super::host::HostReply),
     /// The response to [`Request::Placement`].
     Placement(super::placement::PlacementStatus),
+    /// The response to [`Request::TypedOrder`]: the warnings of a command that took effect, or the reasons for its refusal.
+    TypedOutcome(Result<Vec<CodedReason>, Vec<CodedReason>>),
 }
 
 /// The category of an event.

@@ -1,4 +1,4 @@
-//! Optional tagged fields for handshakes and request headers.
+//! Optional tagged fields for handshakes, request headers and heartbeats.
 //!
 //! Each value has a length prefix, so a receiver can skip tags that it does not know.
 
@@ -23,6 +23,12 @@ impl Tag {
     pub const TLS_ENFORCED: Self = Self(0x11);
     /// In a handshake: a `u128` that all processes under one running kernel share. It only guides the choice of a replica.
     pub const MACHINE_ID: Self = Self(0x12);
+    /// In a heartbeat: the `ReplicaTerms`.
+    pub const REPLICA_TERMS: Self = Self(0x20);
+    /// In a heartbeat: the bytes per second of a slow uplink, a `u64`.
+    pub const SLOW_UPLINK: Self = Self(0x21);
+    /// In a heartbeat: a `SpaceShortage`.
+    pub const SPACE_SHORTAGE: Self = Self(0x22);
 
     /// Whether a receiver that does not know this tag must reject the message.
     #[must_use]

@@ -3,6 +3,8 @@
 //! A message or record that an earlier release cannot read belongs to a new level, and is used only once the cluster reaches
 //! it. The master stores the cluster's level.
 
+mod compat;
+
 use core::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -27,10 +29,79 @@ impl Level {
     pub const SNAPSHOTS: Self = Self(6);
     /// Sealed blocks, payload forwarding and link reports.
     pub const ERASURE: Self = Self(7);
-    /// Records of data that a recovery lost, exclusive volumes, and incremental backups.
-    pub const INTEGRITY: Self = Self(8);
-    /// Reports of used space, limits of snapshots' space, and recovery from a wrong clock.
-    pub const OPERATIONS: Self = Self(9);
+
+    /// Regions record which bytes of a chunk a recovery has lost.
+    pub const LOST_RANGES: Self = Self(8);
+    /// Data regions store the time of their last write.
+    pub const DATA_CLOCKS: Self = Self(8);
+    /// The clearing of a truncated tail has a serial number.
+    pub const TAIL_CLEARS: Self = Self(8);
+    /// A synced append carries the file's size.
+    pub const OPEN_TAILS: Self = Self(8);
+    /// A volume can admit only one writable mount.
+    pub const EXCLUSIVE_VOLUMES: Self = Self(8);
+    /// Data regions list the pages that changed between snapshots.
+    pub const INCREMENTAL_BACKUPS: Self = Self(8);
+    /// The master stores the status of backups.
+    pub const BACKUP_STATUS: Self = Self(8);
+    /// Hosts report their names and problems.
+    pub const HOST_REPORTS: Self = Self(8);
+    /// Nodes report damaged shards and lost blocks.
+    pub const SHARD_DAMAGE: Self = Self(8);
+    /// A mount's report of closed orphans names its volume.
+    pub const VOLUME_ORPHANS: Self = Self(8);
+    /// Directories are prefetched in pages.
+    pub const PAGED_PREFETCH: Self = Self(8);
+    /// One entry acquires several directory leases.
+    pub const LEASES_AHEAD: Self = Self(8);
+    /// Mounts become dormant, and fetch only the changes of the region map.
+    pub const IDLE_MOUNTS: Self = Self(8);
+    /// A session's renewal returns the settings of its volume.
+    pub const RENEWAL_SETTINGS: Self = Self(8);
+    /// A leader notifies the mounts that wait for a lock.
+    pub const LOCK_NOTICES: Self = Self(8);
+    /// Heartbeats name the replicas that wait for disk space.
+    pub const SPACE_SHORTAGES: Self = Self(8);
+    /// The setting `default_metadata`.
+    pub const DEFAULT_METADATA: Self = Self(8);
+
+    /// Placement policies, their pools, and the tags of nodes.
+    pub const POOLS: Self = Self(9);
+    /// A copy of a volume can replace the original.
+    pub const VOLUME_COPIES: Self = Self(9);
+    /// Nodes report the space that volumes and snapshots use.
+    pub const USED_SPACE: Self = Self(9);
+    /// A volume can limit the space of its snapshots.
+    pub const SNAPSHOT_LIMITS: Self = Self(9);
+    /// The `.snapshots` directory.
+    pub const SNAPSHOT_DIR: Self = Self(9);
+    /// Names of Kubernetes claims, retained snapshots and large catalogs.
+    pub const CLAIMS: Self = Self(9);
+    /// Times from a clock that was far ahead are corrected.
+    pub const CLOCK_CORRECTION: Self = Self(9);
+    /// Nodes fence ended sessions, and regions log the ends later.
+    pub const LAZY_SESSION_ENDS: Self = Self(9);
+    /// The writer of an exclusive volume reports its volume to the metadata regions.
+    pub const WRITER_VOLUME_REPORTS: Self = Self(9);
+    /// Page maps have stamps, so that a replica catches up by difference.
+    pub const CATCH_UP: Self = Self(9);
+    /// A replica repairs damaged pages from a peer.
+    pub const PAGE_REPAIR: Self = Self(9);
+    /// One entry allocates or writes ranges of several chunks.
+    pub const SCATTERED_WRITES: Self = Self(9);
+    /// A log record holds a payload of up to 256 KiB.
+    pub const LARGE_INLINE_PAYLOADS: Self = Self(9);
+    /// A takeover keeps a file's unwritten last chunk.
+    pub const UNWRITTEN_TAILS: Self = Self(9);
+    /// Nodes serve stale mounts.
+    pub const STALE_READS: Self = Self(9);
+    /// The master stores the progress of a clone.
+    pub const RESUMABLE_CLONES: Self = Self(9);
+    /// A node stores the progress of its scrub.
+    pub const RESUMABLE_SCRUBS: Self = Self(9);
+    /// The setting `scrub_rate`.
+    pub const SCRUB_RATE: Self = Self(9);
+
     /// Hosts report stranded files, and volume options that were not applied.
     pub const AGENT_PROBLEMS: Self = Self(10);
     /// The master stores the options that a stack file declares for a volume.
@@ -39,6 +110,10 @@ impl Level {
     pub const ROOT_SNAPSHOT_DIR: Self = Self(10);
     /// An admin command marks an unreachable node dead.
     pub const MARK_DEAD: Self = Self(10);
+    /// The master sends health reasons and refusals as codes with fields.
+    pub const TYPED_REASONS: Self = Self(10);
+    /// A heartbeat carries its optional parts as extensions.
+    pub const HEARTBEAT_EXTENSIONS: Self = Self(10);
 }
 
 impl fmt::Display for Level {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::admin;
 use super::header::Space;
 use super::ids::{BootNumber, Epoch, GroupId, NodeId, Renewal, ReplicaId, SessionId, StoreId};
+use super::messages::CodedReason;
 use super::place::{Ino, Places};
 use super::status::ClusterStatus;
 use super::vfs::FsStats;
@@ -86,6 +87,8 @@ pub enum MasterRequest {
         /// The version of the sender's map.
         version: u64,
     },
+    /// [`Self::Status`], whose response is [`MasterReply::TypedStatus`]. Level 10.
+    TypedStatus,
 }
 
 impl MasterRequest {
@@ -187,4 +190,6 @@ pub enum MasterReply {
         /// The settings of the session's volume.
         settings: VolumeSettings,
     },
+    /// The cluster's status with an empty `why`, and the reasons that replace it. Level 10.
+    TypedStatus(ClusterStatus, Vec<CodedReason>),
 }

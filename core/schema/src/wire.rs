@@ -284,6 +284,9 @@ pub enum Call<R: RaftTypes> {
     },
     /// From a stale mount to any node. Sent only if both ends support level 9.
     Stale(alloc::boxed::Box<super::stale::StaleRequest>),
+    /// A node's heartbeat to the master, with its [optional parts](super::heartbeat_extras). It replaces the other heartbeats
+    /// from level 10.
+    ExtendedHeartbeat(Heartbeat, super::extensions::Extensions),
 }
 
 /// A node's cached view of the cluster.

@@ -1,12 +1,52 @@
-//! The released texts of health reasons, events and refusals, as peers send them and the master stores them.
+//! Health reasons, events and refusals, as peers send them and the master stores them, and the extensions of heartbeats.
 //!
-//! An input is a list of texts, separated by newlines or ` | `.
+//! An input is read as a message, and as a list of released texts, separated by newlines or ` | `.
 
+use polyfs_net::wire::{Call, Message, Reply};
+use polyfs_schema::codec;
 use polyfs_schema::finding::Finding;
+use polyfs_schema::heartbeat_extras::HeartbeatExtras;
 use polyfs_schema::ids::VolumeId;
+use polyfs_schema::level::Level;
+use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::messages::{Action, AdminRefusal, Cause, HealthReason, SettingHelp};
+use polyfs_schema::typed_reasons::{CommandOutcome, TypedStatus};
 
 pub(crate) fn run(input: &[u8]) {
+    match codec::decode("message", input) {
+        Ok(Message::Call { body, .. }) => check_heartbeat(body),
+        Ok(Message::Reply {
+            body: Reply::Master(reply),
+            ..
+        }) => check_reasons(reply),
+        _ => {}
+    }
+    check_texts(input);
+}
+
+fn check_heartbeat(call: Call) {
+    if let Some((heartbeat, extras)) = HeartbeatExtras::from_call(call) {
+        let level = Level::HEARTBEAT_EXTENSIONS;
+        let again: Call = extras.clone().into_call(heartbeat.clone(), level);
+        assert_eq!(HeartbeatExtras::from_call(again), Some((heartbeat, extras)));
+    }
+}
+
+fn check_reasons(reply: MasterReply) {
+    if let MasterReply::Operator(answer) = &reply {
+        if let Some(CommandOutcome::Refused(refusal)) = CommandOutcome::from_answer(answer) {
+            assert_eq!(
+                refusal.to_string().is_empty(),
+                refusal.released_text().is_empty()
+            );
+        }
+    } else if let Some(status) = TypedStatus::from_reply(reply) {
+        let again = status.clone().into_reply(&MasterRequest::TypedStatus);
+        assert_eq!(TypedStatus::from_reply(again), Some(status));
+    }
+}
+
+fn check_texts(input: &[u8]) {
     let input = String::from_utf8_lossy(input);
     let parts = input.lines().flat_map(|line| line.split(" | "));
     for text in parts.chain([&*input]) {

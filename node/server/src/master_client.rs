@@ -8,13 +8,13 @@ use futures::channel::oneshot;
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
-use polyfs_master::controller::{ReplicaTerms, SpaceShortage};
 use polyfs_master::operator::{Answer, Request};
 use polyfs_net::conn::Answerer;
 use polyfs_net::notify::Notify;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Members, Reply};
 use polyfs_schema::heartbeat::{Heard, Heartbeat};
+use polyfs_schema::heartbeat_extras::HeartbeatExtras;
 use polyfs_schema::ids::{GroupId, NodeId, ReplicaId};
 use polyfs_schema::limits::REQUEST_DEADLINE;
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
@@ -34,15 +34,6 @@ const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node sends frequent heartbeats for this long after [`Contact::expect_changes`].
 const CHANGES_EXPECTED_FOR: Duration = Duration::from_millis(800);
-
-/// The parts of a heartbeat that later feature levels have added.
-#[derive(Default)]
-pub(crate) struct HeartbeatExtras {
-    pub(crate) terms: Option<ReplicaTerms>,
-    /// The bytes per second of a slow uplink.
-    pub(crate) slow_uplink: Option<u64>,
-    pub(crate) shortage: Option<SpaceShortage>,
-}
 
 /// The state of a node's contact with the master.
 #[derive(Default)]

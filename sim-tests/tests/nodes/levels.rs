@@ -3,15 +3,19 @@
 use std::time::Duration;
 
 use polyfs_access::Access;
+use polyfs_access::status::{look_with_reasons, operate};
 use polyfs_client::ClientConfig;
 use polyfs_driver as client;
 use polyfs_master::entry::Entry;
 use polyfs_master::status::ClusterStatus;
 use polyfs_net::find::{FindError, Finder};
 use polyfs_runtime_sim::SimRuntime;
+use polyfs_schema::admin::{Answer, Order, Request};
 use polyfs_schema::ids::{GroupId, NodeId};
 use polyfs_schema::level::{Level, Levels, UnknownLevel};
 use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
+use polyfs_schema::messages::{HealthReason, RefusalReason};
+use polyfs_schema::typed_reasons::CommandOutcome;
 use polyfs_server::node::NodeError;
 
 use crate::nodes::support::cluster::{Cluster, name};
@@ -197,4 +201,34 @@ fn an_old_mount_gets_no_session_while_the_level_is_being_raised() {
         let is_opened = matches!(reply, Some(MasterReply::Opened { .. }));
         assert!(!is_opened, "the mount would accept writes and lose them");
     });
+}
+
+#[test]
+fn reasons_are_the_same_as_texts_and_as_codes() {
+    for level in [Level(9), Level::TYPED_REASONS] {
+        once(async move || {
+            let cluster = Cluster::bootstrap_with_levels(79, NEW.up_to(level)).await;
+            let is_ready = |it: &ClusterStatus| {
+                it.level.current == level && it.reasons().contains(&HealthReason::SingleNode)
+            };
+            cluster.until("the node serves", is_ready).await;
+            // The node learns the level from a heartbeat.
+            time::sleep(Duration::from_secs(2)).await;
+            let access = outsider(&cluster, "admin", NEW).await.unwrap();
+            access.await_level().await;
+            assert_eq!(access.links().gate().level(), Some(level));
+
+            let (view, reasons) = look_with_reasons(&access).await;
+            assert!(reasons.contains(&HealthReason::SingleNode), "{reasons:?}");
+            assert_eq!(view.reasons(), reasons);
+
+            let node = NodeId(9);
+            let (order, reason) = (Order::Undrain { node }, RefusalReason::UnknownNode { node });
+            let released = operate(&access, &Request::Order(order.clone())).await;
+            assert_eq!(released, Some(Answer::Refused(reason.released_text())));
+            let answer = operate(&access, &CommandOutcome::request(order, Some(level))).await;
+            let outcome = CommandOutcome::from_answer(&answer.unwrap());
+            assert_eq!(outcome, Some(CommandOutcome::Refused(reason.into())));
+        });
+    }
 }

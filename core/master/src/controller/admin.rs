@@ -2,7 +2,6 @@
 //!
 //! These are the checks that need heartbeats. The result is the entry to propose, or the reasons for a refusal.
 
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use polyfs_schema::ids::{GroupId, NodeId};
@@ -19,25 +18,6 @@ use crate::settings;
 use crate::state::MasterState;
 
 impl Controller {
-    /// [`Self::check_command`] with released texts, as they are sent.
-    ///
-    /// # Errors
-    /// The released text of an [`AdminRefusal`].
-    pub fn judge(
-        &self,
-        now: Instant,
-        state: &MasterState,
-        order: &Order,
-    ) -> Result<(Entry, Vec<String>), String> {
-        match self.check_command(now, state, order) {
-            Ok((entry, warnings)) => Ok((
-                entry,
-                warnings.iter().map(RefusalReason::released_text).collect(),
-            )),
-            Err(refusal) => Err(refusal.released_text()),
-        }
-    }
-
     /// The entry that carries out an admin command, and its warnings. Those of a forced command include what it loses.
     ///
     /// # Errors
@@ -58,8 +38,8 @@ impl Controller {
                 let value = settings::check(name, value).map_err(RefusalReason::Other)?;
                 // An earlier master would not list it.
                 let needed = match name.as_str() {
-                    settings::DEFAULT_METADATA => Level::INTEGRITY,
-                    settings::SCRUB_RATE => Level::OPERATIONS,
+                    settings::DEFAULT_METADATA => Level::DEFAULT_METADATA,
+                    settings::SCRUB_RATE => Level::SCRUB_RATE,
                     _ => Level::FIRST,
                 };
                 if state.level < needed {
@@ -126,14 +106,13 @@ impl Controller {
         node: NodeId,
     ) -> Result<(), RefusalReason> {
         let needed = Level::MARK_DEAD;
-        let reason = if state.level < needed {
-            alloc::format!("this needs feature level {needed}; upgrade all nodes and mounts first")
+        if state.level < needed {
+            Err(RefusalReason::LevelTooLow { needed })
         } else if self.liveness(now, node) == Liveness::Alive {
-            alloc::format!("{node} is running; drain it instead")
+            Err(RefusalReason::NodeRunning { node })
         } else {
-            return Ok(());
-        };
-        Err(RefusalReason::Other(reason))
+            Ok(())
+        }
     }
 
     /// Whether this master can check an admin command: it has a heartbeat of every node, or has waited long enough for one.

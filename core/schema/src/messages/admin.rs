@@ -7,6 +7,7 @@ use core::fmt;
 use super::fields::{List, Name};
 use super::template::messages;
 use crate::ids::{GroupId, NodeId};
+use crate::level::Level;
 
 messages! {
     /// Why an admin command is refused. For a command that takes effect, it is a warning.
@@ -65,10 +66,12 @@ messages! {
             "without {node} the data of {volumes} is lost: drain the node, or run `polyfs volume remove` first";
         BreaksPolicy { node: NodeId, volumes: List<Name> } = "breaks_policy",
             "without {node} too few nodes suit the policy of {volumes}: add one, or change the policy with `polyfs volume set`";
+        NodeRunning { node: NodeId } = "node_running", "{node} is running; drain it instead";
+        LevelTooLow { needed: Level } = "level_too_low", "this needs feature level {needed}; upgrade all nodes and mounts first";
     }
 }
 
-/// All reasons for refusing one admin command, which are sent as one text.
+/// All reasons for refusing one admin command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AdminRefusal(pub Vec<RefusalReason>);
 
@@ -76,7 +79,7 @@ impl AdminRefusal {
     /// Separates the reasons in both texts. A reason may contain it once.
     pub const SEPARATOR: &str = "; ";
 
-    /// The text for JSON and for peers.
+    /// The text for JSON, and for peers below level 10.
     #[must_use]
     pub fn released_text(&self) -> String {
         let reasons: Vec<_> = self.0.iter().map(RefusalReason::released_text).collect();

@@ -4,6 +4,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::ids::{ClusterId, GroupId, NodeId};
 use crate::level::Level;
 
@@ -13,7 +15,7 @@ pub(super) trait Field: Sized {
 }
 
 /// One word, such as the name of a volume, snapshot or setting.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Name(pub String);
 
 impl fmt::Display for Name {
@@ -29,7 +31,7 @@ impl Field for Name {
 }
 
 /// A list that may be abridged, as in `g1, g2 and 7 more`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct List<T> {
     /// The items that are named.
     pub named: Vec<T>,

@@ -4,14 +4,15 @@
 //!
 //! | form | used for | may change |
 //! |---|---|---|
-//! | `code()` | scripts, through JSON | no |
-//! | `released_text()` | JSON, stored events and peers | no |
+//! | `code()` | scripts, through JSON; peers, in a [`CodedReason`] | no |
+//! | `released_text()` | JSON, stored events, and peers below level 10 | no |
 //! | `Display` | people | yes |
 //!
-//! Peers and stored events carry only the released text. `decode` turns it back into a value, and no other code may inspect it.
+//! `decode` turns a released text back into a value, and no other code may inspect it.
 //! `testdata/messages.txt` pins all three forms.
 
 mod admin;
+mod coded;
 mod event;
 mod fields;
 mod finding;
@@ -21,6 +22,7 @@ mod template;
 mod tests;
 
 pub use self::admin::{AdminRefusal, RefusalReason, SettingHelp};
+pub use self::coded::CodedReason;
 pub use self::event::{Action, Cause};
 pub use self::fields::{List, Name};
 pub(crate) use self::finding::FindingText;

@@ -55,7 +55,7 @@ macro_rules! messages {
                 }
             }
 
-            /// The text for JSON, stored events and peers. It is the same in every release.
+            /// The text for JSON, stored events and older peers. It is the same in every release.
             #[must_use]
             $visibility fn released_text(&self) -> alloc::string::String {
                 match self {
@@ -76,6 +76,24 @@ macro_rules! messages {
                 });
                 let exact = candidates.find(|candidate| candidate.released_text() == text);
                 exact.unwrap_or_else(|| Self::Other(text.into()))
+            }
+
+            pub(crate) fn to_coded(&self) -> $crate::messages::CodedReason {
+                let coded = $crate::messages::CodedReason::new(self.code(), self.released_text());
+                match self {
+                    $(Self::$variant $({ $($field),+ })? => coded $($(.with(stringify!($field), $field))+)?,)+
+                    Self::Other(_) => coded,
+                }
+            }
+
+            /// `Other` if the code is unknown, or a field is missing or invalid.
+            pub(crate) fn from_coded(coded: &$crate::messages::CodedReason) -> Self {
+                type Build = fn(&$crate::messages::CodedReason) -> Option<$name>;
+                const VARIANTS: &[(&str, Build)] = &[$(
+                    ($code, |_coded| Some($name::$variant $({ $($field: _coded.field(stringify!($field))?),+ })?)),
+                )+];
+                let variant = VARIANTS.iter().find(|(code, _)| *code == coded.code);
+                variant.and_then(|(_, build)| build(coded)).unwrap_or_else(|| Self::Other(coded.text.clone()))
             }
         }
 

@@ -55,9 +55,10 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
             MasterRequest::Operator(admin::Request::Token(TokenRequest::Rights {
                 token, ..
             })) if *token == key => Permission::Granted,
-            MasterRequest::Status | MasterRequest::Join(_) | MasterRequest::Operator(_) => {
-                Permission::Denied
-            }
+            MasterRequest::Status
+            | MasterRequest::TypedStatus
+            | MasterRequest::Join(_)
+            | MasterRequest::Operator(_) => Permission::Denied,
         },
         Call::Shard(request) => request
             .token_access()
@@ -70,6 +71,7 @@ pub fn permission<R: RaftTypes>(key: PublicKey, call: &Call<R>) -> Permission {
         | Call::HeartbeatWithTerms(..)
         | Call::HeartbeatWithUplink(..)
         | Call::HeartbeatWithShortage(..)
+        | Call::ExtendedHeartbeat(..)
         | Call::Direct(_)
         | Call::SealPlan(_)
         | Call::MountReports

@@ -10,12 +10,13 @@ use parking_lot::Mutex;
 use polyfs_collections::SortedMap;
 use polyfs_master::controller::{Directive, Input, Output};
 use polyfs_master::entry::{Entry, Reply as Applied};
-use polyfs_master::operator::{Answer, Order};
-use polyfs_master::status::ClusterStatus;
+use polyfs_master::operator::Order;
 use polyfs_net::runtime::Runtime;
+use polyfs_schema::heartbeat_extras::HeartbeatExtras;
 use polyfs_schema::ids::NodeId;
 use polyfs_schema::level::Level;
 use polyfs_schema::messages::{AdminRefusal, RefusalReason};
+use polyfs_schema::typed_reasons::{CommandOutcome, TypedStatus};
 
 use super::shards;
 use super::term_state::POLL_INTERVAL;
@@ -23,7 +24,6 @@ use crate::context::Context;
 use crate::heartbeat::{Heard, Heartbeat};
 use crate::master::leader::MasterLeader;
 use crate::master::term_state::TermState;
-use crate::master_client::HeartbeatExtras;
 use crate::rollback::Monitor;
 use crate::shard_health::ShardReporter;
 
@@ -117,44 +117,45 @@ impl<R: Runtime> ControllerDriver<R> {
             .with_term(|term_state, _| term_state.controller.mounts_support(&state, level))
     }
 
-    pub(super) fn cluster_status(&self, commits: bool) -> Option<ClusterStatus> {
+    pub(super) fn cluster_status(&self, commits: bool) -> Option<TypedStatus> {
         let state = self.leader.state()?;
         let me = self.context.identity().node;
         self.leader
             .with_term(|term_state, now| {
-                ClusterStatus::new(me, &state, &term_state.controller, commits, now.mono)
+                term_state
+                    .controller
+                    .typed_status(me, &state, commits, now.mono)
             })
             .map(|status| self.rollback.annotate(status))
             .and_then(|status| shards::annotate(&self.leader, status))
     }
 
     /// Executes or refuses an admin command. Also returns `None` while this master is too new to decide.
-    pub(super) async fn admin_command(&self, order: &Order) -> Option<Answer> {
+    pub(super) async fn admin_command(&self, order: &Order) -> Option<CommandOutcome> {
         let state = self.leader.state()?;
         let decision = self
             .leader
             .with_term(|TermState { controller, .. }, now| {
                 let can_judge = controller.can_judge(now.mono, &state);
-                can_judge.then(|| controller.judge(now.mono, &state, order))
+                can_judge.then(|| controller.check_command(now.mono, &state, order))
             })??;
         let mut risks = shards::risks(&self.leader, order)?;
         if matches!(order, Order::Remove { force: false, .. }) && !risks.is_empty() {
-            risks.push(
-                decision
-                    .err()
-                    .unwrap_or_else(|| RefusalReason::ForceRequired.released_text()),
-            );
-            return Some(Answer::Refused(risks.join(AdminRefusal::SEPARATOR)));
+            match decision {
+                Ok(_) => risks.push(RefusalReason::ForceRequired),
+                Err(refusal) => risks.extend(refusal.0),
+            }
+            return Some(CommandOutcome::Refused(AdminRefusal(risks)));
         }
         let (entry, mut losses) = match decision {
             Ok(allowed) => allowed,
-            Err(why) => return Some(Answer::Refused(why)),
+            Err(refusal) => return Some(CommandOutcome::Refused(refusal)),
         };
         losses.extend(risks);
         tracing::info!(?order, ?losses, "admin command");
         Some(match self.leader.propose_dated(&[entry]).await? {
-            Applied::Done => Answer::Done { losses },
-            _ => Answer::Refused(RefusalReason::ClusterChanged.released_text()),
+            Applied::Done => CommandOutcome::Done(losses),
+            _ => CommandOutcome::Refused(RefusalReason::ClusterChanged.into()),
         })
     }
 

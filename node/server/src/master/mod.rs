@@ -36,6 +36,7 @@ use polyfs_net::conn::Answerer;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::Reply;
 use polyfs_schema::heartbeat::{Heard, Heartbeat};
+use polyfs_schema::heartbeat_extras::HeartbeatExtras;
 use polyfs_schema::host::HostRequest;
 use polyfs_schema::ids::{Renewal, SessionId, VolumeId};
 use polyfs_schema::level::{Level, Levels};
@@ -52,7 +53,7 @@ use crate::master::controller::ControllerDriver;
 use crate::master::leader::MasterLeader;
 use crate::master::read_rounds::ReadRounds;
 use crate::master::session_ends::SessionEnds;
-use crate::master_client::{HeartbeatExtras, LocalMaster};
+use crate::master_client::LocalMaster;
 
 /// How often sessions are checked for expiry.
 const CHECK_INTERVAL: core::time::Duration = core::time::Duration::from_millis(500);
@@ -166,7 +167,11 @@ impl<R: Runtime> Master<R> {
                 self.open_session(token, mount, entry).await
             }
             // An earlier replica could not decode the entry.
-            MasterRequest::OpenWriter(_) if self.leader.state()?.level < Level::INTEGRITY => None,
+            MasterRequest::OpenWriter(_)
+                if self.leader.state()?.level < Level::EXCLUSIVE_VOLUMES =>
+            {
+                None
+            }
             MasterRequest::OpenWriter(request) => {
                 let applicant = Applicant::writer(token, &request);
                 if let Some(refusal) = self.refuse_writer(&applicant).await? {
@@ -199,12 +204,11 @@ impl<R: Runtime> Master<R> {
                 self.map_since(version)
             }
             MasterRequest::Stats => Some(MasterReply::Stats(self.leader.cluster_stats()?)),
-            MasterRequest::Status => {
+            MasterRequest::Status | MasterRequest::TypedStatus => {
                 self.leader.read_index().await?;
                 let commits = self.leader.commits().await;
-                Some(MasterReply::Status(
-                    self.controller.cluster_status(commits)?,
-                ))
+                let status = self.controller.cluster_status(commits)?;
+                Some(status.into_reply(&request))
             }
             MasterRequest::Join(joiner) => self.join(joiner).await,
             MasterRequest::Operator(request) => {
@@ -318,7 +322,7 @@ impl<R: Runtime> Master<R> {
                 .map(Answer::Host),
             Request::Events => Some(Answer::Events(state.events.values().cloned().collect())),
             Request::Token(request) => tokens::respond(&self.leader, &state, request).await,
-            Request::SetTags(_) if state.level < Level::OPERATIONS => None,
+            Request::SetTags(_) if state.level < Level::POOLS => None,
             Request::SetTags(report) => {
                 Some(match self.leader.propose(Entry::SetTags(report)).await? {
                     Applied::Done => Answer::Done { losses: Vec::new() },
@@ -328,7 +332,10 @@ impl<R: Runtime> Master<R> {
             Request::Placement => self.leader.with_term(|term_state, now| {
                 Answer::Placement(term_state.controller.placement(now.mono, &state))
             }),
-            Request::Order(order) => self.controller.admin_command(&order).await,
+            Request::Order(ref order) | Request::TypedOrder(ref order) => {
+                let outcome = self.controller.admin_command(order).await?;
+                Some(outcome.to_answer(&request))
+            }
         }
     }
 

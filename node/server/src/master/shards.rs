@@ -6,13 +6,14 @@ use openraft_rt::watch::WatchReceiver as _;
 use polyfs_master::operator::Order;
 use polyfs_master::shards::{Holders, holders};
 use polyfs_master::state::MasterState;
-use polyfs_master::status::ClusterStatus;
 use polyfs_net::runtime::Runtime;
 use polyfs_net::wire::{Call, Reply};
 use polyfs_schema::diagnosis::Quorum;
 use polyfs_schema::ids::GroupId;
+use polyfs_schema::messages::RefusalReason;
 use polyfs_schema::shard_health::ErasureStatus;
 use polyfs_schema::time::Instant;
+use polyfs_schema::typed_reasons::TypedStatus;
 
 use crate::master::leader::MasterLeader;
 use crate::master::term_state::TermState;
@@ -56,7 +57,7 @@ pub(super) fn poll<R: Runtime>(
                     _ => return,
                 },
             };
-            tracing::debug!(%node, regions = report.len(), "received a shard report");
+            polyfs_log::debug!(%node, regions = report.len(), "received a shard report");
             owned.with_term(|term_state, _| term_state.shards.receive(sent, report));
         });
     }
@@ -93,26 +94,26 @@ pub(crate) fn quorums<R: Runtime>(master: &MasterLeader<R>) -> Option<Vec<Quorum
 
 pub(super) fn annotate<R: Runtime>(
     master: &MasterLeader<R>,
-    mut status: ClusterStatus,
-) -> Option<ClusterStatus> {
+    mut status: TypedStatus,
+) -> Option<TypedStatus> {
     let problems = read(master, |term_state, now, state, holders| {
-        term_state.shards.problems(now, state, holders)
+        term_state.shards.health_reasons(now, state, holders)
     })?;
-    for (verdict, why) in problems {
-        status.health = status.health.max(verdict);
-        status.why.push(why);
+    for (verdict, reason) in problems {
+        status.add_reason(verdict, reason);
     }
     Some(status)
 }
 
 /// What a removal would lose, or the warning for a drain.
-pub(super) fn risks<R: Runtime>(master: &MasterLeader<R>, order: &Order) -> Option<Vec<String>> {
+pub(super) fn risks<R: Runtime>(
+    master: &MasterLeader<R>,
+    order: &Order,
+) -> Option<Vec<RefusalReason>> {
     read(master, |term_state, now, state, holders| match order {
-        Order::Remove { node, .. } => term_state
-            .shards
-            .lost_by_removal(now, state, holders, *node),
+        Order::Remove { node, .. } => term_state.shards.removal_risks(now, state, holders, *node),
         Order::Drain { node, .. } => {
-            Vec::from_iter(term_state.shards.drain_warning(state, holders, *node))
+            Vec::from_iter(term_state.shards.drain_risk(state, holders, *node))
         }
         Order::Undrain { .. } | Order::Set { .. } | Order::MarkDead { .. } => Vec::new(),
     })

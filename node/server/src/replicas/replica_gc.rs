@@ -8,12 +8,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use polyfs_collections::SortedMap;
 use polyfs_master::controller::LOST_AFTER;
-use polyfs_master::status::may_hold_last_replica;
+use polyfs_master::status::may_be_last_holder;
 use polyfs_net::replica::ReplicaRecord;
 use polyfs_net::runtime::Runtime;
 use polyfs_schema::ids::{GroupId, ReplicaId};
-use polyfs_schema::master_rpc::{MasterReply, MasterRequest};
 use polyfs_schema::planted;
+use polyfs_schema::typed_reasons::TypedStatus;
 
 use crate::context::Context;
 use crate::error::NodeError;
@@ -104,13 +104,16 @@ impl<R: Runtime> ReplicaGc<R> {
     }
 
     async fn is_fully_replicated(&self) -> bool {
-        let Some(MasterReply::Status(status)) =
-            self.master_client.ask_master(MasterRequest::Status).await
+        let request = TypedStatus::request(self.context.links().gate().level());
+        let reply = self.master_client.ask_master(request).await;
+        let Some(TypedStatus {
+            status, reasons, ..
+        }) = reply.and_then(TypedStatus::from_reply)
         else {
             return false;
         };
         status.regions.under_replicated == 0
-            && !may_hold_last_replica(&status, self.context.identity().node)
+            && !may_be_last_holder(&status, &reasons, self.context.identity().node)
     }
 
     async fn delete(&self, group: GroupId, retired: &ReplicaRecord) -> Result<(), NodeError> {

@@ -7,7 +7,6 @@ use std::time::Duration;
 use openraft_rt::AsyncRuntime as _;
 use parking_lot::Mutex;
 use polyfs_master::controller::health::Verdict;
-use polyfs_master::status::ClusterStatus;
 use polyfs_net::conn::Conn;
 use polyfs_net::log_event::LogEvent;
 use polyfs_net::runtime::Runtime;
@@ -25,6 +24,7 @@ use polyfs_schema::planted;
 pub use polyfs_schema::rollback::PositionReport;
 use polyfs_schema::stored::Stored as _;
 use polyfs_schema::time::Instant;
+use polyfs_schema::typed_reasons::TypedStatus;
 use polyfs_store::state::StoreError;
 use polyfs_store::wal::Watermark;
 
@@ -346,12 +346,12 @@ impl<R: Runtime> Monitor<R> {
     }
 
     /// Adds all nodes' alerts to the master's status.
-    pub(crate) fn annotate(&self, mut status: ClusterStatus) -> ClusterStatus {
+    pub(crate) fn annotate(&self, mut status: TypedStatus) -> TypedStatus {
         let now = self.context.runtime().now().mono;
         self.receive_alerts(self.context.identity().node, self.own_alerts(), now);
         for (node, alerts) in self.state.lock().current_alerts(now) {
             for reason in alerts.reasons(node) {
-                status.add_reason(Verdict::Degraded, &reason);
+                status.add_reason(Verdict::Degraded, reason);
             }
         }
         status

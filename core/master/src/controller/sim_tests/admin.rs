@@ -33,9 +33,10 @@ impl World {
         self.status();
         let (entry, losses) = self
             .controller
-            .judge(self.now().mono, &self.state, &order)?;
+            .check_command(self.now().mono, &self.state, &order)
+            .map_err(|refusal| refusal.released_text())?;
         self.commit(entry);
-        Ok(losses.concat())
+        Ok(losses.iter().map(|it| it.released_text()).collect())
     }
 
     pub(super) fn drain(&mut self, node: u64, force: bool) -> Result<String, String> {

@@ -1,0 +1,183 @@
+//! The optional parts of a heartbeat, and the call that carries them at each feature level.
+//!
+//! A new part needs a field and a [`Tag`], but no new level: an older master skips it.
+
+use crate::extensions::{Extensions, Tag};
+use crate::heartbeat::{Heartbeat, ReplicaTerms, SpaceShortage};
+use crate::level::Level;
+use crate::raft::RaftTypes;
+use crate::wire::Call;
+
+/// What a node reports besides its [`Heartbeat`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HeartbeatExtras {
+    /// The terms by which the master recognizes deposed leaders.
+    pub terms: Option<ReplicaTerms>,
+    /// The bytes per second of a slow uplink.
+    pub slow_uplink: Option<u64>,
+    /// The replicas that wait for disk space.
+    pub shortage: Option<SpaceShortage>,
+}
+
+impl HeartbeatExtras {
+    /// Drops the parts that a cluster at `level` does not use.
+    #[must_use]
+    pub fn limited_to(self, level: Level) -> Self {
+        Self {
+            terms: self.terms.filter(|_| level >= Level::RESILIENCE),
+            slow_uplink: self.slow_uplink.filter(|_| level >= Level::ERASURE),
+            shortage: self.shortage.filter(|_| level >= Level::SPACE_SHORTAGES),
+        }
+    }
+
+    /// The call that every node of a cluster at `level` can decode.
+    #[must_use]
+    pub fn into_call<R: RaftTypes>(self, heartbeat: Heartbeat, level: Level) -> Call<R> {
+        if level >= Level::HEARTBEAT_EXTENSIONS {
+            return Call::ExtendedHeartbeat(heartbeat, self.to_extensions());
+        }
+
+        let limited = self.limited_to(level);
+        match (limited.terms, limited.slow_uplink, limited.shortage) {
+            (None, ..) => Call::Heartbeat(heartbeat),
+            (Some(terms), None, None) => Call::HeartbeatWithTerms(heartbeat, terms),
+            (Some(terms), Some(rate), None) => Call::HeartbeatWithUplink(heartbeat, terms, rate),
+            (Some(terms), rate, Some(shortage)) => {
+                Call::HeartbeatWithShortage(heartbeat, terms, rate, shortage)
+            }
+        }
+    }
+
+    /// Reads a heartbeat of any level. `None` for another call, an invalid extension, or an unknown critical one.
+    #[must_use]
+    pub fn from_call<R: RaftTypes>(call: Call<R>) -> Option<(Heartbeat, Self)> {
+        #[expect(
+            clippy::wildcard_enum_match_arm,
+            reason = "extensions replace new kinds of heartbeats"
+        )]
+        let (heartbeat, terms, slow_uplink, shortage) = match call {
+            Call::ExtendedHeartbeat(heartbeat, extensions) => {
+                return Some((heartbeat, Self::from_extensions(&extensions)?));
+            }
+            Call::Heartbeat(heartbeat) => (heartbeat, None, None, None),
+            Call::HeartbeatWithTerms(heartbeat, terms) => (heartbeat, Some(terms), None, None),
+            Call::HeartbeatWithUplink(heartbeat, terms, rate) => {
+                (heartbeat, Some(terms), Some(rate), None)
+            }
+            Call::HeartbeatWithShortage(heartbeat, terms, rate, shortage) => {
+                (heartbeat, Some(terms), rate, Some(shortage))
+            }
+            _ => return None,
+        };
+        let extras = Self {
+            terms,
+            slow_uplink,
+            shortage,
+        };
+        Some((heartbeat, extras))
+    }
+
+    fn to_extensions(&self) -> Extensions {
+        let mut extensions = Extensions::default();
+        if let Some(terms) = &self.terms {
+            extensions.insert(Tag::REPLICA_TERMS, terms);
+        }
+        if let Some(rate) = &self.slow_uplink {
+            extensions.insert(Tag::SLOW_UPLINK, rate);
+        }
+        if let Some(shortage) = &self.shortage {
+            extensions.insert(Tag::SPACE_SHORTAGE, shortage);
+        }
+        extensions
+    }
+
+    fn from_extensions(extensions: &Extensions) -> Option<Self> {
+        if extensions.unknown_critical(&[]).is_some() {
+            return None;
+        }
+        Some(Self {
+            terms: extensions.get(Tag::REPLICA_TERMS).ok()?,
+            slow_uplink: extensions.get(Tag::SLOW_UPLINK).ok()?,
+            shortage: extensions.get(Tag::SPACE_SHORTAGE).ok()?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use super::*;
+    use crate::codec;
+    use crate::heartbeat::NodeReport;
+    use crate::ids::{NodeId, ReplicaId};
+    use crate::status::Vitals;
+
+    struct Raft;
+
+    impl RaftTypes for Raft {
+        type LogId = u8;
+        type Vote = u8;
+        type SnapshotMeta = u8;
+        type Announcement = u8;
+        type ReplicaRecord = u8;
+    }
+
+    fn heartbeat() -> Heartbeat {
+        Heartbeat {
+            report: NodeReport {
+                node: NodeId(1),
+                replicas: Vec::new(),
+            },
+            vitals: Vitals::default(),
+            knows: 2,
+        }
+    }
+
+    fn extras() -> HeartbeatExtras {
+        HeartbeatExtras {
+            terms: Some([(ReplicaId(3), 4)].into()),
+            slow_uplink: Some(5),
+            shortage: Some(SpaceShortage {
+                blocked: [ReplicaId(6)].into(),
+                limit_bytes: 7,
+            }),
+        }
+    }
+
+    #[test]
+    fn each_level_gets_its_own_call() {
+        for level in (1..=10).map(Level) {
+            let call = extras().into_call::<Raft>(heartbeat(), level);
+            let is_expected = match level.0 {
+                ..=2 => matches!(call, Call::Heartbeat(_)),
+                3..=6 => matches!(call, Call::HeartbeatWithTerms(..)),
+                7 => matches!(call, Call::HeartbeatWithUplink(..)),
+                8 | 9 => matches!(call, Call::HeartbeatWithShortage(..)),
+                _ => matches!(call, Call::ExtendedHeartbeat(..)),
+            };
+            assert!(is_expected, "level {level}");
+            let received = HeartbeatExtras::from_call(call);
+            assert_eq!(received, Some((heartbeat(), extras().limited_to(level))));
+        }
+    }
+
+    #[test]
+    fn the_extensions_have_fixed_bytes() {
+        let bytes = |extras: HeartbeatExtras| codec::encode(&extras.to_extensions());
+        assert_eq!(bytes(HeartbeatExtras::default()), [0]);
+        assert_eq!(
+            bytes(extras()),
+            [3, 0x20, 3, 1, 3, 4, 0x21, 1, 5, 0x22, 3, 1, 6, 7]
+        );
+    }
+
+    #[test]
+    fn an_unknown_extension_is_skipped_and_a_critical_or_invalid_one_is_refused() {
+        let with = |tag| HeartbeatExtras::from_extensions(&extras().to_extensions().with(tag, &()));
+        assert_eq!(with(Tag(0x7fff)), Some(extras()));
+        assert_eq!(with(Tag(0x8000)), None);
+        assert_eq!(with(Tag::SLOW_UPLINK), None);
+    }
+}
